@@ -59,6 +59,9 @@ fn builds_are_reproducible_and_incremental() -> Result<()> {
     ] {
         assert!(has(path), "{path} is missing");
     }
+    for module in ["vxlan.ko", "wireguard.ko", "ip_vs.ko"] {
+        assert!(list.contains(module), "{module} is missing");
+    }
     for path in [
         "/usr/bin/sh",
         "/usr/bin/bash",

@@ -36,6 +36,7 @@ pub use conntrack::{Conntrack, FakeConntrack, UdpFlow};
 pub use disk_usage::{DiskUsage, disk_usage};
 pub use links::{
     FakeLinks, Link, LinkError, Links, Mac, Route, RouteKind, RoutingRule, Vxlan, Vxlans,
+    WireGuard, WireGuardPeer, WireGuardPrivateKey, WireGuardPublicKey, WireGuards,
 };
 pub use neighbours::{FakeNeighbours, Neighbours};
 pub use nft::{FakeNft, Nft, NftError, TableNames};
@@ -50,6 +51,8 @@ pub struct HostNetwork {
     pub links: Arc<dyn Links>,
     /// VXLAN links.
     pub vxlans: Arc<dyn Vxlans>,
+    /// WireGuard links.
+    pub wireguards: Arc<dyn WireGuards>,
     /// The neighbours on a link.
     pub neighbours: Arc<dyn Neighbours>,
     /// Kernel settings under `/proc/sys`.
@@ -75,7 +78,8 @@ impl HostNetwork {
         let links = Arc::new(links::RtLinks::open(tasks)?);
         Ok(HostNetwork {
             links: links.clone(),
-            vxlans: links,
+            vxlans: links.clone(),
+            wireguards: links,
             neighbours: Arc::new(neighbours::PacketNeighbours::open()),
             sysctls: Arc::new(sysctl::ProcSys::default()),
             nft: Arc::new(nft::NftProgram::open()),
@@ -89,6 +93,7 @@ impl HostNetwork {
         let network = HostNetwork {
             links: fakes.links.clone(),
             vxlans: fakes.links.clone(),
+            wireguards: fakes.links.clone(),
             neighbours: fakes.neighbours.clone(),
             sysctls: fakes.sysctls.clone(),
             nft: fakes.nft.clone(),
@@ -98,7 +103,7 @@ impl HostNetwork {
     }
 }
 
-/// The fakes behind [`HostNetwork::fake`]. `links` also implements [`Vxlans`].
+/// The fakes behind [`HostNetwork::fake`]. `links` also implements [`Vxlans`] and [`WireGuards`].
 #[derive(Clone, Debug, Default)]
 #[allow(missing_docs, reason = "the fields are those of HostNetwork")]
 pub struct FakeHostNetwork {

@@ -8,12 +8,17 @@ use ipnet::IpNet;
 use kontiki_base::IpFamily;
 
 mod fake;
+mod generic_netlink;
 mod rt;
 mod vxlan;
+mod wireguard;
 
 pub use fake::FakeLinks;
 pub use rt::RtLinks;
 pub use vxlan::{Mac, Vxlan, Vxlans, reserved_address};
+pub use wireguard::{
+    WireGuard, WireGuardPeer, WireGuardPrivateKey, WireGuardPublicKey, WireGuards,
+};
 
 /// A network link.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -116,6 +121,20 @@ pub enum LinkError {
     /// A link of this name exists and is not a VXLAN link.
     #[error("the link {0} exists and is not a VXLAN link; remove it")]
     NotAVxlan(String),
+    /// A link of this name exists and is not a WireGuard link.
+    #[error("the link {0} exists and is not a WireGuard link; remove it")]
+    NotAWireGuard(String),
+    /// The kernel refused a request about the settings of a WireGuard link.
+    #[error("cannot {action} of WireGuard link {link}")]
+    WireGuard {
+        /// The failed action, as in `set a peer`.
+        action: &'static str,
+        /// The name of the link.
+        link: String,
+        /// The kernel's error.
+        #[source]
+        source: std::io::Error,
+    },
     /// The kernel refused a request.
     #[error("cannot {action} {what}")]
     Kernel {

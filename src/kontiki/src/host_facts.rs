@@ -29,6 +29,7 @@ impl HostFacts {
         let own_links = [
             pod_bridge.unwrap_or("kontiki0"),
             kontiki_network::VXLAN_LINK,
+            kontiki_network::WIREGUARD_LINK,
             kontiki_proxy::SERVICE_INTERFACE,
             "lo",
         ];

@@ -78,6 +78,7 @@ pub(crate) fn pod_network_config(config: &Config) -> NetworkConfig {
         cni_conf_dir: containerd.cni_conf_dir,
         cni_bin_dir: config.cni_bin_dir.clone(),
         ipam_dir: config.data_dir.join("cni/networks"),
+        wireguard_key_file: config.data_dir.join("wireguard.key"),
         bridge: config.pod_bridge.clone(),
 
         mode: config.pod_network.map_or(defaults.mode, |n| n.mode),

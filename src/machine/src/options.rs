@@ -293,7 +293,7 @@ pub struct Options {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "NAME")]
     pub cni: Option<String>,
-    /// Pod network between nodes: vxlan, host-gw (direct routes, on one link only) or vxlan-cross-subnet (direct routes where
+    /// Pod network between nodes: vxlan, wireguard (encrypted), host-gw (direct routes, on one link only) or vxlan-cross-subnet (direct routes where
     /// nodes share a link) [default: that of the cluster, initially vxlan]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "MODE")]

@@ -41,7 +41,7 @@ impl HasIpFamily for NetworkFamily {
 pub struct NetworkConfig {
     /// The node's name.
     pub node_name: String,
-    /// The families of the cluster. VXLAN packets between the nodes are of the primary one.
+    /// The families of the cluster. Tunnel packets between the nodes are of the primary one.
     pub families: DualStack<NetworkFamily>,
     /// The directory of the CNI configuration.
     pub cni_conf_dir: PathBuf,
@@ -49,6 +49,8 @@ pub struct NetworkConfig {
     pub cni_bin_dir: PathBuf,
     /// The directory in which `host-local` keeps allocated addresses.
     pub ipam_dir: PathBuf,
+    /// The file with the private key for [`NetworkMode::WireGuard`]. It is created if it does not exist.
+    pub wireguard_key_file: PathBuf,
     /// The bridge of the pods.
     pub bridge: String,
 
@@ -67,6 +69,7 @@ impl NetworkConfig {
             cni_conf_dir: "/etc/cni/net.d".into(),
             cni_bin_dir: "/usr/lib/cni".into(),
             ipam_dir: "/var/lib/cni/networks".into(),
+            wireguard_key_file: "/var/lib/kontiki/wireguard.key".into(),
             bridge: "kontiki0".into(),
             mode: NetworkMode::default(),
             mtu_bytes: None,

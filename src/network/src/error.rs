@@ -1,6 +1,7 @@
 //! Errors of the pod network.
 
 use std::net::IpAddr;
+use std::path::PathBuf;
 
 use ipnet::IpNet;
 use kontiki_host::command::CommandError;
@@ -48,6 +49,14 @@ pub enum NetworkError {
         mtu_max: u32,
         mode: NetworkMode,
     },
+    /// The mode is `wireguard`, and the kernel lacks WireGuard.
+    #[error(
+        "--pod-network-mode is wireguard, but this kernel has no WireGuard, and packets are never sent unencrypted instead; install Linux 5.6 or newer with the module wireguard, or give all nodes another mode"
+    )]
+    NoWireGuard,
+    /// The file of the private key cannot be read, written or removed.
+    #[error("the WireGuard key {} is not usable", .0.display())]
+    WireGuardKey(PathBuf, #[source] std::io::Error),
     /// A sysctl cannot be set.
     #[error("the kernel does not forward for pods")]
     Sysctl(#[from] SysctlError),

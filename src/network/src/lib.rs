@@ -1,9 +1,9 @@
 //! The pod network: connects the pods of a node to a bridge with CNI plugins, and routes packets to the pods of other nodes.
 //!
 //! Entry point: [`PodNetwork::start`]. It watches the cluster's nodes. When the own Node has a `spec.podCIDR`, it sets up forwarding and
-//! masquerading, routes to all other nodes, directly or through VXLAN ([`NetworkMode`]), and at last the CNI configuration, which the
+//! masquerading, routes to all other nodes, directly or through VXLAN or WireGuard ([`NetworkMode`]), and at last the CNI configuration, which the
 //! container runtime waits for. `plan.rs` decides, `routing_state.rs` changes the kernel. Each address
-//! family has its own plan; they share the bridge and the VXLAN link.
+//! family has its own plan; they share the bridge and the tunnel link.
 //!
 //! Invariants: controllers allocate the pod range; until then the network is not ready, with a reason. Fail static: everything stays
 //! in the kernel when the process stops, and the next one adopts it; only [`cleanup`] removes it. Packets to pod addresses without a node
@@ -19,12 +19,14 @@ mod mode;
 pub mod node_view;
 mod plan;
 pub mod pod_network;
+mod preflight;
 mod routing_state;
 mod underlay;
+mod wireguard_key;
 
 pub use cni::CniError;
 pub use config::{NetworkConfig, NetworkFamily};
 pub use error::NetworkError;
 pub use mode::{NetworkMode, UnknownNetworkMode};
 pub use pod_network::{NetworkStatus, PodNetwork, cleanup};
-pub use routing_state::{VXLAN_LINK, VXLAN_PORT};
+pub use routing_state::{TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK};

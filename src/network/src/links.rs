@@ -1,17 +1,17 @@
-//! The bridge and the VXLAN link with their addresses, and the sysctls that forwarding needs.
+//! The bridge and the tunnel link (VXLAN or WireGuard) with their addresses, and the sysctls that forwarding needs.
 
 use ipnet::IpNet;
 use kontiki_base::{DualStack, HasIpFamily, IpFamily};
 use kontiki_host::command::Program;
 use kontiki_host::links::reserved_address;
 use kontiki_host::sysctl::{self, SysctlError};
-use kontiki_host::{HostNetwork, Sysctls, Vxlan};
+use kontiki_host::{HostNetwork, Sysctls, Vxlan, WireGuard, WireGuardPublicKey};
 
 use crate::error::NetworkError;
-use crate::routing_state::VXLAN_LINK;
+use crate::routing_state::{VXLAN_LINK, WIREGUARD_LINK};
 use crate::underlay::Underlay;
 
-/// Loose mode accepts packets on a link other than that of the return route. A pod answers a request from a node's address through the VXLAN
+/// Loose mode accepts packets on a link other than that of the return route. A pod answers a request from a node's address through the tunnel
 /// link, while that address is on another link.
 const REVERSE_PATH_LOOSE: &str = "2";
 const MODPROBE: Program = Program {
@@ -19,33 +19,54 @@ const MODPROBE: Program = Program {
     package: "kmod",
 };
 
-/// Sets up the links for these pod ranges. `underlays` are those of the same families.
+/// The link that encapsulates packets to other nodes.
+#[derive(Debug)]
+pub(crate) enum Tunnel {
+    Vxlan(Vxlan),
+    WireGuard(WireGuard),
+}
+
+/// Sets up the links for these pod ranges, and returns the public key of a WireGuard link. `underlays` has one entry for each family.
 pub(crate) async fn set_up(
     host: &HostNetwork,
     bridge: &str,
-    vxlan: Option<&Vxlan>,
+    tunnel: Option<&Tunnel>,
     pod_cidr: DualStack<IpNet>,
     underlays: &[Underlay],
-) -> Result<(), NetworkError> {
+) -> Result<Option<WireGuardPublicKey>, NetworkError> {
     let (links, sysctls) = (&host.links, &*host.sysctls);
     links.ensure_bridge(bridge).await?;
-    match vxlan {
-        Some(vxlan) => host.vxlans.ensure_vxlan(vxlan).await?,
-        None => links.remove_link(VXLAN_LINK).await?,
+    let tunnel_link = tunnel.map(|tunnel| match tunnel {
+        Tunnel::Vxlan(_) => VXLAN_LINK,
+        Tunnel::WireGuard(_) => WIREGUARD_LINK,
+    });
+    // The link of an earlier mode holds the UDP port.
+    for link in [VXLAN_LINK, WIREGUARD_LINK] {
+        if tunnel_link != Some(link) {
+            links.remove_link(link).await?;
+        }
+    }
+    let mut public_key = None;
+    match tunnel {
+        Some(Tunnel::Vxlan(link)) => host.vxlans.ensure_vxlan(link).await?,
+        Some(Tunnel::WireGuard(link)) => {
+            public_key = Some(host.wireguards.ensure_wireguard(link).await?)
+        }
+        None => {}
     }
     for underlay in underlays {
         let family = underlay.address.family();
         enable_bridge_filter(sysctls, family).await?;
         match family {
-            IpFamily::V4 => forward_ipv4(sysctls, bridge, vxlan.is_some())?,
-            IpFamily::V6 => forward_ipv6(sysctls, bridge, vxlan.is_some(), &underlay.link)?,
+            IpFamily::V4 => forward_ipv4(sysctls, bridge, tunnel_link)?,
+            IpFamily::V6 => forward_ipv6(sysctls, bridge, tunnel_link, &underlay.link)?,
         }
     }
-    // The source addresses of the node's own packets to remote pods, which answer through the VXLAN link then.
+    // The source addresses of the node's own packets to remote pods, which answer through the tunnel then.
     let sources = pod_cidr.map(|range| IpNet::from(reserved_address(range)));
-    if vxlan.is_some() {
+    if let Some(link) = tunnel_link {
         for source in sources {
-            links.ensure_address(VXLAN_LINK, source).await?;
+            links.ensure_address(link, source).await?;
         }
     }
     // A recreated Node can have another range.
@@ -56,26 +77,30 @@ pub(crate) async fn set_up(
         };
         let is_stale = match &*link {
             _ if IpFamily::V6.link_local().contains(&address) => false,
-            VXLAN_LINK => sources.get(family) != Some(address),
+            VXLAN_LINK | WIREGUARD_LINK => sources.get(family) != Some(address),
             name => name == bridge && !range.contains(&address.addr()),
         };
         if is_stale {
             links.remove_address(&link, address).await?;
         }
     }
-    Ok(())
+    Ok(public_key)
 }
 
-fn forward_ipv4(sysctls: &dyn Sysctls, bridge: &str, has_vxlan: bool) -> Result<(), SysctlError> {
+fn forward_ipv4(
+    sysctls: &dyn Sysctls,
+    bridge: &str,
+    tunnel: Option<&str>,
+) -> Result<(), SysctlError> {
     let set = |link: &str, name, value| sysctls.set(&format!("net/ipv4/conf/{link}/{name}"), value);
     sysctls.set("net/ipv4/ip_forward", "1")?;
     // A packet from pod to pod through a Service leaves on the link that it arrived on. The kernel would send an ICMP redirect, and
     // following that would bypass the Service.
     set("all", "send_redirects", "0")?;
     set(bridge, "send_redirects", "0")?;
-    if has_vxlan {
-        set(VXLAN_LINK, "send_redirects", "0")?;
-        set(VXLAN_LINK, "rp_filter", REVERSE_PATH_LOOSE)?;
+    if let Some(tunnel) = tunnel {
+        set(tunnel, "send_redirects", "0")?;
+        set(tunnel, "rp_filter", REVERSE_PATH_LOOSE)?;
     }
     Ok(())
 }
@@ -83,7 +108,7 @@ fn forward_ipv4(sysctls: &dyn Sysctls, bridge: &str, has_vxlan: bool) -> Result<
 fn forward_ipv6(
     sysctls: &dyn Sysctls,
     bridge: &str,
-    has_vxlan: bool,
+    tunnel: Option<&str>,
     underlay: &str,
 ) -> Result<(), SysctlError> {
     // With the value 1 a host that forwards ignores router advertisements, and loses the default route that it has from them.
@@ -93,8 +118,8 @@ fn forward_ipv6(
     }
     sysctls.set("net/ipv6/conf/all/forwarding", "1")?;
     sysctl::enable_ipv6(sysctls, bridge)?;
-    if has_vxlan {
-        sysctl::enable_ipv6(sysctls, VXLAN_LINK)?;
+    if let Some(tunnel) = tunnel {
+        sysctl::enable_ipv6(sysctls, tunnel)?;
     }
     Ok(())
 }
@@ -130,7 +155,7 @@ mod tests {
         for (before, after) in [("0", "0"), ("1", "2"), ("2", "2")] {
             let sysctls = FakeSysctls::default();
             sysctls.set(NAME, before).expect("works");
-            forward_ipv6(&sysctls, "kontiki0", true, "eth0").expect("works");
+            forward_ipv6(&sysctls, "kontiki0", Some(VXLAN_LINK), "eth0").expect("works");
             assert_eq!(sysctls.get(NAME).expect("works"), after);
         }
     }

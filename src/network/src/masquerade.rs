@@ -1,4 +1,4 @@
-//! The nftables table of a family: packets of pods that leave the cluster get the node's address. VXLAN packets are excluded from connection tracking,
+//! The nftables table of a family: packets of pods that leave the cluster get the node's address. Tunnel packets are excluded from connection tracking,
 //! because the connections inside of them are tracked.
 
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use kontiki_base::HasIpFamily;
 use kontiki_host::nft::{self, delete_table_commands};
 
 use crate::config::NetworkFamily;
-use crate::routing_state::{VXLAN_LINK, VXLAN_PORT};
+use crate::routing_state::{TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK};
 
 /// The name of the table.
 pub(crate) const TABLE: &str = "kontiki-network";
@@ -35,10 +35,10 @@ pub(crate) fn commands(
     }
     let hook = "type nat hook postrouting priority 100; policy accept;";
     text += &format!("add chain {table} {CHAIN} {{ {hook} }}\n");
-    // Packets on the VXLAN link stay in the cluster.
+    // Packets on a tunnel link stay in the cluster.
     let rule = format!(
         "{ip} saddr {pod_cidr} {ip} daddr != {{ {}, {}, {} }} {ip} daddr != @direct-nodes \
-         oifname != {{ \"{bridge}\", \"{VXLAN_LINK}\" }} masquerade fully-random",
+         oifname != {{ \"{bridge}\", \"{VXLAN_LINK}\", \"{WIREGUARD_LINK}\" }} masquerade fully-random",
         c.cluster_cidr,
         c.service_cidr,
         family.multicast()
@@ -47,7 +47,7 @@ pub(crate) fn commands(
     for hook in ["prerouting", "output"] {
         text += &format!(
             "add chain {table} tunnel-{hook} {{ type filter hook {hook} priority raw; policy accept; }}\n\
-             add rule {table} tunnel-{hook} udp dport {VXLAN_PORT} notrack\n"
+             add rule {table} tunnel-{hook} udp dport {TUNNEL_PORT} notrack\n"
         );
     }
     text

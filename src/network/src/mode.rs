@@ -13,17 +13,22 @@ pub enum NetworkMode {
     VxlanCrossSubnet,
     /// Unencapsulated; all nodes must be on one link, which forwards packets of pods.
     HostGw,
+    /// Encrypted with WireGuard; nodes in other modes are unreachable.
+    WireGuard,
 }
 
-const NAMES: [(NetworkMode, &str); 3] = [
+const NAMES: [(NetworkMode, &str); 4] = [
     (NetworkMode::Vxlan, "vxlan"),
     (NetworkMode::VxlanCrossSubnet, "vxlan-cross-subnet"),
     (NetworkMode::HostGw, "host-gw"),
+    (NetworkMode::WireGuard, "wireguard"),
 ];
 
 /// The name is not that of a mode.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a pod network mode; it takes vxlan, vxlan-cross-subnet or host-gw")]
+#[error(
+    "{0:?} is not a pod network mode; it takes wireguard, vxlan, vxlan-cross-subnet or host-gw"
+)]
 pub struct UnknownNetworkMode(String);
 
 impl FromStr for NetworkMode {
@@ -52,21 +57,26 @@ pub(crate) enum Transport {
     Direct,
     /// Packets are encapsulated.
     Vxlan,
+    /// Packets are encapsulated and encrypted.
+    WireGuard,
 }
 
 impl NetworkMode {
     /// Whether this mode has a VXLAN link.
     pub(crate) fn has_vxlan(self) -> bool {
-        self != NetworkMode::HostGw
+        matches!(self, NetworkMode::Vxlan | NetworkMode::VxlanCrossSubnet)
     }
 
     /// The transport to a node with mode `other`; `None` if they have none in common.
     pub(crate) fn transport(self, other: NetworkMode, same_link: bool) -> Option<Transport> {
-        let direct = |m: NetworkMode| m != NetworkMode::Vxlan;
+        let direct =
+            |m: NetworkMode| matches!(m, NetworkMode::VxlanCrossSubnet | NetworkMode::HostGw);
         if same_link && direct(self) && direct(other) {
             Some(Transport::Direct)
         } else if self.has_vxlan() && other.has_vxlan() {
             Some(Transport::Vxlan)
+        } else if self == NetworkMode::WireGuard && other == self {
+            Some(Transport::WireGuard)
         } else {
             None
         }
@@ -86,6 +96,14 @@ mod tests {
             );
         }
         assert!("flannel".parse::<NetworkMode>().is_err());
+    }
+
+    #[test]
+    fn wireguard_never_falls_back_to_another_transport() {
+        for (other, _) in NAMES {
+            let expected = (other == NetworkMode::WireGuard).then_some(Transport::WireGuard);
+            assert_eq!(NetworkMode::WireGuard.transport(other, true), expected);
+        }
     }
 
     #[test]

@@ -7,17 +7,21 @@ use ipnet::IpNet;
 use kontiki_api::ObjectMeta;
 use kontiki_api::meta::null_is_default;
 use kontiki_base::IpFamily;
+use kontiki_host::WireGuardPublicKey;
 use kontiki_reconcile::View;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use crate::mode::NetworkMode;
 use crate::underlay::mtu_bytes_min;
+use crate::wireguard_key;
 
 /// The annotation with a node's mode.
 pub const MODE_ANNOTATION: &str = "kontiki.dev/pod-network-mode";
 /// The annotation with the MTU of a node's pods, in bytes.
 pub const MTU_ANNOTATION: &str = "kontiki.dev/pod-network-mtu";
+/// The annotation with the public key of a node in mode `wireguard`, in base64.
+pub const WIREGUARD_KEY_ANNOTATION: &str = "kontiki.dev/wireguard-public-key";
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
@@ -95,12 +99,14 @@ pub(crate) struct NetworkNode {
     pub(crate) pod_cidr: IpNet,
     /// Its internal address; `None` until its kubelet has reported it.
     pub(crate) address: Option<IpAddr>,
-    /// Its internal address in the family of VXLAN packets.
+    /// Its internal address in the family of tunnel packets.
     pub(crate) tunnel_address: Option<IpAddr>,
     /// Its mode; `None` until its agent has written the annotation.
     pub(crate) mode: Option<NetworkMode>,
     /// The MTU of its pods; `None` until its agent has written the annotation.
     pub(crate) mtu_bytes: Option<u32>,
+    /// Its public key; `None` unless its agent has written the annotation in mode `wireguard`.
+    pub(crate) wireguard_key: Option<WireGuardPublicKey>,
 }
 
 impl NodeView {
@@ -114,7 +120,7 @@ impl NodeView {
         let (own, others) = (&self.metadata.annotations, &other.metadata.annotations);
         (&self.spec, &self.status) == (&other.spec, &other.status)
             && self.metadata.creation_timestamp == other.metadata.creation_timestamp
-            && [MODE_ANNOTATION, MTU_ANNOTATION]
+            && [MODE_ANNOTATION, MTU_ANNOTATION, WIREGUARD_KEY_ANNOTATION]
                 .iter()
                 .all(|a| own.get(*a) == others.get(*a))
     }
@@ -135,7 +141,7 @@ impl NodeView {
         internal.find_map(|a| family.parse(&a.address))
     }
 
-    /// The node as part of the pod network of a family; `None` without a valid pod range. `tunnel` is the family of VXLAN packets.
+    /// The node as part of the pod network of a family; `None` without a valid pod range. `tunnel` is the family of tunnel packets.
     pub(crate) fn network_node(&self, family: IpFamily, tunnel: IpFamily) -> Option<NetworkNode> {
         let annotation = |name| self.metadata.annotations.get(name);
         Some(NetworkNode {
@@ -148,18 +154,29 @@ impl NodeView {
             mtu_bytes: annotation(MTU_ANNOTATION)
                 .and_then(|m| m.parse().ok())
                 .filter(|m| *m >= mtu_bytes_min(family)),
+            wireguard_key: annotation(WIREGUARD_KEY_ANNOTATION)
+                .and_then(|key| wireguard_key::parse_public(key)),
         })
     }
 
     /// The patch for the annotations of this node; `None` if they are up to date.
-    pub(crate) fn annotation_patch(&self, mode: NetworkMode, mtu_bytes: u32) -> Option<Value> {
+    pub(crate) fn annotation_patch(
+        &self,
+        mode: NetworkMode,
+        mtu_bytes: u32,
+        key: Option<WireGuardPublicKey>,
+    ) -> Option<Value> {
         let desired = [
-            (MODE_ANNOTATION, mode.to_string()),
-            (MTU_ANNOTATION, mtu_bytes.to_string()),
+            (MODE_ANNOTATION, Some(mode.to_string())),
+            (MTU_ANNOTATION, Some(mtu_bytes.to_string())),
+            (
+                WIREGUARD_KEY_ANNOTATION,
+                key.map(wireguard_key::format_public),
+            ),
         ];
-        let missing: BTreeMap<&str, String> = desired
+        let missing: BTreeMap<&str, Option<String>> = desired
             .into_iter()
-            .filter(|(name, value)| self.metadata.annotations.get(*name) != Some(value))
+            .filter(|(name, value)| self.metadata.annotations.get(*name) != value.as_ref())
             .collect();
         (!missing.is_empty()).then(|| json!({"metadata": {"annotations": missing}}))
     }
@@ -194,8 +211,11 @@ mod tests {
             (m.mode, m.mtu_bytes),
             (Some(NetworkMode::HostGw), Some(1500))
         );
-        assert_eq!(n.annotation_patch(NetworkMode::HostGw, 1500), None);
+        assert_eq!(n.annotation_patch(NetworkMode::HostGw, 1500, None), None);
         let patch = json!({"metadata": {"annotations": {MTU_ANNOTATION: "1450"}}});
-        assert_eq!(n.annotation_patch(NetworkMode::HostGw, 1450), Some(patch));
+        assert_eq!(
+            n.annotation_patch(NetworkMode::HostGw, 1450, None),
+            Some(patch)
+        );
     }
 }

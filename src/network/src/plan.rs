@@ -2,16 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use ipnet::IpNet;
 use kontiki_base::{HasIpFamily, IpFamily};
-use kontiki_host::{Mac, Route, RouteKind, RoutingRule, Vxlan};
+use kontiki_host::{Mac, Route, RouteKind, RoutingRule, Vxlan, WireGuardPublicKey};
 
 use crate::mode::{NetworkMode, Transport};
 use crate::node_view::NetworkNode;
 use crate::routing_state::{
-    NODES_TABLE, PROTOCOL, RULE_PRIORITY, RoutingState, VXLAN_LINK, VXLAN_PORT,
+    NODES_TABLE, PROTOCOL, RULE_PRIORITY, RoutingState, TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK,
 };
 use crate::underlay::Underlay;
 
@@ -28,7 +28,7 @@ pub(crate) struct LocalNode<'a> {
     /// The pod range of the cluster.
     pub(crate) cluster_cidr: IpNet,
     pub(crate) underlay: &'a Underlay,
-    /// The source of its VXLAN packets, which can be of the other family.
+    /// The source of its tunnel packets, which can be of the other family.
     pub(crate) tunnel_address: IpAddr,
     /// The addresses of the masters.
     pub(crate) masters: &'a BTreeSet<IpAddr>,
@@ -45,6 +45,8 @@ pub(crate) struct NetworkPlan {
     pub(crate) routing: RoutingState,
     /// Nodes that are reached without encapsulation. They have routes to the pods, so masquerading is not necessary.
     pub(crate) direct_nodes: BTreeSet<IpAddr>,
+    /// The addresses of nodes that are allowed IPs of a WireGuard peer.
+    encrypted_nodes: BTreeSet<IpAddr>,
     /// Nodes whose pods cannot be reached, by name.
     pub(crate) excluded: BTreeMap<String, ExclusionReason>,
 }
@@ -60,6 +62,10 @@ pub(crate) enum ExclusionReason {
     NoAddress,
     /// It has the address of this node.
     OwnAddress(IpAddr),
+    /// It has not published a valid WireGuard key yet.
+    NoKey,
+    /// It has the WireGuard key of an older node at another address.
+    DuplicateKey { other: String },
     /// The two nodes have no common transport.
     NoTransport {
         address: IpAddr,
@@ -80,6 +86,11 @@ impl fmt::Display for ExclusionReason {
                 "its pod range {range} overlaps that of node {other}, which was there before; delete the Node that is not needed"
             ),
             ExclusionReason::NoAddress => f.write_str("it has no address of this family yet"),
+            ExclusionReason::NoKey => f.write_str("it has no WireGuard key yet"),
+            ExclusionReason::DuplicateKey { other } => write!(
+                f,
+                "it has the WireGuard key of node {other}; delete the Node that is not needed, or remove the file wireguard.key from the copied machine"
+            ),
             ExclusionReason::OwnAddress(ip) => write!(
                 f,
                 "it has this node's address {ip}; if it is an earlier name of this machine, delete the Node"
@@ -135,7 +146,8 @@ fn next_hop(pods: IpNet, node: Mac) -> IpAddr {
     }
 }
 
-/// Excludes nodes whose pod range is outside of the cluster's, or overlaps with that of an older node. All nodes come to the same result.
+/// Excludes nodes whose pod range is outside of the cluster's, or whose range or WireGuard key belongs to an older node. Returns the others, the
+/// oldest first. All nodes come to the same result.
 fn exclude_conflicts<'a>(
     cluster: IpNet,
     nodes: &'a [NetworkNode],
@@ -144,10 +156,20 @@ fn exclude_conflicts<'a>(
     let mut by_age: Vec<&NetworkNode> = nodes.iter().collect();
     by_age.sort_by_key(|m| (&m.created, &m.name));
     let mut accepted: BTreeMap<IpAddr, &NetworkNode> = BTreeMap::new();
+    let mut key_owners: BTreeMap<WireGuardPublicKey, &NetworkNode> = BTreeMap::new();
     for m in by_age {
         let range = m.pod_cidr;
         if !cluster.contains(&range) {
             excluded.insert(m.name.clone(), ExclusionReason::Outside { range, cluster });
+            continue;
+        }
+        // A renamed machine has two Nodes with the same key and address, which are one peer.
+        let owner = m
+            .wireguard_key
+            .map(|key| *key_owners.entry(key).or_insert(m));
+        if let Some(owner) = owner.filter(|owner| owner.tunnel_address != m.tunnel_address) {
+            let other = owner.name.clone();
+            excluded.insert(m.name.clone(), ExclusionReason::DuplicateKey { other });
             continue;
         }
         // Accepted ranges do not overlap, so only the last one that starts before the end of this range can conflict.
@@ -160,7 +182,9 @@ fn exclude_conflicts<'a>(
             _ => drop(accepted.insert(range.network(), m)),
         }
     }
-    accepted.into_values().collect()
+    let mut accepted: Vec<&NetworkNode> = accepted.into_values().collect();
+    accepted.sort_by_key(|m| (&m.created, &m.name));
+    accepted
 }
 
 /// Computes the state for this node.
@@ -169,10 +193,10 @@ fn exclude_conflicts<'a>(
 /// This node itself is excluded.
 pub(crate) fn plan(
     local: &LocalNode<'_>,
-    nodes: &[NetworkNode],
+    all_nodes: &[NetworkNode],
 ) -> Result<NetworkPlan, ExclusionReason> {
     let mut excluded = BTreeMap::new();
-    let nodes = exclude_conflicts(local.cluster_cidr, nodes, &mut excluded);
+    let nodes = exclude_conflicts(local.cluster_cidr, all_nodes, &mut excluded);
     if let Some(reason) = excluded.remove(local.name) {
         return Err(reason);
     }
@@ -181,26 +205,33 @@ pub(crate) fn plan(
         vxlan: local.mode.has_vxlan().then(|| Vxlan {
             name: VXLAN_LINK.to_owned(),
             vni: VNI,
-            port: VXLAN_PORT,
+            port: TUNNEL_PORT,
             local: local.tunnel_address,
             mac: mac(local.tunnel_address),
             mtu_bytes: local.mtu_bytes,
         }),
         routing: RoutingState::default(),
         direct_nodes: BTreeSet::new(),
+        encrypted_nodes: BTreeSet::new(),
         excluded,
     };
     p.routing.add_route(unreachable_route(local.cluster_cidr));
-    if p.vxlan.is_some() {
+    if local.mode != NetworkMode::HostGw {
         p.routing.rules.push(RoutingRule {
             priority: RULE_PRIORITY,
             source: local.pod_cidr,
             table: NODES_TABLE,
         });
     }
-    for m in nodes.into_iter().filter(|m| m.name != local.name) {
+    // A newer Node with the address of an older one has replaced it, so WireGuard has to assign that address to the newer one.
+    for m in nodes.into_iter().rev().filter(|m| m.name != local.name) {
         if let Err(reason) = p.connect(local, node_ip, m) {
             p.excluded.insert(m.name.clone(), reason);
+        }
+    }
+    if local.mode == NetworkMode::WireGuard {
+        for node in all_nodes.iter().filter(|node| node.name != local.name) {
+            p.reject_unencrypted(local, node);
         }
     }
     Ok(p)
@@ -257,8 +288,67 @@ impl NetworkPlan {
                 }
             }
             Transport::Vxlan => self.encapsulate(&to_pods, address, tunnel_address, is_master),
+            Transport::WireGuard => {
+                let key = m.wireguard_key.ok_or(ExclusionReason::NoKey)?;
+                let endpoint = SocketAddr::new(tunnel_address, TUNNEL_PORT);
+                // An allowed IP in the pod range would let the peer use the address of another node's pod.
+                let node = Some(address).filter(|ip| !local.cluster_cidr.contains(ip));
+                self.encrypt(to_pods, key, endpoint, node, is_master);
+            }
         }
         Ok(())
+    }
+
+    /// Adds a WireGuard peer with the routes to its pods and to its address `node`.
+    fn encrypt(
+        &mut self,
+        to_pods: Route,
+        key: WireGuardPublicKey,
+        endpoint: SocketAddr,
+        node: Option<IpAddr>,
+        is_master: bool,
+    ) {
+        let to_pods = Route {
+            link: WIREGUARD_LINK.to_owned(),
+            ..to_pods
+        };
+        // The kernel assigns an allowed IP to one peer only.
+        let node = node
+            .filter(|ip| self.encrypted_nodes.insert(*ip))
+            .map(IpNet::from);
+        let peer = self.routing.peers.entry(key).or_default();
+        peer.endpoint = Some(endpoint);
+        peer.allowed_ips.insert(to_pods.destination);
+        peer.allowed_ips.extend(node);
+        if let Some(destination) = node.filter(|_| !is_master) {
+            self.routing.add_route(Route {
+                destination,
+                table: NODES_TABLE,
+                ..to_pods.clone()
+            });
+        }
+        self.routing.add_route(to_pods);
+    }
+
+    /// Rejects packets from pods to the address of a worker without a tunnel, which would otherwise be sent unencrypted.
+    fn reject_unencrypted(&mut self, local: &LocalNode<'_>, node: &NetworkNode) {
+        let is_master = node
+            .tunnel_address
+            .is_some_and(|ip| local.masters.contains(&ip));
+        let Some(address) = node
+            .address
+            .filter(|ip| !is_master && !local.cluster_cidr.contains(ip))
+        else {
+            return;
+        };
+        let route = Route {
+            table: NODES_TABLE,
+            ..unreachable_route(address.into())
+        };
+        self.routing
+            .routes
+            .entry((NODES_TABLE, route.destination))
+            .or_insert(route);
     }
 
     fn encapsulate(

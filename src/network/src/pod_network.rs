@@ -7,7 +7,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use kontiki_api::catalogue::known;
 use kontiki_base::{Backoff, DualStack, HasIpFamily, IpFamily, SystemClock, Tasks, chain};
-use kontiki_host::{HostNetwork, Links, Route, RouteKind, nft};
+use kontiki_host::{HostNetwork, WireGuard, WireGuardPrivateKey, WireGuardPublicKey, nft};
 use kontiki_reconcile::events::ObjectRef;
 use kontiki_reconcile::{Api, Client, Event, EventRecorder, Informer, PatchKind, Selection};
 use tokio::sync::{Notify, watch};
@@ -15,12 +15,13 @@ use tokio::sync::{Notify, watch};
 use crate::cni::{self, CniConfig};
 use crate::config::{NetworkConfig, NetworkFamily};
 use crate::error::NetworkError;
-
+use crate::links::Tunnel;
 use crate::node_view::{MasterEndpoints, NetworkNode, NodeView};
 use crate::plan::{self, ExclusionReason, LocalNode, NetworkPlan};
-use crate::routing_state::{self, PROTOCOL, RoutingState, VXLAN_LINK};
+use crate::preflight::{check_range, find_underlays, load_private_key};
+use crate::routing_state::{self, PROTOCOL, RoutingState, TUNNEL_PORT, VXLAN_LINK, WIREGUARD_LINK};
 use crate::underlay::Underlay;
-use crate::{links, masquerade};
+use crate::{links, masquerade, wireguard_key};
 
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(500);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
@@ -62,6 +63,7 @@ impl PodNetwork {
                 check_range(family.cluster_cidr, &config.bridge, &routes)?;
             }
         }
+        let private_key = load_private_key(&config, host).await?;
 
         let (nodes, changed) = (Informer::<NodeView>::default(), Arc::new(Notify::new()));
         let notify = changed.clone();
@@ -89,6 +91,7 @@ impl PodNetwork {
         tasks.spawn_restarting("pod-network", move || {
             let reconciler = Reconciler {
                 config: config.clone(),
+                private_key: private_key.clone(),
                 host: host.clone(),
                 client: client.clone(),
                 recorder: recorder.clone(),
@@ -121,48 +124,13 @@ impl PodNetwork {
     }
 }
 
-/// The underlay of each family, and the MTU of pods that all of them allow.
-async fn find_underlays(
-    c: &NetworkConfig,
-    links: &dyn Links,
-) -> Result<(Vec<Underlay>, u32), NetworkError> {
-    let tunnel = c.families.primary().family();
-    let (mut underlays, mut mtu_bytes) = (Vec::new(), u32::MAX);
-    for family in c.families {
-        let underlay = Underlay::find(links, family.node_ip).await?;
-        mtu_bytes = mtu_bytes.min(underlay.pod_mtu_bytes(c.mode, tunnel, c.mtu_bytes)?);
-        underlays.push(underlay);
-    }
-    for underlay in &underlays {
-        // The link of one family can be too small for the minimum of the other.
-        underlay.pod_mtu_bytes(c.mode, tunnel, Some(mtu_bytes))?;
-    }
-    Ok((underlays, mtu_bytes))
-}
-
-/// Checks that no other program has routes in the pod range.
-fn check_range(cluster: IpNet, bridge: &str, routes: &[Route]) -> Result<(), NetworkError> {
-    let foreign = routes.iter().find(|r| {
-        r.kind == RouteKind::Unicast
-            && r.protocol != PROTOCOL
-            && cluster.contains(&r.destination)
-            && ![bridge, VXLAN_LINK].contains(&&*r.link)
-    });
-    match foreign {
-        None => Ok(()),
-        Some(r) => Err(NetworkError::RangeInUse {
-            route: r.destination,
-            link: r.link.clone(),
-            cluster,
-        }),
-    }
-}
-
 /// Nodes whose pods cannot be reached, by name and family.
 type ExcludedNodes = BTreeMap<(String, IpFamily), ExclusionReason>;
 
 struct Reconciler {
     config: NetworkConfig,
+    /// The WireGuard key of the node; `None` in other modes.
+    private_key: Option<WireGuardPrivateKey>,
     host: HostNetwork,
     client: Client,
     recorder: EventRecorder,
@@ -273,8 +241,18 @@ impl Reconciler {
             ));
         }
 
-        let vxlan = plans.first().and_then(|(.., plan)| plan.vxlan.as_ref());
-        links::set_up(&self.host, &c.bridge, vxlan, pod_cidr, &underlays).await?;
+        let vxlan = plans.first().and_then(|(.., plan)| plan.vxlan.clone());
+        let wireguard = self.private_key.clone().map(|private_key| WireGuard {
+            name: WIREGUARD_LINK.to_owned(),
+            private_key,
+            port: TUNNEL_PORT,
+            mtu_bytes,
+        });
+        let tunnel = vxlan
+            .map(Tunnel::Vxlan)
+            .or(wireguard.map(Tunnel::WireGuard));
+        let public_key =
+            links::set_up(&self.host, &c.bridge, tunnel.as_ref(), pod_cidr, &underlays).await?;
         let (mut routing, mut excluded) = (RoutingState::default(), ExcludedNodes::new());
         for family in c.families {
             routing.add_route(plan::unreachable_route(family.cluster_cidr));
@@ -299,7 +277,7 @@ impl Reconciler {
         if let Err(e) = &connected {
             tracing::warn!(error = chain(e), "not all nodes can be reached");
         }
-        let annotated = self.annotate_node(&node, mtu_bytes).await;
+        let annotated = self.annotate_node(&node, mtu_bytes, public_key).await;
         Ok(connected.is_ok() && annotated)
     }
 
@@ -348,17 +326,23 @@ impl Reconciler {
 
     fn log_excluded(&mut self, excluded: ExcludedNodes) {
         for (key @ (node, family), reason) in &excluded {
-            // New nodes have no address for a moment.
-            if self.excluded.get(key) != Some(reason) && *reason != ExclusionReason::NoAddress {
+            // New nodes have neither address nor key for a moment.
+            let is_new = matches!(reason, ExclusionReason::NoAddress | ExclusionReason::NoKey);
+            if self.excluded.get(key) != Some(reason) && !is_new {
                 tracing::warn!(node, %family, %reason, "the pods of a node cannot be reached");
             }
         }
         self.excluded = excluded;
     }
 
-    /// Publishes mode and MTU of this node as annotations. Returns false on failure.
-    async fn annotate_node(&self, node: &NodeView, mtu_bytes: u32) -> bool {
-        let Some(patch) = node.annotation_patch(self.config.mode, mtu_bytes) else {
+    /// Publishes mode, MTU and public key of this node as annotations. Returns false on failure.
+    async fn annotate_node(
+        &self,
+        node: &NodeView,
+        mtu_bytes: u32,
+        key: Option<WireGuardPublicKey>,
+    ) -> bool {
+        let Some(patch) = node.annotation_patch(self.config.mode, mtu_bytes, key) else {
             return true;
         };
         let name = ("", &*self.config.node_name);
@@ -383,12 +367,15 @@ pub async fn cleanup(config: &NetworkConfig, host: &HostNetwork) -> Result<(), N
     let families = config.families.families();
     let entries = routing_state::reconcile(host, families, &RoutingState::default()).await;
     let vxlan = host.links.remove_link(VXLAN_LINK).await;
+    let wireguard = host.links.remove_link(WIREGUARD_LINK).await;
+    let key = wireguard_key::remove(&config.wireguard_key_file);
     let bridge = host.links.remove_link(&config.bridge).await;
     for family in families {
         host.nft
             .delete_tables(&[&nft::table(family, masquerade::TABLE)])
             .await?;
     }
-    entries.and(vxlan).and(bridge)?;
+    entries.and(vxlan).and(wireguard).and(bridge)?;
+    key.map_err(|e| NetworkError::WireGuardKey(config.wireguard_key_file.clone(), e))?;
     Ok(files?)
 }

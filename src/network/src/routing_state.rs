@@ -1,16 +1,20 @@
-//! The routes, rules, neighbours and VXLAN forwarding entries of the pod network in the kernel.
+//! The routes, rules, neighbours, VXLAN forwarding entries and WireGuard peers of the pod network in the kernel.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use ipnet::IpNet;
 use kontiki_base::{DualStack, IpFamily, chain};
-use kontiki_host::{HostNetwork, LinkError, Mac, Route, RoutingRule};
+use kontiki_host::{
+    HostNetwork, LinkError, Mac, Route, RoutingRule, WireGuardPeer, WireGuardPublicKey,
+};
 
 /// The VXLAN link to other nodes.
 pub const VXLAN_LINK: &str = "kontiki-vxlan";
-/// The UDP port of VXLAN. Other pod networks, Docker and hypervisors use the usual ones.
-pub const VXLAN_PORT: u16 = 8473;
+/// The WireGuard link to other nodes.
+pub const WIREGUARD_LINK: &str = "kontiki-wg";
+/// The UDP port of VXLAN or WireGuard; a node never has both. Other pod networks, VPNs, Docker and hypervisors use the usual ports.
+pub const TUNNEL_PORT: u16 = 8473;
 /// The protocol number of Kontiki's routes, which `ip route` shows as `proto`.
 pub(crate) const PROTOCOL: u8 = 107;
 /// The routing table for packets from pods to the addresses of nodes.
@@ -28,6 +32,8 @@ pub(crate) struct RoutingState {
     pub(crate) fdb: BTreeMap<Mac, IpAddr>,
     /// The MAC addresses of next hops on the VXLAN link.
     pub(crate) neighbours: BTreeMap<IpAddr, Mac>,
+    /// The peers of the WireGuard link.
+    pub(crate) peers: BTreeMap<WireGuardPublicKey, WireGuardPeer>,
 }
 
 /// A change of one entry.
@@ -35,12 +41,14 @@ pub(crate) struct RoutingState {
 pub(crate) enum RoutingChange {
     SetFdbEntry(Mac, IpAddr),
     AddNeighbour(IpAddr, Mac),
+    SetPeer(WireGuardPublicKey, WireGuardPeer),
     SetRoute(Route),
     AddRule(RoutingRule),
     RemoveRule(RoutingRule),
     RemoveRoute(Route),
     RemoveNeighbour(IpAddr),
     RemoveFdbEntry(Mac),
+    RemovePeer(WireGuardPublicKey),
 }
 
 fn missing<K: Ord + Copy, V: PartialEq + Clone>(
@@ -67,6 +75,11 @@ impl RoutingState {
         self.rules.extend(other.rules);
         self.fdb.extend(other.fdb);
         self.neighbours.extend(other.neighbours);
+        for (key, peer) in other.peers {
+            let merged = self.peers.entry(key).or_default();
+            merged.endpoint = peer.endpoint;
+            merged.allowed_ips.extend(peer.allowed_ips);
+        }
     }
 
     /// Reads the current state of these families from the kernel.
@@ -76,6 +89,7 @@ impl RoutingState {
     ) -> Result<RoutingState, LinkError> {
         let mut t = RoutingState {
             fdb: host.vxlans.forwarding(VXLAN_LINK).await?,
+            peers: host.wireguards.peers(WIREGUARD_LINK).await?,
             ..RoutingState::default()
         };
         for family in families {
@@ -92,7 +106,7 @@ impl RoutingState {
         Ok(t)
     }
 
-    /// The changes to the desired state. Neighbour and FDB entries are added before the routes that use them, and removed after them.
+    /// The changes to the desired state. Neighbours, FDB entries and peers are added before the routes that use them, and removed after them.
     pub(crate) fn changes_to(&self, desired: &RoutingState) -> Vec<RoutingChange> {
         let mut changes = Vec::new();
         let forward = missing(&desired.fdb, &self.fdb);
@@ -107,6 +121,8 @@ impl RoutingState {
                 .into_iter()
                 .map(|(ip, mac)| RoutingChange::AddNeighbour(ip, mac)),
         );
+        let peers = missing(&desired.peers, &self.peers).into_iter();
+        changes.extend(peers.map(|(key, peer)| RoutingChange::SetPeer(key, peer)));
         let routes = missing(&desired.routes, &self.routes);
         changes.extend(routes.into_iter().map(|(_, r)| RoutingChange::SetRoute(r)));
         let new = desired.rules.iter().filter(|r| !self.rules.contains(r));
@@ -122,6 +138,8 @@ impl RoutingState {
         changes.extend(old.into_iter().map(RoutingChange::RemoveNeighbour));
         let old = left_over(&self.fdb, &desired.fdb);
         changes.extend(old.into_iter().map(RoutingChange::RemoveFdbEntry));
+        let old = left_over(&self.peers, &desired.peers);
+        changes.extend(old.into_iter().map(RoutingChange::RemovePeer));
         changes
     }
 }
@@ -141,6 +159,12 @@ async fn apply(host: &HostNetwork, change: &RoutingChange) -> Result<(), LinkErr
         RoutingChange::RemoveRoute(r) => links.remove_route(r).await,
         RoutingChange::RemoveNeighbour(ip) => vxlans.remove_neighbour(VXLAN_LINK, *ip).await,
         RoutingChange::RemoveFdbEntry(mac) => vxlans.remove_forwarding(VXLAN_LINK, *mac).await,
+        RoutingChange::SetPeer(key, peer) => {
+            host.wireguards
+                .ensure_peer(WIREGUARD_LINK, *key, peer)
+                .await
+        }
+        RoutingChange::RemovePeer(key) => host.wireguards.remove_peer(WIREGUARD_LINK, *key).await,
     }
 }
 
@@ -173,7 +197,7 @@ pub(crate) async fn reconcile(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::tests::{cluster, routing};
+    use crate::plan::tests::{cluster, routing, wireguard_routing};
 
     /// Whether the route has its neighbour and FDB entry.
     fn is_complete(t: &RoutingState, r: &Route) -> bool {
@@ -194,6 +218,8 @@ mod tests {
             RoutingChange::RemoveRoute(r) => drop(t.routes.remove(&(r.table, r.destination))),
             RoutingChange::RemoveNeighbour(ip) => drop(t.neighbours.remove(&ip)),
             RoutingChange::RemoveFdbEntry(mac) => drop(t.fdb.remove(&mac)),
+            RoutingChange::SetPeer(key, peer) => drop(t.peers.insert(key, peer)),
+            RoutingChange::RemovePeer(key) => drop(t.peers.remove(&key)),
         }
     }
 
@@ -203,6 +229,7 @@ mod tests {
             RoutingState::default(),
             routing(&cluster(4)),
             routing(&cluster(2)),
+            wireguard_routing(3),
             routing(&{
                 let mut moved = cluster(4);
                 moved[2].address = Some([203, 0, 113, 77].into());

@@ -9,11 +9,18 @@ use kontiki_host::Links;
 use crate::error::NetworkError;
 use crate::mode::NetworkMode;
 
-/// The overhead of VXLAN: the IP header, UDP 8, VXLAN 8 and inner Ethernet header 14 bytes.
-fn vxlan_overhead_bytes(tunnel: IpFamily) -> u32 {
-    match tunnel {
-        IpFamily::V4 => 50,
-        IpFamily::V6 => 70,
+/// The bytes that a mode adds to each packet.
+fn overhead_bytes(mode: NetworkMode, tunnel: IpFamily) -> u32 {
+    let ip_and_udp = match tunnel {
+        IpFamily::V4 => 28,
+        IpFamily::V6 => 48,
+    };
+    match mode {
+        // The VXLAN header has 8 bytes, the inner Ethernet header 14.
+        NetworkMode::Vxlan | NetworkMode::VxlanCrossSubnet => ip_and_udp + 22,
+        // The WireGuard header and the authentication tag have 16 bytes each.
+        NetworkMode::WireGuard => ip_and_udp + 32,
+        NetworkMode::HostGw => 0,
     }
 }
 
@@ -65,7 +72,7 @@ impl Underlay {
         self.link != LOOPBACK && self.address.contains(&machine)
     }
 
-    /// The MTU for pods: the requested one, or the largest that the link allows. `tunnel` is the family of VXLAN packets.
+    /// The MTU for pods: the requested one, or the largest that the link allows. `tunnel` is the family of tunnel packets.
     ///
     /// # Errors
     /// The requested MTU is out of range.
@@ -75,12 +82,7 @@ impl Underlay {
         tunnel: IpFamily,
         requested: Option<u32>,
     ) -> Result<u32, NetworkError> {
-        let overhead_bytes = if mode.has_vxlan() {
-            vxlan_overhead_bytes(tunnel)
-        } else {
-            0
-        };
-        let mtu_max = self.mtu_bytes.saturating_sub(overhead_bytes);
+        let mtu_max = self.mtu_bytes.saturating_sub(overhead_bytes(mode, tunnel));
         let mtu = requested.unwrap_or(mtu_max);
         let mtu_min = mtu_bytes_min(self.address.family());
         if (mtu_min..=mtu_max).contains(&mtu) {
@@ -118,6 +120,7 @@ mod tests {
                 .ok()
         };
         assert_eq!(size(1500, NetworkMode::Vxlan, None), Some(1450));
+        assert_eq!(size(1500, NetworkMode::WireGuard, None), Some(1440));
         assert_eq!(size(9000, NetworkMode::HostGw, None), Some(9000));
         assert_eq!(
             size(1500, NetworkMode::VxlanCrossSubnet, Some(1400)),

@@ -1,5 +1,5 @@
-//! Runs tests that need a kernel with IPVS in a virtual machine: those of `ipvs-rs`, and the network tests of the service proxy. Those
-//! of project quotas run there, too.
+//! Runs tests that need a kernel with IPVS in a virtual machine: those of `ipvs-rs`, and the network tests of the service proxy. The
+//! tests of WireGuard and of project quotas run there, too.
 
 use std::time::Duration;
 
@@ -37,6 +37,21 @@ mod long {
     #[test]
     fn all_tests_of_the_proxy_pass_with_ipvs() -> anyhow::Result<()> {
         machine().run_suites(&[(suite(PROXY)?, &[])])
+    }
+
+    #[test]
+    fn the_pod_network_works_with_wireguard() -> anyhow::Result<()> {
+        let plugins = ["bridge", "host-local", "loopback", "portmap"]
+            .map(|name| format!("/usr/lib/cni/{name}"));
+        let vm = plugins
+            .iter()
+            .fold(Vm::new(TIMEOUT), |vm, path| vm.with_file(path, path));
+        vm.with_programs(&["ip", "nft", "nsenter"])
+            .with_env("KONTIKI_TEST_HAS_WIREGUARD", "1")
+            .run_suites(&[(
+                suite("src/network/tests/pod_network/main.rs")?,
+                &["wireguard::"],
+            )])
     }
 
     #[test]

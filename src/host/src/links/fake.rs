@@ -9,7 +9,10 @@ use ipnet::IpNet;
 use kontiki_base::{HasIpFamily, IpFamily};
 use parking_lot::Mutex;
 
-use super::{Link, LinkError, Links, Mac, Route, RoutingRule, Vxlan, Vxlans};
+use super::{
+    Link, LinkError, Links, Mac, Route, RoutingRule, Vxlan, Vxlans, WireGuard, WireGuardPeer,
+    WireGuardPublicKey, WireGuards,
+};
 
 /// The default MTU of Ethernet.
 const MTU_BYTES: u32 = 1500;
@@ -23,6 +26,7 @@ struct FakeLinksState {
     vxlans: BTreeMap<String, Vxlan>,
     forwarding: BTreeMap<(String, Mac), IpAddr>,
     neighbours: BTreeMap<(String, IpAddr), Mac>,
+    peers: BTreeMap<(String, WireGuardPublicKey), WireGuardPeer>,
 }
 
 impl FakeLinksState {
@@ -81,6 +85,7 @@ impl Links for FakeLinks {
         s.vxlans.remove(name);
         s.forwarding.retain(|(link, _), _| link != name);
         s.neighbours.retain(|(link, _), _| link != name);
+        s.peers.retain(|(link, _), _| link != name);
         Ok(())
     }
 
@@ -218,6 +223,47 @@ impl Vxlans for FakeLinks {
     async fn remove_neighbour(&self, link: &str, address: IpAddr) -> Result<(), LinkError> {
         let key = (link.to_owned(), address);
         self.0.lock().neighbours.remove(&key);
+        Ok(())
+    }
+}
+
+#[async_trait]
+impl WireGuards for FakeLinks {
+    async fn has_wireguard(&self) -> Result<bool, LinkError> {
+        Ok(true)
+    }
+
+    /// The fake derives the public key by inverting the bits of the private key.
+    async fn ensure_wireguard(&self, link: &WireGuard) -> Result<WireGuardPublicKey, LinkError> {
+        self.0.lock().add_link(&link.name, link.mtu_bytes);
+        Ok(WireGuardPublicKey(link.private_key.bytes().map(|b| !b)))
+    }
+
+    async fn peers(
+        &self,
+        link: &str,
+    ) -> Result<BTreeMap<WireGuardPublicKey, WireGuardPeer>, LinkError> {
+        let state = self.0.lock();
+        let peers = state.peers.iter().filter(|((name, _), _)| name == link);
+        Ok(peers.map(|((_, key), peer)| (*key, peer.clone())).collect())
+    }
+
+    async fn ensure_peer(
+        &self,
+        link: &str,
+        key: WireGuardPublicKey,
+        peer: &WireGuardPeer,
+    ) -> Result<(), LinkError> {
+        self.check_exists(link)?;
+        self.0
+            .lock()
+            .peers
+            .insert((link.to_owned(), key), peer.clone());
+        Ok(())
+    }
+
+    async fn remove_peer(&self, link: &str, key: WireGuardPublicKey) -> Result<(), LinkError> {
+        self.0.lock().peers.remove(&(link.to_owned(), key));
         Ok(())
     }
 }

@@ -19,6 +19,7 @@ use super::{Link, LinkError, Links, Route, RoutingRule};
 mod addresses;
 mod routes;
 mod vxlan;
+mod wireguard;
 
 const ENOENT: i32 = 2;
 const ESRCH: i32 = 3;

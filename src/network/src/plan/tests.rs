@@ -17,6 +17,7 @@ pub(crate) fn cluster(count: u8) -> Vec<NetworkNode> {
         tunnel_address: Some(address(n)),
         mode: None,
         mtu_bytes: None,
+        wireguard_key: None,
     };
     (1..=count).map(node).collect()
 }
@@ -185,4 +186,107 @@ fn ipv6_addresses_of_nodes_have_different_mac_addresses() {
         mac("2001:db8::1".parse().expect("valid")).to_string(),
         "0e:b7:a3:47:6d:75"
     );
+}
+
+/// Nodes as in [`cluster`] that have published WireGuard keys.
+fn wireguard_cluster(count: u8) -> Vec<NetworkNode> {
+    let mut nodes = cluster(count);
+    for (node, number) in nodes.iter_mut().zip(1..) {
+        node.mode = Some(NetworkMode::WireGuard);
+        node.wireguard_key = Some(WireGuardPublicKey([number; 32]));
+    }
+    nodes
+}
+
+/// The routing state of the first of `count` nodes with WireGuard.
+pub(crate) fn wireguard_routing(count: u8) -> RoutingState {
+    let planned = plan_in(NetworkMode::WireGuard, &wireguard_cluster(count));
+    planned.expect("there is no conflict").routing
+}
+
+/// Each peer with the first byte of its key, its endpoint and its allowed IPs.
+fn peers(plan: &NetworkPlan) -> Vec<String> {
+    let peers = plan.routing.peers.iter();
+    peers
+        .map(|(key, peer)| {
+            format!(
+                "{} {} {:?}",
+                key.0[0],
+                peer.endpoint.expect("planned"),
+                peer.allowed_ips
+            )
+        })
+        .collect()
+}
+
+fn routes_to_nodes(plan: &NetworkPlan) -> Vec<String> {
+    let routes = plan
+        .routing
+        .routes
+        .values()
+        .filter(|r| r.table == NODES_TABLE);
+    routes
+        .map(|r| format!("{} {:?}", r.destination, r.kind))
+        .collect()
+}
+
+#[test]
+fn wireguard_peers_are_allowed_their_pods_and_their_own_address() {
+    let master = IpAddr::from([192, 0, 2, 3]);
+    let plan = plan_with(NetworkMode::WireGuard, &wireguard_cluster(3), &[master])
+        .expect("there is no conflict");
+    let expected = [
+        "2 198.51.100.2:8473 {10.244.2.0/24, 198.51.100.2/32}",
+        "3 192.0.2.3:8473 {10.244.3.0/24, 192.0.2.3/32}",
+    ];
+    assert_eq!(peers(&plan), expected);
+    assert_eq!(
+        main_routes(&plan),
+        [
+            "10.244.0.0/16",
+            "10.244.2.0/24 kontiki-wg",
+            "10.244.3.0/24 kontiki-wg"
+        ]
+    );
+    assert_eq!(routes_to_nodes(&plan), ["198.51.100.2/32 Unicast"]);
+    assert_eq!((plan.vxlan, plan.routing.rules.len()), (None, 1));
+}
+
+#[test]
+fn nodes_without_wireguard_are_unreachable_from_pods() {
+    let mut nodes = wireguard_cluster(3);
+    (nodes[1].mode, nodes[1].wireguard_key) = (Some(NetworkMode::Vxlan), None);
+    (nodes[2].mode, nodes[2].wireguard_key) = (None, None);
+    let plan = plan_in(NetworkMode::WireGuard, &nodes).expect("there is no conflict");
+    assert!(matches!(
+        plan.excluded["n2"],
+        ExclusionReason::NoTransport { .. }
+    ));
+    assert_eq!(plan.excluded["n3"], ExclusionReason::NoKey);
+    assert_eq!(main_routes(&plan), ["10.244.0.0/16"]);
+    assert_eq!(
+        routes_to_nodes(&plan),
+        ["192.0.2.3/32 Unreachable", "198.51.100.2/32 Unreachable"]
+    );
+}
+
+#[test]
+fn keys_and_addresses_belong_to_one_peer() {
+    let mut nodes = wireguard_cluster(6);
+    // n3 is a copy of the machine n2, n5 has replaced the machine n4, and n6 claims the address of a pod.
+    nodes[2].wireguard_key = nodes[1].wireguard_key;
+    (nodes[4].address, nodes[4].tunnel_address) = (nodes[3].address, nodes[3].tunnel_address);
+    nodes[5].address = Some([10, 244, 2, 7].into());
+    let plan = plan_in(NetworkMode::WireGuard, &nodes).expect("there is no conflict");
+    assert_eq!(
+        plan.excluded["n3"],
+        ExclusionReason::DuplicateKey { other: "n2".into() }
+    );
+    let expected = [
+        "2 198.51.100.2:8473 {10.244.2.0/24, 198.51.100.2/32}",
+        "4 198.51.100.4:8473 {10.244.4.0/24}",
+        "5 198.51.100.4:8473 {10.244.5.0/24, 198.51.100.4/32}",
+        "6 198.51.100.6:8473 {10.244.6.0/24}",
+    ];
+    assert_eq!(peers(&plan), expected);
 }

@@ -32,7 +32,7 @@ fn pod_range(family: IpFamily, node: u8) -> ipnet::IpNet {
 }
 
 /// Runs the agents with each of these configurations in turn. With the last one they get pods, which reach each other and the nodes.
-fn check(configurations: &[(&str, NetworkMode)]) {
+pub(crate) fn check(configurations: &[(&str, NetworkMode)]) {
     let (dir, api) = (
         tempfile::tempdir().expect("a directory"),
         FakeApi::default(),

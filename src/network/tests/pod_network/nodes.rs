@@ -1,5 +1,7 @@
 //! Several nodes: two on one link, the third behind a router without routes to pods.
 
+mod wireguard;
+
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket};
 use std::process::{Command, Stdio};
@@ -12,7 +14,7 @@ use kontiki_base::Tasks;
 use kontiki_host::HostNetwork;
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_network::node_view::MTU_ANNOTATION;
-use kontiki_network::{NetworkConfig, NetworkMode, VXLAN_LINK, cleanup};
+use kontiki_network::{NetworkConfig, NetworkMode, VXLAN_LINK, WIREGUARD_LINK, cleanup};
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::Value;
 
@@ -108,6 +110,12 @@ impl TestCluster {
             router,
             _dir: dir,
         };
+        if mode == NetworkMode::WireGuard {
+            // Routes to a node exist only after it has published its key.
+            for node in &cluster.nodes[1..] {
+                run_agent(&node.ns, &node.config, &cluster.api, || true);
+            }
+        }
         for m in &cluster.nodes {
             cluster.run_agent(m);
             plugins(&m.config, &m.ns, &m.pod, "ADD", &Value::Null);
@@ -120,9 +128,9 @@ impl TestCluster {
         let others = self.nodes.len() - 1;
         run_agent(&m.ns, &m.config, &self.api, || {
             let routes = m.ns.ip("route show proto 107");
-            let to_nodes = routes
-                .lines()
-                .filter(|l| l.starts_with("10.244.") && l.contains(" via "));
+            let to_nodes = routes.lines().filter(|l| {
+                l.starts_with("10.244.") && (l.contains(" via ") || l.contains(WIREGUARD_LINK))
+            });
             to_nodes.count() == others
         });
     }
@@ -183,7 +191,7 @@ fn check_connectivity(c: &TestCluster, mtu_bytes: usize) {
             );
             let node = seen_from(&from.ns, &format!("{pod}:7000"), &to.pod);
             assert!(
-                [from.address, from.vxlan_address()]
+                [from.address, from.tunnel_address()]
                     .map(|a| a.to_string())
                     .contains(&node)
             );
@@ -201,9 +209,11 @@ fn check_connectivity(c: &TestCluster, mtu_bytes: usize) {
 
 impl TestNode {
     /// The source address of the node's own packets to remote pods.
-    fn vxlan_address(&self) -> Ipv4Addr {
+    fn tunnel_address(&self) -> Ipv4Addr {
         let all = self.ns.ip("-o -4 addr show");
-        let line = all.lines().find(|l| l.contains(VXLAN_LINK));
+        let line = all
+            .lines()
+            .find(|l| l.contains(VXLAN_LINK) || l.contains(WIREGUARD_LINK));
         let address =
             line.and_then(|l| l.split_whitespace().nth(3)?.split('/').next()?.parse().ok());
         address.unwrap_or(self.address)

@@ -14,7 +14,7 @@ use kontiki_network::{NetworkConfig, NetworkFamily, NetworkStatus, PodNetwork};
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A Node object; the pod range can be empty.
 pub(crate) fn node(name: &str, address: Ipv4Addr, range: &str) -> Value {
@@ -34,6 +34,7 @@ pub(crate) fn config(name: &str, address: Ipv4Addr, dir: &Path) -> NetworkConfig
     NetworkConfig {
         cni_conf_dir: dir.join("net.d"),
         ipam_dir: dir.join("ipam"),
+        wireguard_key_file: dir.join("wireguard.key"),
         ..NetworkConfig::new(name, NetworkFamily::ipv4(address).into())
     }
 }

@@ -1,0 +1,69 @@
+//! Checks that the configuration fits the machine. Reads links and routes, and creates the file of the WireGuard key.
+
+use ipnet::IpNet;
+use kontiki_base::HasIpFamily;
+use kontiki_host::{HostNetwork, Links, Route, RouteKind, WireGuardPrivateKey};
+
+use crate::config::NetworkConfig;
+use crate::error::NetworkError;
+use crate::mode::NetworkMode;
+use crate::routing_state::{PROTOCOL, VXLAN_LINK, WIREGUARD_LINK};
+use crate::underlay::Underlay;
+use crate::wireguard_key;
+
+/// The WireGuard key of the node; `None` in other modes.
+pub(crate) async fn load_private_key(
+    config: &NetworkConfig,
+    host: &HostNetwork,
+) -> Result<Option<WireGuardPrivateKey>, NetworkError> {
+    if config.mode != NetworkMode::WireGuard {
+        return Ok(None);
+    }
+    if !host.wireguards.has_wireguard().await? {
+        return Err(NetworkError::NoWireGuard);
+    }
+    let path = &config.wireguard_key_file;
+    let key = wireguard_key::load_or_create(path).map(Some);
+    key.map_err(|e| NetworkError::WireGuardKey(path.clone(), e))
+}
+
+/// The underlay of each family, and the MTU of pods that all of them allow.
+pub(crate) async fn find_underlays(
+    c: &NetworkConfig,
+    links: &dyn Links,
+) -> Result<(Vec<Underlay>, u32), NetworkError> {
+    let tunnel = c.families.primary().family();
+    let (mut underlays, mut mtu_bytes) = (Vec::new(), u32::MAX);
+    for family in c.families {
+        let underlay = Underlay::find(links, family.node_ip).await?;
+        mtu_bytes = mtu_bytes.min(underlay.pod_mtu_bytes(c.mode, tunnel, c.mtu_bytes)?);
+        underlays.push(underlay);
+    }
+    for underlay in &underlays {
+        // The link of one family can be too small for the minimum of the other.
+        underlay.pod_mtu_bytes(c.mode, tunnel, Some(mtu_bytes))?;
+    }
+    Ok((underlays, mtu_bytes))
+}
+
+/// Checks that no other program has routes in the pod range.
+pub(crate) fn check_range(
+    cluster: IpNet,
+    bridge: &str,
+    routes: &[Route],
+) -> Result<(), NetworkError> {
+    let foreign = routes.iter().find(|r| {
+        r.kind == RouteKind::Unicast
+            && r.protocol != PROTOCOL
+            && cluster.contains(&r.destination)
+            && ![bridge, VXLAN_LINK, WIREGUARD_LINK].contains(&&*r.link)
+    });
+    match foreign {
+        None => Ok(()),
+        Some(r) => Err(NetworkError::RangeInUse {
+            route: r.destination,
+            link: r.link.clone(),
+            cluster,
+        }),
+    }
+}

@@ -1,0 +1,104 @@
+//! The mode `wireguard`. On a kernel without WireGuard these tests check the refusal; `tests/vm` runs them on a kernel that has it.
+
+use std::net::TcpStream;
+
+use kontiki_api::catalogue::known;
+use kontiki_base::{Tasks, chain};
+use kontiki_host::HostNetwork;
+use kontiki_host::testing::NetworkNamespace;
+use kontiki_network::node_view::WIREGUARD_KEY_ANNOTATION;
+use kontiki_network::{NetworkConfig, NetworkMode, PodNetwork, VXLAN_LINK, WIREGUARD_LINK};
+use kontiki_reconcile::fake::FakeApi;
+
+use super::{TestCluster, check_connectivity};
+use crate::ipv6;
+use crate::support::{TIMEOUT, config, run_agent, seen_from};
+
+/// Counts the packets that leave a node and are not of the tunnel.
+const CLEARTEXT_RULES: [&str; 3] = [
+    "add table ip seen",
+    "add chain ip seen cleartext { type filter hook postrouting priority 200; }",
+    "add rule ip seen cleartext oifname eth0 meta l4proto . th dport != { udp . 8473 } counter",
+];
+
+/// Whether the kernel has WireGuard. If it does not, checks that the pod network refuses to start and changes nothing.
+fn has_wireguard() -> bool {
+    let dir = tempfile::tempdir().expect("a directory");
+    let node = NetworkNamespace::new("node");
+    let config = NetworkConfig {
+        mode: NetworkMode::WireGuard,
+        ..config("n1", [127, 0, 0, 1].into(), dir.path())
+    };
+    let refusal = node.block_on(|| async {
+        let tasks = Tasks::default();
+        let host = HostNetwork::system(&tasks).expect("a netlink socket");
+        let started = PodNetwork::start(config, &FakeApi::default().api(), &host, &tasks).await;
+        tasks.stop().await;
+        started.err().map(|e| chain(&e))
+    });
+    let Some(refusal) = refusal else {
+        return true;
+    };
+    assert!(refusal.contains("kernel has no WireGuard"), "{refusal}");
+    assert!(!(node.ip("link") + &node.ip("route")).contains("10.244"));
+    assert!(std::env::var_os("KONTIKI_TEST_HAS_WIREGUARD").is_none());
+    false
+}
+
+#[test]
+fn pods_communicate_encrypted_and_nodes_change_their_mode() {
+    if !has_wireguard() {
+        return;
+    }
+    let cluster = TestCluster::new(NetworkMode::WireGuard, 2);
+    let (first, second) = (&cluster.nodes[0], &cluster.nodes[1]);
+    for rule in CLEARTEXT_RULES {
+        first.ns.nft(rule);
+    }
+    let public_key = || {
+        let node = cluster.api.object(known::nodes(), "", "n2");
+        node.expect("exists")["metadata"]["annotations"][WIREGUARD_KEY_ANNOTATION].clone()
+    };
+    let key = public_key();
+    assert_eq!(key.as_str().map(str::len), Some(44));
+    check_connectivity(&cluster, 1440);
+
+    // The second node changes to VXLAN: neither its pods nor its address can be reached from pods of the first.
+    let vxlan = NetworkConfig {
+        mode: NetworkMode::Vxlan,
+        ..second.config.clone()
+    };
+    run_agent(&second.ns, &vxlan, &cluster.api, || public_key().is_null());
+    let links = second.ns.ip("link");
+    assert!(links.contains(VXLAN_LINK) && !links.contains(WIREGUARD_LINK));
+    run_agent(&first.ns, &first.config, &cluster.api, || true);
+    for address in [TestCluster::pod_ip(1), second.address] {
+        let connected = first
+            .pod
+            .inside(|| TcpStream::connect_timeout(&(address, 7000).into(), TIMEOUT));
+        let error = connected.expect_err("there is no tunnel");
+        assert_eq!(error.kind(), std::io::ErrorKind::HostUnreachable);
+    }
+
+    // It changes back, with the key from its disk.
+    run_agent(&second.ns, &second.config, &cluster.api, || {
+        public_key() == key
+    });
+    cluster.run_agent(first);
+    let to_second = format!("{}:7000", TestCluster::pod_ip(1));
+    assert_eq!(
+        seen_from(&first.pod, &to_second, &second.pod),
+        TestCluster::pod_ip(0).to_string()
+    );
+    assert_eq!(first.ns.packet_count("ip seen cleartext"), 0);
+}
+
+#[test]
+fn a_vxlan_network_changes_to_one_ipv6_tunnel_for_both_families() {
+    if has_wireguard() {
+        ipv6::check(&[
+            ("IPv6,IPv4", NetworkMode::Vxlan),
+            ("IPv6,IPv4", NetworkMode::WireGuard),
+        ]);
+    }
+}
