@@ -1,5 +1,5 @@
-//! Admission of pods that are assigned to the node, and of changes of their resources: the node must have the capacity and free
-//! host ports. Reasons and messages are those of upstream's kubelet.
+//! Admission of pods that are assigned to the node, and of in-place resizes: the node must have the capacity and free host ports. Reasons
+//! and messages are those of upstream's kubelet. No I/O.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ struct Shortage {
     capacity: i64,
 }
 
-/// The pods among `others` that use resources and ports of the node beside this one.
+/// Returns the pods among `others` that use resources and ports of the node, excluding `pod` itself.
 fn active_beside<'a>(pod: &Pod, others: &'a [Arc<Pod>]) -> Vec<&'a Pod> {
     let others = others.iter().map(|p| &**p);
     others
@@ -100,21 +100,21 @@ fn conflicts(a: &ContainerPort, b: &ContainerPort) -> bool {
         && (ips[0] == ips[1] || ips.contains(&ALL_ADDRESSES))
 }
 
-/// Why the node rejects a new pod, if it does. `others` are the pods that it runs.
+/// Returns the reason for rejecting a new pod, or `None` to admit it. `others` are the pods that the node runs.
 pub fn rejection(
     pod: &Pod,
     others: &[Arc<Pod>],
     config: &Config,
     machine: &MachineInfo,
 ) -> Option<StatusReason> {
-    // Pod security leaves such pods out of its checks for Linux.
+    // Pod Security admission skips its Linux checks for pods of another OS, so they must not run here.
     if !matches!(&*pod.spec.os.name, "" | "linux") {
         return Some(StatusReason {
             reason: "PodOSNotSupported".into(),
             message: "Failed to admit pod as the OS field doesn't match node OS".into(),
         });
     }
-    // A critical pod gets the resources of others.
+    // A critical pod can preempt other pods to get their resources.
     let mut lacking = shortages(pod, others, config, machine);
     if let Some(s) = lacking.next().filter(|_| !pod.is_critical()) {
         return Some(StatusReason {
@@ -133,10 +133,10 @@ pub fn rejection(
         })
 }
 
-/// The pods that end so that a critical pod has enough resources.
+/// Returns the pods to preempt so that a critical pod has enough resources.
 ///
 /// # Errors
-/// The node rejects it all the same.
+/// The pod is rejected because preemption cannot free enough.
 pub(crate) fn preempted(
     pod: &Pod,
     others: &[Arc<Pod>],
@@ -165,8 +165,8 @@ pub(crate) fn preempted(
     })
 }
 
-/// Why the node rejects changed resources of a running pod, if it does: `Deferred` until other pods end, or `Infeasible`
-/// because they exceed the node's capacity.
+/// Returns the reason for rejecting the resize of a running pod, if any: `Deferred` until other pods terminate, or `Infeasible` because the
+/// request exceeds the node's capacity.
 pub fn resize_rejection(
     pod: &Pod,
     others: &[Arc<Pod>],

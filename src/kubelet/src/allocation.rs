@@ -16,17 +16,17 @@ use crate::pod::resources::{RESIZABLE, max_limits, pod_limits};
 use crate::pod::{Container, Pod, Resources};
 use crate::runtime_status::{ContainerState, PodRuntimeStatus};
 
-/// The file in a pod's directory.
+/// The name of the checkpoint file in a pod's directory.
 const FILE: &str = "resources.json";
-/// The version of its format.
+/// The format version of the checkpoint file.
 const VERSION: u32 = 1;
 
 /// The resources of a pod.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct PodResources {
-    /// Those of its containers, by name.
+    /// The resources of each container, by container name.
     pub containers: BTreeMap<String, Resources>,
-    /// Those of the pod as a whole.
+    /// The pod-level resources.
     pub pod: Option<Resources>,
 }
 
@@ -42,7 +42,7 @@ impl PodResources {
         }
     }
 
-    /// The pod with these resources in its spec.
+    /// Returns the pod with these resources in its spec.
     pub(crate) fn applied_to(&self, pod: &Arc<Pod>) -> Arc<Pod> {
         if *self == PodResources::of(pod) {
             return pod.clone();
@@ -74,15 +74,15 @@ impl PodResources {
 /// How a running container gets the resources of its spec.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ContainerResize {
-    /// It has them.
+    /// The container already has the resources.
     None,
-    /// The runtime changes them in place.
+    /// The runtime updates the resources in place.
     InPlace,
-    /// It is restarted, as its resize policy requires.
+    /// The container is restarted, as its resize policy requires.
     Restart,
 }
 
-/// How a container that runs with the resources in `applied` gets those of its spec.
+/// Returns how to resize a container from the resources in `applied` to the resources in its spec.
 pub fn container_resize(pod: &Pod, c: &Container, applied: &PodResources) -> ContainerResize {
     let Some(old) = applied.containers.get(&c.name) else {
         return ContainerResize::None;
@@ -113,14 +113,14 @@ pub struct ResizeDiff {
     pub in_place: bool,
     /// Running containers have to be restarted.
     pub restart: bool,
-    /// The limits of the pod's control group have to be raised before its containers fit.
+    /// The limits of the pod's cgroup have to be raised before its containers can be resized.
     pub raise_limits: bool,
-    /// The limits of the pod's control group differ from the final ones.
+    /// The limits of the pod's cgroup differ from the desired limits.
     pub limits: bool,
 }
 
 impl ResizeDiff {
-    /// Compares spec and runtime. `limits` are those of the pod's control group, once they are known.
+    /// Compares the spec with the applied resources. `limits` are the current limits of the pod's cgroup, if known.
     pub fn new(
         pod: &Pod,
         observed: &PodRuntimeStatus,
@@ -158,9 +158,9 @@ impl ResizeDiff {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Allocation {
     version: u32,
-    /// Granted by the node.
+    /// The resources that the node has granted.
     admitted: PodResources,
-    /// Applied by the runtime.
+    /// The resources that the runtime has applied.
     applied: PodResources,
 }
 
@@ -202,7 +202,7 @@ impl AllocationTable {
     fn allocated_pods(&self, pods: &[Arc<Pod>]) -> Vec<Arc<Pod>> {
         let allocated = |p: &Arc<Pod>| match self.by_uid.get(&p.metadata.uid) {
             Some(a) => Some(a.admitted.applied_to(p)),
-            // An earlier kubelet has started it, and this one has not synced it yet.
+            // The pod was started before the kubelet restarted, and has not been synced since.
             None => p.status.start_time.is_some().then(|| p.clone()),
         };
         pods.iter().filter_map(allocated).collect()
@@ -252,7 +252,7 @@ impl Allocations {
         }
     }
 
-    /// The pod with its allocated resources in place of those of its spec.
+    /// Returns the pod with the resources in its spec replaced by the allocated resources.
     pub(crate) fn admitted(&self, pod: &Arc<Pod>) -> Arc<Pod> {
         match self.0.lock().by_uid.get(&pod.metadata.uid) {
             Some(a) => a.admitted.applied_to(pod),
@@ -303,7 +303,7 @@ impl Allocations {
             .unwrap_or_default()
     }
 
-    /// Records that the runtime has the resources of a container.
+    /// Records that the runtime has applied the resources of a container.
     pub(crate) fn set_applied(&self, uid: &str, c: &Container) {
         if let Some(a) = self.0.lock().by_uid.get_mut(uid) {
             let containers = &mut a.applied.containers;
@@ -311,7 +311,7 @@ impl Allocations {
         }
     }
 
-    /// Records that the pod's control group has the resources of the pod as a whole.
+    /// Records that the pod-level resources are applied to the pod's cgroup.
     pub(crate) fn set_pod_applied(&self, pod: &Pod) {
         if let Some(a) = self.0.lock().by_uid.get_mut(&pod.metadata.uid) {
             a.applied.pod.clone_from(&pod.spec.resources);

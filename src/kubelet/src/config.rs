@@ -1,4 +1,4 @@
-//! The kubelet's configuration.
+//! The kubelet's typed configuration and its defaults. No I/O.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -24,7 +24,7 @@ pub use topology::{TopologyConfig, TopologyPolicy, TopologyScope};
 /// The default of [`Config::image_pulls_max`].
 pub const IMAGE_PULLS_MAX_DEFAULT: u32 = 5;
 
-/// Resources for the system and for Kubernetes' own processes.
+/// Resources reserved for the system and for the Kubernetes daemons.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReservedResources {
     /// Thousandths of a core.
@@ -44,7 +44,7 @@ pub struct Config {
     pub node_name: String,
     /// The node's address in the primary family.
     pub node_ip: IpAddr,
-    /// Its address in the other family, if it has one.
+    /// The node's address in the other IP family, on a dual-stack node.
     pub secondary_node_ip: Option<IpAddr>,
     /// Labels of the node, in addition to those that every node has.
     pub node_labels: Vec<(String, String)>,
@@ -60,29 +60,29 @@ pub struct Config {
     pub pod_logs_dir: PathBuf,
     /// The socket of the container runtime.
     pub cri_socket: PathBuf,
-    /// Whether containers that request whole CPUs in Guaranteed pods have them for themselves.
+    /// Whether containers that request whole CPUs in Guaranteed pods get exclusive CPUs (the `static` CPU manager policy).
     pub has_static_cpus: bool,
     /// How the resources of containers are placed on NUMA nodes.
     pub topology: TopologyConfig,
     /// The directory in which the kernel describes processors (`cpu`) and NUMA nodes (`node`).
     pub system_devices_dir: PathBuf,
-    /// The most images that are pulled at the same time.
+    /// The maximum number of concurrent image pulls.
     pub image_pulls_max: u32,
     /// The addresses of the cluster's DNS service.
     pub cluster_dns: Vec<IpAddr>,
     /// The file with registry credentials for all pods, as `docker login` writes it. It need not exist.
     pub registry_credentials: Option<PathBuf>,
-    /// Decides when containers may use the network of their pod; `None` for at once.
+    /// Decides when containers may use the network of their pod; `None` allows it immediately.
     pub network_admission: Option<Arc<dyn NetworkAdmission>>,
     /// The cluster's domain.
     pub cluster_domain: String,
     /// The node's `resolv.conf`.
     pub resolv_conf: PathBuf,
-    /// The parent of the pods' control groups; empty for the root.
+    /// The parent of the pods' cgroups; empty for the root cgroup.
     pub cgroup_root: String,
-    /// The most pods.
+    /// The maximum number of pods.
     pub pods_max: u32,
-    /// The most processes and threads of a pod; a quarter of those of the node if `None`.
+    /// The maximum number of processes and threads of a pod; `None` means a quarter of the node's limit.
     pub pod_pids_max: Option<u64>,
     /// Swap space and the OOM killer.
     pub memory: memory::MemoryConfig,
@@ -90,15 +90,15 @@ pub struct Config {
     pub id_pool: id_pool::IdPool,
     /// The kernel parameters that pods may set.
     pub sysctls: sysctls::SysctlAllowlist,
-    /// What all pods together cannot use.
+    /// The resources that are subtracted from the node's capacity and are not allocatable to pods.
     pub reserved: ReservedResources,
-    /// When pods are evicted.
+    /// The eviction settings.
     pub eviction: EvictionConfig,
-    /// When unused images are removed.
+    /// The settings of image garbage collection.
     pub image_gc: ImageGcConfig,
-    /// Images that are kept although no pod names them.
+    /// Images that are kept although no pod uses them.
     pub pinned_images: Vec<String>,
-    /// How pods end when the machine stops.
+    /// The order and grace periods of graceful node shutdown.
     pub shutdown_groups: ShutdownGroups,
     /// The address of the kubelet's server; with port 0 a free port is used.
     pub listen: SocketAddr,

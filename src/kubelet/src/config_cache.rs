@@ -16,9 +16,9 @@ use tokio::time::Instant;
 use crate::pod::Pod;
 use crate::pod::volume::{ConfigMapSource, SecretSource, VolumeSource};
 
-/// The age up to which a cached object counts as current. Changes reach the volumes of running pods within about this time.
+/// The maximum age of a cached object. Changes reach the volumes of running pods within about this time.
 pub const AGE_MAX: Duration = Duration::from_secs(50);
-/// At this number of cached objects those not fetched lately are dropped.
+/// When the cache holds this many objects, the objects that were not fetched recently are dropped.
 const CACHED_MAX: usize = 4096;
 
 /// The data of a ConfigMap or Secret.
@@ -42,12 +42,12 @@ impl ConfigObjects {
         self.secrets.get(name).and_then(|d| d.as_deref())
     }
 
-    /// Adds a ConfigMap, or that it does not exist.
+    /// Adds a ConfigMap; `None` records that it does not exist.
     pub fn insert_config_map(&mut self, name: &str, data: Option<ConfigData>) {
         self.config_maps.insert(name.to_owned(), data.map(Arc::new));
     }
 
-    /// Adds a Secret, or that it does not exist.
+    /// Adds a Secret; `None` records that it does not exist.
     pub fn insert_secret(&mut self, name: &str, data: Option<ConfigData>) {
         self.secrets.insert(name.to_owned(), data.map(Arc::new));
     }
@@ -63,7 +63,7 @@ pub struct ConfigReferences {
 }
 
 impl ConfigReferences {
-    /// References in environment variables of containers.
+    /// Collects the references in the environment variables of the pod's containers.
     pub fn of_env(pod: &Pod) -> ConfigReferences {
         let mut r = ConfigReferences::default();
         for c in pod.container_lists().into_iter().flat_map(|(_, l)| l) {
@@ -83,7 +83,7 @@ impl ConfigReferences {
         r
     }
 
-    /// References in volumes.
+    /// Collects the references in the pod's volumes.
     pub fn of_volumes(pod: &Pod) -> ConfigReferences {
         let mut r = ConfigReferences::default();
         for v in &pod.spec.volumes {

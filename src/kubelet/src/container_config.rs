@@ -1,4 +1,4 @@
-//! The configuration with which the runtime creates a container.
+//! Builds the CRI `ContainerConfig` with which the runtime creates a container.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -17,20 +17,20 @@ use crate::machine_info::MachineInfo;
 use crate::pod::{Container, Pod, resources};
 use crate::security::{self, SecurityError};
 
-/// What a container is created from, in addition to the pod's spec.
+/// The inputs for creating a container, in addition to the pod's spec.
 #[derive(Debug, Default)]
 pub struct ContainerInputs {
-    /// Its environment variables.
+    /// The container's environment variables.
     pub env: Vec<(String, String)>,
-    /// Its mounts.
+    /// The container's mounts.
     pub mounts: Vec<cri::Mount>,
-    /// The block devices of its volumes.
+    /// The devices of the container's block volumes.
     pub devices: Vec<cri::Device>,
-    /// Its image.
+    /// The container's image.
     pub image: cri::Image,
     /// The node's hardware.
     pub machine: MachineInfo,
-    /// The id of the container whose process namespace it shares, for ephemeral containers.
+    /// For an ephemeral container, the ID of the target container whose PID namespace it shares.
     pub target_id: Option<String>,
 }
 

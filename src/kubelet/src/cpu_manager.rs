@@ -1,5 +1,5 @@
-//! The static CPU policy: a container of a Guaranteed pod that requests whole CPUs has them for itself. All other containers share the rest,
-//! to which the CPUs belong that are reserved for the system. Pure functions; [`crate::resource_manager`] keeps the assignments.
+//! The static CPU policy: a container of a Guaranteed pod that requests whole CPUs gets them exclusively. All other containers share the
+//! remaining CPUs, including the CPUs reserved for the system. No I/O; [`crate::resource_manager`] stores the assignments.
 
 use kontiki_api::Quantity;
 
@@ -15,19 +15,19 @@ const MILLIS_PER_CPU: i64 = 1000;
 /// The CPUs of the node.
 pub(crate) struct CpuManager {
     topology: CpuTopology,
-    /// Never assigned to a container alone.
+    /// The CPUs reserved for the system, which are never assigned exclusively.
     reserved: CpuSet,
 }
 
-/// The CPUs that the containers of one pod can get, in their order.
+/// The CPUs that are available to the containers of one pod, which are assigned in container order.
 pub(crate) struct CpuPool<'a> {
     topology: &'a CpuTopology,
     free: CpuSet,
-    /// Those of init containers, which have ended before the next container starts.
+    /// The CPUs of init containers, which exit before the next container starts.
     reusable: CpuSet,
 }
 
-/// The number of CPUs that a container gets for itself.
+/// Returns the number of exclusive CPUs that a container gets.
 pub(crate) fn exclusive_cpus(pod: &Pod, c: &Container) -> i64 {
     if pod.spec.resources.is_some() || Qos::of(pod) != Qos::Guaranteed {
         return 0;
@@ -41,27 +41,27 @@ pub(crate) fn exclusive_cpus(pod: &Pod, c: &Container) -> i64 {
 }
 
 impl CpuManager {
-    /// `reserved_millis` are thousandths of a CPU.
+    /// Creates a manager that reserves `reserved_millis` millicores for the system.
     pub(crate) fn new(topology: CpuTopology, reserved_millis: i64) -> CpuManager {
         let cpus = topology.cpus();
         let whole = (reserved_millis.max(0) + MILLIS_PER_CPU - 1) / MILLIS_PER_CPU;
         let count = usize::try_from(whole).map_or(cpus.len(), |n| n.min(cpus.len()));
-        // The same after each start, whatever is assigned: the first ones.
+        // The reserved CPUs are chosen from all CPUs, so the choice is the same after every restart.
         let reserved = topology.take(&cpus, count).unwrap_or_default();
         CpuManager { topology, reserved }
     }
 
-    /// The CPUs that containers can have for themselves.
+    /// The CPUs that can be assigned exclusively.
     pub(crate) fn allocatable(&self) -> CpuSet {
         self.shared(&self.reserved)
     }
 
-    /// The CPUs of all other containers, if these are assigned.
+    /// Returns the shared pool: all CPUs except the exclusively `assigned` CPUs.
     pub(crate) fn shared(&self, assigned: &CpuSet) -> CpuSet {
         &self.topology.cpus() - assigned
     }
 
-    /// What a new pod can get, if these are assigned.
+    /// Returns the CPUs that are available to a new pod, given the already `assigned` CPUs.
     pub(crate) fn pool(&self, assigned: &CpuSet) -> CpuPool<'_> {
         CpuPool {
             topology: &self.topology,
@@ -72,7 +72,7 @@ impl CpuManager {
 }
 
 impl CpuPool<'_> {
-    /// The NUMA nodes that have `count` CPUs.
+    /// Returns topology hints for the sets of NUMA nodes that have `count` available CPUs.
     pub(crate) fn hints(&self, machine: NumaMask, count: usize) -> Vec<Hint> {
         let on = |cpus: &CpuSet| cpus.iter().map(|c| self.topology.numa_node(*c)).collect();
         let units = UnitPositions {
@@ -83,10 +83,10 @@ impl CpuPool<'_> {
         units.hints(machine, count)
     }
 
-    /// Assigns CPUs to a container, as many as possible of the hint's nodes. Later containers can use those of an init container again.
+    /// Assigns CPUs to a container, preferring the NUMA nodes of the hint. Later containers can reuse the CPUs of an init container.
     ///
     /// # Errors
-    /// There are too few; the message is upstream's.
+    /// Too few CPUs are available; the message is upstream's.
     pub(crate) fn assign(
         &mut self,
         count: usize,

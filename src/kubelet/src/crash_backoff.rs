@@ -1,4 +1,4 @@
-//! The delay before a crashed container is restarted: `CrashLoopBackOff`.
+//! Computes the delay before a crashed container is restarted (`CrashLoopBackOff`). No I/O.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ const DELAY_MAX: Duration = Duration::from_secs(300);
 /// A container that ran for longer than this starts again from the initial delay.
 const RESET_AFTER: Duration = Duration::from_secs(600);
 
-/// A time plus a duration; the latest time there is if the sum is out of range.
+/// Adds a duration to a time, saturating at the maximum timestamp.
 pub(crate) fn after(t: Timestamp, d: Duration) -> Timestamp {
     t.checked_add(SignedDuration::try_from(d).unwrap_or(SignedDuration::MAX))
         .unwrap_or(Timestamp::MAX)
@@ -45,8 +45,8 @@ impl CrashBackoff {
         }
     }
 
-    /// The earliest restart of a container that exited at `finished_at`. If that is after `now`, the clock was set back, and the
-    /// container does not wait for it.
+    /// Returns the earliest restart time of a container that exited at `finished_at`. If `finished_at` is after `now`, the clock was set
+    /// back, and the restart does not wait for that time.
     pub fn restart_at(
         previous: Option<&CrashBackoff>,
         finished_at: Timestamp,

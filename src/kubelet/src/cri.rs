@@ -52,7 +52,7 @@ mod image_view;
 use v1::image_service_client::ImageServiceClient;
 use v1::runtime_service_client::RuntimeServiceClient;
 
-/// For calls that start or stop something.
+/// The timeout of calls that start or stop a sandbox or container.
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
 const PULL_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -68,7 +68,7 @@ pub enum RuntimeError {
         call: &'static str,
         /// The runtime's message.
         message: String,
-        /// Its code.
+        /// The gRPC status code.
         code: Code,
     },
     /// The runtime did not respond in time.
@@ -104,7 +104,7 @@ impl RuntimeError {
         }
     }
 
-    /// The error as clients in Go print it, which upstream's events and statuses have.
+    /// Formats the error as Go's gRPC client does, which is the form in upstream's events and statuses.
     pub fn go_text(&self) -> String {
         match self {
             RuntimeError::Failed { message, code, .. } => {
@@ -196,7 +196,7 @@ macro_rules! calls {
 }
 
 impl Runtime {
-    /// A client that connects with its first call, and again when the connection is lost.
+    /// Creates a client that connects on its first call, and reconnects when the connection is lost.
     ///
     /// # Panics
     /// If the path is not valid in a URI.
@@ -288,7 +288,7 @@ impl Runtime {
         .map(drop)
     }
 
-    /// Runs a command in a container and waits for its end.
+    /// Runs a command in a container and waits for it to exit.
     ///
     /// # Errors
     /// The call fails or times out.
@@ -339,7 +339,7 @@ impl Runtime {
         Ok(response.image_ref)
     }
 
-    /// A directory on the file system of the images; `None` if the runtime does not name one.
+    /// Returns a directory on the image file system; `None` if the runtime does not report one.
     pub async fn images_dir(&self) -> Option<PathBuf> {
         let info = self.image_fs_info(v1::ImageFsInfoRequest {}).await.ok()?;
         let first = info.image_filesystems.into_iter().next()?;

@@ -41,16 +41,16 @@ pub(crate) mod v1beta1 {
 
 /// The directory of the sockets below the kubelet's root directory.
 pub(crate) const DIR: &str = "device-plugins";
-/// How long the devices of a plugin that has stopped stay in the node's capacity, and pods wait for it.
+/// How long the devices of a stopped plugin stay in the node's capacity, and how long pods wait for the plugin.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(300);
-/// Plugins of further resources are refused.
+/// The maximum number of resources. Registrations for further resources are refused.
 const RESOURCES_MAX: usize = 256;
 
-/// A device as its plugin has listed it last.
+/// A device, as last reported by its plugin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Device {
     pub(crate) is_healthy: bool,
-    /// Empty if the plugin names none.
+    /// The NUMA nodes of the device; empty if the plugin reports none.
     pub(crate) nodes: NumaMask,
 }
 
@@ -64,12 +64,12 @@ pub(crate) struct DeviceCount {
     pub(crate) allocatable: usize,
 }
 
-/// Whether a resource has a plugin.
+/// The state of the plugin of a resource.
 #[derive(Clone)]
 pub(crate) enum PluginState {
-    /// It runs, and has listed its devices.
+    /// The plugin runs and has listed its devices.
     Connected(DevicePlugin),
-    /// It has stopped, or has not registered since the start of the kubelet. The time is the end of [`STOP_GRACE_PERIOD`].
+    /// The plugin has stopped, or has not registered since the kubelet started. `awaited_until` is the end of [`STOP_GRACE_PERIOD`].
     Missing { awaited_until: Instant },
 }
 
@@ -85,9 +85,9 @@ impl PluginState {
 pub(crate) struct DeviceResource {
     pub(crate) plugin: PluginState,
     pub(crate) devices: Devices,
-    /// Cancelled when the last registration has ended, or a newer one takes its place.
+    /// Cancelled when the current registration ends or is replaced.
     registration: CancellationToken,
-    /// The socket in `plugins_registry` that has registered the plugin, if one has.
+    /// The socket in `plugins_registry` through which the plugin registered, if any.
     registration_socket: Option<PathBuf>,
 }
 
@@ -105,14 +105,14 @@ impl DeviceResource {
         matches!(self.plugin, PluginState::Missing { awaited_until } if awaited_until <= Instant::now())
     }
 
-    /// The devices that containers can get.
+    /// The healthy devices, which can be allocated.
     pub(crate) fn healthy(&self) -> impl Iterator<Item = (&String, &Device)> {
         let is_connected = matches!(self.plugin, PluginState::Connected(_));
         let all = self.devices.iter();
         all.filter(move |(_, d)| is_connected && d.is_healthy)
     }
 
-    /// The health of a device as the status of a pod has it.
+    /// The health of a device, as reported in the pod status.
     pub(crate) fn health(&self, id: &str) -> &'static str {
         match (&self.plugin, self.devices.get(id)) {
             (PluginState::Connected(_), Some(d)) if d.is_healthy => "Healthy",
@@ -131,7 +131,7 @@ pub(crate) struct DeviceManager {
 }
 
 impl DeviceManager {
-    /// `known` are the resources of the kubelet before this one, whose plugins are expected to register again.
+    /// Creates a manager. `known` are the resources from before the kubelet's restart, whose plugins are expected to register again.
     pub(crate) fn new(root_dir: &Path, known: BTreeSet<String>, tasks: &Tasks) -> DeviceManager {
         let resources = known
             .into_iter()
@@ -149,20 +149,20 @@ impl DeviceManager {
         self.changes.subscribe()
     }
 
-    /// The resource of this name, if it is one of a plugin.
+    /// Returns the resource of this name, if a plugin provides it.
     pub(crate) fn resource(&self, name: &str) -> Option<DeviceResource> {
         self.resources.lock().get(name).cloned()
     }
 
-    /// The resources whose plugins run or are awaited.
+    /// The resources whose plugins are connected or still within the grace period.
     pub(crate) fn resources(&self) -> BTreeMap<String, DeviceResource> {
         let mut all = self.resources.lock().clone();
         all.retain(|_, r| !r.is_expired());
         all
     }
 
-    /// The amounts for the node's status. A resource whose plugin has not returned has zero, as other components could not tell a removed
-    /// one from one that never was a plugin's.
+    /// Returns the device counts for the node's status. A resource whose plugin has not come back is reported as zero rather than removed,
+    /// so that other components can distinguish it from a resource that no plugin ever provided.
     pub(crate) fn counts(&self) -> BTreeMap<String, DeviceCount> {
         let count = |r: &DeviceResource| DeviceCount {
             capacity: if r.is_expired() { 0 } else { r.devices.len() },
@@ -172,7 +172,7 @@ impl DeviceManager {
         all.iter().map(|(n, r)| (n.clone(), count(r))).collect()
     }
 
-    /// Changes a resource, unless the registration is no longer its current one.
+    /// Updates a resource, unless the registration has been replaced.
     fn update(
         &self,
         name: &str,

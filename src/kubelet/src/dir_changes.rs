@@ -1,4 +1,4 @@
-//! [`DirChanges`]: waits for changes in a directory.
+//! [`DirChanges`]: waits for changes in a directory, with inotify or by polling.
 
 use std::io;
 use std::path::Path;
@@ -19,7 +19,7 @@ pub(crate) struct DirChanges {
 }
 
 impl DirChanges {
-    /// Begins to watch a directory. If that is not possible, changes are assumed after each `poll_interval`.
+    /// Starts watching a directory. If inotify fails, a change is reported after each `poll_interval`.
     pub(crate) fn watch(dir: &Path, flags: WatchFlags, poll_interval: Duration) -> DirChanges {
         let queue = || -> io::Result<pipe::Receiver> {
             let fd = inotify::init(inotify::CreateFlags::NONBLOCK | inotify::CreateFlags::CLOEXEC)?;
@@ -38,7 +38,7 @@ impl DirChanges {
         }
     }
 
-    /// Assumes a change after each `poll_interval`.
+    /// Reports a change after each `poll_interval`.
     pub(crate) fn poll(poll_interval: Duration) -> DirChanges {
         DirChanges {
             queue: None,

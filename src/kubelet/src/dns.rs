@@ -1,4 +1,4 @@
-//! The resolver configuration of pods by their `dnsPolicy` and `dnsConfig`.
+//! Computes the resolver configuration of a pod from its `dnsPolicy` and `dnsConfig`. No I/O.
 
 use std::net::IpAddr;
 
@@ -16,7 +16,7 @@ pub struct NodeDns<'a> {
     pub resolv_conf: &'a str,
 }
 
-/// Upstream's limits, which follow from those of resolver libraries.
+/// Upstream's limits, which follow from the limits of resolver libraries.
 const NAMESERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
 const SEARCH_LINE_CHARS_MAX: usize = 2048;
@@ -27,7 +27,7 @@ fn parse_resolv_conf(resolv_conf: &str) -> cri::DnsConfig {
         let mut words = line.split_whitespace();
         match words.next() {
             Some("nameserver") => out.servers.extend(words.next().map(str::to_owned)),
-            // Some libraries do not accept a trailing dot. Alone it is the root.
+            // Some libraries do not accept a trailing dot. A lone dot is the root domain.
             Some("search") => {
                 let plain = |w: &str| {
                     w.strip_suffix('.')
@@ -80,7 +80,7 @@ fn extend_unique(to: &mut Vec<String>, from: &[String]) {
     }
 }
 
-/// Adds the pod's `dnsConfig`. Its options replace those of the same name.
+/// Adds the pod's `dnsConfig`, whose options replace existing options of the same name.
 fn add_pod_config(out: &mut cri::DnsConfig, own: &DnsConfig) {
     extend_unique(&mut out.servers, &own.nameservers);
     extend_unique(&mut out.searches, &own.searches);

@@ -1,4 +1,4 @@
-//! The downward API: fields and resources of a pod as text.
+//! The downward API: formats the fields and resources of a pod as text. No I/O.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -73,7 +73,7 @@ fn listing(map: &std::collections::BTreeMap<String, String>) -> String {
     out
 }
 
-/// A container's request or limit in units of the divisor, rounded up. Without a limit it is the node's capacity.
+/// Returns a container's request or limit in units of the divisor, rounded up. A missing limit defaults to the node's allocatable amount.
 ///
 /// # Errors
 /// The downward API does not support the resource.

@@ -1,9 +1,10 @@
-//! Dynamic resource allocation: drivers prepare the devices of a pod's ResourceClaims before its sandbox is created, and unprepare
-//! them when the last pod of the claim on this node has ended.
+//! Dynamic resource allocation (DRA): drivers prepare the devices of a pod's ResourceClaims before its sandbox is created, and unprepare
+//! them when the claim's last pod on this node has terminated. Reads ResourceClaims, calls drivers and writes a checkpoint file for each
+//! pod.
 //!
-//! Invariants: a claim is in the [`checkpoint`] of a pod before a driver is asked to prepare it, and until the driver has
-//! unprepared it. A device is not prepared for a claim while it is prepared for another one. A driver that hangs delays only the
-//! pods with its devices.
+//! Invariants: a claim is in the [`checkpoint`] of a pod from before a driver is called to prepare it until the driver has unprepared it. A
+//! device is not prepared for a claim while it is prepared for another claim. A driver that hangs delays only the pods that use its
+//! devices.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -40,12 +41,12 @@ pub(crate) struct DraManager {
     client: Client,
     /// The claims of pods that have any, by the pod's uid.
     records: Mutex<HashMap<String, Vec<ClaimRecord>>>,
-    /// By the uid of the claim.
+    /// One lock for each claim, by claim UID.
     locks: PathLocks,
 }
 
 impl DraManager {
-    /// Reads what an earlier kubelet has prepared. A file that cannot be read is logged: drivers are not called for its claims.
+    /// Loads the checkpoints from before the kubelet's restart. An unreadable file is logged, and drivers are not called for its claims.
     pub(crate) fn open(config: &Config, client: Client) -> DraManager {
         let pods_dir = config.root_dir.join("pods");
         let mut records = HashMap::new();
@@ -168,7 +169,7 @@ impl DraManager {
 
     async fn prepare_claim(&self, pod_uid: &str, mut claim: ClaimRecord) -> Result<(), String> {
         let _lock = self.locks.lock(Path::new(&claim.uid)).await;
-        // A claim of a missing driver is not recorded: its pod could not be deleted.
+        // A claim is not recorded while its driver is missing, because the record would block the deletion of the pod.
         let mut drivers = Vec::new();
         for name in claim.drivers() {
             drivers.push((self.drivers.get(&name).await?, name));
@@ -224,7 +225,7 @@ impl DraManager {
         checkpoint::write(self.pods_dir.join(pod_uid), self.claims_of(pod_uid)).await
     }
 
-    /// Releases the claims of a pod whose containers have ended, and unprepares those that no other pod uses.
+    /// Releases the claims of a pod whose containers have exited, and unprepares the claims that no other pod uses.
     ///
     /// # Errors
     /// A driver is missing or fails. The call has to be repeated.
@@ -253,7 +254,7 @@ impl DraManager {
         Ok(())
     }
 
-    /// Whether the pod is the last one of a claim. Later pods then have to prepare it again, even if unpreparing fails.
+    /// Returns whether the pod is the last user of a claim. If so, later pods have to prepare the claim again, even if unpreparing fails.
     fn begin_unprepare(&self, pod_uid: &str, claim_uid: &str) -> bool {
         let mut records = self.records.lock();
         let own = records.get_mut(pod_uid).into_iter().flatten();
@@ -305,7 +306,7 @@ impl DraManager {
         Ok(all)
     }
 
-    /// The name of the claim of an entry, with its devices for one request or, if that is empty, for all.
+    /// Returns the name of the claim that a pod's entry refers to, with its devices for one request, or for all if the request is empty.
     fn devices_for(
         &self,
         pod: &Pod,
@@ -340,8 +341,8 @@ fn entries(pod: &Pod) -> Vec<PodResourceClaim> {
     all
 }
 
-/// Why a claim cannot be prepared while another one is. The control plane frees the devices of a pod that is deleted by force
-/// before its containers have ended.
+/// Returns why the claim `new` cannot be prepared while `old` is, if they conflict. This happens because the control plane frees the
+/// devices of a force-deleted pod before its containers have exited.
 fn conflict(new: &ClaimRecord, old: &ClaimRecord) -> Option<String> {
     let name = &old.name;
     if new.uid == old.uid {

@@ -1,4 +1,5 @@
-//! Environment variables of containers: `$(VAR)` expansion, references to other objects, variables of Services.
+//! Computes the environment variables of containers: `$(VAR)` expansion, references to other objects, and Service variables. Only
+//! `fileKeyRef` reads a file.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
@@ -21,7 +22,7 @@ pub enum EnvError {
     Missing {
         /// `configmap` or `secret`.
         kind: &'static str,
-        /// Its name.
+        /// The object's name.
         name: String,
     },
     /// The object lacks the key.
@@ -42,7 +43,7 @@ pub enum EnvError {
     /// The file cannot be read, or is not valid.
     #[error("couldn't parse env file {path:?}: {why}")]
     File {
-        /// Its path in the volume.
+        /// The file's path in the volume.
         path: String,
         /// The cause.
         why: String,
@@ -50,7 +51,7 @@ pub enum EnvError {
     /// The file lacks the key.
     #[error("environment variable key {key:?} not found in file {path:?}")]
     MissingInFile {
-        /// Its path in the volume.
+        /// The file's path in the volume.
         path: String,
         /// The key.
         key: String,
@@ -113,7 +114,7 @@ impl View for Service {
     }
 }
 
-/// The variables of Services: `<NAME>_SERVICE_HOST` and so on, and those of Docker links.
+/// Returns the variables for Services: `<NAME>_SERVICE_HOST` and so on, and the Docker link variables.
 pub fn of_services<'a>(services: impl Iterator<Item = &'a Service>) -> BTreeMap<String, String> {
     let mut out = BTreeMap::new();
     for s in services {
@@ -156,7 +157,7 @@ pub fn of_services<'a>(services: impl Iterator<Item = &'a Service>) -> BTreeMap<
     out
 }
 
-/// The variables of a container in their order: of `envFrom`, of `env`, and of Services unless overridden. `volumes` has the paths
+/// Returns the variables of a container in order: from `envFrom`, from `env`, and for Services unless overridden. `volumes` has the paths
 /// of the pod's volumes by name.
 ///
 /// # Errors

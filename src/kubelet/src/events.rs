@@ -1,16 +1,16 @@
-//! References to the objects of events: pods and containers.
+//! Builds the object references for events about pods and containers. No I/O.
 
 use kontiki_api::catalogue::known;
 use kontiki_reconcile::events::ObjectRef;
 
 use crate::pod::Pod;
 
-/// A pod.
+/// Returns the reference to a pod.
 pub fn pod(pod: &Pod) -> ObjectRef {
     ObjectRef::new(known::pods(), &pod.metadata)
 }
 
-/// A container of a pod.
+/// Returns the reference to a container of a pod.
 pub fn container(p: &Pod, name: &str) -> ObjectRef {
     let lists = p.container_lists().into_iter();
     let list = lists

@@ -1,8 +1,8 @@
-//! The eviction manager: keeps the node alive when memory, disks or processes run out.
+//! The eviction manager: protects the node when memory, disk space or PIDs run out.
 //!
-//! Every ten seconds it reads the signals ([`threshold::Signal`]), which takes microseconds. Only when a threshold is met does it
-//! measure pods: it first removes dead containers and unused images, and then evicts one pod at a time ([`rank`]). Pods that exceed a
-//! limit of their own local storage are evicted too ([`local_storage`]).
+//! Every ten seconds it reads the signals ([`threshold::Signal`]), which takes microseconds. It measures pods only when a threshold is met:
+//! it first removes dead containers and unused images, and then evicts one pod at a time ([`rank`]). Pods that exceed a limit of their own
+//! local storage are evicted too ([`local_storage`]).
 //!
 //! Thresholds, order, reasons and messages are upstream's. Invariant: a critical pod is never evicted.
 
@@ -44,9 +44,9 @@ const INTERVAL: Duration = Duration::from_secs(10);
 /// How long the next eviction waits for the previous pod to release its resources.
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const CLEAN_UP_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The grace period of a pod that must end at once.
+/// The grace period of a pod that must be terminated immediately.
 const GRACE_SECONDS_AT_ONCE: i64 = 1;
-/// The share of the time for which the local storage of a pod is measured: one hundredth.
+/// The pause between measurements of a pod's local storage, as a multiple of the time that a measurement takes.
 const MEASUREMENT_PAUSE_FACTOR: u32 = 100;
 
 pub(crate) struct EvictionManager {
@@ -81,7 +81,7 @@ impl EvictionManager {
                 loop {
                     let evicted = self.synchronize().await;
                     self.wait_for_clean_up(&evicted).await;
-                    // containerd frees the space of a removed container a moment later, so the next pod must not follow at once.
+                    // containerd frees the space of a removed container with a delay, so the next pod must not be evicted immediately.
                     let is_disk_alone =
                         self.workers.0.health.borrow().pressure == [Pressure::Disk].into();
                     if evicted.is_empty() || is_disk_alone {
@@ -125,7 +125,7 @@ impl EvictionManager {
         read.await.expect("reading the signals does not panic")
     }
 
-    /// Deals with what is short now. Returns the uids of evicted pods.
+    /// Runs one pass that handles the current shortages. Returns the UIDs of evicted pods.
     pub(crate) async fn synchronize(&mut self) -> Vec<String> {
         let node = self.observe().await;
         let config = self.workers.0.config.eviction.clone();
@@ -184,7 +184,7 @@ impl EvictionManager {
         met(thresholds, &observations, true).is_empty()
     }
 
-    /// Evicts the pod that comes first for a resource.
+    /// Evicts the pod that ranks first for a resource.
     async fn evict_one(
         &self,
         active: Vec<ActivePod>,

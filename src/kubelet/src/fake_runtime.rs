@@ -1,8 +1,8 @@
-//! [`FakeRuntime`]: a container runtime in memory, which serves CRI and containerd's API on a unix socket, for tests and for the fake
-//! nodes of a lab.
+//! [`FakeRuntime`]: an in-memory container runtime that serves CRI and containerd's API on a Unix socket, for tests and for the fake nodes
+//! of a lab (a local test cluster).
 //!
-//! A container with the command `exit CODE` exits as soon as it is started, others run until they are stopped. As in containerd,
-//! events precede the change of the lists.
+//! A container with the command `exit CODE` exits as soon as it is started; other containers run until they are stopped. As in containerd,
+//! an event is sent before the list calls show the change.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::convert::Infallible;
@@ -83,7 +83,7 @@ struct RuntimeState {
     containers: BTreeMap<String, Container>,
 }
 
-/// The runtime. Clones are the same one.
+/// The fake runtime. Clones share its state.
 #[derive(Clone)]
 pub struct FakeRuntime {
     /// The network of the pods, with a prefix length of 24.
@@ -100,7 +100,7 @@ fn matches(labels: &HashMap<String, String>, selector: &HashMap<String, String>)
     selector.iter().all(|(k, v)| labels.get(k) == Some(v))
 }
 
-/// The first address from `.2` on that no sandbox has.
+/// Returns the first address from `.2` on that no sandbox uses.
 fn free_address(
     pods: Ipv4Addr,
     sandboxes: &BTreeMap<String, (v1::PodSandbox, Ipv4Addr)>,
@@ -150,7 +150,7 @@ impl FakeRuntime {
         s.containers.values().map(|c| c.config.clone()).collect()
     }
 
-    /// Reports the features of containerd 2 from now on. Until then it reports none, as containerd 1.
+    /// Reports the features of containerd 2 from now on. By default the runtime reports no features, like containerd 1.
     pub fn enable_features(&self) {
         let status = &mut self.state.lock().status;
         status.runtime_handlers = vec![v1::RuntimeHandler {
@@ -170,7 +170,7 @@ impl FakeRuntime {
         self.state.lock().handlers.clone()
     }
 
-    /// The resources that running containers were changed to.
+    /// The resources of all `UpdateContainerResources` calls.
     pub fn updates(&self) -> Vec<v1::LinuxContainerResources> {
         self.state.lock().updates.clone()
     }
@@ -181,7 +181,7 @@ impl FakeRuntime {
     }
 
     fn send(&self, topic: &str, body: &impl Message) {
-        // Fails without subscribers.
+        // Sending fails if there are no subscribers, which is harmless.
         let _ = self.events.send(containerd::Envelope {
             namespace: "k8s.io".into(),
             topic: topic.into(),
@@ -356,7 +356,7 @@ impl RuntimeService for FakeRuntime {
             && exit == "exit"
         {
             let Ok(code) = code.parse() else {
-                // As containerd reports a command that it cannot run.
+                // containerd reports this exit code for a command that it cannot run.
                 (c.status.exit_code, c.status.finished_at) = (128, now());
                 c.status.set_state(v1::ContainerState::ContainerExited);
                 return Err(Status::unknown("the exit code is no number"));

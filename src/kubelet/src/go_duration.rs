@@ -1,4 +1,4 @@
-//! Durations in the words of upstream's events and configuration.
+//! Formats durations as Go does, for events and configuration that must match upstream's.
 
 use std::time::Duration;
 

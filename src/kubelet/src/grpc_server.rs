@@ -21,16 +21,16 @@ mod authority;
 
 use authority::AnyAuthority;
 
-/// Further connections to a socket wait until one is closed.
+/// The maximum number of connections to a socket. Further connections wait until one is closed.
 const CONNECTIONS_MAX: usize = 256;
-/// Further calls on a connection wait until one has ended.
+/// The maximum number of concurrent calls on a connection. Further calls wait.
 const CALLS_MAX: u32 = 32;
 /// The pause after a connection could not be accepted, as when file descriptors have run out.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The name of the kubelet's socket in each directory.
 pub(crate) const SOCKET: &str = "kubelet.sock";
 
-/// Removes all sockets of the directory, from which device plugins learn that they have to register again, and creates the kubelet's.
+/// Creates the kubelet's socket after removing all sockets in the directory, which signals device plugins to register again.
 fn listen(dir: &Path) -> io::Result<UnixListener> {
     let mut private = fs::DirBuilder::new();
     private.recursive(true).mode(0o750).create(dir)?;
@@ -45,7 +45,7 @@ fn listen(dir: &Path) -> io::Result<UnixListener> {
     UnixListener::bind(dir.join(SOCKET))
 }
 
-/// Serves on [`SOCKET`] in a directory. A socket that cannot be created is logged: pods that do not need it run all the same.
+/// Serves on [`SOCKET`] in a directory. A failure to create the socket is only logged, so that pods that do not need it still run.
 pub(crate) fn serve<S>(dir: &Path, service: S, tasks: &Tasks)
 where
     S: Service<http::Request<Incoming>, Response = http::Response<Body>, Error = Infallible>

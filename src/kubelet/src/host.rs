@@ -1,4 +1,4 @@
-//! What the kubelet uses of the kernel.
+//! [`Host`]: the kernel interfaces that the kubelet uses, as traits that tests can replace with fakes.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ impl std::fmt::Debug for Host {
 }
 
 impl Host {
-    /// This machine.
+    /// Returns the real kernel interfaces of this machine.
     pub fn kernel() -> Host {
         Host {
             mounts: Arc::new(KernelMounts),
@@ -30,7 +30,7 @@ impl Host {
         }
     }
 
-    /// A node in memory, on which nothing runs short.
+    /// Returns in-memory fakes of a node without resource pressure.
     pub fn fake() -> Host {
         Host {
             mounts: Arc::new(FakeMounts::default()),

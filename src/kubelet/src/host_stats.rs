@@ -1,4 +1,4 @@
-//! The state of the node's memory, file systems and process table, as a trait with its fake.
+//! Reads statistics of the node's memory, file systems and processes from `/proc` and `statvfs`, behind a trait with a fake.
 
 use std::path::Path;
 
@@ -7,9 +7,9 @@ use kontiki_host::DiskUsage;
 /// Memory of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryStats {
-    /// All of it.
+    /// The total memory.
     pub total_bytes: u64,
-    /// What processes can allocate before the kernel swaps or kills: free memory and page cache.
+    /// The memory that processes can allocate without swapping or OOM kills: free memory and page cache.
     pub available_bytes: u64,
     /// Used swap space.
     pub swap_used_bytes: u64,
@@ -18,13 +18,13 @@ pub struct MemoryStats {
 /// A file system.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FileSystemStats {
-    /// Identifies it on this node.
+    /// The device number, which identifies the file system on this node.
     pub device: u64,
-    /// Its size.
+    /// The total size.
     pub capacity_bytes: u64,
-    /// What users other than root can write.
+    /// The space available to users other than root.
     pub available_bytes: u64,
-    /// All inodes; 0 if it has no limit.
+    /// The total number of inodes; 0 if there is no limit.
     pub inodes: u64,
     /// Free inodes.
     pub inodes_free: u64,
@@ -33,28 +33,28 @@ pub struct FileSystemStats {
 /// Processes and threads of the node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProcessStats {
-    /// Those that exist.
+    /// The number of existing processes and threads.
     pub running: u64,
-    /// The most that can exist.
+    /// The maximum number of processes and threads.
     pub max: u64,
 }
 
 /// Reads the state of the node.
 pub trait HostStats: Send + Sync + 'static {
-    /// The memory.
+    /// Returns the memory statistics.
     fn memory(&self) -> MemoryStats;
 
     /// The file system of a path; `None` if the path does not exist.
     fn file_system(&self, path: &Path) -> Option<FileSystemStats>;
 
-    /// The process table.
+    /// Returns the process statistics.
     fn processes(&self) -> ProcessStats;
 
-    /// The space of a directory; nothing if it does not exist. This can take long.
+    /// Returns the disk usage of a directory; zero if it does not exist. This can be slow.
     fn disk_usage(&self, dir: &Path) -> DiskUsage;
 }
 
-/// The node's kernel.
+/// The statistics of the real kernel.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct KernelStats;
 
@@ -121,7 +121,7 @@ fn parse_running(loadavg: &str) -> u64 {
 pub struct FakeStats(pub(crate) parking_lot::Mutex<FakeNode>);
 
 impl FakeStats {
-    /// A node on which nothing runs short.
+    /// Returns a node without resource pressure.
     pub fn unloaded() -> FakeStats {
         const GIB: u64 = 1 << 30;
         let disk = FileSystemStats {
@@ -151,10 +151,10 @@ impl FakeStats {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FakeNode {
     pub(crate) memory: MemoryStats,
-    /// By path; other paths have the file system of their nearest ancestor.
+    /// The file systems by path. Other paths have the file system of their nearest ancestor.
     pub(crate) file_systems: std::collections::BTreeMap<std::path::PathBuf, FileSystemStats>,
     pub(crate) processes: ProcessStats,
-    /// By the last part of the path.
+    /// The disk usage of directories, by the last component of the path.
     pub(crate) directories: std::collections::BTreeMap<String, DiskUsage>,
 }
 

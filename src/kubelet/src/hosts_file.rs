@@ -1,4 +1,4 @@
-//! The managed `/etc/hosts` of pods.
+//! Generates the contents of the kubelet-managed `/etc/hosts` of pods. No I/O.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! Removes images that no pod uses when their file system fills up.
+//! Image garbage collection: removes unused images through CRI when the image file system fills up.
 
 use std::collections::{HashMap, HashSet};
 use std::path::PathBuf;
@@ -19,10 +19,10 @@ use crate::pod::{Pod, PodLister};
 
 /// How often the file system of the images is checked.
 const INTERVAL: Duration = Duration::from_secs(300);
-/// The delay after a check that the runtime did not answer, as at the start of the node.
+/// The retry delay after a check in which the runtime did not respond, as happens while the node starts.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// The age of an image on this node.
+/// The times at which an image was first detected and last used on this node.
 #[derive(Clone, Copy, Debug)]
 struct ImageRecord {
     first_seen: Instant,
@@ -68,7 +68,7 @@ fn images_of(pod: &Pod) -> impl Iterator<Item = &str> {
     containers.map(|c| c.image.as_str()).chain(volumes)
 }
 
-/// Updates the records, and returns the images that can be removed, the one that was not used for the longest time first.
+/// Updates the records, and returns the images that can be removed, least recently used first.
 fn unused_images(
     records: &mut ImageRecords,
     images: &[cri::Image],
@@ -101,7 +101,7 @@ fn unused_images(
     unused.into_iter().map(image).collect()
 }
 
-/// The bytes that images have to free, if their file system is used by more than the high threshold.
+/// Returns the number of bytes to free if the usage of the image file system exceeds the high threshold.
 fn excess_bytes(config: &ImageGcConfig, fs: &FileSystemStats) -> Option<u64> {
     let available = fs.available_bytes.min(fs.capacity_bytes);
     let share = |percent: u64| fs.capacity_bytes / 100 * percent;
@@ -249,7 +249,7 @@ impl ImageGc {
             ids.insert(c.image_ref);
             ids.extend(c.image.map(|i| i.image));
         }
-        // Before the first list of pods, any image may be needed.
+        // Until the pods have been listed once, any image may be needed.
         let Some(pods) = i.pods.list() else {
             return Ok(Vec::new());
         };
@@ -268,7 +268,7 @@ impl ImageGc {
         ))
     }
 
-    /// Removes images until this many bytes are free. Returns the size of the removed ones.
+    /// Removes images until `bytes` are freed. Returns the total size of the removed images.
     async fn remove(&self, unused: Vec<UnusedImage>, bytes: u64) -> u64 {
         let mut freed = 0_u64;
         for image in unused {
@@ -304,7 +304,7 @@ impl ImageGc {
     }
 }
 
-/// A size as upstream's message has it.
+/// Formats a size as in upstream's message.
 #[expect(clippy::cast_precision_loss, reason = "one digit after the point")]
 fn size_text(bytes: u64) -> String {
     let units = ["KiB", "MiB", "GiB", "TiB"];

@@ -1,6 +1,6 @@
-//! Image references, pull policies, and the reasons of failed pulls.
+//! Parses image references, and defines pull policies and the reasons of failed pulls. No I/O.
 
-/// When an image is pulled.
+/// The `imagePullPolicy` of a container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the values are core/v1's")]
 pub enum PullPolicy {
@@ -28,15 +28,15 @@ fn is_latest(image: &str) -> bool {
         .is_ok_and(|r| r.tag.map_or(r.digest.is_none(), |tag| tag == "latest"))
 }
 
-/// The registry of references without one.
+/// The registry of references that do not name a registry.
 const DEFAULT_REGISTRY: &str = "docker.io";
-/// An older name of it.
+/// An older name of the default registry.
 const LEGACY_REGISTRY: &str = "index.docker.io";
-/// The namespace of its images that have none.
+/// The namespace of images in the default registry that do not name a namespace.
 const OFFICIAL_NAMESPACE: &str = "library/";
 const REPOSITORY_CHARS_MAX: usize = 255;
 const TAG_CHARS_MAX: usize = 128;
-/// The hexadecimal digits of a digest, by algorithm.
+/// The number of hexadecimal digits in a digest, by algorithm.
 const DIGEST_ALGORITHMS: [(&str, usize); 3] = [("sha256", 64), ("sha384", 96), ("sha512", 128)];
 
 /// The parts of an image reference, as in `registry.example/team/web:1.2@sha256:…`.
@@ -53,10 +53,10 @@ pub struct ImageReference<'a> {
 }
 
 impl<'a> ImageReference<'a> {
-    /// Reads a reference.
+    /// Parses a reference.
     ///
     /// # Errors
-    /// The message of upstream's parser.
+    /// The reference is invalid; the message is the same as upstream's.
     pub fn parse(image: &'a str) -> Result<ImageReference<'a>, String> {
         let is_digest = |t: &str, len| {
             let is_hex = |b: u8| b.is_ascii_digit() || (b'a'..=b'f').contains(&b);
@@ -117,7 +117,7 @@ impl<'a> ImageReference<'a> {
     }
 }
 
-/// The registry of a reference, and the rest. Only a name with a point, a port or a capital letter is one.
+/// Splits a reference into registry and remainder. The first component is a registry only if it has a dot, a port or a capital letter.
 fn split_registry(image: &str) -> (&str, &str) {
     match image.split_once('/') {
         Some((LEGACY_REGISTRY, rest)) => (DEFAULT_REGISTRY, rest),
@@ -159,7 +159,7 @@ fn is_registry(text: &str) -> bool {
 fn is_path_component(text: &str) -> bool {
     let is_alphanumeric = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let mut separators = text.split(is_alphanumeric);
-    // The first and the last one are outside of the letters and digits, and have to be empty.
+    // A component must start and end with a letter or digit.
     let is_enclosed = text.starts_with(is_alphanumeric) && text.ends_with(is_alphanumeric);
     is_enclosed
         && separators.all(|s| matches!(s, "" | "." | "_" | "__") || s.bytes().all(|b| b == b'-'))
@@ -174,7 +174,7 @@ fn is_tag(text: &str) -> bool {
 
 /// The reason of a container whose image cannot be pulled.
 pub const ERR_IMAGE_PULL: &str = "ErrImagePull";
-/// Reasons that a runtime puts before its message, and upstream's words for them.
+/// The reasons that a runtime can prefix to its error message, with upstream's message for each.
 const PULL_REASONS: [(&str, &str); 2] = [
     ("RegistryUnavailable", "the registry is unavailable"),
     (
@@ -183,13 +183,13 @@ const PULL_REASONS: [(&str, &str); 2] = [
     ),
 ];
 
-/// Whether a container has this reason because a pull failed, so that the next pull waits.
+/// Whether a container's waiting reason means a failed pull, after which the next pull backs off.
 pub fn is_pull_failure(reason: &str) -> bool {
     reason == ERR_IMAGE_PULL || PULL_REASONS.iter().any(|(r, _)| *r == reason)
 }
 
-/// The reason and message of a container for a failed pull. `error` is the message of the runtime, and `call_error` the one of the whole
-/// call.
+/// Returns a container's waiting reason and message for a failed pull. `error` is the runtime's own message, and `call_error` is the text
+/// of the whole gRPC error.
 pub fn pull_failure(image: &str, error: &str, call_error: &str) -> (&'static str, String) {
     for (reason, words) in PULL_REASONS {
         if let Some(details) = error.strip_prefix(reason) {

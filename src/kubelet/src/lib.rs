@@ -1,12 +1,12 @@
 //! The kubelet: runs the pods that are assigned to its node through CRI, and reports their status.
 //!
-//! Entry point: [`Kubelet::start`]. For each pod a worker ([`pod_workers`]) reads its containers from the runtime
-//! ([`runtime_status`]), decides without I/O what to do ([`plan`]), carries that out and computes the status ([`status`]).
-//! The state of a pod is in [`pod_state`].
+//! Entry point: [`Kubelet::start`]. For each pod a worker ([`pod_workers`]) reads its containers from the runtime ([`runtime_status`]),
+//! decides without I/O what to do ([`plan`]), executes the plan and computes the status ([`status`]). The state of a pod is in
+//! [`pod_state`].
 //!
-//! Invariants: a container that matches its spec is never touched, whatever fails or restarts around it. While the API server
-//! is unavailable, pods keep running with their last known spec. A worker never waits for a long operation. This crate depends on
-//! no particular API server or network, only on [`kontiki_reconcile::Api`] and CRI.
+//! Invariants: a container that matches its spec is never touched, even if other components fail or restart. While the API server is
+//! unavailable, pods keep running with their last known spec. A worker never waits for a long operation. This crate depends on no
+//! particular API server or network, only on [`kontiki_reconcile::Api`] and CRI.
 
 use std::fs::Permissions;
 use std::net::{IpAddr, SocketAddr};
@@ -93,7 +93,7 @@ use node_status::NodeContext;
 use pod_workers::PodWorkers;
 use server::ServerSources;
 
-/// The directory of the volumes on the disk of this node, below the root directory.
+/// The directory of local volumes, below the root directory.
 const LOCAL_VOLUMES_DIR: &str = "local-volumes";
 
 /// The kubelet could not be started.
@@ -108,12 +108,12 @@ pub enum Error {
         #[source]
         source: std::io::Error,
     },
-    /// The machine has swap space, against the configuration.
+    /// The machine has swap enabled, and the configuration forbids that.
     #[error(
         "running with swap on is not supported, please disable swap or set --fail-swap-on flag to false"
     )]
     SwapOn,
-    /// The policies for CPUs, memory and devices do not fit the machine, or a newer version has made the assignments.
+    /// The CPU, memory or device policies do not fit the machine, or their checkpoint was written by a newer version.
     #[error("{0}")]
     Assignments(String),
     /// A directory cannot be created.
@@ -127,7 +127,7 @@ pub enum Error {
     },
 }
 
-/// Starts to remove unused images, and to evict pods when resources run out.
+/// Starts image garbage collection and the eviction manager.
 fn protect_node(workers: &PodWorkers, host: Arc<dyn HostStats>, tasks: &Tasks) {
     let i = &workers.0;
     let images = ImageGc::new(
@@ -142,7 +142,7 @@ fn protect_node(workers: &PodWorkers, host: Arc<dyn HostStats>, tasks: &Tasks) {
     EvictionManager::new(workers.clone(), host, images).start(tasks);
 }
 
-/// A kubelet that runs until its tasks are stopped. Containers keep running then.
+/// A kubelet that runs until its tasks are stopped. Stopping it leaves the containers running.
 #[derive(Clone)]
 pub struct Kubelet {
     address: SocketAddr,
@@ -158,10 +158,10 @@ impl std::fmt::Debug for Kubelet {
 }
 
 impl Kubelet {
-    /// Starts to run the node's pods. The container runtime may start later.
+    /// Starts running the node's pods. The container runtime may start later.
     ///
     /// # Errors
-    /// A directory cannot be created, the address of the server cannot be bound, or the machine must not have swap space.
+    /// A directory cannot be created, the server's address cannot be bound, or the machine has swap that the configuration forbids.
     pub async fn start(
         config: Config,
         api: Arc<dyn Api>,
@@ -171,7 +171,7 @@ impl Kubelet {
     ) -> Result<Kubelet, Error> {
         let pods_dir = config.root_dir.join("pods");
         let local_volumes_dir = config.root_dir.join(LOCAL_VOLUMES_DIR);
-        // Where CSI and DRA drivers have their sockets.
+        // CSI and DRA drivers create their sockets in these directories.
         let plugins = ["plugins", "plugins_registry"].map(|d| config.root_dir.join(d));
         let own = [&pods_dir, &local_volumes_dir, &config.pod_logs_dir];
         for path in own.into_iter().chain(&plugins) {
@@ -180,7 +180,7 @@ impl Kubelet {
                 source,
             })?;
         }
-        // Modes of files in volumes, such as Secrets, are meant for users of the pod, not of the node.
+        // These directories are private: the modes of files in volumes, such as Secrets, are meant for users of the pod, not of the node.
         for path in [&pods_dir, &local_volumes_dir] {
             let private = Permissions::from_mode(0o750);
             std::fs::set_permissions(path, private).map_err(|source| Error::Directory {
@@ -189,7 +189,7 @@ impl Kubelet {
             })?;
         }
         if let Some(path) = config.static_pods_path.as_ref().filter(|p| !p.exists()) {
-            // Pods of this directory have all rights on the node.
+            // The directory is private, because a static pod in it can have full privileges on the node.
             kontiki_base::private::create_dir(path).map_err(|source| Error::Directory {
                 path: path.clone(),
                 source,
@@ -250,7 +250,7 @@ impl Kubelet {
         Ok(Kubelet { address, workers })
     }
 
-    /// Ends the node's pods because the machine stops, in the order and time of the configuration. It stops early if the token is
+    /// Terminates the node's pods for a shutdown of the machine, in the configured order and grace periods. Returns early if the token is
     /// cancelled.
     pub async fn shut_down_node(&self, token: &CancellationToken) {
         node_shutdown::run(&self.workers, token).await;

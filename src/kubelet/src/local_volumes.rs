@@ -1,7 +1,7 @@
-//! Copies and removes the directories of local volumes and their snapshots, by the protocol of [`kontiki_api::local_volumes`].
+//! Copies and removes the directories of local volumes and their snapshots. Requests and results are annotations of the Node object,
+//! following the protocol of [`kontiki_api::local_volumes`].
 //!
-//! A copy is made file by file. The pods that use its source are frozen meanwhile, so that it shows one point in time, as a disk does after
-//! a power failure.
+//! A copy is made file by file. The pods that use its source are frozen meanwhile, so that the copy is crash-consistent.
 
 mod directories;
 
@@ -34,7 +34,7 @@ use crate::pod::{Pod, resources};
 use crate::volumes::Volumes;
 use directories::{CopyError, Directories};
 
-/// The delay after a directory could not be removed, or a copy has failed for a cause that passes.
+/// The retry delay after a failed removal, or after a transient failure of a copy.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The delay after other failures of a copy. Each attempt can freeze pods.
 const COPY_RETRY_DELAY: Duration = Duration::from_secs(600);
@@ -60,7 +60,7 @@ struct LocalVolumeRequests {
     failures: Mutex<HashMap<String, (String, Instant)>>,
 }
 
-/// Starts to follow the annotations of the node. Its local volumes are in `root`.
+/// Starts watching the node's annotations. The node's local volumes are in `root`.
 pub(crate) fn start(
     config: &Config,
     root: PathBuf,
@@ -109,7 +109,7 @@ impl Reconciler<String> for LocalVolumeRequests {
             return Ok(Action::AwaitChange);
         };
         let annotations = &node.metadata.annotations;
-        // Copies come first, as their sources may be among the deleted directories.
+        // Copies are handled first, because their sources may be among the directories to delete.
         let copies: BTreeMap<String, CopyRequest> = entries(annotations.get(COPY));
         self.failures
             .lock()
@@ -163,7 +163,7 @@ impl Reconciler<String> for LocalVolumeRequests {
 }
 
 impl LocalVolumeRequests {
-    /// Works on a directory outside of the async runtime.
+    /// Runs blocking file work outside the async runtime.
     async fn on_disk<T: Send + 'static>(
         &self,
         name: &str,
@@ -174,7 +174,7 @@ impl LocalVolumeRequests {
         done.await.expect("changing files does not panic")
     }
 
-    /// Makes a copy unless it exists, or has failed recently.
+    /// Creates a copy unless it exists, or has failed recently.
     async fn ensure_copy(&self, node: &str, target: &str, request: CopyRequest) -> CopyResult {
         if self.on_disk(target, Directories::exists).await {
             return CopyResult::Done;
@@ -221,7 +221,8 @@ impl LocalVolumeRequests {
         self.on_disk(target, Directories::finish).await
     }
 
-    /// The cgroups of the node's pods that use a claim. The API is asked, as a kubelet that has just started does not know its pods yet.
+    /// Returns the cgroups of the node's pods that use a claim. The pods are listed from the API server, because a kubelet that has just
+    /// started does not know them yet.
     async fn cgroups_of(
         &self,
         node: &str,

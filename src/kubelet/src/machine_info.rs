@@ -1,4 +1,4 @@
-//! The node's hardware and operating system, for the Node object and for admission.
+//! Detects the node's hardware and operating system from `/proc`, `/sys` and `/etc`, for the Node object and for admission.
 
 use std::path::Path;
 
@@ -22,17 +22,17 @@ pub struct MachineInfo {
     pub has_apparmor: bool,
     /// Bytes of the file system with the pods' files.
     pub disk_bytes: i64,
-    /// The most processes and threads.
+    /// The maximum number of processes and threads.
     pub pids_max: u64,
-    /// Its architecture as Go names it.
+    /// The CPU architecture, as Go names it.
     pub architecture: &'static str,
-    /// The version of its kernel.
+    /// The kernel version.
     pub kernel: String,
-    /// The name of its distribution.
+    /// The name of the OS distribution.
     pub os_image: String,
-    /// Its machine id.
+    /// The machine ID.
     pub machine_id: String,
-    /// Its firmware's id.
+    /// The firmware's system UUID.
     pub system_uuid: String,
     /// The id of this boot.
     pub boot_id: String,
@@ -85,7 +85,7 @@ impl MachineInfo {
         (i64::from(self.cpus) * 1000 - c.reserved.cpu_millis).max(0)
     }
 
-    /// The memory that pods can request: they are evicted before they use all that is not reserved.
+    /// The allocatable memory: the capacity minus the reservations and the hard eviction threshold.
     pub fn allocatable_memory_bytes(&self, c: &Config) -> i64 {
         let kept = c
             .eviction
@@ -101,13 +101,13 @@ impl MachineInfo {
         (self.disk_bytes - c.reserved.storage_bytes - kept).max(0)
     }
 
-    /// The most processes and threads of one pod, so that a fork bomb leaves some to the others.
+    /// The PID limit of one pod, so that a fork bomb cannot starve other pods.
     pub fn pod_pids_max(&self, c: &Config) -> Option<u64> {
         let max = c.pod_pids_max.unwrap_or(self.pids_max / 4);
         Some(max).filter(|max| *max > 0)
     }
 
-    /// The limits of the control group of all pods.
+    /// The limits of the parent cgroup of all pods.
     pub fn limits_of_all_pods(&self, c: &Config) -> CgroupLimits {
         let memory = (self.memory_bytes - c.reserved.memory_bytes).max(0);
         let shares = shares_of_millis(self.allocatable_cpu_millis(c));

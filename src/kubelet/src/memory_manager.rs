@@ -1,8 +1,8 @@
 //! The static memory policy: the memory of containers in Guaranteed pods is bound to the fewest NUMA nodes that have enough, as in
-//! <https://kubernetes.io/docs/tasks/administer-cluster/memory-manager/>. [`crate::resource_manager`] keeps the assignments.
+//! <https://kubernetes.io/docs/tasks/administer-cluster/memory-manager/>. Reads sysfs; [`crate::resource_manager`] stores the assignments.
 //!
-//! Invariant: the nodes of two containers are equal or disjoint. The kernel takes a container's pages from any of its nodes, so memory can
-//! only be promised for such a group as a whole.
+//! Invariant: the NUMA nodes of two containers are equal or disjoint. The kernel allocates a container's pages from any of its nodes, so
+//! memory can only be guaranteed for such a group as a whole.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -26,7 +26,7 @@ pub(crate) struct MemoryBlock {
     reused_bytes: i64,
 }
 
-/// The bytes that are bound for a container.
+/// Returns the bytes of a container's memory that are bound to NUMA nodes.
 pub(crate) fn bound_bytes(pod: &Pod, c: &Container) -> i64 {
     if pod.spec.resources.is_some() || Qos::of(pod) != Qos::Guaranteed {
         return 0;
@@ -34,7 +34,7 @@ pub(crate) fn bound_bytes(pod: &Pod, c: &Container) -> i64 {
     c.resources.request("memory").map_or(0, Quantity::units)
 }
 
-/// The number that follows a prefix in the name of each entry of a directory, with the entry.
+/// Lists the directory entries named `<prefix><number><suffix>`, with their numbers.
 fn numbered(dir: &Path, prefix: &str, suffix: &str) -> Vec<(u32, std::path::PathBuf)> {
     let number = |name: &str| {
         name.strip_prefix(prefix)?
@@ -71,7 +71,7 @@ pub(crate) fn detect(dir: &Path, machine_bytes: i64) -> NodeMemory {
     nodes.iter().map(|(n, dir)| (*n, bytes(dir))).collect()
 }
 
-/// The memory that the containers of one pod can get, in their order.
+/// The memory that is available to the containers of one pod, which is assigned in container order.
 pub(crate) struct MemoryPool<'a> {
     allocatable: &'a NodeMemory,
     used_bytes: BTreeMap<NumaMask, i64>,
@@ -80,7 +80,7 @@ pub(crate) struct MemoryPool<'a> {
 }
 
 impl MemoryPool<'_> {
-    /// What a new pod can get, if these blocks are assigned.
+    /// Creates the pool for a new pod, excluding the already assigned blocks.
     pub(crate) fn new(
         allocatable: &NodeMemory,
         assigned: impl Iterator<Item = MemoryBlock>,
@@ -96,7 +96,7 @@ impl MemoryPool<'_> {
         }
     }
 
-    /// The NUMA nodes that have `bytes`.
+    /// Returns topology hints for the sets of NUMA nodes that have `bytes` available.
     pub(crate) fn hints(&self, bytes: i64) -> Vec<Hint> {
         let total =
             |mask: NumaMask| -> i64 { mask.nodes().filter_map(|n| self.allocatable.get(&n)).sum() };
@@ -110,11 +110,11 @@ impl MemoryPool<'_> {
         hints(nodes, |mask| total(mask) >= bytes, satisfies)
     }
 
-    /// Assigns memory to a container on the hint's nodes, and on others if these have too little. Later containers can use that of an init
-    /// container again.
+    /// Assigns memory to a container on the hint's NUMA nodes, adding other nodes if these have too little. Later containers can reuse the
+    /// memory of an init container.
     ///
     /// # Errors
-    /// There is too little, or only on more nodes than a preferred hint allows; the messages are upstream's.
+    /// Too little memory is available, or only on more nodes than a preferred hint allows; the messages are upstream's.
     pub(crate) fn assign(
         &mut self,
         bytes: i64,

@@ -1,4 +1,4 @@
-//! The kubelet's metrics.
+//! The kubelet's Prometheus metrics.
 
 use kontiki_base::Metrics;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -7,17 +7,17 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-/// Why something was removed.
+/// The label with the reason for a removal.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub struct ReasonLabel {
-    /// One word.
+    /// The reason, as one word.
     pub reason: &'static str,
 }
 
 /// The signal that a pod was evicted for.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub struct SignalLabel {
-    /// Its name in the configuration, or that of a limit of local storage.
+    /// The name of the signal in the configuration, or the name of a local storage limit.
     pub eviction_signal: &'static str,
 }
 
@@ -51,7 +51,7 @@ pub struct KubeletMetrics {
 }
 
 impl KubeletMetrics {
-    /// Registers them.
+    /// Creates and registers the metrics.
     pub fn new(m: &Metrics) -> KubeletMetrics {
         let seconds = || Histogram::new(exponential_buckets(0.001, 2.0, 16));
         KubeletMetrics {

@@ -1,4 +1,5 @@
-//! What has to be in place before the containers of a pod use its network.
+//! [`NetworkAdmission`]: the hook that delays the containers of a pod until the pod's network is ready for them, for example until its
+//! NetworkPolicies are enforced.
 
 use std::fmt::Debug;
 use std::net::IpAddr;
@@ -6,12 +7,12 @@ use std::net::IpAddr;
 use async_trait::async_trait;
 use kontiki_api::ObjectMeta;
 
-/// Is asked before each start of a container of a pod with a network of its own.
+/// A check that the kubelet calls before each container start in a pod that does not use the host network.
 #[async_trait]
 pub trait NetworkAdmission: Debug + Send + Sync {
     /// Waits until the containers of this pod may use the network with these addresses.
     ///
     /// # Errors
-    /// They may not yet; the start is repeated later. The text is the reason.
+    /// The network is not ready yet, and the start is retried later. The text is the reason.
     async fn admit(&self, pod: &ObjectMeta, addresses: &[IpAddr]) -> Result<(), String>;
 }

@@ -1,4 +1,4 @@
-//! What decides whether the node accepts pods: pressure on its resources, and its shutdown.
+//! [`NodeHealth`]: the resource pressure and shutdown state that decide whether the node admits pods. No I/O.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +25,7 @@ pub struct NodeHealth {
 pub(crate) type SharedNodeHealth = Arc<watch::Sender<NodeHealth>>;
 
 impl NodeHealth {
-    /// Why the node rejects a new pod in this state, if it does. Reasons and messages are upstream's.
+    /// Returns the reason for rejecting a new pod in this state, if any. Reasons and messages are upstream's.
     pub fn rejection(&self, pod: &Pod) -> Option<StatusReason> {
         if self.is_shutting_down {
             return Some(StatusReason {

@@ -1,4 +1,4 @@
-//! Renews the node's Lease, by which the node controller sees that the kubelet is alive.
+//! Creates and renews the node's Lease, the kubelet's heartbeat for the node lifecycle controller.
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
@@ -68,7 +68,7 @@ async fn renew(node: &NodeContext) -> Result<(), CallError> {
         Err(e) if e.is_not_found() => {}
         other => return other.map(drop),
     }
-    // Owned by the Node object, so that it is deleted with it.
+    // The Node object owns the Lease, so that both are deleted together.
     let owner = node
         .client
         .get::<NodeView>(known::nodes(), "", name)

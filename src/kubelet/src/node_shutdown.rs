@@ -1,4 +1,4 @@
-//! Graceful shutdown of the node: ends the pods by priority before the machine stops.
+//! Graceful node shutdown: terminates the pods by priority before the machine stops.
 
 use std::time::Duration;
 
@@ -27,8 +27,8 @@ fn by_group(groups: &[ShutdownGroup], pods: Vec<ActivePod>) -> Vec<Vec<ActivePod
     out
 }
 
-/// Ends all pods, one group after the other, and rejects new ones. Returns when they have ended, or their time is over. It stops
-/// early if the token is cancelled.
+/// Terminates all pods, one group after the other, and rejects new pods. Returns when the pods have terminated or their grace periods have
+/// expired, or early if the token is cancelled.
 pub(crate) async fn run(workers: &PodWorkers, token: &CancellationToken) {
     let i = &workers.0;
     let mut groups = i.config.shutdown_groups.clone();

@@ -1,4 +1,4 @@
-//! Registers the node and reports its status.
+//! Creates the Node object and patches its status with the capacity, the conditions and the state of the runtime.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,22 +27,22 @@ use crate::pod::Condition;
 const REPORT_INTERVAL: Duration = Duration::from_secs(300);
 /// How often the runtime's state is read.
 const READ_INTERVAL: Duration = Duration::from_secs(10);
-/// The same while the node is not ready.
+/// How often the runtime's state is read while the node is not ready.
 const READ_INTERVAL_NOT_READY: Duration = Duration::from_millis(100);
 pub(crate) const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(100);
 pub(crate) const RETRY_DELAY_MAX: Duration = Duration::from_secs(7);
-/// The time in which changes of devices are collected for one status.
+/// The delay during which device changes are batched into one status update.
 const DEVICES_DELAY: Duration = Duration::from_millis(100);
-/// The most images in the status.
+/// The maximum number of images in the status.
 const IMAGES_MAX: usize = 50;
 
-/// What the API server has to know before it lets clients change pods of this node.
+/// The node's `declaredFeatures`, which the API server checks before it allows certain changes to pods on this node.
 const DECLARED_FEATURES: [&str; 2] = [
     "InPlacePodLevelResourcesVerticalScaling",
     "InPlacePodVerticalScalingInitContainers",
 ];
 
-/// What the components that write the Node object share.
+/// The dependencies shared by the components that write the Node object.
 #[derive(Clone)]
 pub(crate) struct NodeContext {
     pub(crate) config: Config,
@@ -76,13 +76,13 @@ struct RuntimeInfo {
     /// Why the node is not ready.
     error: Option<String>,
     version: String,
-    /// Names and size in bytes.
+    /// The names and the size in bytes of each image.
     images: Vec<(Vec<String>, u64)>,
     /// `runtimeHandlers` and `features` of the status; unknown while the runtime is down.
     features: Option<(Value, Value)>,
 }
 
-/// Starts to register the node and to report its status. `kubelet_port` is that of the kubelet's server.
+/// Starts registering the node and reporting its status. `kubelet_port` is the port of the kubelet's server.
 pub(crate) fn start(node: NodeContext, kubelet_port: u16, tasks: &Tasks) {
     let token = tasks.token().clone();
     tasks.spawn("node-status", async move {
@@ -182,7 +182,7 @@ fn pressure_texts(pressure: Pressure) -> [(&'static str, &'static str); 2] {
     }
 }
 
-/// The kubelet's conditions, followed by those of other components as they are.
+/// Returns the kubelet's conditions, followed by the unchanged conditions of other components.
 fn conditions(
     previous: &[Condition],
     error: Option<&str>,
@@ -522,7 +522,7 @@ mod tests {
             (&json!("105472Ki"), &json!("2048Ki"))
         );
         assert_eq!(s["allocatable"]["pods"], "110");
-        // A tenth is kept free by the eviction of pods.
+        // The eviction threshold keeps a tenth of the disk free.
         assert_eq!(s["allocatable"]["ephemeral-storage"], "700");
     }
 }

@@ -1,6 +1,6 @@
-//! Decides what to do next for a pod: a pure function from the pod, its state on the node and the time to commands.
+//! Decides what to do next for a pod: a pure function from the pod, its state on the node and the time to a list of commands.
 //!
-//! It is called again after each change, so it returns only what can be done now. The commands run concurrently.
+//! The function is called again after each change, so it returns only the commands that can run now. The commands run concurrently.
 
 use std::collections::HashMap;
 
@@ -20,9 +20,9 @@ pub use sync::next_attempt;
 /// One step for a pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Create the control group, directories and volumes.
+    /// Create the cgroup, directories and volumes.
     SetUp,
-    /// Update volumes that show API objects.
+    /// Update the volumes that project API objects.
     RefreshVolumes,
     /// Create and start a sandbox.
     CreateSandbox {
@@ -31,58 +31,58 @@ pub enum Command {
     },
     /// Stop a sandbox and release its network.
     StopSandbox {
-        /// Its id.
+        /// The sandbox ID.
         id: String,
     },
-    /// Release the network of a sandbox that another one has replaced. It keeps its exited containers.
+    /// Release the network of a replaced sandbox. The sandbox keeps its exited containers.
     ReleaseSandbox {
-        /// Its id.
+        /// The sandbox ID.
         id: String,
     },
     /// Remove a sandbox with its containers.
     RemoveSandbox {
-        /// Its id.
+        /// The sandbox ID.
         id: String,
     },
     /// Pull the image of a container, create and start it.
     StartContainer {
-        /// Its name.
+        /// The container name.
         name: String,
         /// The number of containers of this name that the pod had before.
         attempt: u32,
-        /// Its sandbox.
+        /// The ID of the container's sandbox.
         sandbox_id: String,
     },
     /// Stop a container: its preStop hook, SIGTERM, SIGKILL.
     StopContainer {
-        /// Its id.
+        /// The container ID.
         id: String,
-        /// Its name.
+        /// The container name.
         name: String,
-        /// Seconds for all of that.
+        /// The grace period for the hook and SIGTERM together.
         grace_seconds: i64,
         /// The message of the `Killing` event.
         message: String,
-        /// Set if it is restarted afterwards.
+        /// Set if the container is restarted afterwards.
         restart: Option<RestartReason>,
     },
     /// Remove an exited container.
     RemoveContainer {
-        /// Its id.
+        /// The container ID.
         id: String,
     },
-    /// Give the pod's control group and its running containers the resources of the spec.
+    /// Apply the resources of the spec to the pod's cgroup and its running containers.
     Resize,
     /// Make DRA drivers unprepare the ResourceClaims.
     UnprepareClaims,
-    /// Remove volumes and the control group; for a deleted pod the logs too.
+    /// Remove the volumes and the cgroup, and also the logs if the pod is deleted.
     CleanUp,
     /// Remove the pod object from the API.
     DeletePod,
 }
 
 impl Command {
-    /// The operation that carries the command out.
+    /// The operation that executes the command.
     pub fn operation(&self) -> Operation {
         match self {
             Command::SetUp
@@ -115,13 +115,13 @@ impl Command {
 pub struct PlanInput<'a> {
     /// The pod, with the resources that the node has granted.
     pub pod: &'a Pod,
-    /// Its state on the node.
+    /// The pod's state on the node.
     pub state: &'a PodState,
     /// Probe results by container id.
     pub probes: &'a HashMap<String, ProbeResults>,
     /// The resources that the running containers have.
     pub applied: &'a PodResources,
-    /// The time.
+    /// The current time.
     pub now: Timestamp,
 }
 
@@ -153,7 +153,7 @@ impl PlanInput<'_> {
 pub struct Plan {
     /// The stage that the pod has reached.
     pub worker: PodWorkerState,
-    /// What to do now.
+    /// The commands to run now.
     pub commands: Vec<Command>,
     /// When to plan again although nothing has changed.
     pub wake_at: Option<Timestamp>,
@@ -176,7 +176,7 @@ impl Plan {
         }
     }
 
-    /// Adds a step for the pod as a whole, once the delay after a failed one has passed.
+    /// Adds a pod-level command, unless one is running or the retry delay of the last failure has not expired.
     fn push_pod_step(&mut self, i: &PlanInput<'_>, command: Command) {
         match i.state.pod_failure {
             _ if i.state.operations.contains(&Operation::Pod) => {}
@@ -185,7 +185,7 @@ impl Plan {
         }
     }
 
-    /// Stops a container, unless it is being stopped with as short a grace period already.
+    /// Stops a container, unless it is already being stopped with an equal or shorter grace period.
     fn push_stop(
         &mut self,
         i: &PlanInput<'_>,
@@ -228,7 +228,7 @@ fn next_worker_state(i: &PlanInput<'_>) -> PodWorkerState {
         PodWorkerState::Terminating { since } => (since, false),
         PodWorkerState::Terminated { since } => (since, true),
     };
-    // A sandbox that was created last can be missing in the runtime's lists at first, so a terminated pod can have one again.
+    // A newly created sandbox can be missing from the runtime's lists at first, so it can appear after the pod has terminated.
     let runs = i.observed().running().next().is_some() || i.observed().ready_sandbox().is_some();
     if !runs && (was_terminated || i.state.operations.is_empty()) {
         PodWorkerState::Terminated { since }

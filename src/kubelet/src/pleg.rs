@@ -1,4 +1,4 @@
-//! The pod lifecycle event generator: lists all sandboxes and containers of the runtime, after each of its events and
+//! The pod lifecycle event generator (PLEG): lists all sandboxes and containers of the runtime (a relist), after each runtime event and
 //! periodically, and reports the pods that have changed.
 //!
 //! The runtime can send an event before its lists show the change, so events stay pending until they do ([`pending_events`]).
@@ -27,7 +27,7 @@ use pending_events::PendingEvents;
 const RELIST_PERIOD_WITH_EVENTS: Duration = Duration::from_secs(15);
 /// The relist period without an event stream, and after a failed relist.
 const RELIST_PERIOD_WITHOUT_EVENTS: Duration = Duration::from_secs(1);
-/// The delay between an event and its relist, so that events close to each other share one.
+/// The delay between an event and its relist, so that a burst of events shares one relist.
 const EVENT_BATCH_DELAY: Duration = Duration::from_millis(5);
 /// The delay before a broken event stream is opened again.
 const EVENT_STREAM_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -44,7 +44,7 @@ enum Phase {
 /// A sandbox or container in the runtime's lists.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct ListedItem {
-    /// The uid of its pod; empty if the kubelet has not created it.
+    /// The UID of the item's pod; empty if the kubelet did not create the item.
     pod_uid: String,
     phase: Phase,
 }
@@ -61,7 +61,7 @@ pub(crate) struct Relist {
     pub(crate) changed: BTreeSet<String>,
 }
 
-/// What the task that reads events shares with the one that lists.
+/// The state shared between the event reader task and the relist task.
 #[derive(Default)]
 struct EventState {
     pending: Mutex<PendingEvents>,
@@ -69,8 +69,8 @@ struct EventState {
     changed: Notify,
 }
 
-/// Starts the generator. `on_relist` is called after each successful relist. There is none before `ready` has completed: the
-/// changes that it reports would be lost.
+/// Starts the generator. `on_relist` is called after each successful relist. No relist runs before `ready` has completed, because its
+/// changes would be lost.
 pub(crate) fn start(
     runtime: &Runtime,
     metrics: &KubeletMetrics,
@@ -218,7 +218,7 @@ async fn list(
     Ok((items, pods))
 }
 
-/// The uids of the pods of which an item has appeared, vanished or changed its phase.
+/// Returns the UIDs of the pods with a sandbox or container that has appeared, disappeared or changed its phase.
 fn changed_pods(previous: &ListedItems, current: &ListedItems) -> BTreeSet<String> {
     let new = current
         .iter()

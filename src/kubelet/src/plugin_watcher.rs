@@ -1,5 +1,5 @@
-//! The plugin watcher: a plugin of the node, such as a CSI or DRA driver, listens on a socket in `plugins_registry`, from which the
-//! kubelet reads the plugin's type, its name and its own socket. When the registration socket is removed, the plugin is gone.
+//! The plugin watcher: finds the sockets of node plugins, such as CSI and DRA drivers, in `plugins_registry`, reads each plugin's type,
+//! name and endpoint over gRPC, and registers it with the handler for its type. A plugin is unregistered when its socket is removed.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -36,21 +36,21 @@ const REGISTRY: &str = "plugins_registry";
 const SCAN_INTERVAL: Duration = Duration::from_secs(1);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Further sockets are ignored.
+/// The maximum number of sockets. Further sockets are ignored.
 const SOCKETS_MAX: usize = 256;
-/// The levels of subdirectories in which sockets are found.
+/// The maximum depth of subdirectories that are searched for sockets.
 const DEPTH_MAX: usize = 2;
-/// Plugins that are registered at a time.
+/// The number of concurrent registrations.
 const WORKERS: usize = 4;
 
-/// What a plugin says about itself.
+/// The information that a plugin reports in `GetInfo`.
 #[derive(Clone, Debug)]
 pub(crate) struct Plugin {
     pub(crate) name: String,
-    /// The socket of its service, as a path of the node.
+    /// The host path of the plugin's service socket.
     pub(crate) endpoint: PathBuf,
     pub(crate) supported_versions: Vec<String>,
-    /// Its socket in `plugins_registry`.
+    /// The plugin's socket in `plugins_registry`.
     pub(crate) registration_socket: PathBuf,
 }
 
@@ -72,7 +72,7 @@ pub(crate) trait PluginHandler: Send + Sync {
     /// Registers a plugin, or registers it again after its restart.
     async fn register(&self, plugin: Plugin) -> Result<(), RegistrationError>;
 
-    /// Forgets the plugin that this socket has registered, if it is one of this type. The call is retried after an error.
+    /// Removes the plugin that registered through this socket, if it is of this handler's type. The call is retried after an error.
     async fn unregister(&self, registration_socket: &Path) -> Result<(), CallError>;
 }
 
@@ -105,13 +105,13 @@ pub(crate) async fn call_with_timeout<T>(
     }
 }
 
-/// A failed call, as gRPC's Go library shows it.
+/// Formats a failed call as gRPC's Go library does.
 pub(crate) fn rpc_error(status: &Status) -> String {
     let (code, message) = (status.code(), status.message());
     format!("rpc error: code = {code:?} desc = {message}")
 }
 
-/// Identifies a socket, which a restarted plugin creates anew.
+/// Identifies a socket file, to detect that a restarted plugin has recreated it.
 type SocketId = (u64, u64, i64);
 
 /// The sockets in a directory.

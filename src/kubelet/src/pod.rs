@@ -1,4 +1,4 @@
-//! A view of the pod: the fields that the kubelet reads.
+//! The kubelet's typed view of a Pod object: only the fields that it reads. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ pub use security_context::{
     Capabilities, PodSecurityContext, SeLinuxOptions, SecurityContext, SecurityProfile, Sysctl,
 };
 
-/// Marks the object that shows a static pod in the API.
+/// The annotation that marks a mirror pod, the API object of a static pod.
 pub const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 
 /// A pod.
@@ -42,7 +42,7 @@ pub struct Pod {
     pub metadata: ObjectMeta,
     pub spec: PodSpec,
     pub status: PodStatus,
-    /// Whether a manifest on the node has it, and not the API.
+    /// Whether this is a static pod, defined by a manifest on the node.
     #[serde(skip)]
     pub is_static: bool,
 }
@@ -64,7 +64,7 @@ pub struct PodSpec {
     pub init_containers: Vec<Container>,
     #[serde(deserialize_with = "null_is_default")]
     pub containers: Vec<Container>,
-    /// Added to a running pod for debugging. They are started once and have neither resources nor probes.
+    /// Debugging containers added to a running pod. They are started once and have neither resources nor probes.
     #[serde(deserialize_with = "null_is_default")]
     pub ephemeral_containers: Vec<Container>,
     pub restart_policy: RestartPolicy,
@@ -103,7 +103,7 @@ pub struct PodSpec {
     pub runtime_class_name: Option<String>,
     #[serde(deserialize_with = "null_is_default")]
     pub overhead: BTreeMap<String, JsonQuantity>,
-    /// Of the pod as a whole; they take precedence over those of its containers.
+    /// The pod-level resources, which take precedence over the resources of the containers.
     pub resources: Option<Resources>,
     pub priority: Option<i64>,
     #[serde(deserialize_with = "null_is_default")]
@@ -112,7 +112,7 @@ pub struct PodSpec {
     pub resource_claims: Vec<PodResourceClaim>,
 }
 
-/// Which exited containers are restarted.
+/// The policy for restarting exited containers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[allow(missing_docs, reason = "the values are core/v1's")]
 pub enum RestartPolicy {
@@ -122,7 +122,7 @@ pub enum RestartPolicy {
     Never,
 }
 
-/// A name in the pod's namespace.
+/// A reference by name to an object in the pod's namespace.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 #[allow(missing_docs, reason = "the fields are core/v1's")]
@@ -185,7 +185,7 @@ pub enum JsonQuantity {
 }
 
 impl JsonQuantity {
-    /// The quantity. The API server has validated it; an invalid one is zero.
+    /// Parses the quantity. The API server has validated it; an invalid quantity is treated as zero.
     pub fn quantity(&self) -> kontiki_api::Quantity {
         let text = match self {
             JsonQuantity::Text(t) => t.clone(),
@@ -206,7 +206,7 @@ fn decodable_items<'de, D: serde::Deserializer<'de>, T: serde::de::DeserializeOw
     Ok(items.into_iter().filter_map(decode).collect())
 }
 
-/// The parts of the last written status that a new one is based on.
+/// The parts of the last written status that the next status is based on.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[allow(missing_docs, reason = "the fields are core/v1's")]
@@ -279,25 +279,25 @@ pub struct Condition {
 }
 
 impl Pod {
-    /// Whether the node needs the pod: it is never evicted, and starts on a node under pressure.
+    /// Whether the pod is critical: it is never evicted, and is admitted on a node under pressure.
     pub fn is_critical(&self) -> bool {
         self.is_static
             || self.is_mirror()
             || self.spec.priority >= Some(resources::CLUSTER_CRITICAL_PRIORITY)
     }
 
-    /// Whether its user and group IDs are not those of the node.
+    /// Whether the pod has its own user namespace (`hostUsers: false`).
     pub fn has_user_namespace(&self) -> bool {
         self.spec.host_users == Some(false)
     }
 
-    /// Whether its processes have only the groups of its spec, and none from the `/etc/group` of their image.
+    /// Whether the pod's processes have only the groups of its spec, and none from the image's `/etc/group`.
     pub fn has_strict_groups(&self) -> bool {
         let context = self.spec.security_context.as_ref();
         context.is_some_and(|c| c.supplemental_groups_policy.as_deref() == Some("Strict"))
     }
 
-    /// Whether it shows a static pod in the API.
+    /// Whether this is the mirror pod of a static pod.
     pub fn is_mirror(&self) -> bool {
         let annotations = &self.metadata.annotations;
         annotations.contains_key(MIRROR_ANNOTATION)
@@ -316,7 +316,7 @@ impl Pod {
             .chain(&self.spec.containers)
     }
 
-    /// All containers, by the fields of the spec.
+    /// All container lists, each with the name of its field in the spec.
     pub fn container_lists(&self) -> [(&'static str, &[Container]); 3] {
         let s = &self.spec;
         [
@@ -350,7 +350,7 @@ impl Pod {
         matches!(self.status.phase.as_deref(), Some("Succeeded" | "Failed"))
     }
 
-    /// The host name in the pod: that of the spec or else the pod's name, truncated to the length of a DNS label.
+    /// The pod's host name: `spec.hostname` or else the pod's name, truncated to the length of a DNS label.
     pub fn hostname(&self) -> String {
         let name = (self.spec.hostname_override.as_deref())
             .or(self.spec.hostname.as_deref())
@@ -363,7 +363,7 @@ impl Pod {
             .to_owned()
     }
 
-    /// The termination grace period: that of the deletion, or else of the spec.
+    /// The termination grace period: from the deletion request, or else from the spec.
     pub fn grace_seconds(&self) -> i64 {
         let deletion = self
             .metadata

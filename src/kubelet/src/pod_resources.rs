@@ -1,4 +1,4 @@
-//! The PodResources API: monitoring agents read from a socket which container has which devices, CPUs and memory, as in
+//! Serves the PodResources API on a Unix socket, from which monitoring agents read the devices, CPUs and memory of each container, as in
 //! <https://kubernetes.io/docs/concepts/extend-kubernetes/compute-storage-net/device-plugins/#monitoring-device-plugin-resources>.
 
 use std::path::Path;
@@ -97,7 +97,7 @@ impl Lister {
         }
     }
 
-    /// None until the claims of the container are prepared.
+    /// Returns the container's DRA devices; empty until its claims are prepared.
     fn dynamic_resources(&self, pod: &Pod, c: &Container) -> Vec<v1::DynamicResource> {
         let claims = self.dra.devices_of(pod, c).unwrap_or_default().into_iter();
         let all = claims.map(|(claim_name, devices)| {
@@ -121,7 +121,7 @@ impl Lister {
         all.collect()
     }
 
-    /// The containers that run as long as the pod.
+    /// Returns the resources of a pod's main containers and sidecars.
     fn pod(&self, pod: &Pod) -> v1::PodResources {
         let sidecars = pod.spec.init_containers.iter().filter(|c| c.is_sidecar());
         let containers = sidecars.chain(&pod.spec.containers);

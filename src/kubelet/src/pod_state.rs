@@ -20,7 +20,7 @@ use crate::volumes::VolumePaths;
 /// The stage of a pod's life on the node, as in upstream's pod workers. No pod returns to `Sync`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PodWorkerState {
-    /// Containers are started and restarted as the spec says.
+    /// Containers are started and restarted according to the spec.
     #[default]
     Sync,
     /// Containers and the sandbox are being stopped.
@@ -28,7 +28,7 @@ pub enum PodWorkerState {
         /// When the termination began.
         since: Timestamp,
     },
-    /// Nothing runs. Volumes, control group and, for a deleted pod, logs and the pod object are removed.
+    /// No container runs. The volumes and the cgroup are removed, and for a deleted pod also the logs and the pod object.
     Terminated {
         /// When the termination began.
         since: Timestamp,
@@ -38,9 +38,9 @@ pub enum PodWorkerState {
 /// An operation that runs concurrently with the pod's worker. The same operation never runs twice at a time.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
-    /// A step for the pod as a whole: set-up, its sandbox, clean-up, deletion.
+    /// A pod-level step: set-up, sandbox creation or stop, cleanup, deletion.
     Pod,
-    /// Updates volumes that show API objects.
+    /// Updates the volumes that project API objects.
     RefreshVolumes,
     /// Changes the resources of the pod and its containers.
     Resize,
@@ -50,11 +50,11 @@ pub enum Operation {
     RemoveContainer(String),
     /// Starts the container of this name.
     StartContainer(String),
-    /// Stops the container of this name. It can run while one with a longer grace period does, and overtakes that.
+    /// Stops the container of this name. It can run concurrently with a stop that has a longer grace period, and then finishes first.
     StopContainer {
         /// The container's name.
         name: String,
-        /// Its grace period.
+        /// The grace period of the stop.
         grace_seconds: i64,
     },
 }
@@ -68,7 +68,7 @@ pub struct StatusReason {
     pub message: String,
 }
 
-/// Bounds of the delay before a failed operation is retried. The delay doubles with each failure in a row.
+/// Bounds of the delay before a failed operation is retried. The delay doubles with each consecutive failure.
 #[derive(Clone, Copy, Debug)]
 pub struct RetryDelay {
     /// The delay after the first failure.
@@ -80,11 +80,11 @@ pub struct RetryDelay {
 /// The last failure of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OperationFailure {
-    /// When it failed.
+    /// The time of the failure.
     pub at: Timestamp,
     /// The time of the next attempt.
     pub retry_at: Timestamp,
-    /// Failures in a row.
+    /// The number of consecutive failures.
     pub count: u32,
 }
 
@@ -108,50 +108,50 @@ impl OperationFailure {
 /// Why a container could not be created or started.
 #[derive(Clone, Debug)]
 pub struct StartFailure {
-    /// When it failed and is retried.
+    /// The times of the failure and of the retry.
     pub failure: OperationFailure,
     /// The reason that the container's waiting state shows.
     pub reason: StatusReason,
-    /// The image, if there is none to start the container from.
+    /// The image name, if the start failed because the image is unavailable.
     pub image: Option<String>,
 }
 
 /// Failures of a container over all its restarts.
 #[derive(Clone, Debug, Default)]
 pub struct ContainerFailures {
-    /// The last attempt to start it failed.
+    /// Set if the last attempt to start the container failed.
     pub start: Option<StartFailure>,
-    /// Set once it was restarted.
+    /// Set once the container has been restarted.
     pub crashes: Option<CrashBackoff>,
     /// The id of the exited container whose `BackOff` event was recorded.
     pub backoff_recorded_for: Option<String>,
 }
 
-/// How the node terminates a pod for its own sake.
+/// The parameters of a termination that the node initiates: eviction, preemption or shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ForcedTermination {
-    /// The most seconds that the containers get to exit.
+    /// The maximum grace period of the containers.
     pub grace_seconds: i64,
-    /// Whether the pod gets the condition `DisruptionTarget`: it has not caused its end itself.
+    /// Whether the pod gets the condition `DisruptionTarget`, meaning that it did not cause its own termination.
     pub is_disruption: bool,
 }
 
-/// What the node holds for a pod in addition to its containers.
+/// The state of a pod's cgroup, directories, volumes and logs on the node.
 #[derive(Clone, Debug, Default)]
 pub enum NodeResources {
-    /// Not set up by this kubelet. Parts of them can exist from before a restart.
+    /// Not set up by this kubelet process. Some resources can exist from before a restart.
     #[default]
     Unprepared,
-    /// Control group, directories and volumes are there.
+    /// The cgroup, directories and volumes exist.
     Ready {
         /// The volumes' paths.
         volume_paths: VolumePaths,
-        /// When volumes that show API objects were last updated.
+        /// When the volumes that project API objects were last updated.
         refreshed_at: Timestamp,
     },
-    /// Control group and volumes are removed. The logs stay as long as the pod object.
+    /// The cgroup and volumes are removed. The logs are kept as long as the pod object exists.
     Released,
-    /// Nothing is left of the pod, logs included.
+    /// All resources are removed, including the logs.
     Removed,
 }
 
@@ -160,24 +160,24 @@ pub enum NodeResources {
 pub struct ResizeState {
     /// Why the node does not grant the new resources yet.
     pub pending: Option<StatusReason>,
-    /// The generation of the pod whose resources were granted, until its containers have them.
+    /// The generation of the pod whose resources were granted. Cleared once they are applied to the containers.
     pub started_generation: Option<i64>,
-    /// Why the last attempt to apply them failed.
+    /// The error of the last attempt to apply the resources.
     pub error: Option<String>,
-    /// When it failed and is retried.
+    /// The times of the last failure and of the retry.
     pub failure: Option<OperationFailure>,
 }
 
-/// The pod as the container runtime has it, and what the runtime does not store.
+/// The pod's state in the container runtime, and related data that the runtime does not store.
 #[derive(Debug, Default)]
 pub struct RuntimeState {
     /// Sandboxes and containers at the last sync.
     pub observed: PodRuntimeStatus,
-    /// When reading them began. `None` if they may have changed since: an operation has ended, or a relist has shown a change.
+    /// When the read of `observed` began. `None` if it may be stale because an operation has ended or a relist has shown a change.
     pub observed_at: Option<Instant>,
-    /// Sandboxes and containers that do not change any more.
+    /// The cached statuses of sandboxes and containers that no longer change.
     pub cache: RuntimeStatusCache,
-    /// What it can do for the pod; none unless the pod needs one of the features.
+    /// The runtime features available to the pod; read only if the pod needs one of them.
     pub features: crate::runtime_features::PodFeatures,
     /// Replaced sandboxes whose network is released, by id.
     pub released_sandboxes: HashSet<String>,
@@ -187,53 +187,53 @@ pub struct RuntimeState {
     pub termination_messages: HashMap<String, String>,
 }
 
-/// The status of the pod in the API as far as this kubelet has written it.
+/// The progress of writing the pod's status to the API server.
 #[derive(Debug, Default)]
 pub struct ReportedStatus {
-    /// The last one written.
+    /// The last written status.
     pub written: Option<Value>,
-    /// A patch is on its way.
+    /// Whether a status patch is in flight.
     pub is_writing: bool,
-    /// The delay before the next patch, if the last one has failed.
+    /// The delay before the next patch, if the last patch failed.
     pub backoff: Option<Backoff>,
-    /// The API has the status after the last container of a deleted pod exited.
+    /// Whether the final status, after the last container of a deleted pod exited, has been written.
     pub is_final: bool,
 }
 
 /// The state of one pod on the node.
 #[derive(Debug, Default)]
 pub struct PodState {
-    /// The pod as the API last had it.
+    /// The latest version of the pod from the API server.
     pub pod: Arc<Pod>,
-    /// The API no longer has the pod.
+    /// Whether the pod object has been removed from the API server.
     pub is_deleted: bool,
-    /// The stage of its life.
+    /// The lifecycle stage of the pod.
     pub worker: PodWorkerState,
-    /// Whether the node has decided about its admission.
+    /// Whether the node has admitted or rejected the pod.
     pub is_admission_decided: bool,
-    /// Why the kubelet terminates the pod by itself: it was rejected, or its deadline has passed.
+    /// The reason if the kubelet itself fails the pod, for example because it was rejected or its deadline has passed.
     pub failure: Option<StatusReason>,
-    /// Set if the pod is evicted, or ends because the node shuts down.
+    /// Set if the pod is evicted, or terminated because the node shuts down.
     pub termination: Option<ForcedTermination>,
-    /// The operations that run.
+    /// The running operations.
     pub operations: BTreeSet<Operation>,
     /// The last failure of an [`Operation::Pod`].
     pub pod_failure: Option<OperationFailure>,
-    /// Cancelled when the pod terminates: images are no longer pulled for it.
+    /// Cancelled when the pod terminates, which aborts its image pulls.
     pub terminating: CancellationToken,
-    /// Volumes, control group and logs.
+    /// The state of the volumes, cgroup and logs.
     pub resources: NodeResources,
-    /// Whether DRA drivers still have to unprepare its ResourceClaims.
+    /// Whether DRA drivers still have to unprepare the pod's ResourceClaims.
     pub has_prepared_claims: bool,
     /// The limits of the pod's control group, once this kubelet has set them.
     pub cgroup_limits: Option<CgroupLimits>,
     /// Failures by container name.
     pub containers: HashMap<String, ContainerFailures>,
-    /// A change of its resources.
+    /// The progress of an in-place resize.
     pub resize: ResizeState,
-    /// Its sandboxes and containers.
+    /// The pod's sandboxes and containers.
     pub runtime: RuntimeState,
-    /// Its status in the API.
+    /// The progress of status writes.
     pub status: ReportedStatus,
 }
 
@@ -256,7 +256,7 @@ impl PodState {
         self.containers.get(container)?.crashes.as_ref()
     }
 
-    /// Lets containers be started at once whose last start failed, unless they have no image.
+    /// Makes failed container starts due for an immediate retry, except starts that failed because the image is unavailable.
     pub(crate) fn retry_starts(&mut self) {
         let starts = self
             .containers
@@ -267,8 +267,8 @@ impl PodState {
         }
     }
 
-    /// Makes retries and the update of volumes due whose delay began after `now`: the clock was set back, and they would wait
-    /// until it has caught up.
+    /// Makes retries and the volume refresh due if their delay began after `now`. The clock was set back in that case, and they would
+    /// otherwise wait until it has caught up.
     pub(crate) fn follow_clock(&mut self, now: Timestamp) {
         let starts = self
             .containers
@@ -288,7 +288,7 @@ impl PodState {
         }
     }
 
-    /// Whether neither the API nor this node has anything left of the pod.
+    /// Whether the pod is removed from both the API server and this node.
     pub(crate) fn is_finished(&self) -> bool {
         self.is_deleted
             && matches!(self.resources, NodeResources::Removed)
@@ -305,8 +305,8 @@ pub(crate) type SharedPodState = Arc<Mutex<PodState>>;
 pub(crate) struct PodStates(Mutex<HashMap<String, SharedPodState>>);
 
 impl PodStates {
-    /// The state of a pod that the API or the runtime has; created if there is none. Only events about such a pod may call
-    /// this: a state for a finished pod would never be removed.
+    /// Returns the state of a pod that exists in the API or the runtime, creating it if necessary. Call this only for events about such a
+    /// pod: a state created for a finished pod would never be removed.
     pub(crate) fn get_or_insert(
         &self,
         uid: &str,

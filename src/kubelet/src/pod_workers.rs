@@ -1,7 +1,7 @@
-//! The pod workers: one reconciliation at a time for each pod of the node.
+//! The pod workers: one reconciliation (sync) at a time for each pod of the node.
 //!
-//! A sync reads the pod's containers from the runtime, plans ([`crate::plan`]), starts the commands as operations and reports
-//! the status. It never waits for an operation; the end of each one triggers the next sync.
+//! A sync reads the pod's containers from the runtime, plans ([`crate::plan`]), starts the commands as background operations and reports
+//! the status. It never waits for an operation; the end of each operation triggers the next sync.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -53,9 +53,9 @@ use crate::{events, runtime_status, termination_message};
 const WORKERS: usize = 4;
 /// The delay of the next sync after a call to the runtime has failed.
 const RUNTIME_RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The shortest delay of a sync that waits for a time.
+/// The minimum delay of a sync that is scheduled for a later time.
 const SYNC_DELAY_MIN: Duration = Duration::from_millis(10);
-/// For how long syncs use the same observation of the runtime while no change is known. Most syncs follow a write of the status.
+/// How long syncs reuse an observation of the runtime while no change is known. Most syncs are triggered by a status write.
 const OBSERVATION_AGE_MAX: Duration = Duration::from_secs(1);
 
 mod admit;
@@ -87,14 +87,14 @@ pub(crate) struct PodWorkersInner {
     runtime_classes: Informer<RuntimeClass>,
     queue: WorkQueue<String>,
     static_pods: StaticPods,
-    /// Mirror pods to write.
+    /// The queue of mirror pods to reconcile.
     mirrors: WorkQueue<PodKey>,
     pub(crate) volumes: Volumes,
     pub(crate) dra: Arc<DraManager>,
     config_cache: ConfigCache,
     user_namespaces: UserNamespaces,
     pulled_images: PulledImages,
-    /// Limits the images that are pulled at the same time.
+    /// Limits the number of concurrent image pulls.
     image_pulls: Semaphore,
     /// Exclusive CPUs, bound memory and the devices of plugins.
     pub(crate) assignments: Arc<ResourceManager>,
@@ -108,12 +108,12 @@ pub(crate) struct PodWorkersInner {
     pub(crate) metrics: KubeletMetrics,
     states: PodStates,
     allocations: Allocations,
-    /// Whether the directories of pods that were deleted while no kubelet ran have been found.
+    /// Whether the scan for directories of pods that were deleted while the kubelet was down has been done.
     orphaned_dirs_listed: AtomicBool,
 }
 
 impl PodWorkers {
-    /// Workers that start with [`PodWorkers::run`].
+    /// Creates the workers, which start with [`PodWorkers::run`].
     pub(crate) fn new(
         config: Config,
         api: &Arc<dyn Api>,
@@ -199,7 +199,8 @@ impl PodWorkers {
         self.run_assignments();
         self.run_shared_cpus();
         let workers = self.clone();
-        // The pods of the API can only be told from deleted ones after its first list. Static pods do not wait for it.
+        // Existing pods can be distinguished from deleted pods only after the first list from the API server. Static pods do not wait for
+        // it.
         let synced = async move {
             let i = &workers.0;
             i.static_pods.wait_for_manifests().await;
@@ -214,7 +215,7 @@ impl PodWorkers {
         });
     }
 
-    /// Nothing runs for mirror pods: they only show static ones.
+    /// Handles an event for a pod that is assigned to the node. Mirror pods are not run; they only represent static pods.
     fn on_assigned_pod_event(&self, e: &Event<Pod>) {
         if let Event::Updated { old, new } = e
             && old.is_mirror() != new.is_mirror()
@@ -232,7 +233,7 @@ impl PodWorkers {
 
     fn on_pod_event(&self, e: &Event<Pod>) {
         let pod = e.object();
-        // A pod of the same name can take the place of a deleted one without an event between them.
+        // A new pod of the same name can replace a deleted pod without a deletion event in between.
         if let Event::Updated { old, .. } = e
             && old.metadata.uid != pod.metadata.uid
         {
@@ -279,7 +280,7 @@ impl PodWorkers {
         self.0.queue.add(uid.clone());
     }
 
-    /// Syncs the pods whose containers have changed, and terminates those that neither the API nor a manifest has.
+    /// Syncs the pods whose containers have changed, and terminates pods that exist neither in the API nor as a manifest.
     fn on_relist(&self, relist: Relist) {
         let i = &self.0;
         let Relist {
@@ -335,7 +336,7 @@ impl PodWorkers {
         }
     }
 
-    /// Reads the pod's sandboxes and containers from the runtime, unless they are known. Returns whether that succeeded.
+    /// Reads the pod's sandboxes and containers from the runtime, unless the last observation is current. Returns whether that succeeded.
     async fn observe(&self, pod: &Pod, state: &Mutex<PodState>) -> bool {
         let uid = &pod.metadata.uid;
         let (node_ips, host_network) = (self.0.config.node_ips(), pod.spec.host_network);
@@ -447,7 +448,7 @@ impl PodWorkers {
         let mut s = state.lock();
         // An operation that has ended during the observation would be planned again. Its end has queued the pod.
         s.runtime.observed_at?;
-        // Read under the lock: an operation can have recorded a time after `now`.
+        // The clock is read under the lock, because an operation can have recorded a time after `now`.
         s.follow_clock(i.clock.now());
         s.has_prepared_claims = i.dra.has_claims_of(&pod.metadata.uid);
         self.admit(&mut s, pod);
@@ -520,7 +521,7 @@ fn started_at(pod: &Pod) -> Option<Timestamp> {
     pod.status.start_time.as_deref()?.parse().ok()
 }
 
-/// When the pod is synced again although nothing changes.
+/// Returns when to sync the pod again even if nothing changes.
 fn next_sync(s: &PodState, pod: &Pod, wake_at: Option<Timestamp>, now: Timestamp) -> Action {
     let mut times: Vec<Timestamp> = wake_at.into_iter().collect();
     let failures = s.containers.values().filter_map(|c| c.start.as_ref());
@@ -545,7 +546,7 @@ fn next_sync(s: &PodState, pod: &Pod, wake_at: Option<Timestamp>, now: Timestamp
     }
 }
 
-/// Ends an operation when its task does, even by a panic, and triggers the next sync.
+/// Marks an operation as finished when its task ends, even by a panic, and triggers the next sync.
 struct OperationGuard {
     state: SharedPodState,
     operation: Operation,

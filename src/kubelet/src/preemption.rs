@@ -1,27 +1,27 @@
-//! Preemption on the node: a critical pod that finds too few free resources gets those of other pods. As in upstream's kubelet, Guaranteed pods
-//! end last, and as few as possible.
+//! Selects the pods to preempt on the node when a critical pod lacks resources. As in upstream's kubelet, as few pods as possible are
+//! chosen, and Guaranteed pods last. No I/O.
 
 use std::sync::Arc;
 
 use crate::pod::{Pod, Qos, resources};
 
-/// The reason of a pod that was ended.
+/// The status reason of a preempted pod.
 pub(crate) const REASON: &str = "Preempting";
-/// Its message.
+/// The status message of a preempted pod.
 pub(crate) const MESSAGE: &str = "Preempted in order to admit critical pod";
-/// The message of its condition `DisruptionTarget`.
+/// The message of a preempted pod's `DisruptionTarget` condition.
 pub(crate) const CONDITION_MESSAGE: &str =
     "Pod was preempted by Kubelet to accommodate a critical pod.";
 
-/// What the node lacks of a resource.
+/// The amount of a resource that the node lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Requirement {
     pub(crate) resource: &'static str,
-    /// In the unit of [`request_of`].
+    /// The amount, in the unit of [`request_of`].
     pub(crate) amount: i64,
 }
 
-/// What a pod requests: thousandths of a CPU, bytes of memory, or itself.
+/// Returns a pod's request for a resource: millicores, bytes of memory, or 1 for the pod count.
 pub(crate) fn request_of(pod: &Pod, resource: &str) -> i64 {
     match resource {
         "cpu" => resources::cpu_request_millis(pod),
@@ -30,13 +30,13 @@ pub(crate) fn request_of(pod: &Pod, resource: &str) -> i64 {
     }
 }
 
-/// Whether a pod may end the other one.
+/// Whether `pod` may preempt `other`.
 fn can_preempt(pod: &Pod, other: &Pod) -> bool {
     let priorities = pod.spec.priority.zip(other.spec.priority);
     (pod.is_critical() && !other.is_critical()) || priorities.is_some_and(|(a, b)| a > b)
 }
 
-/// What is still missing after these pods have ended.
+/// Returns the requirements that remain after these pods have terminated.
 fn remaining<'a>(
     requirements: &[Requirement],
     pods: impl Iterator<Item = &'a Arc<Pod>>,
@@ -51,7 +51,7 @@ fn remaining<'a>(
     left
 }
 
-/// How much a pod leaves missing: the squares of the missing parts of each resource.
+/// Scores how much is still missing after preempting a pod: the sum of the squared missing fractions of each resource.
 fn distance(requirements: &[Requirement], pod: &Pod) -> f64 {
     let missing = requirements.iter().map(|r| {
         let left = (r.amount - request_of(pod, r.resource)).max(0);
@@ -60,7 +60,7 @@ fn distance(requirements: &[Requirement], pod: &Pod) -> f64 {
     missing.sum()
 }
 
-/// Chooses pods until nothing is missing: each time the one that leaves the least, and of equal ones the smallest.
+/// Selects pods until all requirements are met: each time the pod with the lowest [`distance`], and the smallest pod on a tie.
 fn choose(mut pods: Vec<Arc<Pod>>, mut requirements: Vec<Requirement>) -> Vec<Arc<Pod>> {
     let mut chosen = Vec::new();
     while !requirements.is_empty() {
@@ -78,10 +78,10 @@ fn choose(mut pods: Vec<Arc<Pod>>, mut requirements: Vec<Requirement>) -> Vec<Ar
     chosen
 }
 
-/// The pods among `others` that end for a critical pod.
+/// Returns the pods among `others` to preempt for a critical pod.
 ///
 /// # Errors
-/// All of them together have too little; the message is upstream's.
+/// Preempting all of them would not free enough; the message is upstream's.
 pub(crate) fn victims(
     pod: &Pod,
     others: &[Arc<Pod>],
@@ -104,7 +104,7 @@ pub(crate) fn victims(
     };
     let [best_effort, burstable, guaranteed] =
         [Qos::BestEffort, Qos::Burstable, Qos::Guaranteed].map(of);
-    // Of each class as many as are needed if all pods of the lower classes end.
+    // From each QoS class, selects as many pods as are needed if all pods of the lower classes are preempted.
     let others = best_effort.iter().chain(&burstable);
     let guaranteed = choose(guaranteed, remaining(requirements, others));
     let others = best_effort.iter().chain(&guaranteed);

@@ -1,4 +1,4 @@
-//! One execution of a probe or lifecycle hook: HTTP, TCP, gRPC or a command in the container.
+//! Runs a probe or lifecycle hook once: an HTTP, TCP or gRPC request to the pod, or a command in the container.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 use crate::cri::Runtime;
 use crate::pod::{Container, ExecAction, GrpcAction, HttpGetAction, TcpSocketAction};
 
-/// The most bytes of a response or of a command's output that are read.
+/// The maximum number of bytes read from a response or from a command's output.
 const RESPONSE_BYTES_MAX: usize = 10 << 10;
 
 /// The generated messages of the gRPC health protocol.
@@ -26,14 +26,14 @@ mod health {
     tonic::include_proto!("grpc.health.v1");
 }
 
-/// The container that a probe or hook is about.
+/// The container that a probe or hook targets.
 #[derive(Clone, Debug)]
 pub struct ProbeTarget<'a> {
     /// The runtime.
     pub runtime: &'a Runtime,
-    /// Its spec.
+    /// The container's spec.
     pub container: &'a Container,
-    /// Its id.
+    /// The container ID.
     pub id: &'a str,
     /// The pod's address.
     pub ip: &'a str,
@@ -166,7 +166,7 @@ async fn http_get(t: &ProbeTarget<'_>, h: &HttpGetAction) -> Result<(), String> 
     } else {
         send(TokioIo::new(stream), request).await?
     };
-    // Redirects count as success, as upstream's do when they lead to another host.
+    // Redirects count as success, as they do upstream when they lead to another host.
     if (200..400).contains(&status) {
         Ok(())
     } else {
@@ -187,7 +187,7 @@ where
             .await
             .map_err(|e| e.to_string())?;
         let status = response.status().as_u16();
-        // Read so that small responses are not cut off, which servers would log.
+        // The body is read so that small responses are not cut off, which servers would log.
         let _ = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
             .collect()
             .await;

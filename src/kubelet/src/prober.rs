@@ -1,4 +1,4 @@
-//! Probes running containers: one worker for each container that has probes.
+//! Runs the startup, readiness and liveness probes of running containers, with one worker task for each container.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub struct Prober {
 struct ProbedContainer {
     pod_uid: String,
     results: ProbeResults,
-    /// Stops its worker.
+    /// Stops the container's probe worker.
     token: CancellationToken,
 }
 
@@ -65,8 +65,8 @@ impl Prober {
         }
     }
 
-    /// Starts workers for new running containers of a pod, and stops those of containers that no longer run. Once the pod terminates,
-    /// only readiness is probed.
+    /// Starts workers for a pod's newly running containers, and stops the workers of containers that no longer run. Once the pod is
+    /// terminating, only readiness is probed.
     pub fn sync(
         self: &Arc<Self>,
         pod: &Arc<Pod>,
@@ -170,7 +170,7 @@ fn remove(
     });
 }
 
-/// The results before the first execution. After a restart of the kubelet they are those of the last written status.
+/// Returns the results before the first probe. After a restart of the kubelet they are taken from the last written status.
 fn initial_results(pod: &Pod, c: &Container, id: &str) -> ProbeResults {
     let mut statuses = pod
         .status

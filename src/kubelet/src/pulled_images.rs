@@ -1,8 +1,9 @@
-//! Which pods may use the images on the node: an image that was pulled with a Secret is for pods with the same credentials. Others have to
-//! pull it themselves, whatever their pull policy. Images that the kubelet has not pulled are for all pods.
+//! Tracks which pods may use the images on the node. An image that was pulled with a Secret is available only to pods with the same
+//! credentials; other pods have to pull it themselves, regardless of their pull policy. Images that the kubelet has not pulled are
+//! available to all pods.
 //!
-//! The records survive a restart in a file. As in upstream, a pull is recorded before it begins, so that an image whose pull was interrupted
-//! does not look like one that the user has loaded.
+//! The records are stored in a file. As in upstream, a pull is recorded before it begins, so that an image whose pull was interrupted is
+//! not mistaken for a preloaded image.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -18,17 +19,17 @@ use crate::cri::v1::AuthConfig;
 
 /// The file below the kubelet's root directory.
 const FILE: &str = "pulled-images.json";
-/// The version of its format.
+/// The format version of the file.
 const VERSION: u32 = 1;
-/// Hashes of credentials that are kept for an image; at the limit a pod with others pulls the image again.
+/// The maximum number of credential hashes kept for an image. At the limit, a pod with other credentials pulls the image again.
 const CREDENTIALS_MAX: usize = 100;
 
-/// Who may use an image under one of its names.
+/// The pods that may use an image under one of its names.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct ImageAccess {
-    /// It was pulled without credentials, or with those of the node.
+    /// Whether all pods may use the image, because it was pulled without credentials or with the node's.
     everyone: bool,
-    /// Hashes of the credentials with which it was pulled.
+    /// The hashes of the credentials with which the image was pulled.
     credentials: BTreeSet<String>,
 }
 
@@ -37,7 +38,7 @@ struct Records {
     version: u32,
     /// References whose pull has not ended, or was interrupted.
     pulling: BTreeSet<String>,
-    /// By the id of an image and its name.
+    /// The access records, by image ID and image name.
     pulled: BTreeMap<String, BTreeMap<String, ImageAccess>>,
 }
 
@@ -53,12 +54,12 @@ pub(crate) struct NamedImage<'a> {
 /// The credentials of a pull.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) enum PullCredentials {
-    /// None.
+    /// An anonymous pull.
     #[default]
     None,
-    /// Those of the node, which all pods have.
+    /// The node's credentials, which are available to all pods.
     OfNode(AuthConfig),
-    /// From a Secret of the pod.
+    /// Credentials from one of the pod's pull secrets.
     OfPod(AuthConfig),
 }
 
@@ -84,7 +85,7 @@ fn hash(a: &AuthConfig) -> String {
 }
 
 impl PulledImages {
-    /// Reads the records of an earlier kubelet.
+    /// Loads the records from the file.
     pub(crate) fn open(root_dir: &Path) -> PulledImages {
         let path = root_dir.join(FILE);
         let read = || -> Option<Records> {
@@ -95,7 +96,7 @@ impl PulledImages {
         PulledImages { path, records }
     }
 
-    /// Whether a pod with these credentials may use the image with this id that is on the node.
+    /// Whether a pod with these credentials may use the local image with this ID.
     pub(crate) fn allows(
         &self,
         id: &str,
@@ -130,7 +131,7 @@ impl PulledImages {
         }
     }
 
-    /// Records that the image is not on the node, so that an interrupted pull has left nothing.
+    /// Clears the record of an interrupted pull, because the image is not on the node.
     pub(crate) fn forget_pull(&self, image: NamedImage<'_>) {
         let mut records = self.records.lock();
         if records.pulling.remove(image.reference) {
@@ -176,22 +177,22 @@ impl PulledImages {
     }
 }
 
-/// A pull that was begun. If it is dropped, it has failed or was cancelled, and all is as before.
+/// A recorded pull in progress. Dropping it means that the pull failed or was cancelled, and restores the previous records.
 pub(crate) struct RecordedPull<'a> {
     images: &'a PulledImages,
     image: NamedImage<'a>,
-    /// Not if an earlier pull was interrupted, or another one runs.
+    /// False if an earlier pull was interrupted or another pull is running, whose record has to stay.
     is_removed_by_drop: bool,
 }
 
 impl RecordedPull<'_> {
-    /// The pull has succeeded. `present` are the ids of all images on the node; records of others are removed.
+    /// Records a successful pull. `present` are the IDs of all images on the node; the records of other images are removed.
     pub(crate) fn finish(mut self, id: &str, used: &PullCredentials, present: &BTreeSet<String>) {
         self.is_removed_by_drop = false;
         self.images.add(id, self.image, used, present);
     }
 
-    /// The image is on the node, and it is not known who may use it: the next pod has to pull it.
+    /// Keeps the pull on record as unverified: the image is on the node, but the next pod has to pull it to prove its access.
     pub(crate) fn keep_unverified(mut self) {
         self.is_removed_by_drop = false;
     }

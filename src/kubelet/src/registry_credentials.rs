@@ -1,4 +1,4 @@
-//! Credentials for image registries, from pull secrets and from the node.
+//! Selects the registry credentials for an image from pull secrets and from the node's credentials file.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::config_cache::ConfigData;
 use crate::cri::v1 as cri;
 use crate::images::ImageReference;
 
-/// The most credentials that are tried for an image. Further ones are ignored.
+/// The maximum number of credentials that are tried for an image. Further credentials are ignored.
 const CANDIDATES_MAX: usize = 16;
 
 #[derive(Deserialize)]
@@ -36,7 +36,7 @@ pub fn of_node(file: Option<&Path>) -> Option<ConfigData> {
     Some([(".dockerconfigjson".to_owned(), json)].into())
 }
 
-/// The credentials for an image from the data of pull secrets, in the order in which they are tried: those for a longer path first.
+/// Returns the credentials for an image from the data of pull secrets, in the order in which they are tried: longest matching path first.
 pub fn for_image<'a>(
     image: &ImageReference<'_>,
     secrets: impl Iterator<Item = &'a ConfigData>,
@@ -57,7 +57,7 @@ pub fn for_image<'a>(
             }
         }
     }
-    // Those of equal length keep the order of the secrets.
+    // The sort is stable, so prefixes of equal length keep the order of the secrets.
     found.sort_by_key(|(prefix, _)| std::cmp::Reverse(prefix.len()));
     let credentials = found.into_iter().map(|(_, auth)| auth);
     credentials.take(CANDIDATES_MAX).collect()
@@ -76,7 +76,7 @@ fn matches(prefix: &str, image: &ImageReference<'_>) -> bool {
             .all(|(pattern, part)| glob(pattern, part))
 }
 
-/// Whether a text has the parts of a pattern between its `*`.
+/// Whether a text matches a pattern in which `*` stands for any characters.
 fn glob(pattern: &str, text: &str) -> bool {
     let Some((start, pattern)) = pattern.split_once('*') else {
         return pattern == text;
@@ -94,7 +94,7 @@ fn glob(pattern: &str, text: &str) -> bool {
     text.ends_with(end)
 }
 
-/// The server of credentials in the form that image references begin with.
+/// Normalizes the server name of credentials to the prefix of image references.
 fn image_prefix(server: &str) -> String {
     let s = server
         .trim_start_matches("https://")
@@ -132,7 +132,7 @@ fn auth_config(a: DockerAuth) -> cri::AuthConfig {
             a.password
         },
         auth: String::new(),
-        // With an address containerd would not use them for the mirrors of the registry.
+        // The address stays empty, because containerd would otherwise not use the credentials for the registry's mirrors.
         server_address: String::new(),
         identity_token: a.identitytoken,
         registry_token: a.registrytoken,

@@ -1,11 +1,11 @@
-//! What containers have for themselves: CPUs ([`crate::cpu_manager`]), memory of NUMA nodes ([`crate::memory_manager`]) and devices of plugins
-//! ([`crate::device_manager`]), aligned by [`crate::topology_manager`].
+//! Assigns exclusive resources to containers: CPUs ([`crate::cpu_manager`]), memory of NUMA nodes ([`crate::memory_manager`]) and devices
+//! of plugins ([`crate::device_manager`]), aligned by [`crate::topology_manager`].
 //!
 //! Entry points: [`ResourceManager::assign`] before the sandbox of a pod, [`ResourceManager::prepare_start`] before each container, and
-//! [`ResourceManager::release`] when they have ended.
+//! [`ResourceManager::release`] when the containers have exited.
 //!
-//! Invariants: a pod gets everything or nothing. Its assignment is on disk before a container uses it ([`checkpoint`]), and never changes.
-//! A plugin that is missing or slow to prepare devices delays only the pods that request them.
+//! Invariants: a pod gets all of its resources or none. Its assignment is on disk before a container uses it ([`checkpoint`]), and never
+//! changes. A plugin that is missing or slow to prepare devices delays only the pods that request them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,13 +39,13 @@ pub(crate) struct ResourceManager {
     numa_nodes: NumaMask,
     /// Set with the static CPU policy.
     pub(crate) cpus: Option<CpuManager>,
-    /// What containers can be bound to. Set with the static memory policy.
+    /// The memory that containers can be bound to. Set with the static memory policy.
     pub(crate) memory: Option<NodeMemory>,
     pub(crate) devices: Arc<DeviceManager>,
     boot_id: String,
-    /// By uid.
+    /// The assignments, by pod UID.
     pods: Mutex<BTreeMap<String, PodAssignment>>,
-    /// Held while resources are chosen for a pod, so that two pods do not get the same.
+    /// Held while resources are selected for a pod, so that two pods do not get the same resources.
     choosing: tokio::sync::Mutex<()>,
     file: Arc<tokio::sync::Mutex<CheckpointFile>>,
     changes: watch::Sender<()>,
@@ -66,10 +66,10 @@ fn node_memory(config: &Config, machine: &MachineInfo) -> NodeMemory {
     memory_manager::detect(&dir, machine.memory_bytes)
 }
 
-/// Checks the configuration against the machine, and the assignments of an earlier kubelet.
+/// Validates the configuration against the machine, and checks the version of the checkpoint.
 ///
 /// # Errors
-/// The machine has too many NUMA nodes or lacks reserved memory, or a newer version has written the assignments.
+/// The machine has too many NUMA nodes or lacks reserved memory, or a newer version has written the checkpoint.
 pub(crate) fn check(config: &Config, machine: &MachineInfo) -> Result<(), String> {
     let (topology, memory) = (&config.topology, node_memory(config, machine));
     let is_aligning = topology.policy != TopologyPolicy::None || topology.has_static_memory;
@@ -97,7 +97,7 @@ pub(crate) fn check(config: &Config, machine: &MachineInfo) -> Result<(), String
 }
 
 impl ResourceManager {
-    /// Continues with the assignments of an earlier kubelet, as far as the policies and the machine still have them.
+    /// Loads the checkpointed assignments, keeping those that still fit the policies and the machine.
     pub(crate) fn open(config: &Config, machine: &MachineInfo, tasks: &Tasks) -> ResourceManager {
         let topology = config.topology.clone();
         let mut memory = node_memory(config, machine);
@@ -134,7 +134,7 @@ impl ResourceManager {
         self.changes.subscribe()
     }
 
-    /// The CPUs that a container gets for itself.
+    /// Returns the number of exclusive CPUs for a container.
     fn cpu_request(&self, pod: &Pod, c: &Container) -> i64 {
         self.cpus.as_ref().map_or(0, |_| exclusive_cpus(pod, c))
     }
@@ -144,7 +144,7 @@ impl ResourceManager {
         self.memory.as_ref().map_or(0, |_| bound_bytes(pod, c))
     }
 
-    /// The resources of device plugins that a container has a limit of.
+    /// Returns the device plugin resources for which a container sets a limit.
     fn device_resources<'a>(
         &'a self,
         pod: &'a Pod,
@@ -181,14 +181,14 @@ impl ResourceManager {
         self.pods.lock().keys().cloned().collect()
     }
 
-    /// What a container has for itself.
+    /// Returns the exclusive resources of a container.
     pub(crate) fn of_container(&self, uid: &str, name: &str) -> ContainerAssignment {
         let pods = self.pods.lock();
         let found = pods.get(uid).and_then(|p| p.containers.get(name));
         found.cloned().unwrap_or_default()
     }
 
-    /// Returns the resources of a pod whose containers have ended.
+    /// Releases the resources of a pod whose containers have exited.
     pub(crate) fn release(&self, uid: &str) {
         if self.pods.lock().remove(uid).is_some() {
             self.changes.send_replace(());
@@ -200,7 +200,7 @@ impl ResourceManager {
     /// # Errors
     /// The file cannot be written.
     pub(crate) async fn save(&self) -> Result<(), String> {
-        // Taken before the snapshot, and held until the write has ended even if this call is cancelled.
+        // The lock is taken before the snapshot, and held until the write has ended even if this call is cancelled.
         let mut file = self.file.clone().lock_owned().await;
         let resources = self.devices.resources().into_keys().collect();
         let pods = self.pods.lock().clone();
@@ -209,7 +209,7 @@ impl ResourceManager {
         written.map_err(|e| e.to_string())?
     }
 
-    /// Why the `current` resources of a running pod cannot be changed, if a static policy is against it.
+    /// Returns the reason if a static policy forbids resizing a running pod from its `current` resources.
     pub(crate) fn resize_rejection(&self, current: &Pod, pod: &Pod) -> Option<StatusReason> {
         let changes = |resource: &str| {
             let mut pairs = pod.all_containers().zip(current.all_containers());

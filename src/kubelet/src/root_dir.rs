@@ -1,7 +1,6 @@
-//! [`RootDir`]: the kubelet's directory, which pods know as `/var/lib/kubelet`.
+//! [`RootDir`]: translates paths between the kubelet's actual root directory and `/var/lib/kubelet`, which pods use for it. No I/O.
 //!
-//! CSI drivers are written for kubelets in that directory: they mount parts of it as `hostPath` volumes, and are called with paths
-//! below it.
+//! CSI drivers assume `/var/lib/kubelet`: they mount parts of it as `hostPath` volumes, and are called with paths below it.
 
 use std::path::{Path, PathBuf};
 
@@ -17,7 +16,7 @@ impl RootDir {
         RootDir(path.to_owned())
     }
 
-    /// The path of the node for a path that a pod names.
+    /// Translates a path that a pod uses to the path on the host.
     pub(crate) fn to_host_path(&self, path: &Path) -> PathBuf {
         match path.strip_prefix(UPSTREAM) {
             Ok(rest) => self.join(rest),
@@ -25,7 +24,7 @@ impl RootDir {
         }
     }
 
-    /// The path by which pods know a path of the node.
+    /// Translates a path on the host to the path that pods use.
     pub(crate) fn to_pod_path(&self, path: &Path) -> String {
         let path = match path.strip_prefix(&self.0) {
             Ok(rest) => join(Path::new(UPSTREAM), rest),
@@ -40,7 +39,7 @@ impl RootDir {
     }
 }
 
-/// Joins paths. An empty one would add a slash.
+/// Joins paths, without the trailing slash that an empty path would add.
 fn join(dir: &Path, path: &Path) -> PathBuf {
     if path.as_os_str().is_empty() {
         dir.to_owned()

@@ -1,4 +1,4 @@
-//! RuntimeClasses, which select the runtime's handler for a pod.
+//! Looks up the runtime handler for a pod in the informer cache of RuntimeClasses.
 
 use kontiki_api::{ObjectMeta, Resource, catalogue};
 use kontiki_reconcile::{Informer, View};

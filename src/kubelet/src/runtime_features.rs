@@ -1,5 +1,5 @@
-//! What the container runtime can do beyond the basics of CRI. Runtimes ignore fields that they do not know, so a pod that relies
-//! on one of them is not started unless the runtime reports the feature.
+//! Derives the runtime's optional CRI features from its status. Runtimes ignore unknown fields, so a pod that relies on such a feature is
+//! not started unless the runtime reports it. No I/O.
 
 use serde_json::{Value, json};
 
@@ -10,11 +10,11 @@ use crate::pod::volume::VolumeMount;
 /// The features of the runtime for one pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PodFeatures {
-    /// Whether its handler has user namespaces.
+    /// Whether the pod's handler supports user namespaces.
     pub user_namespaces: bool,
-    /// Whether its handler makes the mounts below a volume read-only.
+    /// Whether the pod's handler supports recursive read-only mounts.
     pub recursive_read_only: bool,
-    /// Whether the runtime can leave out the groups that an image gives its user.
+    /// Whether the runtime can omit the supplemental groups that an image defines for its user.
     pub supplemental_groups_policy: bool,
 }
 
@@ -28,7 +28,7 @@ impl PodFeatures {
             || mounts.any(VolumeMount::asks_for_recursive_read_only)
     }
 
-    /// The features with a handler, whose name is empty for the default one. `None` stands for a missing RuntimeClass.
+    /// Returns the features of a handler. An empty name is the default handler, and `None` means that the RuntimeClass is missing.
     pub(crate) fn of(status: &cri::StatusResponse, handler: Option<&str>) -> PodFeatures {
         let mut handlers = status.runtime_handlers.iter();
         let own = handlers.find(|h| Some(h.name.as_str()) == handler);
@@ -45,7 +45,7 @@ impl PodFeatures {
     /// Whether a mount is recursively read-only.
     ///
     /// # Errors
-    /// It has to be, and the runtime cannot do that.
+    /// The mount requires it, and the runtime does not support it.
     pub(crate) fn is_recursive(&self, m: &VolumeMount) -> Result<bool, String> {
         if m.recursive_read_only.as_deref() == Some("Enabled") && !self.recursive_read_only {
             return Err(format!(
@@ -57,7 +57,7 @@ impl PodFeatures {
     }
 }
 
-/// Why a pod with `hostUsers: false` is not started with a handler that has no user namespaces.
+/// Returns the error message for a pod with `hostUsers: false` whose handler does not support user namespaces.
 pub(crate) fn no_user_namespaces(handler: &str) -> String {
     let subject = match handler {
         "" => "runtime".to_owned(),
@@ -69,7 +69,7 @@ pub(crate) fn no_user_namespaces(handler: &str) -> String {
 /// `runtimeHandlers` and `features` of the Node's status. They are null, which a merge patch removes, if the runtime reports none.
 pub(crate) fn of_node(status: &cri::StatusResponse) -> (Value, Value) {
     let mut handlers: Vec<&cri::RuntimeHandler> = status.runtime_handlers.iter().collect();
-    // containerd reports them in changing order.
+    // The handlers are sorted because containerd reports them in varying order.
     handlers.sort_by_key(|h| &h.name);
     let handler = |h: &&cri::RuntimeHandler| {
         let f = h.features.unwrap_or_default();

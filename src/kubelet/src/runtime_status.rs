@@ -1,4 +1,4 @@
-//! The sandboxes and containers of a pod as the container runtime reports them.
+//! Reads the sandboxes and containers of a pod from the container runtime.
 
 use std::collections::HashMap;
 
@@ -14,15 +14,15 @@ use crate::pod::{Container, Pod};
 /// A sandbox.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SandboxStatus {
-    /// Its id.
+    /// The sandbox ID.
     pub id: String,
     /// The number of sandboxes that the pod had before.
     pub attempt: u32,
-    /// Whether it is ready.
+    /// Whether the sandbox is ready.
     pub ready: bool,
-    /// When it was created.
+    /// The creation time.
     pub created_at: Timestamp,
-    /// Its addresses; the node's for a pod in the host network.
+    /// The sandbox's addresses; the node's addresses for a pod in the host network.
     pub ips: Vec<String>,
 }
 
@@ -37,37 +37,37 @@ pub enum ContainerState {
     Unknown,
 }
 
-/// Why the kubelet stops a container in order to restart it, whatever the pod's restart policy says about its exit code.
+/// The reason why the kubelet stops a container in order to restart it, regardless of the restart policy and the exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RestartReason {
-    /// Its spec has changed. The restart does not count as a crash.
+    /// The container's spec has changed. The restart does not count as a crash.
     SpecChanged,
-    /// Its liveness or startup probe has failed.
+    /// The container's liveness or startup probe has failed.
     ProbeFailed,
 }
 
 /// A container.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ContainerStatus {
-    /// Its id.
+    /// The container ID.
     pub id: String,
     /// The id of its sandbox.
     pub sandbox_id: String,
-    /// Its name in the pod.
+    /// The container's name in the pod.
     pub name: String,
     /// The number of containers of this name that the pod had before.
     pub attempt: u32,
-    /// Its state.
+    /// The container's state.
     pub state: ContainerState,
-    /// The hash of the spec that it was created from.
+    /// The hash of the spec that the container was created from.
     pub hash: String,
-    /// When it was created.
+    /// The creation time.
     pub created_at: Timestamp,
-    /// When it was started.
+    /// The start time.
     pub started_at: Option<Timestamp>,
-    /// When it exited.
+    /// The exit time.
     pub finished_at: Option<Timestamp>,
-    /// Its exit code.
+    /// The exit code.
     pub exit_code: i32,
     /// The runtime's reason for its state, one word in CamelCase.
     pub reason: String,
@@ -77,22 +77,22 @@ pub struct ContainerStatus {
     pub image: String,
     /// The image's digest or id.
     pub image_ref: String,
-    /// The path of its termination message on the node.
+    /// The host path of the termination message file.
     pub message_file: Option<String>,
-    /// Whether the end of its log replaces an empty termination message after a failure.
+    /// Whether the end of the log replaces an empty termination message after a failure.
     pub message_from_log: bool,
     /// The path of its log.
     pub log_path: String,
     /// The user and groups of its first process, if the runtime reports them.
     pub user: Option<cri::LinuxContainerUser>,
-    /// The pod's termination grace period when it was created.
+    /// The pod's termination grace period at the time when the container was created.
     pub grace_seconds: i64,
-    /// Set if the kubelet has stopped it in order to restart it.
+    /// Set if the kubelet has stopped the container in order to restart it.
     pub restart: Option<RestartReason>,
 }
 
 impl ContainerStatus {
-    /// Whether another container of the spec `c` follows this exited one, as long as the pod runs.
+    /// Whether this exited container, with the spec `c`, is to be restarted while the pod runs.
     pub fn is_restarted(&self, pod: &Pod, c: &Container) -> bool {
         let is_init = !c.is_sidecar() && pod.spec.init_containers.iter().any(|i| i.name == c.name);
         if is_init && self.exit_code == 0 {
@@ -105,9 +105,9 @@ impl ContainerStatus {
 /// The sandboxes and containers of a pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PodRuntimeStatus {
-    /// The newest first.
+    /// The sandboxes, newest first.
     pub sandboxes: Vec<SandboxStatus>,
-    /// The newest first.
+    /// The containers, newest first.
     pub containers: Vec<ContainerStatus>,
 }
 
@@ -129,7 +129,7 @@ impl PodRuntimeStatus {
             .find(|c| c.name == name && c.sandbox_id == sandbox_id)
     }
 
-    /// The containers that run. One in an unknown state may.
+    /// The running containers, including containers in an unknown state, which may be running.
     pub fn running(&self) -> impl Iterator<Item = &ContainerStatus> {
         self.containers
             .iter()
@@ -142,7 +142,7 @@ impl PodRuntimeStatus {
     }
 }
 
-/// Addresses of sandboxes and exited containers. They do not change any more, so the runtime is asked for them once.
+/// Caches the addresses of sandboxes and the statuses of exited containers. They no longer change, so they are read only once.
 #[derive(Debug, Default)]
 pub struct RuntimeStatusCache {
     sandbox_ips: HashMap<String, Vec<String>>,
@@ -156,8 +156,8 @@ fn time(nanos: i64) -> Option<Timestamp> {
         .flatten()
 }
 
-/// Reads a pod's sandboxes and containers. A pod in the host network has `node_ips`, as the runtime reports none for it. Other
-/// pods have their address in the family of the first of them first.
+/// Reads a pod's sandboxes and containers. A pod in the host network gets `node_ips`, because the runtime reports no address for it. For
+/// other pods, the address in the node's primary IP family is listed first.
 ///
 /// # Errors
 /// A call to the runtime fails.
@@ -224,7 +224,7 @@ pub async fn read(
         };
         let status = match runtime.container_status(request).await {
             Ok(response) => response.status,
-            // Removed since it was listed.
+            // The container was removed after it was listed.
             Err(e) if e.is_not_found() => continue,
             Err(e) => return Err(e),
         };

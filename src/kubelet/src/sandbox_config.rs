@@ -1,4 +1,4 @@
-//! The configuration with which the runtime creates a pod's sandbox.
+//! Builds the CRI `PodSandboxConfig` with which the runtime creates a pod's sandbox. No I/O.
 
 use crate::config::Config;
 use crate::config::sysctls::normalized;

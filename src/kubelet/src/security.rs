@@ -1,4 +1,4 @@
-//! Security contexts of sandboxes and containers for the runtime.
+//! Converts the security contexts of pods and containers to their CRI form. No I/O.
 
 use std::path::Path;
 
@@ -149,10 +149,10 @@ pub fn sandbox(pod: &Pod, seccomp_dir: &Path) -> cri::LinuxSandboxSecurityContex
     }
 }
 
-/// The security context of a container. Its own fields override the pod's.
+/// Returns the security context of a container, whose own fields override the pod's.
 ///
 /// # Errors
-/// The container would run as root against `runAsNonRoot`.
+/// The container would run as root despite `runAsNonRoot`.
 pub fn container(
     pod: &Pod,
     c: &Container,

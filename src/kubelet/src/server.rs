@@ -1,13 +1,13 @@
 //! The kubelet's HTTPS server: logs, exec, attach, port-forward, statistics and metrics.
 //!
-//! Entry point: [`serve`]. Containers are found in the runtime by their labels, so the server is complete as soon as it starts.
+//! Entry point: [`serve`]. Containers are looked up in the runtime by their labels, so the server works as soon as it starts.
 //!
 //! Paths: `/healthz`, `/pods`, `/runningpods/`, `/configz`, `/metrics`, `/metrics/resource`, `/metrics/cadvisor`, `/metrics/probes`,
-//! `/stats/summary`, `/logs/`, `/containerLogs/{namespace}/{pod}/{container}`, `/exec/…`, `/attach/…` (WebSocket or SPDY/3.1) and `/portForward/{namespace}/{pod}`.
-//! The API server decides who has access ([`access`]).
+//! `/stats/summary`, `/logs/`, `/containerLogs/{namespace}/{pod}/{container}`, `/exec/…`, `/attach/…` (WebSocket or SPDY/3.1) and
+//! `/portForward/{namespace}/{pod}`. Authorization is delegated to the API server ([`access`]).
 //!
-//! Invariants: connections and streams are limited in number; handshakes and headers in time. Streams end with their client's
-//! connection and with the server. Their data is passed on without being stored.
+//! Invariants: the number of connections and streams is limited, and handshakes and headers have timeouts. Streams end with their client's
+//! connection and with the server. Their data is forwarded without being stored.
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -62,16 +62,16 @@ use group_usage::NodeSources;
 use peer::Peer;
 use router::ServerState;
 
-/// The most connections. Further ones wait in the kernel's accept queue.
+/// The maximum number of connections. Further connections wait in the kernel's accept queue.
 const CONNECTIONS_MAX: usize = 1024;
-/// The most streams (exec, attach, port-forward). Further ones are rejected with status 429.
+/// The maximum number of streams (exec, attach, port-forward). Further streams are rejected with status 429.
 const STREAMS_MAX: usize = 512;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// For the headers of a request, and for idle connections between requests.
+/// The timeout for the headers of a request, and for idle connections between requests.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest connection of a client without a certificate that sends no request with a valid token.
+/// How long a client without a certificate can stay connected without sending a request with a valid token.
 const ANONYMOUS_CONNECTION_TIMEOUT: Duration = Duration::from_secs(10);
-/// HTTP/2 pings, which end the connections of clients that are gone.
+/// The interval of HTTP/2 pings, which close the connections of dead clients.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// Concurrent requests on one HTTP/2 connection.
@@ -79,7 +79,7 @@ const HTTP2_STREAMS_MAX: u32 = 250;
 /// The delay after a failed `accept`, such as for too many open files.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// What the server reads in addition to the runtime.
+/// The server's data sources other than the runtime.
 pub struct ServerSources {
     /// The pods of the node.
     pub pods: Arc<dyn PodLister>,
@@ -95,7 +95,7 @@ pub struct ServerSources {
     pub probe_metrics: Metrics,
 }
 
-/// Serves until the tasks are stopped; `api` reviews tokens and rights of clients. Returns the address with the actual port.
+/// Serves until the tasks are stopped. `api` is used for TokenReviews and SubjectAccessReviews. Returns the address with the actual port.
 ///
 /// # Errors
 /// The address cannot be bound.

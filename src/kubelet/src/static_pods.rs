@@ -1,7 +1,7 @@
-//! Static pods: pods that the kubelet runs from manifests in a directory of the node, also without an API server.
+//! Static pods: pods that the kubelet runs from manifests in a directory of the node, even without an API server.
 //!
-//! [`ManifestFiles`] reads the manifests, and [`StaticPods`] has the pods that they ask for. [`crate::pod_workers`] runs them, and shows
-//! each one in the API as a mirror pod.
+//! [`ManifestFiles`] reads the manifests, and [`StaticPods`] holds the pods that they define. [`crate::pod_workers`] runs them, and creates
+//! a mirror pod in the API for each.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -24,35 +24,35 @@ pub(crate) fn key_of(m: &ObjectMeta) -> PodKey {
     (m.namespace.clone(), m.name.clone())
 }
 
-/// The pods of the manifests, and what their mirror pods show.
+/// The pods that the manifests define, and the statuses of their mirror pods.
 #[derive(Default)]
 pub(crate) struct StaticPods {
-    /// The pods that should run. Held while one of them is started, ended or changed.
+    /// The pods that should run. The lock is held while one of them is started, terminated or changed.
     pub(crate) wanted: Mutex<BTreeMap<PodKey, Arc<StaticPod>>>,
-    /// The uid of each mirror pod, and the status that it has.
+    /// The UID and the last written status of each mirror pod.
     pub(crate) shown: Mutex<HashMap<PodKey, (String, Value)>>,
-    /// How far the kubelet has started.
+    /// The progress of the kubelet's startup.
     pub(crate) start: watch::Sender<StartProgress>,
 }
 
-/// What the kubelet knows after its start. Static pods start when it knows the manifests and the running pods.
+/// The progress of the kubelet's startup. Static pods start once both the manifests and the running pods are known.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StartProgress {
-    /// The manifests were read. Before, their pods would look like leftovers.
+    /// Whether the manifests have been read. Until then, their running pods would be mistaken for orphans.
     pub(crate) has_manifests: bool,
-    /// A manifest has a pod.
+    /// Whether any manifest defines a pod.
     pub(crate) has_static_pods: bool,
-    /// The pods of an earlier kubelet are known: one of them can have the name and the ports of a static pod.
+    /// Whether the pods from before the kubelet's restart are known. One of them can have the name and the ports of a static pod.
     pub(crate) has_running_pods: bool,
 }
 
 impl StaticPods {
-    /// Whether a manifest has the pod with this uid.
+    /// Whether a manifest defines the pod with this UID.
     pub(crate) fn wants(&self, uid: &str) -> bool {
         self.wanted.lock().values().any(|w| w.uid() == uid)
     }
 
-    /// Whether a manifest asks for another pod in the place of this one.
+    /// Whether a manifest defines a different pod with the same namespace and name.
     pub(crate) fn replaces(&self, m: &ObjectMeta) -> bool {
         let wanted = self.wanted.lock();
         wanted.get(&key_of(m)).is_some_and(|w| w.uid() != m.uid)
@@ -64,7 +64,7 @@ impl StaticPods {
         let _ = self.start.subscribe().wait_for(|s| s.has_manifests).await;
     }
 
-    /// Waits until a manifest has a pod.
+    /// Waits until any manifest defines a pod.
     pub(crate) async fn wait_for_pod(&self) {
         let _ = self.start.subscribe().wait_for(|s| s.has_static_pods).await;
     }

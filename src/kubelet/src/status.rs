@@ -35,7 +35,7 @@ pub struct ResizeProgress {
 pub struct StatusInput<'a> {
     /// The pod with its allocated resources and the last written status.
     pub pod: &'a Pod,
-    /// Its state on the node.
+    /// The pod's state on the node.
     pub state: &'a PodState,
     /// Probe results by container id.
     pub probes: &'a HashMap<String, ProbeResults>,
@@ -47,7 +47,7 @@ pub struct StatusInput<'a> {
     pub resize: Option<&'a ResizeProgress>,
     /// The node's addresses.
     pub host_ips: &'a [std::net::IpAddr],
-    /// The time.
+    /// The current time.
     pub now: Timestamp,
 }
 
@@ -57,7 +57,7 @@ impl StatusInput<'_> {
     }
 }
 
-/// The new status.
+/// Computes the pod's new status.
 pub fn compute(i: &StatusInput<'_>) -> Value {
     let spec = &i.pod.spec;
     let init: Vec<Value> = spec
@@ -96,7 +96,7 @@ pub fn compute(i: &StatusInput<'_>) -> Value {
         i.host_ips.iter().map(|ip| json!({"ip": ip})).collect(),
     );
     let ips = i.observed().ips();
-    // Without a sandbox there are none; the merge patch keeps the last ones then.
+    // Without a sandbox the pod has no addresses, and the merge patch then keeps the previous addresses.
     if let Some(first) = ips.first() {
         s.insert("podIP".into(), first.as_str().into());
         s.insert(
@@ -152,7 +152,7 @@ fn has_created_containers(i: &StatusInput<'_>) -> bool {
 
 fn phase(i: &StatusInput<'_>) -> &'static str {
     match phase_of_containers(i) {
-        // The devices of a pod with a terminal phase are allocated to others.
+        // The phase is not terminal while claims are prepared, because a terminal pod's devices are allocated to other pods.
         "Succeeded" | "Failed" if i.state.has_prepared_claims && !i.pod.is_terminal() => {
             if has_created_containers(i) {
                 "Running"
@@ -270,7 +270,7 @@ fn ephemeral_status(i: &StatusInput<'_>, c: &Container) -> Value {
     if let Some(s) = s.as_object_mut() {
         s.remove("resources");
     }
-    // It is removed with its sandbox and not created in the next one.
+    // An ephemeral container is removed with its sandbox, and is not recreated in the next sandbox.
     let written = i.pod.container_status(&c.name);
     if i.observed().latest(&c.name).is_none()
         && let Some(w) = written.filter(|w| w.was_created())
@@ -286,13 +286,13 @@ fn ephemeral_status(i: &StatusInput<'_>, c: &Container) -> Value {
     s
 }
 
-/// `is_init` is for init containers that are ready when they have succeeded, so not for sidecars.
+/// Computes a container's status. `is_init` is set for init containers other than sidecars; they are ready once they have succeeded.
 fn container_status(i: &StatusInput<'_>, c: &Container, is_init: bool) -> Value {
     let latest = i
         .observed()
         .latest(&c.name)
         .filter(|s| s.state != ContainerState::Created);
-    // While the next container is being created, the last one before it is the newest that has exited.
+    // While the next container is being created, the previous container is the newest one that has exited.
     let previous = i.observed().containers.iter().find(|o| {
         o.name == c.name
             && o.state == ContainerState::Exited
@@ -371,7 +371,7 @@ fn container_status(i: &StatusInput<'_>, c: &Container, is_init: bool) -> Value 
         let applied = i.applied.containers.get(&c.name).filter(|_| is_running);
         resources(&mut out, &c.resources, applied.unwrap_or(&c.resources));
     } else if let Some(w) = written.filter(|w| w.was_created()) {
-        // The next container continues its count.
+        // The old ID is kept so that the next container continues the restart count.
         out["containerID"] = w.container_id.as_deref().into();
     }
     out

@@ -1,4 +1,5 @@
-//! Swap space and the OOM killer for containers, by the rules of <https://kubernetes.io/docs/concepts/cluster-administration/swap-memory-management/>.
+//! Computes the swap limits and OOM killer settings of containers, by the rules of
+//! <https://kubernetes.io/docs/concepts/cluster-administration/swap-memory-management/>. No I/O.
 
 use kontiki_api::Quantity;
 use kontiki_host::cgroups::MemoryController;
@@ -12,7 +13,7 @@ use crate::pod_state::StatusReason;
 /// The first version of Linux with the option `noswap` of tmpfs.
 const NOSWAP_KERNEL_MIN: (u32, u32) = (6, 4);
 
-/// What the swap space of a node's containers depends on.
+/// The node settings that determine the swap limits of containers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SwapPolicy<'a> {
     pub(crate) config: MemoryConfig,
@@ -21,7 +22,7 @@ pub(crate) struct SwapPolicy<'a> {
 }
 
 impl SwapPolicy<'_> {
-    /// The swap space of a container: the share of the node's that it requests of the memory.
+    /// Returns a container's swap limit: the same fraction of the node's swap as its request is of the node's memory.
     fn limit_bytes(&self, pod: &Pod, c: &Container) -> i64 {
         let request = c.resources.request("memory").map_or(0, Quantity::units);
         let limit = c.resources.limit("memory").map(Quantity::units);
@@ -40,11 +41,11 @@ impl SwapPolicy<'_> {
         i64::try_from(share).unwrap_or(0)
     }
 
-    /// Completes the resources of a container, which have its memory limit.
+    /// Adds the swap and OOM settings to a container's resources, whose memory limit is already set.
     pub(crate) fn apply(&self, pod: &Pod, c: &Container, r: &mut cri::LinuxContainerResources) {
         if !self.controller.is_unified {
             if self.controller.limits_swap {
-                // cgroup v1 limits the sum of both.
+                // cgroup v1 limits the sum of memory and swap.
                 r.memory_swap_limit_in_bytes = r.memory_limit_in_bytes;
             }
             return;
@@ -58,7 +59,7 @@ impl SwapPolicy<'_> {
         }
     }
 
-    /// Why the resources of a running pod cannot be changed to those of `desired`: swap space is not taken from a running container.
+    /// Returns the reason if a running pod cannot be resized to `desired`: the swap limit of a running container cannot change.
     pub(crate) fn resize_rejection(&self, allocated: &Pod, desired: &Pod) -> Option<StatusReason> {
         let is_affected = |(old, new): (&Container, &Container)| {
             let restarts = old

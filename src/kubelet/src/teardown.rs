@@ -1,4 +1,4 @@
-//! Removes all pods of a node when the node leaves the cluster. A stop of the kubelet keeps them.
+//! Removes all pods and their cgroups when the node leaves the cluster. A normal stop of the kubelet keeps them.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Termination messages: what an exited container has written to its message file, or the end of its log.
+//! Reads the termination messages of exited containers from their message files, or from the end of their logs.
 
 use std::collections::HashMap;
 use std::io::{Read, Seek, SeekFrom};
@@ -9,9 +9,9 @@ use crate::logs;
 use crate::pod::Pod;
 use crate::runtime_status::{ContainerState, PodRuntimeStatus};
 
-/// The most bytes of a message file that are read.
+/// The maximum number of bytes read from a message file.
 const MESSAGE_BYTES_MAX: u64 = 4096;
-/// The most bytes and lines of a log that replace a message.
+/// The maximum bytes and lines of a log that are used instead of a message.
 const LOG_BYTES_MAX: u64 = 2048;
 const LOG_LINES_MAX: usize = 80;
 

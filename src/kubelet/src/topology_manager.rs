@@ -17,9 +17,9 @@ pub(crate) const NUMA_NODES_MAX: usize = 8;
 /// NUMA nodes that can satisfy a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Hint {
-    /// `None` for any.
+    /// The NUMA nodes; `None` means any.
     pub(crate) nodes: Option<NumaMask>,
-    /// An empty machine could not satisfy the request with fewer nodes.
+    /// Whether the set is minimal: an empty machine could not satisfy the request with fewer nodes.
     pub(crate) is_preferred: bool,
 }
 
@@ -30,7 +30,7 @@ impl Hint {
         is_preferred: true,
     };
 
-    /// The number of its nodes, unless it is for any.
+    /// The number of NUMA nodes in the hint; `None` if it accepts any.
     fn width(&self) -> Option<u32> {
         self.nodes.map(NumaMask::count)
     }
@@ -47,7 +47,7 @@ impl Hint {
     }
 }
 
-/// Hints for the subsets of `nodes` that satisfy a request now. `could_satisfy` is the same for an empty machine.
+/// Returns hints for the subsets of `nodes` that satisfy a request now. `could_satisfy` is the same check for an empty machine.
 pub(crate) fn hints(
     nodes: NumaMask,
     could_satisfy: impl Fn(NumaMask) -> bool,
@@ -63,11 +63,11 @@ pub(crate) fn hints(
     satisfying.map(hint).collect()
 }
 
-/// Where the units of a resource are, such as CPUs or devices: one mask for each.
+/// The NUMA nodes of the units of a resource, such as CPUs or devices: one mask for each unit.
 pub(crate) struct UnitPositions {
     pub(crate) all: Vec<NumaMask>,
     pub(crate) free: Vec<NumaMask>,
-    /// Those of the pod's init containers, which later containers use first.
+    /// The units of the pod's init containers, which later containers use first.
     pub(crate) reusable: Vec<NumaMask>,
 }
 
@@ -98,7 +98,7 @@ pub(crate) fn merge(
     mut resources: Vec<Vec<Hint>>,
 ) -> Option<Hint> {
     let is_single = policy == TopologyPolicy::SingleNumaNode;
-    // Equal combinations are kept once: their number would be exponential in that of the resources.
+    // Duplicate combinations are dropped, or their number would grow exponentially with the number of resources.
     let mut merged = BTreeSet::from([Hint::ANY]);
     for hints in &mut resources {
         if is_single {
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
     use crate::config::TopologyPolicy::{BestEffort, Restricted, SingleNumaNode};
 
-    /// Nodes as digits, with `!` if they are preferred.
+    /// Parses a hint: NUMA nodes as digits, with `!` if they are preferred.
     fn hint(text: &str) -> Hint {
         let nodes = NumaMask::of(text.chars().filter_map(|c| c.to_digit(10)));
         Hint {

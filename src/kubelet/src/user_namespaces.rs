@@ -1,7 +1,7 @@
-//! User namespaces of pods with `hostUsers: false`: each has a range of the node's IDs that no other pod has.
+//! Allocates the user namespaces of pods with `hostUsers: false`: each gets an exclusive range of host IDs.
 //!
-//! The range is a file in the pod's directory, and nothing else records it. So it outlives the kubelet and the sandbox, and is free
-//! again when the directory is removed.
+//! The range is recorded only in a file in the pod's directory. It therefore outlives the kubelet and the sandbox, and is freed when the
+//! directory is removed.
 
 use std::fs;
 use std::io::{self, Write as _};
@@ -17,7 +17,7 @@ use crate::cri::v1 as cri;
 const FILE: &str = "userns";
 const VERSION: u32 = 1;
 
-/// A pod gets no user namespace.
+/// The reason why a pod's user namespace cannot be allocated or released.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum UserNamespaceError {
     #[error("cannot {0} {path}", path = .1.display())]
@@ -28,7 +28,7 @@ pub(crate) enum UserNamespaceError {
     Exhausted,
 }
 
-/// The user and group IDs of the node that are those from 0 on in a pod.
+/// The host UIDs and GIDs that are mapped to the IDs from 0 upward in a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct IdRange {
     first: u32,
@@ -87,8 +87,8 @@ impl IdRange {
     }
 }
 
-/// A range of the pool that overlaps none of `used`. The search begins at a place that the uid determines, so that a pod seldom
-/// gets the IDs of the one before it, of which the kernel can still have keys.
+/// Returns a range of the pool that overlaps none of `used`. The search starts at a position derived from the UID, so that a pod rarely
+/// gets the IDs of the previous pod, for which the kernel can still hold keyring entries.
 fn free_range(pool: IdPool, used: &[IdRange], uid: &str) -> Option<IdRange> {
     let digest = Sha256::digest(uid);
     let start = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
@@ -114,7 +114,7 @@ impl UserNamespaces {
         UserNamespaces { pods_dir, pool }
     }
 
-    /// The range of a pod whose directory exists; a new one if it has none. It waits for the disk.
+    /// Returns the range of a pod whose directory exists, allocating one if necessary. This call blocks on disk I/O.
     pub(crate) fn allocate(&self, uid: &str) -> Result<IdRange, UserNamespaceError> {
         let pool = self.pool.lock();
         let dir = self.pods_dir.join(uid);

@@ -86,7 +86,7 @@ pub enum VolumeError {
     /// A call to the container runtime failed.
     #[error(transparent)]
     Runtime(#[from] RuntimeError),
-    /// An object that the volume shows does not exist.
+    /// An API object that the volume projects does not exist.
     #[error("{0}")]
     Missing(String),
     /// The API server did not issue a service-account token.
@@ -104,7 +104,7 @@ pub enum VolumeError {
     /// The pod's spec cannot be fulfilled.
     #[error("{0}")]
     Invalid(String),
-    /// A step failed, in the words of upstream's events.
+    /// A step failed. The message has the format of upstream's events.
     #[error("{step} failed for volume {volume:?} ")]
     Step {
         /// The step, as in `MountVolume.SetUp`.
@@ -118,7 +118,7 @@ pub enum VolumeError {
 }
 
 impl VolumeError {
-    /// Names the step that failed, unless the error names one.
+    /// Wraps the error with the step that failed, unless it already names a step.
     fn in_step(self, step: &'static str, volume: &str) -> VolumeError {
         match self {
             VolumeError::Step { .. } => self,
@@ -155,7 +155,7 @@ impl<'a> VolumeInputs<'a> {
     }
 }
 
-/// What a volume is set up from, in addition to its source.
+/// The inputs for setting up a volume, in addition to its source.
 pub struct VolumeContext<'a> {
     /// The pod.
     pub pod: &'a Pod,
@@ -179,17 +179,16 @@ pub trait VolumePlugin: Send + Sync + 'static {
     /// volumes are found by it after a restart.
     const DIR_NAME: &'static str;
 
-    /// Sets the volume up, owned by the pod's `fsGroup` if it has one, and returns the path that containers mount. It is
-    /// called again after failures, restarts of the kubelet and reboots, and for changed API objects: it completes what is
-    /// missing and keeps the rest.
+    /// Sets the volume up, owned by the pod's `fsGroup` if it has one, and returns the path that containers mount. Must be idempotent: it
+    /// is called again after failures, kubelet restarts and reboots, and when API objects change.
     async fn set_up(
         &self,
         c: &VolumeContext<'_>,
         source: &Self::Source,
     ) -> Result<PathBuf, VolumeError>;
 
-    /// Releases what the volume holds outside of the pod's directory, such as snapshots or attachments. Mounts and files in
-    /// that directory are removed afterwards for all kinds. The pod object may be gone.
+    /// Releases the volume's resources outside the pod's directory, such as snapshots or attachments. Mounts and files in that directory
+    /// are removed afterwards for all volume types. The pod object may no longer exist.
     async fn tear_down(&self, _pod_uid: &str, _volume: &str) -> Result<(), VolumeError> {
         Ok(())
     }
@@ -213,7 +212,7 @@ pub struct Volumes {
     used_claims: Arc<UsedClaims>,
 }
 
-/// What the volumes of a pod show, and when their set-up ends early.
+/// The data that a pod's volumes project, and the token that cancels their set-up.
 #[derive(Clone, Copy)]
 pub struct VolumeInputs<'a> {
     /// The ConfigMaps and Secrets that the pod refers to.
@@ -225,7 +224,7 @@ pub struct VolumeInputs<'a> {
 }
 
 impl Volumes {
-    /// Volumes below the kubelet's directory, which has one for each pod.
+    /// Creates the manager for volumes below the kubelet's root directory, which has a subdirectory for each pod.
     pub fn new(
         config: &Config,
         mounts: Arc<dyn Mounts>,
@@ -265,7 +264,7 @@ impl Volumes {
         }
     }
 
-    /// Registers CSI drivers.
+    /// Returns the plugin watcher's handler for CSI drivers.
     pub(crate) fn csi_handler(&self) -> Arc<dyn crate::plugin_watcher::PluginHandler> {
         self.csi.clone()
     }
@@ -300,10 +299,10 @@ impl Volumes {
         self.volumes_dir(uid).join(P::DIR_NAME)
     }
 
-    /// Sets up all volumes of a pod, and completes those that exist.
+    /// Sets up all volumes of a pod, completing partly set-up volumes.
     ///
     /// # Errors
-    /// The first volume that cannot be set up.
+    /// Returns the error of the first volume that cannot be set up.
     pub async fn set_up(
         &self,
         pod: &Pod,
@@ -321,7 +320,7 @@ impl Volumes {
     /// Updates the volumes of a pod that can change while it runs.
     ///
     /// # Errors
-    /// The first volume that cannot be updated. It keeps its contents, and the others are updated.
+    /// Returns the error of the first volume that cannot be updated. That volume keeps its contents, and the others are updated.
     pub async fn refresh(&self, pod: &Pod, inputs: VolumeInputs<'_>) -> Result<(), VolumeError> {
         let mut result = Ok(());
         for v in pod.spec.volumes.iter().filter(|v| v.source.is_refreshed()) {
@@ -410,7 +409,7 @@ impl Volumes {
         self.projected.set_up(&c, &projected).await
     }
 
-    /// Mounts the image of a volume. Containers that start need it, see [`image`].
+    /// Mounts the image of an image volume before a container that uses it starts; see [`image`].
     ///
     /// # Errors
     /// The runtime does not have the image, or it cannot be mounted.
@@ -444,10 +443,10 @@ impl Volumes {
         ["volumes", "volumeDevices", SUBPATH_DIR_NAME].map(|d| self.pod_dir(uid).join(d))
     }
 
-    /// Tears down all volumes of a pod and removes these directories.
+    /// Tears down all volumes of a pod and removes `dirs`.
     ///
     /// # Errors
-    /// A plugin fails, or something cannot be unmounted or removed.
+    /// A plugin fails, or a path cannot be unmounted or removed.
     pub async fn tear_down(&self, uid: &str, dirs: Vec<PathBuf>) -> Result<(), VolumeError> {
         self.tear_down_kind(&self.empty_dir, uid).await?;
         self.tear_down_kind(&self.host_path, uid).await?;
@@ -508,7 +507,7 @@ fn entries(dir: &Path) -> Vec<String> {
         .collect()
 }
 
-/// Creates the directory of a volume and mounts a tmpfs on it, unless there is one: after a reboot only the directory is left.
+/// Creates the directory of a volume and mounts a tmpfs on it, unless one is mounted. After a reboot only the directory is left.
 fn ensure_tmpfs(
     mounts: &dyn Mounts,
     dir: &Path,
@@ -516,7 +515,7 @@ fn ensure_tmpfs(
     group: Option<u32>,
 ) -> Result<(), VolumeError> {
     fs::create_dir_all(dir).map_err(file_error("create", dir))?;
-    // Each refresh of a volume comes here, and the list of mounts grows with the number of pods.
+    // Devices are compared instead of listing mounts, because this runs at each refresh and the list grows with the number of pods.
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev());
     let is_other_device =
         matches!((device(dir), device(&dir.join(".."))), (Ok(own), Ok(parent)) if own != parent);

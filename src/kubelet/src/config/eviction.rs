@@ -1,22 +1,22 @@
-//! When pods are evicted.
+//! The settings of node-pressure eviction. No I/O.
 
 use std::time::Duration;
 
 use super::threshold::{Signal, Threshold, ThresholdStatements, default_hard};
 
-/// When pods are evicted.
+/// The settings of the eviction manager.
 #[derive(Clone, Debug, PartialEq)]
 pub struct EvictionConfig {
     /// The thresholds.
     pub thresholds: Vec<Threshold>,
-    /// For how long a condition of the node stays after its cause has gone.
+    /// How long a pressure condition stays set after its threshold is no longer met.
     pub pressure_transition_period: Duration,
-    /// The most seconds that a pod gets that is evicted for a soft threshold.
+    /// The maximum grace period, in seconds, of a pod that is evicted for a soft threshold.
     pub max_pod_grace_seconds: i64,
 }
 
 impl Default for EvictionConfig {
-    /// Upstream's.
+    /// Returns upstream's defaults.
     fn default() -> Self {
         let hard = ThresholdStatements {
             hard: default_hard(),
@@ -31,7 +31,7 @@ impl Default for EvictionConfig {
 }
 
 impl EvictionConfig {
-    /// The amount of a resource below which pods are evicted at once. Pods cannot request it.
+    /// Returns the amount of a resource below which pods are evicted immediately. This amount is not allocatable.
     pub fn hard_threshold(&self, signal: Signal, capacity: i64) -> i64 {
         let mut hard = self.thresholds.iter().filter(|t| t.is_hard());
         let found = hard.find(|t| t.signal == signal);

@@ -1,9 +1,9 @@
-//! [`IdPool`]: the user and group IDs of the node from which pods with a user namespace get theirs.
+//! [`IdPool`]: the host UIDs and GIDs that are mapped into the user namespaces of pods. Reads `/etc/subuid` and `/etc/subgid`.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// The least IDs of a pod, and the default: images use IDs up to 65535.
+/// The minimum and default number of IDs for each pod: images use IDs up to 65535.
 pub const IDS_PER_POD_MIN: u32 = 65_536;
 /// The user whose subordinate IDs are the pool.
 const USER: &str = "kubelet";
@@ -14,13 +14,13 @@ pub enum IdPoolError {
     /// A file cannot be read.
     #[error("cannot read {}", .0.display())]
     Read(PathBuf, #[source] io::Error),
-    /// The user has several lines, or one that is not `kubelet:FIRST:COUNT`.
+    /// The user has several lines, or a line that is not `kubelet:FIRST:COUNT`.
     #[error("{} must have one line for the user kubelet, as in kubelet:65536:7208960", .0.display())]
     Format(PathBuf),
     /// The user IDs differ from the group IDs.
     #[error("the user kubelet must have the same IDs in subuid and subgid")]
     Mismatch,
-    /// The IDs cannot be divided into ranges of pods.
+    /// The IDs cannot be divided into per-pod ranges.
     #[error(
         "the first subordinate ID of the user kubelet ({first}) and their count ({count}) must be positive multiples of {ids_per_pod}"
     )]
@@ -37,12 +37,12 @@ pub enum IdPoolError {
     TooSmall {
         /// The number of ranges.
         ranges: u32,
-        /// The most pods of the node.
+        /// The node's maximum number of pods.
         pods_max: u32,
     },
 }
 
-/// Consecutive ranges of IDs, one for each pod. None includes the node's root.
+/// Consecutive ranges of IDs, one for each pod. No range includes the host's root user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct IdPool {
     first: u32,
@@ -58,7 +58,7 @@ impl Default for IdPool {
 
 impl IdPool {
     pub(crate) fn new(first: u32, count: u32, ids_per_pod: u32) -> IdPool {
-        // The highest number stands for no ID, and the kernel does not map it.
+        // `u32::MAX` is the invalid ID, which the kernel does not map.
         let ranges = count.min(u32::MAX - first) / ids_per_pod;
         IdPool {
             first,
@@ -104,7 +104,7 @@ impl IdPool {
         self.ids_per_pod
     }
 
-    /// The first IDs of all ranges, in a circle that begins at any of them.
+    /// Returns the first ID of every range, starting at the range that `start` selects and wrapping around.
     pub(crate) fn ranges_from(self, start: u32) -> impl Iterator<Item = u32> {
         let start = start.checked_rem(self.ranges).unwrap_or(0);
         let indices = (start..self.ranges).chain(0..start);

@@ -1,20 +1,20 @@
-//! When images are removed.
+//! The settings of image garbage collection. No I/O.
 
 use std::time::Duration;
 
-/// When images are removed.
+/// The thresholds of image garbage collection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ImageGcConfig {
-    /// The share of the file system in use, in percent, above which images are removed; 100 to keep them.
+    /// The disk usage in percent above which images are removed; 100 disables the collection.
     pub high_threshold_percent: u8,
-    /// The share down to which they are removed.
+    /// The disk usage in percent down to which images are removed.
     pub low_threshold_percent: u8,
-    /// The age from which an unused image is removed.
+    /// The minimum age of an unused image before it can be removed.
     pub min_age: Duration,
 }
 
 impl Default for ImageGcConfig {
-    /// Upstream's.
+    /// Returns upstream's defaults.
     fn default() -> Self {
         ImageGcConfig {
             high_threshold_percent: 85,

@@ -1,17 +1,17 @@
-//! What happens when containers lack memory.
+//! The kubelet's settings for swap and the OOM killer. No I/O.
 
 /// Which containers may use swap space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SwapBehavior {
-    /// None.
+    /// No container may use swap.
     #[default]
     NoSwap,
-    /// Those of Burstable pods, in proportion to their memory request.
+    /// Containers of Burstable pods may use swap in proportion to their memory request.
     LimitedSwap,
 }
 
 impl SwapBehavior {
-    /// Its name in upstream's configuration.
+    /// The name of the behavior in upstream's configuration.
     pub fn name(self) -> &'static str {
         match self {
             SwapBehavior::NoSwap => "NoSwap",
@@ -25,8 +25,8 @@ impl SwapBehavior {
 pub struct MemoryConfig {
     /// Which containers may use swap space.
     pub swap_behavior: SwapBehavior,
-    /// Whether the kubelet does not start on a machine with swap space.
+    /// Whether the kubelet refuses to start on a machine with swap (`failSwapOn`).
     pub fails_with_swap: bool,
-    /// Whether the OOM killer ends one process of a container instead of all. With cgroup v1 it always does.
+    /// Whether the OOM killer kills a single process of a container instead of all. With cgroup v1 it always does.
     pub kills_single_process: bool,
 }

@@ -1,16 +1,16 @@
-//! The order and the time in which pods end before the machine stops.
+//! The settings of graceful node shutdown: the order and the grace periods in which pods are terminated. No I/O.
 
 use std::time::Duration;
 
-/// The time for pods of a priority and above, up to that of the next group.
+/// The shutdown grace period of pods from one priority up to the priority of the next group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ShutdownGroup {
-    /// The lowest priority of its pods. Pods below the first group belong to that.
+    /// The lowest priority of the group's pods. Pods with a priority below the first group belong to the first group.
     pub priority: i64,
-    /// How long they have to end, at most their own grace period.
+    /// How long the pods have to terminate, capped by their own grace period.
     pub grace_period: Duration,
 }
 
-/// The groups in the order in which they end. Without any the node does not end pods: they are killed with the machine, and
-/// start again with it.
+/// The groups in termination order. If the list is empty, pods are not terminated at shutdown: they are killed with the machine and
+/// restarted after the next boot.
 pub type ShutdownGroups = Vec<ShutdownGroup>;

@@ -1,5 +1,5 @@
 //! [`SysctlAllowlist`]: the kernel parameters that pods may set, as in
-//! <https://kubernetes.io/docs/tasks/administer-cluster/sysctl-cluster/>.
+//! <https://kubernetes.io/docs/tasks/administer-cluster/sysctl-cluster/>. No I/O.
 
 /// Parameters with which a pod affects neither the node nor other pods.
 const SAFE: [&str; 12] = [
@@ -17,16 +17,16 @@ const SAFE: [&str; 12] = [
     "net.ipv4.tcp_wmem",
 ];
 
-/// A pattern matches parameters of the whole node.
+/// The error for a pattern that matches sysctls which are not namespaced.
 #[derive(Debug, thiserror::Error)]
 #[error("the sysctls {0:?} are not known to be namespaced")]
 pub struct NotNamespaced(String);
 
-/// The safe parameters, and those that the node allows beside them.
+/// The safe sysctls, plus the unsafe sysctls that the node allows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SysctlAllowlist(Vec<String>);
 
-/// A name with dots between its parts. If slashes separate them, dots are part of a name, as in `net/ipv4/conf/eth0.7/rp_filter`.
+/// Converts a name to the dotted form. If slashes separate the parts, dots belong to a part, as in `net/ipv4/conf/eth0.7/rp_filter`.
 pub(crate) fn normalized(name: &str) -> String {
     if name.chars().find(|c| matches!(c, '.' | '/')) != Some('/') {
         return name.to_owned();
@@ -39,7 +39,7 @@ pub(crate) fn normalized(name: &str) -> String {
     name.chars().map(swap).collect()
 }
 
-/// The kind of namespace that has a parameter of its own, as upstream's messages name it.
+/// Returns the kind of namespace that isolates a sysctl, as upstream's messages name it.
 fn namespace(name: &str) -> Option<&'static str> {
     let of_ipc = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."];
     if name.starts_with("net.") {
@@ -50,10 +50,10 @@ fn namespace(name: &str) -> Option<&'static str> {
 }
 
 impl SysctlAllowlist {
-    /// With further names, or beginnings of names followed by `*`.
+    /// Creates an allowlist with additional sysctl names, or prefixes followed by `*`.
     ///
     /// # Errors
-    /// One of them is not in a network or IPC namespace.
+    /// A pattern is not in a network or IPC namespace.
     pub fn new(patterns: &[String]) -> Result<SysctlAllowlist, NotNamespaced> {
         let checked = patterns.iter().map(|pattern| {
             let pattern = normalized(pattern);
@@ -65,12 +65,12 @@ impl SysctlAllowlist {
         checked.collect::<Result<_, _>>().map(SysctlAllowlist)
     }
 
-    /// The patterns beside the safe parameters.
+    /// The patterns that are allowed in addition to the safe sysctls.
     pub fn patterns(&self) -> &[String] {
         &self.0
     }
 
-    /// Why a pod must not set a parameter, given the namespaces that it shares with the node.
+    /// Returns the reason why a pod must not set a sysctl, if any, given the namespaces that it shares with the host.
     pub(crate) fn refusal(&self, name: &str, host_network: bool, host_ipc: bool) -> Option<String> {
         let name = normalized(name);
         let matches = |pattern: &String| match pattern.strip_suffix('*') {

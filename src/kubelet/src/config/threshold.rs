@@ -1,4 +1,4 @@
-//! Eviction signals and their thresholds, with upstream's names, defaults and messages.
+//! Eviction signals and the parsing of their thresholds, with upstream's names, defaults and messages. No I/O.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use kontiki_api::Quantity;
 
-/// A resource of the node that can run out. The order is that in which shortages are dealt with.
+/// An eviction signal. The variants are ordered by the priority with which shortages are handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[allow(missing_docs, reason = "the names are upstream's")]
 pub enum Signal {
     MemoryAvailable,
-    /// Memory below the limit of all pods together.
+    /// The memory that is available below the limit of the cgroup of all pods.
     AllocatableMemoryAvailable,
     NodeFsAvailable,
     NodeFsInodesFree,
@@ -29,7 +29,7 @@ pub enum Pressure {
     Pid,
 }
 
-/// What a pod uses of a resource that has run out.
+/// The resource whose usage ranks pods for eviction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StarvedResource {
     /// Memory.
@@ -54,7 +54,7 @@ impl Signal {
         Signal::PidAvailable,
     ];
 
-    /// Its name in the configuration, as in `memory.available`.
+    /// The name of the signal in the configuration, as in `memory.available`.
     pub fn name(self) -> &'static str {
         match self {
             Signal::MemoryAvailable => "memory.available",
@@ -67,7 +67,7 @@ impl Signal {
         }
     }
 
-    /// The condition that it causes.
+    /// The node condition that the signal causes.
     pub fn pressure(self) -> Pressure {
         match self.resource() {
             StarvedResource::Memory => Pressure::Memory,
@@ -114,7 +114,7 @@ impl fmt::Display for StarvedResource {
 pub enum ThresholdValue {
     /// Bytes, inodes or processes.
     Quantity(i64),
-    /// Between 0 and 1.
+    /// A fraction of the capacity, between 0 and 1.
     Share(f32),
 }
 
@@ -133,21 +133,21 @@ impl ThresholdValue {
     }
 }
 
-/// When there is too little of a resource.
+/// An eviction threshold: the minimum available amount of a resource.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Threshold {
     /// The resource.
     pub signal: Signal,
-    /// The least that has to be available.
+    /// The minimum amount that has to be available.
     pub value: ThresholdValue,
-    /// For how long less can be available before pods are evicted; zero for a hard threshold.
+    /// How long the threshold must be met before pods are evicted; zero for a hard threshold.
     pub grace_period: Duration,
-    /// How much more than `value` is made available once pods are evicted.
+    /// The amount above `value` that is reclaimed once eviction has begun.
     pub min_reclaim: Option<ThresholdValue>,
 }
 
 impl Threshold {
-    /// Whether pods are evicted at once, without their own grace period.
+    /// Whether pods are evicted immediately, without their own grace period.
     pub fn is_hard(&self) -> bool {
         self.grace_period.is_zero()
     }
@@ -162,7 +162,7 @@ fn error<T>(message: impl Into<String>) -> Result<T, ThresholdError> {
     Err(ThresholdError(message.into()))
 }
 
-/// Values by the names of signals.
+/// Unparsed threshold values, by signal name.
 pub type Statements = BTreeMap<String, String>;
 
 /// Upstream's default hard thresholds.
@@ -178,7 +178,7 @@ pub fn default_hard() -> Statements {
     .into()
 }
 
-/// The thresholds as a kubelet configuration has them.
+/// The unparsed thresholds of a kubelet configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ThresholdStatements {
     /// `evictionHard`.
@@ -192,7 +192,7 @@ pub struct ThresholdStatements {
 }
 
 impl ThresholdStatements {
-    /// Parses them.
+    /// Parses the thresholds.
     ///
     /// # Errors
     /// A signal or a value is invalid, or a soft threshold has no grace period.
@@ -209,7 +209,7 @@ impl ThresholdStatements {
         for (statements, is_hard) in [(&self.hard, true), (&self.soft, false)] {
             for (name, text) in statements {
                 let signal = signal(name)?;
-                // These switch a threshold off.
+                // These values disable a threshold.
                 if matches!(text.as_str(), "0%" | "100%") {
                     continue;
                 }
@@ -236,7 +236,7 @@ impl ThresholdStatements {
                 });
             }
         }
-        // The limit of all pods together is enforced by the kernel, so pods have to be evicted before it is reached.
+        // The kernel enforces the memory limit of the cgroup of all pods, so pods have to be evicted before it is reached.
         let of_pods = out
             .iter()
             .find(|t| t.signal == Signal::MemoryAvailable && t.is_hard())

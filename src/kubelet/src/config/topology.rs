@@ -1,8 +1,8 @@
-//! How CPUs, memory and devices of containers are placed on NUMA nodes.
+//! The settings for placing the CPUs, memory and devices of containers on NUMA nodes. No I/O.
 
 use std::collections::BTreeMap;
 
-/// Which placements the node accepts, as in <https://kubernetes.io/docs/tasks/administer-cluster/topology-manager/>.
+/// The topology manager policy, as in <https://kubernetes.io/docs/tasks/administer-cluster/topology-manager/>.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TopologyPolicy {
     /// Each resource is placed on its own.
@@ -17,7 +17,7 @@ pub enum TopologyPolicy {
 }
 
 impl TopologyPolicy {
-    /// All of them.
+    /// All policies.
     pub const ALL: [TopologyPolicy; 4] = [
         TopologyPolicy::None,
         TopologyPolicy::BestEffort,
@@ -25,7 +25,7 @@ impl TopologyPolicy {
         TopologyPolicy::SingleNumaNode,
     ];
 
-    /// Its name in the configuration.
+    /// The name of the policy in the configuration.
     pub fn name(self) -> &'static str {
         match self {
             TopologyPolicy::None => "none",
@@ -36,21 +36,21 @@ impl TopologyPolicy {
     }
 }
 
-/// Whose resources are aligned with each other.
+/// The unit whose resources are aligned with each other.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TopologyScope {
-    /// Those of each container.
+    /// The resources of each container are aligned separately.
     #[default]
     Container,
-    /// Those of all containers of a pod.
+    /// The resources of all containers of a pod are aligned together.
     Pod,
 }
 
 impl TopologyScope {
-    /// All of them.
+    /// All scopes.
     pub const ALL: [TopologyScope; 2] = [TopologyScope::Container, TopologyScope::Pod];
 
-    /// Its name in the configuration.
+    /// The name of the scope in the configuration.
     pub fn name(self) -> &'static str {
         match self {
             TopologyScope::Container => "container",
@@ -62,12 +62,12 @@ impl TopologyScope {
 /// The settings of the topology manager and the memory manager.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TopologyConfig {
-    /// Which placements the node accepts.
+    /// The topology manager policy.
     pub policy: TopologyPolicy,
-    /// Whose resources are aligned.
+    /// The topology manager scope.
     pub scope: TopologyScope,
     /// Whether the memory of containers in Guaranteed pods is bound to NUMA nodes.
     pub has_static_memory: bool,
-    /// What containers cannot be bound to, by NUMA node.
+    /// The memory that is reserved for the system, by NUMA node.
     pub reserved_memory_bytes: BTreeMap<u32, i64>,
 }

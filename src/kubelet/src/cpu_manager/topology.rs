@@ -1,4 +1,4 @@
-//! The processors of the node and how they lie: threads in cores, cores in NUMA nodes.
+//! The node's CPU topology (threads, cores, NUMA nodes), read from sysfs, and the selection of CPUs from it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -8,7 +8,7 @@ use crate::topology_manager::NumaMask;
 /// Processors by number.
 pub(crate) type CpuSet = BTreeSet<u32>;
 
-/// Where a processor is. A core has its number in its socket only.
+/// The position of a CPU in the topology. A core number is unique only within its socket.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct CpuPosition {
     numa_node: u32,
@@ -20,7 +20,7 @@ struct CpuPosition {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct CpuTopology(BTreeMap<u32, CpuPosition>);
 
-/// Reads a list such as `0-3,8`. Parts that are no numbers are left out.
+/// Parses a CPU list such as `0-3,8`. Parts that are not numbers are skipped.
 fn parse_list(text: &str) -> CpuSet {
     let range = |part: &str| {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
@@ -29,7 +29,7 @@ fn parse_list(text: &str) -> CpuSet {
     text.split(',').filter_map(range).flatten().collect()
 }
 
-/// Processors as the kernel and CRI write them, as in `0-3,8`.
+/// Formats CPUs in the list format of the kernel and CRI, as in `0-3,8`.
 pub(crate) fn list_text(cpus: &CpuSet) -> String {
     let mut ranges: Vec<(u32, u32)> = Vec::new();
     for cpu in cpus {
@@ -70,7 +70,7 @@ impl CpuTopology {
         CpuTopology(online.into_iter().map(|c| (c, position(&c))).collect())
     }
 
-    /// Cores with one thread each.
+    /// Returns a topology of `count` cores with one thread each.
     #[cfg(test)]
     pub(crate) fn with_cores(count: u32) -> CpuTopology {
         let position = |core| CpuPosition {
@@ -80,7 +80,7 @@ impl CpuTopology {
         CpuTopology((0..count).map(|cpu| (cpu, position(cpu))).collect())
     }
 
-    /// All of them.
+    /// All CPUs.
     pub(crate) fn cpus(&self) -> CpuSet {
         self.0.keys().copied().collect()
     }
@@ -90,8 +90,7 @@ impl CpuTopology {
         NumaMask::of(self.0.get(&cpu).map(|at| at.numa_node))
     }
 
-    /// Chooses processors among the free ones: of one NUMA node if that has enough, and whole cores before single threads. `None` if there
-    /// are too few.
+    /// Selects `count` free CPUs, preferring a single NUMA node and whole cores. Returns `None` if too few are free.
     pub(crate) fn take(&self, free: &CpuSet, mut count: usize) -> Option<CpuSet> {
         if free.len() < count {
             return None;
@@ -101,7 +100,7 @@ impl CpuTopology {
             by_node.entry(at.numa_node).or_default().insert(*cpu);
         }
         let mut nodes: Vec<CpuSet> = by_node.into_values().collect();
-        // The smallest that suffices, or else the largest ones.
+        // Uses the smallest NUMA node that has enough free CPUs, or else the largest nodes first.
         nodes.sort_by_key(CpuSet::len);
         let mut taken = CpuSet::new();
         while count > 0 {
@@ -117,7 +116,7 @@ impl CpuTopology {
         Some(taken)
     }
 
-    /// Chooses processors of one NUMA node, which has enough.
+    /// Selects CPUs within one NUMA node, which must have enough free CPUs.
     fn take_cores(&self, free: &CpuSet, count: usize) -> CpuSet {
         let mut all: BTreeMap<CpuPosition, CpuSet> = BTreeMap::new();
         for (cpu, at) in &self.0 {

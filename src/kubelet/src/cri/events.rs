@@ -1,4 +1,4 @@
-//! The runtime's event stream: containerd's own events, which all its versions have, or else those of CRI.
+//! Subscribes to the runtime's event stream: containerd's native events, which all its versions support, or else CRI events.
 
 use futures::stream::{BoxStream, StreamExt, TryStreamExt};
 use prost::Message;
@@ -9,22 +9,22 @@ use super::{Runtime, RuntimeError, containerd, failed, v1};
 /// A change of a sandbox or container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// It was created.
+    /// The sandbox or container was created.
     Created,
-    /// It was started.
+    /// The sandbox or container was started.
     Started,
-    /// It has exited.
+    /// The sandbox or container has exited.
     Exited,
-    /// It was removed.
+    /// The sandbox or container was removed.
     Removed,
 }
 
-/// An event. The runtime can send it before its lists show the change.
+/// A runtime event. The runtime can send it before its list calls show the change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RuntimeEvent {
     /// The id of the sandbox or container.
     pub id: String,
-    /// What has changed.
+    /// The kind of change.
     pub change: Change,
 }
 

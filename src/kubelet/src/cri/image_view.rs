@@ -1,4 +1,5 @@
-//! The files of an image as directories of the node, from snapshots of containerd.
+//! Exposes the layers of an image as host directories, through read-only containerd snapshots (views). Also reads the disk usage of
+//! writable layers.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -14,7 +15,7 @@ use super::{CALL_TIMEOUT, Runtime, RuntimeError, snapshots, v1, with_timeout};
 const NAMESPACE: &str = "k8s.io";
 /// The label that protects a snapshot from garbage collection.
 const ROOT_LABEL: &str = "containerd.io/gc.root";
-/// The default of containerd's configuration.
+/// The default snapshotter in containerd's configuration.
 const SNAPSHOTTER_DEFAULT: &str = "overlayfs";
 const SNAPSHOTTER_DIR_PREFIX: &str = "/io.containerd.snapshotter.v1.";
 
@@ -60,7 +61,7 @@ impl Runtime {
         Ok(layers)
     }
 
-    /// Removes the view of an image. A missing one is no error.
+    /// Removes the view of an image. A missing view is not an error.
     ///
     /// # Errors
     /// The call fails.
@@ -97,7 +98,8 @@ impl Runtime {
         Ok(id)
     }
 
-    /// The space of a container's writable layer now; the statistics of CRI are up to ten seconds old. It reads the whole layer.
+    /// Measures the current disk usage of a container's writable layer, which walks the whole layer. CRI's statistics, by contrast, are up
+    /// to ten seconds old.
     ///
     /// # Errors
     /// The call fails: there is no such container, or the runtime is not containerd.
@@ -115,7 +117,7 @@ impl Runtime {
         })
     }
 
-    /// The directory of the images is named after it. The configuration in the status of containerd 2 does not have it.
+    /// Returns the snapshotter's name. The image directory is named after it; containerd 2 omits it from the configuration in its status.
     async fn snapshotter(&self) -> Result<String, RuntimeError> {
         let info = self.image_fs_info(v1::ImageFsInfoRequest {}).await?;
         let mut dirs = info.image_filesystems.iter().flat_map(|fs| &fs.fs_id);

@@ -1,4 +1,4 @@
-//! [`DevicePlugin`]: calls to a device plugin. The messages of errors are upstream's.
+//! [`DevicePlugin`]: the gRPC client of a device plugin. Error messages are upstream's.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,11 +13,11 @@ use super::v1beta1::device_plugin_client::DevicePluginClient;
 use super::v1beta1::{self as api, Empty};
 use crate::plugin_watcher::{call_with_timeout, connect, rpc_error};
 
-/// The time in which a plugin has to listen after it has asked to be registered.
+/// How long a plugin has to start listening after it has requested registration.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECT_DELAY_INITIAL: Duration = Duration::from_millis(20);
 const CONNECT_DELAY_MAX: Duration = Duration::from_secs(1);
-/// The time for calls that only read.
+/// The timeout of read-only calls.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const ALLOCATE_TIMEOUT: Duration = Duration::from_secs(120);
 const PRE_START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -57,14 +57,14 @@ impl DevicePlugin {
         Ok(DevicePlugin { client, options })
     }
 
-    /// The lists of its devices, of 4 MiB at most. It has no timeout: plugins respond when they have found their devices.
+    /// Opens the stream of device lists, each at most 4 MiB. There is no timeout: plugins respond only once they have found their devices.
     pub(super) async fn list_and_watch(
         mut self,
     ) -> Result<Streaming<api::ListAndWatchResponse>, Status> {
         Ok(self.client.list_and_watch(Empty {}).await?.into_inner())
     }
 
-    /// The `size` devices that the plugin would choose; none if it has no preferences.
+    /// Returns the `size` devices that the plugin prefers; empty if it has no preference.
     ///
     /// # Errors
     /// The call fails or times out.

@@ -1,4 +1,4 @@
-//! [`DevicePool`]: chooses the devices of a resource for the containers of a pod. Pure functions.
+//! [`DevicePool`]: selects the devices of a resource for the containers of a pod. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +8,11 @@ use crate::topology_manager::{Hint, NumaMask, UnitPositions};
 /// Devices of one resource.
 pub(crate) type DeviceIds = BTreeSet<String>;
 
-/// The devices that the containers of one pod can get, in their order.
+/// The devices that are available to the containers of one pod, which are assigned in container order.
 pub(crate) struct DevicePool {
     devices: Devices,
     free: DeviceIds,
-    /// Those of init containers, which have ended before the next container starts.
+    /// The devices of init containers, which exit before the next container starts.
     reusable: DeviceIds,
 }
 
@@ -20,9 +20,9 @@ pub(crate) struct DevicePool {
 #[derive(Debug)]
 pub(crate) struct DeviceChoice {
     count: usize,
-    /// Those that the container gets in any case.
+    /// The devices that the container gets regardless of the plugin's preference.
     pub(crate) fixed: DeviceIds,
-    /// Those from which it gets the others, the best first.
+    /// The candidates for the remaining devices, best first.
     candidates: Vec<String>,
 }
 
@@ -35,7 +35,7 @@ impl DeviceChoice {
 }
 
 impl DevicePool {
-    /// What a new pod can get, if these are assigned.
+    /// Creates the pool for a new pod, excluding the already `assigned` devices.
     pub(crate) fn new(devices: Devices, assigned: &DeviceIds) -> DevicePool {
         let free = devices
             .iter()
@@ -51,7 +51,7 @@ impl DevicePool {
         self.devices.get(id).map(|d| d.nodes).unwrap_or_default()
     }
 
-    /// The NUMA nodes that have `count` devices; `None` if the plugin names no nodes.
+    /// Returns topology hints for the sets of NUMA nodes that have `count` devices; `None` if the plugin reports no NUMA nodes.
     pub(crate) fn hints(&self, machine: NumaMask, count: usize) -> Option<Vec<Hint>> {
         let on = |ids: &DeviceIds| ids.iter().map(|id| self.position(id)).collect();
         let units = UnitPositions {
@@ -63,10 +63,11 @@ impl DevicePool {
         has_topology.then(|| units.hints(machine, count))
     }
 
-    /// Narrows the devices for a container: first those of init containers, then those of the hint's nodes, then those of other nodes.
+    /// Narrows down the devices for a container: first the devices of init containers, then devices on the hint's NUMA nodes, then the
+    /// rest.
     ///
     /// # Errors
-    /// There are too few; the messages are upstream's.
+    /// Too few devices are available; the messages are upstream's.
     pub(crate) fn choose(
         &self,
         resource: &str,
@@ -103,8 +104,8 @@ impl DevicePool {
         })
     }
 
-    /// Assigns devices to a container: of the candidates first those that the plugin prefers. Later containers can use those of an init
-    /// container again.
+    /// Assigns devices to a container, starting with the candidates that the plugin prefers. Later containers can reuse the devices of an
+    /// init container.
     pub(crate) fn assign(
         &mut self,
         choice: DeviceChoice,

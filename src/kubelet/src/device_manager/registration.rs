@@ -1,4 +1,4 @@
-//! Registration of device plugins, by a call to the kubelet's socket or by a socket in `plugins_registry`, and the lists of their devices.
+//! Registers device plugins, through the kubelet's gRPC socket or through a socket in `plugins_registry`, and watches their device lists.
 
 use std::convert::Infallible;
 use std::path::{Component, Path};
@@ -19,10 +19,10 @@ use crate::topology_manager::NumaMask;
 
 /// The version of the API.
 const VERSION: &str = "v1beta1";
-/// The health of a device that containers can get.
+/// The health value of a device that can be allocated.
 const HEALTHY: &str = "Healthy";
 
-/// Whether it is the name of an extended resource, which quotas can limit.
+/// Whether `name` is a valid extended resource name, which quotas can limit.
 fn is_extended_resource(name: &str) -> bool {
     name.contains('/')
         && !name.contains("kubernetes.io/")
@@ -62,19 +62,19 @@ impl DeviceResource {
 }
 
 impl DeviceManager {
-    /// Starts to accept registrations. Plugins that ran before lose their sockets, and register again.
+    /// Starts accepting registrations. The sockets of running plugins are removed, which makes them register again.
     pub(crate) fn serve(self: &Arc<Self>) {
         let service = RegistrationServer::new(Registrar(self.clone()));
         grpc_server::serve(&self.dir, service, &self.tasks);
     }
 
-    /// Registers the device plugins of `plugins_registry`.
+    /// Returns the plugin watcher's handler for device plugins in `plugins_registry`.
     pub(crate) fn plugin_handler(self: &Arc<Self>) -> Arc<dyn PluginHandler> {
         Arc::new(Registrar(self.clone()))
     }
 
-    /// Connects to the plugin of a resource, in place of an earlier one, and follows its devices. `registration_socket` is its socket in
-    /// `plugins_registry`, if it has one.
+    /// Connects to the plugin of a resource, replacing any earlier plugin, and watches its devices. `registration_socket` is the plugin's
+    /// socket in `plugins_registry`, if it has one.
     async fn register(
         self: &Arc<Self>,
         name: &str,

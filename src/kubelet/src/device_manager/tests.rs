@@ -1,3 +1,5 @@
+//! Tests of device plugin registration and device counts, with fake plugins on Unix sockets in a temporary directory.
+
 use tokio::io::AsyncWriteExt;
 
 use super::*;

@@ -1,4 +1,4 @@
-//! The file in a pod's directory that says which claims drivers were asked to prepare for the pod.
+//! Reads and writes the checkpoint file in a pod's directory, which lists the ResourceClaims that DRA drivers were called to prepare.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -21,9 +21,9 @@ pub(super) struct ClaimRecord {
     pub(super) name: String,
     pub(super) uid: String,
     pub(super) allocated: Vec<AllocatedDevice>,
-    /// What the drivers have answered. `None` until all of them have.
+    /// The devices that the drivers have prepared. `None` until all drivers have responded.
     pub(super) prepared: Option<Vec<PreparedDevice>>,
-    /// Whether this process has got the answers. Those of an earlier one may be from before a reboot.
+    /// Whether this kubelet process received the responses. Responses to an earlier process may predate a reboot.
     #[serde(skip)]
     pub(super) is_current: bool,
 }
@@ -36,13 +36,13 @@ pub(crate) struct PreparedDevice {
     pub(crate) pool: String,
     pub(crate) device: String,
     pub(crate) share_id: Option<String>,
-    /// The requests that it is for; none for all.
+    /// The claim's requests that the device satisfies; empty means all.
     pub(super) requests: Vec<String>,
     pub(crate) cdi_devices: Vec<String>,
 }
 
 impl ClaimRecord {
-    /// The claim in calls of drivers.
+    /// The reference to the claim in calls to drivers.
     pub(super) fn reference(&self) -> v1::Claim {
         v1::Claim {
             namespace: self.namespace.clone(),
@@ -51,7 +51,7 @@ impl ClaimRecord {
         }
     }
 
-    /// The drivers of its devices.
+    /// The drivers of the claim's devices.
     pub(super) fn drivers(&self) -> BTreeSet<String> {
         self.allocated.iter().map(|d| d.driver.clone()).collect()
     }
@@ -63,7 +63,7 @@ struct Checkpoint {
     claims: Vec<ClaimRecord>,
 }
 
-/// The claims of a pod; none if it has no file.
+/// Reads the claims of a pod; empty if it has no checkpoint file.
 ///
 /// # Errors
 /// The file cannot be read, or has another format.
@@ -88,7 +88,7 @@ pub(super) fn read(pod_dir: &Path) -> Result<Vec<ClaimRecord>, String> {
     Ok(file.claims)
 }
 
-/// Replaces the file of a pod. It is on the disk when this returns.
+/// Replaces the checkpoint file of a pod. The file is synced to disk when this returns.
 ///
 /// # Errors
 /// The file cannot be written.
@@ -100,7 +100,7 @@ pub(super) async fn write(pod_dir: PathBuf, claims: Vec<ClaimRecord>) -> Result<
         let bytes = serde_json::to_vec(&Checkpoint { version, claims })?;
         let written = file.write_all(&bytes).and_then(|()| file.sync_all());
         if let Err(e) = written.and_then(|()| fs::rename(&new, pod_dir.join(FILE))) {
-            // The first error is the one to report.
+            // A cleanup error is ignored so that the original error is reported.
             fs::remove_file(&new).ok();
             return Err(e);
         }

@@ -1,4 +1,4 @@
-//! [`Driver`]: calls of a DRA driver.
+//! [`Driver`]: the gRPC client of a DRA driver.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -31,10 +31,10 @@ mod v1beta1 {
     tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1beta1");
 }
 
-/// The time for one call (upstream's `defaultClientCallTimeout`).
+/// The timeout of one call (upstream's `defaultClientCallTimeout`).
 const CALL_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// The versions of the service, as drivers name them when they register, the preferred one first.
+/// The supported service versions, as drivers name them when they register, in order of preference.
 pub(super) const SERVICES: [&str; 2] = ["v1.DRAPlugin", "v1beta1.DRAPlugin"];
 
 /// A registered driver. Each call has a connection of its own, so that a restarted driver is reached at once.
@@ -45,7 +45,7 @@ pub(super) struct Driver {
     pub(super) service: &'static str,
 }
 
-/// Calls a method for one claim, and gives the result for that claim.
+/// Calls a method for one claim, and returns the result for that claim.
 macro_rules! call {
     ($driver:expr, $method:ident($request:ident), $name:literal, $claim:expr) => {{
         let request = v1::$request {
@@ -103,7 +103,7 @@ impl Driver {
         result.map(drop)
     }
 
-    /// Whether a process listens on the socket. A driver that is killed leaves its sockets.
+    /// Whether a process listens on the socket. A killed driver leaves its sockets behind.
     pub(super) async fn is_listening(&self) -> bool {
         connect(&self.socket).await.is_ok()
     }

@@ -1,5 +1,5 @@
-//! [`Drivers`]: the registered DRA drivers. The ResourceSlices of a driver that is gone are deleted, so that no pod is scheduled for
-//! devices that cannot be prepared.
+//! [`Drivers`]: the registered DRA drivers. The ResourceSlices of an absent driver are deleted, so that no pod is scheduled for devices
+//! that cannot be prepared.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -20,17 +20,17 @@ use super::client::{Driver, SERVICES};
 use super::health::DeviceHealth;
 use crate::plugin_watcher::{Plugin, PluginHandler, RegistrationError};
 
-/// How long a driver can be gone, as for an update, without losing its slices (upstream's `defaultWipingDelay`).
+/// How long a driver can be absent, as during an update, before its ResourceSlices are deleted (upstream's `defaultWipingDelay`).
 pub(super) const WIPING_DELAY: Duration = Duration::from_secs(30);
-/// How often a driver is checked within that time.
+/// How often a driver is checked within [`WIPING_DELAY`].
 const CHECKS_PER_DELAY: u32 = 3;
 
-/// What is checked.
+/// The key of a check in the work queue.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Subject {
-    /// Which drivers have slices, at the start of the kubelet.
+    /// Lists the drivers that have ResourceSlices on this node, when the kubelet starts.
     Node,
-    /// Whether the driver of this name is there.
+    /// Checks whether the driver of this name is running.
     Driver(String),
 }
 
@@ -43,7 +43,7 @@ struct Registration {
 #[derive(Clone, Copy)]
 enum Absence {
     Since(Instant),
-    /// The slices are deleted.
+    /// The driver's ResourceSlices have been deleted.
     Wiped,
 }
 
@@ -52,12 +52,12 @@ pub(crate) struct Drivers {
     node_name: String,
     client: Client,
     wiping_delay: Duration,
-    /// The newest last. During a rolling update a driver has two.
+    /// The registrations, newest last. During a rolling update a driver has two.
     registrations: Mutex<Vec<Registration>>,
     absences: Mutex<HashMap<String, Absence>>,
     queue: WorkQueue<Subject>,
     pub(crate) health: Arc<DeviceHealth>,
-    /// Set at the start.
+    /// Set by `start`.
     tasks: OnceLock<Tasks>,
 }
 
@@ -75,17 +75,17 @@ impl Drivers {
         }
     }
 
-    /// Starts to follow the health of devices, and to delete the slices of drivers that are gone.
+    /// Starts watching device health and deleting the ResourceSlices of absent drivers.
     pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks) {
         self.tasks.get_or_init(|| tasks.clone());
         self.queue.add(Subject::Node);
         run(tasks, &self.queue, 1, self.clone());
     }
 
-    /// The newest instance of a driver that listens.
+    /// Returns the newest instance of a driver that listens on its socket.
     ///
     /// # Errors
-    /// There is none.
+    /// No instance listens.
     pub(super) async fn get(&self, name: &str) -> Result<Driver, String> {
         for driver in self.instances(name) {
             if driver.is_listening().await {

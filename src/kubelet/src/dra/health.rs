@@ -1,4 +1,4 @@
-//! [`DeviceHealth`]: what drivers report about their devices, for `allocatedResourcesStatus` of containers.
+//! [`DeviceHealth`]: watches the device health that DRA drivers report over gRPC, for `allocatedResourcesStatus` of containers.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -34,7 +34,7 @@ use v1alpha1::dra_resource_health_client::DraResourceHealthClient;
 /// How long a report without a timeout is valid (upstream's `DefaultHealthTimeout`).
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
-/// Further devices of a driver have an unknown health.
+/// The maximum number of tracked devices for each driver. The health of further devices is unknown.
 const DEVICES_MAX: usize = 4096;
 const MESSAGE_BYTES_MAX: usize = 1024;
 
@@ -115,7 +115,7 @@ impl DeviceHealth {
         }
     }
 
-    /// Stores new reports and drops those that have expired. Returns when the next one expires.
+    /// Stores new reports and drops expired reports. Returns the time at which the next report expires.
     fn update(&self, driver: &str, devices: Vec<v1alpha1::DeviceHealth>) -> Instant {
         let (now, mut drivers) = (Instant::now(), self.drivers.lock());
         let reports = drivers.entry(driver.to_owned()).or_default();

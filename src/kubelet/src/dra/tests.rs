@@ -1,4 +1,4 @@
-//! Tests of ResourceClaims with a driver on a socket.
+//! Tests of preparing and unpreparing ResourceClaims, with a fake API server and a fake DRA driver on a Unix socket.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::testing::plugin::until;
 
 mod fake_driver;
 
-/// A claim with one device of the driver, reserved for the pods with these uids.
+/// Stores a claim with one device of the driver, reserved for the pods with these UIDs.
 fn put_claim(api: &FakeApi, name: &str, device: &str, pods: &[&str]) {
     let result = json!({"request": "a", "driver": NAME, "pool": "p", "device": device});
     let consumers: Vec<Value> = pods.iter().map(|uid| json!({"uid": uid})).collect();
@@ -28,7 +28,7 @@ fn claiming(claim: &str) -> Value {
     json!({"restartPolicy": "Never", "resourceClaims": [{"name": "gpu", "resourceClaimName": claim}]})
 }
 
-/// Starts a plugin watcher, and waits for its answer to the driver.
+/// Starts a plugin watcher, and waits for the registration status that it sends to the driver.
 async fn register(
     driver: &FakeDriver,
     root: &Path,
@@ -116,7 +116,7 @@ async fn a_shared_claim_is_unprepared_after_its_last_pod_also_by_the_next_kubele
         manager.cdi_devices(&b, &b.spec.containers[0]),
         Ok(devices.into())
     );
-    // A new sandbox, as after a reboot.
+    // Prepares the pod again, as for a new sandbox after a reboot.
     manager.prepare(&b).await.expect("prepared");
     manager.unprepare("a").await.expect("released");
     assert_eq!(f.driver.take_calls(), ["prepare shared"]);
@@ -183,7 +183,7 @@ async fn slices_are_deleted_when_their_driver_stays_away() {
             .await;
     };
     wait_for(&["far", "own"]).await;
-    // The socket in `plugins_registry` stays, as that of a killed driver does.
+    // The socket in `plugins_registry` stays, as it does when a driver is killed.
     std::fs::remove_file(&f.driver.socket).expect("removed");
     wait_for(&["far"]).await;
     tasks.stop().await;

@@ -38,7 +38,7 @@ fn read(volume: &Path, path: &str) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
-/// The value of the first `KEY='VALUE'`, which can have several lines. Errors do not quote the file, as events show them.
+/// Returns the value of the first `KEY='VALUE'`, which can span lines. Errors never quote the file, because they appear in events.
 fn find<'a>(mut text: &'a str, key: &str) -> Result<&'a str, &'static str> {
     let line_of = |text: &'a str| text.split_once('\n').unwrap_or((text, ""));
     loop {

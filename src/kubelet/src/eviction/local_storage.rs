@@ -1,4 +1,4 @@
-//! The limits of a pod's local storage: `sizeLimit` of its emptyDir volumes, and the limits of `ephemeral-storage`.
+//! Checks a pod's local storage against the `sizeLimit` of its emptyDir volumes and its `ephemeral-storage` limits. No I/O.
 
 use std::collections::HashMap;
 
@@ -9,19 +9,19 @@ use crate::pod::resources::{STORAGE, storage_limit};
 use crate::pod::volume::{EmptyDirSource, VolumeSource};
 use crate::pod::{Container, Pod};
 
-/// What a pod has written to the disks of the node.
+/// A pod's usage of the node's disks.
 #[derive(Clone, Debug, Default)]
 pub struct StorageUsage {
-    /// Its emptyDir volumes on a disk, by name.
+    /// The usage of the disk-backed emptyDir volumes, by volume name.
     pub volumes: HashMap<String, DiskUsage>,
-    /// The logs of its containers, by container name.
+    /// The usage of the container logs, by container name.
     pub logs: HashMap<String, DiskUsage>,
-    /// The writable layers of its containers, by container name.
+    /// The usage of the writable layers, by container name.
     pub layers: HashMap<String, DiskUsage>,
 }
 
 impl StorageUsage {
-    /// The sum of its parts.
+    /// The total usage of volumes, logs and layers.
     pub fn total(&self) -> DiskUsage {
         let parts = [&self.volumes, &self.logs, &self.layers];
         parts.into_iter().flat_map(HashMap::values).copied().sum()
@@ -58,8 +58,8 @@ pub struct Violation {
     pub message: String,
 }
 
-/// The first limit that the pod exceeds. Writable layers on a file system of their own count for the
-/// pod, and not for its containers.
+/// Returns the first limit that the pod exceeds. Writable layers on a dedicated image file system count for the pod, but not for its
+/// containers.
 pub fn violation(pod: &Pod, usage: &StorageUsage, has_image_fs: bool) -> Option<Violation> {
     let exceeds = |used: DiskUsage, limit: Quantity| {
         i64::try_from(used.bytes).unwrap_or(i64::MAX) > limit.units()

@@ -1,4 +1,4 @@
-//! Messages about evicted pods, word for word as upstream has them: users and alerts search for them.
+//! Formats the messages for evicted pods. They match upstream's exactly, because users and alerts search for them.
 
 use std::fmt::Write as _;
 
@@ -6,14 +6,14 @@ use kontiki_api::Quantity;
 
 use crate::config::threshold::StarvedResource;
 
-/// What a container uses of the resource that has run out.
+/// A container's usage of the starved resource.
 #[derive(Clone, Debug)]
 pub struct ContainerUse {
-    /// Its name.
+    /// The container name.
     pub name: String,
-    /// What it uses.
+    /// The container's usage.
     pub usage: i64,
-    /// What it requests.
+    /// The container's request.
     pub request: Quantity,
 }
 
@@ -25,8 +25,7 @@ fn amount(resource: StarvedResource, n: i64) -> Quantity {
     }
 }
 
-/// The message for a pod that is evicted because a resource of the node has run out. `observed` is the threshold and what was
-/// available.
+/// Returns the message for a pod that is evicted under node pressure. `observed` is the threshold and the available amount.
 pub fn node_low(
     resource: StarvedResource,
     observed: Option<(i64, i64)>,

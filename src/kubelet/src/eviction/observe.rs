@@ -1,4 +1,4 @@
-//! Reads the eviction signals of the node.
+//! Reads the node's eviction signals from the kernel: memory, file systems, PIDs and the cgroup of all pods.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,14 +9,14 @@ use super::tracker::{Observation, Observations};
 use crate::config::threshold::Signal;
 use crate::host_stats::HostStats;
 
-/// The signals, and where the images are.
+/// The observed signals, and whether the node has a dedicated image file system.
 pub(super) struct NodeState {
     pub(super) observations: Observations,
     /// Whether images and writable layers have a file system of their own.
     pub(super) has_image_fs: bool,
 }
 
-/// Where the signals are read.
+/// The sources from which the signals are read.
 pub(super) struct SignalReader {
     pub(super) host: Arc<dyn HostStats>,
     pub(super) cgroups: Arc<dyn Cgroups>,
@@ -24,9 +24,9 @@ pub(super) struct SignalReader {
     pub(super) root_dir: PathBuf,
     /// The directory of the images, if the runtime has reported it.
     pub(super) image_dir: Option<PathBuf>,
-    /// The control group of all pods.
+    /// The parent cgroup of all pods.
     pub(super) pods_cgroup: String,
-    /// The most memory of all pods together.
+    /// The memory limit of all pods together.
     pub(super) pods_memory_bytes: i64,
 }
 
@@ -35,7 +35,7 @@ fn signed(n: u64) -> i64 {
 }
 
 impl SignalReader {
-    /// Reads the signals. A broken disk can block this.
+    /// Reads the signals. This can block on a failing disk.
     pub(super) fn read(&self) -> NodeState {
         let mut out = Observations::new();
         let mut add = |signal, available: i64, capacity: i64| {

@@ -1,4 +1,4 @@
-//! The order in which pods are evicted for a resource.
+//! Ranks pods for eviction. No I/O.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -11,14 +11,14 @@ use crate::pod::Pod;
 pub struct Candidate {
     /// The pod.
     pub pod: Arc<Pod>,
-    /// What it uses of the resource, if that is known.
+    /// The pod's usage of the starved resource, if known.
     pub usage: Option<i64>,
-    /// What it requests.
+    /// The pod's request for the resource.
     pub request: i64,
 }
 
-/// Sorts the pods, the first to evict first: those that use more than they request, then by priority, then by how much more.
-/// Requests do not matter for processes.
+/// Sorts pods in eviction order: pods whose usage exceeds their request first, then by priority, then by the excess. Requests are ignored
+/// for PIDs.
 pub fn rank(resource: StarvedResource, candidates: &mut [Candidate]) {
     candidates.sort_by_key(|c| {
         let usage = c.usage.unwrap_or(0);

@@ -1,3 +1,5 @@
+//! Tests of the eviction manager with a test kubelet, a fake runtime and fake node statistics.
+
 use serde_json::json;
 
 use super::*;
@@ -6,7 +8,7 @@ use crate::testing::kubelet::TestKubelet;
 
 const GIB: u64 = 1 << 30;
 
-/// A manager of a node with enough of everything.
+/// Returns a manager for a node without resource pressure.
 fn manager(k: &TestKubelet) -> (EvictionManager, Arc<FakeStats>) {
     let host = Arc::new(FakeStats::default());
     {

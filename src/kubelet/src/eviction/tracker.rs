@@ -1,4 +1,4 @@
-//! Follows the signals over time: which thresholds are met, for how long, and which conditions the node reports.
+//! Tracks the eviction signals over time: which thresholds are met, for how long, and which conditions the node reports. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,19 +7,19 @@ use tokio::time::Instant;
 
 use crate::config::threshold::{Pressure, Signal, Threshold};
 
-/// How much there is of a resource.
+/// The available amount and the capacity of a resource.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Observation {
-    /// What is left.
+    /// The available amount.
     pub available: i64,
-    /// All of it.
+    /// The total amount.
     pub capacity: i64,
 }
 
 /// The observed signals. A signal that cannot be read is missing, and its thresholds are ignored.
 pub type Observations = BTreeMap<Signal, Observation>;
 
-/// What follows from the latest observations.
+/// The result of evaluating the latest observations.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Assessment {
     /// The conditions that the node reports.
@@ -35,11 +35,11 @@ pub struct ThresholdTracker {
     met_since: Vec<(Threshold, Instant)>,
     /// When each condition was last caused by a threshold.
     last_seen: BTreeMap<Pressure, Instant>,
-    /// Thresholds for which the node acts until their minimum is reclaimed.
+    /// The thresholds that stay active until their minimum reclaim is reached.
     starved: Vec<Threshold>,
 }
 
-/// The thresholds below which the observations are; with `must_reclaim` those whose minimum is not reclaimed yet.
+/// Returns the thresholds that the observations meet. With `must_reclaim`, a threshold is met until its minimum reclaim is reached.
 pub fn met(
     thresholds: &[Threshold],
     observations: &Observations,
@@ -57,7 +57,7 @@ pub fn met(
 }
 
 impl ThresholdTracker {
-    /// Adds observations. A condition stays for `transition_period` after its last cause.
+    /// Records observations. A condition stays set for `transition_period` after its threshold was last met.
     pub fn observe(
         &mut self,
         thresholds: &[Threshold],

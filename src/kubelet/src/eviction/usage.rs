@@ -1,4 +1,4 @@
-//! Measures what pods use. This can take long, as it can read whole directories.
+//! Measures the resource usage of pods from cgroups, the runtime and the disk. This can be slow, because it walks whole directories.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -20,12 +20,13 @@ use crate::pod_workers::forced::ActivePod;
 use crate::volumes::VolumePlugin as _;
 use crate::volumes::empty_dir::EmptyDirPlugin;
 
-/// The writable layers of containers, by container id.
+/// The disk usage of the writable layers of containers, by container ID.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Layers(HashMap<String, DiskUsage>);
 
 impl Layers {
-    /// Reads their sizes from the runtime, of all containers or of those in one sandbox. Without an answer they are unknown.
+    /// Reads the layer sizes from the runtime's statistics, for all containers or for one sandbox. If the call fails, the sizes are
+    /// unknown.
     pub(super) async fn read(runtime: &Runtime, sandbox: Option<String>) -> Layers {
         let filter = sandbox.map(|pod_sandbox_id| cri::ContainerStatsFilter {
             pod_sandbox_id,
@@ -52,7 +53,8 @@ impl Layers {
         Layers(stats.into_iter().filter_map(layer).collect())
     }
 
-    /// Measures the layers of these pods anew where the runtime can: a container can fill a disk before the statistics show it.
+    /// Measures the current layer sizes of these pods if the runtime supports it: a container can fill a disk before the statistics show
+    /// it.
     pub(super) async fn measure(runtime: &Runtime, pods: &[ActivePod]) -> Layers {
         let mut layers = Layers::read(runtime, None).await;
         for c in pods.iter().flat_map(|p| &p.observed.containers) {
@@ -83,7 +85,7 @@ fn signed(n: u64) -> i64 {
 }
 
 impl PodMeter {
-    /// What a pod uses of the resource that a signal is about.
+    /// Returns a pod's usage of the resource of a signal.
     pub(super) fn pod(&self, p: &ActivePod, signal: Signal) -> Option<i64> {
         let group = pod_cgroup(&self.cgroup_root, &p.pod);
         let of_disk = || {
@@ -110,7 +112,7 @@ impl PodMeter {
         }
     }
 
-    /// What a pod has written to the disks of the node.
+    /// Returns a pod's usage of the node's disks.
     pub(super) fn storage(&self, p: &ActivePod) -> StorageUsage {
         let m = &p.pod.metadata;
         let volumes = self
@@ -141,7 +143,7 @@ impl PodMeter {
         }
     }
 
-    /// What the containers of a pod use of memory or storage, for the message about its eviction.
+    /// Returns the memory or storage usage of each container of a pod, for the eviction message.
     pub(super) fn containers(&self, p: &ActivePod, resource: StarvedResource) -> Vec<ContainerUse> {
         let group = pod_cgroup(&self.cgroup_root, &p.pod);
         let name = match resource {

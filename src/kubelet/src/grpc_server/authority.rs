@@ -1,8 +1,8 @@
-//! [`AnyAuthority`]: lets gRPC clients call that send the path of the socket as `:authority`.
+//! [`AnyAuthority`]: accepts gRPC clients that send the socket path as `:authority`.
 //!
-//! Most device plugins do, and the HTTP/2 library refuses such requests as malformed. The value is overwritten with letters before the library
-//! reads it. Frames keep their lengths, and the entry in the table of HPACK (RFC 7541) does not grow, so the server's table keeps every entry
-//! that the client can refer to.
+//! Most device plugins do, and the HTTP/2 library refuses such requests as malformed. The value is overwritten with letters before the
+//! library reads it. Frames keep their lengths, and the entry in the HPACK table (RFC 7541) does not grow, so the server's table keeps
+//! every entry that the client can refer to.
 
 use std::io;
 use std::pin::Pin;
@@ -19,19 +19,19 @@ const CONTINUATION: u8 = 9;
 const FLAG_PADDED: u8 = 0x08;
 const FLAG_PRIORITY: u8 = 0x20;
 const AUTHORITY: &[u8] = b":authority";
-/// Its index in the static table.
+/// The index of `:authority` in HPACK's static table.
 const AUTHORITY_INDEX: u8 = 1;
 /// Marks an indexed field, a string in Huffman code, or a number that continues.
 const HIGH_BIT: u8 = 0x80;
 
-/// A string of a header field.
+/// The part of a header field that a string belongs to.
 #[derive(Clone, Copy)]
 enum Part {
     Name { is_authority: bool },
     Value { is_authority: bool },
 }
 
-/// What the next byte of a header block is.
+/// The parser state: the meaning of the next byte of a header block.
 #[derive(Clone, Copy, Default)]
 enum Next {
     #[default]
@@ -143,7 +143,7 @@ impl Next {
     }
 }
 
-/// Follows the frames of a client.
+/// Parses a client's frames and rewrites the authority in them.
 #[derive(Default)]
 struct Rewriter {
     preface_read: usize,
@@ -181,7 +181,7 @@ impl Rewriter {
     }
 }
 
-/// A connection of a client whose requests have a valid authority, whatever it sends.
+/// A client connection whose requests are rewritten to have a valid authority.
 pub(super) struct AnyAuthority {
     stream: UnixStream,
     rewriter: Rewriter,
@@ -245,7 +245,7 @@ mod tests {
 
     #[test]
     fn nothing_but_the_authority_is_changed() {
-        // With the bit of the Huffman code, and the byte that authorities consist of.
+        // `code` is the Huffman flag, and `x` is the byte that fills the authority values.
         let connection = |code: u8, x: u8| {
             let decoy: &[u8] = b"\x41\x01/";
             let flags = FLAG_PADDED | FLAG_PRIORITY;
@@ -253,11 +253,11 @@ mod tests {
                 b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n".to_vec(),
                 frame(4, 0, &[]),
                 frame(0, 0, &[decoy]),
-                // A size of the table, indexed fields, a path, and the authority by its index.
+                // A table size update, indexed fields, a path, and the authority with an indexed name.
                 frame(HEADERS, 0, &[b"\x3f\xe1\x1f\x83\xff\x41\x44\x03", decoy]),
                 frame(CONTINUATION, 0, &[&[0x41, code | 3, x]]),
                 frame(CONTINUATION, 4, &[&[x, x], b"\x0f\x01\x01/"]),
-                // By its name, with a long value.
+                // The authority with a literal name and a long value.
                 frame(HEADERS, 4, &[b"\x40\x0a:authority\x7f\x49", &[x; 200]]),
                 frame(HEADERS, 4, &[b"\x00\x0auser-agent\x01/\x00\x01x\x00"]),
                 frame(HEADERS, flags, &[b"\x03\0\0", decoy, &[1, 1, x], decoy]),

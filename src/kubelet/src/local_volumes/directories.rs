@@ -1,5 +1,5 @@
-//! [`Directories`]: copies and removes the directories of local volumes and snapshots. A directory that has its name is complete; the others
-//! begin with two dots.
+//! [`Directories`]: copies and removes the directories of local volumes and snapshots, and freezes the cgroups of pods during a copy. A
+//! directory under its final name is complete; the names of unfinished directories begin with two dots.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -15,17 +15,17 @@ use kontiki_reconcile::CallError;
 use crate::volumes::size_limits::SizeLimits;
 use crate::volumes::{VolumeError, file_error};
 
-/// How long pods are frozen at most. It is less than probes need to fail three times by default.
+/// The maximum time for which pods are frozen. It is shorter than the time in which default probes fail three times.
 const FREEZE_TIME_MAX: Duration = Duration::from_secs(10);
 const FREEZE_POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// The file with the cgroups that may be frozen, one a line. A kubelet that starts thaws them.
+/// The file that lists the possibly frozen cgroups, one per line. The kubelet thaws them when it starts.
 const FROZEN_FILE: &str = "..frozen";
 
-/// Copies a directory into an empty one before a deadline, as [`kontiki_host::reflink::reflink_tree`].
+/// Copies a directory into an empty directory before a deadline, like [`kontiki_host::reflink::reflink_tree`].
 pub(super) type CopyTree =
     Box<dyn Fn(&Path, &Path, Option<Instant>) -> Result<(), ReflinkError> + Send + Sync>;
 
-/// Why there is no copy.
+/// The reason why a copy failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CopyError {
     #[error("{0:?} is not the name of a local volume or snapshot")]
@@ -64,7 +64,7 @@ fn remove_if_present(dir: &Path) -> Result<(), VolumeError> {
 }
 
 impl Directories {
-    /// The path of a complete directory, and that of an unfinished one.
+    /// Returns the final path of a directory, and its path while it is unfinished.
     fn paths(&self, name: &str) -> Result<(PathBuf, PathBuf), CopyError> {
         if !is_directory_name(name) {
             return Err(CopyError::Name(name.to_owned()));
@@ -77,7 +77,7 @@ impl Directories {
         self.paths(name).is_ok_and(|(dir, _)| dir.is_dir())
     }
 
-    /// Removes a directory if it exists. It loses its name first, so that no part of it is ever copied.
+    /// Removes a directory if it exists. It is renamed first, so that a partly removed directory is never copied.
     pub(super) fn remove(&self, name: &str) -> Result<(), CopyError> {
         let (dir, unfinished) = self.paths(name)?;
         remove_if_present(&unfinished)?;
@@ -87,7 +87,7 @@ impl Directories {
         Ok(remove_if_present(&unfinished)?)
     }
 
-    /// Copies the source to an unfinished directory, while those of these cgroups are frozen that exist. Returns them.
+    /// Copies the source to an unfinished directory while the existing cgroups in the list are frozen. Returns the frozen cgroups.
     pub(super) fn copy(
         &self,
         name: &str,
@@ -100,7 +100,7 @@ impl Directories {
         }
         remove_if_present(&unfinished)?;
         fs::create_dir(&unfinished).map_err(file_error("create", &unfinished))?;
-        // The limit of a volume is set when it is mounted. A snapshot has none.
+        // The size limit of a volume is set when it is mounted. A snapshot has no limit.
         if name.starts_with(NAME_PREFIX) {
             self.limits.assign_project(&unfinished)?;
         }
@@ -123,14 +123,14 @@ impl Directories {
         }
     }
 
-    /// Writes a copy to the disk, and gives it its name.
+    /// Syncs a copy to disk, and renames it to its final name.
     pub(super) fn finish(&self, name: &str) -> Result<(), CopyError> {
         let (dir, unfinished) = self.paths(name)?;
         self.sync()?;
         Ok(self.limits.rename(&unfinished, &dir)?)
     }
 
-    /// Removes what a copy that failed has left.
+    /// Removes the remains of a failed copy.
     pub(super) fn abandon(&self, name: &str) -> Result<(), CopyError> {
         Ok(remove_if_present(&self.paths(name)?.1)?)
     }
@@ -162,7 +162,7 @@ impl Directories {
         Ok(())
     }
 
-    /// Thaws the pods of the last copy, also those of a kubelet that was killed during it.
+    /// Thaws the pods of the last copy, even if the kubelet was killed during that copy.
     pub(super) fn thaw(&self) {
         let file = self.root.join(FROZEN_FILE);
         let Ok(cgroups) = fs::read_to_string(&file) else {
@@ -176,7 +176,7 @@ impl Directories {
             }
         }
         if is_complete {
-            // A file that stays only causes another thaw.
+            // If the removal fails, the leftover file only causes another thaw.
             let _ = fs::remove_file(&file);
         }
     }

@@ -1,3 +1,5 @@
+//! Tests of copying and removing local volumes, with a fake API server, fake cgroups and a temporary directory.
+
 use std::fs;
 use std::path::Path;
 
@@ -55,7 +57,7 @@ impl TestNode {
         group
     }
 
-    /// Starts the kubelet's part with these annotations, and returns those of its answer.
+    /// Starts the request handler on a node with these annotations, and returns the node's annotations after the response.
     async fn answer(&self, annotations: Value, copy_tree: CopyTree) -> Value {
         let node = json!({"metadata": {"name": self.config.node_name, "annotations": annotations}});
         self.api.put(known::nodes(), node);

@@ -1,4 +1,4 @@
-//! Parses the CRI log format, and formats it for clients.
+//! Parses the CRI log format, and formats log lines for clients. No I/O.
 
 use std::io::BufRead;
 
@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 /// Longer lines are passed on in pieces instead of being buffered until their end.
 const BUFFERED_BYTES_MAX: usize = 256 << 10;
-/// Digits of the fraction of a second in timestamps, so that they line up.
+/// The number of fractional digits in timestamps, fixed so that they line up.
 const FRACTION_DIGITS: usize = 9;
 
 /// One of a container's output streams.
@@ -20,17 +20,17 @@ pub enum LogStream {
 /// The options of a request for a log, as `core/v1` PodLogOptions has them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogOptions {
-    /// Continue until the container exits.
+    /// Streams the log until the container exits.
     pub follow: bool,
-    /// Only this number of lines from the end.
+    /// Returns only this number of lines from the end.
     pub tail_lines: Option<u64>,
-    /// Only lines written at or after this time.
+    /// Returns only lines written at or after this time.
     pub since: Option<Timestamp>,
-    /// Prefix each line with its time.
+    /// Prefixes each line with its time.
     pub timestamps: bool,
-    /// The most bytes.
+    /// The maximum number of bytes to return.
     pub limit_bytes: Option<u64>,
-    /// Only one stream.
+    /// Returns only this stream.
     pub stream: Option<LogStream>,
 }
 
@@ -85,7 +85,7 @@ fn fixed_width(time: &str) -> String {
     format!("{seconds}.{fraction:0<FRACTION_DIGITS$}{zone}")
 }
 
-/// A line that was too long to be buffered, of which the rest follows.
+/// The state of a line that was too long to buffer and continues in the next input.
 #[derive(Clone, Copy)]
 struct Overlong {
     shown: bool,
@@ -152,7 +152,7 @@ impl Formatter {
         }
     }
 
-    /// Appends the buffered rest at the end of the file.
+    /// Appends the remaining buffered bytes when the file ends.
     pub(super) fn finish(&mut self, out: &mut Vec<u8>) {
         let line = std::mem::take(&mut self.buffered);
         if !line.is_empty() {

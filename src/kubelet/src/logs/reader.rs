@@ -17,7 +17,7 @@ use super::format::{Formatter, LogOptions};
 use super::tail;
 use crate::dir_changes::DirChanges;
 
-/// The most bytes that are read at a time.
+/// The maximum size of one read.
 const BLOCK_BYTES: usize = 64 << 10;
 /// How often the reader checks at the end of the file whether the container still runs.
 const RUNNING_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -42,7 +42,7 @@ pub struct Reader {
 struct FollowState {
     is_running: IsRunning,
     changes: DirChanges,
-    /// The file that has replaced the open one, which is read to its end first.
+    /// The new file after a rotation. The open file is read to its end first.
     successor: Option<File>,
     running_checked_at: Instant,
     container_exited: bool,
@@ -58,7 +58,7 @@ impl Reader {
         options: LogOptions,
         is_running: IsRunning,
     ) -> io::Result<Reader> {
-        // Before the file is opened, so that no later change is missed.
+        // The watch starts before the file is opened, so that no later change is missed.
         let follow = options.follow.then(|| FollowState {
             is_running,
             changes: watch(path),
@@ -135,7 +135,7 @@ fn same(a: &Metadata, b: &Metadata) -> bool {
     (a.dev(), a.ino()) == (b.dev(), b.ino())
 }
 
-/// The file at the path, if it is not the open one.
+/// Opens the file at the path if it differs from the open file, which means that the log was rotated.
 async fn successor(open: &File, path: &Path) -> io::Result<Option<File>> {
     match tokio::fs::metadata(path).await {
         Ok(m) if !same(&m, &open.metadata().await?) => match File::open(path).await {
@@ -143,13 +143,13 @@ async fn successor(open: &File, path: &Path) -> io::Result<Option<File>> {
             Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(e) => Err(e),
         },
-        // During a rotation, until the runtime creates the new file.
+        // The file is missing during a rotation, until the runtime creates the new file.
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(e),
         _ => Ok(None),
     }
 }
 
-/// Watches the directory of a log, in which the runtime writes it and replaces it.
+/// Watches the directory in which the runtime writes and rotates a log.
 fn watch(path: &Path) -> DirChanges {
     let flags = WatchFlags::MODIFY | WatchFlags::CREATE | WatchFlags::MOVED_TO;
     DirChanges::watch(

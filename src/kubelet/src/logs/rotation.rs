@@ -1,4 +1,4 @@
-//! Rotates large log files, and removes those whose container or pod is gone.
+//! Rotates large container log files, and removes the logs of deleted containers and pods. Executes the commands of `rotation/plan.rs`.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -22,7 +22,7 @@ use plan::{LogCommand, LogLimits, PodLogDir, RuntimeContainer, RuntimeContainers
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
-/// Reads the directory of all logs. Entries that disappear meanwhile are left out.
+/// Scans the root directory of all logs. Entries that disappear during the scan are skipped.
 fn scan(root: &Path, now: SystemTime) -> io::Result<Vec<PodLogDir>> {
     let mut dirs = Vec::new();
     let entries = match std::fs::read_dir(root) {
@@ -124,7 +124,7 @@ fn uids(pods: &dyn PodLister) -> Option<HashSet<String>> {
     )
 }
 
-/// The name of a file that is rotated now. Names sort by time.
+/// Returns the name for a file that is rotated at `now`. The names sort by time.
 fn rotated_name(path: &Path, now: Timestamp) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(
@@ -191,7 +191,7 @@ async fn rotate_all(
         }
         Err(_) => return Ok(()),
     };
-    // Read after the directories, so that those of new pods are not taken for orphaned.
+    // The pods are listed after the directories, so that the directories of new pods are not mistaken for orphans.
     let uids = uids(pods);
     let (known, sandboxes) = list_runtime(runtime).await?;
     for command in plan(&dirs, &known, &sandboxes, uids.as_ref(), limits) {

@@ -1,4 +1,4 @@
-//! The plan for a pod whose containers are to run.
+//! Plans the commands for a pod whose containers should run: set-up, sandbox, starts, restarts and resizes. No I/O.
 
 use std::collections::{HashMap, HashSet};
 use std::time::Duration;
@@ -17,9 +17,9 @@ use crate::runtime_status::{
     ContainerState, ContainerStatus, PodRuntimeStatus, RestartReason, SandboxStatus,
 };
 
-/// How often volumes that show API objects are updated.
+/// How often volumes that project API objects are updated.
 const VOLUME_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// Containers of a name that are kept: the current one and the one before it, for its status and log.
+/// The number of containers kept for each name: the current container, and the previous one for its status and log.
 const CONTAINERS_KEPT: u32 = 2;
 
 pub(super) fn sync_pod(i: &PlanInput<'_>, p: &mut Plan) {
@@ -48,7 +48,7 @@ pub(super) fn sync_pod(i: &PlanInput<'_>, p: &mut Plan) {
         }
     }
     for c in &i.pod.spec.containers {
-        // One that has ended for good does not run again in a new sandbox either.
+        // A container that has exited and is not to be restarted does not run again in a new sandbox either.
         let exited = i
             .observed()
             .latest(&c.name)
@@ -59,7 +59,7 @@ pub(super) fn sync_pod(i: &PlanInput<'_>, p: &mut Plan) {
     }
 }
 
-/// Whether an init container has succeeded. If containers after it exist, it has, even if the runtime has lost it.
+/// Whether an init container has succeeded. Later containers imply that it has, even if the runtime no longer lists it.
 fn is_initialized(i: &PlanInput<'_>, index: usize) -> bool {
     let spec = &i.pod.spec;
     let newest = i.observed().sandboxes.first();
@@ -116,8 +116,8 @@ fn replace_sandbox(i: &PlanInput<'_>, p: &mut Plan) {
     }
 }
 
-/// Removes containers that were never started or that newer ones have replaced, and sandboxes before this one without any. The
-/// last container before the current one stays for its status and log, also if it was in another sandbox.
+/// Removes containers that were never started or have been replaced, and older sandboxes without containers. The previous container of each
+/// name is kept for its status and log, even if it is in another sandbox.
 fn remove_superseded(i: &PlanInput<'_>, p: &mut Plan, current: &SandboxStatus) {
     let mut newer: HashMap<&str, u32> = HashMap::new();
     let mut in_use: HashSet<&str> = HashSet::new();
@@ -179,7 +179,7 @@ fn sync_container(i: &PlanInput<'_>, p: &mut Plan, sandbox: &SandboxStatus, c: &
     }
 }
 
-/// Stops a running container whose probe has failed, or whose change of spec requires a new one.
+/// Stops a running container whose probe has failed, or whose changed spec requires a new container.
 fn stop_if_outdated(i: &PlanInput<'_>, p: &mut Plan, c: &Container, status: &ContainerStatus) {
     let (name, grace) = (&c.name, i.pod.grace_seconds());
     let failed = i.probes.get(&status.id).and_then(|r| r.failed);
@@ -200,11 +200,11 @@ fn stop_if_outdated(i: &PlanInput<'_>, p: &mut Plan, c: &Container, status: &Con
     p.push_stop(i, status, grace, message, restarts.then_some(reason));
 }
 
-/// Starts an ephemeral container, unless there was one of its name before.
+/// Starts an ephemeral container, unless it has been started before.
 fn start_ephemeral(i: &PlanInput<'_>, p: &mut Plan, sandbox: &SandboxStatus, c: &Container) {
     let was_started = match i.observed().latest(&c.name) {
         Some(s) => s.state != ContainerState::Created,
-        // It was removed with its sandbox.
+        // The container was removed with its sandbox.
         None => {
             let status = i.pod.container_status(&c.name);
             status.is_some_and(ContainerStatusView::was_created)
@@ -220,7 +220,7 @@ pub fn next_attempt(pod: &Pod, observed: &PodRuntimeStatus, name: &str) -> u32 {
     match observed.latest(name) {
         Some(c) if c.state == ContainerState::Created => c.attempt,
         Some(c) => c.attempt.saturating_add(1),
-        // The runtime has lost them; the pod's status has the count.
+        // The runtime no longer has the earlier containers, but the pod's status has their count.
         None => pod
             .container_status(name)
             .filter(|s| s.was_created())
@@ -229,7 +229,7 @@ pub fn next_attempt(pod: &Pod, observed: &PodRuntimeStatus, name: &str) -> u32 {
 }
 
 fn start(i: &PlanInput<'_>, p: &mut Plan, sandbox: &SandboxStatus, c: &Container) {
-    // Until the pod's control group is large enough; the end of that resize triggers the next plan.
+    // The start waits until the pod's cgroup is large enough; the end of that resize triggers the next plan.
     let fits = |limits: &CgroupLimits| max_limits(limits, &pod_limits(i.pod)) == *limits;
     if !i.state.cgroup_limits.as_ref().is_none_or(fits) {
         return;
@@ -239,7 +239,7 @@ fn start(i: &PlanInput<'_>, p: &mut Plan, sandbox: &SandboxStatus, c: &Container
     {
         return p.wake(f.failure.retry_at);
     }
-    // One that was created and never started is removed first: it occupies the name.
+    // A container that was created but never started is removed first, because it occupies the name.
     let latest = i.observed().latest_in(&sandbox.id, &c.name);
     if latest.is_some_and(|s| s.state == ContainerState::Created) {
         return;

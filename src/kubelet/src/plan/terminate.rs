@@ -1,4 +1,4 @@
-//! The plan for a pod that terminates.
+//! Plans the commands for a terminating or terminated pod: stopping containers, cleanup and deletion. No I/O.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::runtime_status::ContainerStatus;
 
 /// The shortest grace period of a sidecar, unless the pod's own is shorter: the other containers may have used it up.
 const SIDECAR_GRACE_SECONDS_MIN: i64 = 2;
-/// How long after an eviction the containers stay for their exit codes, if the API does not have these by then.
+/// How long the containers of an evicted pod are kept while their exit codes are not yet in the pod's status.
 const EVICTED_STATUS_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Stops the containers, then the sandbox.
@@ -26,7 +26,7 @@ pub(super) fn sync_terminating_pod(i: &PlanInput<'_>, p: &mut Plan, since: Times
     }
 }
 
-/// Removes what is left of a pod: volumes and control group at once, the rest when the pod is deleted.
+/// Cleans up a terminated pod: the volumes and the cgroup immediately, and the rest when the pod is deleted.
 pub(super) fn sync_terminated_pod(i: &PlanInput<'_>, p: &mut Plan, since: Timestamp) {
     if !i.state.operations.is_empty() {
         return;
@@ -60,7 +60,7 @@ pub(super) fn sync_terminated_pod(i: &PlanInput<'_>, p: &mut Plan, since: Timest
     }
 }
 
-/// The writable layers of an evicted pod can be what fills the disk. Other pods would be evicted for them.
+/// Removes the containers of an evicted pod. Their writable layers may be what fills the disk, and would cause further evictions.
 fn remove_evicted_containers(i: &PlanInput<'_>, p: &mut Plan, since: Timestamp) {
     let is_evicted = i
         .state
@@ -79,14 +79,14 @@ fn remove_evicted_containers(i: &PlanInput<'_>, p: &mut Plan, since: Timestamp) 
     }
 }
 
-/// Stops all containers, and sidecars only after the others: one at a time, the last one first.
+/// Stops all containers. Sidecars are stopped after the other containers, one at a time, in reverse order.
 fn stop_containers(i: &PlanInput<'_>, p: &mut Plan, since: Timestamp) {
     let init = i.pod.spec.init_containers.iter();
     let sidecars: Vec<&str> = init
         .filter(|c| c.is_sidecar())
         .map(|c| c.name.as_str())
         .collect();
-    // Without the pod object, the containers' annotations have its grace period.
+    // If the pod object is gone, the grace period is read from the containers' annotations.
     let grace = if i.state.is_deleted && !i.pod.metadata.is_deleting() {
         let newest = i.observed().containers.first();
         newest.map_or(0, |c| c.grace_seconds)

@@ -1,3 +1,5 @@
+//! Tests of the pod planner: each builds a pod and its state on the node, and checks the planned commands. No I/O.
+
 use serde_json::{Value, json};
 
 use super::*;
@@ -29,7 +31,7 @@ fn web() -> Pod {
     pod(json!({"containers": [{"name": "web", "image": "i"}]}))
 }
 
-/// The input of a plan; tests change what they are about.
+/// The input of a plan. Each test changes only the fields that matter to it.
 struct Case {
     pod: Pod,
     state: PodState,
@@ -389,7 +391,7 @@ fn a_broken_sandbox_is_replaced_and_removed() {
             .sandbox("old", 0, false)
             .container("web", 0, ContainerState::Exited, 137);
     assert_eq!(c.commands(), [Command::CreateSandbox { attempt: 1 }]);
-    // The old sandbox stays as long as its container is the last one before the current one.
+    // The old sandbox is kept as long as it holds the previous container.
     let old = || "old".to_owned();
     let mut c = c.sandbox("s", 1, true);
     assert_eq!(
@@ -484,7 +486,7 @@ fn an_ephemeral_container_is_started_once() {
     assert_eq!(c.commands(), [start_of("debug", 0)]);
     let c = c.container("debug", 0, ContainerState::Exited, 1);
     assert_eq!(c.commands(), []);
-    // It was removed with its sandbox; the status still has it.
+    // The ephemeral container was removed with its sandbox, but the status still lists it.
     let mut c =
         Case::of(pod(spec))
             .sandbox("s", 1, true)
@@ -536,7 +538,7 @@ fn a_resize_restarts_a_container_whose_policy_requires_it() {
         "{:?}",
         c.commands()
     );
-    // It is restarted despite exit code 0 and without backoff, once the pod's control group is large enough.
+    // The container is restarted despite exit code 0 and without backoff, once the pod's cgroup is large enough.
     let ended = &mut c.observed().containers[0];
     (ended.state, ended.restart) = (ContainerState::Exited, Some(RestartReason::SpecChanged));
     let crash = CrashBackoff::next(None, at(90), at(90));

@@ -1,4 +1,5 @@
-//! Events of the runtime whose change its lists do not show yet. As long as there are any, relists follow each other quickly.
+//! Tracks the runtime events whose change is not yet visible in the runtime's lists. While any are pending, the pod lifecycle event
+//! generator relists at short intervals. No I/O.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -6,12 +7,12 @@ use std::time::Duration;
 use super::{ListedItems, Phase};
 use crate::cri::events::{Change, RuntimeEvent};
 
-/// The delay after the first relist that does not show an event. It doubles with each further one.
+/// The delay after the first relist that does not show an event's change. It doubles with each further relist.
 const RELIST_DELAY_INITIAL: Duration = Duration::from_millis(5);
 const RELIST_DELAY_MAX: Duration = Duration::from_secs(1);
-/// After this many relists, some 13 seconds, an event is dropped: what it is about is never listed.
+/// An event is dropped after this many relists (about 13 seconds), because its sandbox or container may never be listed.
 const RELISTS_MAX: u32 = 20;
-/// The most pending events. Further ones only cause one relist.
+/// The maximum number of pending events. A further event causes only one relist.
 const EVENTS_MAX: usize = 4096;
 
 /// The latest pending event of each sandbox and container, by its id.
@@ -36,7 +37,7 @@ impl PendingEvents {
         }
     }
 
-    /// Drops the events that a relist shows. Returns the delay of the next relist, if any are left.
+    /// Drops the events whose change a relist shows. Returns the delay until the next relist if events remain.
     pub(super) fn confirm(&mut self, listed: &ListedItems) -> Option<Duration> {
         self.0.retain(|id, e| {
             e.relists += 1;

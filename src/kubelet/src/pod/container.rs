@@ -1,4 +1,4 @@
-//! Containers of a pod.
+//! The kubelet's typed view of the containers in a pod's spec. No I/O.
 
 use kontiki_api::meta::null_is_default;
 use serde::Deserialize;
@@ -61,8 +61,8 @@ impl Container {
         self.restart_policy == Some(RestartPolicy::Always)
     }
 
-    /// Whether it is restarted after an exit: by one of its rules, or else by its own policy, or else by that of the pod. This is
-    /// not asked of an init container that has succeeded.
+    /// Whether the container is restarted after an exit: by one of its restart rules, or else by its own policy, or else by the pod's
+    /// policy. Not called for an init container that has succeeded.
     pub fn restarts_after(&self, exit_code: i32, of_pod: RestartPolicy) -> bool {
         let matches = |rule: &RestartRule| {
             let codes = rule.exit_codes.as_ref();
@@ -95,7 +95,7 @@ pub struct ExitCodes {
     pub values: Vec<i32>,
 }
 
-/// Whether a container is restarted when a resource of it changes.
+/// `core/v1` ContainerResizePolicy: whether a container is restarted when one of its resources changes.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[allow(missing_docs, reason = "the fields are core/v1's")]

@@ -1,4 +1,4 @@
-//! Probes and lifecycle hooks of containers.
+//! The kubelet's typed view of the probes and lifecycle hooks in a container's spec. No I/O.
 
 use kontiki_api::meta::null_is_default;
 use serde::Deserialize;
@@ -106,7 +106,7 @@ impl Default for PortRef {
 }
 
 impl PortRef {
-    /// The port's number in a container, if that has a port of the name.
+    /// Returns the port number; `None` if the container has no port of this name.
     pub fn resolve(&self, container: &Container) -> Option<u16> {
         match self {
             PortRef::Number(n) => Some(*n),

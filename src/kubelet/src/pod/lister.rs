@@ -1,4 +1,4 @@
-//! The pods of the node.
+//! Lists the pods of the node from the kubelet's in-memory caches.
 
 use std::sync::Arc;
 
@@ -8,21 +8,21 @@ use super::Pod;
 
 /// Lists the pods of the node for components that do not run them.
 pub trait PodLister: Send + Sync + 'static {
-    /// All of them; `None` before the first list from the API.
+    /// Returns all pods; `None` until they have been listed from the API server once.
     fn list(&self) -> Option<Vec<Arc<Pod>>>;
 }
 
-/// The pods that the node runs: those of the API, and static ones.
+/// The pods that the node runs: pods from the API server, and static pods.
 #[derive(Clone, Default)]
 pub(crate) struct NodePods {
-    /// Those that the API has assigned to the node, with the mirror pods of static ones.
+    /// The pods that are assigned to the node in the API, including mirror pods.
     pub(crate) assigned: Informer<Pod>,
-    /// Those of manifests that run or end, with their current status.
+    /// The running or terminating static pods, with their current status.
     pub(crate) statics: Informer<Pod>,
 }
 
 impl NodePods {
-    /// All of them, without mirror pods.
+    /// Returns all pods except mirror pods.
     pub(crate) fn list(&self) -> Vec<Arc<Pod>> {
         let assigned = self.assigned.list().into_iter();
         let assigned = assigned.filter(|p| !p.is_mirror());

@@ -1,4 +1,4 @@
-//! Requests and limits of containers, and what follows from them: QoS class, control groups, CPU shares and quotas, OOM scores.
+//! Requests and limits of containers, and the values derived from them: QoS class, cgroup paths, CPU shares and quotas, OOM scores. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -123,7 +123,7 @@ impl Qos {
         }
     }
 
-    /// The path of the class below the control group of all pods.
+    /// The path of the QoS class's cgroup below the parent cgroup of all pods.
     fn cgroup(self) -> &'static str {
         match self {
             Qos::Guaranteed => "",
@@ -133,12 +133,12 @@ impl Qos {
     }
 }
 
-/// The control group of all pods, as `/kubepods`.
+/// The parent cgroup of all pods, such as `/kubepods`.
 pub fn pods_cgroup(cgroup_root: &str) -> String {
     format!("{}/kubepods", cgroup_root.trim_end_matches('/'))
 }
 
-/// The control group of a pod, as `/kubepods/burstable/pod<uid>`.
+/// The cgroup of a pod, such as `/kubepods/burstable/pod<uid>`.
 pub fn pod_cgroup(cgroup_root: &str, pod: &Pod) -> String {
     format!(
         "{}{}/pod{}",
@@ -180,7 +180,7 @@ pub(crate) fn pod_sum(pod: &Pod, of: impl Fn(&Container) -> Option<i64>) -> i64 
     (main + sidecars).max(peak)
 }
 
-/// The request of the pod as a whole, or else the sum of its containers, with the overhead of its sandbox.
+/// Returns the pod-level request, or else the sum over the containers, plus the pod overhead.
 fn pod_request(pod: &Pod, resource: &str, amount: fn(Quantity) -> i64) -> i64 {
     let of_pod = pod.spec.resources.as_ref();
     of_pod
@@ -207,7 +207,7 @@ pub fn storage_request_bytes(pod: &Pod) -> i64 {
     pod_request(pod, STORAGE, Quantity::units)
 }
 
-/// The limit of a pod's local storage: the sum of those of its containers that have one.
+/// The limit of a pod's local storage: the sum of the limits that its containers set.
 pub fn storage_limit(pod: &Pod) -> Option<Quantity> {
     let mut limits = pod
         .all_containers()
@@ -224,7 +224,7 @@ fn overhead(pod: &Pod, resource: &str) -> Option<Quantity> {
     pod.spec.overhead.get(resource).map(JsonQuantity::quantity)
 }
 
-/// The limit of the pod as a whole, or else the sum of its containers' limits if all have one.
+/// Returns the pod-level limit, or else the sum of the containers' limits if all set one.
 fn pod_limit(pod: &Pod, resource: &str, amount: fn(Quantity) -> i64) -> Option<i64> {
     let of_pod = pod.spec.resources.as_ref().and_then(|r| r.limit(resource));
     let limit = match of_pod {
@@ -265,7 +265,7 @@ pub fn max_limits(a: &CgroupLimits, b: &CgroupLimits) -> CgroupLimits {
     }
 }
 
-/// The limit of a container, which defaults to that of the pod as a whole.
+/// The limit of a container, which defaults to the pod-level limit.
 fn container_limit(pod: &Pod, c: &Container, resource: &str) -> Option<Quantity> {
     let of_pod = || pod.spec.resources.as_ref()?.limit(resource);
     c.resources.limit(resource).or_else(of_pod)
@@ -296,7 +296,7 @@ pub fn container_resources(
     }
 }
 
-/// The resources of a sandbox and its overhead for the runtime. Runtimes that start a virtual machine for a pod size it by them.
+/// Returns the sandbox's resources and overhead for CRI. VM-based runtimes use them to size the pod's virtual machine.
 pub fn sandbox_resources(
     pod: &Pod,
 ) -> (cri::LinuxContainerResources, cri::LinuxContainerResources) {
@@ -342,7 +342,7 @@ fn oom_score_adj(pod: &Pod, c: &Container, node_memory_bytes: i64) -> i64 {
     }
 }
 
-/// The memory that the pod as a whole requests beyond its containers, divided among them.
+/// Returns each container's share of the pod-level memory request that exceeds the containers' own requests.
 fn unassigned_memory_bytes(pod: &Pod) -> i64 {
     let of_pod = pod.spec.resources.as_ref();
     let Some(whole) = of_pod.and_then(|r| r.request("memory")) else {
@@ -449,7 +449,7 @@ mod tests {
         let of_container = container_resources(&p, &p.spec.containers[0], 1 << 30);
         assert_eq!(of_container.cpu_quota, 200_000);
         assert_eq!(of_container.memory_limit_in_bytes, 128 << 20);
-        // 32 MiB of 1 GiB for each of the two.
+        // Each of the two containers gets a share of 32 MiB, on a node with 1 GiB.
         assert_eq!(of_container.oom_score_adj, 969);
         let (whole, overhead) = sandbox_resources(&p);
         assert_eq!(

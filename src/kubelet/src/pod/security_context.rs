@@ -1,4 +1,4 @@
-//! Security contexts of pods and containers.
+//! The kubelet's typed view of the security contexts of pods and containers. No I/O.
 
 use kontiki_api::meta::null_is_default;
 use serde::Deserialize;

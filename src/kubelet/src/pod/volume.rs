@@ -1,4 +1,4 @@
-//! Volumes of a pod and their mounts.
+//! The kubelet's typed view of the volumes and volume mounts in a pod's spec. No I/O.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -14,7 +14,7 @@ use super::{FieldRef, JsonQuantity, ResourceFieldRef};
 pub struct Volume {
     /// The name that volume mounts refer to.
     pub name: String,
-    /// Where its contents come from.
+    /// The source of the volume's contents.
     pub source: VolumeSource,
 }
 
@@ -30,12 +30,12 @@ pub enum VolumeSource {
     Projected(ProjectedSource),
     Image(ImageSource),
     Claim(ClaimSource),
-    /// A claim that the control plane has created for the pod.
+    /// A generic ephemeral volume, whose claim the control plane creates for the pod.
     Ephemeral,
     Csi(Box<CsiSource>),
     Nfs(NfsSource),
     Iscsi(Box<IscsiSource>),
-    /// A kind that this node cannot mount, by the name of its field.
+    /// A volume type that this node cannot mount, with the name of its field.
     Unsupported(String),
 }
 
@@ -46,7 +46,7 @@ impl Default for VolumeSource {
 }
 
 impl VolumeSource {
-    /// Whether the volume shows API objects, which can change while the pod runs.
+    /// Whether the volume projects API objects, which can change while the pod runs.
     pub fn shows_api_objects(&self) -> bool {
         match self {
             VolumeSource::ConfigMap(_)
@@ -74,7 +74,7 @@ impl VolumeSource {
             )
     }
 
-    /// Whether containers cannot write to the volume, whatever their mounts say.
+    /// Whether the volume is read-only for containers, regardless of their mounts.
     pub fn is_read_only(&self) -> bool {
         match self {
             VolumeSource::Image(_) => true,
@@ -87,7 +87,7 @@ impl VolumeSource {
     }
 }
 
-/// A volume as JSON has it.
+/// The JSON form of a volume.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct VolumeFields {
@@ -165,7 +165,7 @@ pub struct KeyToPath {
     pub mode: Option<u32>,
 }
 
-/// The source of a volume, or of a part of a projected one, which has no mode of its own.
+/// A `configMap` volume, or a `configMap` source of a projected volume, which has no default mode of its own.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[allow(missing_docs, reason = "the fields are core/v1's")]
@@ -177,7 +177,7 @@ pub struct ConfigMapSource {
     pub optional: Option<bool>,
 }
 
-/// The source of a volume, or of a part of a projected one, where the Secret's name is in `name`.
+/// A `secret` volume, or a `secret` source of a projected volume, which names the Secret in `name`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[allow(missing_docs, reason = "the fields are core/v1's")]
@@ -255,7 +255,7 @@ pub struct ClaimSource {
     pub read_only: bool,
 }
 
-/// `csi` of a PersistentVolume or of a volume in a pod, which has only some of the fields.
+/// The `csi` source of a PersistentVolume, or of an inline volume, which has only some of the fields.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[allow(missing_docs, reason = "the fields are core/v1's")]
@@ -273,7 +273,7 @@ pub struct CsiSource {
     pub node_expand_secret_ref: Option<SecretReference>,
 }
 
-/// The name of a Secret. Without a namespace it is in that of the pod.
+/// A reference to a Secret. The namespace defaults to the pod's.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 #[allow(missing_docs, reason = "the fields are core/v1's")]

@@ -1,4 +1,4 @@
-//! Decides whether the node runs a new pod, and which others end for it.
+//! Admits or rejects a new pod, and preempts other pods for a critical pod.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::pod_state::{PodState, StatusReason};
 use crate::{admission, events, preemption, security};
 
 impl PodWorkers {
-    /// Decides about the admission of a new pod.
+    /// Admits or rejects a new pod.
     pub(super) fn admit(&self, s: &mut PodState, pod: &Pod) {
         let i = &self.0;
         if s.is_admission_decided || s.is_deleted {
@@ -17,7 +17,7 @@ impl PodWorkers {
         s.is_admission_decided = true;
         let is_known = !s.runtime.observed.sandboxes.is_empty();
         if is_known || pod.is_terminal() || pod.metadata.is_deleting() {
-            // An earlier kubelet has admitted it, and may have begun to evict it.
+            // The pod was admitted before the kubelet restarted, and its eviction may have begun.
             let reason = pod.status.reason.as_deref();
             if let Some(reason @ ("Evicted" | "Terminated" | preemption::REASON)) = reason {
                 s.failure = Some(StatusReason {
@@ -49,7 +49,7 @@ impl PodWorkers {
         }
     }
 
-    /// Fails a pod that the node does not run.
+    /// Marks a rejected pod as failed.
     pub(super) fn reject(&self, s: &mut PodState, pod: &Pod, why: StatusReason) {
         let StatusReason { reason, message } = why;
         let status_message = format!("Pod was rejected: {message}");

@@ -1,4 +1,4 @@
-//! The part of a pod's admission that takes time: exclusive CPUs, bound memory and devices ([`crate::resource_manager`]).
+//! The slow part of a pod's admission: assigning exclusive CPUs, NUMA-bound memory and devices ([`crate::resource_manager`]).
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use crate::pod_state::{PodState, PodWorkerState, StatusReason};
 use crate::resource_manager::{AssignError, StartOptions};
 use crate::{events, pod_resources};
 
-/// How long a pod waits for resources of pods that terminate. The scheduler counts them as free as soon as such a pod is deleted by force.
+/// How long a pod waits for the resources of terminating pods. The scheduler counts them as free as soon as such a pod is force-deleted.
 const RELEASE_WAIT_MAX: Duration = Duration::from_secs(60);
-/// Calls that are repeated for one pod after the connection to a plugin has failed.
+/// The maximum number of retries for one pod after the connection to a plugin has failed.
 const DISCONNECTS_MAX: u32 = 3;
-/// The time after which the kubelet knows that the plugin behind a failed connection has stopped.
+/// The delay after a failed connection, in which the kubelet detects that the plugin has stopped.
 const DISCONNECT_DELAY: Duration = Duration::from_secs(1);
-/// The shortest time between two reactions to changes of devices and assignments.
+/// The minimum interval between reactions to changes of devices and assignments.
 const CHANGE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 impl PodWorkers {
@@ -32,7 +32,7 @@ impl PodWorkers {
                 tokio::select! {
                     _ = assignments.changed() => {}
                     _ = devices.changed() => {
-                        // Their statuses have the health of their devices.
+                        // These pods are synced because their statuses include device health.
                         for uid in manager.pod_uids() {
                             workers.0.queue.add(uid);
                         }
@@ -52,8 +52,8 @@ impl PodWorkers {
         pod_resources::serve(&i.config.root_dir, pods, manager, i.dra.clone(), &i.tasks);
     }
 
-    /// Whether the node can still reject a new pod. It has no status until then: clients would show its waiting containers instead of the
-    /// reason for the rejection.
+    /// Whether the node can still reject a new pod. No status is written until that is decided, because clients would show waiting
+    /// containers instead of the reason for the rejection.
     pub(super) fn awaits_assignment(&self, s: &PodState, pod: &Pod) -> bool {
         s.worker == PodWorkerState::Sync
             && pod.status.start_time.is_none()
@@ -68,11 +68,11 @@ impl PodWorkers {
             let is_running = s.runtime.observed.running().next().is_some();
             (is_running, s.terminating.clone())
         };
-        // Running containers are not touched, although a policy is new or their assignment is lost.
+        // Running containers are not touched, even if a policy is new or their assignment is lost.
         if is_running || !self.0.assignments.is_pending(pod) {
             return true;
         }
-        // Boxed, because it is large.
+        // The future is boxed because it is large.
         let assigned = Box::pin(self.wait_for_assignment(pod));
         match terminating.run_until_cancelled(assigned).await {
             Some(Ok(())) => true,
@@ -84,10 +84,10 @@ impl PodWorkers {
         }
     }
 
-    /// What a container needs in order to use its resources.
+    /// Returns the settings that a container needs to use its assigned resources.
     ///
     /// # Errors
-    /// It cannot start now, or its pod terminates.
+    /// The container cannot start now, or its pod is terminating.
     pub(super) async fn start_options(
         &self,
         state: &Mutex<PodState>,
@@ -152,7 +152,8 @@ impl PodWorkers {
         }
     }
 
-    /// Releases the resources of pods that have ended, before their clean-up does or if it never will. Returns whether others terminate.
+    /// Releases the resources of terminated pods without waiting for their cleanup, which may never run. Returns whether other pods are
+    /// still terminating.
     pub(super) fn release_ended_pods(&self) -> bool {
         let i = &self.0;
         let mut is_any_terminating = false;

@@ -1,4 +1,4 @@
-//! Carries out the commands of the plan.
+//! Executes the commands that [`crate::plan`] returns for a pod, by dispatching them to the submodules.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ mod set_up;
 mod start;
 mod stop;
 
-/// Delays of the steps that terminate a pod.
+/// The retry delays of the steps that terminate a pod.
 const TERMINATION_RETRY: RetryDelay = RetryDelay {
     initial: Duration::from_millis(100),
     max: Duration::from_secs(30),
@@ -67,7 +67,7 @@ impl PodWorkers {
         }
     }
 
-    /// Records the result of a step for the pod as a whole.
+    /// Records the result of a pod-level step.
     fn finish_pod_step<T, E>(
         &self,
         state: &Mutex<PodState>,

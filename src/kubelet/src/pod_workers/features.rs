@@ -1,4 +1,4 @@
-//! What depends on the runtime and the kernel: user namespaces, recursive read-only mounts, swap space.
+//! Applies the pod features that need runtime or kernel support: user namespaces, recursive read-only mounts and swap.
 
 use kontiki_base::chain;
 use parking_lot::Mutex;
@@ -14,8 +14,8 @@ use crate::swap::SwapPolicy;
 use crate::user_namespaces::IdRange;
 
 impl PodWorkers {
-    /// Reads the features of the runtime if the pod needs any, each time: the runtime can be replaced while pods run. Returns
-    /// whether that succeeded.
+    /// Reads the runtime's features if the pod needs any. They are not cached, because the runtime can be replaced while pods run. Returns
+    /// whether the read succeeded.
     pub(super) async fn observe_features(&self, pod: &Pod, state: &Mutex<PodState>) -> bool {
         if !PodFeatures::are_needed(pod) {
             return true;
@@ -34,8 +34,8 @@ impl PodWorkers {
         }
     }
 
-    /// The IDs of the pod's user namespace, if it asks for one. Such a pod never starts without a user namespace: pod security
-    /// admission allows it `procMount: Unmasked` and the user root.
+    /// Returns the ID range of the pod's user namespace, if it requests one. Such a pod must never start without a user namespace, because
+    /// Pod Security admission allows it `procMount: Unmasked` and the root user.
     pub(super) async fn user_namespace(
         &self,
         state: &Mutex<PodState>,
@@ -56,7 +56,7 @@ impl PodWorkers {
         }
     }
 
-    /// Completes the configurations of a container and its sandbox.
+    /// Adds the settings of these features to the CRI configurations of a container and its sandbox.
     pub(super) async fn apply_features(
         &self,
         state: &Mutex<PodState>,

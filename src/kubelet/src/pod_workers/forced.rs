@@ -1,4 +1,4 @@
-//! Terminates pods for the sake of the node: eviction and shutdown.
+//! Terminates pods on the node's initiative: eviction, preemption and node shutdown.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ pub(crate) struct ActivePod {
 }
 
 impl PodWorkers {
-    /// Limits all pods together to what is not reserved for the system.
+    /// Limits the parent cgroup of all pods to the resources that are not reserved for the system.
     pub(crate) fn limit_all_pods(&self) {
         let i = &self.0;
         let limits = i.machine.limits_of_all_pods(&i.config);
@@ -31,7 +31,7 @@ impl PodWorkers {
         }
     }
 
-    /// The pods that the node runs, without those that terminate.
+    /// Returns the pods that the node runs, except terminating pods.
     pub(crate) fn active_pods(&self) -> Vec<ActivePod> {
         let i = &self.0;
         let pods = i.pods.list().into_iter();
@@ -65,7 +65,7 @@ impl PodWorkers {
         self.0.queue.add(uid.to_owned());
     }
 
-    /// Ends pods whose resources a critical pod needs. Their states can be locked now, so that this happens later.
+    /// Terminates pods whose resources a critical pod needs. This runs in a task, because the caller may hold the locks of their states.
     pub(crate) fn preempt(&self, pods: Vec<Arc<Pod>>) {
         if pods.is_empty() {
             return;
@@ -128,7 +128,7 @@ impl PodWorkers {
             let dead: Vec<String> = {
                 let s = state.lock();
                 let is_terminated = matches!(s.worker, PodWorkerState::Terminated { .. });
-                // The exit codes are in the containers until the API has them.
+                // The containers are kept until their exit codes are in the pod's status.
                 if !is_terminated || !pod.is_terminal() || s.status.is_writing {
                     continue;
                 }

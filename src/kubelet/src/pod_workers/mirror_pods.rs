@@ -1,4 +1,5 @@
-//! Mirror pods: objects that show static pods in the API. They follow the static pods; a user who deletes one does not end its pod.
+//! Creates, updates and deletes mirror pods, the API objects that represent static pods. Deleting a mirror pod does not stop its static
+//! pod.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,15 +17,15 @@ use super::PodWorkers;
 use crate::pod::{Condition, MIRROR_ANNOTATION, Pod, PodStatus};
 use crate::static_pods::{PodKey, StaticPod};
 
-/// The number of mirror pods that are written at a time.
+/// The number of mirror pods that are reconciled concurrently.
 const WORKERS: usize = 2;
-/// The delay of the next attempt while the node is not registered.
+/// The retry delay while the node is not registered.
 const NODE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Writes the mirror pods.
+/// The reconciler of mirror pods.
 pub(super) struct MirrorPods(pub(super) PodWorkers);
 
-/// What a mirror pod needs next.
+/// The next action for a mirror pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum MirrorStep {
     Nothing,
@@ -33,7 +34,7 @@ enum MirrorStep {
     ShowStatus,
 }
 
-/// `uid` is that of the static pod that runs.
+/// Decides the next action. `uid` is the UID of the running static pod, if any.
 fn next_step(uid: Option<&str>, mirror: Option<&Pod>) -> MirrorStep {
     let Some(mirror) = mirror else {
         return uid.map_or(MirrorStep::Nothing, |_| MirrorStep::Create);
@@ -47,7 +48,7 @@ fn next_step(uid: Option<&str>, mirror: Option<&Pod>) -> MirrorStep {
     }
 }
 
-/// Whether no other component has changed what the mirror pod shows.
+/// Whether the mirror pod's status still matches the static pod's, meaning that no other component has changed it.
 fn is_unchanged(mirror: &PodStatus, status: &PodStatus) -> bool {
     let has = |wanted: &Condition| {
         let mut all = mirror.conditions.iter();
@@ -62,7 +63,7 @@ struct NodeView {
 }
 
 impl MirrorPods {
-    /// Starts to write them.
+    /// Starts the reconciler.
     pub(super) fn run(self) {
         let (tasks, queue) = (self.0.0.tasks.clone(), self.0.0.mirrors.clone());
         kontiki_reconcile::run(&tasks, &queue, WORKERS, Arc::new(self));
@@ -84,7 +85,7 @@ impl MirrorPods {
             Err(e) if e.is_not_found() => return Ok(Action::RequeueAfter(NODE_RETRY_DELAY)),
             node => node?,
         };
-        // The API server accepts pods from a kubelet only if they belong to its node.
+        // The API server accepts pods from a kubelet only if its Node owns them.
         let owner = json!({
             "apiVersion": "v1", "kind": "Node", "name": name, "uid": node.metadata.uid, "controller": true,
         });
@@ -110,7 +111,7 @@ impl MirrorPods {
         let client = &self.0.0.client;
         let deleted = client.delete(known::pods(), &m.namespace, &m.name, &options);
         match deleted.await {
-            // It is deleted, or another pod has its name. The watch will say so.
+            // NotFound and Conflict mean that the pod is deleted or replaced, which the watch will report.
             Err(e) if !e.is_not_found() && !e.is_conflict() => Err(e),
             _ => Ok(Action::AwaitChange),
         }
@@ -165,7 +166,7 @@ impl Reconciler<PodKey> for MirrorPods {
         let is_expected =
             || i.static_pods.wanted.lock().contains_key(key) || i.states.is_ending(key);
         if running.is_none() && is_expected() {
-            // The start or the end of the pod adds the key again.
+            // The key is queued again when the static pod starts or terminates.
             return Ok(Action::AwaitChange);
         }
         let mirror = i.pods.mirror(&key.0, &key.1);

@@ -1,4 +1,4 @@
-//! Changes of a pod's resources: whether the node grants them, and their progress in events and the status.
+//! Grants or defers in-place resizes of a pod, and reports their progress in events and the status.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use crate::pod::{Container, Pod};
 use crate::pod_state::{PodState, ResizeState};
 use crate::status::ResizeProgress;
 
-/// How often a resize that lacks capacity is checked again although no pod has ended.
+/// How often a deferred resize is retried even if no pod has terminated.
 pub(super) const RESIZE_RETRY_INTERVAL: Duration = Duration::from_secs(180);
 
 impl PodWorkers {
-    /// The pod with its allocated resources in place of those of its spec. Changed resources are allocated if the node has
-    /// capacity for them.
+    /// Returns the pod with the resources in its spec replaced by the allocated resources. Changed resources are allocated first if the
+    /// node has capacity for them.
     pub(super) fn allocate(&self, s: &mut PodState, pod: &Arc<Pod>) -> Arc<Pod> {
         let i = &self.0;
         let is_ending = s.is_deleted || pod.metadata.is_deleting();
@@ -92,7 +92,7 @@ impl PodWorkers {
     }
 }
 
-/// The resources of a pod's containers as upstream's events have them.
+/// Returns the resources of a pod's containers in the format of upstream's events.
 fn summary(pod: &Pod, error: Option<&str>) -> Value {
     let list = |containers: &[Container]| -> Vec<Value> {
         let one = |c: &Container| json!({"name": c.name, "resources": c.resources});

@@ -1,4 +1,4 @@
-//! Moves running containers to the CPUs that no other container has for itself.
+//! Updates the cpusets of running containers through CRI when the pool of shared (non-exclusive) CPUs changes.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -8,11 +8,11 @@ use kontiki_base::chain;
 use super::PodWorkers;
 use crate::cri::v1 as cri;
 
-/// How often containers are checked that have started while the shared CPUs changed, or could not be moved.
+/// The interval of the periodic check, which catches containers that started during a change or could not be updated.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl PodWorkers {
-    /// Starts to move containers, if the node has the static CPU policy.
+    /// Starts updating cpusets, if the node has the static CPU policy.
     pub(super) fn run_shared_cpus(&self) {
         if self.0.assignments.cpus.is_none() {
             return;
@@ -28,17 +28,17 @@ impl PodWorkers {
 
     async fn follow_shared_cpus(&self) {
         let mut changes = self.0.assignments.subscribe();
-        // The CPUs of each container by its id.
+        // The cpuset that was last set for each container, by container ID.
         let mut moved: HashMap<String, String> = HashMap::new();
         loop {
             self.release_ended_pods();
             moved = self.move_containers(&moved).await;
-            // An early end is a change.
+            // Waits for a change or for the interval, whichever comes first.
             let _ = tokio::time::timeout(CHECK_INTERVAL, changes.changed()).await;
         }
     }
 
-    /// Moves the containers whose CPUs differ from those in `moved`. Returns the CPUs of all.
+    /// Updates the containers whose cpuset should differ from the entry in `moved`. Returns the cpusets of all containers.
     async fn move_containers(&self, moved: &HashMap<String, String>) -> HashMap<String, String> {
         let mut now = HashMap::new();
         for active in self.active_pods() {

@@ -1,4 +1,4 @@
-//! Runs the pods of manifests.
+//! Watches the static pod manifest directory, and starts and terminates static pods to match it.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -22,7 +22,7 @@ const BATCH_DELAY: Duration = Duration::from_millis(100);
 const POLL_INTERVAL: Duration = Duration::from_secs(20);
 
 impl PodWorkers {
-    /// Starts to read the manifests, again after each change.
+    /// Starts reading the manifests, and rereads them after each change.
     pub(super) fn run_static_pods(&self) {
         let i = &self.0;
         let Some(dir) = i.config.static_pods_path.clone() else {
@@ -49,7 +49,8 @@ impl PodWorkers {
             | WatchFlags::MOVE_SELF;
         let mut files = ManifestFiles::default();
         loop {
-            // Before the files are read, so that no later change is missed. The directory can have been replaced.
+            // The watch starts before the files are read, so that no later change is missed. It is renewed because the directory can be
+            // replaced.
             let mut changes = DirChanges::watch(dir, flags, POLL_INTERVAL);
             files = self.read_manifests(dir, files).await;
             changes.next().await;
@@ -89,7 +90,7 @@ impl PodWorkers {
         files
     }
 
-    /// Starts and ends static pods so that those of the manifests run.
+    /// Starts and terminates static pods to match the manifests.
     fn update_static_pods(&self, files: &ManifestFiles) {
         let s = &self.0.static_pods;
         let new = files.pods();
@@ -106,7 +107,7 @@ impl PodWorkers {
         }
     }
 
-    /// Starts all static pods once the pods of an earlier kubelet are known.
+    /// Starts all static pods, once the pods from before the kubelet's restart are known.
     pub(super) fn start_static_pods(&self) {
         let s = &self.0.static_pods;
         let is_first = s.start.send_if_modified(|s| {
@@ -123,8 +124,8 @@ impl PodWorkers {
         }
     }
 
-    /// Starts or ends the static pod of this name, as its manifest says. A changed pod starts when the old one has ended, because both can
-    /// use the same ports and files of the node.
+    /// Starts or terminates the static pod of this name to match its manifest. A changed pod starts only after the old pod has terminated,
+    /// because both can use the same host ports and files.
     pub(super) fn update_static_pod(&self, key: &PodKey) {
         let i = &self.0;
         let (namespace, name) = (&*key.0, &*key.1);
@@ -147,7 +148,7 @@ impl PodWorkers {
         i.mirrors.add(key.clone());
     }
 
-    /// Keeps the status of a static pod, which its mirror pod shows.
+    /// Stores the status of a static pod, which is then copied to its mirror pod.
     pub(super) fn keep_static_status(&self, state: &SharedPodState, pod: &Pod, status: Value) {
         let i = &self.0;
         let mut new = PodStatus::deserialize(&status).unwrap_or_default();
@@ -166,7 +167,7 @@ impl PodWorkers {
         if current.metadata.uid != pod.metadata.uid {
             return;
         }
-        // As in the API, the last address stays when the pod has none any more.
+        // As with a patch in the API, the last address is kept when the pod no longer has one.
         new.pod_ip = new.pod_ip.or_else(|| current.status.pod_ip.clone());
         i.pods.statics.insert(Pod {
             status: new,

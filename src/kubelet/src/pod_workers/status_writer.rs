@@ -1,4 +1,4 @@
-//! Writes the pods' status to the API, and events about containers in backoff.
+//! Patches the status of pods in the API, and records events about containers in backoff.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -95,7 +95,7 @@ impl PodWorkers {
         out
     }
 
-    /// Writes a changed status, without blocking the worker. `is_final` says that no container of a deleted pod runs any more.
+    /// Writes a changed status without blocking the worker. `is_final` means that no container of a deleted pod runs any more.
     pub(super) fn write_status(
         &self,
         state: &SharedPodState,
@@ -152,13 +152,13 @@ impl PodWorkers {
             if let Ok(object) = result {
                 workers.0.pods.assigned.observe_write(&object);
             }
-            // The queue's own backoff would end with the next sync.
+            // The delay is explicit, because the next sync would reset the queue's own backoff.
             workers.0.queue.add_after(uid, delay);
         });
     }
 }
 
-/// Patches the status of exactly this pod. Returns the stored object.
+/// Patches the status of the pod with exactly this UID. Returns the stored object.
 async fn patch_status(client: &Client, pod: &Pod, status: &Value) -> Result<Value, CallError> {
     let m = &pod.metadata;
     // The status repeats conditions that other components own, so it must not overwrite a newer version.

@@ -1,3 +1,5 @@
+//! Tests of the pod workers end to end, with a fake API server and a fake container runtime.
+
 use serde_json::{Value, json};
 
 use super::*;
@@ -103,7 +105,7 @@ async fn a_running_container_is_resized_unless_it_uses_more() {
         conditions.contains("memory limit (5242880) below current usage") && memory_of(s) == "30Mi"
     })
     .await;
-    // More than the node has.
+    // The request exceeds the node's capacity.
     resize(&k, "p", "1Pi");
     k.wait("p", "was infeasible", |s| {
         s["conditions"].to_string().contains("Infeasible") && memory_of(s) == "30Mi"

@@ -1,4 +1,4 @@
-//! The metrics of probes, which the kubelet serves at a path of their own.
+//! The Prometheus metrics of probes, which the kubelet serves at `/metrics/probes`.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::pod::Pod;
 const KINDS: [&str; 3] = ["Liveness", "Readiness", "Startup"];
 const SUCCESSFUL: &str = "successful";
 const FAILED: &str = "failed";
-/// Seconds, as upstream has them.
+/// Upstream's histogram buckets, in seconds.
 const BUCKETS: [f64; 11] = [
     0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0,
 ];
@@ -36,10 +36,10 @@ struct DurationLabels {
     namespace: String,
 }
 
-/// The results of all probes. Clones share them.
+/// The metrics of all probes. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct ProbeMetrics {
-    /// These metrics alone.
+    /// A registry that holds only the probe metrics.
     pub(crate) registry: Metrics,
     results: Family<ResultLabels, Counter>,
     durations: Family<DurationLabels, Histogram>,

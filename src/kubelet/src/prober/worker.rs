@@ -61,7 +61,7 @@ pub(super) struct ProbeWorker {
     /// The pod's address.
     pub(super) ip: String,
     pub(super) started_at: Timestamp,
-    /// Ends the startup and liveness probes.
+    /// Cancelled when the pod terminates, which stops the startup and liveness probes.
     pub(super) terminating: CancellationToken,
 }
 
@@ -105,7 +105,7 @@ impl ProbeWorker {
         tokio::join!(readiness, liveness);
     }
 
-    /// Executes a probe periodically; a startup probe until it has succeeded.
+    /// Runs a probe periodically. A startup probe runs only until it succeeds.
     async fn repeat(
         &self,
         kind: &'static str,
@@ -165,7 +165,7 @@ impl ProbeWorker {
                     return;
                 }
                 if kind != "Readiness" && !success {
-                    // The container is stopped. Further commands in it could disturb that (kubernetes/kubernetes#117153).
+                    // The container is being stopped. Further exec probes could disturb that (kubernetes/kubernetes#117153).
                     std::future::pending::<()>().await;
                 }
             }

@@ -1,4 +1,4 @@
-//! Chooses the resources of a new pod, and lets plugins prepare its devices.
+//! Selects the exclusive CPUs, memory and devices of a new pod, and calls device plugins to prepare the devices.
 
 use std::collections::BTreeMap;
 
@@ -17,16 +17,16 @@ use crate::pod::{Container, Pod};
 use crate::pod_state::StatusReason;
 use crate::topology_manager::{Hint, merge};
 
-/// Why a pod does not have its resources. Reasons and messages are upstream's.
+/// The reason why a pod's resources were not assigned. Reasons and messages are upstream's.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum AssignError {
     /// The plugin of a resource is expected to register.
     AwaitsPlugin { resource: String, until: Instant },
     /// The connection to a plugin has failed during a call. The plugin can be restarting.
     Disconnected(StatusReason),
-    /// Too little is free, or not on the right NUMA nodes.
+    /// Too few resources are free, or they are not on suitable NUMA nodes.
     Shortage(StatusReason),
-    /// A plugin has failed or has not returned, or the assignment cannot be saved.
+    /// A plugin has failed or has not registered again in time, or the assignment cannot be saved.
     Failed(StatusReason),
 }
 
@@ -54,17 +54,17 @@ fn count(request: i64) -> Option<usize> {
     usize::try_from(request).ok().filter(|n| *n > 0)
 }
 
-/// What the containers of one pod can get.
+/// The resources that are available to the containers of one pod.
 struct Pools<'a> {
     cpus: Option<CpuPool<'a>>,
     memory: Option<MemoryPool<'a>>,
-    /// By resource.
+    /// The plugin and the device pool, by resource name.
     devices: BTreeMap<String, (DevicePlugin, DevicePool)>,
 }
 
 impl ResourceManager {
-    /// Gives the containers of a pod what they get for themselves. It can be cancelled and called again; what was assigned stays so until
-    /// [`ResourceManager::release`].
+    /// Assigns exclusive resources to the containers of a pod. The call can be cancelled and repeated; assigned resources stay assigned
+    /// until [`ResourceManager::release`].
     ///
     /// # Errors
     /// See [`AssignError`].
@@ -139,7 +139,7 @@ impl ResourceManager {
         })
     }
 
-    /// The NUMA nodes for a container, or for the pod as a whole if there is none.
+    /// Selects the NUMA nodes for a container, or for the whole pod if no container is given.
     fn align(
         &self,
         pools: &Pools<'_>,

@@ -1,4 +1,4 @@
-//! The assignments of pods, and the file in which they survive a restart of the kubelet.
+//! The assignments of exclusive resources to pods, and the checkpoint file in which they survive a restart of the kubelet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
@@ -15,40 +15,40 @@ use crate::topology_manager::NumaMask;
 
 /// The file below the kubelet's root directory.
 pub(super) const FILE: &str = "assignments.json";
-/// The version of its format.
+/// The format version of the file.
 const VERSION: u32 = 1;
 
 /// The devices of one resource that a container has.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct DeviceAssignment {
     pub(crate) ids: DeviceIds,
-    /// Set once the plugin has prepared them, in this boot of the machine.
+    /// The plugin's `Allocate` response. Set once the devices are prepared in the current boot.
     pub(super) response: Option<ContainerAllocateResponse>,
-    /// Whether that plugin has to be called before each start of the container.
+    /// Whether the plugin has to be called before each start of the container.
     pub(super) needs_pre_start: bool,
 }
 
-/// What a container has for itself.
+/// The exclusive resources of a container.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct ContainerAssignment {
-    /// Empty if it shares them.
+    /// The exclusive CPUs; empty if the container uses the shared pool.
     pub(crate) cpus: CpuSet,
     pub(crate) memory: Option<MemoryBlock>,
-    /// By resource.
+    /// The devices, by resource name.
     pub(crate) devices: BTreeMap<String, DeviceAssignment>,
 }
 
-/// What the containers of a pod have for themselves.
+/// The exclusive resources of a pod's containers.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct PodAssignment {
-    /// By name.
+    /// The assignments, by container name.
     pub(super) containers: BTreeMap<String, ContainerAssignment>,
-    /// The names in the order in which the containers start.
+    /// The container names in start order.
     pub(super) order: Vec<String>,
 }
 
 impl PodAssignment {
-    /// The first devices that their plugin has not prepared: container, resource and ids.
+    /// Returns the first devices that their plugin has not prepared yet, as container name, resource name and device IDs.
     pub(super) fn unprepared(&self) -> Option<(String, String, DeviceIds)> {
         self.order.iter().find_map(|name| {
             let mut devices = self.containers.get(name)?.devices.iter();
@@ -63,9 +63,9 @@ impl PodAssignment {
 pub(super) struct Checkpoint {
     version: u32,
     boot_id: String,
-    /// Those of device plugins. Pods that request them wait for their plugins after a restart.
+    /// The resource names of device plugins. After a restart, pods that request them wait for their plugins.
     pub(super) resources: BTreeSet<String>,
-    /// By uid.
+    /// The assignments, by pod UID.
     pub(super) pods: BTreeMap<String, PodAssignment>,
 }
 
@@ -83,7 +83,7 @@ impl Checkpoint {
         }
     }
 
-    /// Refuses the file of a newer version.
+    /// Fails if the file was written by a newer version.
     pub(super) fn check_version(root_dir: &Path) -> Result<(), String> {
         let path = root_dir.join(FILE);
         let text = fs::read(&path).unwrap_or_default();
@@ -113,14 +113,14 @@ impl Checkpoint {
     }
 }
 
-/// The file, with what this kubelet has written to it last.
+/// The checkpoint file, with the content that was last written to it.
 pub(super) struct CheckpointFile {
     path: PathBuf,
     written: Option<Checkpoint>,
 }
 
 impl CheckpointFile {
-    /// Reads the file. One that is damaged counts as empty.
+    /// Reads the file. A corrupt file is treated as empty.
     pub(super) fn open(root_dir: &Path) -> (CheckpointFile, Checkpoint) {
         let path = root_dir.join(FILE);
         let read = fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?));
@@ -134,7 +134,7 @@ impl CheckpointFile {
         (CheckpointFile { path, written }, checkpoint)
     }
 
-    /// Replaces the file durably, unless it has this content. It blocks.
+    /// Replaces the file durably, unless its content is unchanged. This call blocks.
     pub(super) fn write(&mut self, checkpoint: Checkpoint) -> Result<(), String> {
         if self.written.as_ref() == Some(&checkpoint) {
             return Ok(());

@@ -1,4 +1,4 @@
-//! Gives containers what is assigned to them, and shows the health of their devices.
+//! Applies the assigned CPUs, memory and devices to the CRI configuration of containers, and reports device health in the pod status.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use crate::device_manager::v1beta1::ContainerAllocateResponse;
 use crate::plugin_watcher::rpc_error;
 use crate::root_dir::RootDir;
 
-/// What a container needs in order to use its resources. Of two entries with the same name or path the first counts.
+/// The settings that a container needs to use its assigned resources. Of two entries with the same name or path, the first wins.
 #[derive(Debug, Default)]
 pub(crate) struct StartOptions {
     responses: Vec<ContainerAllocateResponse>,
@@ -22,7 +22,7 @@ pub(crate) struct StartOptions {
 }
 
 impl StartOptions {
-    /// Adds variables, mounts and device files to those of the pod's spec, which take precedence.
+    /// Adds variables, mounts and device files. Entries from the pod's spec take precedence.
     pub(crate) fn add_to_inputs(&self, inputs: &mut ContainerInputs, root_dir: &Path) {
         let root = RootDir::new(root_dir);
         let of_node = |path: &str| root.to_host_path(Path::new(path)).display().to_string();
@@ -76,7 +76,8 @@ impl StartOptions {
 }
 
 impl ResourceManager {
-    /// The CPUs of a container as a cpuset list (`0-3,8`), and whether it shares them. They are empty without the static policy.
+    /// Returns the CPUs of a container as a cpuset list (`0-3,8`), and whether they are shared. The list is empty without the static
+    /// policy.
     pub(crate) fn cpus_of(&self, uid: &str, container: &str) -> (String, bool) {
         let pods = self.pods.lock();
         let own = pods.get(uid).and_then(|p| p.containers.get(container));

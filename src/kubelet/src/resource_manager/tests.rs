@@ -1,3 +1,5 @@
+//! Tests of assigning exclusive CPUs, memory and devices, with a fake sysfs tree, fake device plugins and a temporary checkpoint file.
+
 use std::fs;
 use std::time::Duration;
 
@@ -73,7 +75,7 @@ fn pod(uid: &str, cpu: &str, memory: &str, gpus: u32) -> Pod {
     pod_with_init(uid, &[], &[container("c", cpu, memory, gpus)])
 }
 
-/// `CPUS/NODES/DEVICES` with which each container starts, or the reason for the rejection.
+/// Assigns a pod's resources. Returns `CPUS/NODES/DEVICES` for each container, or the reason for the rejection.
 async fn place(manager: &ResourceManager, pod: &Pod) -> String {
     match manager.assign(pod).await {
         Ok(()) => {}
@@ -96,7 +98,7 @@ async fn place(manager: &ResourceManager, pod: &Pod) -> String {
 #[tokio::test]
 async fn cpus_and_memory_follow_the_device_as_the_policy_demands() {
     let rejected = "TopologyAffinityError";
-    // A pod that fits the node of its device, and one for which that node has too few CPUs left.
+    // The first pod fits the NUMA node of its device; for the second pod that node has too few CPUs left.
     let cases = [
         (TopologyPolicy::None, ["1-2/0/d1", "4-6/0/d0"]),
         (TopologyPolicy::BestEffort, ["4-5/1/d1", "1,6-7/1/d0"]),

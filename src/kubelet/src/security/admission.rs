@@ -6,7 +6,7 @@ use crate::pod::Pod;
 use crate::pod_state::StatusReason;
 use crate::runtime_features::PodFeatures;
 
-/// Why the node rejects a new pod, if it does.
+/// Returns the reason for rejecting a new pod, or `None` to admit it.
 pub(crate) fn rejection(
     pod: &Pod,
     config: &Config,

@@ -28,7 +28,7 @@ const READ_ONLY: [&str; 5] = [
     "/proc/sysrq-trigger",
 ];
 
-/// The masked and the read-only paths of a container. Privileged containers and those with `procMount: Unmasked` have none.
+/// Returns the masked and the read-only paths of a container. Both are empty if it is privileged or has `procMount: Unmasked`.
 pub(super) fn protected_paths(
     own: &SecurityContext,
     thermal_throttle_paths: &[String],

@@ -1,8 +1,8 @@
-//! Authentication and authorization, which are delegated to the API server as upstream's kubelet does with
-//! `authentication.webhook` and `authorization.mode: Webhook`.
+//! Authentication and authorization of the kubelet's server, delegated to the API server through TokenReviews and SubjectAccessReviews, as
+//! upstream's kubelet does with `authentication.webhook` and `authorization.mode: Webhook`.
 //!
-//! Clients have a certificate of the cluster's CA or a bearer token; anonymous access is off. Rights are those on subresources of the
-//! Node, such as `nodes/metrics` ("Kubelet authentication/authorization" in upstream's documentation).
+//! Clients have a certificate of the cluster's CA or a bearer token; anonymous access is off. Permissions are checked on subresources of
+//! the Node, such as `nodes/metrics` ("Kubelet authentication/authorization" in upstream's documentation).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,9 +27,9 @@ const USER_TTL: Duration = Duration::from_secs(120);
 const ALLOWED_TTL: Duration = Duration::from_secs(300);
 /// How long a denial is used (upstream's `authorization.webhook.cacheUnauthorizedTTL`).
 const DENIED_TTL: Duration = Duration::from_secs(30);
-/// The most results that are kept of each kind of review.
+/// The maximum number of cached results for each kind of review.
 const RESULTS_MAX: usize = 4096;
-/// Concurrent reviews. Further requests wait, so that clients with wrong tokens do not load the API server.
+/// The maximum number of concurrent reviews. Further requests wait, so that clients with invalid tokens do not overload the API server.
 const REVIEWS_MAX: usize = 16;
 /// How long a request waits for a review.
 const REVIEW_TIMEOUT: Duration = Duration::from_secs(10);
@@ -46,7 +46,7 @@ pub(super) struct AccessControl {
 }
 
 impl AccessControl {
-    /// Access to the kubelet of this node.
+    /// Creates the access control for the kubelet of this node.
     pub(super) fn new(node_name: &str, api: &Arc<dyn Api>, clock: Arc<dyn Clock>) -> AccessControl {
         AccessControl {
             node_name: node_name.to_owned(),
@@ -58,10 +58,10 @@ impl AccessControl {
         }
     }
 
-    /// Checks a request. Streams can run commands, which takes the right to create and not only to read.
+    /// Authenticates and authorizes a request. Streams can run commands, so they require the verb `create`, not only `get`.
     ///
     /// # Errors
-    /// `Unauthorized`: the client has no valid credential. `Forbidden`: it lacks the right. `InternalError`: no API server decides.
+    /// `Unauthorized`: the client has no valid credential. `Forbidden`: it lacks the permission. `InternalError`: no API server responds.
     pub(super) async fn check(
         &self,
         peer: &Peer,
@@ -123,7 +123,7 @@ impl AccessControl {
         user.ok_or_else(unauthorized)
     }
 
-    /// Whether the user has the right to this subresource of the Node.
+    /// Whether the user is authorized for this subresource of the Node.
     async fn is_allowed(
         &self,
         user: &UserInfo,
@@ -152,7 +152,7 @@ impl AccessControl {
         Ok(is_allowed)
     }
 
-    /// The status of a review with this spec.
+    /// Creates a review with this spec, and returns its status.
     async fn review(&self, resource: &'static Resource, spec: Value) -> Result<Value, CallError> {
         let review = async {
             let permit = self.reviews.acquire().await;
@@ -184,7 +184,7 @@ fn verb(method: &Method) -> &'static str {
     }
 }
 
-/// The subresources of the Node that give access to a path. The right to one of them is enough.
+/// Returns the subresources of the Node that grant access to a path. Permission for any one of them is enough.
 fn subresources(path: &str) -> &'static [&'static str] {
     let first = path.trim_start_matches('/').split('/').next();
     match first.unwrap_or_default() {

@@ -1,4 +1,4 @@
-//! `/metrics/cadvisor`: the usage of control groups under the names and labels of cAdvisor, which dashboards and alerts use.
+//! `/metrics/cadvisor`: encodes cgroup usage with cAdvisor's metric names and labels, which dashboards and alerts rely on.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -41,7 +41,7 @@ fn seconds(nanos: u64) -> f64 {
     nanos as f64 / 1e9
 }
 
-/// Reads the value of a metric; `None` if the group has none.
+/// Reads the value of a metric; `None` if the cgroup does not have it.
 type Value = fn(&Group) -> Option<f64>;
 
 #[expect(
@@ -236,7 +236,7 @@ impl MetricText {
         }
     }
 
-    /// The file system with the pods' files, as one of the root group.
+    /// Adds the file system with the pods' files, as a metric of the root cgroup.
     #[expect(
         clippy::cast_precision_loss,
         reason = "metrics are floating-point numbers"

@@ -28,7 +28,7 @@ enum Version {
 /// A negotiated protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct ChannelProtocol {
-    /// Its name; empty if the client has offered none.
+    /// The protocol's name; empty if the client offered none.
     pub(super) name: &'static str,
     version: Version,
     base64: bool,
@@ -63,7 +63,7 @@ pub(super) enum ChannelMessage {
     Empty,
 }
 
-/// The first offered protocol that is supported. Without an offer it is the oldest.
+/// Returns the first offered protocol that is supported, or the oldest protocol if none is offered.
 pub(super) fn choose<'a>(mut offered: impl Iterator<Item = &'a str>) -> Option<ChannelProtocol> {
     let Some(first) = offered.next() else {
         return Some(protocol("", Version::V1, false));
@@ -109,7 +109,7 @@ impl ChannelProtocol {
         })
     }
 
-    /// The last message on the error channel for the runtime's `Status`; `None` if the protocol has none for success.
+    /// Converts the runtime's `Status` to the last message on the error channel; `None` if the protocol sends nothing on success.
     pub(super) fn result(self, status: Bytes) -> Option<Bytes> {
         if self.version >= Version::V4 {
             return Some(status);

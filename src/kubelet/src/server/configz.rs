@@ -1,4 +1,4 @@
-//! `/configz`: the configuration in use, in the form of upstream's `KubeletConfiguration`.
+//! `/configz`: renders the configuration in use as upstream's `KubeletConfiguration`. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ fn thresholds(
         .collect()
 }
 
-/// The answer.
+/// Returns the response body.
 pub(super) fn configuration(c: &Config) -> Value {
     let eviction = &c.eviction;
     let all = &eviction.thresholds;
@@ -63,7 +63,7 @@ pub(super) fn configuration(c: &Config) -> Value {
         "imageGCHighThresholdPercent": c.image_gc.high_threshold_percent,
         "imageGCLowThresholdPercent": c.image_gc.low_threshold_percent,
         "imageMinimumGCAge": go_duration(c.image_gc.min_age),
-        // Both reservations together.
+        // The sum of the system and Kubernetes reservations.
         "kubeReserved": {
             "cpu": Quantity::from_millis(reserved.cpu_millis).to_string(),
             "memory": Quantity::from_bytes(reserved.memory_bytes).to_string(),

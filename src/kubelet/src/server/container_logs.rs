@@ -1,4 +1,4 @@
-//! `/containerLogs`: the log of a container.
+//! `/containerLogs`: finds a container in the runtime and streams its log file.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -67,7 +67,7 @@ fn previous_id(pod: Option<&Pod>, container: &str) -> Option<String> {
     Some(id.split_once("://").map_or(id, |(_, id)| id).to_owned())
 }
 
-/// Selects the current or the previous container. `found` has the newest first.
+/// Selects the current or the previous container. `found` is sorted newest first.
 fn select<'a>(
     found: &'a [cri::Container],
     previous: bool,

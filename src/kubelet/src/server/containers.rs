@@ -13,9 +13,9 @@ use crate::labels::{CONTAINER_NAME_LABEL, POD_NAME_LABEL, POD_NAMESPACE_LABEL, P
 pub(super) struct ContainerRef<'a> {
     pub(super) namespace: &'a str,
     pub(super) pod: &'a str,
-    /// Optional in paths.
+    /// The pod UID, which is optional in paths.
     pub(super) uid: Option<&'a str>,
-    /// Empty for a pod.
+    /// The container name; empty if the request is for a pod.
     pub(super) container: &'a str,
 }
 
@@ -35,7 +35,7 @@ impl ContainerRef<'_> {
             .collect()
     }
 
-    /// The containers of this name, the newest first, also those of an earlier pod of the same name.
+    /// Lists the containers of this name, newest first, including containers of an earlier pod with the same name.
     pub(super) async fn containers(
         &self,
         runtime: &Runtime,

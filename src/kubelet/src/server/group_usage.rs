@@ -1,4 +1,4 @@
-//! The resource usage of the node's control groups, for the metrics. It is read from the kernel at each request, and nothing is
+//! Reads the resource usage of the node's cgroups for the metrics endpoints. It is read from the kernel for each request; nothing is
 //! measured between requests.
 
 use std::collections::HashMap;
@@ -15,7 +15,7 @@ use crate::labels::{CONTAINER_NAME_LABEL, POD_NAME_LABEL, POD_NAMESPACE_LABEL, P
 use crate::machine_info::MachineInfo;
 use crate::pod::resources::{pod_cgroup_candidates, pods_cgroup};
 
-/// Counters of a network interface: those of `/proc/net/dev` that cAdvisor reports.
+/// The counters of a network interface from `/proc/net/dev` that cAdvisor reports.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct InterfaceUsage {
     pub(super) name: String,
@@ -24,7 +24,7 @@ pub(super) struct InterfaceUsage {
     pub(super) transmitted: [u64; 4],
 }
 
-/// What a control group is for.
+/// The workload that a cgroup contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) enum GroupScope {
     /// The whole node, or all pods of a QoS class.
@@ -35,11 +35,11 @@ pub(super) enum GroupScope {
     Container,
 }
 
-/// A control group with its labels.
+/// A cgroup with its usage and its metric labels.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Group {
     pub(super) scope: GroupScope,
-    /// The labels of its metrics as cAdvisor has them, without braces.
+    /// The metric labels in cAdvisor's format, without braces.
     pub(super) labels: String,
     /// Container, namespace and pod.
     pub(super) owner: [String; 3],
@@ -77,7 +77,7 @@ impl Group {
     }
 }
 
-/// What the metrics are read from.
+/// The sources that the metrics are read from.
 #[derive(Clone)]
 pub(super) struct NodeSources {
     pub(super) cgroups: Arc<dyn Cgroups>,
@@ -88,7 +88,7 @@ pub(super) struct NodeSources {
     pub(super) pod_logs_dir: PathBuf,
 }
 
-/// A value for a label in the text format of Prometheus.
+/// Escapes a label value for the Prometheus text format.
 pub(super) fn escaped(value: &str) -> String {
     let escaped = value.replace('\\', "\\\\").replace('"', "\\\"");
     escaped.replace('\n', "\\n")
@@ -113,7 +113,7 @@ fn parse_interfaces(text: &str) -> Vec<InterfaceUsage> {
     text.lines().filter_map(interface).collect()
 }
 
-/// The interfaces in the network namespace of a process, unless it is that of the node.
+/// Returns the interfaces in the network namespace of a process; empty if that is the host's namespace.
 fn interfaces(pid: u32) -> Vec<InterfaceUsage> {
     let namespace = |pid: &str| std::fs::read_link(format!("/proc/{pid}/ns/net")).ok();
     let pid = pid.to_string();
@@ -155,7 +155,7 @@ impl NodeSources {
                 continue;
             };
             if id == "/" && usage.memory_bytes == 0 {
-                // The root group of cgroup v2 does not count memory.
+                // The root cgroup of cgroup v2 has no memory accounting.
                 let memory = self.host.memory();
                 usage.memory_bytes = memory.total_bytes.saturating_sub(memory.available_bytes);
             }

@@ -1,6 +1,6 @@
-//! `/logs/`: the files below `/var/log`, and with `?query=SERVICE` the log of a service, as in upstream's node log query.
+//! `/logs/`: serves the files below `/var/log`, and with `?query=SERVICE` the log of a service, as in upstream's node log query.
 //!
-//! Pods can have parts of this directory as volumes, so that nothing outside of it may be reached by links.
+//! Pods can mount parts of this directory and create symlinks in it, so links that lead out of it must not be followed.
 
 use std::fs::File;
 use std::io;
@@ -25,14 +25,14 @@ use super::response::{self, Body};
 
 /// The directory of the node's logs.
 pub(super) const LOG_DIR: &str = "/var/log";
-/// The entries of a directory that are listed.
+/// The maximum number of entries in a directory listing.
 const ENTRIES_MAX: usize = 10_000;
 const BLOCK_BYTES: usize = 64 << 10;
-/// The most services in a query, as upstream has it.
+/// Upstream's maximum number of services in a query.
 const SERVICES_MAX: usize = 4;
-/// The most lines from the end of a log, as upstream has it.
+/// Upstream's maximum for `tailLines`.
 const TAIL_LINES_MAX: u64 = 100_000;
-/// How long the journal is read.
+/// The timeout for reading the journal.
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The service that the kubelet is a part of.
 const OWN_SERVICE: &str = "kontiki";
@@ -50,7 +50,7 @@ fn open(dir: &Path, path: &str) -> io::Result<File> {
     Ok(File::from(opened))
 }
 
-/// The entries of a directory as the HTML page that Go's file server has.
+/// Renders the entries of a directory as HTML, like Go's file server.
 fn listing(dir: &File) -> io::Result<String> {
     let mut names: Vec<String> = Vec::new();
     for entry in Dir::read_from(dir)?.take(ENTRIES_MAX) {
@@ -73,7 +73,7 @@ fn listing(dir: &File) -> io::Result<String> {
     Ok(format!("<pre>\n{}</pre>\n", lines.collect::<String>()))
 }
 
-/// A body with all that can be read until the deadline. `process` ends with it.
+/// Returns a body that streams from a reader until the deadline. `process` is killed when the body ends.
 fn streamed(
     source: impl AsyncRead + Send + Unpin + 'static,
     process: Option<Child>,
@@ -281,7 +281,7 @@ mod tests {
             let e = get(&logs, path, "").await.expect_err(path);
             assert_eq!(e.reason(), Reason::NotFound, "{path}");
         }
-        // Not a unit of this machine's journal, if it has one.
+        // The service is not a unit in this machine's journal, if there is a journal.
         let log = get(&logs, "", "query=app").await.expect("found");
         assert_eq!(log, "hello\n");
     }

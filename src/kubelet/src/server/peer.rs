@@ -1,4 +1,4 @@
-//! The client of a connection, by its certificate.
+//! Identifies the client of a TLS connection by its certificate. No I/O.
 
 use kontiki_api::user::{AUTHENTICATED, MASTERS, UserInfo};
 use kontiki_pki::Subject;
@@ -7,7 +7,7 @@ use rustls_pki_types::CertificateDer;
 /// The user of the API server's client certificate.
 const API_SERVER_USER: &str = "kube-apiserver-kubelet-client";
 
-/// The client of a connection, with the user of its certificate. The TLS handshake has verified that against the cluster's CA.
+/// The client of a connection, with the user of its certificate, which the TLS handshake has verified against the cluster's CA.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Peer(Option<UserInfo>);
 
@@ -22,7 +22,7 @@ impl Peer {
         self.0.as_ref()
     }
 
-    /// Whether the client may do everything, also while no API server can be asked: the API server itself, and administrators.
+    /// Whether the client is the API server or an administrator. Both have full access, even while no API server is available for reviews.
     pub(super) fn is_privileged(&self) -> bool {
         let is_privileged = |u: &UserInfo| u.name == API_SERVER_USER || u.is_in(MASTERS);
         self.0.as_ref().is_some_and(is_privileged)

@@ -1,4 +1,5 @@
-//! Port-forward over WebSocket: kubectl tunnels SPDY, other clients use channels.
+//! Proxies port-forward between a client's WebSocket and the runtime. kubectl tunnels SPDY through the WebSocket; other clients use
+//! numbered channels.
 
 use std::collections::HashSet;
 use std::io;
@@ -134,7 +135,7 @@ async fn forward_input(
     }
 }
 
-/// Ends when the streams of all ports are closed.
+/// Forwards data from the runtime to the client until the streams of all ports are closed.
 async fn forward_output(
     from: &mut (impl Stream<Item = io::Result<Frame>> + Unpin),
     protocol: ChannelProtocol,

@@ -1,4 +1,4 @@
-//! The query parameters of a request.
+//! Parses the query parameters of a request to the kubelet's server.
 
 use kontiki_api::ApiError;
 
@@ -24,7 +24,7 @@ impl Query {
         self.all(name).find(|v| !v.is_empty())
     }
 
-    /// Whether a flag is set; without a value it is.
+    /// Whether a flag is set. A flag without a value counts as set.
     pub(super) fn flag(&self, name: &str) -> bool {
         self.all(name)
             .next()

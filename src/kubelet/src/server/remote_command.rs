@@ -16,11 +16,11 @@ use tokio_util::codec::Framed;
 use super::channel_protocol::{self as channels, ChannelMessage, ChannelProtocol};
 use super::spdy::{Codec, Frame};
 
-/// The time for the client's closing handshake.
+/// The timeout of the client's closing handshake.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The most bytes of the status that ends a stream.
+/// The maximum size of the status that ends a stream.
 const STATUS_BYTES_MAX: usize = 64 << 10;
-/// The most pings of the runtime that wait for a reply. Further ones get none.
+/// The maximum number of runtime pings that wait for a reply. Further pings are not answered.
 const PINGS_MAX: usize = 4;
 
 /// The client's connection.
@@ -106,7 +106,7 @@ pub(super) async fn run(
             return;
         }
     }
-    // An empty message tells the client that the streams are open.
+    // An empty message signals to the client that the streams are open.
     let lowest = match streams {
         RequestedStreams { stdout: true, .. } => channels::STDOUT,
         RequestedStreams { stderr: true, .. } => channels::STDERR,
@@ -190,7 +190,7 @@ async fn forward_output(
                     return false;
                 }
             }
-            // The runtime's pings have even ids. Odd ones would be replies to ours.
+            // The runtime's pings have even IDs. Odd IDs would be replies to the kubelet's pings.
             Some(Ok(Frame::Ping { id })) if id % 2 == 0 => {
                 if pings.try_send(id).is_err() {
                     tracing::debug!("too many pings of the runtime, one gets no reply");
@@ -215,7 +215,7 @@ async fn forward_output(
     }
 }
 
-/// The status for a stream that the runtime has closed without one, which clients would take for success.
+/// Returns a failure status for a stream that the runtime closed without a status, which clients would treat as success.
 fn missing_status() -> Bytes {
     let status = serde_json::json!({
         "metadata": {}, "status": "Failure", "reason": "InternalError", "code": 500,

@@ -1,4 +1,4 @@
-//! `/metrics/resource`: CPU and memory of the node, its pods and their containers, which metrics-server reads.
+//! `/metrics/resource`: encodes the CPU and memory usage of the node, its pods and their containers for metrics-server. No I/O.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! Response bodies, and errors as `Status`.
+//! Builds the HTTP responses of the kubelet's server, with errors as Kubernetes `Status` objects.
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderValue, RETRY_AFTER};
@@ -14,7 +14,7 @@ use crate::cri::RuntimeError;
 /// The body of a response. An error aborts the connection, so that the client notices it.
 pub(super) type Body = UnsyncBoxBody<Bytes, std::io::Error>;
 
-/// A body that is complete.
+/// Returns a body with fixed content.
 pub(super) fn full(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into())
         .map_err(|never| match never {})

@@ -1,4 +1,4 @@
-//! Routes requests to their handlers.
+//! Routes the requests to the kubelet's server to their handlers, after checking access.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -41,7 +41,7 @@ pub(super) fn requests_metric(m: &Metrics) -> Family<RequestLabels, Counter> {
     )
 }
 
-/// What the handlers share.
+/// The state that the handlers share.
 pub(super) struct ServerState {
     pub(super) node_name: String,
     pub(super) access: AccessControl,
@@ -51,7 +51,7 @@ pub(super) struct ServerState {
     pub(super) tasks: Tasks,
     pub(super) metrics: Metrics,
     pub(super) probe_metrics: Metrics,
-    /// The answer of `/configz`.
+    /// The response body of `/configz`.
     pub(super) configuration: Value,
     pub(super) requests: Family<RequestLabels, Counter>,
     pub(super) streams: Arc<Semaphore>,
@@ -68,7 +68,7 @@ enum Route<'a> {
     CadvisorMetrics,
     ProbeMetrics,
     Configuration,
-    /// With the path below `/logs`.
+    /// `/logs`, with the remaining path.
     NodeLogs(&'a str),
     Summary,
     Logs(ContainerRef<'a>),
@@ -139,7 +139,7 @@ impl<'a> Route<'a> {
     }
 }
 
-/// Handles a request. `has_access` is set when the client may do what it requests.
+/// Handles a request. Sets `has_access` once the client is authorized.
 pub(super) async fn handle(
     state: &Arc<ServerState>,
     peer: &Peer,

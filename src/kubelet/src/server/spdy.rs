@@ -1,8 +1,8 @@
-//! The part of SPDY/3.1 that a client of the runtime's streaming server needs.
+//! The subset of SPDY/3.1 that a client of the runtime's streaming server needs: a frame codec without I/O.
 //!
-//! The runtime also supports WebSocket, but only with protocol v4, which cannot signal the end of a command's input. Headers
-//! from the runtime are not needed, so they are skipped without decompression. Our own are sent in zlib's stored blocks, which
-//! need neither a compressor nor a dictionary. Like the library of Kubernetes, this has no flow control other than TCP's.
+//! The runtime also supports WebSocket, but only with protocol v4, which cannot signal the end of a command's input. Headers from the
+//! runtime are not needed, so they are skipped without decompression. Outgoing headers are sent in zlib's stored blocks, which need neither
+//! a compressor nor a dictionary. Like Kubernetes' SPDY library, this has no flow control other than TCP's.
 
 use std::io;
 
@@ -12,9 +12,9 @@ use tokio_util::codec::{Decoder, Encoder};
 /// The name of the protocol in `Upgrade`.
 pub(super) const NAME: &str = "SPDY/3.1";
 
-/// The most bytes of a frame from the runtime, which writes blocks of some 32 KiB.
+/// The maximum size of a frame from the runtime, which writes blocks of about 32 KiB.
 const FRAME_BYTES_MAX: usize = 1 << 20;
-/// The most bytes of a data frame to the runtime.
+/// The maximum size of a data frame to the runtime.
 const DATA_BYTES_MAX: usize = 32 << 10;
 const HEADER_BYTES: usize = 8;
 const CONTROL: u16 = 0x8003;
@@ -45,7 +45,7 @@ pub(super) enum Frame {
     },
     /// Closes a stream in both directions, or rejects it.
     Reset { stream: u32 },
-    /// Must be sent back.
+    /// A ping, which must be echoed.
     Ping { id: u32 },
     /// The peer closes the connection.
     GoAway,

@@ -1,4 +1,5 @@
-//! Resource usage of pods and the node from the runtime and the kernel, and lists of the node's pods.
+//! Reads the resource usage of pods and the node from the runtime and `/proc` for `/stats/summary`, and builds the pod lists of `/pods` and
+//! `/runningpods/`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -182,7 +183,7 @@ fn field(text: &str, name: &str) -> u64 {
 }
 
 impl NodeUsage {
-    /// Reads the current usage, and that of the file system of this directory.
+    /// Reads the node's current usage, including the file system of `root_dir`.
     pub(super) fn read(root_dir: &Path) -> NodeUsage {
         let file = |p: &str| std::fs::read_to_string(p).unwrap_or_default();
         let now = i64::try_from(Timestamp::now().as_nanosecond()).unwrap_or(i64::MAX);
@@ -199,7 +200,7 @@ impl NodeUsage {
     }
 
     fn parse(stat: &str, meminfo: &str) -> NodeUsage {
-        // user nice system idle iowait irq softirq steal: all but idle and iowait.
+        // The columns are user, nice, system, idle, iowait, irq, softirq and steal. All but idle and iowait count as usage.
         let cpu = stat
             .lines()
             .next()
@@ -234,7 +235,7 @@ fn time(nanos: i64) -> String {
     format!("{t:.0}")
 }
 
-/// An object without the unknown values.
+/// Builds a JSON object, omitting unknown values.
 fn known(pairs: &[(&str, Option<u64>)]) -> Value {
     pairs
         .iter()

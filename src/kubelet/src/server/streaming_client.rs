@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use super::spdy;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most bytes of an error response that are read.
+/// The maximum number of bytes read from an error response.
 const ERROR_BYTES_MAX: usize = 16 << 10;
 
 /// The header that negotiates the protocol above SPDY.

@@ -27,9 +27,9 @@ use super::spdy::{self, Codec};
 use super::streaming_client::{PROTOCOL_HEADER, RuntimeConnection, connect};
 use crate::cri::v1 as cri;
 
-/// The most bytes of a WebSocket message from a client; kubectl's are some 32 KiB.
+/// The maximum size of a WebSocket message from a client. kubectl's messages are about 32 KiB.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
-/// The most ports of one port-forward over channels. Channel numbers are one byte, and a port has two.
+/// The maximum number of ports in one port-forward over channels. Channel numbers are one byte, and each port uses two.
 const PORTS_MAX: usize = 64;
 /// The protocols above SPDY between kubelet and runtime.
 const REMOTE_COMMAND: HeaderValue = HeaderValue::from_static("v4.channel.k8s.io");
@@ -119,7 +119,7 @@ fn choose_framing(kind: StreamKind, offered: &[String]) -> Result<WebSocketFrami
 
 fn requested_streams(q: &Query) -> Result<RequestedStreams, ApiError> {
     let tty = q.flag("tty");
-    // A terminal has one output. The runtime rejects a separate stderr.
+    // A terminal has a single output stream, and the runtime rejects a separate stderr.
     let streams = RequestedStreams {
         stdin: q.flag("input"),
         stdout: q.flag("output"),

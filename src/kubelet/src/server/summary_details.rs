@@ -1,4 +1,4 @@
-//! The parts of `/stats/summary` that do not come from the runtime's statistics: swap space, networks, processes and files.
+//! Adds the parts of `/stats/summary` that do not come from the runtime's statistics: swap, networks, processes and disk usage.
 
 use std::path::Path;
 
@@ -31,7 +31,7 @@ fn items<'a>(v: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value>
         .flatten()
 }
 
-/// Adds what the control groups count.
+/// Adds the swap, network and process statistics of the cgroups.
 pub(super) fn add_groups(summary: &mut Value, node: &NodeSources, groups: &[Group]) {
     let time = summary["node"]["memory"]["time"].clone();
     let (used, all) = (node.host.memory().swap_used_bytes, node.machine.swap_bytes);
@@ -69,7 +69,7 @@ pub(super) fn add_groups(summary: &mut Value, node: &NodeSources, groups: &[Grou
     }
 }
 
-/// Adds the logs, `emptyDir` volumes and local storage of pods, and the file system of images. It reads whole directories.
+/// Adds the usage of logs, `emptyDir` volumes and local storage of pods, and of the image file system. This walks whole directories.
 pub(super) fn add_files(summary: &mut Value, node: &NodeSources, images_dir: Option<&Path>) {
     let time = summary["node"]["memory"]["time"].clone();
     let entry = |dir: &Path, used: DiskUsage| {

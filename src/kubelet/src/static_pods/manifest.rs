@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 
 use crate::pod::Pod;
 
-/// The source of a pod: `file`, or `api` in pods of the API.
+/// The source of a pod: `file`, or `api` for pods from the API server.
 const SOURCE_ANNOTATION: &str = "kubernetes.io/config.source";
 /// When the kubelet first read the manifest.
 const SEEN_ANNOTATION: &str = "kubernetes.io/config.seen";
@@ -25,7 +25,7 @@ const KIND: Expected<'_> = Expected {
     version: "v1",
     kind: "Pod",
 };
-/// The bytes of the manifest's hash that its pod has as uid.
+/// The number of bytes of the manifest's hash that form the pod's UID.
 const UID_BYTES: usize = 16;
 
 /// A pod from a manifest.
@@ -33,9 +33,9 @@ const UID_BYTES: usize = 16;
 pub(crate) struct StaticPod {
     /// The pod as the API server would store it.
     pub(crate) object: Value,
-    /// The same, as the pod workers read it.
+    /// The pod in the typed form that the pod workers read.
     pub(crate) pod: Arc<Pod>,
-    /// What the manifest has and the kubelet ignores.
+    /// Warnings about manifest fields that the kubelet ignores.
     pub(super) warnings: Vec<String>,
 }
 
@@ -53,16 +53,16 @@ pub(super) struct ManifestSource<'a> {
     pub(super) now: Timestamp,
 }
 
-/// Why a manifest has no pod that can run, in upstream's words.
+/// The reason why a manifest does not define a runnable pod, with upstream's messages.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ManifestError {
-    /// It is no pod.
+    /// The manifest cannot be parsed as a pod.
     #[error("couldn't parse as pod({0}), please check config file")]
     Parse(String),
     /// A field is missing or wrong.
     #[error("invalid pod: {0}")]
     Invalid(String),
-    /// It needs an object of the API, without which static pods have to run.
+    /// The pod refers to an API object, although static pods have to run without an API server.
     #[error("static pods may not reference {0}")]
     Reference(String),
 }
@@ -116,7 +116,7 @@ pub(super) fn decode(
     })
 }
 
-/// The same for the same pod, wherever its manifest has spaces and comments. The pod of another node or file has another one.
+/// Derives the pod's UID. It ignores whitespace and comments in the manifest, and differs between nodes and files.
 fn uid(manifest: &Value, source: ManifestSource<'_>) -> String {
     let mut hash = Sha256::new();
     hash.update(manifest.to_string());
@@ -183,7 +183,7 @@ fn complete_and_validate(pod: &mut Value, source: ManifestSource<'_>) -> Result<
         let field = field.to_owned();
         errors.into_iter().map(move |e| format!("{field}: {e}"))
     };
-    // Both are parts of paths on this node.
+    // The name and the namespace become parts of paths on this node.
     let name = strategy.validate_name(object::name(pod), false);
     let mut errors: Vec<String> = at("metadata.name", name).collect();
     errors.extend(at("metadata.namespace", names::dns1123_label(&namespace)));

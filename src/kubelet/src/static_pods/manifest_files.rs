@@ -1,4 +1,4 @@
-//! Reads the manifests of a directory. A file that is not valid does not change what runs, and does not disturb the other files.
+//! Reads the static pod manifests in a directory. An invalid file does not change which pods run, and does not affect the other files.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -14,15 +14,15 @@ use super::{PodKey, key_of};
 
 /// Longer manifests are refused.
 const MANIFEST_BYTES_MAX: u64 = 10 << 20;
-/// Further files are refused.
+/// The maximum number of manifests. Further files are refused.
 const FILES_MAX: usize = 1000;
 
 /// A file, as of the last time that it was read.
 #[derive(Debug, Default)]
 struct ManifestFile {
-    /// Its pod. An invalid file keeps the one that it had before.
+    /// The file's pod. An invalid file keeps its previous pod.
     pod: Option<Arc<StaticPod>>,
-    /// Why it is not valid.
+    /// The error, if the file is invalid.
     error: Option<String>,
 }
 
@@ -38,7 +38,7 @@ pub(crate) struct InvalidManifest {
 }
 
 impl ManifestFiles {
-    /// Reads all files again. Returns those that are not valid, each once for each error.
+    /// Rereads all files. Returns the invalid files, each only once for the same error.
     ///
     /// # Errors
     /// The directory cannot be read; all files count as unchanged. A missing directory has no files.
@@ -99,7 +99,7 @@ impl ManifestFiles {
 }
 
 impl ManifestFile {
-    /// Keeps the known pod if the new one does not differ, so that it still has the time when it was first read.
+    /// Replaces the pod unless it is unchanged, in which case it keeps the time when it was first read.
     fn replace(&mut self, new: StaticPod, path: &Path) {
         if self.pod.as_ref().is_some_and(|old| old.uid() == new.uid()) {
             return;
@@ -111,7 +111,7 @@ impl ManifestFile {
     }
 }
 
-/// The files of the directory, by name, without hidden ones. The path can also be that of a single file.
+/// Lists the files of the directory, sorted by name, without hidden files. The path can also name a single file.
 fn paths(dir: &Path) -> io::Result<Vec<PathBuf>> {
     let entries = match std::fs::read_dir(dir) {
         Ok(entries) => entries,

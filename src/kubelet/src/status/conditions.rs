@@ -1,4 +1,4 @@
-//! The conditions of a pod.
+//! Computes the conditions in a pod's status. No I/O.
 
 use kontiki_api::object::time_text;
 use serde_json::Value;
@@ -13,7 +13,7 @@ const PENDING: &str = "PodResizePending";
 const IN_PROGRESS: &str = "PodResizeInProgress";
 const DISRUPTION_TARGET: &str = "DisruptionTarget";
 
-/// The kubelet's conditions, followed by those of other components as they are.
+/// Returns the kubelet's conditions, followed by the unchanged conditions of other components.
 pub(super) fn conditions(
     i: &StatusInput<'_>,
     phase: &str,
@@ -137,7 +137,7 @@ pub(super) fn conditions(
     out
 }
 
-/// The conditions of a change of resources, until it is complete.
+/// Returns the conditions of an unfinished in-place resize.
 fn resize(i: &StatusInput<'_>) -> Vec<Condition> {
     let mut out = Vec::new();
     if let Some(p) = &i.state.resize.pending {

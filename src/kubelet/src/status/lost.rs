@@ -1,4 +1,4 @@
-//! The status of containers that the runtime does not have any more, from the last written status.
+//! Computes the status of containers that the runtime no longer has, from the last written status. No I/O.
 
 use serde_json::{Value, json};
 
@@ -28,7 +28,7 @@ pub(super) fn last_state(latest: Option<&ContainerStatus>, written: &ContainerSt
     }
 }
 
-/// The written status of an exited container, which is final as the pod has ended.
+/// Returns the written status of an exited container, which is final because the pod has terminated.
 pub(super) fn final_status(written: &ContainerStatusView) -> Option<Value> {
     if !written.state["terminated"].is_object() {
         return None;

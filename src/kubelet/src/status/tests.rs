@@ -1,3 +1,5 @@
+//! Tests of the computed pod status: phase, conditions and container statuses for a given state on the node. No I/O.
+
 use super::*;
 use crate::pod_state::StatusReason;
 use crate::runtime_status::SandboxStatus;
@@ -38,7 +40,7 @@ fn with_sandbox(containers: Vec<ContainerStatus>) -> PodRuntimeStatus {
     }
 }
 
-/// The rest of the input of a status.
+/// The inputs of the status computation other than the pod and its state.
 #[derive(Default)]
 struct Case {
     state: PodState,
@@ -196,7 +198,7 @@ fn the_final_phase_follows_from_exit_codes_or_the_kubelets_reason() {
         (&s["phase"], &s["reason"]),
         (&json!("Failed"), &json!("DeadlineExceeded"))
     );
-    // No container waits: `kubectl get pods` would show that instead of the reason.
+    // No container is reported as waiting, because `kubectl get pods` would show that instead of the reason.
     assert_eq!(s.get("containerStatuses"), None);
 }
 
@@ -221,14 +223,14 @@ fn a_container_that_vanished_while_it_ran_has_an_unknown_end() {
     let running = json!({"running": {"startedAt": "1970-01-01T00:00:05Z"}});
     let written = json!([{"name": "c", "restartCount": 1, "containerID": "x", "state": running}]);
     p.status.container_statuses = serde_json::from_value(written).expect("read");
-    // Before the next container is there, and while it runs.
+    // The last state is kept before the next container exists, and while it runs.
     let next = container("c", 2, ContainerState::Running, 0);
     for containers in [vec![], vec![next]] {
         let s = status(&p, with_sandbox(containers), Case::default());
         let last = &s["containerStatuses"][0]["lastState"]["terminated"];
         assert_eq!(last["reason"], "ContainerStatusUnknown");
     }
-    // The runtime still has it, and creates the next one.
+    // The runtime still has the old container, and is creating the next one.
     let both = vec![
         container("c", 2, ContainerState::Created, 0),
         container("c", 1, ContainerState::Exited, 3),

@@ -1,4 +1,4 @@
-//! [`FakePlugin`]: a device plugin on a Unix socket that can misbehave.
+//! [`FakePlugin`]: a device plugin for tests. It serves on a Unix socket, and its calls can be made to fail or hang.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -22,11 +22,11 @@ const ENDPOINT: &str = "fake.sock";
 
 type Reply<T> = Result<Response<T>, Status>;
 
-/// The plugin. It prefers the devices with the highest ids. Clones are the same one.
+/// The fake plugin. It prefers the devices with the highest IDs. Clones share its state.
 #[derive(Clone)]
 pub(crate) struct FakePlugin {
     dir: PathBuf,
-    /// `None` ends its lists.
+    /// The current device list. `None` ends the `ListAndWatch` streams.
     devices: watch::Sender<Option<Vec<api::Device>>>,
     calls: Arc<Mutex<Vec<String>>>,
     /// Calls that fail with a status, or never return.
@@ -56,7 +56,7 @@ impl FakePlugin {
         plugin
     }
 
-    /// Serves such devices, and registers them as [`GPU`].
+    /// Like [`FakePlugin::serve`], and also registers the devices as [`GPU`].
     pub(crate) async fn start(root_dir: &Path, nodes: &[i64]) -> FakePlugin {
         let plugin = FakePlugin::serve(root_dir, nodes);
         plugin.register(|_| {}).await.expect("registered");
@@ -67,7 +67,7 @@ impl FakePlugin {
         self.dir.join(ENDPOINT)
     }
 
-    /// Calls the kubelet's socket with a request that can differ from the right one.
+    /// Sends a registration request to the kubelet's socket. Tests can make the request invalid.
     pub(crate) async fn register(
         &self,
         change: impl FnOnce(&mut api::RegisterRequest),
@@ -91,7 +91,7 @@ impl FakePlugin {
         });
     }
 
-    /// Ends its lists.
+    /// Ends the `ListAndWatch` streams.
     pub(crate) fn stop(&self) {
         self.devices.send_replace(None);
     }

@@ -26,12 +26,12 @@ impl TestKubelet {
         TestKubelet::start_with(|_| {})
     }
 
-    /// With a configuration that differs from [`super::config`].
+    /// Starts with a configuration that differs from [`super::config`].
     pub(crate) fn start_with(configure: impl FnOnce(&mut Config)) -> TestKubelet {
         TestKubelet::start_on(FakeApi::default(), configure)
     }
 
-    /// With an API that has objects already, or cannot be reached.
+    /// Starts with a given fake API server, which can already have objects or be unreachable.
     pub(crate) fn start_on(api: FakeApi, configure: impl FnOnce(&mut Config)) -> TestKubelet {
         let dir = tempfile::tempdir().expect("a directory");
         let mut config = super::config();

@@ -1,4 +1,4 @@
-//! What the fakes of CSI and DRA drivers share.
+//! Test helpers shared by the fake CSI and DRA drivers: serving gRPC on a Unix socket, and polling for a condition.
 
 use std::convert::Infallible;
 use std::path::Path;

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// NUMA nodes with numbers below 64. Of two masks with as many nodes, the one with lower numbers is less.
+/// A set of NUMA nodes with numbers below 64. Among masks of equal size, the mask with lower node numbers sorts first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct NumaMask(u64);
 
@@ -38,7 +38,7 @@ impl NumaMask {
         self.intersection(other) == other
     }
 
-    /// All subsets but the empty one: 255 for eight nodes.
+    /// All non-empty subsets: 255 for eight nodes.
     pub(crate) fn subsets(self) -> impl Iterator<Item = NumaMask> {
         let next = move |m: &NumaMask| Some(NumaMask(m.0.checked_sub(1)? & self.0));
         std::iter::successors(Some(self), next).filter(|m| !m.is_empty())

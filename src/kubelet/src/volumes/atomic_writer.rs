@@ -13,11 +13,11 @@ use super::{VolumeError, file_error};
 /// A file of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeFile {
-    /// Its bytes.
+    /// The file's content.
     pub content: Vec<u8>,
-    /// Its mode, to which read access for the pod's group is added.
+    /// The file's mode, to which read access for the pod's group is added.
     pub mode: u32,
-    /// Its owner, if not the kubelet's user.
+    /// The file's owner, if it is not the kubelet's user.
     pub user: Option<u32>,
 }
 
@@ -37,7 +37,7 @@ pub type VolumeFiles = BTreeMap<String, VolumeFile>;
 
 const DATA: &str = "..data";
 const DATA_NEXT: &str = "..data_tmp";
-/// Access of the pod's group to files and directories. Files created in the directories inherit the group.
+/// The permissions of the pod's group on files and directories. Files created in the directories inherit the group.
 const GROUP_FILE_MODE: u32 = 0o440;
 const GROUP_DIR_MODE: u32 = 0o2550;
 
@@ -125,7 +125,7 @@ fn set_owner(
         .map_err(file_error("change the mode of", path))
 }
 
-/// Removes the entries of a directory whose names do not match.
+/// Removes the entries of a directory for which `is_kept` returns false.
 fn retain(dir: &Path, is_kept: impl Fn(&str) -> bool) -> Result<(), VolumeError> {
     let entries = fs::read_dir(dir).map_err(file_error("read", dir))?;
     for e in entries.flatten() {

@@ -1,4 +1,5 @@
-//! The volumes that pods use by claims: their set-up, and the last step of their expansion.
+//! Sets up the volumes that pods use through PersistentVolumeClaims, and completes their expansion on the node, which updates the claim's
+//! status.
 
 use std::path::{Path, PathBuf};
 
@@ -51,7 +52,7 @@ pub(crate) fn uses_claim(pod: &Pod, name: &str) -> bool {
     claims.any(|(source, _)| source.claim_name == name)
 }
 
-/// Whether the containers of a pod use a volume as its mode allows.
+/// Checks that the containers of a pod use a volume according to its `volumeMode`.
 fn check_mode(pod: &Pod, v: &Volume, is_block: bool) -> Result<(), VolumeError> {
     let name = &v.name;
     let mut containers = pod.all_containers();
@@ -98,7 +99,7 @@ impl Volumes {
         Ok(path)
     }
 
-    /// Has the usage of a file system measured.
+    /// Registers a file system volume for usage metrics.
     fn track_usage(&self, pod: &Pod, v: &Volume, bound: &BoundClaim, path: &Path, read_only: bool) {
         let (claim, volume) = (&bound.claim.metadata, &bound.volume);
         if volume.is_block() || volume.spec.host_path.is_some() {
@@ -166,7 +167,7 @@ impl Volumes {
         )))
     }
 
-    /// Says that a volume can grow beyond its size.
+    /// Reports that the size of a volume is not enforced.
     fn report_unlimited(&self, bound: &BoundClaim, path: &Path) {
         let text = format!(
             "the size of volume {} is not enforced: the file system of {} on node {} has no project quotas",
@@ -203,13 +204,13 @@ impl Volumes {
             .as_ref()
             .filter(|_| bound.volume.is_provisioned_here())
         {
-            // Its size may have changed.
+            // The volume's size may have changed.
             self.track_usage(c.pod, v, &bound, &local.path, source.read_only);
         }
         Ok(())
     }
 
-    /// Grows the file system of a volume that the control plane has expanded, and says so in the claim.
+    /// Grows the file system of a volume that the control plane has expanded, and updates the claim's status.
     async fn expand(
         &self,
         pod: &Pod,

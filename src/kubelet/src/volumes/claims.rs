@@ -1,4 +1,4 @@
-//! The volumes that the claims of pods are bound to.
+//! Reads a pod's PersistentVolumeClaims and their bound PersistentVolumes from the API server.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -132,10 +132,10 @@ async fn get<T: DeserializeOwned>(
     })
 }
 
-/// Reads a claim of a pod and its volume. Both have to name each other. A claim that was created for the pod has to be owned by it.
+/// Reads a pod's claim and its volume, which must refer to each other. The claim of an ephemeral volume must be owned by the pod.
 ///
 /// # Errors
-/// The claim is not bound, or of another pod, or the API server does not return it.
+/// The claim is unbound or belongs to another pod, or the API server does not return it.
 pub(super) async fn bound(
     client: &Client,
     pod: &Pod,

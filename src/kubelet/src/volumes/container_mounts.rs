@@ -1,4 +1,4 @@
-//! The volume mounts of a container in the runtime's terms.
+//! Converts a container's volume mounts and volume devices to their CRI form, and bind-mounts sub-paths.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -56,7 +56,7 @@ pub(super) fn mounts(
     Ok(out)
 }
 
-/// The block devices of a container in the runtime's terms.
+/// Returns the block devices of a container in their CRI form.
 ///
 /// # Errors
 /// A volume does not exist.

@@ -1,11 +1,11 @@
 //! Volumes of CSI drivers.
 //!
-//! A driver makes itself known by a socket in `plugins_registry` ([`registration`]). A volume is attached by the control plane, staged
-//! once for the node ([`stage`]) and published to each pod ([`publish`]). The steps and their order are those of upstream's kubelet, so that
-//! drivers with upstream's sidecars run unchanged.
+//! A driver registers through a socket in `plugins_registry` ([`registration`]). A volume is attached by the control plane, staged once for
+//! the node ([`stage`]) and published to each pod ([`publish`]). The steps and their order match upstream's kubelet, so that drivers with
+//! upstream's sidecars run unchanged.
 //!
-//! Invariants: a volume is described on disk ([`layout`]) before a driver is called for it, so that a restarted kubelet reverses what an
-//! earlier one has done. A driver that hangs delays only the pods that use the same volume.
+//! Invariants: a volume is recorded on disk ([`layout`]) before a driver is called for it, so that the kubelet can undo the steps after a
+//! restart. A driver that hangs delays only the pods that use the same volume.
 
 use std::collections::{BTreeSet, HashSet};
 use std::path::PathBuf;
@@ -49,7 +49,7 @@ pub(crate) mod v1 {
 use layout::{Layout, StagedPaths};
 use registration::Drivers;
 
-/// Volumes that are unstaged at a time. Each can take as long as its driver hangs.
+/// The number of concurrent unstage operations. Each can block for as long as its driver hangs.
 const UNSTAGE_WORKERS: usize = 4;
 
 /// The volumes of CSI drivers on this node.
@@ -67,7 +67,7 @@ pub(super) struct CsiPlugin {
     republished: Mutex<HashSet<PathBuf>>,
     /// `status.volumesInUse` of the node as last written.
     reported_in_use: tokio::sync::Mutex<Option<BTreeSet<String>>>,
-    /// Staged volumes that no pod may use any more.
+    /// The queue of staged volumes that may no longer be used by any pod.
     released: WorkQueue<StagedPaths>,
 }
 

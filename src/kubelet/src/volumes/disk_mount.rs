@@ -1,4 +1,4 @@
-//! Mounts disks, which get a file system if they are empty.
+//! Mounts and unmounts block devices with the host's tools, and creates a file system on empty devices.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -49,7 +49,7 @@ const MKFS: [(&str, Program, &[&str]); 3] = [
     ),
 ];
 const FS_TYPE_DEFAULT: &str = "ext4";
-/// The start of a disk that has to be zero before it gets a file system.
+/// The number of bytes at the start of a disk that must be zero before it is formatted.
 const PROBED_BYTES: u64 = 1 << 20;
 
 fn failed(what: &str, device: &Path, e: &CommandError) -> VolumeError {
@@ -60,7 +60,7 @@ fn failed(what: &str, device: &Path, e: &CommandError) -> VolumeError {
     ))
 }
 
-/// Mounts a disk on an existing directory. A disk without any data gets a file system before, unless it is mounted read-only.
+/// Mounts a disk on an existing directory. An empty disk is formatted first, unless it is mounted read-only.
 pub(super) async fn mount(
     tools: &dyn HostTools,
     device: &Path,
@@ -77,7 +77,7 @@ pub(super) async fn mount(
     let probe = ["-p", "-s", "TYPE", "-s", "PTTYPE", "-o", "export", &path];
     let is_unknown = match tools.run(BLKID, &probe).await {
         Ok(found) => !found.contains("TYPE="),
-        // Without a message it has found nothing.
+        // `blkid` fails without a message if it finds no signature.
         Err(CommandError::Failed { stderr, .. }) if stderr.is_empty() => true,
         Err(e) => return Err(failed("probing", device, &e)),
     };
@@ -132,7 +132,7 @@ fn has_data(device: &Path) -> io::Result<bool> {
     Ok(start.iter().any(|b| *b != 0))
 }
 
-/// Unmounts a disk. It fails while the disk is used, so that nothing is lost when the disk is detached.
+/// Unmounts a disk. Fails while the disk is in use, so that no data is lost when it is detached.
 pub(super) async fn unmount(tools: &dyn HostTools, dir: &Path) -> Result<(), VolumeError> {
     let unmounted = tools.run(UMOUNT, &["--", &dir.to_string_lossy()]).await;
     unmounted

@@ -1,4 +1,4 @@
-//! `emptyDir`: a directory or tmpfs with the lifetime of the pod.
+//! `emptyDir` volumes: creates a directory or mounts a tmpfs with the lifetime of the pod.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, lchown};
@@ -46,13 +46,13 @@ impl VolumePlugin for EmptyDirPlugin {
     }
 }
 
-/// Creates the directory under a temporary name until its mode and group are set. So a directory that exists is complete, and
-/// what the pod has changed in it since is kept.
+/// Creates the directory under a temporary name, and renames it once its mode and group are set. An existing directory is therefore
+/// complete, and the pod's later changes to it are kept.
 fn create(dir: &Path, group: Option<u32>) -> Result<(), VolumeError> {
     fs::rename(create_unfinished(dir, group)?, dir).map_err(file_error("create", dir))
 }
 
-/// Creates a directory with its mode and group under its temporary name, and returns that.
+/// Creates a directory with its mode and group under a temporary name, and returns the temporary path.
 pub(super) fn create_unfinished(dir: &Path, group: Option<u32>) -> Result<PathBuf, VolumeError> {
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let unfinished = dir.with_file_name(format!("..{name}"));

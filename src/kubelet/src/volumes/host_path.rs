@@ -1,4 +1,4 @@
-//! `hostPath`: a path of the node, checked or created according to its type.
+//! `hostPath` volumes: checks or creates a path on the host according to the volume's type.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -59,7 +59,7 @@ fn check(path: &Path, kind: &str) -> Result<(), VolumeError> {
         "Socket" if !found.is_some_and(|t| t.is_socket()) => mismatch("socket file"),
         "CharDevice" if !found.is_some_and(|t| t.is_char_device()) => mismatch("character device"),
         "BlockDevice" if !found.is_some_and(|t| t.is_block_device()) => mismatch("block device"),
-        // Without a type the runtime would create a missing directory. Created here, its mode is known.
+        // Without a type the runtime would create a missing directory. Creating it here gives it a known mode.
         "" if found.is_none() => fs::create_dir_all(path).map_err(file_error("create", path)),
         _ => Ok(()),
     }

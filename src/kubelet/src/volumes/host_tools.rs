@@ -1,4 +1,4 @@
-//! [`HostTools`]: programs of the host that mount volumes.
+//! [`HostTools`]: runs the host programs that attach and mount volumes, behind a trait that tests can fake.
 
 use async_trait::async_trait;
 use kontiki_host::command::{CommandError, Program};
@@ -10,7 +10,7 @@ pub(super) trait HostTools: Send + Sync + 'static {
     async fn run(&self, program: Program, args: &[&str]) -> Result<String, CommandError>;
 }
 
-/// The programs that are installed.
+/// Runs the programs that are installed on the host.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct InstalledTools;
 

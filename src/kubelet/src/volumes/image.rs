@@ -1,7 +1,7 @@
-//! `image`: the files of an image, read-only.
+//! `image` volumes: mounts the files of an image read-only.
 //!
-//! Set-up only creates the directory. The image is pulled and mounted when a container that uses it is started, so that a
-//! failure shows in that container's status, as for its own image.
+//! Set-up only creates the directory. The image is pulled and mounted when a container that uses it is started, so that a failure appears
+//! in that container's status, like a failure of its own image.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,7 +1,7 @@
-//! `iscsi`: a disk of an iSCSI target, attached and mounted with the tools of the host.
+//! `iscsi` volumes: attaches and mounts a disk of an iSCSI target with the tools of the host.
 //!
-//! The disk is mounted once for the node, and bound to the directory of each pod. A record in the pod's directory names the disk, so that a
-//! restarted kubelet detaches it when the last pod has ended.
+//! The disk is mounted once for the node, and bind-mounted into the directory of each pod. A record file in the pod's directory names the
+//! disk, so that even after a restart the kubelet detaches it when the last pod has terminated.
 
 use std::collections::HashMap;
 use std::fs;
@@ -22,12 +22,12 @@ mod session;
 use session::Disk;
 
 const DIR_NAME: &str = "kubernetes.io~iscsi";
-/// Where udev names disks by their targets.
+/// The directory in which udev names disks by their targets.
 const DEVICES_BY_PATH: &str = "/dev/disk/by-path";
 
 /// An iSCSI volume of a pod or of a PersistentVolume.
 pub(super) struct IscsiVolume<'a> {
-    /// The name of its directory.
+    /// The name of the volume's directory.
     pub(super) name: &'a str,
     pub(super) source: &'a IscsiSource,
     pub(super) options: &'a [String],
@@ -134,7 +134,7 @@ impl IscsiPlugin {
         pod.join("volumes").join(DIR_NAME).join(volume)
     }
 
-    /// Unmounts the disks of a pod, and detaches those that no other pod uses.
+    /// Unmounts the disks of a pod, and detaches the disks that no other pod uses.
     pub(super) async fn tear_down(&self, pod_uid: &str) -> Result<(), VolumeError> {
         let dir = self.records_dir(pod_uid);
         if !dir.exists() {

@@ -1,8 +1,9 @@
-//! Volumes on the disk of this node: directories and block devices that an administrator has prepared, and the directories that Kontiki
+//! Local volumes: directories and block devices on this node that an administrator has prepared, and the directories that Kontiki
 //! provisions.
 //!
-//! Neither is removed with the pod. The directory of a provisioned volume is created when a pod first uses it, and removed when the volume is
-//! deleted ([`crate::local_volumes`]). A project quota limits it to the size of the volume, if the file system has them.
+//! Neither kind is removed with the pod. The directory of a provisioned volume is created when a pod first uses it, and removed when the
+//! volume is deleted ([`crate::local_volumes`]). A project quota limits it to the size of the volume, if the file system supports project
+//! quotas.
 
 use std::fs;
 use std::os::unix::fs::FileTypeExt;
@@ -31,14 +32,14 @@ pub(super) struct LocalVolumes {
 }
 
 impl PersistentVolume {
-    /// Whether it is a directory that Kontiki has provisioned.
+    /// Whether the volume is a directory that Kontiki has provisioned.
     pub(super) fn is_provisioned_here(&self) -> bool {
         let annotations = &self.metadata.annotations;
         let provisioner = annotations.get("pv.kubernetes.io/provisioned-by");
         self.spec.local.is_some() && provisioner.is_some_and(|p| p == PROVISIONER)
     }
 
-    /// Its capacity; 0 if it has none.
+    /// The volume's capacity; 0 if it has none.
     pub(super) fn size_bytes(&self) -> u64 {
         let size = storage(&self.spec.capacity).map_or(0, kontiki_api::Quantity::units);
         u64::try_from(size).unwrap_or(0)
@@ -78,7 +79,7 @@ impl LocalVolumes {
             }
             limit = Some(self.limit(volume, source).await?);
         } else {
-            // The runtime would create a missing directory, on another disk than the one that is meant.
+            // The path must exist: the runtime would create a missing directory, on a different disk than intended.
             let found = fs::metadata(&path).map_err(file_error("find", &path))?;
             match (found.file_type().is_block_device(), volume.is_block()) {
                 (true, true) => return Ok((path, None)),
@@ -125,7 +126,7 @@ impl LocalVolumes {
     }
 }
 
-/// A directory that exists has its project.
+/// Creates a volume's directory. It gets its final name only after its quota project is assigned.
 fn create(limits: &SizeLimits, dir: &Path, group: Option<u32>) -> Result<(), VolumeError> {
     let unfinished = empty_dir::create_unfinished(dir, group)?;
     limits.assign_project(&unfinished)?;

@@ -1,4 +1,4 @@
-//! [`PathLocks`]: one lock for each volume that is worked on.
+//! [`PathLocks`]: serializes the operations on each volume, with one in-memory lock for each path.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ impl PathLocks {
     pub(crate) async fn lock(&self, path: &Path) -> OwnedMutexGuard<()> {
         let lock = {
             let mut all = self.0.lock();
-            // Guards and waiting callers share their lock.
+            // Drops unused locks: guards and waiting callers hold a reference to theirs.
             all.retain(|_, lock| Arc::strong_count(lock) > 1);
             all.entry(path.to_owned()).or_default().clone()
         };

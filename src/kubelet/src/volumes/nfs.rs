@@ -1,4 +1,4 @@
-//! `nfs`: a directory of an NFS server, mounted with the tools of the host.
+//! `nfs` volumes: mounts an export of an NFS server with the host's `mount`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use kontiki_host::mounts::Mounts;
 use super::{VolumeError, file_error};
 use crate::pod::volume::NfsSource;
 
-/// The program that mounts file systems. For NFS it runs another one, which it names if that is missing.
+/// The `mount` program. For NFS it runs a helper program, and its error names the helper if that is missing.
 const MOUNT: Program = Program {
     name: "mount",
     package: "mount",
@@ -29,7 +29,7 @@ impl NfsPlugin {
         NfsPlugin { mounts }
     }
 
-    /// Mounts a volume on a directory, unless that is done. It is unmounted with all other mounts of its pod.
+    /// Mounts a volume on a directory, unless it is mounted. It is unmounted with all other mounts of its pod.
     pub(super) async fn set_up(
         &self,
         dir: PathBuf,
@@ -45,7 +45,7 @@ impl NfsPlugin {
         match MOUNT.run(&args, &[]).await {
             Ok(_) => Ok(dir),
             Err(e) => {
-                // Containers must not write to the directory below.
+                // The mount point is removed so that containers cannot write to it in place of the share.
                 let _kept = fs::remove_dir(&dir);
                 Err(VolumeError::Invalid(failure(&e, &args)))
             }
@@ -62,7 +62,7 @@ fn arguments(source: &NfsSource, options: &[String], dir: &Path) -> Vec<String> 
     if !options.is_empty() {
         args.extend(["-o".to_owned(), options.join(",")]);
     }
-    // Neither can be taken for an option.
+    // Neither the export nor the directory can be mistaken for an option.
     let exported = format!("{}:{}", source.server, source.path);
     args.extend([
         "--".to_owned(),
@@ -72,7 +72,7 @@ fn arguments(source: &NfsSource, options: &[String], dir: &Path) -> Vec<String> 
     args
 }
 
-/// The message of upstream's `mount` package.
+/// Formats a failure like upstream's `mount` package.
 fn failure(e: &CommandError, args: &[&str]) -> String {
     let (why, output) = match e {
         CommandError::Failed { stderr, .. } => ("exit status 32".to_owned(), &**stderr),

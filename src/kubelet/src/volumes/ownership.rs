@@ -1,4 +1,4 @@
-//! The user and group that own a pod's volumes.
+//! Determines the user and group that own a pod's volumes, and applies `fsGroup` to their files.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -10,7 +10,7 @@ use rustix::fs::{AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, ResolveFlags};
 use super::{VolumeError, file_error};
 use crate::pod::Pod;
 
-/// What the group may do with files, and in addition with directories.
+/// The permission bits that are added to files, and additionally to directories.
 const FILE_MODE: u32 = 0o660;
 const DIRECTORY_MODE: u32 = 0o2770;
 
@@ -20,7 +20,7 @@ pub(super) fn fs_group(pod: &Pod) -> Result<Option<u32>, VolumeError> {
     group.map(id).transpose()
 }
 
-/// The `runAsUser` of all containers, if they have one and the same.
+/// Returns the `runAsUser` of the containers if all have the same.
 pub(super) fn common_user(pod: &Pod) -> Result<Option<u32>, VolumeError> {
     let of_pod = pod
         .spec
@@ -36,8 +36,8 @@ pub(super) fn common_user(pod: &Pod) -> Result<Option<u32>, VolumeError> {
     common.map(id).transpose()
 }
 
-/// Gives the files of a volume that outlives its pods to the pod's `fsGroup`, if it has one. With the policy `OnRootMismatch` a volume
-/// whose root directory has the group and mode already is left as it is.
+/// Changes the group of a persistent volume's files to the pod's `fsGroup`, if it has one. With the policy `OnRootMismatch`, a volume whose
+/// root directory already has the group and mode is skipped.
 pub(super) async fn give_to_group(pod: &Pod, dir: &Path) -> Result<(), VolumeError> {
     let Some(group) = fs_group(pod)? else {
         return Ok(());
@@ -53,7 +53,7 @@ pub(super) async fn give_to_group(pod: &Pod, dir: &Path) -> Result<(), VolumeErr
     changed.map_err(file_error("change the group of", dir))
 }
 
-/// Running pods can change the volume meanwhile: no link is followed, and no path leads out of the volume.
+/// Changes the group recursively. Running pods can modify the volume meanwhile, so no symlink is followed and no path leaves the volume.
 fn change_group(root: &Path, group: Gid, is_root_enough: bool) -> io::Result<()> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = rustix::fs::openat(CWD, root, flags, Mode::empty())?;
@@ -90,7 +90,7 @@ fn change_group(root: &Path, group: Gid, is_root_enough: bool) -> io::Result<()>
             }
         }
     }
-    // The root directory comes last: a change that was interrupted is then done again.
+    // The root directory is changed last, so that an interrupted change is repeated.
     change_file(&root, group).map(drop)
 }
 
@@ -109,7 +109,7 @@ fn change_file(file: &OwnedFd, group: Gid) -> io::Result<FileType> {
     if found.st_gid == group.as_raw() && found.st_mode & added == added {
         return Ok(kind);
     }
-    // The change of the group has removed such bits as setgid. fchmod does not work on files that are open by path only.
+    // Changing the group has cleared bits such as setgid. `fchmod` does not work on `O_PATH` descriptors, so the path in `/proc` is used.
     let path = format!("/proc/self/fd/{}", file.as_raw_fd());
     rustix::fs::chmod(path, Mode::from_raw_mode(found.st_mode | added))?;
     Ok(kind)

@@ -1,4 +1,5 @@
-//! `configMap`, `secret`, `downwardAPI` and `projected`: files created from API objects, replaced as a whole when these change.
+//! `configMap`, `secret`, `downwardAPI` and `projected` volumes: writes files from API objects, and replaces them atomically when the
+//! objects change.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ const TOKEN_EXPIRATION_SECONDS_DEFAULT: i64 = 3600;
 pub struct ProjectedVolume {
     projections: Vec<VolumeProjection>,
     mode: u32,
-    /// Secrets are never written to a disk.
+    /// Whether the volume is a tmpfs. Secrets are never written to disk.
     in_memory: bool,
 }
 
@@ -183,7 +184,7 @@ impl ProjectedPlugin {
 struct KeySelection<'a> {
     kind: &'static str,
     name: &'a str,
-    /// All keys if empty.
+    /// The selected keys; empty means all.
     items: &'a [KeyToPath],
     optional: bool,
     mode: u32,

@@ -1,4 +1,4 @@
-//! [`SizeLimits`]: the project quotas of the directories of local volumes.
+//! [`SizeLimits`]: limits the size of local volumes by setting project quotas on their directories.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -42,8 +42,8 @@ impl SizeLimits {
         }
     }
 
-    /// Gives an empty directory a project that no other one has, without a limit. Files that it had already would stay outside of the
-    /// project, and could not be renamed any more.
+    /// Assigns an unused project ID, without a limit, to an empty directory. Existing files would stay outside of the project, and could no
+    /// longer be renamed.
     pub(crate) fn assign_project(&self, dir: &Path) -> Result<(), VolumeError> {
         let _choosing = self.choosing.lock();
         let parent = dir.parent().unwrap_or(dir);

@@ -34,7 +34,7 @@ pub fn bind(
         )));
     }
     if mounts.below(target)?.iter().any(|m| m == target) {
-        // Mounted for an earlier container; the volume's files may have been replaced since.
+        // An earlier container's mount is replaced, because the volume's files may have been replaced since.
         mounts.unmount(target)?;
     }
     let root = open(CWD, base).map_err(file_error("open", base))?;
@@ -62,7 +62,7 @@ pub fn bind(
     if !is_dir && !target.exists() {
         fs::write(target, []).map_err(file_error("create", target))?;
     }
-    // The open file, not its path: the path may lead elsewhere by now.
+    // Mounts the open file descriptor rather than the path, which may lead elsewhere by now.
     mounts.bind(
         Path::new(&format!("/proc/self/fd/{}", fd.as_raw_fd())),
         target,

@@ -1,3 +1,5 @@
+//! Tests of setting up and tearing down a pod's volumes, with a fake API server, fake mounts and a temporary directory.
+
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::sync::mpsc;
 use std::time::Duration;
@@ -43,7 +45,7 @@ fn volumes_of(api: &FakeApi, root: &Path, mounts: Arc<dyn Mounts>) -> Volumes {
     Volumes::new(&config, mounts, runtime, client, recorder)
 }
 
-/// Sets up all volumes of a pod. An error has the text of its event.
+/// Sets up all volumes of a pod. An error is returned as the text of its event.
 async fn set_up(v: &Volumes, pod: &Pod, objects: &ConfigObjects) -> Result<VolumePaths, String> {
     let inputs = VolumeInputs {
         objects,
@@ -98,7 +100,7 @@ async fn volumes_are_completed_after_a_missing_secret_and_after_a_reboot() {
     }
 }
 
-/// Its list of mounts blocks until a task of the async runtime has run.
+/// Fake mounts whose listing blocks until a task on the async runtime has run.
 struct SlowMounts(parking_lot::Mutex<mpsc::Receiver<()>>);
 
 impl Mounts for SlowMounts {

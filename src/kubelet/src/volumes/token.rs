@@ -12,23 +12,23 @@ use tokio::time::Instant;
 
 use crate::pod::Pod;
 
-/// The longest time after which a token is renewed, however long it is valid.
+/// The maximum time until a token is renewed, regardless of its lifetime.
 const RENEW_AFTER_MAX: Duration = Duration::from_secs(24 * 3600);
-/// The part of its validity after which a token is renewed.
+/// The percentage of its lifetime after which a token is renewed.
 const RENEW_AFTER_PERCENT: u64 = 80;
-/// At this number of cached tokens those due for renewal are dropped.
+/// When the cache holds this many tokens, the tokens that are due for renewal are dropped.
 const CACHED_MAX: usize = 4096;
 
 /// Pod uid, audience, expiration in seconds.
 type TokenKey = (String, Option<String>, i64);
 
-/// A token as drivers of CSI volumes get it.
+/// A token in the form that CSI drivers receive.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ServiceAccountToken {
     /// The token.
     pub token: String,
-    /// When it expires.
+    /// The token's expiration time.
     pub expiration_timestamp: String,
 }
 
@@ -171,7 +171,7 @@ mod tests {
 
     use super::*;
 
-    /// Issues a new token at each call, unless it is down.
+    /// A fake API server that issues a new token at each call, unless it is down.
     #[derive(Default)]
     struct TokenApi {
         given: AtomicU32,

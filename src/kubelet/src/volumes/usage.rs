@@ -1,4 +1,4 @@
-//! The usage of the volumes of claims, in the metrics of upstream's kubelet (`kubelet_volume_stats_*`).
+//! Periodically measures the usage of the volumes of PersistentVolumeClaims, for upstream's `kubelet_volume_stats_*` metrics.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
@@ -24,14 +24,14 @@ pub(super) struct ClaimLabels {
     pub(super) persistentvolumeclaim: String,
 }
 
-/// A volume that a pod uses by a claim.
+/// A volume that a pod uses through a claim.
 #[derive(Clone)]
 pub(super) struct UsedClaim {
     pub(super) labels: ClaimLabels,
     pub(super) path: PathBuf,
-    /// Set if a driver knows the usage.
+    /// Set if a CSI driver reports the usage.
     pub(super) csi: Option<CsiVolume>,
-    /// The capacity of a volume that is a directory among others.
+    /// The capacity, for a volume that is a directory on a shared file system.
     pub(super) size_bytes: Option<u64>,
 }
 
@@ -100,7 +100,7 @@ async fn usage(csi: &CsiPlugin, claim: &UsedClaim) -> Result<Option<VolumeUsage>
         .map_err(super::file_error("read the usage of", &claim.path))
 }
 
-/// Without a quota the kernel knows only the usage of the whole disk, and the files of a directory with a capacity are counted.
+/// Measures a directory. Without a quota the kernel reports only the whole disk, so a directory with a capacity is walked instead.
 fn usage_of_directory(path: &Path, size_bytes: Option<u64>) -> std::io::Result<VolumeUsage> {
     let usage = usage_of_file_system(path)?;
     let Some((size_bytes, parent)) = size_bytes.zip(path.parent()) else {
@@ -174,7 +174,7 @@ impl UsageMetrics {
         UsageMetrics(METRICS.map(register).into())
     }
 
-    /// Shows the usage of these claims and of no others.
+    /// Replaces all metric series with the usage of these claims.
     fn set(&self, all: &[(ClaimLabels, VolumeUsage)]) {
         for (family, value) in &self.0 {
             family.clear();

@@ -1,4 +1,4 @@
-//! [`FakeDriver`]: a DRA driver in memory that can fail, and registers itself.
+//! [`FakeDriver`]: an in-memory DRA driver for tests. It serves on Unix sockets, registers itself, and can be made to fail.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -51,11 +51,11 @@ pub(super) const NAME: &str = "fake.example.com";
 
 #[derive(Default)]
 pub(super) struct State {
-    /// As in `prepare CLAIM`.
+    /// The received calls, as in `prepare CLAIM`.
     pub(super) calls: Vec<String>,
     /// The error of each claim in responses, or empty.
     pub(super) error: String,
-    /// What the kubelet has answered to the registration.
+    /// The registration status that the kubelet has sent.
     pub(super) registered: Option<registration::RegistrationStatus>,
 }
 
@@ -91,7 +91,7 @@ impl FakeDriver {
         driver
     }
 
-    /// The calls since the last time, in order.
+    /// Returns and clears the recorded calls, in order.
     pub(super) fn take_calls(&self) -> Vec<String> {
         std::mem::take(&mut self.state.lock().calls)
     }

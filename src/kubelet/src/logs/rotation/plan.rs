@@ -1,10 +1,10 @@
-//! Decides which log files are rotated and removed: a pure function.
+//! Decides which container log files are rotated and removed. No I/O.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Younger directories are kept: their pod may be about to start.
+/// The minimum age of an orphaned directory before it is removed: the pod of a younger directory may be about to start.
 const ORPHAN_AGE_MIN: Duration = Duration::from_secs(60);
 
 /// Sizes in bytes of the files of one container, by file name.
@@ -16,7 +16,7 @@ pub(super) struct PodLogDir {
     /// `<namespace>_<name>_<uid>`.
     pub(super) name: String,
     pub(super) age: Duration,
-    /// By container name.
+    /// The log files, by container name.
     pub(super) containers: BTreeMap<String, ContainerFiles>,
 }
 
@@ -28,7 +28,7 @@ pub(super) struct RuntimeContainer {
     pub(super) is_running: bool,
 }
 
-/// Containers by the name of their pod's log directory and their own.
+/// Containers, keyed by the name of the pod's log directory and the container name.
 pub(super) type RuntimeContainers = HashMap<(String, String), Vec<RuntimeContainer>>;
 
 /// A command of the plan. Paths are relative to the directory of all logs.
@@ -53,7 +53,7 @@ pub(super) struct LogLimits {
     pub(super) files_max: usize,
 }
 
-/// The attempt of a container whose log a file is, and whether it was rotated: `2.log`, `2.log.20261120-100000`.
+/// Parses a log file name (`2.log`, `2.log.20261120-100000`) into the container's attempt and whether the file is rotated.
 pub(super) fn parse_file_name(file: &str) -> Option<(u32, bool)> {
     let (attempt, rest) = file.split_once(".log")?;
     Some((attempt.parse().ok()?, rest.starts_with('.')))
@@ -71,7 +71,7 @@ pub(super) fn plan(
     let mut commands = Vec::new();
     for dir in dirs {
         let path = Path::new(&dir.name);
-        // Names without a uid are not from the kubelet.
+        // The kubelet did not create directories whose name has no UID.
         let Some((_, uid)) = dir.name.rsplit_once('_') else {
             continue;
         };
@@ -114,7 +114,7 @@ fn plan_container(
         };
         let container = known.iter().find(|k| k.attempt == attempt);
         if container.is_none() && newest.is_some_and(|n| n > attempt) {
-            // A newer container has replaced it.
+            // A newer container has replaced the container of this file.
             commands.push(LogCommand::Remove {
                 file: dir.join(file),
             });
@@ -129,7 +129,7 @@ fn plan_container(
         }
     }
     for (attempt, files) in rotated {
-        // The current file counts, and the one that is being rotated now.
+        // The limit includes the current file and the file that is being rotated now.
         let kept = limits
             .files_max
             .saturating_sub(1 + usize::from(rotating.contains(&attempt)));

@@ -1,4 +1,4 @@
-//! A clock that is set back.
+//! Tests that the pod planner does not wait for the old time after the system clock is set back.
 
 use super::*;
 

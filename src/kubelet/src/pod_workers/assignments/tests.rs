@@ -1,3 +1,5 @@
+//! Tests of pods that request devices, with a test kubelet, a fake runtime and a fake device plugin.
+
 use std::path::PathBuf;
 
 use kontiki_api::catalogue::known;
@@ -102,7 +104,7 @@ async fn a_plugin_that_hangs_or_fails_affects_only_its_pod() {
     k.put_pod("plain", json!({}), &json!({}));
     wait_until_running(&k, "plain").await;
     plugin.set_fault("Allocate", Some(Status::internal("broken")));
-    // It takes the device of the first pod too, whose call is given up.
+    // The second pod also gets the device of the first pod, whose call to the plugin is abandoned.
     k.api.remove(known::pods(), "default", "hangs");
     k.put_pod("fails", json!({}), &gpus(2));
     let cause = "due to rpc error: code = Internal desc = broken,";

@@ -1,4 +1,4 @@
-//! Prepares the ResourceClaims of a pod, and gives their devices to its containers.
+//! Prepares and unprepares the ResourceClaims of a pod through DRA drivers, and passes their CDI devices to its containers.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ const PREPARE_RETRY: RetryDelay = RetryDelay {
     initial: Duration::from_millis(500),
     max: Duration::from_secs(30),
 };
-/// The shortest time between two reactions to changes of the health of devices.
+/// The minimum interval between reactions to changes of device health.
 const HEALTH_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The first version of containerd that reads CDI devices from the configuration of a container.
 const CONTAINERD_WITH_CDI: [u64; 3] = [1, 7, 2];
@@ -40,8 +40,8 @@ impl PodWorkers {
         });
     }
 
-    /// Prepares the claims before each sandbox: what drivers have prepared may not outlast a reboot. Returns whether the sandbox
-    /// can be created.
+    /// Prepares the claims before each sandbox creation, because prepared devices may not survive a reboot. Returns whether the sandbox can
+    /// be created.
     pub(super) async fn prepare_claims(&self, state: &Mutex<PodState>, pod: &Pod) -> bool {
         if pod.spec.resource_claims.is_empty()
             && pod.status.extended_resource_claim_status.is_none()
@@ -75,7 +75,7 @@ impl PodWorkers {
         }
     }
 
-    /// The CDI devices of the claims that a container uses. A runtime without CDI would start the container without them.
+    /// Returns the CDI devices of the claims that a container uses. Fails if the runtime lacks CDI, because it would ignore the devices.
     pub(super) async fn claimed_devices(
         &self,
         pod: &Pod,

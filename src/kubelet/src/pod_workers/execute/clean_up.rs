@@ -1,4 +1,4 @@
-//! Removes what a terminated pod leaves: volumes, control group, logs and the pod object.
+//! Cleans up after a terminated pod: removes its volumes, cgroup and logs, and deletes the pod object.
 
 use kontiki_api::catalogue::known;
 use kontiki_base::chain;
@@ -37,7 +37,7 @@ impl PodWorkers {
         let mut dirs = Vec::new();
         if is_deleted {
             dirs.push(i.volumes.pod_dir(&m.uid));
-            // A pod of which only files were found has no name.
+            // A pod that is known only from its leftover files has no name.
             if !m.name.is_empty() {
                 let root = &i.config.pod_logs_dir;
                 dirs.push(logs::pod_log_dir(root, &m.namespace, &m.name, &m.uid));
@@ -73,7 +73,7 @@ impl PodWorkers {
                 tracing::warn!(pod, error, "cannot delete a terminated pod, it is retried");
                 TERMINATION_RETRY
             }
-            // It is deleted, or another pod has its name. Until the watch says so, there is nothing to do.
+            // The pod is deleted, or replaced by a pod of the same name. There is nothing to do until the watch reports that.
             _ => RetryDelay {
                 initial: TERMINATION_RETRY.max,
                 max: TERMINATION_RETRY.max,

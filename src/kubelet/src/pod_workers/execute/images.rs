@@ -1,4 +1,4 @@
-//! Pulls the images of containers and image volumes, and mounts the latter.
+//! Pulls the images of containers and image volumes through CRI, and mounts the image volumes.
 
 use std::collections::BTreeSet;
 
@@ -20,9 +20,9 @@ use crate::registry_credentials;
 
 /// The images that a container needs.
 pub(super) struct ContainerImages {
-    /// Its own.
+    /// The container's own image.
     pub(super) own: cri::Image,
-    /// The images of its volumes, by volume name.
+    /// The images of the container's image volumes, by volume name.
     pub(super) of_volumes: Vec<(String, cri::Image)>,
 }
 
@@ -70,7 +70,7 @@ impl PodWorkers {
         Ok(())
     }
 
-    /// Finds an image in the runtime, or pulls it. Events are about the container or pod that needs it.
+    /// Finds an image in the runtime, or pulls it. Events are recorded for the container or pod that needs the image.
     async fn ensure_image(
         &self,
         pod: &Pod,
@@ -108,7 +108,7 @@ impl PodWorkers {
             let id = found.as_ref().map(|f| &f.id);
             id.is_some_and(|id| i.pulled_images.allows(id, named, credentials))
         };
-        // No Secret has to be read for an image that is for all pods, as most are.
+        // Most images are available to all pods, in which case no Secret has to be read.
         let needs_credentials = match &found {
             Some(_) => !is_allowed(&[]),
             None => policy != PullPolicy::Never,
@@ -128,7 +128,7 @@ impl PodWorkers {
             return Ok(found);
         }
         if policy == PullPolicy::Never {
-            // The same for an image that the pod may not use: its presence is not revealed.
+            // An image that the pod may not use gets the same message, so that its presence is not revealed.
             let message =
                 format!("Container image \"{image}\" is not present with pull policy of Never");
             let reason = "ErrImageNeverPull";
@@ -256,9 +256,9 @@ impl PodWorkers {
 
 /// Why an image was not pulled.
 struct PullError {
-    /// The errors of all attempts, as clients in Go print them.
+    /// The errors of all attempts, formatted as by Go's gRPC client.
     text: String,
-    /// The runtime's own message for the last one.
+    /// The runtime's own message for the last attempt.
     message: String,
 }
 

@@ -1,7 +1,7 @@
-//! Changes the resources of a running pod.
+//! Resizes a running pod in place.
 //!
-//! The limits of the pod's control group are raised to hold both the old and the new resources of its containers, then the
-//! containers are changed, then the final limits are set. So no container ever has higher limits than its pod.
+//! First the limits of the pod's cgroup are raised to hold both the old and the new resources, then the containers are updated, then the
+//! final limits are set. This way no container ever has higher limits than its pod.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -30,7 +30,7 @@ impl PodWorkers {
     pub(super) async fn resize(&self, state: &Mutex<PodState>, pod: &Arc<Pod>) {
         let result = self.try_resize(state, pod).await;
         let uid = &pod.metadata.uid;
-        // Also after a failure: some containers can have been resized.
+        // The allocation is saved even after a failure, because some containers may have been resized.
         self.0.allocations.save(uid, &self.0.volumes.pod_dir(uid));
         let now = self.0.clock.now();
         let mut s = state.lock();
@@ -167,7 +167,7 @@ impl PodWorkers {
         let stats = response.map_err(|e| format!("cannot read the memory usage: {}", chain(&e)))?;
         let memory = stats.stats.into_iter().find_map(|s| s.memory);
         let used = memory.and_then(|m| m.usage_bytes.or(m.working_set_bytes));
-        // A container that has exited meanwhile uses none.
+        // A container that has exited in the meantime uses no memory.
         Ok(used.map_or(0, |u| i64::try_from(u.value).unwrap_or(i64::MAX)))
     }
 }

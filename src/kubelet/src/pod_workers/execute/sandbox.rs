@@ -1,4 +1,4 @@
-//! Creates, stops and removes the sandboxes of a pod.
+//! Creates, stops and removes the sandboxes of a pod through CRI.
 
 use std::fs;
 use std::time::Duration;
@@ -17,7 +17,7 @@ const SANDBOX_RETRY: RetryDelay = RetryDelay {
     initial: Duration::from_millis(500),
     max: Duration::from_secs(60),
 };
-/// The limit of Linux.
+/// Linux's limit on the length of a host name.
 const HOSTNAME_BYTES_MAX: usize = 64;
 
 impl PodWorkers {
@@ -89,7 +89,7 @@ impl PodWorkers {
         self.finish_pod_step(state, &result, TERMINATION_RETRY);
     }
 
-    /// Releases the network of a sandbox that another one has replaced: a broken sandbox can still have its address.
+    /// Releases the network of a replaced sandbox: a broken sandbox can still hold its address.
     pub(super) async fn release_sandbox(&self, state: &Mutex<PodState>, pod: &Pod, id: String) {
         let request = cri::StopPodSandboxRequest {
             pod_sandbox_id: id.clone(),

@@ -1,4 +1,4 @@
-//! Sets up what a pod needs before its sandbox: control group, directories and volumes.
+//! Creates a pod's cgroup, directories and volumes before its sandbox, and refreshes the volumes.
 
 use std::fs;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ const SET_UP_RETRY: RetryDelay = RetryDelay {
     initial: Duration::from_millis(500),
     max: Duration::from_secs(122),
 };
-/// The oldest ConfigMaps and Secrets that new volumes are created from.
+/// The maximum age of the cached ConfigMaps and Secrets that new volumes are created from.
 const CONFIG_AGE_MAX: Duration = Duration::from_secs(1);
 const CPU_SHARES_BEST_EFFORT: u64 = 2;
 
@@ -109,7 +109,7 @@ impl PodWorkers {
         Ok(())
     }
 
-    /// Updates the volumes that show API objects, unless the pod terminates meanwhile.
+    /// Updates the volumes that project API objects. The update is cancelled if the pod terminates.
     pub(super) async fn refresh_volumes(&self, state: &Mutex<PodState>, pod: &Pod) {
         let terminating = {
             let mut s = state.lock();

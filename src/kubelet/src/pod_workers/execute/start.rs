@@ -1,4 +1,4 @@
-//! Starts a container: images, environment, mounts, creation, start, postStart hook.
+//! Starts a container: pulls its images, builds its environment and mounts, creates and starts it through CRI, and runs its postStart hook.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -31,7 +31,7 @@ const PULL_RETRY: RetryDelay = RetryDelay {
     initial: Duration::from_secs(10),
     max: Duration::from_secs(300),
 };
-/// For images that are not pulled: the user can load them at any time.
+/// The retry delays for images that are never pulled, which the user can load at any time.
 const IMAGE_RETRY: RetryDelay = RetryDelay {
     initial: Duration::from_secs(10),
     max: Duration::from_secs(10),
@@ -40,16 +40,16 @@ const START_RETRY: RetryDelay = RetryDelay {
     initial: Duration::from_secs(1),
     max: Duration::from_secs(30),
 };
-/// The oldest ConfigMaps and Secrets that a container is created from.
+/// The maximum age of the cached ConfigMaps and Secrets that a container is created from.
 pub(super) const CONFIG_AGE_MAX: Duration = Duration::from_secs(1);
 const POST_START_HOOK_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Why a container was not started.
 pub(super) struct StartError {
-    /// The reason of its waiting state.
+    /// The reason in the container's waiting state.
     reason: &'static str,
     message: String,
-    /// The image, if there is none to start the container from.
+    /// The image name, if the start failed because the image is unavailable.
     image: Option<String>,
 }
 
@@ -91,10 +91,10 @@ impl PodWorkers {
         let images = tokio::select! {
             biased;
             () = terminating.cancelled() => return,
-            // Boxed, because it is large.
+            // The future is boxed because it is large.
             images = Box::pin(self.pull_images(pod, c)) => images,
         };
-        // Not cancelled from here on: the runtime would keep a half-created container.
+        // The start is not cancelled from here on, because the runtime would keep a half-created container.
         let result = match images {
             Ok(images) => {
                 self.create_and_start(state, pod, c, attempt, sandbox_id, images)
@@ -195,7 +195,7 @@ impl PodWorkers {
         let about = || events::container(pod, &c.name);
         let message = format!("Created container: {}", c.name);
         i.recorder.normal(about(), "Created", message);
-        // Before the start and the postStart hook: a container that fails in one of them has crashed too.
+        // The crash is recorded before the start and the postStart hook, because a failure in either counts as a crash too.
         if let Some(finished_at) = crashed_at {
             let mut s = state.lock();
             let failures = s.containers.entry(c.name.clone()).or_default();
@@ -228,8 +228,8 @@ impl PodWorkers {
         Err(StartError::new("PostStartHookError", message))
     }
 
-    /// Waits until the containers of the pod may use its network. Static pods do not wait for the API, which has the policies: these hold for
-    /// them as soon as their mirror pods show their addresses.
+    /// Waits until the containers of the pod may use its network. Static pods do not wait, because NetworkPolicies come from the API
+    /// server; the policies apply to them as soon as their mirror pods report their addresses.
     async fn admit_to_network(&self, state: &Mutex<PodState>, pod: &Pod) -> Result<(), StartError> {
         let admission = self.0.config.network_admission.as_ref();
         let Some(admission) = admission.filter(|_| !pod.spec.host_network && !pod.is_static) else {
@@ -327,7 +327,7 @@ impl PodWorkers {
         }
     }
 
-    /// Writes the pod's `/etc/hosts`, again for each container: the pod's address can have changed.
+    /// Writes the pod's `/etc/hosts`. This is repeated for each container, because the pod's address can have changed.
     fn write_hosts_file(&self, pod: &Pod, ips: &[String]) -> Result<PathBuf, StartError> {
         let i = &self.0;
         let node_hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
@@ -342,7 +342,7 @@ impl PodWorkers {
         }
     }
 
-    /// The environment variables of Services: those of the pod's namespace, and always `default/kubernetes`.
+    /// Returns the environment variables for the Services in the pod's namespace, and always for `default/kubernetes`.
     fn service_env(&self, pod: &Pod) -> BTreeMap<String, String> {
         let i = &self.0;
         let ns = &pod.metadata.namespace;

@@ -1,4 +1,4 @@
-//! Stops a container: preStop hook, SIGTERM, SIGKILL.
+//! Stops a container: runs its preStop hook, then has the runtime send SIGTERM and SIGKILL.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use crate::pod_state::PodState;
 use crate::pod_workers::PodWorkers;
 use crate::probe::ProbeTarget;
 
-/// The delay before a container is planned to be stopped again after a failure.
+/// The delay before a failed stop is retried.
 const STOP_RETRY_DELAY: Duration = Duration::from_millis(500);
-/// What is left for SIGTERM even if the hook has taken the whole grace period.
+/// The minimum time between SIGTERM and SIGKILL, even if the hook has used the whole grace period.
 const SIGTERM_GRACE_SECONDS_MIN: i64 = 2;
 
 impl PodWorkers {

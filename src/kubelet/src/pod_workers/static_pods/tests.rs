@@ -1,3 +1,5 @@
+//! Tests of static pods and their mirror pods, with a test kubelet and a temporary manifest directory.
+
 use std::fs;
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use serde_json::{Value, json};
 use crate::pod::MIRROR_ANNOTATION;
 use crate::testing::kubelet::TestKubelet;
 
-/// A kubelet with a directory of manifests. Manifests are moved there, as a user should do it.
+/// A kubelet with a manifest directory. Manifests are renamed into it, so that they appear atomically.
 struct StaticPodTest {
     dir: tempfile::TempDir,
     k: TestKubelet,
@@ -25,7 +27,7 @@ impl StaticPodTest {
         StaticPodTest { dir, k }
     }
 
-    /// Waits until the images of the containers in the runtime, the oldest first, are these.
+    /// Waits until the runtime's containers, oldest first, have the expected images.
     async fn wait_for_images(&self, expected: &[&str]) {
         let images = || -> Vec<String> {
             let configs = self.k.runtime.configs().into_iter();
@@ -73,7 +75,7 @@ async fn static_pods_run_without_the_pods_of_the_api() {
 async fn a_mirror_pod_follows_its_static_pod() {
     let api = FakeApi::default();
     api.put(known::nodes(), json!({"metadata": {"name": "node1"}}));
-    // Left by a manifest that was removed while no kubelet ran.
+    // A mirror pod whose manifest was removed while the kubelet was down.
     let annotations = json!({MIRROR_ANNOTATION: "old"});
     let old = json!({"name": "old-node1", "namespace": "default", "annotations": annotations});
     api.put(
@@ -93,7 +95,7 @@ async fn a_mirror_pod_follows_its_static_pod() {
     let first = mirror().expect("there");
     assert_eq!(first["metadata"]["ownerReferences"][0]["kind"], "Node");
 
-    // A user deletes the mirror pod. The container does not notice.
+    // Deleting the mirror pod does not affect the container.
     let client = &t.k.workers.0.client;
     client
         .delete(

@@ -1,3 +1,5 @@
+//! Tests of the kubelet server's authentication, authorization and review cache, with a fake API server and a fake clock.
+
 use async_trait::async_trait;
 use bytes::Bytes;
 use http::HeaderValue;
@@ -74,7 +76,7 @@ impl Fixture {
         Fixture { api, clock, access }
     }
 
-    /// The status code of the refusal, or 200.
+    /// Checks a GET request. Returns the status code of the refusal, or 200.
     async fn get(&self, peer: &Peer, token: &str, path: &str) -> u16 {
         let mut headers = HeaderMap::new();
         let value = HeaderValue::from_str(&format!("Bearer {token}")).expect("a header");

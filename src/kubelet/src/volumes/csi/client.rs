@@ -1,4 +1,4 @@
-//! [`Driver`]: calls of the node service of a CSI driver.
+//! [`Driver`]: the gRPC client of a CSI driver's node service.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,9 +10,9 @@ use crate::plugin_watcher::{call_with_timeout, connect};
 use v1::node_client::NodeClient;
 use v1::node_service_capability::{Rpc, Type, rpc};
 
-/// The time for one call (upstream's `csiTimeout`).
+/// The timeout of one call (upstream's `csiTimeout`).
 const CALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// The time for calls that only read.
+/// The timeout of read-only calls.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A failed call to a CSI driver.
@@ -24,7 +24,7 @@ pub enum DriverError {
     /// The driver returned an error, did not respond in time, or is not reachable.
     #[error("rpc error: code = {code:?} desc = {message}")]
     Failed {
-        /// The code.
+        /// The gRPC status code.
         code: Code,
         /// The driver's message.
         message: String,
@@ -57,7 +57,7 @@ impl From<Status> for DriverError {
     }
 }
 
-/// What a driver's node service can do.
+/// The capabilities of a driver's node service.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Capabilities(Vec<rpc::Type>);
 
@@ -93,23 +93,23 @@ impl Driver {
     calls! {
         /// Mounts a volume for all pods of the node.
         node_stage_volume(NodeStageVolumeRequest) -> NodeStageVolumeResponse within CALL_TIMEOUT;
-        /// Reverses that.
+        /// Undoes `NodeStageVolume`.
         node_unstage_volume(NodeUnstageVolumeRequest) -> NodeUnstageVolumeResponse within CALL_TIMEOUT;
         /// Mounts a volume for one pod.
         node_publish_volume(NodePublishVolumeRequest) -> NodePublishVolumeResponse within CALL_TIMEOUT;
-        /// Reverses that.
+        /// Undoes `NodePublishVolume`.
         node_unpublish_volume(NodeUnpublishVolumeRequest) -> NodeUnpublishVolumeResponse within CALL_TIMEOUT;
         /// Grows the file system of a volume.
         node_expand_volume(NodeExpandVolumeRequest) -> NodeExpandVolumeResponse within CALL_TIMEOUT;
         /// The usage of a volume.
         node_get_volume_stats(NodeGetVolumeStatsRequest) -> NodeGetVolumeStatsResponse within READ_TIMEOUT;
-        /// The driver's name and topology of this node.
+        /// Returns the driver's ID and topology for this node.
         node_get_info(NodeGetInfoRequest) -> NodeGetInfoResponse within READ_TIMEOUT;
-        /// What the driver implements.
+        /// Returns the capabilities of the node service.
         node_get_capabilities(NodeGetCapabilitiesRequest) -> NodeGetCapabilitiesResponse within READ_TIMEOUT;
     }
 
-    /// What the driver implements.
+    /// Returns the capabilities of the node service.
     ///
     /// # Errors
     /// The call fails or times out.

@@ -1,4 +1,4 @@
-//! [`DriverOptions`]: what the CSIDriver object of a driver says about its volumes.
+//! [`DriverOptions`]: reads the options for a driver's volumes from its CSIDriver object.
 
 use kontiki_api::catalogue;
 use kontiki_api::meta::null_is_default;
@@ -39,7 +39,7 @@ pub(super) struct TokenRequest {
 }
 
 impl Default for DriverOptions {
-    /// The defaults of the API, which hold for drivers without an object.
+    /// Returns the API defaults, which apply to drivers without a CSIDriver object.
     fn default() -> Self {
         DriverOptions {
             attach_required: true,
@@ -54,7 +54,7 @@ impl Default for DriverOptions {
 }
 
 impl CsiPlugin {
-    /// Reads the options of a volume's driver, and checks that it has volumes of this kind.
+    /// Reads the options of a volume's driver, and checks that the driver supports the volume's lifecycle mode.
     pub(super) async fn options(&self, v: &CsiVolume) -> Result<DriverOptions, VolumeError> {
         let driver = &v.source.driver;
         let drivers = catalogue::by_name("storage.k8s.io", "v1", "csidrivers")
@@ -87,7 +87,7 @@ impl CsiPlugin {
 }
 
 impl DriverOptions {
-    /// Whether the kubelet gives the files of a volume to the pod's group.
+    /// Whether the kubelet changes the ownership of a volume's files to the pod's `fsGroup`.
     pub(super) fn sets_group(&self, v: &CsiVolume) -> bool {
         if v.read_only || v.is_block {
             return false;

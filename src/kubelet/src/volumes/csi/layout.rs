@@ -38,7 +38,7 @@ pub(super) struct VolumeData {
     pub(super) attachment: String,
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) volume_lifecycle_mode: String,
-    /// `true` once the driver was asked to publish the volume.
+    /// `true` once the driver has been called to publish the volume.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) published: String,
 }
@@ -48,7 +48,7 @@ impl VolumeData {
     pub(super) fn read(dir: &Path) -> Result<Option<VolumeData>, VolumeError> {
         let path = dir.join(DATA_FILE);
         match fs::read(&path) {
-            // A file that was cut off by a power failure was never followed by a call to the driver.
+            // A file truncated by a power failure is treated as missing, because the driver is called only after a complete write.
             Ok(text) => Ok(serde_json::from_slice(&text).ok()),
             Err(e) if e.kind() == ErrorKind::NotFound => Ok(None),
             Err(e) => Err(file_error("read", &path)(e)),
@@ -101,21 +101,21 @@ fn absent_is_fine(result: io::Result<()>) -> io::Result<()> {
     })
 }
 
-/// Where a volume is staged for the node.
+/// The paths at which a volume is staged for the node.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct StagedPaths {
-    /// The directory of its [`VolumeData`].
+    /// The directory of the volume's [`VolumeData`].
     pub(super) data_dir: PathBuf,
-    /// The path that the driver mounts it on.
+    /// The path on which the driver stages the volume.
     pub(super) staging: PathBuf,
 }
 
-/// Where a volume is published to a pod.
+/// The paths at which a volume is published to a pod.
 #[derive(Clone, Debug)]
 pub(super) struct PublishedPaths {
-    /// The directory of its [`VolumeData`].
+    /// The directory of the volume's [`VolumeData`].
     pub(super) data_dir: PathBuf,
-    /// The path that the driver mounts it on.
+    /// The path on which the driver publishes the volume.
     pub(super) target: PathBuf,
 }
 
@@ -191,7 +191,7 @@ impl Layout {
             [false, true].into_iter().any(|is_block| {
                 self.names(uid, is_block).iter().any(|name| {
                     let dir = self.published(uid, name, is_block).data_dir;
-                    // Data that cannot be read may be of this volume.
+                    // Unreadable data counts as a use, because it may belong to this volume.
                     VolumeData::read(&dir)
                         .map_or(true, |d| d.is_some_and(|d| d.is_same_volume(staged)))
                 })

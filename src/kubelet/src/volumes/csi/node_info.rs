@@ -1,4 +1,4 @@
-//! What the API knows of the drivers of this node: its CSINode, and an annotation and labels of its Node.
+//! Publishes this node's CSI drivers in the API: writes the CSINode, and an annotation and labels of the Node.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::CsiPlugin;
 use super::v1::NodeGetInfoResponse;
 
-/// The annotation of a Node with the ids that drivers know it by.
+/// The Node annotation with each driver's ID for the node.
 const NODE_IDS: &str = "csi.volume.kubernetes.io/nodeid";
 
 #[derive(Default, Deserialize)]
@@ -33,7 +33,7 @@ impl CsiPlugin {
         Ok(node.await?.metadata)
     }
 
-    /// Creates the CSINode of this node, unless there is one. Returns it.
+    /// Returns the CSINode of this node, creating it if necessary.
     pub(super) async fn ensure_csi_node(&self) -> Result<Value, CallError> {
         let (r, name) = (csi_nodes(), &self.node_name);
         let node = self.node().await?;
@@ -43,7 +43,7 @@ impl CsiPlugin {
                 if owners.iter().any(|o| text(o, &["uid"]) == node.uid) {
                     return Ok(found);
                 }
-                // It is of an earlier node of this name.
+                // The CSINode belongs to an earlier Node of the same name.
                 let uid = text(&found, &["metadata", "uid"]);
                 let options = DeleteOptions::of_uid(uid);
                 self.client.delete(r, "", name, &options).await?;
@@ -60,7 +60,7 @@ impl CsiPlugin {
         self.client.create(r, "", &object).await
     }
 
-    /// Makes a driver known to the scheduler and to the driver's controllers.
+    /// Publishes a driver's node information for the scheduler and the driver's controllers.
     pub(super) async fn install_driver(
         &self,
         driver: &str,
@@ -92,7 +92,7 @@ impl CsiPlugin {
         self.set_driver(driver, Some(entry)).await
     }
 
-    /// Reverses [`CsiPlugin::install_driver`], but for the labels, which volumes may refer to.
+    /// Undoes [`CsiPlugin::install_driver`], except for the labels, which volumes may refer to.
     pub(super) async fn uninstall_driver(&self, driver: &str) -> Result<(), CallError> {
         self.set_driver(driver, None).await?;
         let node = self.node().await?;

@@ -1,5 +1,5 @@
-//! The steps that a volume needs for each pod: its driver publishes it below the pod's directory, grows its file system, reports its usage,
-//! and reverses the first when the pod has ended.
+//! The per-pod steps of a CSI volume: calls its driver to publish it below the pod's directory, to expand its file system, to report its
+//! usage, and to unpublish it when the pod has terminated.
 
 use std::collections::HashMap;
 use std::fs;
@@ -22,7 +22,7 @@ use crate::pod::Pod;
 use crate::pod::volume::{CsiSource, SecretReference};
 use crate::volumes::{VolumeContext, VolumeError, file_error, ownership};
 
-/// The validity of tokens for drivers that do not choose one.
+/// The lifetime of tokens for drivers that do not specify one.
 const TOKEN_SECONDS_DEFAULT: i64 = 3600;
 
 /// The usage of a volume.
@@ -70,7 +70,7 @@ impl CsiPlugin {
             }
             Ok(paths.target)
         };
-        // A driver that hangs must not delay the end of the pod. What it has done until then is reversed.
+        // A driver that hangs must not delay the pod's termination. Steps that it has completed are undone later.
         tokio::select! {
             biased;
             () = c.terminating.cancelled() => Err(VolumeError::Invalid("the pod is terminated".into())),
@@ -78,7 +78,7 @@ impl CsiPlugin {
         }
     }
 
-    /// The path by which the lock of a volume is found. All pods of the node share that of a PersistentVolume.
+    /// Returns the path that keys a volume's lock. All pods on the node share the lock of a PersistentVolume.
     fn lock_path(&self, v: &CsiVolume, paths: &PublishedPaths) -> PathBuf {
         if v.is_ephemeral {
             paths.target.clone()
@@ -234,7 +234,7 @@ impl CsiPlugin {
         Ok(decoded.collect())
     }
 
-    /// Calls the driver of a published volume again if it asked for that, to update files such as tokens.
+    /// Publishes a volume again if its driver sets `requiresRepublish`, to update files such as tokens.
     pub(in crate::volumes) async fn refresh(
         &self,
         c: &VolumeContext<'_>,
@@ -283,7 +283,7 @@ impl CsiPlugin {
         Ok(true)
     }
 
-    /// The usage of a published volume, if its driver knows it.
+    /// Returns the usage of a published volume, if its driver reports it.
     pub(in crate::volumes) async fn usage(
         &self,
         v: &CsiVolume,
@@ -317,7 +317,7 @@ impl CsiPlugin {
         Ok(Some(usage))
     }
 
-    /// Has the volumes of a pod unpublished. The pod object may be gone.
+    /// Unpublishes the volumes of a pod. The pod object may no longer exist.
     pub(in crate::volumes) async fn tear_down(&self, pod_uid: &str) -> Result<(), VolumeError> {
         for is_block in [false, true] {
             for name in self.layout.names(pod_uid, is_block) {
@@ -358,7 +358,7 @@ impl CsiPlugin {
             driver.node_unpublish_volume(request).await?;
             self.republished.lock().remove(&paths.target);
         }
-        // The driver should have done both.
+        // The driver should already have unmounted and removed the target.
         self.mounts.unmount(&paths.target)?;
         remove_target(&paths.target)?;
         if is_block && let Some(parent) = paths.target.parent() {

@@ -13,7 +13,7 @@ use super::client::{Driver, DriverError};
 use super::{CsiPlugin, v1};
 use crate::plugin_watcher::{Plugin, PluginHandler, RegistrationError};
 
-/// The time until the CSINode is created again if the Node does not exist.
+/// The retry delay for creating the CSINode while the Node does not exist.
 const NODE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A driver and the socket that registered it.
@@ -37,7 +37,7 @@ impl Drivers {
         found.ok_or_else(|| DriverError::NotRegistered(name.to_owned()))
     }
 
-    /// Forgets the driver that this socket has registered. Returns its name.
+    /// Removes the driver that registered through this socket. Returns its name.
     fn remove(&self, registration_socket: &Path) -> Option<String> {
         let mut all = self.0.lock();
         let found = all
@@ -49,7 +49,7 @@ impl Drivers {
     }
 }
 
-/// Brings the objects of the node up to date, once.
+/// Updates the CSINode and the Node's `volumesInUse` once after startup.
 #[async_trait]
 impl Reconciler<()> for CsiPlugin {
     fn name(&self) -> &'static str {
@@ -58,11 +58,11 @@ impl Reconciler<()> for CsiPlugin {
 
     async fn reconcile(&self, (): &()) -> Result<Action, CallError> {
         match self.ensure_csi_node().await {
-            // The kubelet registers the node at the same time.
+            // The kubelet creates the Node concurrently, so it may not exist yet.
             Err(e) if e.is_not_found() => return Ok(Action::RequeueAfter(NODE_RETRY_DELAY)),
             ensured => ensured?,
         };
-        // An earlier kubelet may have ended before it could.
+        // The kubelet may have stopped before it could report the last change.
         self.report_in_use().await?;
         Ok(Action::AwaitChange)
     }

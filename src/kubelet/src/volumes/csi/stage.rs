@@ -1,5 +1,5 @@
-//! The steps that a volume needs once for the node: the kubelet reports it as in use, waits until the control plane has attached it, and
-//! has the driver stage it. When no pod uses it any more, the driver unstages it, and it is no longer reported.
+//! The per-node steps of a CSI volume: the kubelet reports it in the Node's `volumesInUse`, waits until the control plane has attached it,
+//! and calls the driver to stage it. When no pod uses the volume any more, it is unstaged and removed from the list.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fs;
@@ -27,7 +27,7 @@ use super::volume::CsiVolume;
 use super::{CsiPlugin, v1};
 use crate::volumes::{VolumeError, file_error};
 
-/// How long a pod waits for a volume to be attached until an event says so. Then it goes on waiting.
+/// How long a pod waits for a volume to be attached before an event is recorded. The wait then continues.
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(60);
 const ATTACH_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const ATTACH_POLL_INTERVAL_MAX: Duration = Duration::from_secs(2);
@@ -60,7 +60,8 @@ fn volume_attachments() -> &'static Resource {
 }
 
 impl CsiPlugin {
-    /// Attaches and stages a volume, unless that is done. Returns what the attacher has published for the driver. The caller holds the volume's lock.
+    /// Waits for a volume's attachment and stages it, unless it is staged. Returns the publish context from the attacher. The caller holds
+    /// the volume's lock.
     pub(super) async fn stage(
         &self,
         v: &CsiVolume,
@@ -81,7 +82,7 @@ impl CsiPlugin {
         }
         let mut publish_context = HashMap::new();
         if options.attach_required {
-            // Otherwise the control plane could detach the volume while it is mounted.
+            // The volume is reported first, or the control plane could detach it while it is mounted.
             let reported = self.report_in_use().await;
             reported.map_err(|e| VolumeError::Api("the status of the node", e))?;
             let attached = self.wait_for_attachment(v).await;
@@ -161,7 +162,7 @@ impl CsiPlugin {
         }
     }
 
-    /// Whether the status of the node has the volume as attached.
+    /// Whether the Node's status lists the volume as attached.
     async fn is_listed_as_attached(&self, v: &CsiVolume) -> bool {
         let data = VolumeData {
             volume_handle: v.source.volume_handle.clone(),
@@ -232,7 +233,7 @@ fn remove_staged(paths: &StagedPaths) -> Result<(), VolumeError> {
     Ok(())
 }
 
-/// Removes a path that a driver has mounted something on: an empty directory or a file. It fails while something is mounted.
+/// Removes a driver's mount target, which is an empty directory or a file. Fails while it is still a mount point.
 pub(super) fn remove_target(path: &Path) -> Result<(), VolumeError> {
     let removed = match fs::symlink_metadata(path) {
         Ok(found) if found.is_dir() => fs::remove_dir(path),

@@ -16,7 +16,7 @@ pub(in crate::volumes) struct CsiVolume {
     pub(in crate::volumes) access_modes: Vec<String>,
     pub(in crate::volumes) mount_options: Vec<String>,
     pub(in crate::volumes) read_only: bool,
-    /// Whether the volume is inline in a pod, and has its lifetime.
+    /// Whether the volume is inline in a pod, and shares the pod's lifetime.
     pub(in crate::volumes) is_ephemeral: bool,
     /// Whether containers see a block device instead of a file system.
     pub(in crate::volumes) is_block: bool,
@@ -28,7 +28,7 @@ pub(super) fn sha256(text: &str) -> String {
 }
 
 impl CsiVolume {
-    /// A volume that is inline in a pod. Its handle is derived from both.
+    /// Creates an inline volume. Its handle is derived from the pod UID and the volume name.
     pub(in crate::volumes) fn inline(pod_uid: &str, name: &str, source: &CsiSource) -> CsiVolume {
         let mut source = source.clone();
         source.volume_handle = format!("csi-{}", sha256(&format!("{pod_uid}{name}")));
@@ -41,7 +41,7 @@ impl CsiVolume {
         }
     }
 
-    /// The name of its VolumeAttachment for a node.
+    /// The name of the volume's VolumeAttachment for a node.
     pub(super) fn attachment_name(&self, node: &str) -> String {
         let CsiSource {
             driver,
@@ -51,7 +51,7 @@ impl CsiVolume {
         format!("csi-{}", sha256(&format!("{volume_handle}{driver}{node}")))
     }
 
-    /// How the volume is used, in the terms of CSI. `group` is for drivers that set the group of files themselves.
+    /// Returns the CSI `VolumeCapability`. `group` is for drivers that set the group of files themselves.
     pub(super) fn capability(
         &self,
         has_multi_writer: bool,

@@ -1,4 +1,4 @@
-//! Sessions with iSCSI targets, by the host's `iscsiadm`.
+//! Logs in to and out of iSCSI targets by running the host's `iscsiadm`.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -34,10 +34,10 @@ pub(super) struct Disk {
 }
 
 impl Disk {
-    /// The disk of a volume.
+    /// Returns the disk of a volume.
     ///
     /// # Errors
-    /// Its names cannot be part of a path.
+    /// The portal or the target's names are not valid in a path.
     pub(super) fn new(s: &IscsiSource) -> Result<Disk, VolumeError> {
         let names = [&s.target_portal, &s.iqn, &s.iscsi_interface];
         if let Some(name) = names.into_iter().find(|n| n.contains('/')) {
@@ -65,7 +65,7 @@ impl Disk {
         })
     }
 
-    /// The name of its directory below that of the plugin, as upstream's kubelet has it.
+    /// The name of the disk's directory below the plugin's directory, as in upstream's kubelet.
     pub(super) fn dir_name(&self) -> PathBuf {
         let interface = format!("iface-{}", self.interface);
         Path::new(&interface).join(format!("{}-{}-lun-{}", self.portal, self.iqn, self.lun))
@@ -83,7 +83,7 @@ impl Disk {
         ))
     }
 
-    /// Logs in to the target, unless the disk is there, and returns the disk's device. `secret` has the credentials for CHAP.
+    /// Logs in to the target unless the device exists, and returns the device's path. `secret` has the CHAP credentials.
     pub(super) async fn attach(
         &self,
         tools: &dyn HostTools,
@@ -171,7 +171,7 @@ impl Disk {
         Ok(device)
     }
 
-    /// Logs out of the target. A session that has ended is no error.
+    /// Logs out of the target. A session that has already ended is not an error.
     pub(super) async fn detach(&self, tools: &dyn HostTools) -> Result<(), VolumeError> {
         let node = [
             "-m",

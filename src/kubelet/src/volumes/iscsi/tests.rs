@@ -1,3 +1,5 @@
+//! Tests of attaching, formatting and detaching iSCSI disks, with fake host tools and fake mounts in a temporary directory.
+
 use async_trait::async_trait;
 use kontiki_base::CancellationToken;
 use kontiki_host::command::{CommandError, Program};
@@ -9,7 +11,7 @@ use crate::config_cache::ConfigObjects;
 use crate::downward_api::DownwardContext;
 use crate::pod::Pod;
 
-/// A host whose disk appears with the login, and mounts in memory.
+/// A fake host whose disk appears at login, and whose mounts are kept in memory.
 struct FakeHost {
     device: PathBuf,
     mounts: FakeMounts,

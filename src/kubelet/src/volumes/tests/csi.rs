@@ -1,4 +1,4 @@
-//! Tests of CSI volumes with a driver that misbehaves.
+//! Tests of CSI volumes, with a fake API server and a fake driver whose calls can fail or hang.
 
 use kontiki_api::{Resource, catalogue};
 use tonic::Status;
@@ -20,7 +20,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    /// A node with a registered driver whose volumes are not attached.
+    /// Starts a node with a registered driver whose volumes need no attachment.
     async fn start() -> Fixture {
         let api = FakeApi::default();
         api.put(known::nodes(), json!({"metadata": {"name": "node1"}}));
@@ -96,7 +96,7 @@ async fn a_volume_is_attached_staged_and_published_and_all_of_it_reversed() {
     f.api.put(drivers, driver);
     let pod = &f.claim("u1");
     let attach = async {
-        // As the control plane does it once the node says that it uses the volume.
+        // The test attaches the volume as the control plane does, once the node reports it as in use.
         let in_use = json!([format!("kubernetes.io/csi/{NAME}^h")]);
         f.api
             .wait_for(known::nodes(), "use the volume", |n| {
@@ -173,7 +173,7 @@ async fn a_driver_that_hangs_delays_neither_other_volumes_nor_the_end_of_its_pod
     f.driver.set_fault("stage", None);
     f.driver.take_calls();
     f.tear_down(&stuck).await.expect("torn down");
-    // The driver may have staged the volume, but it was not asked to publish it.
+    // The driver may have staged the volume, but it was not called to publish it.
     until("it is unstaged", || f.driver.has_call("unstage")).await;
     assert_eq!(f.driver.take_calls(), ["unstage h"]);
     f.tasks.stop().await;

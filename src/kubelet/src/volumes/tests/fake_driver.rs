@@ -1,4 +1,4 @@
-//! [`FakeDriver`]: a CSI driver in memory that can misbehave, with the sidecar that registers it.
+//! [`FakeDriver`]: an in-memory CSI driver for tests, with the sidecar that registers it. Its calls can be made to fail or hang.
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -32,12 +32,12 @@ use servers::csi::node_server::{Node, NodeServer};
 
 pub(super) const NAME: &str = "fake.csi.example.com";
 
-/// What a call does instead of its job.
+/// A fault that is injected into a call.
 #[derive(Clone, Debug)]
 pub(super) enum Fault {
-    /// It never returns.
+    /// The call never returns.
     Hang,
-    /// It fails.
+    /// The call fails with this status.
     Fail(Status),
 }
 
@@ -46,11 +46,11 @@ struct State {
     calls: Vec<String>,
     faults: HashMap<&'static str, Fault>,
     published: Option<v1::NodePublishVolumeRequest>,
-    /// What the kubelet has answered to the registration.
+    /// The registration status that the kubelet has sent.
     registered: Option<registration::RegistrationStatus>,
 }
 
-/// The driver. Clones are the same one.
+/// The fake driver. Clones share its state.
 #[derive(Clone)]
 pub(super) struct FakeDriver {
     /// The kubelet's directory, which the driver knows as `/var/lib/kubelet`.
@@ -76,7 +76,7 @@ impl FakeDriver {
         driver
     }
 
-    /// Makes a call misbehave, or behave again.
+    /// Injects a fault into a call, or clears it with `None`.
     pub(super) fn set_fault(&self, call: &'static str, fault: Option<Fault>) {
         let mut s = self.state.lock();
         match fault {
@@ -85,7 +85,7 @@ impl FakeDriver {
         };
     }
 
-    /// The calls that change something since the last time, in order.
+    /// Returns and clears the recorded mutating calls, in order.
     pub(super) fn take_calls(&self) -> Vec<String> {
         std::mem::take(&mut self.state.lock().calls)
     }
@@ -116,7 +116,7 @@ impl FakeDriver {
         }
     }
 
-    /// The path of the test for one that the driver was given.
+    /// Translates a path from a request to the path in the test's directory.
     fn path(&self, of_driver: &str) -> PathBuf {
         let path = Path::new(of_driver).strip_prefix("/var/lib/kubelet");
         self.root
