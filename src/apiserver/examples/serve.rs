@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use kontiki_apiserver::{AdmissionConfiguration, ApiServer, Config};
+use kontiki_apiserver::{AdmissionConfiguration, ApiServer, Config, TokenIssuer};
 use kontiki_base::{Metrics, Tasks};
 use kontiki_pki::tls::ReloadableCertificate;
 use kontiki_pki::{Pki, Profile};
@@ -39,7 +39,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         client_ca_pem: pki.ca().cert_pem().to_owned(),
         service_account_key_pem: pki.service_account_key_pem().to_owned(),
         service_account_keys: None,
-        service_account_issuer: "https://kubernetes.default.svc.cluster.local".into(),
+        service_account_issuer: TokenIssuer::new("https://kubernetes.default.svc.cluster.local"),
         authentication_config: None,
         kubelet: None,
         front_proxy: ReloadableCertificate::default(),

@@ -27,8 +27,8 @@ struct ReloadLabels {
 /// The authenticators that the file configures.
 pub(crate) struct AuthenticationFile {
     pub(crate) path: PathBuf,
-    /// The issuer of the cluster's own tokens, which the file cannot configure.
-    pub(crate) own_issuer: String,
+    /// The issuer URLs of the cluster's own tokens, which the file cannot configure.
+    pub(crate) own_issuers: Vec<String>,
     pub(crate) jwt: Arc<JwtAuthenticator>,
     pub(crate) requests: Arc<RequestAuthenticator>,
 }
@@ -55,7 +55,7 @@ impl AuthenticationFile {
     }
 
     fn apply(&self, text: &str) -> Result<(), String> {
-        let configuration = AuthenticationConfiguration::parse(text, &self.own_issuer);
+        let configuration = AuthenticationConfiguration::parse(text, &self.own_issuers);
         let configuration = configuration.map_err(|e| e.to_string())?;
         self.requests
             .set_anonymous_access(configuration.anonymous.clone());

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use kontiki_auth::serviceaccount::TokenIssuer;
 use kontiki_base::DualStack;
 use kontiki_pki::tls::ReloadableCertificate;
 
@@ -24,12 +25,12 @@ pub struct Config {
     pub serving: ReloadableCertificate,
     /// The CA whose client certificates are accepted.
     pub client_ca_pem: String,
-    /// The key that signs the tokens of service accounts (PKCS #8, ECDSA P-256).
+    /// The key that signs the tokens of service accounts (PKCS #8; ECDSA P-256 or RSA).
     pub service_account_key_pem: String,
     /// The keys that have replaced it; `None` if it cannot be replaced.
     pub service_account_keys: Option<Arc<ServiceAccountKeys>>,
-    /// The `iss` of these tokens.
-    pub service_account_issuer: String,
+    /// The issuer of these tokens.
+    pub service_account_issuer: TokenIssuer,
     /// The file with token issuers and rules for anonymous requests (`AuthenticationConfiguration`).
     pub authentication_config: Option<PathBuf>,
     /// The credentials for kubelets. Without them logs and exec are refused.

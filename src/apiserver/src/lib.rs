@@ -69,4 +69,5 @@ pub use admission::{AdmissionConfiguration, AdmissionConfigurationError};
 pub use audit::{AuditConfig, AuditLogConfig, AuditPolicy, AuditPolicyError};
 pub use config::{Config, KubeletAccess};
 pub use engine::fence::Leader;
+pub use kontiki_auth::serviceaccount::TokenIssuer;
 pub use start::{ApiServer, Running, StartError};

@@ -12,7 +12,9 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use jiff::Timestamp;
 use kontiki_api::{ApiError, Reason};
-use kontiki_auth::serviceaccount::{KeyStatus, NewerKey, SIGNING_DELAY, ServiceAccountTokens};
+use kontiki_auth::serviceaccount::{
+    KeyStatus, NewerKey, SIGNING_DELAY, ServiceAccountTokens, SignatureAlgorithm,
+};
 use kontiki_base::{Backoff, Clock, Tasks};
 use kontiki_pki::EncryptionKey;
 use kontiki_raft::{
@@ -27,6 +29,8 @@ use crate::store_error::unavailable;
 
 /// The version of [`KeysRecord`].
 const VERSION: u32 = 1;
+/// The value with which a master registers. Versions that read only ECDSA keys register with `1`.
+const READS_RSA_KEYS: &[u8] = b"2";
 /// What the keys are encrypted for in the store.
 const PURPOSE: &[u8] = b"service account key";
 /// The keys that a cluster can have. None is removed, as Secrets can have tokens of each.
@@ -126,10 +130,11 @@ impl ServiceAccountKeys {
     /// Registers that this master reads the keys. Earlier versions do not.
     async fn register(&self) -> Result<(), StoreError> {
         let key = master_key(self.config.member);
-        if self.store.get(&key, None)?.is_some() {
+        let registered = self.store.get(&key, None)?;
+        if registered.is_some_and(|kv| kv.value == READS_RSA_KEYS) {
             return Ok(());
         }
-        let (value, ttl) = (Bytes::from(VERSION.to_string()), None);
+        let (value, ttl) = (Bytes::from_static(READS_RSA_KEYS), None);
         let ops = vec![Op::Put { key, value, ttl }];
         let preconditions = Vec::new();
         self.store.txn(Txn { preconditions, ops }).await.map(drop)
@@ -146,15 +151,22 @@ impl ServiceAccountKeys {
         Ok(followed.map_or_else(Vec::new, |(tokens, _)| tokens.keys()))
     }
 
-    /// Adds a key, which signs after [`SIGNING_DELAY`]. Tokens of earlier keys stay valid until they expire.
+    /// Whether the cluster has an RSA key, which earlier versions cannot read.
+    pub fn has_rsa_key(&self) -> bool {
+        let followed = self.followed.get();
+        followed.is_some_and(|(tokens, _)| tokens.uses(SignatureAlgorithm::Rs256))
+    }
+
+    /// Adds the operator's key (PKCS #8 in PEM), or else a generated ECDSA key. The key signs after [`SIGNING_DELAY`]. Tokens of earlier
+    /// keys stay valid until they expire.
     ///
     /// # Errors
-    /// A key that was added before does not sign yet, a master does not support several keys, or the store is unavailable.
-    pub async fn rotate(&self) -> Result<(), ApiError> {
+    /// The key is not usable, a generated key would replace an RSA key, a key that was added before does not sign yet, a master does
+    /// not support the key, or the store is unavailable.
+    pub async fn rotate(&self, key_pem: Option<&str>) -> Result<(), ApiError> {
         let unavailable = |e: StoreError| unavailable(&e);
         for _ in 0..TRIES_MAX {
             self.store.read_index().await.map_err(unavailable)?;
-            self.check_masters().await?;
             let key = Bytes::from_static(keys::SERVICE_ACCOUNT_KEYS);
             let stored = self.store.get(&key, None).map_err(unavailable)?;
             let revision = stored.as_ref().map_or(Revision::ZERO, |kv| kv.mod_revision);
@@ -167,7 +179,8 @@ impl ServiceAccountKeys {
             };
             let now = self.config.clock.now();
             check_newest(&record, now)?;
-            let new = NewerKey::generate(now)?;
+            let (new, algorithm) = self.new_key(key_pem, now)?;
+            self.check_masters(algorithm).await?;
             record.keys.push(self.encrypt(&new)?);
             let value = serde_json::to_vec(&record).map_err(ApiError::internal)?;
             let preconditions = vec![Precondition::ModRevision {
@@ -184,6 +197,31 @@ impl ServiceAccountKeys {
         Err(conflict("the keys have been changed at the same time"))
     }
 
+    /// The key that a rotation adds, and how it signs.
+    fn new_key(
+        &self,
+        key_pem: Option<&str>,
+        now: Timestamp,
+    ) -> Result<(NewerKey, SignatureAlgorithm), ApiError> {
+        let (tokens, _) = self.followed.get().ok_or_else(|| {
+            ApiError::new(Reason::ServiceUnavailable, "the keys are not known yet")
+        })?;
+        let newest = tokens.keys().last().map(|key| key.algorithm);
+        let key = match key_pem {
+            Some(pem) => NewerKey::from_pem(pem, now).map_err(|_| {
+                ApiError::bad_request("the file has no unencrypted private key in PEM")
+            })?,
+            None if newest == Some(SignatureAlgorithm::Rs256) => {
+                return Err(conflict(
+                    "tokens are signed with RS256, and a generated key would change that to ES256: pass the new key with --key",
+                ));
+            }
+            None => NewerKey::generate(now)?,
+        };
+        let algorithm = tokens.check_new_key(&key)?;
+        Ok((key, algorithm))
+    }
+
     fn encrypt(&self, key: &NewerKey) -> Result<StoredKey, ApiError> {
         let encrypted = self.masters_key.encrypt(PURPOSE, &key.pkcs8);
         Ok(StoredKey {
@@ -192,8 +230,8 @@ impl ServiceAccountKeys {
         })
     }
 
-    /// Whether all masters read the keys.
-    async fn check_masters(&self) -> Result<(), ApiError> {
+    /// Checks that all masters read a key with this algorithm.
+    async fn check_masters(&self, algorithm: SignatureAlgorithm) -> Result<(), ApiError> {
         let members = self.config.masters.last_contacts().await;
         let members = members.ok_or_else(|| {
             let why = "the members of the cluster are not known yet";
@@ -201,9 +239,12 @@ impl ServiceAccountKeys {
         })?;
         for member in members.into_keys() {
             let registered = self.store.get(&master_key(member), None);
-            if registered.map_err(|e| unavailable(&e))?.is_none() {
+            let reads_key = registered.map_err(|e| unavailable(&e))?.is_some_and(|kv| {
+                algorithm == SignatureAlgorithm::Es256 || kv.value == READS_RSA_KEYS
+            });
+            if !reads_key {
                 return Err(conflict(format!(
-                    "master {member:016x} has not registered that it supports several keys: it has just started, or runs an earlier \
+                    "master {member:016x} has not registered that it supports the new key: it has just started, or runs an earlier \
                      version that would refuse the new tokens"
                 )));
             }

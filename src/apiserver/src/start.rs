@@ -199,7 +199,7 @@ impl ApiServer {
         let tls_config = tls::server(&config.serving, &client_certificates)?;
         let tokens = Arc::new(ServiceAccountTokens::new(
             &config.service_account_key_pem,
-            &config.service_account_issuer,
+            config.service_account_issuer.clone(),
             engine.clone(),
             engine.clone(),
             clock.clone(),
@@ -223,7 +223,11 @@ impl ApiServer {
         if let Some(path) = config.authentication_config.clone() {
             let file = AuthenticationFile {
                 path: path.clone(),
-                own_issuer: config.service_account_issuer.clone(),
+                own_issuers: config
+                    .service_account_issuer
+                    .urls()
+                    .map(String::from)
+                    .collect(),
                 jwt,
                 requests: authenticator.clone(),
             };

@@ -58,7 +58,9 @@ use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use kontiki_api::catalogue::known;
 use kontiki_apiserver::endpoints::Endpoints;
-use kontiki_apiserver::{AdmissionConfiguration, ApiServer, Config, KubeletAccess, Running};
+use kontiki_apiserver::{
+    AdmissionConfiguration, ApiServer, Config, KubeletAccess, Running, TokenIssuer,
+};
 use kontiki_base::{Metrics, Tasks};
 use kontiki_pki::ca::FRONT_PROXY;
 use kontiki_pki::tls::ReloadableCertificate;
@@ -130,7 +132,7 @@ async fn start_configured(store: Arc<dyn Store>, change: impl FnOnce(&mut Config
         client_ca_pem: pki.ca().cert_pem().to_owned(),
         service_account_key_pem: pki.service_account_key_pem().to_owned(),
         service_account_keys: None,
-        service_account_issuer: "https://kubernetes.default.svc.cluster.local".into(),
+        service_account_issuer: TokenIssuer::new("https://kubernetes.default.svc.cluster.local"),
         authentication_config: None,
         kubelet: Some(KubeletAccess {
             certificate: ReloadableCertificate::new(&kubelet_client).expect("it is usable"),

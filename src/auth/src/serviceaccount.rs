@@ -17,13 +17,18 @@ use crate::authenticator::{TokenAuthenticator, unauthorized};
 use crate::expiring_cache::cache_key;
 
 mod claims;
+mod issuer;
+mod key_pair;
 mod legacy;
 mod signing_key;
 pub mod token_request;
 mod verified_tokens;
 
+pub use issuer::TokenIssuer;
+pub use key_pair::SignatureAlgorithm;
+use key_pair::SigningKey;
 pub use legacy::SecretPatcher;
-use signing_key::{KeyRing, SigningKey};
+use signing_key::KeyRing;
 pub use signing_key::{KeyStatus, NewerKey, SIGNING_DELAY};
 pub use token_request::IssuedToken;
 use verified_tokens::{Dependency, Revisions, VerifiedTokens};
@@ -74,7 +79,7 @@ fn user_info(
 pub struct ServiceAccountTokens {
     first_key_pem: String,
     keys: RwLock<KeyRing>,
-    issuer: String,
+    issuer: TokenIssuer,
     objects: Arc<dyn ConsistentReader>,
     secrets: Arc<dyn SecretPatcher>,
     clock: Arc<dyn Clock>,
@@ -82,13 +87,13 @@ pub struct ServiceAccountTokens {
 }
 
 impl ServiceAccountTokens {
-    /// Creates the issuer with the cluster's initial signing key (PKCS #8, ECDSA P-256).
+    /// Creates the issuer with the cluster's initial signing key (PKCS #8; ECDSA P-256 or RSA).
     ///
     /// # Errors
     /// The key is not usable.
     pub fn new(
         key_pem: &str,
-        issuer: &str,
+        issuer: TokenIssuer,
         objects: Arc<dyn ConsistentReader>,
         secrets: Arc<dyn SecretPatcher>,
         clock: Arc<dyn Clock>,
@@ -96,7 +101,7 @@ impl ServiceAccountTokens {
         Ok(ServiceAccountTokens {
             first_key_pem: key_pem.to_owned(),
             keys: RwLock::new(KeyRing::new(SigningKey::from_pem(key_pem)?)),
-            issuer: issuer.to_owned(),
+            issuer,
             objects,
             secrets,
             clock,
@@ -123,8 +128,26 @@ impl ServiceAccountTokens {
         self.keys.read().status(self.clock.now())
     }
 
-    /// The issuer (`iss`), which is also the default audience.
-    pub fn issuer(&self) -> &str {
+    /// Checks a key before it is added, and returns how it signs.
+    ///
+    /// # Errors
+    /// The key is not usable, or the cluster has had it before.
+    pub fn check_new_key(&self, key: &NewerKey) -> Result<SignatureAlgorithm, ApiError> {
+        let key = SigningKey::from_pkcs8(&key.pkcs8);
+        let key = key.map_err(|e| ApiError::bad_request(e.to_string()))?;
+        if self.keys.read().contains(&key) {
+            return Err(ApiError::bad_request("the cluster already has this key"));
+        }
+        Ok(key.algorithm())
+    }
+
+    /// Whether a key of the cluster, also one that has expired, signs with this algorithm.
+    pub fn uses(&self, algorithm: SignatureAlgorithm) -> bool {
+        self.keys.read().uses(algorithm)
+    }
+
+    /// The issuer.
+    pub fn issuer(&self) -> &TokenIssuer {
         &self.issuer
     }
 
@@ -166,7 +189,7 @@ impl ServiceAccountTokens {
     ) -> Result<(UserInfo, Vec<String>), String> {
         const INVALID: &str = "invalid bearer token";
         let claims = self.verify(token).ok_or(INVALID)?;
-        let own = [self.issuer()];
+        let own: Vec<&str> = self.issuer.urls().collect();
         let requested = if audiences.is_empty() {
             &own[..]
         } else {
@@ -189,7 +212,7 @@ impl ServiceAccountTokens {
     /// The requested audiences that the token is for. Tokens without audiences are for this API.
     fn matching_audiences(&self, claims: &Value, requested: &[&str]) -> Vec<String> {
         let has = |audience: &str| match claims.get("aud") {
-            None => audience == self.issuer,
+            None => self.issuer.accepts(audience),
             Some(_) => object::list(claims, &["aud"])
                 .iter()
                 .any(|a| a.as_str() == Some(audience)),
@@ -228,10 +251,8 @@ impl TokenAuthenticator for ServiceAccountAuthenticator {
         let Some(claims) = tokens.verify(token) else {
             return Ok(None);
         };
-        if tokens
-            .matching_audiences(&claims, &[tokens.issuer()])
-            .is_empty()
-        {
+        let own: Vec<&str> = tokens.issuer.urls().collect();
+        if tokens.matching_audiences(&claims, &own).is_empty() {
             return Err(unauthorized());
         }
         let read_user = || {

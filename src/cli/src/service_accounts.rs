@@ -1,6 +1,7 @@
 //! `kontiki service-accounts`: the keys that sign the tokens of service accounts.
 
 use std::io::Write;
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -28,6 +29,8 @@ struct SigningKeys {
 #[serde(rename_all = "camelCase")]
 struct SigningKey {
     id: String,
+    /// Missing in answers of earlier versions, which only have ES256.
+    algorithm: Option<String>,
     signs: bool,
     /// Missing for the first key of the cluster.
     signs_from: Option<String>,
@@ -43,15 +46,28 @@ pub async fn status(client: &RestClient, json: bool, out: &mut dyn Write) -> Res
     endpoint::print(&read(client).await?, json, describe, out)
 }
 
-/// Adds a key, and waits until it signs. That happens also if this command is interrupted.
+/// Adds the key in `key_file` or else a generated key, and waits until it signs. That happens also if this command is interrupted.
 ///
 /// # Errors
-/// The server's: the newest key does not sign yet, or a master does not support several keys.
-pub async fn rotate_key(client: &RestClient, out: &mut dyn Write) -> Result<()> {
-    let path = format!("{PATH}/rotate-key");
+/// The file cannot be read, or the server refuses: the key is not usable, the newest key does not sign yet, or a master does not
+/// support the key.
+pub async fn rotate_key(
+    client: &RestClient,
+    key_file: Option<&Path>,
+    out: &mut dyn Write,
+) -> Result<()> {
+    let (path, key) = match key_file {
+        Some(file) => {
+            let key = std::fs::read(file);
+            let key = key.with_context(|| format!("cannot read {}", file.display()))?;
+            (format!("{PATH}/import-key"), Bytes::from(key))
+        }
+        None => (format!("{PATH}/rotate-key"), Bytes::new()),
+    };
     let failure =
         "the key is not replaced, or not for certain: see `kontiki service-accounts status`";
-    let body = endpoint::request(client, http::Method::POST, &path, failure).await?;
+    let answer = client.raw(http::Method::POST, &path, "", key).await;
+    let body = answer.context(failure)?.body;
     let response: SigningKeys = endpoint::parse(&body)?;
     let added = response.keys.last().context("there are no keys")?;
     let from = added.signs_from.as_deref().unwrap_or("now");
@@ -89,12 +105,19 @@ fn describe(status: &SigningKeys) -> String {
         let or = |time: &Option<String>, none: &str| time.clone().unwrap_or_else(|| none.into());
         [
             k.id.clone(),
+            or(&k.algorithm, "ES256"),
             or(&k.signs_from, "the beginning"),
             or(&k.valid_until, "they expire"),
             state.to_owned(),
         ]
     });
-    let titles = ["KEY", "SIGNS FROM", "TOKENS VALID UNTIL", "STATE"];
+    let titles = [
+        "KEY",
+        "ALGORITHM",
+        "SIGNS FROM",
+        "TOKENS VALID UNTIL",
+        "STATE",
+    ];
     crate::table(titles, rows)
 }
 
@@ -106,12 +129,12 @@ mod tests {
     fn the_status_shows_which_key_signs() {
         let status = endpoint::parse(
             br#"{"keys": [{"id": "a", "signs": true, "validUntil": "2027-01-02T03:05:05Z"},
-                          {"id": "b", "signs": false, "signsFrom": "2026-01-02T03:05:05Z"}]}"#,
+                          {"id": "b", "algorithm": "RS256", "signs": false, "signsFrom": "2026-01-02T03:05:05Z"}]}"#,
         );
         let want = "\
-KEY  SIGNS FROM            TOKENS VALID UNTIL    STATE
-a    the beginning         2027-01-02T03:05:05Z  signs new tokens
-b    2026-01-02T03:05:05Z  they expire           signs soon, when all masters have it
+KEY  ALGORITHM  SIGNS FROM            TOKENS VALID UNTIL    STATE
+a    ES256      the beginning         2027-01-02T03:05:05Z  signs new tokens
+b    RS256      2026-01-02T03:05:05Z  they expire           signs soon, when all masters have it
 ";
         assert_eq!(describe(&status.expect("a status")), want);
     }

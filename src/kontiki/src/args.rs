@@ -328,6 +328,9 @@ pub(crate) struct ServiceAccountsStatusArgs {
 pub(crate) struct ServiceAccountsRotateKeyArgs {
     #[command(flatten)]
     pub(crate) access: ClusterAccess,
+    /// Private key in PEM (PKCS #8): RSA for RS256, or ECDSA P-256 for ES256 [default: a generated ECDSA key]
+    #[arg(long, value_name = "FILE")]
+    pub(crate) key: Option<PathBuf>,
 }
 
 /// Options of `recover`.

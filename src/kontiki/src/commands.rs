@@ -265,7 +265,7 @@ async fn service_accounts(s: &args::ServiceAccountsCommand) -> Result<()> {
             service_accounts::status(&s.access.connect()?, s.output.is_some(), out).await
         }
         args::ServiceAccountsCommand::RotateKey(r) => {
-            service_accounts::rotate_key(&r.access.connect()?, out).await
+            service_accounts::rotate_key(&r.access.connect()?, r.key.as_deref(), out).await
         }
     }
 }

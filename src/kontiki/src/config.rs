@@ -5,6 +5,7 @@ mod audit;
 mod node_resources;
 mod parse;
 mod snapshots;
+mod token_issuer;
 mod topology;
 mod virtual_ip;
 
@@ -15,6 +16,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
 use kontiki_api::names;
+use kontiki_apiserver::TokenIssuer;
 use kontiki_base::{DualStack, IpFamily, ip};
 use kontiki_cli::duration;
 use kontiki_cli::token::Role;
@@ -76,6 +78,7 @@ pub(crate) struct Config {
     pub(crate) removes_api_virtual_ip: bool,
     pub(crate) tls_san: Vec<String>,
     pub(crate) authentication_config: Option<PathBuf>,
+    pub(crate) token_issuer: TokenIssuer,
     pub(crate) scheduler_config: Option<PathBuf>,
     pub(crate) service_cidr: DualStack<IpNet>,
     pub(crate) cluster_cidr: DualStack<IpNet>,
@@ -262,6 +265,11 @@ impl Config {
             removes_api_virtual_ip: o.api_virtual_ip.is_some_and(|ip| ip.is_unspecified()),
             tls_san: o.tls_san.unwrap_or_default(),
             authentication_config: o.authentication_config,
+            token_issuer: token_issuer::resolve(
+                o.service_account_issuer,
+                o.service_account_jwks_uri,
+                &cluster_domain,
+            )?,
             scheduler_config: o.scheduler_config,
             service_cidr,
             cluster_cidr,

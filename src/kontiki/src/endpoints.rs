@@ -139,6 +139,11 @@ impl ProgramEndpoints {
         {
             features.push(Feature::ServiceAccountKeys);
         }
+        if let Some(keys) = &self.service_account_keys
+            && keys.has_rsa_key()
+        {
+            features.push(Feature::RsaServiceAccountKeys);
+        }
         Ok(features)
     }
 

@@ -142,7 +142,7 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
         client_ca_pem: certificates.pki.ca().cert_pem().to_owned(),
         service_account_key_pem: certificates.pki.service_account_key_pem().to_owned(),
         service_account_keys: Some(service_account_keys),
-        service_account_issuer: format!("https://kubernetes.default.svc.{}", config.cluster_domain),
+        service_account_issuer: config.token_issuer.clone(),
         authentication_config: config.authentication_config.clone(),
         kubelet: Some(KubeletAccess {
             certificate: certificates.kubelet_client.clone(),

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use bytes::Bytes;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
-use kontiki_apiserver::{AdmissionConfiguration, ApiServer, Config, Leader, Running};
+use kontiki_apiserver::{AdmissionConfiguration, ApiServer, Config, Leader, Running, TokenIssuer};
 use kontiki_base::{Metrics, Tasks};
 use kontiki_client::RestClient;
 use kontiki_controllers::Controllers;
@@ -42,7 +42,7 @@ async fn start(store: &Arc<MemoryStore>, pki: &Pki) -> Master {
         client_ca_pem: pki.ca().cert_pem().to_owned(),
         service_account_key_pem: pki.service_account_key_pem().to_owned(),
         service_account_keys: None,
-        service_account_issuer: "https://kubernetes.default.svc.cluster.local".into(),
+        service_account_issuer: TokenIssuer::new("https://kubernetes.default.svc.cluster.local"),
         authentication_config: None,
         kubelet: None,
         front_proxy: ReloadableCertificate::default(),

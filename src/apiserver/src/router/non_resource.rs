@@ -1,5 +1,7 @@
 //! Paths that are no resource: health, metrics, OpenAPI, discovery, OpenID and the index of all paths.
 
+use std::collections::BTreeSet;
+
 use http::header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, ETAG, HeaderValue, VARY};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
@@ -181,12 +183,16 @@ impl Router {
     }
 
     fn openid_configuration(&self) -> Response<Body> {
+        let tokens = &self.dispatcher.tokens;
+        let own_jwks_uri = || format!("https://{}/openid/v1/jwks", self.address);
+        let keys = tokens.keys();
+        let algorithms: BTreeSet<&str> = keys.iter().map(|key| key.algorithm.name()).collect();
         let v = json!({
-            "issuer": self.dispatcher.tokens.issuer(),
-            "jwks_uri": format!("https://{}/openid/v1/jwks", self.address),
+            "issuer": tokens.issuer().url,
+            "jwks_uri": tokens.issuer().jwks_uri.clone().unwrap_or_else(own_jwks_uri),
             "response_types_supported": ["id_token"],
             "subject_types_supported": ["public"],
-            "id_token_signing_alg_values_supported": ["ES256"],
+            "id_token_signing_alg_values_supported": algorithms,
         });
         cached(respond::typed(
             StatusCode::OK,

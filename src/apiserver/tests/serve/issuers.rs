@@ -31,7 +31,10 @@ fn write(path: &Path, text: &str) {
 /// Starts the issuer, whose discovery document is public, and returns it with a token of one of its service accounts.
 async fn start_issuer() -> (Cluster, String) {
     let memory = Arc::new(kontiki_raft::memory());
-    let issuer = start_configured(memory, |c| c.service_account_issuer = OTHER.into()).await;
+    let issuer = start_configured(memory, |c| {
+        c.service_account_issuer = TokenIssuer::new(OTHER)
+    })
+    .await;
     let role = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "system:service-account-issuer-discovery"});
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
         "metadata": {"name": "public"}, "roleRef": role, "subjects": [{"kind": "Group", "name": "system:unauthenticated"}]});

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 
 use async_trait::async_trait;
 use kontiki_apiserver::masters::Members;
@@ -16,6 +16,8 @@ use super::*;
 
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 const SECRETS: &str = "/api/v1/namespaces/default/secrets";
+const RSA_KEY: &str = include_str!("tokens/test_only_rsa.key");
+const DISCOVERY: &str = "/.well-known/openid-configuration";
 
 impl Cluster {
     /// The status code of a list of pods with this token: 403 for a valid one, as its user has no rights.
@@ -23,6 +25,14 @@ impl Cluster {
         let pods = "/api/v1/pods";
         let answer = self.send_as(None, Some(token), Method::GET, pods, "");
         answer.await.status
+    }
+
+    /// A token of the account `robot`.
+    async fn robot_token(&self) -> String {
+        let path = format!("{ACCOUNTS}/robot/token");
+        let made = self.ask(Method::POST, &path, json!({})).await.json();
+        let token = made["status"]["token"].as_str().expect("a token");
+        token.to_owned()
     }
 
     async fn account(&self, name: &str) -> Value {
@@ -110,30 +120,22 @@ async fn a_new_key_signs_at_all_masters_and_earlier_tokens_stay_valid() {
     };
     let ((a, keys), (b, other_keys)) = (masters.start(1).await, masters.start(2).await);
     a.account("robot").await;
-    let token = async |c: &Cluster| {
-        let path = format!("{ACCOUNTS}/robot/token");
-        let made = c.ask(Method::POST, &path, json!({})).await.json();
-        made["status"]["token"]
-            .as_str()
-            .expect("a token")
-            .to_owned()
-    };
     let key_of = |token: &str| token.split('.').next().map(str::to_owned);
-    let old = token(&a).await;
+    let old = a.robot_token().await;
 
     let rotated = async {
         // Masters register in the background.
-        while let Err(e) = keys.rotate().await {
+        while let Err(e) = keys.rotate(None).await {
             assert!(e.to_string().contains("has not registered"), "{e}");
             tokio::task::yield_now().await;
         }
     };
     let rotated = tokio::time::timeout(DEADLINE, rotated).await;
     rotated.expect("both masters register");
-    let refused = other_keys.rotate().await.expect_err("the key is new");
+    let refused = other_keys.rotate(None).await.expect_err("the key is new");
     assert!(refused.to_string().contains("signs from"), "{refused}");
 
-    let new = token(&b).await;
+    let new = b.robot_token().await;
     assert_ne!(key_of(&old), key_of(&new));
     let (restarted, _) = masters.start(1).await;
     for c in [&a, &b, &restarted] {
@@ -143,6 +145,107 @@ async fn a_new_key_signs_at_all_masters_and_earlier_tokens_stay_valid() {
         assert_eq!(published["keys"].as_array().map(Vec::len), Some(2));
     }
     for c in [a, b, restarted] {
+        c.tasks.stop().await;
+    }
+}
+
+/// The header (0) or the claims (1) of a token.
+fn part(token: &str, index: usize) -> Value {
+    let encoded = token.split('.').nth(index).expect("a JWT");
+    serde_json::from_slice(&URL_SAFE_NO_PAD.decode(encoded).expect("base64")).expect("JSON")
+}
+
+#[tokio::test]
+async fn an_imported_rsa_key_signs_with_rs256_once_all_masters_read_it() {
+    let masters = Masters {
+        store: Arc::new(kontiki_raft::memory()),
+        keys: ClusterKeys::create().expect("keys"),
+        clock: FakeClock::at(jiff::Timestamp::now() - SIGNING_DELAY),
+    };
+    let refusal = async |keys: &ServiceAccountKeys, pem: Option<&str>| {
+        keys.rotate(pem).await.expect_err("refused").to_string()
+    };
+    let (a, keys) = masters.start(1).await;
+    a.account("robot").await;
+    let old = a.robot_token().await;
+    for (pem, why) in [
+        ("text", "no unencrypted private key"),
+        (
+            masters.keys.service_account_key_pem.as_str(),
+            "already has this",
+        ),
+        (RSA_KEY.replace("MIIE", "MIIF").as_str(), "neither an ECDSA"),
+        (RSA_KEY, "has not registered"),
+    ] {
+        let refusal = refusal(&keys, Some(pem)).await;
+        assert!(refusal.contains(why), "{why}: {refusal}");
+    }
+
+    let (b, _) = masters.start(2).await;
+    let rotated = async {
+        while let Err(e) = keys.rotate(Some(RSA_KEY)).await {
+            assert!(e.to_string().contains("has not registered"), "{e}");
+            tokio::task::yield_now().await;
+        }
+    };
+    let rotated = tokio::time::timeout(DEADLINE, rotated).await;
+    rotated.expect("both masters register");
+    assert!(keys.has_rsa_key());
+    let new = b.robot_token().await;
+    assert_eq!(part(&new, 0)["alg"], "RS256");
+    assert_eq!((a.code(&old).await, a.code(&new).await), (403, 403));
+    let (message, _) = new.rsplit_once('.').expect("a JWT");
+    let other_token = b.robot_token().await;
+    let (_, other_signature) = other_token.rsplit_once('.').expect("a JWT");
+    assert_eq!(a.code(&format!("{message}.{other_signature}")).await, 401);
+    let discovery = a.ask(Method::GET, DISCOVERY, Value::Null).await.json();
+    let algorithms = &discovery["id_token_signing_alg_values_supported"];
+    assert_eq!(*algorithms, json!(["ES256", "RS256"]));
+    let published = a.ask(Method::GET, "/openid/v1/jwks", Value::Null).await;
+    let published = &published.json()["keys"][1];
+    assert_eq!(published["kid"], part(&new, 0)["kid"]);
+    assert_eq!(published["e"], "AQAB");
+
+    masters.clock.advance(SIGNING_DELAY);
+    let refusal = refusal(&keys, None).await;
+    assert!(refusal.contains("change that to ES256"), "{refusal}");
+    for c in [a, b] {
+        c.tasks.stop().await;
+    }
+}
+
+#[tokio::test]
+async fn tokens_of_an_earlier_issuer_are_valid_while_its_url_is_listed() {
+    let store: Arc<dyn Store> = Arc::new(kontiki_raft::memory());
+    let start = async |url: &str, other_urls: &[&str]| {
+        let issuer = TokenIssuer {
+            url: url.into(),
+            other_urls: other_urls.iter().map(ToString::to_string).collect(),
+            jwks_uri: Some(format!("{url}/keys")),
+        };
+        let started = start_configured(store.clone(), |config| {
+            config.service_account_key_pem = RSA_KEY.into();
+            config.service_account_issuer = issuer;
+        });
+        started.await
+    };
+    let before = start("https://old", &[]).await;
+    let after = start("https://new", &["https://old"]).await;
+    before.account("robot").await;
+    let (old, new) = (before.robot_token().await, after.robot_token().await);
+    let claims = part(&new, 1);
+    assert_eq!(claims["iss"], "https://new");
+    assert_eq!(claims["aud"], json!(["https://new"]));
+    assert_eq!((after.code(&old).await, after.code(&new).await), (403, 403));
+    assert_eq!(before.code(&new).await, 401);
+    let reviews = "/apis/authentication.k8s.io/v1/tokenreviews";
+    let review = json!({"spec": {"token": old}});
+    let review = after.ask(Method::POST, reviews, review).await.json();
+    assert_eq!(review["status"]["audiences"], json!(["https://old"]));
+    let discovery = after.ask(Method::GET, DISCOVERY, Value::Null).await.json();
+    assert_eq!(discovery["issuer"], "https://new");
+    assert_eq!(discovery["jwks_uri"], "https://new/keys");
+    for c in [before, after] {
         c.tasks.stop().await;
     }
 }

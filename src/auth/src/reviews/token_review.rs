@@ -33,12 +33,13 @@ pub(super) async fn status(
         Err(error) => error,
     };
     // Tokens of other kinds, such as those of OIDC issuers, have no audience of their own: they are for this API server.
-    let api_audience = tokens.issuer();
-    if (audiences.is_empty() || audiences.contains(&api_audience))
+    let is_requested = |url: &&str| audiences.is_empty() || audiences.contains(url);
+    let api_audiences: Vec<&str> = tokens.issuer().urls().filter(is_requested).collect();
+    if !api_audiences.is_empty()
         && let Ok(user) = authenticator.authenticate_token(token).await
     {
         return Ok(
-            json!({"authenticated": true, "user": user.to_value(), "audiences": [api_audience]}),
+            json!({"authenticated": true, "user": user.to_value(), "audiences": api_audiences}),
         );
     }
     Ok(json!({"user": {}, "error": error}))

@@ -7,6 +7,7 @@ use kontiki_api::user::{CREDENTIAL_ID, UserInfo};
 use kontiki_api::{ObjectReader, object};
 use serde_json::Value;
 
+use super::TokenIssuer;
 use super::verified_tokens::Dependency;
 
 /// The claim with the service account and the bound objects.
@@ -17,10 +18,10 @@ const DELETED_SECONDS_MAX: i64 = 60;
 const CLOCK_SKEW_SECONDS_MAX: i64 = 60;
 
 /// Whether issuer and times of the claims are valid.
-pub(super) fn are_valid(claims: &Value, issuer: &str, now: Timestamp) -> bool {
+pub(super) fn are_valid(claims: &Value, issuer: &TokenIssuer, now: Timestamp) -> bool {
     let now = now.as_second();
     let seconds = |key| object::int(claims, &[key]);
-    object::text(claims, &["iss"]) == issuer
+    issuer.accepts(object::text(claims, &["iss"]))
         && seconds("exp").is_some_and(|t| t > now)
         && seconds("nbf").is_none_or(|t| t <= now + CLOCK_SKEW_SECONDS_MAX)
 }

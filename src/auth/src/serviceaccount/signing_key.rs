@@ -1,4 +1,4 @@
-//! Signatures of JWTs (ES256), and the keys of the cluster.
+//! The keys of the cluster that sign tokens, and their rotation.
 //!
 //! A new key verifies tokens at once and signs them a little later, when all masters have it. Old keys verify tokens until the last
 //! one that they signed has expired. Tokens in Secrets do not expire, and keep their keys: they count only while their Secret has them, so
@@ -6,89 +6,30 @@
 
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
 use jiff::Timestamp;
 use kontiki_api::ApiError;
 use ring::rand::SystemRandom;
-use ring::signature::{
-    ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair,
-    UnparsedPublicKey,
-};
-use serde_json::{Value, json};
-use sha2::{Digest, Sha256};
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
+use serde_json::Value;
 
+use super::key_pair::{SignatureAlgorithm, SigningKey};
 use super::{TOKEN_LIFE_MAX, legacy};
 use crate::jws::UnverifiedJwt;
 
 /// How long after its creation a key begins to sign.
 pub const SIGNING_DELAY: Duration = Duration::from_secs(60);
 
-/// A key that signs and verifies tokens.
-pub(super) struct SigningKey {
-    key: EcdsaKeyPair,
-    id: String,
-    random: SystemRandom,
-}
-
-impl SigningKey {
-    /// Reads a key (PKCS #8, ECDSA P-256).
-    pub(super) fn from_pem(pem: &str) -> Result<SigningKey, kontiki_pki::Error> {
-        SigningKey::from_pkcs8(kontiki_pki::tls::private_key(pem)?.secret_der())
-    }
-
-    /// Reads a key (PKCS #8, ECDSA P-256).
-    pub(super) fn from_pkcs8(key: &[u8]) -> Result<SigningKey, kontiki_pki::Error> {
-        let random = SystemRandom::new();
-        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, key, &random);
-        let key = key.map_err(|e| kontiki_pki::Error::Parse {
-            what: "service account key",
-            why: format!("it is not an ECDSA P-256 key in PKCS #8: {e}"),
-        })?;
-        let id = BASE64.encode(Sha256::digest(key.public_key().as_ref()));
-        Ok(SigningKey { key, id, random })
-    }
-
-    /// The public key as a JSON Web Key.
-    fn jwk(&self) -> Value {
-        let point = self.key.public_key().as_ref();
-        let (x, y) = point[1..].split_at(32);
-        json!({"use": "sig", "kty": "EC", "kid": self.id, "crv": "P-256", "alg": "ES256", "x": BASE64.encode(x), "y": BASE64.encode(y)})
-    }
-
-    fn sign(&self, claims: &Value) -> Result<String, ApiError> {
-        let header = json!({"alg": "ES256", "kid": self.id});
-        let message = format!(
-            "{}.{}",
-            BASE64.encode(header.to_string()),
-            BASE64.encode(claims.to_string())
-        );
-        let signature = self
-            .key
-            .sign(&self.random, message.as_bytes())
-            .map_err(|_| ApiError::internal("signing a token failed"))?;
-        Ok(format!("{message}.{}", BASE64.encode(signature)))
-    }
-
-    fn has_signed(&self, message: &str, signature: &[u8]) -> bool {
-        let public_key = self.key.public_key().as_ref();
-        UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, public_key)
-            .verify(message.as_bytes(), signature)
-            .is_ok()
-    }
-}
-
 /// A key that replaces earlier ones.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NewerKey {
-    /// The key (PKCS #8, ECDSA P-256).
+    /// The key (PKCS #8; ECDSA P-256 or RSA).
     pub pkcs8: Vec<u8>,
     /// When it was created.
     pub created: Timestamp,
 }
 
 impl NewerKey {
-    /// Generates a key.
+    /// Generates an ECDSA P-256 key.
     ///
     /// # Errors
     /// The system has no random numbers.
@@ -97,6 +38,15 @@ impl NewerKey {
         let key = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random);
         let key = key.map_err(|_| ApiError::internal("the system has no random numbers"))?;
         let pkcs8 = key.as_ref().to_vec();
+        Ok(NewerKey { pkcs8, created })
+    }
+
+    /// Reads a key that the operator has generated (PKCS #8 in PEM).
+    ///
+    /// # Errors
+    /// The text has no private key.
+    pub fn from_pem(pem: &str, created: Timestamp) -> Result<NewerKey, kontiki_pki::Error> {
+        let pkcs8 = kontiki_pki::tls::private_key(pem)?.secret_der().to_vec();
         Ok(NewerKey { pkcs8, created })
     }
 }
@@ -114,6 +64,8 @@ struct RingKey {
 pub struct KeyStatus {
     /// The `kid` of its tokens.
     pub id: String,
+    /// How it signs.
+    pub algorithm: SignatureAlgorithm,
     /// When it began to sign, or will begin; `None` for the first key of the cluster.
     pub signs_from: Option<Timestamp>,
     /// Whether it signs new tokens.
@@ -135,6 +87,16 @@ impl KeyRing {
     pub(super) fn add(&mut self, key: SigningKey, created: Timestamp) {
         let signs_from = created.saturating_add(SIGNING_DELAY).unwrap_or(created);
         self.0.push(RingKey { key, signs_from });
+    }
+
+    /// Whether the key is one of the cluster's, valid or not.
+    pub(super) fn contains(&self, key: &SigningKey) -> bool {
+        self.0.iter().any(|k| k.key.id() == key.id())
+    }
+
+    /// Whether one of the keys, valid or not, signs with this algorithm.
+    pub(super) fn uses(&self, algorithm: SignatureAlgorithm) -> bool {
+        self.0.iter().any(|k| k.key.algorithm() == algorithm)
     }
 
     /// When the tokens of the key at this index become invalid.
@@ -178,12 +140,14 @@ impl KeyRing {
     ) -> Option<Value> {
         let jwt = UnverifiedJwt::parse(token)?;
         // Claims are compared first, because that costs less than a signature.
-        if jwt.header("alg") != "ES256" || !is_own(&jwt.claims) {
+        if !is_own(&jwt.claims) {
             return None;
         }
         let (id, signature) = (jwt.header("kid"), jwt.signature()?);
+        let algorithm = jwt.header("alg");
         let has_signed = |k: &RingKey| {
-            (id.is_empty() || id == k.key.id) && k.key.has_signed(jwt.message, &signature)
+            (id.is_empty() || id == k.key.id())
+                && k.key.has_signed(algorithm, jwt.message, &signature)
         };
         let is_verified = if legacy::is_legacy(&jwt.claims) {
             self.0.iter().any(has_signed)
@@ -195,12 +159,13 @@ impl KeyRing {
 
     /// The keys, oldest first.
     pub(super) fn status(&self, now: Timestamp) -> Vec<KeyStatus> {
-        let signing = &self.signing(now).key.id;
+        let signing = self.signing(now).key.id();
         let keys = self.0.iter().enumerate();
         let status = keys.map(|(i, k)| KeyStatus {
-            id: k.key.id.clone(),
+            id: k.key.id().to_owned(),
+            algorithm: k.key.algorithm(),
             signs_from: (k.signs_from > Timestamp::MIN).then_some(k.signs_from),
-            signs: k.key.id == *signing,
+            signs: k.key.id() == signing,
             valid_until: self.valid_until(i),
         });
         status
@@ -211,6 +176,8 @@ impl KeyRing {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn key() -> SigningKey {

@@ -50,7 +50,7 @@ impl ServiceAccountTokens {
         let expiration_seconds = requested_seconds.min(LIFE_SECONDS_MAX);
         let mut audiences: Vec<Value> = object::list(request, &["spec", "audiences"]).to_vec();
         if audiences.is_empty() {
-            audiences.push(self.issuer.as_str().into());
+            audiences.push(self.issuer.url.as_str().into());
         }
         let now = self.clock.now();
         let issued_at = now.as_second();
@@ -63,7 +63,7 @@ impl ServiceAccountTokens {
             }
         }
         let claims = json!({
-            "aud": audiences, "exp": expires_at, "iat": issued_at, "iss": self.issuer, "jti": uuid::Uuid::new_v4().to_string(),
+            "aud": audiences, "exp": expires_at, "iat": issued_at, "iss": self.issuer.url, "jti": uuid::Uuid::new_v4().to_string(),
             PRIVATE_CLAIMS: private, "nbf": issued_at, "sub": super::username(namespace, name),
         });
         let expiration = Timestamp::from_second(expires_at).map_err(ApiError::internal)?;

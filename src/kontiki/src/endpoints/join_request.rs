@@ -43,12 +43,18 @@ pub(crate) enum Feature {
     EncryptedSecrets,
     /// Tokens of service accounts with another key than the first one of the cluster.
     ServiceAccountKeys,
+    /// Tokens of service accounts that an RSA key has signed.
+    RsaServiceAccountKeys,
 }
 
 impl Feature {
     /// The names of all features of this program.
     pub(crate) fn all() -> Vec<String> {
-        let all = [Feature::EncryptedSecrets, Feature::ServiceAccountKeys];
+        let all = [
+            Feature::EncryptedSecrets,
+            Feature::ServiceAccountKeys,
+            Feature::RsaServiceAccountKeys,
+        ];
         all.map(|f| f.name().to_owned()).into()
     }
 
@@ -56,6 +62,7 @@ impl Feature {
         match self {
             Feature::EncryptedSecrets => "encryptedSecrets",
             Feature::ServiceAccountKeys => "serviceAccountKeys",
+            Feature::RsaServiceAccountKeys => "rsaServiceAccountKeys",
         }
     }
 
@@ -63,6 +70,9 @@ impl Feature {
     fn needed_to(self) -> &'static str {
         match self {
             Feature::EncryptedSecrets => "read the encrypted Secrets of this cluster",
+            Feature::RsaServiceAccountKeys => {
+                "read the RSA key that signs the tokens of service accounts"
+            }
             Feature::ServiceAccountKeys => {
                 "verify the tokens of service accounts, whose key has been replaced"
             }

@@ -6,7 +6,8 @@ use kontiki_apiserver::endpoints::{EndpointAnswer, EndpointCall};
 use kontiki_apiserver::service_account_keys::ServiceAccountKeys;
 use serde_json::{Value, json};
 
-/// Answers `GET service-accounts` and `POST service-accounts/rotate-key` with the keys, oldest first.
+/// Answers `GET service-accounts`, `POST service-accounts/rotate-key` and `POST service-accounts/import-key` with the keys, oldest first.
+/// The body of the last is a key in PEM. It has a path of its own because earlier versions would ignore the body and generate a key.
 ///
 /// # Errors
 /// The request is refused, or the store is unavailable.
@@ -18,10 +19,18 @@ pub(super) async fn answer(
     match (call.method.as_str(), path) {
         ("GET", "service-accounts") => {}
         ("POST", "service-accounts/rotate-key") => {
-            keys.rotate().await?;
+            keys.rotate(None).await?;
             tracing::info!(by = call.user, "tokens of service accounts get a new key");
         }
-        (_, "service-accounts" | "service-accounts/rotate-key") => {
+        ("POST", "service-accounts/import-key") => {
+            keys.rotate(Some(&String::from_utf8_lossy(&call.body)))
+                .await?;
+            tracing::info!(
+                by = call.user,
+                "tokens of service accounts get an imported key"
+            );
+        }
+        (_, "service-accounts" | "service-accounts/rotate-key" | "service-accounts/import-key") => {
             return Err(ApiError::new(
                 Reason::MethodNotAllowed,
                 "the server does not allow this method on the requested resource",
@@ -35,6 +44,7 @@ pub(super) async fn answer(
     let keys = keys.status().await?.into_iter().map(|key| {
         json!({
             "id": key.id,
+            "algorithm": key.algorithm.name(),
             "signs": key.signs,
             "signsFrom": key.signs_from.map(time_text),
             "validUntil": key.valid_until.map(time_text),

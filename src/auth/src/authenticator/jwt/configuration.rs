@@ -54,13 +54,13 @@ pub struct AuthenticationConfiguration {
 }
 
 impl AuthenticationConfiguration {
-    /// Reads a configuration in YAML or JSON. `own_issuer` issues the tokens of service accounts and cannot be configured.
+    /// Reads a configuration in YAML or JSON. `own_issuers` are the URLs in tokens of service accounts, and cannot be configured.
     ///
     /// # Errors
     /// It is malformed, or a field has a wrong value.
     pub fn parse(
         text: &str,
-        own_issuer: &str,
+        own_issuers: &[String],
     ) -> Result<AuthenticationConfiguration, ConfigurationError> {
         let document: Document = serde_yaml_ng::from_str(text)?;
         let mut check = Check::default();
@@ -83,7 +83,7 @@ impl AuthenticationConfiguration {
             {
                 check.duplicate(&at.child("discoveryURL"), url);
             }
-            issuers.extend(check.issuer(&path, fields, own_issuer));
+            issuers.extend(check.issuer(&path, fields, own_issuers));
         }
         let anonymous = check.anonymous(document.anonymous);
         if !check.errors.is_empty() {
@@ -151,9 +151,9 @@ impl Check {
     }
 
     /// The issuer; `None` if it has errors.
-    fn issuer(&mut self, path: &Path, fields: JwtFields, own_issuer: &str) -> Option<Issuer> {
+    fn issuer(&mut self, path: &Path, fields: JwtFields, own_issuers: &[String]) -> Option<Issuer> {
         let errors_before = self.errors.len();
-        self.source(&path.child("issuer"), &fields.issuer, own_issuer);
+        self.source(&path.child("issuer"), &fields.issuer, own_issuers);
         let rules_path = path.child("claimValidationRules");
         let (required_claims, claim_rules) =
             self.claim_rules(&rules_path, fields.claim_validation_rules);
@@ -197,14 +197,14 @@ impl Check {
         })
     }
 
-    fn source(&mut self, path: &Path, issuer: &IssuerFields, own_issuer: &str) {
+    fn source(&mut self, path: &Path, issuer: &IssuerFields, own_issuers: &[String]) {
         let url_path = path.child("url");
         if issuer.url.is_empty() {
             self.required(&url_path, "");
         } else {
-            if issuer.url == own_issuer {
-                let detail =
-                    format!("URL must not overlap with disallowed issuers: [{own_issuer}]");
+            if own_issuers.contains(&issuer.url) {
+                let own = own_issuers.join(" ");
+                let detail = format!("URL must not overlap with disallowed issuers: [{own}]");
                 self.invalid(&url_path, &issuer.url, &detail);
             }
             self.url(&url_path, &issuer.url);

@@ -103,7 +103,7 @@ impl Fixture {
 
     fn configure(&self, issuers: &[Value]) {
         let text = configuration(issuers).to_string();
-        let configuration = AuthenticationConfiguration::parse(&text, "https://own");
+        let configuration = AuthenticationConfiguration::parse(&text, &["https://own".into()]);
         self.jwt.configure(configuration.expect("it is valid"));
     }
 
@@ -232,7 +232,7 @@ async fn a_dead_issuer_delays_no_other_and_a_reload_keeps_keys() {
 fn errors_of_a_configuration_are_named() {
     let refused = |issuers: &[Value]| {
         let text = configuration(issuers).to_string();
-        match AuthenticationConfiguration::parse(&text, "https://own") {
+        match AuthenticationConfiguration::parse(&text, &["https://own".into()]) {
             Ok(_) => String::new(),
             Err(e) => e.to_string(),
         }
