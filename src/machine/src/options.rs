@@ -12,6 +12,8 @@ use crate::decode::{self, Decoded};
 use crate::field_error::FieldErrors;
 use crate::secret::Secret;
 
+mod list;
+
 /// The default ranges of Services in IPv4 and IPv6.
 pub const SERVICE_RANGES: [&str; 2] = ["10.96.0.0/12", "fd00:10:96::/112"];
 /// The default ranges of pods in IPv4 and IPv6.
@@ -69,12 +71,23 @@ pub struct Options {
     pub api_virtual_ip: Option<IpAddr>,
     /// Further names and addresses in the API server's certificate
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "NAME|IP", value_delimiter = ',')]
     pub tls_san: Option<Vec<String>>,
     /// File with the OpenID Connect issuers whose users can log in, and the rules for anonymous requests
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "FILE")]
     pub authentication_config: Option<PathBuf>,
+    /// Issuer URL in tokens of service accounts, the same on every master; further URLs are accepted too [default:
+    /// https://kubernetes.default.svc.DOMAIN, which is always accepted]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "list::commas")]
+    #[arg(long, value_name = "URLS", value_delimiter = ',')]
+    pub service_account_issuer: Option<Vec<String>>,
+    /// URL at which services outside of the cluster get the public keys of these tokens [default: /openid/v1/jwks of the master]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "URL")]
+    pub service_account_jwks_uri: Option<String>,
     /// Range of Service addresses, or one of each family; the first is the primary family [default: 10.96.0.0/12, and
     /// fd00:10:96::/112 for IPv6]
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -109,6 +122,7 @@ pub struct Options {
     pub cluster_domain: Option<String>,
     /// Controllers to run: '*' for all, NAME for one, -NAME for all but one, '' for none and no scheduler [default: *]
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub controllers: Option<Vec<String>>,
     /// KubeSchedulerConfiguration with the profiles of the scheduler, the same on every master [default: none]
@@ -158,10 +172,12 @@ pub struct Options {
     pub node_ip: Option<DualStack<IpAddr>>,
     /// Labels that this node registers with, as KEY=VALUE
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LABELS", value_delimiter = ',')]
     pub node_labels: Option<Vec<String>>,
     /// Taints that this node registers with, as KEY=VALUE:EFFECT
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "TAINTS", value_delimiter = ',')]
     pub register_with_taints: Option<Vec<String>>,
     /// Port of the kubelet [default: 10250]
@@ -194,31 +210,38 @@ pub struct Options {
     pub user_namespace_ids_per_pod: Option<u32>,
     /// Sysctls that pods may set beside the safe ones, as in net.core.somaxconn,kernel.msg*
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub allowed_unsafe_sysctls: Option<Vec<String>>,
     /// Resources that pods leave to Kubernetes' own processes, as in cpu=100m,memory=500Mi,ephemeral-storage=1Gi,pid=1000
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub kube_reserved: Option<Vec<String>>,
     /// Resources that pods leave to the other processes of the system, in the same form
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub system_reserved: Option<Vec<String>>,
     /// What has to be available, or pods are evicted at once [default:
     /// memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%,imagefs.available<15%,imagefs.inodesFree<5%]
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub eviction_hard: Option<Vec<String>>,
     /// What has to be available, or pods are evicted after a grace period, as in memory.available<1Gi
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub eviction_soft: Option<Vec<String>>,
     /// Grace periods of the soft thresholds, as in memory.available=1m30s
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub eviction_soft_grace_period: Option<Vec<String>>,
     /// How much more than the threshold an eviction makes available, as in nodefs.available=500Mi
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub eviction_minimum_reclaim: Option<Vec<String>>,
     /// Time before the node reports that a shortage has ended [default: 5m]
@@ -259,6 +282,7 @@ pub struct Options {
     pub memory_manager_policy: Option<String>,
     /// Memory of each NUMA node that the Static policy keeps for the system, as in 0:memory=1Gi;1:memory=100Mi
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "list::semicolons")]
     #[arg(long, value_name = "LIST", value_delimiter = ';')]
     pub reserved_memory: Option<Vec<String>>,
     /// Number of images that are pulled at the same time; 1 to pull one after the other [default: 5]
@@ -275,6 +299,7 @@ pub struct Options {
     pub shutdown_grace_period_critical_pods: Option<String>,
     /// The same for any priorities, instead of the two times before, as in 0=60s,100000=20s
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub shutdown_grace_period_by_pod_priority: Option<Vec<String>>,
     /// Socket of an existing containerd, instead of one that Kontiki runs
@@ -408,7 +433,7 @@ impl Options {
         layer!(self, under,
             data_dir config_dir run_dir pod_logs_dir pod_manifest_path bind_address secure_port advertise_address peer_port
             peer_address api_virtual_ip tls_san
-            authentication_config
+            authentication_config service_account_issuer service_account_jwks_uri
             service_cluster_ip_range cluster_cidr service_node_port_range admission_control_config_file node_access cluster_dns cluster_domain
             controllers scheduler_config
             cluster_signing_duration
