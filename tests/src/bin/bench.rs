@@ -7,7 +7,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use kontiki_tests::bench::child::{self, CHILD_FLAG};
 use kontiki_tests::bench::{
     catch_up, dns, dns_server, etcd_client, failover, image, joining, kubelet, member, node,
@@ -60,13 +60,37 @@ fn main() -> Result<()> {
         let kind = args.next().context("the child's kind")?;
         return serve(&kind);
     }
-    let options = options(args)?;
+    let args: Vec<String> = args.collect();
+    if args.iter().any(|a| a == "--help" || a == "-h") {
+        print(&usage());
+        return Ok(());
+    }
+    let options = options(args.into_iter()).map_err(|e| anyhow!("{e:#}\n\n{}", usage()))?;
     print_load("machine")?;
     for part in &options.parts {
         measure(part, &options)?;
         print_load("load now")?;
     }
     Ok(())
+}
+
+fn usage() -> String {
+    let (parts, ha_parts) = (PARTS.join(","), HA_PARTS.join(","));
+    let steps = scale::STEPS_DEFAULT.join(",");
+    format!(
+        "Usage: bench [OPTIONS]
+
+  --kontiki FILE    the program to measure [default: kontiki]
+  --reference FILE  a kube-apiserver to measure beside it
+  --only PARTS      the parts to measure [default: {parts}]
+  --ha              the same as --only {ha_parts}
+  --steps STEPS     the steps of the part scale [default: {steps}]
+  --nodes N         the fake nodes of these steps [default: a number for each step]
+  --dir DIR         the directory for the data of the --ha parts [default: the temporary directory]
+  --seconds N       for how long a rate is measured [default: 10]
+  --megabytes N     the size of a large state [default: 1024]
+  -h, --help        prints this text"
+    )
 }
 
 fn options(mut args: impl Iterator<Item = String>) -> Result<Options> {
@@ -96,17 +120,11 @@ fn options(mut args: impl Iterator<Item = String>) -> Result<Options> {
             "--nodes" => options.nodes = Some(value()?.parse()?),
             "--ha" => options.parts = HA_PARTS.iter().map(|p| (*p).to_owned()).collect(),
             "--only" => options.parts = value()?.split(',').map(str::to_owned).collect(),
-            other => bail!(
-                "unknown argument {other}; known are --kontiki FILE, --reference FILE, --dir DIR, --seconds N, --megabytes N, --steps STEPS, --nodes N, --ha, and --only with some of {}",
-                known.join(",")
-            ),
+            other => bail!("unknown argument {other}"),
         }
     }
     if let Some(unknown) = options.parts.iter().find(|p| !known.contains(&p.as_str())) {
-        bail!(
-            "--only {unknown} is not known; use some of {}",
-            known.join(",")
-        );
+        bail!("--only {unknown} is not known");
     }
     Ok(options)
 }
