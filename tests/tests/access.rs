@@ -1,6 +1,9 @@
 //! Access control from outside: a user gets a certificate and rights with the commands of `docs/operating-access.md`; the certificate of
 //! a worker gives access to the objects of that worker.
 
+#[path = "access/teams.rs"]
+mod teams;
+
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};

@@ -1,0 +1,120 @@
+//! Two teams in namespaces of their own, set up with the commands of `docs/quotas.md` and driven by kubectl.
+
+use anyhow::{Result, ensure};
+use kontiki_tests::host::TestHost;
+use kontiki_tests::master::TestMaster;
+use kontiki_tests::{process, wait};
+
+use super::DEADLINE;
+
+const QUOTA_AND_LIMITS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/team.yaml");
+const ENFORCE: &str = "pod-security.kubernetes.io/enforce";
+
+/// A group that administers the namespace with its name.
+struct Team<'a> {
+    master: &'a TestMaster,
+    name: &'static str,
+}
+
+impl<'a> Team<'a> {
+    /// Sets up the namespace, and waits until the team can use it.
+    fn create(master: &'a TestMaster, name: &'static str, level: &str) -> Result<Team<'a>> {
+        for line in [
+            format!("create namespace {name}"),
+            format!("label namespace {name} {ENFORCE}={level}"),
+            format!("-n {name} create rolebinding team --clusterrole admin --group {name}"),
+        ] {
+            master.kubectl(&line.split(' ').collect::<Vec<_>>())?;
+        }
+        master.kubectl(&["-n", name, "apply", "-f", QUOTA_AND_LIMITS])?;
+        let team = Team { master, name };
+        team.wait_for_pods("0")?;
+        wait::until("the service account", DEADLINE, || {
+            team.kubectl("get serviceaccount default")
+        })?;
+        Ok(team)
+    }
+
+    /// Runs kubectl as a member of the team. Spaces separate the arguments.
+    fn kubectl(&self, line: &str) -> Result<String> {
+        let member = ["--as", "member", "--as-group", self.name, "-n", self.name];
+        let args: Vec<&str> = member.into_iter().chain(line.split(' ')).collect();
+        self.master.kubectl(&args)
+    }
+
+    fn is_refused(&self, line: &str, reason: &str) -> Result<()> {
+        let answer = self.kubectl(line).map_err(|e| e.to_string());
+        let is_refused = answer.as_ref().is_err_and(|e| e.contains(reason));
+        ensure!(is_refused, "{line}: {answer:?} instead of {reason:?}");
+        Ok(())
+    }
+
+    /// Waits until the quota counts this number of pods.
+    fn wait_for_pods(&self, count: &str) -> Result<()> {
+        wait::until("the usage", DEADLINE, || {
+            let used = self.kubectl("get quota team -o jsonpath={.status.used.pods}")?;
+            ensure!(used == count, "{used:?} pods instead of {count}");
+            Ok(())
+        })
+    }
+}
+
+/// The command for a pod that meets the level `restricted`, with this memory limit.
+fn run_restricted(name: &str, memory_limit: &str) -> String {
+    let context = serde_json::json!({
+        "runAsNonRoot": true, "allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]},
+        "seccompProfile": {"type": "RuntimeDefault"},
+    });
+    let container = serde_json::json!({
+        "name": name, "image": "web", "securityContext": context, "resources": {"limits": {"memory": memory_limit}},
+    });
+    let overrides = serde_json::json!({"apiVersion": "v1", "spec": {"containers": [container]}});
+    format!("run {name} --image web --overrides {overrides}")
+}
+
+#[test]
+fn each_team_stays_within_its_namespace_quota_limits_and_security_level() -> Result<()> {
+    let _host = TestHost::enter()?;
+    let mut master = TestMaster::new(&process::kontiki()?, 1)?;
+    master.start(&["server", "--controllers", "*"])?;
+    let blue = Team::create(&master, "blue", "baseline")?;
+    let green = Team::create(&master, "green", "restricted")?;
+
+    blue.is_refused("get secrets -n green", "cannot list resource")?;
+    blue.is_refused("delete quota team", "cannot delete resource")?;
+    blue.is_refused("delete limitrange team", "cannot delete resource")?;
+    let relabel = format!("label --overwrite namespace blue {ENFORCE}=privileged");
+    blue.is_refused(&relabel, "cannot patch resource")?;
+
+    let privileged = "run root --image web --privileged";
+    blue.is_refused(privileged, "violates PodSecurity \"baseline:latest\"")?;
+    let plain = "run plain --image web";
+    green.is_refused(plain, "violates PodSecurity \"restricted:latest\"")?;
+    blue.kubectl(plain)?;
+    let resources = blue.kubectl("get pod plain -o jsonpath={.spec.containers[0].resources}")?;
+    let defaults = r#"{"limits":{"memory":"256Mi"},"requests":{"cpu":"250m","memory":"128Mi"}}"#;
+    ensure!(resources == defaults, "{resources}");
+    let too_large = "maximum memory usage per Container is 1Gi, but limit is 2Gi";
+    green.is_refused(&run_restricted("large", "2Gi"), too_large)?;
+    let node_port = "create service nodeport web --tcp 80";
+    green.is_refused(node_port, "limited: services.nodeports=0")?;
+
+    // The quota has CPU for four pods: the plain pod and three of the Deployment.
+    blue.kubectl("create deployment web --image web --replicas 5")?;
+    wait::until("the refusal of the ReplicaSet's pod", DEADLINE, || {
+        let events = blue.kubectl("get events --field-selector reason=FailedCreate")?;
+        ensure!(events.contains("exceeded quota: team"), "{events}");
+        Ok(())
+    })?;
+    blue.wait_for_pods("4")?;
+    let full = "requested: requests.cpu=250m, used: requests.cpu=1, limited: requests.cpu=1";
+    blue.is_refused("run more --image web", full)?;
+    green.kubectl(&run_restricted("small", "512Mi"))?;
+    green.wait_for_pods("1")?;
+
+    let raised = r#"{"spec":{"hard":{"requests.cpu":"2"}}}"#;
+    master.kubectl(&["-n", "blue", "patch", "quota", "team", "-p", raised])?;
+    blue.wait_for_pods("6")?;
+    blue.kubectl("delete deployment web")?;
+    blue.wait_for_pods("1")
+}
