@@ -1,7 +1,7 @@
-//! Discovery of the cluster's CA by a machine that has only a token and perhaps a pin.
+//! Discovery of the cluster's CA by a machine that has only a bootstrap token and perhaps a pin (the hash of the CA's public key).
 //!
-//! As in kubeadm, the ConfigMap `cluster-info` is read without verifying the server. Then its CA must match a pin, or it must be signed with
-//! the token. No secret is sent.
+//! As in kubeadm, the ConfigMap `cluster-info` is read without verifying the server. Then its CA must match a pin, or the ConfigMap must be
+//! signed with the token. No secret is sent.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,10 +19,10 @@ use serde::Deserialize;
 
 use crate::{RestClient, SetupError};
 
-/// How long the controller may take to sign for a new token.
+/// How long to wait for the bootstrap signer to sign `cluster-info` with a new token.
 const SIGNATURE_TIME_MAX: Duration = Duration::from_secs(10);
 const SIGNATURE_RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The backdating of certificates.
+/// The largest accepted difference between the clocks. Certificates are backdated by the same time.
 const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_mins(5);
 
 /// How the cluster is verified.
@@ -43,7 +43,7 @@ pub enum DiscoveryError {
     /// No master returned `cluster-info`.
     #[error("no master tells which cluster it is")]
     Call(#[from] CallError),
-    /// The response is no `cluster-info`.
+    /// The response is not a valid `cluster-info`.
     #[error("{masters} returned no information of a cluster: {why}")]
     Malformed {
         /// The masters.
@@ -118,7 +118,7 @@ pub async fn cluster_ca(masters: &[String], trust: &Trust) -> Result<String, Dis
     }
 }
 
-/// Checks this machine's clock against that of the server, which is not verified yet: a wrong time can only prevent joining.
+/// Compares this machine's clock with the server's. The server is not verified yet, but a wrong time can only prevent joining.
 fn check_clock(own: Timestamp, cluster: Option<Timestamp>) -> Result<(), DiscoveryError> {
     let Some(cluster) = cluster else {
         return Ok(());

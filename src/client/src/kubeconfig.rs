@@ -1,4 +1,4 @@
-//! Parsing of kubeconfig files; `kontiki_pki::kubeconfig` writes them.
+//! Reads and parses kubeconfig files and the certificate files that they refer to. `kontiki_pki::kubeconfig` writes them.
 
 use std::path::Path;
 
@@ -23,7 +23,7 @@ pub struct Kubeconfig {
 }
 
 impl std::fmt::Debug for Kubeconfig {
-    /// Key and token are not shown.
+    /// Omits the key and the token.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Kubeconfig")
             .field("server", &self.server)
@@ -87,10 +87,10 @@ struct User {
 }
 
 impl Kubeconfig {
-    /// Reads a file.
+    /// Reads a kubeconfig file.
     ///
     /// # Errors
-    /// It cannot be read, is malformed or incomplete.
+    /// The file cannot be read, is malformed or is incomplete.
     pub fn read(path: &Path) -> Result<Kubeconfig, SetupError> {
         let name = path.display().to_string();
         let text = std::fs::read_to_string(path).map_err(|source| SetupError::Read {
@@ -100,11 +100,11 @@ impl Kubeconfig {
         Kubeconfig::parse(&text, path).map_err(|why| SetupError::Kubeconfig { path: name, why })
     }
 
-    /// Parses a kubeconfig; references to files are relative to `path`. One with a single cluster and no contexts, as in the
+    /// Parses a kubeconfig; references to files are relative to `path`. A kubeconfig with a single cluster and no contexts, as in the
     /// ConfigMap `cluster-info`, has no credentials.
     ///
     /// # Errors
-    /// The reason as text.
+    /// The kubeconfig is malformed or incomplete; the error is the reason as text.
     pub fn parse(text: &str, path: &Path) -> Result<Kubeconfig, String> {
         let t: KubeconfigView = serde_yaml_ng::from_str(text).map_err(|e| e.to_string())?;
         let context = t.contexts.iter().find(|c| c.name == t.current_context);

@@ -44,7 +44,7 @@ pub enum SetupError {
     Read {
         /// The file.
         path: String,
-        /// The error of the system.
+        /// The I/O error.
         #[source]
         source: std::io::Error,
     },

@@ -1,4 +1,5 @@
-//! [`MasterList`]: the known masters, in the order of preference.
+//! [`MasterList`]: the known masters (API servers), in the order of preference. [`follow`] watches the EndpointSlice of the Service
+//! `kubernetes` for changes of the list.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use serde_json::Value;
 
 use crate::SetupError;
 
-/// The most masters that are taken from the cluster's EndpointSlice.
+/// The maximum number of masters that are read from the cluster's EndpointSlice.
 const LISTED_MASTERS_MAX: usize = 16;
 
 /// The masters, in the order in which requests try them.
@@ -28,7 +29,7 @@ impl MasterList {
         MasterList { configured, order }
     }
 
-    /// Prefers masters that the cluster had earlier: configured ones may no longer exist.
+    /// Puts the masters that the cluster listed earlier first, because the configured masters may no longer exist.
     pub(crate) fn prefer(&self, masters: Vec<http::Uri>) {
         let mut order = self.order.lock();
         let configured = std::mem::take(&mut *order);
@@ -65,7 +66,7 @@ impl MasterList {
         }
     }
 
-    /// Replaces all but the configured masters with those that the cluster lists, and keeps the order of known ones.
+    /// Replaces the list with the masters that the cluster lists. Configured masters stay, and known masters keep their order.
     pub(crate) fn update(&self, listed: &[http::Uri]) {
         if listed.is_empty() {
             return;

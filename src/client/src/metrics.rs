@@ -1,4 +1,4 @@
-//! The metrics of requests to masters, with the names of client-go.
+//! Prometheus metrics of the requests to masters, with the names of client-go.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -28,7 +28,7 @@ struct DurationLabels {
     verb: String,
 }
 
-/// Makes histograms of durations.
+/// The constructor of duration histograms.
 #[derive(Clone)]
 struct Durations;
 
@@ -38,7 +38,7 @@ impl MetricConstructor<Histogram> for Durations {
     }
 }
 
-/// One set for the whole process, which may have several clients.
+/// The metrics are global, because a process may have several clients.
 static REQUESTS: LazyLock<Family<RequestLabels, Counter>> = LazyLock::new(Family::default);
 static DURATIONS: LazyLock<Family<DurationLabels, Histogram, Durations>> =
     LazyLock::new(|| Family::new_with_constructor(Durations));
@@ -57,7 +57,7 @@ pub fn register_metrics(m: &Metrics) {
     );
 }
 
-/// Counts a request. Without a response it has no code.
+/// Counts a request. A request without a response has no status code.
 pub(crate) fn observe(
     host: &http::Uri,
     method: &http::Method,

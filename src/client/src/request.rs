@@ -1,4 +1,4 @@
-//! Paths and methods of API requests.
+//! Builds the HTTP methods, paths and queries of API requests. No I/O.
 
 use kontiki_api::Resource;
 use kontiki_reconcile::{ListParams, Request, Verb, WatchParams};
@@ -11,12 +11,12 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
-/// A text as one segment of a path, or as a value of a query.
+/// Percent-encodes a text for use as a path segment or a query value.
 pub fn escaped(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
 
-/// Method, path with query, and media type of the body.
+/// Returns the method, the path with its query, and the media type of the body.
 pub(crate) fn for_call(q: &Request) -> (http::Method, String, &'static str) {
     let is_collection = q.verb == Verb::Create && q.subresource.is_empty();
     let name = (!is_collection).then_some(q.name.as_str());
@@ -37,7 +37,7 @@ pub(crate) fn for_call(q: &Request) -> (http::Method, String, &'static str) {
     (method, with_query(path, &query), content_type)
 }
 
-/// The path with query of a list.
+/// The path and query of a list request.
 pub(crate) fn list_path(r: &Resource, p: &ListParams) -> String {
     let limit = if p.limit == 0 {
         String::new()
@@ -53,7 +53,7 @@ pub(crate) fn list_path(r: &Resource, p: &ListParams) -> String {
     with_query(r.path(some(&p.namespace), None), &query)
 }
 
-/// The path with query of a watch that the server ends after the timeout.
+/// The path and query of a watch request, which the server closes after the timeout.
 pub(crate) fn watch_path(r: &Resource, p: &WatchParams, timeout_seconds: u64) -> String {
     let timeout = timeout_seconds.to_string();
     let query = [

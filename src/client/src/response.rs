@@ -1,4 +1,4 @@
-//! Parsing of responses: errors, lists, watch events.
+//! Parses API responses: errors, lists and watch events. No I/O.
 
 use bytes::{Buf, Bytes, BytesMut};
 use kontiki_api::{ApiError, Reason, Status, object};
@@ -9,7 +9,7 @@ use serde_json::value::RawValue;
 
 /// The longest event of a watch in bytes; objects have at most 1.5 MB.
 pub(crate) const EVENT_BYTES_MAX: usize = 8 * 1024 * 1024;
-/// The longest text of an error that is no `Status`; the list of all health checks fits.
+/// The longest error text in bytes, for errors that are not a `Status`. The list of all health checks fits.
 const ERROR_TEXT_BYTES_MAX: usize = 2048;
 
 /// The error of a response with this status code.

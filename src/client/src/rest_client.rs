@@ -37,7 +37,7 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(65);
 const LIST_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the response to a watch may take to start.
 const WATCH_START_TIMEOUT: Duration = Duration::from_secs(30);
-/// The server ends a watch after this time up to twice this time, so that watches do not restart together.
+/// The timeout of a watch is between this time and twice this time, so that watches do not restart together.
 const WATCH_SECONDS_MIN: u64 = 300;
 /// How long the response to a read may take to start if there are other masters to try.
 const READ_START_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,7 +61,7 @@ const LIST_BYTES_MAX: usize = 1024 * 1024 * 1024;
 pub struct Config {
     /// The masters, as in `https://10.0.0.1:6443`. The first that responds is used until it fails.
     pub masters: Vec<String>,
-    /// MasterList that the cluster had earlier ([`RestClient::follow_masters`]). They are tried before the others.
+    /// Masters that the cluster listed earlier ([`RestClient::follow_masters`]). They are tried before the configured masters.
     pub known_masters: Vec<String>,
     /// The CA of the masters, as PEM.
     pub ca_pem: String,
@@ -90,7 +90,7 @@ impl From<Kubeconfig> for Config {
 /// The response to [`RestClient::raw`].
 #[derive(Clone, Debug)]
 pub struct RawResponse {
-    /// The status, a success.
+    /// The status code, which is always a success.
     pub status: StatusCode,
     /// The time at the server (the header `Date`).
     pub time: Option<Timestamp>,
@@ -107,7 +107,7 @@ pub struct RestClient(Arc<ClientState>);
 struct ClientState {
     masters: MasterList,
     http: RwLock<HttpClient>,
-    /// For upgraded connections, which need HTTP/1.1.
+    /// The TLS configuration for upgraded connections, which need HTTP/1.1.
     http1_tls: RwLock<Arc<rustls::ClientConfig>>,
     authorization: Option<HeaderValue>,
     cluster: OnceLock<HeaderValue>,
@@ -263,7 +263,7 @@ impl RestClient {
         self.0.masters.ordered()[0].to_string()
     }
 
-    /// The known masters, the one that responded last first.
+    /// The known masters, beginning with the master that responded last.
     pub fn masters(&self) -> Vec<String> {
         let all = self.0.masters.ordered();
         all.iter().map(ToString::to_string).collect()
@@ -313,8 +313,8 @@ impl RestClient {
         }
     }
 
-    /// Tries the masters in order, as long as the request certainly had no effect. A response with `Retry-After` is returned only if no master
-    /// has another one.
+    /// Tries the masters in order, as long as the request certainly had no effect. A response with `Retry-After` is returned only if no
+    /// master responds differently.
     async fn send_once(
         &self,
         method: &http::Method,
@@ -499,7 +499,7 @@ fn http_client(tls: rustls::ClientConfig) -> HttpClient {
         .build(TimeoutConnector::new(https))
 }
 
-/// The address of a master as in configurations.
+/// The address of a master in the form that configuration files use.
 fn display_address(master: &http::Uri) -> String {
     master.to_string().trim_end_matches('/').to_owned()
 }
@@ -529,14 +529,14 @@ fn retry_after<B>(method: &http::Method, response: &http::Response<B>) -> Option
     };
     let wait = match response.headers().get(RETRY_AFTER) {
         Some(seconds) => Duration::from_secs(seconds.to_str().ok()?.trim().parse().ok()?),
-        // The master has no quorum; another one may have it.
+        // This master has no quorum; another master may have it.
         None if response.status() == StatusCode::SERVICE_UNAVAILABLE => Duration::from_secs(1),
         None => return None,
     };
     is_retryable.then_some(wait.min(RETRY_AFTER_MAX))
 }
 
-/// Whether to start another round this long after the first one.
+/// Whether to try all masters again, after `rounds` attempts that took `elapsed`.
 fn should_retry(rounds: u32, elapsed: Duration) -> bool {
     rounds <= RETRY_ROUNDS_MAX && elapsed < RETRY_TIME_MAX
 }
@@ -592,7 +592,7 @@ impl Api for RestClient {
                     .unwrap_or_else(|| CallError::Malformed("neither a watch nor an error".into())),
             );
         }
-        // The master that responded last, which fails if the watch does.
+        // The master that serves the watch. It is marked as failed if the watch fails.
         let master = self.0.masters.ordered()[0].clone();
         let start = (
             response.into_body(),

@@ -22,7 +22,7 @@ use crate::{RestClient, connect, masters};
 
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
-/// After a tunnel that was open for this time, the backoff starts anew.
+/// The backoff is reset after a tunnel has been open for this time.
 const BACKOFF_RESET_TIME: Duration = Duration::from_secs(30);
 const API_PORT_DEFAULT: u16 = 443;
 
@@ -42,8 +42,8 @@ enum TunnelError {
 }
 
 impl RestClient {
-    /// Keeps a tunnel open to each configured master and to each that `api` lists, until the task group ends. Masters can connect to the
-    /// addresses that `filter` allows.
+    /// Keeps a tunnel open to each configured master and to each master that `api` lists, until the task group stops. Masters can connect
+    /// to the addresses that `filter` allows.
     pub fn keep_tunnels(&self, api: &Arc<dyn Api>, filter: AddressFilter, tasks: &Tasks) {
         let configured = self.configured_masters();
         let (sender, mut masters) = watch::channel(configured.clone());

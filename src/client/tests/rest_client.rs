@@ -1,4 +1,4 @@
-//! The client against a scripted TLS server.
+//! Tests of `RestClient` against scripted TLS servers on localhost: failover, retries and certificate checks.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -287,7 +287,7 @@ async fn requests_are_retried_after_retry_after() {
         create(one).await.expect("the master becomes available");
         assert_eq!(counts().0, 3);
     }
-    // The number of retries is limited, and there is none if the write may have had an effect.
+    // The number of retries is limited, and a write that may have had an effect is not retried.
     let (asked, never) = unavailable(usize::MAX, 503);
     let never = format!("https://{}", serve_with(&ca, never).await);
     let client = RestClient::new(&config(&ca, vec![never])).expect("a client");

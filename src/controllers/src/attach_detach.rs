@@ -1,8 +1,8 @@
-//! The attach-detach controller: has the volumes of CSI drivers attached to the nodes of the pods that use them, by VolumeAttachments, and
-//! detached when the node has unmounted them.
+//! The attach-detach controller: creates VolumeAttachments for the CSI volumes that the pods of a node use, and deletes them when the node
+//! has unmounted the volumes. It also writes `status.volumesAttached` of Nodes.
 //!
-//! A volume is detached only after `status.volumesAttached` of its node does not list it any more. That write fails if the kubelet has reported
-//! in the meantime that it uses the volume, and the kubelet mounts only what is listed.
+//! A volume is detached only after it has been removed from `status.volumesAttached`. That write fails if the kubelet has reported in the
+//! meantime that it uses the volume, and the kubelet mounts only listed volumes.
 
 pub mod plan;
 
@@ -32,12 +32,12 @@ use plan::{Attachment, AttachmentPlan, PlanInput, WantedVolume, plan, unique_nam
 
 const WORKERS: usize = 4;
 const NAME: &str = "attachdetach-controller";
-/// Attachments by the name of their node.
+/// The index of VolumeAttachments by the name of their node.
 const BY_NODE: &str = "node";
-/// Attachments by the name of their volume.
+/// The index of VolumeAttachments by the name of their volume.
 const BY_VOLUME: &str = "volume";
 
-/// What the API does not store.
+/// The controller's in-memory state for one node.
 #[derive(Default)]
 struct NodeMemory {
     unneeded_since: BTreeMap<String, Timestamp>,
@@ -64,7 +64,7 @@ fn storage_resource(plural: &str) -> &'static Resource {
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    // The names of nodes.
+    // The keys are node names.
     let queue: WorkQueue<String> = WorkQueue::default();
     let pods = context.informer::<Pod>(known::pods());
     add_node_indexer(&pods);
@@ -103,7 +103,7 @@ pub fn start(context: &ControllerContext) {
     let q = queue.clone();
     controller.nodes.add_event_handler(move |e| {
         let is_changed = match e {
-            // Most events are heartbeats.
+            // Most Node updates are heartbeats.
             Event::Updated { old, new } => {
                 old.status.volumes_in_use != new.status.volumes_in_use
                     || old.is_ready() != new.is_ready()
@@ -312,7 +312,7 @@ impl AttachDetachController {
         Ok(())
     }
 
-    /// Records an event about each volume that cannot be attached, unless it is the last one.
+    /// Records an event about each volume that cannot be attached, unless it would repeat the previous event.
     fn report_problems(
         &self,
         plan: &AttachmentPlan<'_>,

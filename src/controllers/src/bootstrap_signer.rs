@@ -72,8 +72,8 @@ pub fn start(context: &ControllerContext) {
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
 
-/// The changes of the ConfigMap's data: missing or wrong signatures, and null for signatures of tokens that have
-/// expired or are gone.
+/// Returns the merge patch of the ConfigMap's data: it sets missing or wrong signatures, and removes the signatures of expired or deleted
+/// tokens.
 fn plan<'a>(
     data: &BTreeMap<String, String>,
     tokens: impl Iterator<Item = &'a BootstrapTokenSecret>,

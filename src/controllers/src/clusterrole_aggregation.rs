@@ -24,12 +24,12 @@ static CLUSTERROLES: LazyLock<&'static Resource> = LazyLock::new(|| {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ClusterRole {
-    /// Its metadata.
+    /// The object's metadata.
     pub metadata: ObjectMeta,
-    /// Its rules as JSON.
+    /// The policy rules as JSON.
     #[serde(deserialize_with = "kontiki_api::meta::null_is_default")]
     pub rules: Vec<Value>,
-    /// The selectors of the ClusterRoles whose rules it gets.
+    /// Selects the ClusterRoles whose rules are aggregated into this one.
     pub aggregation_rule: Option<AggregationRule>,
 }
 
@@ -37,7 +37,7 @@ pub struct ClusterRole {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct AggregationRule {
-    /// A ClusterRole is aggregated if one of these matches.
+    /// A ClusterRole is aggregated if one of these selectors matches.
     #[serde(deserialize_with = "kontiki_api::meta::null_is_default")]
     pub cluster_role_selectors: Vec<LabelSelector>,
 }
@@ -95,8 +95,7 @@ impl Reconciler<()> for ClusterRoleAggregationController {
 
     async fn reconcile(&self, (): &()) -> Result<Action, CallError> {
         self.roles.wait_for_sync().await;
-        // The informer shows each write at once, so that ClusterRoles which aggregate aggregated ones get the new rules
-        // in the same pass.
+        // The informer shows each write at once, so nested aggregations get the new rules in the same pass.
         for role in self.roles.list() {
             let Some(rules) = plan(&role, &self.roles.list()) else {
                 continue;

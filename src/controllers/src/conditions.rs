@@ -1,4 +1,4 @@
-//! Updates of condition lists, as upstream's `SetDeploymentCondition` makes them.
+//! Finds, sets and removes status conditions in a list, like upstream's `SetDeploymentCondition`. No I/O.
 
 use crate::views::Condition;
 

@@ -1,4 +1,4 @@
-//! [`ControllerContext`]: what every controller is started with.
+//! [`ControllerContext`]: the API, informers, clock and task group that every controller is started with.
 
 use std::sync::Arc;
 
@@ -16,12 +16,12 @@ pub fn key_of(m: &ObjectMeta) -> Key {
     (m.namespace.clone(), m.name.clone())
 }
 
-/// What every controller is started with.
+/// The shared dependencies of all controllers.
 #[derive(Clone)]
 pub struct ControllerContext {
     /// The API that controllers write to.
     pub api: Arc<dyn Api>,
-    /// The tasks of the controllers end with this group.
+    /// The task group that runs the controllers.
     pub tasks: Tasks,
     /// The source of the current time.
     pub clock: Arc<dyn Clock>,
@@ -29,7 +29,7 @@ pub struct ControllerContext {
 }
 
 impl ControllerContext {
-    /// A context for controllers that end with this group of tasks; the informers may outlive it.
+    /// Creates a context for controllers that run in this task group. The informers may outlive the group.
     pub fn new(
         informers: &SharedInformerFactory,
         api: Arc<dyn Api>,

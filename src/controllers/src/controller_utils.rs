@@ -1,9 +1,8 @@
-//! What the controllers of workloads share, as in upstream's `pkg/controller`.
+//! Shared code of the workload controllers, as in upstream's `pkg/controller`.
 //!
-//! A workload controller has a `plan` of its own, and executes it with these parts: [`claim`] and
-//! [`ControllerRefManager`] say which objects belong to a workload, [`PodControl`] creates and deletes its pods,
-//! [`DeletionExpectations`] keep it from counting a pod that it has just deleted, and [`sort_for_deletion`] says which
-//! pods are deleted first.
+//! Each workload controller has its own `plan`, and executes it with these parts: [`claim`] and [`ControllerRefManager`] decide which
+//! objects belong to a workload, [`PodControl`] creates and deletes its pods, [`DeletionExpectations`] keep it from counting a pod that it
+//! has just deleted, and [`sort_for_deletion`] decides which pods are deleted first.
 
 mod active_pods;
 mod controller_ref_manager;

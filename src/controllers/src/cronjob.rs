@@ -1,4 +1,4 @@
-//! The CronJob controller: creates Jobs by a schedule.
+//! The CronJob controller: creates Jobs on a schedule, deletes old Jobs, and writes the status of CronJobs.
 
 mod plan;
 
@@ -23,7 +23,7 @@ const WORKERS: usize = 5;
 const NAME: &str = "cronjob-controller";
 /// The annotation of a Job with the time that it was scheduled for.
 const SCHEDULED_TIMESTAMP: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
-/// Jobs by the uid of their CronJob.
+/// The index of Jobs by the uid of their CronJob.
 const BY_CONTROLLER: &str = "controller";
 
 struct CronJobController {
@@ -141,7 +141,7 @@ impl CronJobController {
         }
     }
 
-    /// Creates the Job for a scheduled time, and returns a reference to it. Returns nothing if another object has its name.
+    /// Creates the Job for a scheduled time, and returns a reference to it. Returns `None` if another object has its name.
     async fn create(
         &self,
         cron_job: &CronJob,

@@ -1,9 +1,9 @@
-//! The CSR approving controller: approves requests of nodes for client certificates if the requester has the
-//! permission, and for serving certificates if the names and addresses are the node's own ([`serving`]). All other
-//! requests are left to administrators.
+//! The CSR approving controller: approves the CertificateSigningRequests of nodes. A client certificate is approved if the requester has
+//! the permission, a serving certificate if the names and addresses are the node's own ([`serving`]). All other requests are left to
+//! administrators.
 //!
-//! By upstream's rules, a bootstrap token can also request the certificate of an existing node. Here, such a request is
-//! denied while the node renews its Lease.
+//! By upstream's rules, a bootstrap token can also request the certificate of an existing node. Here, such a request is denied while the
+//! node renews its Lease.
 
 pub mod serving;
 
@@ -33,7 +33,7 @@ const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// A node whose Lease was not renewed for this time is considered lost. Kubelets renew it every ten seconds.
 const NODE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A request to reconcile.
+/// The work queue key of a CertificateSigningRequest.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct CsrKey {
     name: String,
@@ -106,8 +106,7 @@ pub fn start(context: &ControllerContext, reserved_names: SubjectAltNames) {
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
 
-/// A permission that a request is approved with: a subresource of `certificatesigningrequests` that the requester may
-/// create.
+/// A permission that allows automatic approval: a subresource of `certificatesigningrequests` that the requester may create.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ApprovalPermission {
     /// A node may renew its own client certificate.
@@ -136,7 +135,7 @@ impl ApprovalPermission {
     }
 }
 
-/// The permissions that each suffice for this request. None suffices if it is not for the client certificate of a node.
+/// Returns the permissions of which any one suffices for this request; empty if it is not for the client certificate of a node.
 fn permissions(
     csr: &CertificateSigningRequest,
     request: &Pkcs10Request,
@@ -153,12 +152,12 @@ fn permissions(
         .collect()
 }
 
-/// Whether the node that another user requests a certificate for is alive.
+/// The liveness of a node whose certificate another user requests.
 #[derive(Debug, PartialEq, Eq)]
 enum NodeLiveness {
     /// The node does not exist, is not ready, or has not renewed its Lease.
     Dead,
-    /// The node is ready. It is alive if the resourceVersion of its Lease is another one after [`NODE_TIMEOUT`].
+    /// The node is ready. It is alive if the resourceVersion of its Lease differs from this value after [`NODE_TIMEOUT`].
     Unknown(String),
     /// The node has renewed its Lease.
     Alive,
@@ -251,7 +250,7 @@ impl CsrApprovingController {
         }
     }
 
-    /// Asks the API server whether the requester has a permission.
+    /// Checks with the API server whether the requester has a permission.
     async fn is_allowed(
         &self,
         csr: &CertificateSigningRequest,
@@ -357,7 +356,7 @@ mod tests {
             wanted(signer, "system:bootstrap:abcdef", "system:nodes"),
             [NodeClient]
         );
-        // Other subjects than those of nodes are not approved automatically.
+        // Subjects that are not nodes are not approved automatically.
         assert_eq!(wanted(signer, "system:node:n1", "system:masters"), []);
         let signer = "kube-apiserver-client";
         assert_eq!(wanted(signer, "system:node:n1", "system:nodes"), []);

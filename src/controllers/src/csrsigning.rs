@@ -23,9 +23,9 @@ use crate::writes::patch_if_unchanged;
 const WORKERS: usize = 1;
 /// Certificates become valid this long before they are signed, for machines whose clocks are behind.
 const BACKDATE: Duration = Duration::from_secs(5 * 60);
-/// The shortest validity that a request can ask for.
+/// The shortest validity that can be requested.
 const CERTIFICATE_DURATION_MIN: Duration = Duration::from_secs(10 * 60);
-/// From this duration on, the validity includes the backdated time, as upstream has it.
+/// From this duration on, the validity includes the backdated time, as upstream.
 const BACKDATED_DURATION_MIN: Duration = Duration::from_secs(8 * 3600);
 
 struct CsrSigningController {
@@ -53,10 +53,10 @@ pub fn start(context: &ControllerContext, ca: Arc<Ca>, duration: Duration) {
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
 
-/// What to do with a request.
+/// The action for a CertificateSigningRequest.
 #[derive(Debug, PartialEq, Eq)]
 enum Command {
-    /// Sign it on these terms.
+    /// Sign the request with this policy.
     Sign(SigningPolicy),
     /// Set the condition `Failed` with this message.
     Fail(String),
@@ -92,7 +92,7 @@ fn plan(csr: &CertificateSigningRequest, duration: Duration, now: Timestamp) -> 
     }))
 }
 
-/// The validity of a certificate: what the request asks for, within limits.
+/// The validity of a certificate: the requested duration, within limits.
 fn requested_duration(asked_seconds: Option<i64>, longest: Duration) -> Duration {
     match asked_seconds {
         None => longest,

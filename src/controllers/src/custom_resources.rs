@@ -1,4 +1,4 @@
-//! The resources that CustomResourceDefinitions add, for controllers that handle the objects of every resource.
+//! Derives resources from CustomResourceDefinitions, for controllers that handle the objects of every resource. Only reads the API.
 
 use std::collections::HashMap;
 
@@ -11,10 +11,10 @@ use crate::conditions;
 use crate::context::ControllerContext;
 use crate::views::Condition;
 
-/// What controllers need of the verbs of custom resources.
+/// The verbs that controllers use on custom resources.
 const VERBS: [&str; 6] = ["create", "delete", "get", "list", "patch", "watch"];
 
-/// What controllers read of a CustomResourceDefinition.
+/// The fields of a CustomResourceDefinition that controllers read.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct CustomResourceDefinition {
@@ -66,8 +66,8 @@ impl CustomResourceDefinition {
         &self.spec.group
     }
 
-    /// The resource in each version that is served. The storage version is the first, as it may take a webhook to read objects in another
-    /// one, and the preferred one of the others the next. Empty until the definition is established.
+    /// Returns the resource in each served version; empty until the definition is established. The storage version comes first, because
+    /// reading another version may need a webhook. The preferred version among the others comes second.
     pub(crate) fn resources(&self) -> Vec<&'static Resource> {
         let conditions = self.status.conditions.as_deref().unwrap_or_default();
         if conditions::find(conditions, "Established").is_none_or(|c| c.status != "True") {
@@ -97,13 +97,13 @@ impl CustomResourceDefinition {
     }
 }
 
-/// The version in which the objects of each custom resource are followed. All versions show the same objects.
+/// The version in which each custom resource is watched. All versions show the same objects.
 #[derive(Debug, Default)]
 pub(crate) struct FollowedVersions(Mutex<HashMap<(&'static str, &'static str), &'static str>>);
 
 impl FollowedVersions {
-    /// The resource to follow from now on; `None` if the version that is followed is still one of those that are served. The preferred
-    /// one is the first.
+    /// Returns the resource to watch from now on; `None` if the watched version is still served. `served` begins with the preferred
+    /// version.
     pub(crate) fn change(&self, served: &[&'static Resource]) -> Option<&'static Resource> {
         let preferred = *served.first()?;
         let mut all = self.0.lock();
@@ -122,7 +122,7 @@ pub(crate) fn definitions(context: &ControllerContext) -> Informer<CustomResourc
     context.informer(resource())
 }
 
-/// The resource of definitions.
+/// The resource `customresourcedefinitions`.
 pub(crate) fn resource() -> &'static Resource {
     let group = "apiextensions.k8s.io";
     let resource = catalogue::by_name(group, "v1", "customresourcedefinitions");

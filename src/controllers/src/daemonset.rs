@@ -1,4 +1,5 @@
-//! The DaemonSet controller: keeps one pod on each node that the template selects.
+//! The DaemonSet controller: keeps one pod on each node that the template selects. Writes pods, ControllerRevisions and the status of
+//! DaemonSets.
 
 mod placement;
 mod plan;
@@ -33,7 +34,7 @@ use plan::REVISION_HASH;
 pub use plan::{DaemonSetPlan, ObservedDaemonSet, plan};
 
 const WORKERS: usize = 2;
-/// Pods that one reconciliation creates or deletes at most (upstream's `BurstReplicas`).
+/// The maximum number of pods that one reconciliation creates or deletes (upstream's `BurstReplicas`).
 const BURST_REPLICAS: usize = 250;
 /// The annotation of DaemonSets that counts the changes of the template.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
@@ -60,7 +61,7 @@ struct DaemonSetController {
     expectations: DeletionExpectations,
     intervals: ReconcileIntervals<Key>,
     context: ControllerContext,
-    /// By uid of the DaemonSet and name of the node.
+    /// The backoffs by DaemonSet uid and node name.
     backoffs: Mutex<HashMap<String, HashMap<String, NodeBackoff>>>,
 }
 

@@ -1,4 +1,5 @@
-//! The Deployment controller: keeps a ReplicaSet for each pod template, and rolls out new templates.
+//! The Deployment controller: keeps a ReplicaSet for each pod template, and rolls out new templates. Writes ReplicaSets, and the status and
+//! revision annotation of Deployments.
 
 mod annotations;
 mod limits;
@@ -52,7 +53,7 @@ pub fn start(context: &ControllerContext) {
     deployments.add_event_handler(move |e| q.add(key_of(&e.object().metadata)));
     let r = known::deployments();
     enqueue_controllers_of(&sets, &queue, r, &deployments, Deployment::selector);
-    // With the strategy `Recreate`, new pods are created when the last old one has ended.
+    // With the strategy `Recreate`, new pods are created when the last old pod has terminated.
     let (q, s) = (queue.clone(), sets.clone());
     pods.add_event_handler(move |e| {
         let pod = e.object();
@@ -125,7 +126,7 @@ impl DeploymentController {
             .await
     }
 
-    /// Whether ReplicaSets other than the new one have pods that have not ended.
+    /// Whether any old ReplicaSet has pods that have not terminated.
     fn has_old_pods(&self, sets: &[Arc<ReplicaSet>], new: Option<&ReplicaSet>) -> bool {
         let is_old = |s: &ReplicaSet| new.is_none_or(|n| n.metadata.uid != s.metadata.uid);
         let has_pods = |s: &ReplicaSet| {
@@ -217,8 +218,8 @@ impl DeploymentController {
         }
     }
 
-    /// Handles a ReplicaSet that exists already. Either the informer does not show it yet, or two templates have the
-    /// same hash: then the collision count is raised, which changes the next hash.
+    /// Handles a ReplicaSet that exists already. Either the informer does not show it yet, or two templates have the same hash. In the
+    /// second case the collision count is incremented, which changes the next hash.
     async fn resolve_collision(
         &self,
         d: &mut Deployment,
@@ -250,7 +251,7 @@ impl DeploymentController {
             .map(drop)
     }
 
-    /// Patches a Deployment and sets its resourceVersion to the new one, so that further patches apply.
+    /// Patches a Deployment and updates the resourceVersion of the local copy, so that further patches do not conflict.
     async fn patch_deployment(
         &self,
         d: &mut Deployment,

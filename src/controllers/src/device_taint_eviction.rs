@@ -1,4 +1,4 @@
-//! The device taint eviction controller: deletes pods whose devices have a `NoExecute` taint that their claims do not tolerate.
+//! The device taint eviction controller: deletes pods whose devices have a `NoExecute` taint that their ResourceClaims do not tolerate.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::views::Pod;
 use crate::writes::delete_if_unchanged;
 
 const WORKERS: usize = 4;
-/// Slices and claims by driver and pool.
+/// The index of ResourceSlices and ResourceClaims by driver and pool.
 const BY_POOL: &str = "pool";
 
 struct DeviceTaintEvictionController {
@@ -92,7 +92,7 @@ pub fn start(context: &ControllerContext) {
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
 
-/// Decides when the pods of an allocated device are evicted. `slices` are those of its pool.
+/// Decides when the pods of an allocated device are evicted. `slices` are the ResourceSlices of the device's pool.
 pub fn plan(device: &AllocatedDevice, slices: &[Arc<ResourceSlice>], now: Timestamp) -> Eviction {
     let newest = slices.iter().map(|s| s.spec.pool.generation).max();
     let slices = slices

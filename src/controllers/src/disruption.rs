@@ -1,4 +1,4 @@
-//! The disruption controller: keeps the status of PodDisruptionBudgets, which says how many pods may be evicted.
+//! The disruption controller: writes the status of PodDisruptionBudgets, which states how many pods may be evicted.
 
 mod plan;
 mod stale_pods;
@@ -151,7 +151,7 @@ impl Reconciler<Key> for DisruptionController {
 }
 
 impl DisruptionController {
-    /// The sum of the replicas of the controllers of these pods. The inner error says why it cannot be determined.
+    /// The sum of the replicas of the controllers of these pods. The inner error is the reason why the sum cannot be determined.
     async fn expected_pods(
         &self,
         budget: &PodDisruptionBudget,

@@ -1,4 +1,5 @@
-//! The table of `docs/controllers.md`: what each controller watches, as its start requests these informers, and what it writes.
+//! A test that checks the table in `docs/controllers.md`: the resources that each controller watches (recorded by starting it against a
+//! fake API) and the resources that it writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
@@ -17,7 +18,7 @@ use parking_lot::Mutex;
 
 use crate::{Config, Controllers, controller_names};
 
-/// The resources that a controller writes, beside events, by the name of the controller.
+/// The resources that each controller writes, apart from events, by controller name.
 const WRITES: [(&str, &str); 46] = [
     ("device-taint-eviction-controller", "pods, pods/status"),
     (
@@ -133,10 +134,10 @@ const WRITES: [(&str, &str); 46] = [
     ),
 ];
 
-/// Longer lists are not in the table.
+/// The table omits longer lists of resources.
 const RESOURCES_SHOWN_MAX: usize = 20;
 
-/// An API without objects that records what is listed.
+/// An empty fake API that records which resources are listed.
 struct RecordingApi {
     inner: Arc<dyn Api>,
     listed: Mutex<BTreeSet<String>>,

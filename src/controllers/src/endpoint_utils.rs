@@ -1,11 +1,11 @@
-//! What the controllers of Endpoints and EndpointSlices share (upstream's `pkg/controller/util/endpoint`).
+//! Shared code of the Endpoints and EndpointSlice controllers (upstream's `pkg/controller/util/endpoint`).
 
 use kontiki_reconcile::{Event, Informer, WorkQueue};
 
 use crate::context::{Key, key_of};
 use crate::views::{Pod, Service};
 
-/// Adds the Services that select a pod to the queue when the pod changes in a way that endpoints show.
+/// Enqueues the Services that select a pod when a change of the pod affects its endpoint.
 pub(crate) fn enqueue_services_of_pods(
     queue: &WorkQueue<Key>,
     services: &Informer<Service>,
@@ -48,7 +48,7 @@ pub(crate) fn selects(service: &Service, pod: &Pod) -> bool {
     !selector.is_empty() && selector.iter().all(|(k, v)| labels.get(k) == Some(v))
 }
 
-/// Whether the controllers write endpoints for a Service: not without a selector, and not for an `ExternalName`.
+/// Whether the controllers write endpoints for a Service: it has a selector and is not an `ExternalName`.
 pub(crate) fn has_endpoints(service: &Service) -> bool {
     !service.spec.selector.is_empty()
         && service.spec.kind != "ExternalName"

@@ -1,4 +1,5 @@
-//! The Endpoints controller: the same content as EndpointSlices, in the older form that some clients still read.
+//! The Endpoints controller: writes an Endpoints object for each Service with a selector. It has the same content as the EndpointSlices, in
+//! the older form that some clients still read.
 
 use std::sync::Arc;
 
@@ -15,8 +16,8 @@ use crate::views::{Endpoint, EndpointPort, Endpoints, Pod, Service};
 use crate::writes::{delete_if_unchanged, is_namespace_terminating, patch_if_unchanged};
 
 const WORKERS: usize = 5;
-/// Addresses in an Endpoints object at most (upstream's `maxCapacity`). Further ones are left out, and an annotation
-/// says so.
+/// The maximum number of addresses in an Endpoints object (upstream's `maxCapacity`). Further addresses are dropped, and an annotation
+/// reports the truncation.
 pub const ADDRESSES_MAX: usize = 1000;
 const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 /// The label that names the controller of an Endpoints object.
@@ -56,7 +57,7 @@ pub fn start(context: &ControllerContext) {
 pub fn subsets(service: &Service, pods: &[Arc<Pod>]) -> (Vec<Value>, bool) {
     let (mut subsets, mut capacity, mut truncated) = (Vec::new(), ADDRESSES_MAX, false);
     for (ports, mut endpoints) in by_ports(service, pods) {
-        // Ready addresses come first, so that others are left out before them.
+        // Ready addresses come first, so that truncation drops unready addresses first.
         endpoints.sort_by_key(|(e, ready)| (!ready, e.addresses.clone()));
         truncated |= endpoints.len() > capacity;
         endpoints.truncate(capacity);

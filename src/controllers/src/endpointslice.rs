@@ -1,4 +1,4 @@
-//! The EndpointSlice controller: lists the pods of each Service with a selector.
+//! The EndpointSlice controller: writes EndpointSlices with the addresses of the pods of each Service that has a selector.
 
 pub mod plan;
 
@@ -46,7 +46,7 @@ pub fn start(context: &ControllerContext) {
     let q = queue.clone();
     slices.add_service_handler(move |key| q.add(key));
     enqueue_services_of_pods(&queue, &services, &pods);
-    // The zone of an endpoint is that of its node.
+    // The zone of an endpoint is the zone of its node.
     let (q, p, s) = (queue.clone(), pods.clone(), services.clone());
     nodes.add_event_handler(move |e| {
         if let Event::Updated { old, new } = e
@@ -86,8 +86,8 @@ impl Reconciler<Key> for EndpointSliceController {
         }
         let service = self.services.get(&key.0, &key.1);
         let Some(service) = service.filter(|s| has_endpoints(s)) else {
-            // The garbage collector deletes the slices of a deleted Service. Those of a Service that has lost its
-            // selector stay: from then on its user maintains them.
+            // The garbage collector deletes the slices of a deleted Service. If only the selector was removed, the slices stay, and the
+            // user maintains them from then on.
             return Ok(Action::AwaitChange);
         };
         let mut pods = self.pods.in_namespace(&key.0);

@@ -1,4 +1,4 @@
-//! The ephemeral volume controller: creates the claims of generic ephemeral volumes. Their pods own them.
+//! The ephemeral volume controller: creates a PersistentVolumeClaim for each generic ephemeral volume of a pod. The pod owns the claim.
 
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ pub fn start(context: &ControllerContext) {
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
 
-/// Whether claims may have to be created for a pod: these are named after it.
+/// Whether a pod may have an ephemeral volume: the names of such claims begin with the name of the pod.
 fn has_ephemeral_volume(pod: &Pod) -> bool {
     let m = &pod.metadata;
     let is_own = |claim: &String| {

@@ -1,4 +1,5 @@
-//! The garbage collector: deletes objects whose owners are gone.
+//! The garbage collector: watches the metadata of all resources and deletes objects whose owners no longer exist. For foreground and orphan
+//! deletion it also patches owner references and finalizers.
 
 mod graph;
 
@@ -27,13 +28,13 @@ use crate::writes::precondition;
 
 pub use graph::{Command, FOREGROUND, ORPHAN, ObjectNode, OwnerGraph};
 
-/// As many as upstream's `--concurrent-gc-syncs`. Each waits for the store most of the time.
+/// The default of upstream's `--concurrent-gc-syncs`. Each worker waits for the store most of the time.
 const WORKERS: usize = 20;
-/// How often new resources of extension servers are looked for.
+/// How often the resources of extension API servers are discovered.
 const EXTENSIONS_INTERVAL: Duration = Duration::from_secs(30);
-/// Plans for one object in a row. Each one may need to look up further owners.
+/// The maximum number of consecutive plans for one object. Each plan may need to look up further owners.
 const PLANS_MAX: usize = 4;
-/// Dependents of one owner that are orphaned at the same time.
+/// The maximum number of dependents of one owner that are orphaned concurrently.
 const ORPHANINGS_MAX: usize = 64;
 
 struct GarbageCollector {
@@ -42,11 +43,11 @@ struct GarbageCollector {
     queue: WorkQueue<String>,
     client: Client,
     recorder: EventRecorder,
-    /// One for each monitored resource.
+    /// One informer for each monitored resource.
     informers: Informers,
 }
 
-/// The informers by the address of their resource.
+/// The informer of each monitored resource.
 type Informers = Arc<Mutex<Vec<(&'static Resource, Informer<OwnershipMetadata>)>>>;
 
 /// Resources in each version that is served, by their group and plural name.
@@ -90,7 +91,8 @@ pub fn start(context: &ControllerContext) {
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
 
-/// Monitors the resources of extension servers. No check waits for their informers: a server that is down would stop the collector.
+/// Monitors the resources of extension API servers. The collector does not wait for their informers, because an unavailable server would
+/// block it.
 fn monitor_extensions(
     context: &ControllerContext,
     graph: &Arc<Mutex<OwnerGraph>>,
@@ -209,8 +211,8 @@ impl Reconciler<String> for GarbageCollector {
                         set.insert(owner.uid);
                     }
                 }
-                // Both commands apply to the dependents that exist now. If the graph lacked one of them, it would later
-                // be deleted as the dependent of an owner that is gone.
+                // Both commands apply to the dependents that exist now. A dependent that is missing from the graph would later be deleted,
+                // because its owner no longer exists.
                 Command::OrphanDependents(_) | Command::RemoveFinalizer(_) if !is_graph_current => {
                     let revision = self.client.api().progress().await?;
                     for informer in self.informers() {
@@ -355,7 +357,7 @@ impl GarbageCollector {
         self.patch(node, &m, "finalizers", json!(finalizers)).await
     }
 
-    /// The metadata of an object as the API has it now, if the object still exists.
+    /// Reads the current metadata of an object from the API; `None` if the object no longer exists.
     async fn current_metadata(&self, node: &ObjectNode) -> Result<Option<ObjectMeta>, CallError> {
         let current = self
             .client

@@ -1,4 +1,5 @@
-//! The HorizontalPodAutoscaler controller: scales workloads so that their metrics stay near their targets.
+//! The HorizontalPodAutoscaler controller: scales workloads so that their metrics stay near their targets. Reads the metrics APIs; writes
+//! the subresource `scale` and the status of autoscalers.
 
 mod behavior;
 mod measurements;
@@ -38,9 +39,9 @@ const WORKERS: usize = 5;
 /// How often each autoscaler is evaluated (upstream's `--horizontal-pod-autoscaler-sync-period`).
 const SYNC_PERIOD: Duration = Duration::from_secs(15);
 
-/// What is known of the target of an autoscaler.
+/// The observed state of an autoscaler's scale target.
 struct Target {
-    /// Selects its pods.
+    /// Selects the target's pods.
     selector: Selector,
     history: History,
 }
@@ -63,7 +64,7 @@ pub fn start(context: &ControllerContext) {
     let queue: WorkQueue<Key> = WorkQueue::default();
     let q = queue.clone();
     hpas.add_event_handler(move |e| {
-        // Others are evaluated at their next turn, so that their metrics are comparable.
+        // An updated autoscaler is evaluated in its next period, so that its measurements stay comparable.
         if !matches!(e, Event::Updated { .. }) {
             q.add(key_of(&e.object().metadata));
         }
@@ -93,7 +94,7 @@ impl Reconciler<Key> for HorizontalController {
             return Ok(Action::AwaitChange);
         };
         if self.begin(key) {
-            // The first request starts the measurement, whose result is there when the autoscaler is evaluated.
+            // The first request starts the measurement, so that a result exists when the autoscaler is evaluated.
             let reader = MetricsReader {
                 api: self.client.api(),
                 namespace: &key.0,
@@ -112,7 +113,7 @@ impl Reconciler<Key> for HorizontalController {
 }
 
 impl HorizontalController {
-    /// Registers an autoscaler; `false` if it is known already.
+    /// Registers an autoscaler. Returns false if it is registered already.
     fn begin(&self, key: &Key) -> bool {
         let mut targets = self.targets.lock();
         if targets.contains_key(key) {
@@ -157,14 +158,14 @@ impl HorizontalController {
                 }
             }
         }
-        // The target is gone if the autoscaler was deleted in the meantime.
+        // The entry is missing if the autoscaler was deleted in the meantime.
         if let Some(target) = self.targets.lock().get_mut(key) {
             target.history = history;
         }
         self.write(hpa, &plan).await
     }
 
-    /// The history of an autoscaler, which is evaluated by one worker at a time.
+    /// Removes and returns the history of an autoscaler. Only one worker at a time evaluates an autoscaler.
     fn take_history(&self, key: &Key) -> History {
         let mut targets = self.targets.lock();
         let target = targets.get_mut(key);
@@ -239,7 +240,7 @@ impl HorizontalController {
         keys
     }
 
-    /// The resource of the object that a metric is about.
+    /// The resource of a metric's `describedObject`.
     fn described(&self, metric: &Value) -> Result<String, String> {
         let of = |key| text(metric, &["object", "describedObject", key]);
         let resource = scale_target::resource(&self.definitions, of("apiVersion"), of("kind"));

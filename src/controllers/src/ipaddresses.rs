@@ -1,6 +1,7 @@
-//! The controller of IPAddresses: each cluster IP has one that refers to its Service.
+//! The IPAddress controller: keeps an IPAddress object for each cluster IP, which refers to the Service with that IP.
 //!
-//! The store itself grants each address once. These objects name the Service that has it; those of other clients reserve theirs.
+//! The store itself guarantees that each address is allocated once; these objects only publish the allocation. IPAddresses that other
+//! clients create reserve their addresses.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ const WORKERS: usize = 4;
 /// The label of the IPAddresses that belong to this controller, and its value.
 const MANAGED_BY: (&str, &str) = ("ipaddress.kubernetes.io/managed-by", "ipallocator.k8s.io");
 const FAMILY: &str = "ipaddress.kubernetes.io/ip-family";
-/// Services by their cluster IP.
+/// The index of Services by cluster IP.
 const BY_ADDRESS: &str = "clusterIP";
 
 /// An IPAddress.
@@ -96,16 +97,16 @@ fn cluster_ips(service: &Service) -> Vec<String> {
     service.cluster_ips().map(|ip| ip.to_string()).collect()
 }
 
-/// What to do with an address.
+/// The write for one address.
 #[derive(Debug, PartialEq)]
 pub enum Command {
     /// Create this IPAddress.
     Create(Value),
-    /// Delete the IPAddress: its Service has it no longer. Its reference cannot be changed.
+    /// Delete the IPAddress, because its Service no longer has the address and `parentRef` is immutable.
     Delete,
 }
 
-/// Plans the next step for an address, from the Service that has it and its object.
+/// Plans the next step for an address, given the Service that has the address and the existing IPAddress.
 pub fn plan(ip: &str, service: Option<&Service>, object: Option<&IpAddress>) -> Option<Command> {
     let Some(object) = object else {
         let m = &service?.metadata;
@@ -126,7 +127,7 @@ pub fn plan(ip: &str, service: Option<&Service>, object: Option<&IpAddress>) -> 
             && (&parent.namespace, &parent.name) == (&s.metadata.namespace, &s.metadata.name)
     });
     let is_free = !object.metadata.is_deleting();
-    // A Service cannot have the address of another owner's object, unless that came later.
+    // An IPAddress of another owner can only conflict with a Service if it was created after the Service.
     ((is_managed || service.is_some()) && !is_right && is_free).then_some(Command::Delete)
 }
 
@@ -148,7 +149,7 @@ impl Reconciler<String> for IpAddressController {
             Some(Command::Create(body)) => {
                 match self.client.create(self.resource, "", &body).await {
                     Ok(created) => self.addresses.observe_write(&created),
-                    // The informer is about to have it.
+                    // The informer will show the object soon.
                     Err(e) if e.is_already_exists() => {}
                     Err(e) => return Err(e),
                 }

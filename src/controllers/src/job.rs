@@ -1,4 +1,5 @@
-//! The Job controller: runs pods until as many have succeeded as each Job asks for.
+//! The Job controller: runs the pods of each Job until the requested number has succeeded or the Job fails. Creates and deletes pods,
+//! removes their tracking finalizers, and writes the status of Jobs.
 
 mod indexes;
 mod orphans;
@@ -97,7 +98,7 @@ impl Reconciler<Key> for JobController {
             return Ok(Action::AwaitChange);
         }
         let pods = self.claim_pods(&job).await?;
-        // An outcome is written before pods are deleted: they would count for another one.
+        // The outcome is written before pods are deleted, because deleted pods count as failed and could change the outcome.
         let job = if self.decide(&job, |_, outcome| outcome.is_some()) {
             self.count_pods(job).await?
         } else {
@@ -130,7 +131,7 @@ impl Reconciler<Key> for JobController {
 }
 
 impl JobController {
-    /// Adopts pods that match the selector, and releases those that do not match it any more. Returns the number of its pods.
+    /// Adopts pods that match the selector, and releases pods that no longer match it. Returns the number of the Job's pods.
     async fn claim_pods(&self, job: &Job) -> Result<usize, CallError> {
         let mut candidates = pods_controlled_by(&self.pods, &job.metadata.uid);
         candidates.extend(orphan_pods(&self.pods, &job.metadata.namespace));
@@ -143,7 +144,7 @@ impl JobController {
         Ok(owned.len())
     }
 
-    /// Makes a decision on the current pods and the outcome that follows from them.
+    /// Calls `decide` with the current pods of the Job and the outcome that follows from them.
     fn decide<T>(&self, job: &Job, decide: impl Fn(&JobPods<'_>, Option<&Outcome>) -> T) -> T {
         let pods = pods_controlled_by(&self.pods, &job.metadata.uid);
         let deleted = self.expectations.pending();
@@ -178,8 +179,8 @@ impl JobController {
         }
     }
 
-    /// Counts pods that have terminated, removes their finalizers, and writes the status, until nothing changes any more.
-    /// Returns the Job as it is then, if it still exists.
+    /// Counts pods that have terminated, removes their finalizers, and writes the status, until nothing changes any more. Returns the
+    /// updated Job, if it still exists.
     async fn count_pods(&self, mut job: Arc<Job>) -> Result<Option<Arc<Job>>, CallError> {
         loop {
             let now = self.context.clock.now();
@@ -210,7 +211,7 @@ impl JobController {
         }
     }
 
-    /// Records what the new status of a Job says as events.
+    /// Records events for the changes in the status of a Job.
     fn report(&self, job: &Job, tracking: &Tracking) {
         let about = || ObjectRef::new(known::jobs(), &job.metadata);
         if tracking.suspension_changed {

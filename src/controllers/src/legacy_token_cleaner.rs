@@ -1,5 +1,5 @@
-//! The legacy token cleaner: deletes tokens in Secrets that were made for a ServiceAccount automatically, by Kubernetes before 1.24, and
-//! that nothing has used for a year. They are invalid for another year before (upstream's `legacy_serviceaccount_token_cleaner.go`).
+//! The legacy token cleaner: handles the ServiceAccount token Secrets that Kubernetes before 1.24 generated automatically. A token that was
+//! not used for a year is labelled as invalid, and deleted after another year (upstream's `legacy_serviceaccount_token_cleaner.go`).
 //!
 //! Secrets that a user has created are kept: no ServiceAccount lists them.
 
@@ -56,7 +56,7 @@ pub fn start(context: &ControllerContext) {
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
 
-/// What to do with the token of a Secret.
+/// The action for a token Secret.
 #[derive(Debug, PartialEq, Eq)]
 enum Command {
     Keep,
@@ -69,7 +69,7 @@ fn is_date(text: &str) -> bool {
     text.len() == 10 && text.parse::<jiff::civil::Date>().is_ok()
 }
 
-/// Decides by the date before which a token is old, without regard to pods.
+/// Decides on the action for a Secret; dates before `old_before` count as expired. The caller checks whether pods use the Secret.
 fn plan(secret: &TokenSecret, account: Option<&Account>, old_before: &str) -> Command {
     let m = &secret.metadata;
     let label = |name: &str| m.labels.get(name).map_or("", String::as_str);

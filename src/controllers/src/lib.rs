@@ -1,12 +1,11 @@
-//! The controllers: each one watches a kind of object and brings the cluster to the state that the objects ask for.
+//! The controllers: each one watches a kind of object and drives the cluster towards the state that these objects specify.
 //!
-//! Entry point: [`Controllers::start`]. There is one file for each controller, named as in kube-controller-manager.
-//! Each has a `plan` without I/O that tests call with plain data, and a thin executor. Controllers of workloads build
-//! on [`controller_utils`].
+//! Entry point: [`Controllers::start`]. There is one file for each controller, named as in kube-controller-manager. Each has a `plan`
+//! without I/O that tests call with plain data, and a thin executor. Controllers of workloads build on [`controller_utils`].
 //!
-//! Invariants: a controller patches only the fields that it owns, with uid and resourceVersion as preconditions, so
-//! that it never overwrites a change that it has not seen. It reads its own writes
-//! ([`kontiki_reconcile::Informer::observe_write`]). This crate depends on no transport and no store.
+//! Invariants: a controller patches only the fields that it owns, with uid and resourceVersion as preconditions, so that it never
+//! overwrites a change that it has not seen. It reads its own writes ([`kontiki_reconcile::Informer::observe_write`]). This crate depends
+//! on no transport and no store.
 
 pub mod attach_detach;
 pub mod bootstrap_signer;
@@ -96,7 +95,7 @@ pub struct Config {
     pub root_ca_pem: String,
     /// The CA that signs CertificateSigningRequests. Without it they are not signed.
     pub signing_ca: Option<Arc<Ca>>,
-    /// The longest validity of the certificates that it signs.
+    /// The longest validity of signed certificates.
     pub cluster_signing_duration: Duration,
     /// Signs the tokens of Secrets of type `kubernetes.io/service-account-token`. Without it these Secrets get no
     /// tokens.
@@ -313,12 +312,12 @@ pub fn enabled_controllers(list: &[String]) -> Result<Vec<&'static str>, ConfigE
     Ok(controller_names().into_iter().filter(is_enabled).collect())
 }
 
-/// Running controllers. They end with their group of tasks.
+/// The entry point for starting controllers. They stop with their task group.
 #[derive(Debug)]
 pub struct Controllers;
 
 impl Controllers {
-    /// Starts the informers that the controllers use, so that these have all objects when they start.
+    /// Starts only the informers that the controllers use, so that the caches are warm when the controllers start.
     ///
     /// # Errors
     /// The configuration is invalid.
@@ -333,7 +332,7 @@ impl Controllers {
         Controllers::start(config, informers, api, &Metrics::default(), &cancelled).map(drop)
     }
 
-    /// Starts the enabled controllers. When the group has ended they can be started again with the same informers.
+    /// Starts the enabled controllers. After their task group has stopped, they can be started again with the same informers.
     ///
     /// # Errors
     /// The configuration is invalid; nothing was started.

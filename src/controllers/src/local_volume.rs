@@ -1,5 +1,6 @@
-//! Has the kubelets fill the directories of local volumes that have a data source, and remove those of deleted ones
-//! ([`kontiki_api::local_volumes`]).
+//! The local volume controller: requests kubelets to copy the data source of a new local PersistentVolume into its directory, and to remove
+//! the directory of a deleted volume. Requests and answers are Node annotations ([`kontiki_api::local_volumes`]). Patches Nodes and
+//! PersistentVolumes.
 
 use std::sync::Arc;
 
@@ -19,7 +20,7 @@ use crate::writes::patch_if_unchanged;
 
 const WORKERS: usize = 1;
 const NAME: &str = "local-volume-controller";
-/// Volumes by their node.
+/// The index of volumes by node.
 const BY_NODE: &str = "local-volume-node";
 
 struct LocalVolumeController {
@@ -36,7 +37,7 @@ pub fn start(context: &ControllerContext) {
         node_of(v).map(str::to_owned).into_iter().collect()
     });
     let nodes = context.informer::<Node>(known::nodes());
-    // The names of nodes.
+    // The keys are node names.
     let queue: WorkQueue<String> = WorkQueue::default();
     let q = queue.clone();
     volumes.add_event_handler(move |e| {
@@ -58,20 +59,20 @@ pub fn start(context: &ControllerContext) {
 /// The next step for a volume.
 #[derive(Debug, PartialEq, Eq)]
 enum Step<'a> {
-    /// Request a copy of this directory; the error of the last attempt.
+    /// Request a copy of this directory. The second field is the error of the last attempt.
     Copy(&'a str, Option<&'a str>),
     /// The volume has its data and can be bound.
     Publish,
     Discard,
-    /// Let the deleted volume go.
+    /// Remove the finalizer of the deleted volume.
     Release,
 }
 
-/// `answers` is `None` if the node has left the cluster, and has taken its volumes along.
+/// Plans the next step for a volume. `answers` is `None` if the node has left the cluster, so that its directories are unreachable.
 fn plan<'a>(volume: &'a PersistentVolume, answers: Option<&'a NodeAnswers>) -> Option<Step<'a>> {
     let m = &volume.metadata;
     if m.is_deleting() {
-        // Another finalizer says that the volume is still used.
+        // Another finalizer means that the volume is still in use.
         if m.finalizers.len() > 1 {
             return None;
         }

@@ -1,4 +1,5 @@
-//! [`NodeRequests`]: the directories that a kubelet has to copy and to remove ([`kontiki_api::local_volumes`]), and its answers.
+//! [`NodeRequests`]: requests that a kubelet copy or remove directories of local volumes, and [`NodeAnswers`]: the results that it reports.
+//! Both are annotations of the Node ([`kontiki_api::local_volumes`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,10 +13,11 @@ use serde_json::json;
 use crate::views::{Node, PersistentVolume};
 use crate::writes::patch_if_unchanged;
 
-/// The copies, and the removals, that a controller requests of a node at a time. Further ones wait, as annotations are limited in size.
+/// The maximum number of pending copies, and of pending removals, per controller and node. Further requests wait, because annotations are
+/// limited in size.
 const REQUESTS_MAX: usize = 64;
 
-/// The requests of one controller, by the names of directories.
+/// The requests of one controller, by directory name.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct NodeRequests {
     pub(crate) copies: BTreeMap<String, CopyRequest>,
@@ -53,7 +55,7 @@ impl NodeRequests {
     }
 }
 
-/// The answers of a kubelet.
+/// The results that a kubelet has reported for the requests.
 #[derive(Debug, Default)]
 pub(crate) struct NodeAnswers {
     pub(crate) copied: BTreeMap<String, CopyResult>,

@@ -1,8 +1,9 @@
-//! Snapshots of local volumes, with the API of `snapshot.storage.k8s.io`.
+//! The snapshot controller for local volumes. It writes VolumeSnapshots, VolumeSnapshotContents, finalizers of claims, and copy requests on
+//! Nodes.
 //!
-//! For the driver [`PROVISIONER`] this controller does what upstream's snapshot controller does ([`snapshot`]) and what the sidecar of a CSI
-//! driver does ([`content`]). Upstream's controller may run beside it: both give a content the same name and derive the same status from it,
-//! and each removes its own finalizers.
+//! For the driver [`PROVISIONER`] it does the work of upstream's snapshot controller ([`snapshot`]) and of a CSI driver's snapshot sidecar
+//! ([`content`]). Upstream's controller may run at the same time: both give a VolumeSnapshotContent ("content") the same name and derive
+//! the same status from it, and each removes its own finalizers.
 
 mod content;
 mod snapshot;
@@ -36,9 +37,9 @@ const WORKERS: usize = 1;
 const NAME: &str = "local-volume-snapshot-controller";
 /// The finalizer of snapshots and contents, and of claims until their snapshots are taken.
 const FINALIZER: &str = "kontiki.dev/local-snapshot";
-/// The annotation of the class that snapshots of its driver get by default.
+/// The annotation that marks the default VolumeSnapshotClass of a driver.
 const IS_DEFAULT_CLASS: &str = "snapshot.storage.kubernetes.io/is-default-class";
-/// Local contents by their node.
+/// The index of local VolumeSnapshotContents by node.
 const BY_NODE: &str = "node";
 
 static DEFINITIONS: DefinitionBundle = DefinitionBundle {
@@ -53,9 +54,9 @@ static DEFINITIONS: DefinitionBundle = DefinitionBundle {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum SnapshotKey {
     Snapshot(Key),
-    /// The finalizer of a claim.
+    /// A claim whose finalizer may have to be removed.
     Claim(Key),
-    /// The contents of a node; the empty name is for those without a valid handle.
+    /// The VolumeSnapshotContents of a node. The empty name stands for contents without a valid handle.
     Node(String),
 }
 
@@ -76,7 +77,7 @@ struct SnapshotController {
     clock: Arc<dyn Clock>,
 }
 
-/// Installs the definitions and the default class, and starts the controller.
+/// Installs the CustomResourceDefinitions and the default VolumeSnapshotClass, and starts the controller.
 pub fn start(context: &ControllerContext) {
     let class = json!({
         "apiVersion": format!("{SNAPSHOT_GROUP}/v1"), "kind": "VolumeSnapshotClass",
@@ -89,7 +90,7 @@ pub fn start(context: &ControllerContext) {
         (VolumeSnapshotClass::resource(), class),
         tasks,
     );
-    // The informers of custom resources are not shared: a new leader waits for all shared ones, and the definitions may be missing.
+    // These informers are not shared, because a new leader waits for all shared informers and the definitions may not exist yet.
     let informers = SnapshotInformers {
         snapshots: Informer::start(tasks, api, VolumeSnapshot::resource(), all()),
         contents: Informer::start(tasks, api, VolumeSnapshotContent::resource(), all()),
@@ -167,7 +168,7 @@ impl SnapshotInformers {
             if has_finalizer(m) {
                 q.add(SnapshotKey::Claim(key_of(m)));
             }
-            // Those that wait for their claim, and those whose deletion waits for claims that are restored from them.
+            // Snapshots may wait for their source claim, and deleted snapshots wait for claims that are being restored from them.
             for snapshot in snapshots.in_namespace(&m.namespace) {
                 if snapshot.status.ready_to_use != Some(true) || snapshot.metadata.is_deleting() {
                     q.add(SnapshotKey::Snapshot(key_of(&snapshot.metadata)));
@@ -215,7 +216,7 @@ impl Reconciler<SnapshotKey> for SnapshotController {
 }
 
 impl SnapshotController {
-    /// Does one step. The event of its write leads to the next one.
+    /// Executes one step. The watch event of its write triggers the next step.
     async fn sync_snapshot(&self, snapshot: &VolumeSnapshot) -> Result<(), CallError> {
         let (i, client, m) = (&self.informers, &self.client, &snapshot.metadata);
         let claim = snapshot.spec.source.persistent_volume_claim_name.as_ref();
@@ -286,7 +287,7 @@ impl SnapshotController {
         Ok(())
     }
 
-    /// Lets a claim go when no snapshot of it is still to be taken.
+    /// Removes the finalizer of a claim that has no pending snapshot.
     async fn sync_claim(&self, namespace: &str, name: &str) -> Result<(), CallError> {
         let i = &self.informers;
         let Some(claim) = i

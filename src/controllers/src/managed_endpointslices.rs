@@ -81,7 +81,7 @@ impl ManagedEndpointSlices {
         Ok(())
     }
 
-    /// Applies a merge patch to a slice as it was observed.
+    /// Applies a merge patch to a slice, if the slice has not changed since it was observed.
     pub(crate) async fn patch(&self, slice: &EndpointSlice, patch: Value) -> Result<(), CallError> {
         let r = known::endpointslices();
         patch_if_unchanged(&self.client, &self.informer, r, slice, "", patch)

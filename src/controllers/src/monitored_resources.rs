@@ -1,5 +1,4 @@
-//! The resources that the garbage collector monitors, and what it reads of their objects. The quota controller follows
-//! the same ones.
+//! Lists the resources that the garbage collector and the quota controller watch, and provides metadata-only informers for them.
 
 use kontiki_api::{ObjectMeta, Resource, catalogue};
 use kontiki_reconcile::{Informer, Selection, View};
@@ -7,7 +6,7 @@ use serde::Deserialize;
 
 use crate::context::ControllerContext;
 
-/// The metadata that ownership depends on. Other fields are empty, as this is kept for every object of the cluster.
+/// The metadata that ownership depends on. Other fields are empty to save memory, because every object of the cluster is cached.
 #[derive(Debug, Deserialize)]
 #[serde(from = "RawOwnershipMetadata")]
 pub(crate) struct OwnershipMetadata {
@@ -51,7 +50,7 @@ pub(crate) fn metadata_informer(
     context.filtered_informer(r, optional())
 }
 
-/// All objects of a resource that the server may not serve.
+/// Selects all objects of a resource, and tolerates that the server does not serve the resource.
 pub(crate) fn optional() -> Selection {
     Selection {
         optional: true,
@@ -69,7 +68,7 @@ pub(crate) fn monitored_resources() -> impl Iterator<Item = &'static Resource> {
     one_version_of_each().filter(|r| is_monitored(r))
 }
 
-/// The resources of the catalogue, each in one version: all versions show the same objects.
+/// The built-in resources, each in one version: all versions show the same objects.
 pub(crate) fn one_version_of_each() -> impl Iterator<Item = &'static Resource> {
     let is_first = |r: &&'static Resource| {
         let mut all = catalogue::all().iter();

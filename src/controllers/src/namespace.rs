@@ -25,7 +25,7 @@ use crate::views::{Condition, Meta, Namespace, Pod};
 use crate::writes::patch_if_unchanged;
 
 const WORKERS: usize = 10;
-/// Objects of a namespace that are deleted at the same time. The store collects the deletions into few log entries.
+/// The maximum number of concurrent deletions in a namespace. The store batches them into few log entries.
 const DELETIONS_MAX: usize = 256;
 /// The finalizer that this controller removes.
 const FINALIZER: &str = "kubernetes";
@@ -54,7 +54,7 @@ pub fn start(context: &ControllerContext) {
             q.add(e.object().metadata.name.clone());
         }
     });
-    // All other content waits until the last pod has ended.
+    // The other objects are deleted only after the last pod is gone.
     let (q, all) = (queue.clone(), namespaces.clone());
     let pods = context.informer::<Pod>(known::pods());
     pods.add_event_handler(move |e| {
@@ -81,10 +81,10 @@ fn namespaced_resources() -> impl Iterator<Item = &'static Resource> {
     one_version_of_each().filter(|r| r.namespaced && r.has_verb("delete") && r.has_verb("list"))
 }
 
-/// The content of a namespace that still exists after all of it was deleted.
+/// The objects that still exist in a namespace after their deletion was requested.
 #[derive(Debug, Default)]
 pub struct RemainingContent {
-    /// The group versions of extension servers whose resources are not known.
+    /// The group versions of extension API servers whose discovery failed.
     pub undiscovered: Vec<String>,
     /// Resources that could not be listed or deleted, with the error.
     pub failures: Vec<String>,
@@ -94,7 +94,7 @@ pub struct RemainingContent {
     pub finalizers: BTreeMap<String, usize>,
 }
 
-/// Upstream's message for group versions whose resources are not known.
+/// Upstream's message for group versions whose discovery failed.
 fn discovery_failure(unknown: &[String]) -> String {
     let stale = unknown
         .iter()
@@ -212,7 +212,7 @@ impl Reconciler<String> for NamespaceController {
         if let Some(delay) = self.intervals.remaining(key) {
             return Ok(Action::RequeueAfter(delay));
         }
-        // The custom resources of a definition that this controller does not know yet would outlive the namespace.
+        // Waits for the informer of definitions: objects of a custom resource that is not known yet would outlive the namespace.
         let revision = self.client.api().progress().await?;
         self.definitions.wait_for_revision(revision).await;
         let remains = self.delete_content(key).await;
@@ -262,8 +262,8 @@ impl Reconciler<String> for NamespaceController {
 }
 
 impl NamespaceController {
-    /// Deletes everything in a namespace, and returns what still exists. Pods come first: their Secrets, ConfigMaps and
-    /// volumes are only deleted when all of them have ended.
+    /// Deletes all objects in a namespace, and returns the objects that remain. Pods are deleted first; their Secrets, ConfigMaps and
+    /// volumes only after all pods are gone.
     async fn delete_content(&self, namespace: &str) -> RemainingContent {
         let extensions = self.client.api().extension_resources();
         let mut remains = RemainingContent {
@@ -288,7 +288,7 @@ impl NamespaceController {
         remains
     }
 
-    /// Deletes the objects of a resource, and adds those that still exist to `remains`.
+    /// Deletes the objects of a resource, and adds the remaining objects to `remains`.
     async fn delete_all(
         &self,
         r: &'static Resource,
@@ -353,7 +353,7 @@ impl NamespaceController {
         };
         match self.client.list::<Meta>(r, params).await {
             Ok(all) => Ok(all.into_iter().map(|m| m.metadata).collect()),
-            // The server does not serve every resource of the catalogue.
+            // The server does not serve every built-in resource.
             Err(e) if e.is_not_found() => Ok(Vec::new()),
             Err(e) => Err(e),
         }

@@ -1,4 +1,5 @@
-//! The node IPAM controller: gives each node a range of pod addresses out of the cluster CIDR of each family.
+//! The node IPAM controller: allocates a range of pod addresses for each node from the cluster CIDR of each IP family, and writes it to
+//! `spec.podCIDRs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,9 +21,9 @@ use crate::context::ControllerContext;
 use crate::views::Node;
 use crate::writes::patch_if_unchanged;
 
-/// One, so that no range is allocated twice.
+/// One worker, so that no range is allocated twice.
 const WORKERS: usize = 1;
-/// Nodes that get their ranges at the same time.
+/// The maximum number of concurrent Node patches.
 const ALLOCATIONS_MAX: usize = 256;
 /// When to try again if all ranges are allocated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -45,7 +46,7 @@ fn node_mask(family: IpFamily) -> u8 {
 /// Starts the controller.
 pub fn start(context: &ControllerContext, cluster_cidr: DualStack<IpNet>) {
     let nodes = context.informer::<Node>(known::nodes());
-    // One reconciliation serves all nodes, as it has to read the ranges of all.
+    // One reconciliation handles all nodes, because it has to read the ranges of all nodes anyway.
     let queue: WorkQueue<()> = WorkQueue::default();
     let q = queue.clone();
     nodes.add_event_handler(move |e| {
@@ -62,7 +63,7 @@ pub fn start(context: &ControllerContext, cluster_cidr: DualStack<IpNet>) {
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
 
-/// Whether a node waits for a range, or has released one. Updates of a node that waits change nothing: a conflict is retried.
+/// Whether a node needs a range, or has released one. Further updates of a waiting node are ignored, because conflicts are retried.
 fn is_due(event: &Event<Node>, cluster_cidr: DualStack<IpNet>) -> bool {
     match event {
         Event::Added(node) => needs_range(node, cluster_cidr),
@@ -90,12 +91,12 @@ fn missing(node: &Node, cluster_cidr: DualStack<IpNet>) -> impl Iterator<Item = 
     })
 }
 
-/// The first range with the prefix length `node_mask` that overlaps no allocated one. `None` if all are allocated.
+/// The first free range with the prefix length `node_mask`. `None` if all ranges are allocated.
 pub fn plan(cluster: IpNet, node_mask: u8, allocated: &[IpNet]) -> Option<IpNet> {
     free_ranges(cluster, node_mask, allocated)?.next()
 }
 
-/// All ranges that overlap no allocated one. `None` if the cluster CIDR has no ranges of this size.
+/// All free ranges. `None` if the cluster CIDR has no ranges of this size.
 fn free_ranges(
     cluster: IpNet,
     node_mask: u8,

@@ -1,5 +1,5 @@
-//! The node lifecycle controller: marks nodes whose kubelet does not report any more, and taints nodes by their
-//! conditions.
+//! The node lifecycle controller: sets the conditions of nodes without heartbeats to `Unknown`, taints nodes according to their conditions,
+//! and marks the pods of unready nodes as not ready. Watches Nodes and their Leases.
 
 mod plan;
 mod zones;
@@ -35,10 +35,10 @@ const NODE_MONITOR_PERIOD: Duration = Duration::from_secs(5);
 /// The namespace of the Leases that kubelets renew.
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
-/// What the events of nodes and Leases have shown.
+/// The heartbeats and zone states derived from the events of Nodes and Leases.
 #[derive(Default)]
 struct NodeHealth {
-    /// When the last heartbeat of each node was observed. The times that nodes have written are not compared with this clock.
+    /// When the last heartbeat of each node was observed, by the local clock. The timestamps that nodes write are not used.
     heartbeats: HashMap<String, Instant>,
     zones: Zones,
 }

@@ -1,4 +1,5 @@
-//! The PersistentVolume binder: binds claims to volumes, provisions volumes on the disks of nodes, and releases and deletes volumes.
+//! The PersistentVolume binder: binds PersistentVolumeClaims to PersistentVolumes, provisions volumes on the disks of nodes, and releases
+//! and deletes volumes. Writes both kinds and their status.
 
 mod external_provisioner;
 mod local_provisioner;
@@ -48,7 +49,7 @@ pub fn start(context: &ControllerContext) {
     let claims = context.informer::<PersistentVolumeClaim>(known::persistentvolumeclaims());
     let volumes = context.informer::<PersistentVolume>(known::persistentvolumes());
     let classes = context.informer::<StorageClass>(known::storageclasses());
-    // Claims by namespace and name, volumes by name only.
+    // The key of a claim is its namespace and name; the key of a volume has an empty namespace.
     let queue: WorkQueue<Key> = WorkQueue::default();
     let (q, v) = (queue.clone(), volumes.clone());
     claims.add_event_handler(move |e| {
@@ -87,7 +88,7 @@ pub fn start(context: &ControllerContext) {
     });
     let (q, c) = (queue.clone(), claims.clone());
     classes.add_event_handler(move |e| {
-        // Claims without a class get a new default.
+        // Claims without a class may get a new default class.
         for class in [&*e.object().metadata.name, ""] {
             enqueue_waiting(&q, &c, class);
         }
@@ -174,7 +175,7 @@ impl VolumeBinder {
             return self.bind(claim, &volume).await;
         }
         if claim.status.phase != "Pending" {
-            // The event of the write leads to the next step.
+            // The watch event of this write triggers the next step.
             return self
                 .set_claim_status(claim, &json!({"phase": "Pending"}))
                 .await;
@@ -214,7 +215,7 @@ impl VolumeBinder {
         self.event(claim, false, "WaitForFirstConsumer", text);
     }
 
-    /// A claim that was bound stays bound to its volume, or is lost with it.
+    /// A bound claim stays bound to its volume. If the volume is lost, the claim's phase becomes `Lost`.
     async fn sync_bound_claim(&self, claim: &PersistentVolumeClaim) -> Result<(), CallError> {
         let volume = self.volumes.get("", &claim.spec.volume_name);
         let (reason, text) = match &volume {
@@ -242,7 +243,7 @@ impl VolumeBinder {
         Ok(())
     }
 
-    /// Completes a binding. Each step is left out if it is done, so that a binding that was interrupted goes on.
+    /// Completes a binding. Finished steps are skipped, so that an interrupted binding is resumed.
     async fn bind(
         &self,
         claim: &PersistentVolumeClaim,
@@ -305,7 +306,7 @@ impl VolumeBinder {
                 return self.set_volume_phase(volume, "Bound").await;
             }
             if !bound.is_empty() {
-                // The claim is bound to another volume. This one becomes available again.
+                // The claim is bound to another volume, so this volume becomes available again.
                 let by_controller = volume
                     .metadata
                     .annotations
@@ -319,7 +320,7 @@ impl VolumeBinder {
             }
             return Ok(());
         }
-        // Data is at stake: the deletion of the claim is certain only when the API says so.
+        // Reclaiming destroys data, so the deletion of the claim is confirmed with the API instead of the informer.
         let resource = known::persistentvolumeclaims();
         match self.client.get::<Meta>(resource, namespace, name).await {
             Ok(claim) if claim.metadata.uid == reference.uid => return Ok(()),

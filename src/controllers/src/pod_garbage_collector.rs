@@ -1,5 +1,5 @@
-//! The pod garbage collector: deletes pods of nodes that are gone, terminating pods that were never scheduled or whose node is out of
-//! service, and the oldest terminated pods above a threshold.
+//! The pod garbage collector: deletes pods of deleted nodes, terminating pods that were never scheduled or whose node is out of service,
+//! and the oldest terminated pods above a threshold.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,12 +20,12 @@ use crate::writes::{disruption_target, merge_pod_status};
 const GC_CHECK_PERIOD: Duration = Duration::from_secs(20);
 /// How long a node has to be missing before its pods are deleted (upstream's `quarantineTime`).
 const QUARANTINE_TIME: Duration = Duration::from_secs(40);
-/// Pods that are deleted at the same time.
+/// The maximum number of concurrent deletions.
 const DELETIONS_MAX: usize = 256;
-/// Terminated pods that are kept (kube-controller-manager's `--terminated-pod-gc-threshold`).
+/// The maximum number of terminated pods that are kept (kube-controller-manager's `--terminated-pod-gc-threshold`).
 pub const TERMINATED_PODS_MAX: usize = 12_500;
 
-/// Nodes that pods name and that do not exist, and since when they are missing.
+/// Nodes that have pods but do not exist, with the time since which they are missing.
 pub type MissingNodes = BTreeMap<String, Timestamp>;
 
 /// The pods to delete, and the nodes that are missing now.
@@ -65,7 +65,7 @@ pub fn plan(
     (deleted, missing)
 }
 
-/// The terminating pods whose node is declared out of service and does not run any more: no kubelet will end them.
+/// The terminating pods on nodes that are not ready and tainted as out of service. No kubelet will finish their deletion.
 pub fn stranded(pods: &[Arc<Pod>], nodes: &[Arc<Node>]) -> Vec<Arc<Pod>> {
     let down = nodes
         .iter()
@@ -114,7 +114,7 @@ pub fn start(context: &ControllerContext) {
         });
 }
 
-/// Deletes a pod. One that has not terminated fails first: no kubelet will report its end, which a Job may wait for.
+/// Deletes a pod. A pod that has not terminated is first marked `Failed`, because no kubelet will do that and a Job may wait for it.
 async fn delete(client: &Client, pod: &Pod, is_orphaned: bool, now: Timestamp) {
     let m = &pod.metadata;
     let options = DeleteOptions {

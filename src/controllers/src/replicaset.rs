@@ -1,7 +1,6 @@
-//! The ReplicaSet controller: keeps as many pods as each ReplicaSet asks for.
+//! The ReplicaSet controller: creates and deletes pods until each ReplicaSet has `spec.replicas` of them, and writes its status.
 //!
-//! ReplicationControllers differ in their names only, so that [`start_for`] serves both kinds, as upstream's controller
-//! does.
+//! ReplicationControllers differ only in naming, so [`start_for`] serves both kinds, as upstream's controller does.
 
 mod plan;
 
@@ -30,16 +29,16 @@ const WORKERS: usize = 5;
 /// Pods that one reconciliation creates or deletes at most (upstream's `BurstReplicas`).
 pub const BURST_REPLICAS: usize = 500;
 
-/// What differs between the ReplicaSet and the ReplicationController controller.
+/// The differences between the controllers of ReplicaSets and of ReplicationControllers.
 #[derive(Clone, Copy)]
 pub(crate) struct ReplicaKind {
     /// The resource whose objects are reconciled.
     pub(crate) resource: &'static Resource,
     /// The name of the controller in logs and metrics.
     pub(crate) name: &'static str,
-    /// The field manager of its writes.
+    /// The field manager of the controller's writes.
     pub(crate) field_manager: &'static str,
-    /// The source component of its events.
+    /// The source component of the controller's events.
     pub(crate) event_component: &'static str,
 }
 

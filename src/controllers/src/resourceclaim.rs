@@ -1,4 +1,5 @@
-//! The ResourceClaim controller: creates the claims of pods from templates, and frees the devices of claims whose pods have ended.
+//! The ResourceClaim controller: creates the ResourceClaims of pods from templates, and deallocates the devices of claims whose pods have
+//! terminated. Writes ResourceClaims and the status of pods.
 
 pub mod plan;
 
@@ -21,10 +22,10 @@ use crate::views::Pod;
 use crate::writes::{delete_if_unchanged, patch_if_unchanged};
 
 const WORKERS: usize = 8;
-/// Pods by the namespace and name of their claims, and of the templates of those that are still to be created.
+/// Indexes of pods by the namespace and name of their claims, and of the templates of claims that do not exist yet.
 const BY_CLAIM: &str = "resourceClaim";
 const BY_TEMPLATE: &str = "resourceClaimTemplate";
-/// Claims by the uid of their controller.
+/// The index of claims by the uid of their controller.
 const BY_OWNER: &str = "owner";
 
 /// A ResourceClaimTemplate.
@@ -103,7 +104,7 @@ pub fn start(context: &ControllerContext) {
             }
         };
         let pod = e.object();
-        // A pod of the same name can take the place of a deleted one without an event between them.
+        // An update can replace a deleted pod with a new pod of the same name, without a deletion event.
         if let Event::Updated { old, .. } = e
             && !old.resource_claims.is_empty()
             && old.metadata.uid != pod.metadata.uid
@@ -172,7 +173,7 @@ impl Reconciler<QueueKey> for ResourceClaimController {
 }
 
 impl ResourceClaimController {
-    /// Creates the claims from templates that a pod does not have, and writes their names into its status.
+    /// Creates the missing claims of a pod from their templates, and writes their names into the pod's status.
     async fn create_claims(&self, pod: &Pod) -> Result<(), CallError> {
         let mut entries = pod.resource_claims.clone();
         for entry in entries.iter_mut().filter(|e| e.is_from_template()) {
@@ -210,14 +211,14 @@ impl ResourceClaimController {
         Ok(())
     }
 
-    /// The name of the claim for an entry. `None` while the template does not exist.
+    /// Finds or creates the claim for an entry of `spec.resourceClaims`, and returns its name. `None` while the template does not exist.
     async fn find_or_create(
         &self,
         pod: &Pod,
         entry: &PodResourceClaim,
     ) -> Result<Option<String>, CallError> {
         let m = &pod.metadata;
-        // An earlier attempt may have ended before it wrote the status.
+        // An earlier attempt may have created the claim without writing the pod's status.
         let owned = self.claims.by_index(BY_OWNER, &m.uid);
         let is_for_entry = |c: &ObjectMeta| {
             c.namespace == m.namespace && c.annotations.get(POD_CLAIM_NAME) == Some(&entry.name)
@@ -251,7 +252,7 @@ impl ResourceClaimController {
         Ok(Some(kontiki_api::object::name(&created).to_owned()))
     }
 
-    /// Reserves allocated claims for a pod that has got its node without the scheduler.
+    /// Reserves allocated claims for a pod that was assigned to its node without the scheduler.
     async fn reserve_claims(&self, pod: &Pod) -> Result<(), CallError> {
         let m = &pod.metadata;
         for entry in pod
@@ -288,7 +289,7 @@ impl ResourceClaimController {
         Ok(written.and_then(|w| serde_json::from_value(w).ok()))
     }
 
-    /// Whether a consumer may still use a claim. That a pod is gone is read from the API: the informer may not have it yet.
+    /// Whether a consumer may still use a claim. A missing pod is confirmed with the API, because the informer may not show it yet.
     async fn is_in_use_by(
         &self,
         namespace: &str,
@@ -331,7 +332,7 @@ impl ResourceClaimController {
                 .get(&key.0, &o.name)
                 .filter(|p| p.metadata.uid == o.uid)
         });
-        // Each write makes an event, which leads to the next step.
+        // The watch event of each write triggers the next step.
         match next_step(&claim, remaining, owner.as_deref()) {
             None => {}
             Some(ClaimStep::KeepConsumers(remaining)) => {

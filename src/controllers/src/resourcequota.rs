@@ -1,7 +1,7 @@
-//! The resource quota controller: counts what the objects of a namespace use of its quotas.
+//! The resource quota controller: counts the usage of the objects in a namespace, and writes it to the status of its ResourceQuotas.
 //!
-//! The API server charges quotas when objects are created. This controller recounts when a quota is new or its spec
-//! changes, and when objects are deleted.
+//! The API server charges quotas when objects are created. This controller recounts when a quota is new or its spec changes, and when
+//! objects are deleted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -28,7 +28,7 @@ use crate::writes::precondition;
 const WORKERS: usize = 5;
 /// How often a quota is recounted without an event: a terminating pod stops to count when its grace period is over.
 const RECOUNT_INTERVAL: Duration = Duration::from_secs(5 * 60);
-/// When a quota with new limits is recounted: objects that were created before the API server knew the limits were not
+/// The delay before a quota with new limits is counted again: objects that were created before the API server knew the limits were not
 /// charged.
 const RECOUNT_DELAY: Duration = Duration::from_secs(1);
 
@@ -108,7 +108,7 @@ pub fn start(context: &ControllerContext) {
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
 
-/// Whether the objects of a resource use more than their number. Their usage can change after their creation.
+/// Whether the objects of a resource use quota beyond their count, such as CPU or storage. Such usage can change after creation.
 fn has_amounts(r: &Resource) -> bool {
     matches!(
         (r.group, r.plural),
@@ -250,7 +250,7 @@ impl ResourceQuotaController {
                 ..ListParams::default()
             };
             if !has_amounts(r) {
-                // No scope has such objects.
+                // Objects of this resource never match a scope.
                 let n = match scopes[..] {
                     [] => self.list::<IgnoredAny>(r, params).await?.len(),
                     _ => 0,
@@ -274,7 +274,7 @@ impl ResourceQuotaController {
         Ok((out, all))
     }
 
-    /// The objects of a resource; none if it is not served.
+    /// Lists the objects of a resource; empty if the resource is not served.
     async fn list<T: DeserializeOwned>(
         &self,
         r: &'static Resource,

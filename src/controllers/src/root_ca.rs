@@ -58,7 +58,7 @@ pub fn start(context: &ControllerContext, ca_pem: &str) {
     );
 }
 
-/// What to do in a namespace.
+/// The write for one namespace.
 #[derive(Debug, PartialEq)]
 pub enum Command {
     /// Create the ConfigMap with this data.

@@ -1,9 +1,9 @@
-//! The service load balancer controller: gives addresses to Services of type `LoadBalancer` where no cloud provider
-//! does.
+//! The service load balancer controller: assigns addresses to Services of type `LoadBalancer` when no cloud provider does. Writes
+//! `status.loadBalancer` and one annotation of Services.
 //!
-//! Without a pool, a Service gets the addresses of the nodes, whose service proxies serve it already. With a pool, it
-//! gets an address of its own, which no interface has: the controller names a node in an annotation, and the service
-//! proxy of that node answers ARP requests or neighbour solicitations for the address.
+//! Without an address pool, a Service gets the addresses of the nodes, whose service proxies serve it already. With a pool, it gets a
+//! virtual address. The controller names a node in an annotation, and the service proxy of that node announces the address: it answers ARP
+//! requests or neighbour solicitations for it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -31,17 +31,17 @@ pub mod service;
 use plan::{IngressNode, LoadBalancerCluster, LoadBalancerPlan};
 use service::Service;
 
-/// One, so that no address is assigned twice.
+/// One worker, so that no address is assigned twice.
 const WORKERS: usize = 1;
 /// The label of a node that external load balancers must not use.
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
-/// Where the addresses come from.
+/// The source of load balancer addresses.
 #[derive(Clone, Debug, Default)]
 pub struct LoadBalancerConfig {
     /// The pools of addresses. Without them, Services have the addresses of the nodes.
     pub pool: Option<DualStack<IpNet>>,
-    /// TCP ports that processes of the nodes listen on, which no Service can have.
+    /// TCP ports that host processes listen on. No Service can use them on node addresses.
     pub host_ports: Vec<u16>,
 }
 
@@ -102,7 +102,7 @@ fn enqueue_all(queue: &WorkQueue<Key>, services: &Informer<Service>) {
     }
 }
 
-/// The node with its external or else internal address in each family, if it can take traffic from outside.
+/// Returns the node with its external (or else internal) address in each family, if it can accept external traffic.
 fn ingress_node(node: &Node) -> Option<IngressNode> {
     let is_ready = node.condition("Ready").is_some_and(|c| c.status == "True");
     let is_excluded = node.metadata.labels.contains_key(EXCLUDE_LABEL);
@@ -147,7 +147,7 @@ impl Reconciler<Key> for ServiceLbController {
             };
             plan::plan(&service, &self.nodes_with_endpoints(key), &cluster)
         } else if service.spec.kind == "LoadBalancer" {
-            // Its `loadBalancerClass` is that of another controller.
+            // The `loadBalancerClass` belongs to another controller.
             return Ok(Action::AwaitChange);
         } else {
             LoadBalancerPlan::default()
@@ -176,7 +176,7 @@ impl ServiceLbController {
         let m = &service.metadata;
         let at = (m.namespace.as_str(), m.name.as_str());
         let mut metadata = precondition(m);
-        // The annotation comes first: the node answers for the address before clients learn of it.
+        // The annotation is written first, so that the node announces the address before clients see it.
         let announced_by = m.annotations.get(ANNOUNCED_BY);
         if announced_by != plan.announced_by.as_ref() {
             let mut changed = metadata.clone();

@@ -15,7 +15,7 @@ use crate::views::Namespace;
 use crate::writes::is_namespace_terminating;
 
 const WORKERS: usize = 1;
-/// The account of pods that name none.
+/// The ServiceAccount of pods that do not specify one.
 pub const ACCOUNT_NAME: &str = "default";
 
 /// A ServiceAccount named `default`.

@@ -26,7 +26,7 @@ const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 /// A Secret and the ServiceAccount that its token is for.
 #[derive(Clone, Copy, Debug)]
 pub struct TokenRequest<'a> {
-    /// The namespace of both.
+    /// The namespace of the Secret and the ServiceAccount.
     pub namespace: &'a str,
     /// The name of the Secret.
     pub secret: &'a str,
@@ -68,7 +68,7 @@ impl View for Account {
 }
 
 impl TokenSecret {
-    /// The name of its ServiceAccount.
+    /// The name of the Secret's ServiceAccount.
     pub(crate) fn account(&self) -> &str {
         let name = self.metadata.annotations.get(ACCOUNT_NAME);
         name.map_or("", String::as_str)
@@ -81,7 +81,7 @@ impl TokenSecret {
 }
 
 impl Account {
-    /// Whether the account lists the Secret, as those were that were made automatically.
+    /// Whether the account lists the Secret in `secrets`, which marks automatically generated tokens.
     pub(crate) fn lists(&self, secret: &str) -> bool {
         let mut secrets = self.secrets.iter();
         secrets.any(|s| object::text(s, &["name"]) == secret)
@@ -149,7 +149,7 @@ impl Reconciler<Key> for TokensController {
         if secret.metadata.is_deleting() {
             return Ok(Action::AwaitChange);
         }
-        // The API is read because the informer may not show an account yet that was created just before its Secret.
+        // The account is read from the API, because the informer may not yet show an account that was created just before its Secret.
         let account: Option<Account> = match self
             .client
             .get(known::serviceaccounts(), &key.0, secret.account())

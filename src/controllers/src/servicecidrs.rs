@@ -1,5 +1,5 @@
-//! The ServiceCIDR controller: reports which ranges of Service addresses are ready, and keeps a deleted one until no Service has an address
-//! that only this range contains.
+//! The ServiceCIDR controller: writes the `Ready` condition of ServiceCIDRs, and keeps a deleted ServiceCIDR by a finalizer while a Service
+//! has an address that no other range contains.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use crate::writes::patch_if_unchanged;
 
 const WORKERS: usize = 1;
 const FINALIZER: &str = "networking.k8s.io/service-cidr-finalizer";
-/// How long a range stays after its deletion, so that no master allocates addresses from it any more.
+/// How long a range stays after its deletion, so that all masters have stopped allocating from it.
 const DELETION_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
 /// A ServiceCIDR.
@@ -83,7 +83,7 @@ pub fn start(context: &ControllerContext) {
     let cidrs = context.informer::<ServiceCidr>(resource);
     let services = context.informer::<Service>(known::services());
     let queue: WorkQueue<String> = WorkQueue::default();
-    // A new range can contain a deleted one, and a Service that is gone can have been the last of one.
+    // A deleted range may become removable when a new range covers it, or when its last Service is deleted.
     let add_deleted = {
         let (q, cidrs) = (queue.clone(), cidrs.clone());
         move || {
@@ -114,7 +114,7 @@ pub fn start(context: &ControllerContext) {
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
 
-/// What to do with a ServiceCIDR.
+/// The next step for a ServiceCIDR.
 #[derive(Debug, PartialEq)]
 pub enum Command {
     /// Add the finalizer.
@@ -123,11 +123,11 @@ pub enum Command {
     Release,
     /// Report this condition.
     Report(Condition),
-    /// Look at it again after this time.
+    /// Check again after this time.
     Wait(Duration),
 }
 
-/// Plans the next step for a ServiceCIDR. `addresses` are those of all Services.
+/// Plans the next step for a ServiceCIDR. `addresses` are the cluster IPs of all Services.
 pub fn plan(
     cidr: &ServiceCidr,
     all: &[Arc<ServiceCidr>],

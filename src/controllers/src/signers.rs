@@ -1,4 +1,4 @@
-//! The `kubernetes.io/` signers and the requests that each of them accepts.
+//! The built-in `kubernetes.io/` certificate signers, and the validation of CertificateSigningRequests for each of them. No I/O.
 //!
 //! Follows upstream's page "Certificates and Certificate Signing Requests", with upstream's error texts.
 
@@ -25,7 +25,7 @@ pub enum Signer {
 }
 
 impl Signer {
-    /// The signer with this name. `None` if it is not one of these.
+    /// The signer with this name. `None` if it is not a built-in signer.
     pub fn from_name(name: &str) -> Option<Signer> {
         match name {
             "kubernetes.io/kube-apiserver-client" => Some(Signer::ApiServerClient),

@@ -1,5 +1,5 @@
-//! The StatefulSet controller: keeps pods with stable names and volumes, and updates them in the order of their
-//! ordinals.
+//! The StatefulSet controller: keeps pods with stable names and volumes, and updates them in the order of their ordinals. Writes pods,
+//! PersistentVolumeClaims, ControllerRevisions and the status of StatefulSets.
 
 mod identity;
 mod plan;
@@ -157,7 +157,7 @@ impl Reconciler<Key> for StatefulSetController {
 }
 
 impl StatefulSetController {
-    /// The pods of a StatefulSet, after adoption and release. A pod also has to have a name of the set.
+    /// The pods of a StatefulSet, after adoption and release. A pod's name must also have the form `<set>-<ordinal>`.
     async fn claim_pods(&self, set: &StatefulSet) -> Result<Vec<Arc<Pod>>, CallError> {
         let selector = set.selector();
         let is_member = |p: &Pod| {

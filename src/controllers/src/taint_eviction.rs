@@ -28,7 +28,7 @@ struct TaintEvictionController {
     client: Client,
     recorder: EventRecorder,
     context: ControllerContext,
-    /// When the taints on the node of a pod were first observed. Those that users add have no `timeAdded`.
+    /// When the taints on each pod's node were first observed. Taints that users add have no `timeAdded`.
     tainted_since: Mutex<HashMap<Key, ObservedTaints>>,
 }
 
@@ -68,7 +68,7 @@ pub fn start(context: &ControllerContext) {
             Event::Added(_) => true,
             Event::Deleted(_) => false,
         };
-        // The pods of a node that is tainted later are added then.
+        // If the node is tainted later, its event handler enqueues the pod.
         let is_tainted = |node: Arc<Node>| node.spec.taints.iter().any(|t| t.effect == NO_EXECUTE);
         if is_affected && n.get("", &pod.node_name).is_some_and(is_tainted) {
             q.add(key_of(&pod.metadata));
@@ -88,16 +88,16 @@ pub fn start(context: &ControllerContext) {
 /// When a pod is evicted from its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Eviction {
-    /// It tolerates all taints.
+    /// The pod tolerates all taints.
     Never,
-    /// Its `tolerationSeconds` end after this time.
+    /// The pod's `tolerationSeconds` expire after this time.
     After(Duration),
-    /// It does not tolerate a taint, or has tolerated it for long enough.
+    /// The pod does not tolerate a taint, or its `tolerationSeconds` have expired.
     Now,
 }
 
-/// Decides when a pod is evicted from a node with these taints. Those without `timeAdded` count from the time that
-/// `observed` returns for them, and none counts from before the pod was scheduled.
+/// Decides when a pod is evicted from a node with these taints. A taint without `timeAdded` counts from the time that `observed` returns
+/// for it. No taint counts from before the pod was scheduled.
 pub fn plan(
     pod: &Pod,
     taints: &[Taint],
@@ -131,7 +131,7 @@ pub fn plan(
 }
 
 impl TaintEvictionController {
-    /// Remembers new taints on the node of a pod, and forgets those that were removed.
+    /// Records when new taints on the node of a pod were first observed, and drops the entries of removed taints.
     fn observe_taints(&self, pod: &Key, taints: &[Taint], now: Timestamp) -> ObservedTaints {
         let mut all = self.tainted_since.lock();
         let old = all.remove(pod).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The token cleaner: deletes expired bootstrap tokens.
+//! The token cleaner: deletes the Secrets of expired bootstrap tokens.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,7 +41,7 @@ pub fn start(context: &ControllerContext) {
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
 
-/// What to do with a token.
+/// The action for a token.
 #[derive(Debug, PartialEq, Eq)]
 enum Command {
     Keep,

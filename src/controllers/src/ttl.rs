@@ -1,5 +1,5 @@
-//! The TTL controller: writes to an annotation of each node for how long its kubelet may cache Secrets and ConfigMaps. This is longer
-//! in large clusters.
+//! The TTL controller: annotates each Node with the time for which its kubelet may cache Secrets and ConfigMaps. The TTL grows with the
+//! size of the cluster.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use crate::writes::patch_if_unchanged;
 const WORKERS: usize = 5;
 const ANNOTATION: &str = "node.alpha.kubernetes.io/ttl";
 
-/// The fewest and the most nodes of a cluster with this TTL. The ranges overlap, so that the TTL does not follow every node.
+/// A TTL and the range of cluster sizes that it applies to. The ranges overlap, so that the TTL does not flap at a boundary.
 struct Step {
     nodes_min: usize,
     nodes_max: usize,

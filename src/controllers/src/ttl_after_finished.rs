@@ -64,7 +64,7 @@ impl Reconciler<Key> for TtlController {
             None => Ok(Action::AwaitChange),
             Some(Duration::ZERO) => {
                 let m = &job.metadata;
-                // The TTL may have been changed since.
+                // The precondition protects a Job whose TTL was changed in the meantime.
                 let mut options = DeleteOptions::of_uid(&m.uid).at_revision(&m.resource_version);
                 options.propagation_policy = Some("Foreground");
                 let deleted = self

@@ -1,5 +1,5 @@
-//! The protection controller of VolumeAttributesClasses: a class that claims or volumes use is deleted only when they are not using it any
-//! more.
+//! The VolumeAttributesClass protection controller: a finalizer keeps a deleted class until no PersistentVolumeClaim or PersistentVolume
+//! uses it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::writes::patch_if_unchanged;
 
 const WORKERS: usize = 1;
 const FINALIZER: &str = "kubernetes.io/vac-protection";
-/// Claims and volumes by the classes that they use.
+/// The index of claims and volumes by the classes that they use.
 const BY_CLASS: &str = "volumeattributesclass";
 
 struct ProtectionController {
@@ -58,7 +58,7 @@ pub fn start(context: &ControllerContext) {
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
 
-/// The classes of a claim: the requested one, the present one, and the one that a change is about to set.
+/// The classes that a claim uses: the requested class, the current class, and the target of a pending modification.
 fn of_claim(claim: &PersistentVolumeClaim) -> BTreeSet<String> {
     let status = &claim.status;
     let all = [
@@ -117,7 +117,7 @@ impl Reconciler<String> for ProtectionController {
                 let all = m.finalizers.iter().map(String::as_str);
                 all.filter(|f| *f != FINALIZER).collect()
             }
-            // Classes from before admission added the finalizer get it here.
+            // Adds the finalizer to classes that were created before admission added it.
             (false, false) => {
                 let all = m.finalizers.iter().map(String::as_str);
                 all.chain([FINALIZER]).collect()

@@ -1,5 +1,5 @@
-//! The status controller of ValidatingAdmissionPolicies: warns in their status about expressions that do not fit the kinds that their
-//! rules name.
+//! The status controller of ValidatingAdmissionPolicies: type-checks the CEL expressions of a policy against the kinds that its rules
+//! match, and writes the warnings to its status.
 
 use std::sync::{Arc, LazyLock};
 
@@ -16,7 +16,7 @@ use crate::writes::patch_if_unchanged;
 
 const WORKERS: usize = 1;
 
-/// The most CustomResourceDefinitions that are read for a policy.
+/// The maximum number of CustomResourceDefinitions that are read for a policy.
 const DEFINITIONS_MAX: usize = 100;
 
 static POLICIES: LazyLock<&'static Resource> = LazyLock::new(|| {
@@ -24,7 +24,7 @@ static POLICIES: LazyLock<&'static Resource> = LazyLock::new(|| {
     catalogue::by_name(group, "v1", "validatingadmissionpolicies").expect("it is in the catalogue")
 });
 
-/// What the controller reads of a ValidatingAdmissionPolicy.
+/// The fields of a ValidatingAdmissionPolicy that the controller reads.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 struct Policy {
@@ -72,7 +72,7 @@ fn plan(generation: i64, policy: &Value, definitions: &[Value]) -> Value {
     let warnings: Vec<Value> = warnings
         .map(|w| json!({"fieldRef": w.field, "warning": w.warning}))
         .collect();
-    // A merge patch removes the earlier warnings by a null.
+    // A null in the merge patch removes earlier warnings.
     let warnings = Some(warnings).filter(|w| !w.is_empty());
     json!({"observedGeneration": generation, "typeChecking": {"expressionWarnings": warnings}})
 }

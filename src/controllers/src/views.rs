@@ -1,4 +1,4 @@
-//! The views of API objects that the controllers read: the fields that they need, and no others.
+//! Views of API objects: structs with only the fields that the controllers read, which is all that informers cache. No I/O.
 
 mod autoscaling;
 pub(crate) mod csr;
@@ -83,16 +83,16 @@ impl From<RawMeta> for Meta {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct Namespace {
-    /// Its metadata.
+    /// The object's metadata.
     pub metadata: ObjectMeta,
-    /// Its spec.
+    /// The spec of the namespace.
     pub spec: NamespaceSpec,
-    /// Its status.
+    /// The status of the namespace.
     pub status: NamespaceStatus,
 }
 
 impl Namespace {
-    /// Whether objects can be created in it.
+    /// Whether objects can be created in the namespace.
     pub fn is_active(&self) -> bool {
         !self.metadata.is_deleting() && self.status.phase != "Terminating"
     }
@@ -102,7 +102,7 @@ impl Namespace {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct NamespaceSpec {
-    /// The finalizers that must be removed before the namespace is.
+    /// The finalizers that must be removed before the namespace is deleted.
     #[serde(deserialize_with = "kontiki_api::meta::null_is_default")]
     pub finalizers: Vec<String>,
 }
@@ -113,7 +113,7 @@ pub struct NamespaceSpec {
 pub struct NamespaceStatus {
     /// `Active` or `Terminating`.
     pub phase: String,
-    /// Its conditions.
+    /// The conditions of the namespace.
     #[serde(deserialize_with = "kontiki_api::meta::null_is_default")]
     pub conditions: Vec<Condition>,
 }
@@ -122,9 +122,9 @@ pub struct NamespaceStatus {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct ConfigMap {
-    /// Its metadata.
+    /// The object's metadata.
     pub metadata: ObjectMeta,
-    /// Its data.
+    /// The entries of the ConfigMap.
     #[serde(deserialize_with = "kontiki_api::meta::null_is_default")]
     pub data: std::collections::BTreeMap<String, String>,
 }

@@ -1,5 +1,5 @@
-//! The protection controllers of claims and volumes: a claim that a pod uses, and a volume that is bound, are deleted only when they are not
-//! used any more.
+//! The protection controllers of PersistentVolumeClaims and PersistentVolumes: they remove the protection finalizer from a deleted claim
+//! when no pod uses it, and from a deleted volume when it is not bound.
 
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ pub fn start_for_claims(context: &ControllerContext) {
         is_used: |claim, pods| {
             let m = &claim.metadata;
             let users = pods_of_claim(pods, &m.namespace, &m.name);
-            // The kubelet does not start a pod with a deleted claim, so that those without a node do not count.
+            // Unscheduled pods do not count, because the kubelet does not start a pod whose claim is being deleted.
             users.iter().any(|p| !p.node_name.is_empty())
         },
     };
@@ -105,7 +105,7 @@ impl<V: View> Reconciler<Key> for ProtectionController<V> {
         if !is_protected(m, self.finalizer) || (self.is_used)(&object, &self.pods) {
             return Ok(Action::AwaitChange);
         }
-        // Data is at stake: a pod that uses the object may have got its node a moment ago.
+        // Waits for current informers to prevent data loss: a pod that uses the object may have been scheduled a moment ago.
         let revision = self.client.api().progress().await?;
         self.pods.wait_for_revision(revision).await;
         if !(self.is_used)(&object, &self.pods) {

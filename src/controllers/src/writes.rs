@@ -1,4 +1,4 @@
-//! Writes that only apply to the object that a controller has observed.
+//! Helpers for API writes with preconditions, so that a write only applies to the object that a controller has observed.
 
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
@@ -11,8 +11,8 @@ pub(crate) fn precondition(m: &ObjectMeta) -> Value {
     json!({"uid": m.uid, "resourceVersion": m.resource_version})
 }
 
-/// Applies a merge patch to an object as it was observed, and shows the result in the informer. Returns the written
-/// object, or `None` if it does not exist any more.
+/// Applies a merge patch to an object if it has not changed since it was observed, and shows the result in the informer. Returns the
+/// written object, or `None` if it does not exist any more.
 ///
 /// # Errors
 /// The API refuses the write: in most cases with a conflict, because the object has changed.
@@ -58,7 +58,7 @@ pub(crate) async fn delete_if_unchanged(
     }
 }
 
-/// The condition of a pod that is about to be deleted for a reason outside of itself. Pod failure policies of Jobs match it.
+/// The `DisruptionTarget` condition of a pod that is about to be deleted by the cluster. Pod failure policies of Jobs can match it.
 pub(crate) fn disruption_target(
     pod: &ObjectMeta,
     reason: &str,
@@ -71,7 +71,7 @@ pub(crate) fn disruption_target(
     })
 }
 
-/// Merges fields and conditions into the status of a pod as it was observed, if the pod still exists.
+/// Merges fields and conditions into the status of a pod, if the pod still exists and has not changed since it was observed.
 ///
 /// # Errors
 /// The API refuses the write: in most cases with a conflict, because the pod has changed.

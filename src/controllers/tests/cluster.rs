@@ -1,4 +1,4 @@
-//! Namespaces, owners and nodes against an API in memory.
+//! Tests of the namespace, garbage collector, bootstrap token and node controllers against the in-memory `FakeApi`.
 
 use base64::Engine;
 use kontiki_api::catalogue::{by_name, known};

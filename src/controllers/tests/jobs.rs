@@ -1,4 +1,4 @@
-//! The controllers of Jobs and CronJobs against an API in memory, with pods that a test runs.
+//! Tests of the Job and CronJob controllers against the in-memory `FakeApi`. The tests write the status of pods in place of a kubelet.
 
 use kontiki_api::catalogue::known;
 use kontiki_api::object;

@@ -1,4 +1,4 @@
-//! Quotas, disruption budgets, mirrored endpoints and tokens in Secrets against an API in memory.
+//! Tests of the controllers of quotas, disruption budgets, mirrored Endpoints and token Secrets against the in-memory `FakeApi`.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Addresses of Services of type `LoadBalancer`, against an API in memory.
+//! Tests of the controller that assigns addresses to Services of type `LoadBalancer`, against the in-memory `FakeApi`.
 
 use kontiki_api::catalogue::known;
 use kontiki_base::{Metrics, Tasks};

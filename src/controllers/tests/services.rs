@@ -1,4 +1,4 @@
-//! Endpoint slices and endpoints against an API in memory.
+//! Tests of the EndpointSlice and Endpoints controllers against the in-memory `FakeApi`.
 
 use kontiki_api::catalogue::known;
 use kontiki_base::{Metrics, Tasks};

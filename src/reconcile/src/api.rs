@@ -1,4 +1,4 @@
-//! [`Api`]: the Kubernetes API, independent of its transport.
+//! [`Api`]: the trait through which components call the Kubernetes API, independent of its transport, with its request and error types.
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -162,7 +162,7 @@ impl CallError {
     }
 }
 
-/// The resources of extension servers, which are neither built in nor those of definitions.
+/// The resources of extension API servers (aggregated APIs), as opposed to built-in and custom resources.
 #[derive(Clone, Debug, Default)]
 pub struct ExtensionResources {
     /// The resources in every version.
@@ -191,13 +191,13 @@ pub trait Api: Send + Sync + 'static {
         params: WatchParams,
     ) -> Result<WatchStream, CallError>;
 
-    /// Requests a bookmark on every watch. Returns a revision that is not older than any write that was acknowledged
-    /// before this call. An API that does not know it returns 0.
+    /// Requests a bookmark on every watch. Returns a revision that is not older than any write that was acknowledged before this call. An
+    /// implementation that cannot determine the revision returns 0.
     async fn progress(&self) -> Result<u64, CallError> {
         Ok(0)
     }
 
-    /// The resources of extension servers. Only the API of a master knows them.
+    /// The resources of extension API servers. Only the in-process API of a master returns any.
     fn extension_resources(&self) -> ExtensionResources {
         ExtensionResources::default()
     }

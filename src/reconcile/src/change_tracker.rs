@@ -1,4 +1,4 @@
-//! Tracks the objects that have changed since a plan was last updated.
+//! [`ChangeTracker`]: collects the changes that informers report, so that one consumer can process them in a batch. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +12,7 @@ struct PendingChanges<C> {
     count: u64,
 }
 
-/// The queue between informers and one consumer that takes all changes at once. It has each change `C` at most once.
+/// A set of pending changes between informers and one consumer that takes all of them at once. Equal changes are merged.
 #[derive(Debug)]
 pub struct ChangeTracker<C> {
     pending: Mutex<PendingChanges<C>>,
@@ -32,7 +32,7 @@ impl<C> Default for ChangeTracker<C> {
 }
 
 impl<C: Ord> ChangeTracker<C> {
-    /// Adds a change, and returns its number.
+    /// Adds a change, and returns its sequence number.
     pub fn add(&self, change: C) -> u64 {
         let mut pending = self.pending.lock();
         pending.changes.insert(change);
@@ -41,13 +41,13 @@ impl<C: Ord> ChangeTracker<C> {
         pending.count
     }
 
-    /// The changes since the last call, and the number of the last one.
+    /// Returns the changes since the last call, and the sequence number of the last change.
     pub fn take(&self) -> (BTreeSet<C>, u64) {
         let mut pending = self.pending.lock();
         (std::mem::take(&mut pending.changes), pending.count)
     }
 
-    /// The number of the last change.
+    /// The sequence number of the last change.
     pub fn last(&self) -> u64 {
         self.pending.lock().count
     }

@@ -1,4 +1,4 @@
-//! [`Client`]: typed calls over an [`Api`].
+//! [`Client`]: typed get, list, create, update, patch and delete calls over an [`Api`].
 
 use std::sync::Arc;
 

@@ -10,16 +10,16 @@ use kontiki_base::{Tasks, chain};
 use crate::api::CallError;
 use crate::work_queue::WorkQueue;
 
-/// What happens with a key after its reconciliation.
+/// When a key is reconciled again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// It is reconciled again after the next event.
+    /// After the next event.
     AwaitChange,
-    /// It is reconciled again after this time at the latest.
+    /// After the next event, or after this time at the latest.
     RequeueAfter(Duration),
 }
 
-/// A controller: brings what a key stands for to its desired state.
+/// A controller: drives the object that a key identifies to its desired state.
 #[async_trait]
 pub trait Reconciler<K>: Send + Sync + 'static {
     /// The name of the controller in logs, such as `deployment`.

@@ -1,4 +1,5 @@
-//! [`DefinitionBundle`]: CustomResourceDefinitions that a cluster has from its start, until a user installs others of the same names.
+//! [`DefinitionBundle`]: CustomResourceDefinitions that are built into Kontiki and installed through the API. Definitions of the same names
+//! that a user installs take precedence.
 
 mod description;
 
@@ -17,7 +18,7 @@ const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 /// The field manager of the definitions. With it, `kubectl apply --server-side` replaces them without conflicts.
 const MANAGER: &str = "kubectl";
-/// What all versions of this program's definitions end with, up to a number.
+/// The marker in the version of Kontiki's own definitions. A number follows it.
 const VERSION_MARK: &str = "+kontiki.";
 
 /// The definitions of one API group.
@@ -27,11 +28,11 @@ pub struct DefinitionBundle {
     pub group: &'static str,
     /// The categories of all its resources, for `kubectl get`.
     pub categories: &'static [&'static str],
-    /// The address of the API's project, which definitions in a group of `k8s.io` require.
+    /// The URL of the API's upstream project, for the approval annotation that definitions in `k8s.io` groups require.
     pub approved: &'static str,
-    /// An annotation that the definitions of the API's project have too, so that these overwrite it.
+    /// The name of the version annotation. The upstream project's definitions have it too, so installing them overwrites it.
     pub version_annotation: &'static str,
-    /// Its value, as in `v1.6.0+kontiki.1`. Definitions with another value of this form are replaced.
+    /// The value of the version annotation, as in `v1.6.0+kontiki.1`. Definitions with another value of this form are replaced.
     pub version: &'static str,
     /// The resources, in the format that `definitions/description.rs` explains.
     pub description: &'static str,
@@ -46,8 +47,8 @@ impl DefinitionBundle {
         description::definitions(self)
     }
 
-    /// Installs the definitions that are missing or outdated, and then creates `class`, a cluster-scoped object of one of them, unless it
-    /// exists. It retries until the group of tasks ends.
+    /// Installs the definitions that are missing or outdated, and then creates `class`, a cluster-scoped custom object such as a
+    /// GatewayClass, unless it exists. Retries until the task group stops.
     pub fn install(
         &'static self,
         client: Client,
@@ -103,7 +104,7 @@ impl DefinitionBundle {
         Ok(())
     }
 
-    /// Whether a definition is an earlier one of this program. Those that a user has installed stay.
+    /// Whether another version of Kontiki has installed this definition. Definitions that a user has installed are never replaced.
     fn is_outdated(&self, definition: &Value) -> bool {
         let version = text(
             definition,

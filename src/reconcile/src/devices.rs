@@ -1,4 +1,4 @@
-//! The kinds of `resource.k8s.io/v1`, as the scheduler, the controllers and the kubelet read them.
+//! Typed views of the kinds of `resource.k8s.io/v1`: the fields that the scheduler, the controllers and the kubelet read. No I/O.
 //!
 //! See <https://kubernetes.io/docs/concepts/scheduling-eviction/dynamic-resource-allocation/>.
 
@@ -24,10 +24,10 @@ use crate::informer::View;
 
 /// The finalizer of claims that the scheduler has allocated.
 pub const CLAIM_FINALIZER: &str = "resource.kubernetes.io/delete-protection";
-/// The most consumers of a claim.
+/// The maximum number of consumers of a claim.
 pub const CONSUMERS_MAX: usize = 256;
 
-/// A quantity in an object.
+/// A quantity that can be serialized and deserialized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Amount(pub Quantity);
 
@@ -96,11 +96,11 @@ pub struct CelSelector {
 pub struct PodResourceClaim {
     /// The name by which containers refer to the claim.
     pub name: String,
-    /// The name of the ResourceClaim. `None` if it is not created yet, or if the status says that the pod needs none.
+    /// The name of the ResourceClaim. `None` if it is not created yet, or if the status states that the pod needs no claim.
     pub resource_claim_name: Option<String>,
     /// The template from which the claim is created for the pod.
     pub resource_claim_template_name: Option<String>,
-    /// Whether the status of the pod has an entry for it.
+    /// Whether the status of the pod has an entry for this claim.
     #[serde(skip)]
     pub has_status: bool,
 }
@@ -153,7 +153,7 @@ pub struct ExtendedResourceClaimStatus {
 }
 
 impl ExtendedResourceClaimStatus {
-    /// The claim as an entry of the pod that has no name.
+    /// The claim in the form of an unnamed entry of `spec.resourceClaims`.
     pub fn entry(&self) -> PodResourceClaim {
         PodResourceClaim {
             resource_claim_name: Some(self.resource_claim_name.clone()),
@@ -162,7 +162,7 @@ impl ExtendedResourceClaimStatus {
     }
 }
 
-/// A request of that claim whose devices a container gets for an extended resource.
+/// Maps an extended resource of a container to a request of the claim for extended resources.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[allow(missing_docs, reason = "the fields are the API's")]

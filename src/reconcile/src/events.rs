@@ -19,11 +19,11 @@ use tokio::sync::mpsc;
 use crate::api::{CallError, PatchKind};
 use crate::client::Client;
 
-/// Events that wait to be written. Further ones are dropped and counted in the log.
+/// The maximum number of Events that wait to be written. Further Events are dropped and counted in the log.
 const WAITING_EVENTS_MAX: usize = 1000;
-/// Events that a component writes at the same time.
+/// The maximum number of concurrent writes of a component's Events.
 const WRITES_MAX: usize = 32;
-/// Entries of each cache of the writer. At the limit the cache is cleared.
+/// The maximum number of entries in each cache of the writer. At the limit the cache is cleared.
 const CACHE_ENTRIES_MAX: usize = 2048;
 /// The size of the token bucket: Events that a component may write about one object in a burst.
 const BURST_EVENTS_MAX: f64 = 25.0;
@@ -43,13 +43,13 @@ static DROPPED: AtomicU64 = AtomicU64::new(0);
 pub struct ObjectRef {
     /// `group/version` of its kind.
     pub api_version: String,
-    /// Its kind.
+    /// The kind of the object.
     pub kind: &'static str,
-    /// Its namespace, or empty.
+    /// The namespace; empty for a cluster-scoped object.
     pub namespace: String,
-    /// Its name.
+    /// The name of the object.
     pub name: String,
-    /// Its uid.
+    /// The uid of the object.
     pub uid: String,
     /// The part of the object, as in `spec.containers{web}`, or empty.
     pub field_path: String,
@@ -119,7 +119,8 @@ impl EventRecorder {
                 while waiting.recv_many(&mut events, WRITES_MAX).await > 0 {
                     writer.write(std::mem::take(&mut events)).await;
                 }
-                // All recorders are dropped. The task stays until its group ends, as an essential task must not end before.
+                // All recorders have been dropped. The task waits for the end of its group, because an essential task must not exit
+                // earlier.
                 std::future::pending::<()>().await;
             };
             tokio::select! {
@@ -174,7 +175,7 @@ impl EventRecorder {
             action: action.to_owned(),
         };
         if let Err(e) = self.0.try_send(event) {
-            // Events are dropped under overload, which a line for each one would add to.
+            // Events are dropped under overload. Logging each of them would add to the load.
             let dropped = DROPPED.fetch_add(1, Ordering::Relaxed) + 1;
             if dropped.is_power_of_two() {
                 tracing::warn!(error = chain(&e), dropped, "events were dropped");
@@ -192,12 +193,12 @@ struct EventWriter {
     written: HashMap<RecordedEvent, (String, u32)>,
     /// By object: the tokens left, and when they were last refilled.
     tokens: HashMap<String, (f64, Timestamp)>,
-    /// The suffix of the last Event's name: the time in nanoseconds, raised if two Events have the same.
+    /// The suffix of the last Event's name: the time in nanoseconds, incremented if two Events have the same time.
     serial: i128,
 }
 
 impl EventWriter {
-    /// Writes events about different objects at the same time, and those about one object in their order.
+    /// Writes Events about different objects concurrently, and Events about the same object in order.
     async fn write(&mut self, mut waiting: Vec<RecordedEvent>) {
         let now = self.clock.now();
         waiting.retain(|event| self.takes_token(&event.about, now));
@@ -264,7 +265,7 @@ impl EventWriter {
     }
 }
 
-/// The write of an Event: a higher count of an existing one, or a new one.
+/// The write of an Event: it increments the count of an existing Event, or creates a new Event.
 struct EventWrite {
     /// The name and count of the Event with the same content.
     existing: Option<(String, u32)>,

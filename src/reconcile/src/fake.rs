@@ -1,9 +1,8 @@
-//! [`FakeApi`]: an API in memory, for tests of controllers.
+//! [`FakeApi`]: an in-memory implementation of the API, for tests of controllers.
 //!
-//! It implements what controllers depend on: resourceVersions and conflicts, watches from a revision, selectors,
-//! generation, finalizers, graceful deletion of pods, and the subresources `status`, `binding` and `finalize`. It does
-//! not validate or default, and refuses what needs schemas: server-side apply, and strategic merge patches of other lists than
-//! conditions.
+//! It implements the behaviour that controllers depend on: resourceVersions and conflicts, watches from a revision, selectors, generation,
+//! finalizers, graceful deletion of pods, and the subresources `status`, `binding` and `finalize`. It does not validate or default, and
+//! refuses operations that need schemas: server-side apply, and strategic merge patches of lists other than conditions.
 
 mod object;
 
@@ -116,7 +115,7 @@ impl FakeApi {
         s.history.clear();
     }
 
-    /// Serves a resource in this version no longer: requests for it fail, and its watches end. Other versions have the same objects.
+    /// Stops serving a resource in this version: requests for it fail, and its watches are closed. Other versions have the same objects.
     pub fn stop_serving(&self, r: &'static Resource) {
         let mut s = self.state.lock();
         s.unserved.push(r);
@@ -480,7 +479,7 @@ impl Api for FakeApi {
         let batches = stream::unfold(Some(start), move |at| async move {
             let (state, (mut changes, mut bookmark_requests), filter, after, answered) = at?;
             loop {
-                // Read before the revision, which the bookmark must not be behind.
+                // Read before the revision, so that the bookmark is not older than the request.
                 let requested = *bookmark_requests.borrow_and_update();
                 let (mut events, revision) = {
                     let s = state.lock();

@@ -30,7 +30,7 @@ pub struct Selection {
     pub label_selector: String,
     /// Field selector in text form; empty for all.
     pub field_selector: String,
-    /// Treat a resource that the server does not serve as one without objects.
+    /// Treats a resource that the server does not serve as empty.
     pub optional: bool,
 }
 
@@ -64,7 +64,7 @@ type IndexFn<V> = Box<dyn Fn(&V) -> Vec<String> + Send + Sync>;
 /// Objects by namespace and name.
 type Objects<V> = BTreeMap<(String, String), Arc<V>>;
 
-/// An event handler, and the token that ends it.
+/// An event handler, and the token that cancels it.
 struct RegisteredHandler<V> {
     handler: Arc<Handler<V>>,
     handlers_until: Option<CancellationToken>,
@@ -92,7 +92,7 @@ struct Inner<V> {
     delivery: Mutex<()>,
 }
 
-/// The progress of the watch, and own writes that are ahead of it.
+/// The progress of the watch, and the writes of this process that the watch has not delivered yet.
 #[derive(Default)]
 struct Progress {
     /// The cache has every change up to this revision.
@@ -276,8 +276,8 @@ impl<V: View> Informer<V> {
         self.len() == 0
     }
 
-    /// Applies the response of an own write, so that the writer does not have to wait for the watch to read it. A
-    /// response that is older than the cache, or is no object (but a `Status`), is ignored.
+    /// Applies the response of a write to the cache, so that the writer can read it without waiting for the watch. A response that is older
+    /// than the cache, or is a `Status`, is ignored.
     pub fn observe_write(&self, answer: &serde_json::Value) {
         let Ok(view) = V::deserialize(answer) else {
             return;
@@ -307,7 +307,7 @@ impl<V: View> Informer<V> {
         self.insert_locked(view);
     }
 
-    /// Whether the cache has an own write of this object that is newer than this revision of the watch.
+    /// Whether [`Informer::observe_write`] has stored a newer state of this object than this revision of the watch.
     fn is_outdated(&self, key: &(String, String), revision: u64) -> bool {
         let mut progress = self.0.progress.lock();
         progress.observed = progress.observed.max(revision);

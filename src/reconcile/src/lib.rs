@@ -1,13 +1,12 @@
-//! The client side of controllers, as in client-go: informers, work queues, events and the controller runtime over an
-//! abstract API.
+//! The client side of controllers, as in client-go: informers, work queues, events and the controller runtime over an abstract API.
 //!
-//! Entry points: [`Api`] (in masters the store in the same process, elsewhere HTTPS), [`Client`] (typed calls over it),
-//! [`Informer`] (a cache that list and watch keep current), [`SharedInformerFactory`] (informers that several
-//! controllers share), [`WorkQueue`], [`Reconciler`] and [`run`] (the controller runtime). [`volumes`] has what the scheduler and
-//! the controllers both know of volumes, [`devices`] the same of devices.
+//! Entry points: [`Api`] (in process on masters, HTTPS elsewhere), [`Client`] (typed calls over it), [`Informer`] (a cache that list and
+//! watch keep current), [`SharedInformerFactory`] (informers that several controllers share), [`WorkQueue`], [`Reconciler`] and [`run`]
+//! (the controller runtime). [`volumes`] and [`devices`] have the views of storage and device kinds that the scheduler and the controllers
+//! share.
 //!
-//! Invariants: an informer holds views, which have only the fields that their readers need. An object that cannot be
-//! decoded is logged, counted and left out; others are not affected. This crate depends on no transport and no store.
+//! Invariants: an informer holds views: structs with only the fields that their readers need. An object that cannot be decoded is logged,
+//! counted and left out; other objects are not affected. This crate depends on no transport and no store.
 
 pub mod api;
 mod change_tracker;

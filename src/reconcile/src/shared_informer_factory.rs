@@ -1,7 +1,7 @@
-//! [`SharedInformerFactory`]: one informer for each view and selection, shared by all controllers.
+//! [`SharedInformerFactory`]: one informer for each view (the Rust type of the cached objects) and selection, shared by all controllers.
 //!
-//! Informers run on every master, while controllers run on the leader only. A new leader therefore starts with complete
-//! informers. The handlers of its controllers are removed when it stops to lead; the informers stay.
+//! Informers run on every master, while controllers run on the leader only. A new leader therefore starts with complete informers. The
+//! handlers of its controllers are removed when it loses the leadership; the informers keep running.
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;
@@ -39,8 +39,8 @@ impl<V: View> AnyInformer for Informer<V> {
     }
 }
 
-/// The view, the group, plural name and version of the resource, and the selection. A custom resource can lose a version: its informer
-/// then gets no more events.
+/// The view, the group, plural name and version of the resource, and the selection. If a version of a custom resource is no longer served,
+/// its informer gets no more events.
 type Key = (
     TypeId,
     (&'static str, &'static str, &'static str),
@@ -117,7 +117,7 @@ impl SharedInformerFactory {
         Ok(())
     }
 
-    /// Removes the handlers of groups that have ended.
+    /// Removes the handlers of task groups that have stopped.
     pub fn remove_ended_handlers(&self) {
         self.informers
             .lock()

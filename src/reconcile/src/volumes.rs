@@ -1,5 +1,5 @@
-//! Claims, volumes and storage classes, as the scheduler and the volume controllers read them, and which volumes a claim can
-//! have (upstream's `component-helpers/storage/volume`).
+//! Typed views of PersistentVolumeClaims, PersistentVolumes and StorageClasses for the scheduler and the volume controllers, and the
+//! matching of volumes to claims (upstream's `component-helpers/storage/volume`). No I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ pub const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 pub const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// The annotation of volumes and claims that were bound by a component of the cluster and not by their creators.
 pub const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
-/// The older form of `spec.storageClassName`, which comes first.
+/// The older form of `spec.storageClassName`, which takes precedence.
 const STORAGE_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 
 /// A PersistentVolume.
@@ -153,7 +153,7 @@ pub struct DataSource {
 }
 
 impl DataSource {
-    /// Whether the volume is a clone of that of another claim.
+    /// Whether the source is another claim, whose volume is cloned.
     pub fn is_claim(&self) -> bool {
         self.api_group.is_empty() && self.kind == "PersistentVolumeClaim"
     }
@@ -222,30 +222,30 @@ fn storage(amounts: &BTreeMap<String, String>) -> Option<Quantity> {
 }
 
 impl PersistentVolume {
-    /// Its size.
+    /// The size of the volume.
     pub fn capacity(&self) -> Option<Quantity> {
         storage(&self.spec.capacity)
     }
 
-    /// The name of its storage class, or empty.
+    /// The name of the volume's StorageClass, or empty.
     pub fn class(&self) -> &str {
         let annotation = self.metadata.annotations.get(STORAGE_CLASS);
         annotation.unwrap_or(&self.spec.storage_class_name)
     }
 
-    /// Whether several nodes can use it at the same time (upstream's `IsMultiAttachAllowed`).
+    /// Whether several nodes can use the volume at the same time (upstream's `IsMultiAttachAllowed`).
     pub fn is_multi_attach_allowed(&self) -> bool {
         let modes = &self.spec.access_modes;
         modes.is_empty() || modes.iter().any(|m| m.ends_with("Many"))
     }
 
-    /// Whether its node affinity allows a node.
+    /// Whether the volume's node affinity allows a node.
     pub fn is_usable_on(&self, node: &ObjectMeta) -> bool {
         let required = self.spec.node_affinity.required.as_ref();
         required.is_none_or(|r| r.matches(node))
     }
 
-    /// Whether it is bound to a claim, or was reserved for it.
+    /// Whether the volume is bound to this claim, or was reserved for it.
     pub fn is_reserved_for(&self, claim: &PersistentVolumeClaim) -> bool {
         let m = &claim.metadata;
         self.spec.claim_ref.as_ref().is_some_and(|r| {
@@ -253,7 +253,7 @@ impl PersistentVolume {
         })
     }
 
-    /// Whether its size, volume mode and access modes are what a claim requests.
+    /// Whether the volume's size, volume mode and access modes satisfy a claim.
     pub fn fulfils(&self, claim: &PersistentVolumeClaim) -> bool {
         const FILESYSTEM: &str = "Filesystem";
         let mode = |mode: &Option<String>| mode.as_deref().unwrap_or(FILESYSTEM) == FILESYSTEM;
@@ -265,8 +265,8 @@ impl PersistentVolume {
     }
 }
 
-/// The volumes that a claim can have, the best first: those that were reserved for it, or else the free ones, of which the
-/// smallest is the best (upstream's `FindMatchingVolume`).
+/// The volumes that a claim can be bound to, best first: the volumes that were reserved for it, or else the free volumes, smallest first
+/// (upstream's `FindMatchingVolume`).
 pub fn volumes_for<'a>(
     claim: &PersistentVolumeClaim,
     volumes: impl IntoIterator<Item = &'a Arc<PersistentVolume>>,
@@ -297,24 +297,24 @@ pub fn volumes_for<'a>(
 }
 
 impl PersistentVolumeClaim {
-    /// The size that it requests.
+    /// The requested size.
     pub fn request(&self) -> Option<Quantity> {
         storage(&self.spec.resources.requests)
     }
 
-    /// The size that its volume has.
+    /// The size of the bound volume.
     pub fn capacity(&self) -> Option<Quantity> {
         storage(&self.status.capacity)
     }
 
-    /// The name of its storage class, or empty.
+    /// The name of the claim's StorageClass, or empty.
     pub fn class(&self) -> &str {
         let annotation = self.metadata.annotations.get(STORAGE_CLASS);
         let class = annotation.or(self.spec.storage_class_name.as_ref());
         class.map_or("", String::as_str)
     }
 
-    /// The claim or snapshot that its provisioner has to copy. Other data sources are left to volume populators.
+    /// The claim or snapshot that the provisioner has to copy. Other data sources are left to volume populators.
     pub fn copied_source(&self) -> Option<&DataSource> {
         let source = self.spec.data_source.as_ref();
         source.filter(|s| s.is_claim() || s.is_snapshot())

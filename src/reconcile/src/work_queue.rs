@@ -1,7 +1,6 @@
-//! [`WorkQueue`]: a queue in which each key waits once and is processed by one worker at a time, with delays and a
-//! backoff for each key.
+//! [`WorkQueue`]: a queue that holds each key at most once and hands it to one worker at a time, with delays and a backoff for each key.
 //!
-//! The semantics are those of client-go's rate-limited work queue.
+//! The semantics follow client-go's rate-limited work queue.
 
 use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::hash::Hash;
@@ -22,7 +21,7 @@ const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(10);
 /// The longest delay after a failure.
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(60);
 
-/// The longest delay of a key. Users can ask for times that the clock cannot express.
+/// The longest delay of a key. Objects can specify times that would overflow the clock.
 const DELAY_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// A rate-limited queue of keys to reconcile. Clones share the same queue.
@@ -46,7 +45,7 @@ struct QueueState<K> {
     queue: VecDeque<(K, Instant)>,
     /// Keys that are in `queue`, or were added while a worker processes them.
     dirty: HashSet<K>,
-    /// The keys that workers process, since when.
+    /// The keys that workers are processing, with their start times.
     processing: HashMap<K, Instant>,
     delayed: BTreeMap<(Instant, u64), K>,
     delayed_until: HashMap<K, (Instant, u64)>,
@@ -74,7 +73,7 @@ impl<K: Clone + Eq + Hash> Default for WorkQueue<K> {
 }
 
 impl<K: Clone + Eq + Hash> WorkQueue<K> {
-    /// Names the queue in metrics, as the controller that it belongs to.
+    /// Sets the name of the queue in metrics, which is the name of its controller.
     pub(crate) fn set_name(&self, name: &'static str) {
         self.0.metrics.get_or_init(|| QueueMetrics::of(name));
     }

@@ -1,4 +1,5 @@
-//! The kinds of `admissionregistration.k8s.io`.
+//! The API server's strategies (defaults, validation, table columns) for the kinds of the API group `admissionregistration.k8s.io`, in
+//! submodules.
 
 pub(crate) mod admissionpolicy;
 pub(crate) mod admissionpolicybinding;

@@ -1,4 +1,4 @@
-//! The kinds of `apps`.
+//! The API server's strategies (defaults, validation, table columns) for the kinds of the API group `apps`, in submodules.
 
 pub(crate) mod controllerrevision;
 pub(crate) mod daemonset;

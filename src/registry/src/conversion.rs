@@ -1,11 +1,12 @@
-//! Resources that are served in several versions or groups: stored in one of them, converted for each request.
+//! Conversion of resources that are served in several versions or groups. Objects are stored in one version, and converted for each
+//! request.
 
 use kontiki_api::{Resource, catalogue};
 use serde_json::Value;
 
 use crate::kinds::strategy;
 
-/// The resource as which objects of `served` are stored.
+/// The resource in whose version the objects of `served` are stored.
 pub fn storage_resource(served: &'static Resource) -> &'static Resource {
     let stored = strategy(served.group, served.plural).storage_version(served.group_version());
     catalogue::by_name(stored.group, stored.version, served.plural).unwrap_or(served)

@@ -1,4 +1,4 @@
-//! The kinds of the core group.
+//! The API server's strategies (defaults, validation, table columns) for the kinds of the core API group, in submodules.
 
 pub(crate) mod componentstatus;
 pub(crate) mod configmap;

@@ -1,4 +1,4 @@
-//! Reads, defaults and restores fields of JSON objects.
+//! Helpers that read, default and restore fields of JSON objects. No I/O.
 
 use kontiki_api::object::map_mut;
 use serde_json::Value;

@@ -1,4 +1,5 @@
-//! The kinds of `flowcontrol.apiserver.k8s.io`.
+//! The API server's strategies (defaults, validation, table columns) for the kinds of the API group `flowcontrol.apiserver.k8s.io`, in
+//! submodules.
 
 pub(crate) mod flowschema;
 pub(crate) mod prioritylevelconfiguration;
@@ -10,7 +11,7 @@ use serde_json::Value;
 
 use crate::validation::Errors;
 
-/// Validates that the spec of a mandatory object is the fixed one.
+/// Validates that a mandatory FlowSchema or priority level has its predefined spec.
 pub(crate) fn validate_mandatory(errors: &mut Errors, plural: &str, object: &Value) {
     let Some(fixed) = defaults::mandatory(plural, name(object)) else {
         return;
@@ -18,7 +19,7 @@ pub(crate) fn validate_mandatory(errors: &mut Errors, plural: &str, object: &Val
     let (mut fixed, mut spec) = (fixed["spec"].clone(), object["spec"].clone());
     let mut what = "";
     if plural == defaults::PRIORITY_LEVELS && name(object) == defaults::EXEMPT {
-        // The seats that it lends are up to the operator.
+        // Operators may change how many seats the exempt level lends.
         what = " except the 'spec.exempt' field";
         for spec in [&mut fixed, &mut spec] {
             if let Some(fields) = spec.as_object_mut() {
@@ -36,7 +37,7 @@ pub(crate) fn validate_mandatory(errors: &mut Errors, plural: &str, object: &Val
     }
 }
 
-/// Validates that each condition has a type of its own. The other fields of these conditions are free.
+/// Validates that the types of the conditions are unique. Their other fields are not validated.
 pub(crate) fn validate_condition_types(object: &Value) -> Errors {
     let mut errors = Errors::new();
     let conditions = list(object, &["status", "conditions"]);

@@ -1,6 +1,6 @@
-//! The list of built-in kinds with their strategies.
+//! Maps each built-in kind to its [`Strategy`].
 //!
-//! A new kind is its file, its line here, and its lines in `resources.tsv` of `kontiki-api`.
+//! A new kind needs a file for its strategy, a line here, and lines in `resources.tsv` of `kontiki-api`.
 
 use std::ops::Deref;
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use crate::{
     scheduling, storage,
 };
 
-/// The strategy of a kind: static for built-in kinds, shared for those that a definition adds.
+/// The strategy of a kind: static for built-in kinds, reference-counted for custom resources.
 #[derive(Clone)]
 pub enum SharedStrategy {
-    /// A kind of Kubernetes.
+    /// A built-in kind.
     BuiltIn(&'static dyn Strategy),
     /// A version of a custom resource.
     Custom(Arc<CustomResource>),
@@ -41,7 +41,7 @@ struct DefaultStrategy;
 
 impl Strategy for DefaultStrategy {}
 
-/// The strategy of a resource. Kinds that are not listed have the default one, which adds nothing.
+/// The strategy of a resource. Kinds that are not listed get the default strategy, which has no rules of its own.
 pub fn strategy(group: &str, plural: &str) -> &'static dyn Strategy {
     match (group, plural) {
         ("", "componentstatuses") => &core::componentstatus::ComponentStatus,
@@ -162,7 +162,7 @@ mod tests {
 
     /// The number of random objects for each kind.
     const ROUNDS: usize = 60;
-    /// Fields that hooks read.
+    /// Field names that strategies read.
     const KEYS: [&str; 40] = [
         "metadata",
         "labels",

@@ -1,4 +1,4 @@
-//! The kinds of `networking.k8s.io`.
+//! The API server's strategies (defaults, validation, table columns) for the kinds of the API group `networking.k8s.io`, in submodules.
 
 pub(crate) mod ingress;
 pub(crate) mod ingressclass;

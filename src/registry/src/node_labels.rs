@@ -1,10 +1,10 @@
-//! Labels of nodes that are deprecated, for warnings.
+//! Warnings for the use of deprecated node labels.
 
 use kontiki_api::field::Path;
 use kontiki_api::object::{list, text};
 use serde_json::Value;
 
-/// What the warning for a label says; `None` if it is not deprecated.
+/// The warning text for a label; `None` if the label is not deprecated.
 pub(crate) fn deprecation(label: &str) -> Option<&'static str> {
     Some(match label {
         "beta.kubernetes.io/arch" => "deprecated since v1.14; use \"kubernetes.io/arch\" instead",

@@ -19,7 +19,7 @@ pub struct Column {
     pub format: Cow<'static, str>,
     /// The description.
     pub description: Cow<'static, str>,
-    /// 0 for columns that are always shown, 1 for those of `-o wide`.
+    /// 0 for columns that are always shown, 1 for columns of `-o wide`.
     pub priority: i32,
 }
 
@@ -47,11 +47,11 @@ pub(crate) fn default_row(object: &Value) -> Vec<Value> {
 }
 
 pub(crate) const NAME: Column = name_column(0);
-/// The name, for tables that have it only with `-o wide`.
+/// The name column for tables that show it only with `-o wide`.
 pub(crate) const WIDE_NAME: Column = name_column(1);
 pub(crate) const AGE: Column = string("Age", CREATED_DESCRIPTION);
 
-/// The columns of kinds without others.
+/// The columns of tables that show only name and age.
 pub(crate) static NAME_AND_AGE: [Column; 2] = [NAME, AGE];
 
 /// The OpenAPI description of a field; `of` is a type in `v1` of the group.
@@ -62,7 +62,7 @@ pub(crate) fn described(group: &str, of: &str, path: &[&str]) -> &'static str {
     described_in(group, "v1", of, path)
 }
 
-/// [`described`] for another version.
+/// Like [`described`], for a version other than `v1`.
 pub(crate) fn described_in(group: &str, version: &str, of: &str, path: &[&str]) -> &'static str {
     let short = group.split('.').next().unwrap_or_default();
     let definition = format!("io.k8s.api.{short}.{version}.{of}");
@@ -187,7 +187,7 @@ pub(crate) fn age(object: &Value, now: Timestamp) -> Value {
     since(text(object, &["metadata", "creationTimestamp"]), now).into()
 }
 
-/// The name of the object, the cells, and its age.
+/// Builds a row from the name of the object, the cells, and the object's age.
 pub(crate) fn named_row<const N: usize>(
     object: &Value,
     now: Timestamp,

@@ -1,9 +1,8 @@
-//! [`Strategy`]: what a kind adds to the generic engine of the API server.
+//! [`Strategy`]: the hooks through which a kind adds its rules to the API server's generic REST engine.
 //!
-//! The engine calls the hooks in the order of Kubernetes (`rest.RESTCreateStrategy`, `rest.RESTUpdateStrategy`):
-//! decoding → [`Strategy::default`] → [`Strategy::prepare_for_create`] or [`Strategy::prepare_for_update`] → validation of
-//! the metadata → [`Strategy::validate`] or [`Strategy::validate_update`] → store. Hooks are pure: other objects come in
-//! through [`Context`].
+//! The engine calls the hooks in the order of Kubernetes (`rest.RESTCreateStrategy`, `rest.RESTUpdateStrategy`): decoding →
+//! [`Strategy::default`] → [`Strategy::prepare_for_create`] or [`Strategy::prepare_for_update`] → validation of the metadata →
+//! [`Strategy::validate`] or [`Strategy::validate_update`] → store. Hooks are pure: they read other objects through [`Context`].
 
 use std::borrow::Cow;
 
@@ -34,15 +33,15 @@ pub struct Context<'a> {
 /// `rest.GarbageCollectionPolicy`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GarbageCollectionPolicy {
-    /// The garbage collector deletes them.
+    /// The garbage collector deletes the dependents.
     DeleteDependents,
-    /// They lose their owner reference and stay.
+    /// The dependents lose their owner reference and stay.
     OrphanDependents,
     /// The kind has no dependents, and propagation policies are ignored.
     Unsupported,
 }
 
-/// The properties of a kind that are plain data.
+/// The static properties of a kind.
 #[derive(Clone, Copy, Debug)]
 pub struct KindOptions {
     /// Short names for kubectl, as in `po`.
@@ -55,7 +54,7 @@ pub struct KindOptions {
     pub allow_create_on_update: bool,
     /// Whether an update may leave out the resourceVersion.
     pub allow_unconditional_update: bool,
-    /// Whether finalizers need no domain. Kinds of Kubernetes refuse those that are not standard ones.
+    /// Whether finalizers without a domain are allowed. Built-in kinds accept only the standard finalizers without a domain.
     pub allow_unqualified_finalizers: bool,
     /// The finalizer that a deletion adds, for kinds whose objects are kept until a controller has cleaned up after them.
     pub deletion_finalizer: Option<&'static str>,
@@ -71,12 +70,12 @@ pub struct KindOptions {
     pub has_spec_finalizers: bool,
     /// Whether the validation of an object can take long.
     pub has_costly_validation: bool,
-    /// How often an update validates labels and annotations. Upstream repeats every error as often.
+    /// How many times an update validates labels and annotations. Upstream reports each error that many times.
     pub metadata_error_repetitions: u8,
-    /// The version in discovery's `storageVersionHash`, if upstream still stores an older one than it serves. Clients of
-    /// several servers compare the hashes.
+    /// The version in discovery's `storageVersionHash`, if upstream stores an older version than it serves. Clients of several servers
+    /// compare the hashes.
     pub hashed_version: Option<&'static str>,
-    /// What can be written and has no effect in Kontiki yet.
+    /// The features that the API accepts but Kontiki does not implement yet.
     pub unsupported: &'static [Unsupported],
 }
 
@@ -103,9 +102,9 @@ impl Default for KindOptions {
     }
 }
 
-/// What a kind adds to the generic engine. Every hook has a default that adds nothing.
+/// The hooks of a kind for the generic REST engine. Every hook has a default that adds no rule.
 pub trait Strategy: Send + Sync + 'static {
-    /// The properties that are plain data.
+    /// The static properties of the kind.
     fn options(&self) -> KindOptions {
         KindOptions::default()
     }
@@ -125,10 +124,10 @@ pub trait Strategy: Send + Sync + 'static {
         served
     }
 
-    /// Converts an object from one version of the kind to another. `apiVersion` is already that of `to`.
+    /// Converts an object from one version of the kind to another. `apiVersion` is already set to `to`.
     fn convert(&self, _object: &mut Map<String, Value>, _from: GroupVersion, _to: GroupVersion) {}
 
-    /// The stored name of a field that a field selector names as it is served.
+    /// Translates the field name in a field selector from the served version to the stored version.
     fn stored_field(&self, served: &str) -> String {
         served.to_owned()
     }
@@ -154,18 +153,18 @@ pub trait Strategy: Send + Sync + 'static {
     /// Clears and sets the fields that clients do not choose on creation, such as the status.
     fn prepare_for_create(&self, _cx: &Context<'_>, _object: &mut Value) {}
 
-    /// Allocates addresses and the like, and returns what cannot be allocated (upstream's `BeginCreate`).
+    /// Allocates values such as addresses, and returns the allocation errors (upstream's `BeginCreate`).
     fn begin_create(&self, _cx: &Context<'_>, _object: &mut Value) -> Vec<Error> {
         Vec::new()
     }
 
-    /// Whether objects of this kind have [`Strategy::claims`]. Their writes are serialized, so that two requests to one
-    /// server do not allocate the same.
+    /// Whether objects of this kind have [`Strategy::claims`]. Their writes are serialized, so that two requests to one server do not
+    /// allocate the same value.
     fn has_claims(&self) -> bool {
         false
     }
 
-    /// Allocations that no other object of the kind may have, as text for keys. The store accepts each claim once,
+    /// The unique keys of the object's allocations, which no other object of the kind may have. The store accepts each claim once,
     /// whichever master writes.
     fn claims(&self, _object: &Value) -> Vec<String> {
         Vec::new()
@@ -189,7 +188,7 @@ pub trait Strategy: Send + Sync + 'static {
         self.validate(cx, new)
     }
 
-    /// The members of the metadata that an update of the status may change.
+    /// The metadata fields that an update of the status may change.
     fn status_metadata(&self) -> &'static [&'static str] {
         &[]
     }
@@ -207,7 +206,7 @@ pub trait Strategy: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Why the object of this name cannot be deleted.
+    /// The reason why the object with this name cannot be deleted, if there is one.
     fn forbids_deletion(&self, _name: &str) -> Option<&'static str> {
         None
     }

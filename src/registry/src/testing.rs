@@ -1,4 +1,4 @@
-//! Helpers for the tests of strategies.
+//! Helpers for the unit tests of strategies: request contexts and assertions.
 
 use std::sync::LazyLock;
 

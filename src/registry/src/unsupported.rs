@@ -1,11 +1,12 @@
-//! What can be written and has no effect yet. Clients get a warning when they write it, and `docs/kubernetes.md` lists it.
+//! Kinds and fields that the API accepts but that have no effect yet. Clients get a warning when they write them, and `docs/kubernetes.md`
+//! lists them.
 //!
-//! A change that makes a feature work deletes its entry from the options of the kind, and the line of the document.
+//! A change that implements a feature removes its entry from the options of the kind, and its line from the document.
 
 use kontiki_api::object::get;
 use serde_json::Value;
 
-/// Something that can be written and has no effect yet, with the consequence for the user.
+/// A kind or field that has no effect yet, with a text about the consequence for the user.
 #[derive(Clone, Copy, Debug)]
 pub enum Unsupported {
     /// All objects of the kind.
@@ -17,14 +18,14 @@ pub enum Unsupported {
 pub(crate) const NOT_MOUNTED: &str =
     "such volumes cannot be mounted yet, and the pod does not start";
 
-/// Where workloads have their pod template.
+/// The paths of the pod template in workloads.
 const POD_TEMPLATES: [&[&str]; 2] = [
     &["spec", "template"],
     &["spec", "jobTemplate", "spec", "template"],
 ];
 
-/// The warnings for a write of this object. `entries` are those of its kind, `of_pods` those of pods, which hold for pod
-/// templates, too.
+/// The warnings for a write of this object. `entries` are the unsupported features of its kind. `of_pods` are the unsupported features of
+/// pods, which also apply to pod templates.
 pub(crate) fn warnings(
     kind: &str,
     entries: &[Unsupported],
@@ -97,7 +98,7 @@ mod tests {
     use super::*;
     use crate::kinds::{strategy, unsupported_warnings as warnings};
 
-    /// The table of the document.
+    /// The table that `docs/kubernetes.md` must contain.
     fn table() -> String {
         let mut out = "| resource | part | what does not happen |\n|---|---|---|\n".to_owned();
         for r in catalogue::all().iter().filter(|r| r.version == "v1") {

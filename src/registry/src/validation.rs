@@ -170,7 +170,7 @@ pub(crate) fn config_key(key: &str) -> Vec<String> {
     errors
 }
 
-/// Paths within a volume are relative, without `..`.
+/// Validates that a path within a volume is relative and has no `..`.
 pub(crate) fn validate_local_descending_path(errors: &mut Errors, path: &Path, value: &str) {
     if value.starts_with('/') {
         errors.push(Error::invalid(path, value, "must be a relative path"));

@@ -1,4 +1,4 @@
-//! Validation that workloads with a pod template share.
+//! Validation that all workload kinds share: selectors, pod templates and status counts.
 
 use kontiki_api::field::{Error, ErrorKind, Path};
 use kontiki_api::labels::LabelSelector;
@@ -16,9 +16,9 @@ use crate::validation::{
 /// The names of a kind in upstream's error messages.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WorkloadNames {
-    /// In errors of the selector.
+    /// The name in errors of the selector.
     pub(crate) selector: &'static str,
-    /// In errors of the pod template.
+    /// The name in errors of the pod template.
     pub(crate) template: &'static str,
 }
 
@@ -40,7 +40,7 @@ pub(crate) fn validate_selector_and_template(
     validate_workload_template(errors, at, spec, &parsed, names);
 }
 
-/// Returns the parsed selector, or `None` if it is invalid.
+/// Validates the selector. Returns the parsed selector, or `None` if it is invalid.
 pub(crate) fn validate_selector(
     errors: &mut Errors,
     at: &Path,
@@ -69,7 +69,7 @@ pub(crate) fn validate_selector(
     parsed.ok()
 }
 
-/// The selector has to match the template's labels, and the restart policy has to be `Always`.
+/// Validates that the selector matches the template's labels, and that the restart policy is `Always`.
 pub(crate) fn validate_workload_template(
     errors: &mut Errors,
     at: &Path,

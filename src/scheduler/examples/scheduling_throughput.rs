@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 const NODES: usize = 5000;
 const ZONES: usize = 10;
 const PODS_MEASURED: usize = 4000;
-/// Pods that are placed before, to show that their number does not matter.
+/// The numbers of pods that are placed before the measurement, to show that throughput does not depend on them.
 const PODS_PLACED: [usize; 2] = [0, 100_000];
 
 fn nodes() -> SchedulerCache {
@@ -37,7 +37,7 @@ fn nodes() -> SchedulerCache {
     cache
 }
 
-/// A pod of one of many ReplicaSets, or of the measured one.
+/// Builds a pod of the ReplicaSet `app`.
 fn pod(name: &str, app: &str, spec: &Value) -> Pod {
     let owner = json!({"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": app, "uid": app, "controller": true});
     let metadata = json!({

@@ -1,8 +1,8 @@
-//! [`SchedulerCache`]: the nodes with their pods, updated by events and by the scheduler's own decisions (upstream's
-//! `cache.Cache`).
+//! [`SchedulerCache`]: the nodes with their pods, updated by watch events and by the scheduler's own decisions (upstream's `cache.Cache`).
+//! No I/O.
 //!
-//! Whatever plugins need to know about all pods is counted here with each binding, so that the cost of scheduling a pod
-//! does not grow with the number of placed pods.
+//! The totals that plugins need are updated with each binding, so that the cost of scheduling a pod does not grow with the number of placed
+//! pods. An "assumed" pod has a node in the cache while its binding is still being written.
 
 mod affinity_terms;
 mod node_criteria;
@@ -28,9 +28,9 @@ use crate::pod::{HostPort, Pod};
 use crate::resources::Resources;
 use crate::storage::StorageObjects;
 
-/// Topology keys whose domains are kept. At the limit all are dropped, and read again when they are used.
+/// The maximum number of topology keys whose domains are cached. At the limit the cache is cleared and refilled on demand.
 const TOPOLOGY_KEYS_MAX: usize = 64;
-/// The labels that say in which zone a node is.
+/// The labels that identify the zone of a node.
 const ZONE_LABELS: [&str; 2] = [
     "topology.kubernetes.io/region",
     "topology.kubernetes.io/zone",
@@ -39,23 +39,23 @@ const ZONE_LABELS: [&str; 2] = [
 /// A node with its pods.
 #[derive(Clone, Debug, Default)]
 pub struct NodeInfo {
-    /// The number by which the cache knows the node. It changes only when the node and all of its pods are gone.
+    /// The index of the node in the cache. It is reused only after the node and all of its pods are gone.
     pub index: usize,
-    /// Its name.
+    /// The name of the node.
     pub name: String,
-    /// The node. `None` if only pods that name it are known.
+    /// The Node object. `None` if it does not exist, but pods are assigned to it.
     pub node: Option<Arc<Node>>,
-    /// Its pods, with the assumed ones.
+    /// The pods on the node, including assumed pods.
     pub pods: Vec<Arc<Pod>>,
-    /// The sum of their requests.
+    /// The sum of the pods' requests.
     pub requested: Resources,
-    /// The sum of their CPU in scores, in thousandths.
+    /// The sum of the pods' CPU for scoring, in thousandths.
     pub score_milli_cpu: i64,
-    /// The sum of their memory in scores, in bytes.
+    /// The sum of the pods' memory for scoring, in bytes.
     pub score_memory_bytes: i64,
-    /// The ports of the node that they use.
+    /// The host ports that the pods use.
     pub host_ports: Vec<HostPort>,
-    /// The lowest of their priorities; `None` without pods.
+    /// The lowest priority of the pods; `None` without pods.
     pub priority_min: Option<i32>,
 }
 
@@ -117,9 +117,9 @@ pub struct SchedulerCache {
     used_claims: HashMap<String, usize>,
     terms: affinity_terms::AffinityTerms,
     pod_counts: RefCell<pod_counts::PodCounts>,
-    /// The existing nodes, alternating between zones. Made when it is used, and dropped when nodes change.
+    /// The existing nodes, alternating between zones. Computed on demand, and dropped when nodes change.
     order: RefCell<Option<Arc<[usize]>>>,
-    /// Domains by topology key. Made when they are used, and dropped when nodes change.
+    /// Domains by topology key. Computed on demand, and dropped when nodes change.
     domains: RefCell<HashMap<String, Arc<TopologyDomains>>>,
     fulfilling: RefCell<node_criteria::FulfillingNodes>,
 }
@@ -180,7 +180,7 @@ impl SchedulerCache {
         index
     }
 
-    /// Forgets a node that does not exist and has no pods.
+    /// Removes the entry of a node that does not exist and has no pods.
     fn release_unused(&mut self, index: usize) {
         let info = &self.nodes[index];
         if info.node.is_none() && info.pods.is_empty() {
@@ -256,7 +256,7 @@ impl SchedulerCache {
         domains
     }
 
-    /// Whether each node fulfils these criteria, by index. `fulfils` decides for criteria that are not known yet.
+    /// Whether each node fulfils these criteria, by node index. `fulfils` is called only if the result is not cached.
     pub fn nodes_fulfilling(
         &self,
         criteria: NodeCriteria,
@@ -266,12 +266,12 @@ impl SchedulerCache {
         self.fulfilling.borrow_mut().get(criteria, nodes, fulfils)
     }
 
-    /// How many pods of each node a filter counts.
+    /// The number of pods on each node that match a filter.
     pub fn count_pods(&self, filter: &PodFilter) -> Arc<NodeCounts> {
         self.pod_counts.borrow_mut().get(filter)
     }
 
-    /// The affinity terms of assigned pods that select this pod, with the numbers of their owners.
+    /// The affinity terms of assigned pods that select this pod, each with the number of pods per node that have the term.
     pub fn terms_matching<'a>(
         &'a self,
         pod: &'a Pod,
@@ -345,7 +345,7 @@ impl SchedulerCache {
         self.nodes[index].add(pod);
     }
 
-    /// Replaces a pod that is on this node already and counts the same. Most updates change only the status.
+    /// Replaces a pod that is already on this node, if the update does not affect scheduling. Most updates change only the status.
     fn replace_equivalent(&mut self, pod: &Arc<Pod>, node: &str) -> bool {
         let index = self.assigned.get(&pod.metadata.uid).copied();
         let info = index.map(|i| &mut self.nodes[i]).filter(|i| i.name == node);

@@ -33,7 +33,7 @@ pub enum ClusterEvent {
     /// A CSINode, CSIDriver or CSIStorageCapacity has changed, or a VolumeAttachment was deleted.
     CsiChanged,
     ResourceClaimChanged(Arc<ResourceClaim>),
-    /// Devices have become free, or a ResourceSlice or DeviceClass has changed.
+    /// Devices were deallocated, or a ResourceSlice or DeviceClass has changed.
     DevicesChanged,
 }
 
@@ -53,7 +53,7 @@ impl ClusterEvent {
         matches!(self, ClusterEvent::NodeChanged { old: None, .. })
     }
 
-    /// Whether the labels of a node differ, or it is new.
+    /// Whether a node was added, or its labels have changed.
     pub fn changes_node_labels(&self) -> bool {
         match self {
             ClusterEvent::NodeChanged { old, new } => old

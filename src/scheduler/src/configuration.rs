@@ -1,8 +1,7 @@
-//! Reads a `KubeSchedulerConfiguration`: the profiles of the scheduler with their plugins and arguments.
+//! Parses a `KubeSchedulerConfiguration` into the profiles of the scheduler, with their plugins and arguments. No I/O.
 //!
-//! The format is that of upstream's `kubescheduler.config.k8s.io/v1`. What is about the process of kube-scheduler
-//! (connections, leader election, profiling) has no meaning here and is ignored. What would change where pods run and is
-//! not supported is refused.
+//! The format is upstream's `kubescheduler.config.k8s.io/v1`. Settings of the kube-scheduler process (connections, leader election,
+//! profiling) are ignored. Unsupported settings that would affect where pods run are refused.
 
 use std::collections::BTreeSet;
 
@@ -16,12 +15,12 @@ use crate::plugins::{Plugin, Profile, ScoringStrategy, ShapePoint, StrategyKind}
 
 const API_VERSION: &str = "kubescheduler.config.k8s.io/v1";
 const KIND: &str = "KubeSchedulerConfiguration";
-/// Profiles in a file. Upstream has no limit; each pod is compared with all of them.
+/// The maximum number of profiles in a file. Upstream has no limit; here each pod is compared with all profiles.
 const PROFILES_MAX: usize = 100;
 const PERCENT_MAX: usize = 100;
 const WEIGHT_MAX: i64 = 100;
 const DEFAULT_PREEMPTION: &str = "DefaultPreemption";
-/// Plugins of upstream that have no code of their own here. They cannot be disabled.
+/// Upstream plugins that are built into the scheduling loop here. They cannot be disabled.
 const BUILT_IN: [&str; 3] = ["SchedulingGates", "PrioritySort", "DefaultBinder"];
 
 /// A configuration is not valid.
@@ -30,22 +29,22 @@ pub enum ConfigurationError {
     /// The text is not YAML, or has unknown fields.
     #[error("{0}")]
     Format(#[from] serde_yaml_ng::Error),
-    /// The arguments of a plugin have another format.
+    /// The arguments of a plugin are malformed.
     #[error("profiles[{profile}].pluginConfig: {plugin}")]
     Arguments {
-        /// The number of the profile, from 0.
+        /// The index of the profile.
         profile: usize,
         /// The name of the plugin.
         plugin: String,
-        /// What is wrong.
+        /// The parse error.
         source: serde_json::Error,
     },
     /// A value is not allowed.
     #[error("{path}: {message}")]
     Value {
-        /// Where the value is.
+        /// The field path of the value.
         path: String,
-        /// What is wrong.
+        /// The reason.
         message: String,
     },
 }
@@ -178,10 +177,10 @@ struct RawPoint {
     score: i64,
 }
 
-/// Reads the profiles of a configuration in YAML or JSON. Without any, there is the default profile.
+/// Reads the profiles of a configuration in YAML or JSON. Returns the default profile if the configuration has none.
 ///
 /// # Errors
-/// The configuration is not valid, or asks for something that is not supported.
+/// The configuration is not valid, or uses an unsupported setting.
 pub fn parse(text: &str) -> Result<Vec<Profile>, ConfigurationError> {
     let raw: RawConfiguration = serde_yaml_ng::from_str(text)?;
     if raw.api_version != API_VERSION || raw.kind != KIND {
@@ -260,7 +259,7 @@ fn profile(i: usize, raw: RawProfile, percentage: usize) -> Result<Profile, Conf
     Ok(out)
 }
 
-/// Disables and enables plugins as filters, as scores, and that for preemption.
+/// Disables and enables filter plugins, score plugins and the preemption plugin.
 fn change_plugins(
     profile: &mut Profile,
     path: &str,

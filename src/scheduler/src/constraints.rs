@@ -1,4 +1,4 @@
-//! The constraints of a pod's spec on nodes and on other pods: affinity and topology spread.
+//! Typed views of the scheduling constraints in a pod's spec: node affinity, pod affinity and topology spread.
 
 use std::collections::BTreeMap;
 

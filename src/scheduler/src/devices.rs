@@ -1,6 +1,6 @@
-//! [`DeviceObjects`]: ResourceClaims, DeviceClasses and ResourceSlices, and which devices are in use.
+//! [`DeviceObjects`]: the scheduler's cache of ResourceClaims, DeviceClasses and ResourceSlices, and of the devices in use. No I/O.
 //!
-//! Invariant: a device counts as in use from the moment that it is selected for a claim until the claim is known to be without it.
+//! Invariant: a device counts as in use from the moment that it is selected for a claim until the claim is known not to have it.
 
 pub mod allocator;
 pub mod extended;
@@ -19,7 +19,7 @@ use extended::ExtendedClaim;
 use pool::{Pool, PoolId};
 use usage::DeviceUsage;
 
-/// Compiled selectors that are kept. At the limit all are dropped, and compiled again when they are used.
+/// The maximum number of cached compiled selectors. At the limit the cache is cleared and refilled on demand.
 const SELECTORS_MAX: usize = 256;
 
 /// An allocation that the scheduler has made, and that the claim does not show yet.
@@ -27,25 +27,25 @@ const SELECTORS_MAX: usize = 256;
 pub struct AssumedAllocation {
     /// The allocation.
     pub result: AllocationResult,
-    /// The uid of the pod whose binding writes it. `None` if a write got no answer: it can still take effect until the claim
+    /// The uid of the pod whose binding writes the allocation. `None` if a write got no response: it can still take effect until the claim
     /// changes, and the next binding repeats it.
     pub writer: Option<String>,
 }
 
-/// What pods with ResourceClaims depend on.
+/// The objects that the scheduling of pods with ResourceClaims depends on.
 #[derive(Debug, Default)]
 pub struct DeviceObjects {
     /// The claims to create for the extended resources of assumed pods, by the uid of the pod.
     pub planned: HashMap<String, ExtendedClaim>,
-    /// By namespace and name.
+    /// The claims by namespace and name.
     claims: HashMap<String, Arc<ResourceClaim>>,
     classes: HashMap<String, Arc<DeviceClass>>,
-    /// By name.
+    /// The slices by name.
     slices: HashMap<String, Arc<ResourceSlice>>,
     pools: HashMap<PoolId, Pool>,
-    /// The number of slices of each pool, by their `nodeName`; those without one under the empty name.
+    /// The number of slices of each pool, by their `nodeName`. Slices without a `nodeName` are under the empty name.
     pools_by_node: HashMap<String, BTreeMap<PoolId, usize>>,
-    /// By the uid of the claim.
+    /// The assumed allocations by the uid of their claim.
     assumed: HashMap<String, AssumedAllocation>,
     usage: DeviceUsage,
     selectors: Mutex<HashMap<String, Result<Arc<DeviceSelector>, String>>>,
@@ -127,7 +127,7 @@ impl DeviceObjects {
         }
     }
 
-    /// The pools with devices for a node, by driver and name. Those whose devices are ready at once come first.
+    /// The pools with devices for a node, by driver and name. Pools whose devices have no binding conditions come first.
     fn pools_of(&self, node: &ObjectMeta) -> Vec<(&PoolId, &Pool)> {
         let of = |name: &str| self.pools_by_node.get(name).into_iter().flatten();
         let ids: BTreeSet<&PoolId> = of(&node.name).chain(of("")).map(|(id, _)| id).collect();
@@ -158,7 +158,7 @@ impl DeviceObjects {
         Some(assumed)
     }
 
-    /// Frees the devices that the binding of a pod was to write.
+    /// Frees the devices of the assumed allocations that this pod's binding has not written.
     pub fn release(&mut self, pod_uid: &str) {
         self.planned.remove(pod_uid);
         let own = self

@@ -1,16 +1,16 @@
-//! The requests of containers for extended resources, from which a ResourceClaim may have to be made.
+//! [`ExtendedRequest`]: a container's request for an extended resource, for which the scheduler may have to create a ResourceClaim.
 
 use kontiki_reconcile::devices::RequestMapping;
 
 use crate::resources::{ResourceList, Resources};
 
-/// What one container requests of one extended resource.
+/// The request of one container for one extended resource.
 #[derive(Clone, Debug)]
 pub struct ExtendedRequest {
     pub(crate) container: String,
     /// The position of the container, with init containers first.
     pub(crate) container_index: usize,
-    /// Whether it is an init container that ends before the next container starts.
+    /// Whether the container is an init container that exits before the next container starts.
     pub(crate) is_short_lived: bool,
     pub(crate) resource: String,
     /// The position of the resource among the container's requests.
@@ -19,7 +19,8 @@ pub struct ExtendedRequest {
 }
 
 impl ExtendedRequest {
-    /// Those of the containers of a pod, each with its name, its requests and whether it is short-lived.
+    /// Collects the extended requests of a pod's containers. Each container is given by its name, its requests and whether it is
+    /// short-lived.
     pub fn of_containers<'a>(
         containers: impl Iterator<Item = (&'a str, &'a ResourceList, bool)>,
     ) -> Vec<ExtendedRequest> {

@@ -42,7 +42,7 @@ pub const SCHEDULER_NAME_DEFAULT: &str = "default-scheduler";
 /// The configuration of the scheduler.
 #[derive(Clone)]
 pub struct Config {
-    /// How pods are scheduled, by their `spec.schedulerName`. Other pods are left alone.
+    /// The profiles, selected by `spec.schedulerName`. Pods with another scheduler name are ignored.
     pub profiles: Vec<Profile>,
     /// The source of the current time.
     pub clock: Arc<dyn Clock>,
@@ -79,7 +79,7 @@ struct SchedulerInformers {
     resource_slices: Informer<ResourceSlice>,
 }
 
-/// The informers for what pods with claims depend on.
+/// The informers for the storage objects that pods with claims depend on.
 #[derive(Clone)]
 struct StorageInformers {
     claims: Informer<PersistentVolumeClaim>,
@@ -144,7 +144,7 @@ impl SchedulerInformers {
     }
 }
 
-/// A running scheduler. It ends with its group of tasks.
+/// The entry point of the scheduler, which stops with its task group.
 #[derive(Debug)]
 pub struct Scheduler;
 

@@ -1,4 +1,4 @@
-//! The metrics of the scheduler, with upstream's names.
+//! The Prometheus metrics of the scheduler, with upstream's names.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! [`Node`]: the fields of a node that scheduling depends on.
+//! [`Node`]: a typed view of the fields of a Node that scheduling depends on.
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::meta::null_is_default;
@@ -13,26 +13,26 @@ use crate::volumes::image_hash;
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(from = "RawNode")]
 pub struct Node {
-    /// Its metadata, without annotations.
+    /// The metadata, without annotations.
     pub metadata: ObjectMeta,
-    /// `spec.unschedulable`: whether it is cordoned.
+    /// `spec.unschedulable`: whether the node is cordoned.
     pub unschedulable: bool,
-    /// Its taints.
+    /// `spec.taints`.
     pub taints: Vec<Taint>,
     /// The resources that pods can request.
     pub allocatable: Resources,
     /// The maximum number of pods.
     pub pods_max: i64,
-    /// The images that it has, each name once.
+    /// The images on the node, with one entry for each name.
     pub images: Vec<NodeImage>,
 }
 
 /// An image on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeImage {
-    /// The hash of one of its names.
+    /// The hash of one of the image's names.
     pub name_hash: u64,
-    /// Its size in bytes.
+    /// The size of the image in bytes.
     pub bytes: i64,
 }
 

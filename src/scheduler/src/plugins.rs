@@ -1,7 +1,6 @@
-//! The scheduling plugins, one file each, with upstream's names, order and weights.
+//! The scheduling plugins, one file each, with upstream's names, order and weights. No I/O.
 //!
-//! A filter decides about one node. What it needs from other nodes is calculated once for each pod, as a
-//! `PreFilterState`.
+//! A filter decides about one node. Data that it needs about other nodes is calculated once for each pod, as a `PreFilterState`.
 
 pub mod dynamic_resources;
 pub mod image_locality;
@@ -48,7 +47,7 @@ macro_rules! plugins {
             /// All plugins.
             pub const ALL: &[Plugin] = &[$(Plugin::$name),*];
 
-            /// Its name.
+            /// The upstream name of the plugin.
             pub fn name(self) -> &'static str {
                 match self {
                     $(Plugin::$name => stringify!($name)),*
@@ -116,7 +115,7 @@ pub struct Rejection {
     pub is_resolvable: bool,
 }
 
-/// Messages of a plugin. Most are constant, and thousands of nodes can have the same.
+/// The messages of a rejection. Most are constants, because thousands of nodes can be rejected with the same message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names say it")]
 pub enum Reasons {
@@ -185,7 +184,7 @@ impl<'a> CycleState<'a> {
     /// Runs the pre-filter part of the plugins.
     ///
     /// # Errors
-    /// The pod fits on no node, whatever the nodes are.
+    /// The pod cannot run on any node, for a reason that is independent of the nodes.
     pub fn new(
         pod: &'a Pod,
         cache: &'a SchedulerCache,
@@ -258,7 +257,7 @@ impl<'a> CycleState<'a> {
         }
     }
 
-    /// Whether the topology domains of a node allow the pod. This reads a few numbers and not the node, so it is much cheaper than
+    /// Whether the topology domains of a node allow the pod. This only reads a few counters, so it is much cheaper than
     /// [`CycleState::filter`], which includes it.
     pub fn fits_topology(&self, node: usize) -> bool {
         self.spread.filter(node).is_ok() && self.affinity.filter(node).is_ok()
@@ -325,12 +324,12 @@ impl<'a> CycleState<'a> {
         self.filter(info)
     }
 
-    /// The rejection of the pod itself that the filters of nodes have found.
+    /// An error of the pod itself that was found while nodes were filtered.
     pub fn failure(&self) -> Option<Rejection> {
         self.devices.as_ref()?.failure()
     }
 
-    /// Counts another pod on a node (`n` is 1), or no longer (`n` is -1), without changing the cache.
+    /// Adds (`n` is 1) or removes (`n` is -1) another pod on a node in this state, without changing the cache.
     pub fn count_pod(&mut self, other: &Pod, node: usize, n: i64) {
         self.restrictions.count_pod(self.pod, other, n);
         self.spread.count_pod(other, node, n);

@@ -1,4 +1,4 @@
-//! [`Pod`]: the fields of a pod that scheduling depends on, with its requests already summed up.
+//! [`Pod`]: a typed view of the fields of a pod that scheduling depends on, with its requests already summed up.
 
 use std::collections::BTreeMap;
 
@@ -24,27 +24,27 @@ pub const PREEMPTION_REASON: &str = "PreemptionByScheduler";
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(from = "RawPod")]
 pub struct Pod {
-    /// Its metadata, without annotations.
+    /// The metadata, without annotations.
     pub metadata: ObjectMeta,
     /// The part of the spec that decides which nodes fit.
     pub spec: PodSpec,
-    /// The node that it is bound to, or empty.
+    /// The node that the pod is bound to, or empty.
     pub node_name: String,
-    /// Whether its phase is `Succeeded` or `Failed`.
+    /// Whether the phase is `Succeeded` or `Failed`.
     pub is_terminated: bool,
-    /// Its conditions; empty once it is bound.
+    /// `status.conditions`; empty once the pod is bound.
     pub conditions: Vec<Value>,
-    /// The node that preemption has chosen for it, or empty.
+    /// The node that preemption has chosen for the pod, or empty.
     pub nominated_node_name: String,
-    /// When the kubelet has started it.
+    /// When the kubelet has started the pod.
     pub start_time: Option<String>,
-    /// Whether it is terminating as a victim of preemption.
+    /// Whether the pod is terminating as a victim of preemption.
     pub is_preempted: bool,
-    /// A hash of each image: those of containers, init containers and image volumes. Empty once it is bound.
+    /// The hashes of the images of containers, init containers and image volumes. Empty once the pod is bound.
     pub images: Vec<u64>,
-    /// The number of its containers and init containers.
+    /// The number of containers and init containers.
     pub containers: usize,
-    /// What its containers request of extended resources. Empty once it is bound.
+    /// The containers' requests for extended resources. Empty once the pod is bound.
     pub extended_requests: Vec<ExtendedRequest>,
 }
 
@@ -55,17 +55,17 @@ pub struct PodSpec {
     pub scheduler_name: String,
     /// Pods with a higher priority are scheduled first.
     pub priority: i32,
-    /// Whether its `preemptionPolicy` allows preemption.
+    /// Whether `preemptionPolicy` allows the pod to preempt other pods.
     pub can_preempt: bool,
     /// The pod is not scheduled until this list is empty.
     pub scheduling_gates: Vec<String>,
-    /// The resources that it requests.
+    /// The total requests of the pod.
     pub request: Resources,
-    /// The CPU that it counts for in scores: containers without a request count for a default.
+    /// The CPU that scoring uses: a container without a request counts with a default.
     pub score_milli_cpu: i64,
-    /// The memory that it counts for in scores.
+    /// The memory that scoring uses: a container without a request counts with a default.
     pub score_memory_bytes: i64,
-    /// The ports of the node that it needs.
+    /// The host ports that the pod needs.
     pub host_ports: Vec<HostPort>,
     /// `spec.nodeSelector`.
     pub node_selector: BTreeMap<String, String>,
@@ -75,33 +75,33 @@ pub struct PodSpec {
     pub tolerations: Vec<Toleration>,
     /// `spec.topologySpreadConstraints`.
     pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
-    /// The claims that its volumes use.
+    /// The PersistentVolumeClaims that the pod's volumes use.
     pub claims: Vec<PodClaim>,
-    /// The network disks that its volumes use without a claim.
+    /// The network disks that the pod's volumes use without a claim.
     pub disks: Vec<Disk>,
-    /// Its ResourceClaims.
+    /// The pod's ResourceClaims.
     pub resource_claims: Vec<PodResourceClaim>,
 }
 
 impl Pod {
-    /// Whether it has ResourceClaims, or extended resources for which it may get one.
+    /// Whether the pod has ResourceClaims, or extended resources for which it may get a claim.
     pub fn may_have_devices(&self) -> bool {
         !self.spec.resource_claims.is_empty() || !self.extended_requests.is_empty()
     }
 
-    /// Whether it is not scheduled yet: it has scheduling gates, or claims that are still to be created from templates.
+    /// Whether the pod must not be scheduled yet: it has scheduling gates, or claims that are still to be created from templates.
     pub fn is_gated(&self) -> bool {
         let mut claims = self.spec.resource_claims.iter();
         !self.spec.scheduling_gates.is_empty() || claims.any(PodResourceClaim::is_pending)
     }
 
-    /// Whether one of its volumes uses this claim.
+    /// Whether one of the pod's volumes uses this claim.
     pub fn uses_claim(&self, claim: &ObjectMeta) -> bool {
         let mut claims = self.spec.claims.iter();
         claim.namespace == self.metadata.namespace && claims.any(|c| c.name == claim.name)
     }
 
-    /// Whether the pod counts for other pods like this one. Updates of the status do not change that.
+    /// Whether both pods have the same effect on the scheduling of other pods. Status updates do not change this effect.
     pub fn counts_like(&self, other: &Pod) -> bool {
         let (a, b) = (&self.metadata, &other.metadata);
         a.is_deleting() == b.is_deleting()
@@ -123,7 +123,7 @@ pub struct HostPort {
 }
 
 impl HostPort {
-    /// Whether both ports cannot be used on one node.
+    /// Whether the two ports conflict on one node.
     pub fn conflicts(&self, other: &HostPort) -> bool {
         const ALL: &str = "0.0.0.0";
         self.port == other.port
@@ -326,7 +326,7 @@ fn request(
 impl From<RawPod> for Pod {
     fn from(t: RawPod) -> Pod {
         let (mut metadata, s) = (t.metadata, t.spec);
-        // Neither is needed, and annotations can be large.
+        // Neither annotations nor this data are needed, and annotations can be large.
         metadata.annotations.clear();
         metadata.finalizers.clear();
         let scored = request(&s, &t.status, |list| {

@@ -1,5 +1,5 @@
-//! Preemption (upstream's `DefaultPreemption`): finds a node on which a pod fits if pods of lower priority are deleted,
-//! and the victims whose deletion does the least harm.
+//! Preemption (upstream's `DefaultPreemption`): finds a node on which a pod fits if pods of lower priority (the victims) are deleted, and
+//! selects the least disruptive set of victims. No I/O.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,9 +15,9 @@ use crate::plugins::{CycleState, Profile, Reasons};
 use crate::pod::Pod;
 use crate::select_node::{FitError, count_reasons};
 
-/// The minimum of nodes on which victims are selected, if there are so many.
+/// The minimum number of candidate nodes to find, if the cluster has that many.
 const CANDIDATES_MIN: usize = 100;
-/// In large clusters, victims are selected on one of this many nodes.
+/// In large clusters, one candidate is searched for per this many nodes.
 const NODES_PER_CANDIDATE: usize = 10;
 
 const NO_VICTIMS: &str = "No preemption victims found for incoming pod";
@@ -27,7 +27,7 @@ const NOT_HELPFUL: &str = "Preemption is not helpful for scheduling";
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(from = "RawBudget")]
 pub struct PodDisruptionBudget {
-    /// Its metadata.
+    /// The object's metadata.
     pub metadata: ObjectMeta,
     selector: Option<Selector>,
     /// `status.disruptionsAllowed`.
@@ -92,7 +92,7 @@ impl PodDisruptionBudget {
 pub struct Candidate {
     /// The node.
     pub node: String,
-    /// The pods to delete, those with the highest priority first.
+    /// The pods to delete, highest priority first.
     pub victims: Vec<Arc<Pod>>,
     /// The number of victims whose deletion violates a disruption budget.
     violations: usize,
@@ -236,7 +236,7 @@ fn select_victims(
     state.filter_with_nominated(&info).map_err(|r| r.reasons)?;
     let violating = violating(&lower, budgets);
     let (mut victims, mut violations) = (Vec::new(), 0);
-    // Pods whose deletion would violate a budget are spared first, then those with a higher priority.
+    // Pods whose deletion would violate a budget are spared first, then pods with a higher priority.
     for violates in [true, false] {
         for (p, _) in lower
             .iter()
@@ -261,7 +261,7 @@ fn select_victims(
     })
 }
 
-/// Which pods violate a budget if all of them are deleted in this order.
+/// Returns for each pod whether it violates a budget if all pods are deleted in this order.
 fn violating(pods: &[Arc<Pod>], budgets: &[Arc<PodDisruptionBudget>]) -> Vec<bool> {
     let mut allowed: Vec<i64> = budgets.iter().map(|b| b.allowed).collect();
     let mut is_violating = |p: &Arc<Pod>| {

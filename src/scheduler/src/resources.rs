@@ -1,12 +1,12 @@
-//! Amounts of resources, as pods request them and nodes have them.
+//! [`Resources`]: amounts of CPU, memory, storage and extended resources, and the total requests of a pod. No I/O.
 
 use std::collections::BTreeMap;
 
 use kontiki_api::Quantity;
 
-/// The CPU of a container without a request in scores.
+/// The CPU that scoring assumes for a container without a request.
 pub const MILLI_CPU_DEFAULT: i64 = 100;
-/// The memory of a container without a request in scores.
+/// The memory that scoring assumes for a container without a request.
 pub const MEMORY_BYTES_DEFAULT: i64 = 200 * 1024 * 1024;
 
 /// An amount of each resource.
@@ -70,7 +70,7 @@ impl Resources {
         }
     }
 
-    /// By how much each amount is more than in `other`; 0 for those that are not.
+    /// The excess of each amount over `other`; 0 where there is no excess.
     #[must_use]
     pub fn excess(&self, other: &Resources) -> Resources {
         let more = |(name, n): (&String, &i64)| {
@@ -85,7 +85,7 @@ impl Resources {
         }
     }
 
-    /// Whether both have some of the same resource.
+    /// Whether this and `free` both have a positive amount of some resource.
     pub fn needs_any_of(&self, free: &Resources) -> bool {
         let both = |a: i64, b: i64| a > 0 && b > 0;
         both(self.milli_cpu, free.milli_cpu)
@@ -94,7 +94,7 @@ impl Resources {
             || self.extended.keys().any(|k| free.extended.contains_key(k))
     }
 
-    /// Raises each amount to at least that of `other`.
+    /// Raises each amount to at least the amount in `other`.
     pub fn raise_to(&mut self, other: &Resources) {
         self.milli_cpu = self.milli_cpu.max(other.milli_cpu);
         self.memory_bytes = self.memory_bytes.max(other.memory_bytes);
@@ -109,9 +109,9 @@ impl Resources {
 /// The requests of a container.
 #[derive(Clone, Debug, Default)]
 pub struct ContainerRequest {
-    /// Its requests.
+    /// The requested resources.
     pub requests: Resources,
-    /// Whether it is a sidecar: an init container with the `restartPolicy` `Always`.
+    /// Whether the container is a sidecar: an init container with the `restartPolicy` `Always`.
     pub restartable: bool,
 }
 

@@ -1,4 +1,5 @@
-//! The scheduling loop: takes pods from the queue, selects nodes, and binds (upstream's `schedule_one.go`).
+//! The scheduling loop (upstream's `schedule_one.go`): takes pods from the queue, selects their nodes, and writes Bindings and Events. For
+//! a pod that does not fit, it starts preemption and writes the pod's status.
 
 mod bind_devices;
 mod bind_volumes;
@@ -35,9 +36,9 @@ use crate::preemption::{Candidate, PodDisruptionBudget, PreemptionFailure, preem
 use crate::scheduling_queue::SchedulingQueue;
 use crate::select_node::{FitError, NodeSearch, schedule_pod};
 
-/// Bindings in progress at a time. The store collects them into few log entries. At the limit no further pod is scheduled.
+/// The maximum number of concurrent bindings. The store batches them into few log entries. At the limit no further pod is scheduled.
 const BINDINGS_MAX: usize = 256;
-/// ResourceClaims that are written at a time.
+/// The maximum number of concurrent writes of ResourceClaims.
 const CLAIM_WRITES_MAX: usize = 128;
 /// The longest message of an Event.
 const EVENT_MESSAGE_BYTES_MAX: usize = 1024;
@@ -58,7 +59,7 @@ impl View for Namespace {
 struct SchedulingFailure {
     fit_error: FitError,
     preemption: Result<Preemption, PreemptionFailure>,
-    /// A ResourceClaim whose allocation keeps the pod from nodes.
+    /// A ResourceClaim whose allocation excludes nodes for the pod.
     unavailable_claim: Option<Arc<ResourceClaim>>,
 }
 
@@ -156,7 +157,7 @@ impl SchedulingLoop {
             };
             let (me, ended) = (self.clone(), token.clone());
             tasks.spawn_transient("bind-pod", async move {
-                // Pods that wait for their volumes or devices do not keep others from being bound.
+                // Pods that wait for their volumes or devices must not block the binding of other pods.
                 let may_wait = !pod.spec.claims.is_empty() || pod.may_have_devices();
                 let _permit = Some(permit).filter(|_| !may_wait);
                 let complete = async {
@@ -173,7 +174,7 @@ impl SchedulingLoop {
         }
     }
 
-    /// Schedules the next pod. An error says when a pod becomes active without an event.
+    /// Schedules the next pod. If no pod is active, the error is the time at which a pod next becomes active without an event.
     fn schedule_next(&self) -> Result<(Arc<Pod>, SchedulingResult), Option<Instant>> {
         // The pod is taken and assumed under one lock: its deletion comes either before or after both.
         let mut s = self.state.lock();
@@ -271,7 +272,7 @@ impl SchedulingLoop {
         self.release_devices(pod);
         let (uid, now) = (&pod.metadata.uid, Instant::now());
         let mut s = self.state.lock();
-        // The informer may have shown in the meantime that the pod is deleted, or bound though the answer was lost.
+        // The informer may have shown in the meantime that the pod is deleted, or bound although the response was lost.
         if s.queue.contains(uid)
             && let Some(released) = s.cache.unassign(uid)
         {
@@ -314,7 +315,7 @@ impl SchedulingLoop {
         let nominated = match preemption {
             Ok(p) => {
                 self.clear_displaced(&p.displaced).await;
-                // The pod is not retried before all victims are deleted: it would select others.
+                // The pod is not retried before all victims are deleted, because it would select further victims.
                 if !self.delete_victims(pod, &p.candidate).await {
                     self.requeue(pod, BTreeSet::new());
                 }
@@ -325,7 +326,7 @@ impl SchedulingLoop {
         };
         let mut plugins = fit_error.plugins();
         if plugins.is_empty() {
-            // Without nodes no plugin has rejected the pod. This one makes it wait for a node.
+            // Without nodes no plugin has rejected the pod. `NodeName` makes it wait for a new node.
             plugins.insert(Plugin::NodeName);
         }
         self.requeue(pod, plugins);
@@ -348,7 +349,7 @@ impl SchedulingLoop {
     }
 }
 
-/// A message that fits into an Event.
+/// Truncates a message to fit into an Event.
 fn truncated(message: &str) -> String {
     const SUFFIX: &str = " ...";
     if message.len() <= EVENT_MESSAGE_BYTES_MAX {

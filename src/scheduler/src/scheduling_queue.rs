@@ -1,5 +1,5 @@
-//! [`SchedulingQueue`]: pods without a node. Active pods are ordered by priority and waiting time, failed ones wait for
-//! their backoff, and unschedulable ones for an event that may make them schedulable.
+//! [`SchedulingQueue`]: the pods that wait for a node. Active pods are ordered by priority and waiting time, failed pods wait for their
+//! backoff, and unschedulable pods wait for an event that may make them schedulable. No I/O.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
@@ -19,10 +19,10 @@ pub const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// Unschedulable pods are retried after this time even without an event (upstream's
 /// `podMaxInUnschedulablePodsDuration`).
 pub const UNSCHEDULABLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// Events that are kept for the pods that are being scheduled or bound. A pod that has missed older ones is retried.
+/// The maximum number of events kept for pods that are being scheduled or bound. A pod that has missed older events is retried.
 const EVENTS_MAX: usize = 10_000;
 
-/// Priority, waiting since, creation, serial number.
+/// The sort key of active pods: priority, start of the wait, creation time, serial number.
 type ActiveKey = (Reverse<i32>, Instant, Option<String>, u64);
 
 #[derive(Clone, Debug)]
@@ -30,7 +30,7 @@ enum QueuePosition {
     Active(ActiveKey),
     /// The pod waits until this time.
     Backoff(Instant),
-    /// The same, after an error that is not about the pod.
+    /// The pod waits until this time, after an error that is unrelated to the pod.
     ErrorBackoff(Instant),
     /// The pod waits for an event since this time. These plugins have rejected it.
     Unschedulable(Instant, BTreeSet<Plugin>),
@@ -41,9 +41,9 @@ enum QueuePosition {
 #[derive(Debug)]
 struct QueuedPod {
     pod: Arc<Pod>,
-    /// How often no node was found for it.
+    /// The number of attempts that found no node.
     failures: u32,
-    /// Errors since the last attempt without one.
+    /// The number of consecutive errors.
     errors: u32,
     position: QueuePosition,
 }
@@ -51,7 +51,7 @@ struct QueuedPod {
 /// The pods without a node. The current time is passed in by the caller.
 #[derive(Debug, Default)]
 pub struct SchedulingQueue {
-    /// The pods by their serial number, which is given by uid.
+    /// The pods by serial number. Each uid has one serial number.
     pods: HashMap<u64, QueuedPod>,
     serials: HashMap<String, u64>,
     serial: u64,
@@ -98,7 +98,7 @@ impl SchedulingQueue {
                 self.move_to(serial, QueuePosition::Active(key));
             }
             QueuePosition::Unschedulable(since, _) => self.retry(serial, since, now),
-            // The attempt was made with the old spec: an event that the queue does not have makes it start again.
+            // The running attempt uses the old spec. Event number 0 counts as a missed event, so the pod is retried afterwards.
             QueuePosition::InFlight(_) => self.move_to(serial, QueuePosition::InFlight(0)),
             QueuePosition::Backoff(_) | QueuePosition::ErrorBackoff(_) => {}
         }
@@ -125,9 +125,9 @@ impl SchedulingQueue {
             self.activate(serial, now);
         }
         let next = self.active.first().map(|key| key.3);
-        // While nothing else is to do, pods do not have to wait for the end of their backoff.
+        // While no pod is active, pods do not have to wait for the end of their backoff.
         let serial = next.or_else(|| self.backoff.first().map(|(_, serial)| *serial))?;
-        // The first event has the number 1, so that 0 stands for one that was missed.
+        // Event numbers start at 1, so that 0 can stand for a missed event.
         self.next_event = self.next_event.max(1);
         self.move_to(serial, QueuePosition::InFlight(self.next_event));
         self.pods.get(&serial).map(|q| q.pod.clone())
@@ -145,7 +145,7 @@ impl SchedulingQueue {
         all
     }
 
-    /// Takes back a pod that was not bound. `plugins` have rejected it; without any, it failed because of an error.
+    /// Requeues a pod that was not bound. `plugins` are the plugins that rejected it; empty if it failed because of an error.
     pub fn requeue(&mut self, uid: &str, plugins: BTreeSet<Plugin>, now: Instant) {
         let Some(serial) = self.serials.get(uid).copied() else {
             return;
@@ -290,7 +290,7 @@ impl SchedulingQueue {
         queued.position = position;
     }
 
-    /// Removes a pod from the set of its position.
+    /// Removes a pod from the sub-queue that it is in.
     fn unlink(&mut self, serial: u64) {
         match self.pods.get(&serial).map(|q| &q.position) {
             None => {}

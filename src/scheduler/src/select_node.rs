@@ -1,4 +1,4 @@
-//! Selects a node for a pod: filters and scores nodes, on plain data.
+//! Selects a node for a pod by filtering and scoring the nodes of the cache. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ const FEASIBLE_PERCENT_MIN: usize = 5;
 
 /// Upstream's plugin for ResourceClaims runs before preemption. For pods without such claims it adds this to the message.
 pub(crate) const NO_RESOURCE_CLAIMS: &str = "no new claims to deallocate";
-/// What upstream adds if the pod was rejected before that plugin.
+/// The text that upstream adds if the pod was rejected before the plugin for ResourceClaims ran.
 const NO_STATE: &str = "not found";
 
 /// Why a pod fits on no node (upstream's `FitError`).
@@ -48,7 +48,7 @@ impl FitError {
         self.message_with(NO_RESOURCE_CLAIMS, preemption)
     }
 
-    /// The same with another message of the deallocation of ResourceClaims.
+    /// Like [`FitError::message`], with a given message about the deallocation of ResourceClaims.
     pub fn message_with(&self, deallocation: &str, preemption: &str) -> String {
         if self.nodes == 0 {
             return "no nodes available to schedule pods".into();
@@ -76,7 +76,7 @@ impl FitError {
     }
 }
 
-/// `0/3 nodes are available: 1 this, 2 that.`
+/// Summarizes rejections, as in `0/3 nodes are available: 1 Insufficient cpu, 2 Too many pods.`
 pub fn count_reasons<'a>(nodes: usize, reasons: impl Iterator<Item = &'a str>) -> String {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for r in reasons {
@@ -90,7 +90,7 @@ pub fn count_reasons<'a>(nodes: usize, reasons: impl Iterator<Item = &'a str>) -
     format!("0/{nodes} nodes are available: {}.", parts.join(", "))
 }
 
-/// Where the search for a node begins. It continues where that for the previous pod has ended, so that all nodes get pods.
+/// The start of the next search for a node. Each search continues where the previous search stopped, so that all nodes get pods.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct NodeSearch {
     /// The position of the next node to filter.
@@ -142,7 +142,7 @@ pub fn schedule_pod(
     let limit = feasible_nodes_to_find(nodes.len(), profile.percentage_of_nodes_to_score);
     let mut feasible: Vec<&NodeInfo> = Vec::with_capacity(limit);
     let (later, sooner) = nodes.split_at(search.next % nodes.len().max(1));
-    // Why these are rejected only matters if no node fits.
+    // The reasons for rejecting these nodes are only computed if no node fits.
     let mut skipped = Vec::new();
     for index in sooner.iter().chain(later) {
         if !state.fits_topology(*index) {

@@ -1,4 +1,4 @@
-//! [`StorageObjects`]: the claims, volumes and storage classes that decide where pods with claims can run.
+//! [`StorageObjects`]: the scheduler's cache of PersistentVolumeClaims, PersistentVolumes and StorageClasses. No I/O.
 
 mod csi;
 
@@ -13,13 +13,12 @@ use kontiki_reconcile::volumes::{
 /// Claims by namespace and name, volumes and classes by name.
 #[derive(Clone, Debug, Default)]
 pub struct StorageObjects {
-    /// What CSI drivers have reported.
+    /// The objects that CSI drivers publish.
     pub csi: CsiObjects,
     claims: HashMap<(String, String), Arc<PersistentVolumeClaim>>,
     volumes: HashMap<String, Arc<PersistentVolume>>,
     classes: HashMap<String, Arc<StorageClass>>,
-    /// Volumes that are reserved for a claim here and not yet in the API, as the API has them. By the
-    /// namespace and name of the claim.
+    /// The unmodified state of volumes whose reservation is not written yet, by the namespace and name of the claim.
     reserved: HashMap<(String, String), Arc<PersistentVolume>>,
 }
 
@@ -66,13 +65,13 @@ impl StorageObjects {
         self.reserved.insert(key, volume.clone());
     }
 
-    /// The volume that is reserved for a claim and not yet in the API, as the API has it.
+    /// The unmodified state of the volume that is reserved for a claim, while the reservation is not written yet.
     pub fn reserved_for(&self, claim: &PersistentVolumeClaim) -> Option<&Arc<PersistentVolume>> {
         let m = &claim.metadata;
         self.reserved.get(&(m.namespace.clone(), m.name.clone()))
     }
 
-    /// Ends a reservation that was not written.
+    /// Cancels a reservation that was not written.
     pub fn release(&mut self, namespace: &str, claim: &str) {
         let key = (namespace.to_owned(), claim.to_owned());
         if let Some(volume) = self.reserved.remove(&key) {

@@ -1,4 +1,4 @@
-//! The volumes of a pod, as far as they decide where it can run.
+//! Extracts from a pod's volumes the claims, network disks and images that affect scheduling.
 
 use std::borrow::Cow;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -95,7 +95,7 @@ struct RbdSource {
 }
 
 impl RawVolume {
-    /// The claim of the volume. That of an ephemeral volume is named after the pod.
+    /// The claim of the volume. The claim of an ephemeral volume is named after the pod.
     pub(crate) fn claim(&self, pod: &str) -> Option<PodClaim> {
         let (name, is_ephemeral) = match (&self.persistent_volume_claim, &self.ephemeral) {
             (Some(claim), _) => (claim.claim_name.clone(), false),

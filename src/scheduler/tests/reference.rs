@@ -1,4 +1,4 @@
-//! The filters on random clusters, compared with a simple implementation that reads all pods each time.
+//! Property test of the scheduler's filters: on random clusters they must agree with a naive implementation that reads all pods each time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ struct Spec {
     affinity: Option<Choice>,
     anti_affinity: Option<Choice>,
     spread: Vec<(Choice, i64)>,
-    /// The zone that its node selector demands.
+    /// The zone that the pod's node selector requires.
     zone: Option<usize>,
     is_terminating: bool,
     in_other_namespace: bool,

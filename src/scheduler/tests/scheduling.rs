@@ -1,4 +1,4 @@
-//! The scheduler against an API in memory.
+//! Tests of the whole scheduler against the in-memory `FakeApi`: binding, preemption and volumes.
 
 use std::time::Duration;
 
@@ -220,7 +220,7 @@ async fn each_volume_is_reserved_for_one_claim() {
     tasks.stop().await;
 }
 
-/// For a moment at a change of leader, two schedulers bind the same pods.
+/// During a change of leader, two schedulers can briefly bind the same pods.
 #[tokio::test]
 async fn two_schedulers_bind_each_pod_once_and_keep_count() {
     let fake = FakeApi::default();

@@ -1,4 +1,4 @@
-//! Which volumes are attached to a node, and which are detached from it.
+//! Decides which volumes to attach to a node and which to detach from it. No I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,11 +14,11 @@ pub const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(360);
 /// A volume that pods of the node use.
 #[derive(Clone, Debug)]
 pub struct WantedVolume {
-    /// The volume. It is of a CSI driver that attaches volumes.
+    /// The volume. Its CSI driver requires attachment.
     pub volume: Arc<PersistentVolume>,
-    /// The pods.
+    /// The pods of the node that use the volume.
     pub pods: Vec<Arc<Pod>>,
-    /// Whether it is attached to another node.
+    /// Whether the volume is attached to another node.
     pub is_elsewhere: bool,
 }
 
@@ -31,39 +31,39 @@ pub struct Attachment {
     pub unique_name: String,
 }
 
-/// The state that a [`AttachmentPlan`] is made from.
+/// The input of [`plan`].
 #[derive(Debug)]
 pub struct PlanInput<'a> {
     /// The node, unless it was deleted.
     pub node: Option<&'a Node>,
-    /// The volumes that its pods use.
+    /// The volumes that the node's pods use.
     pub wanted: &'a [WantedVolume],
-    /// Its attachments.
+    /// The VolumeAttachments of the node.
     pub attachments: &'a [Attachment],
-    /// Since when attachments are not needed any more, by name.
+    /// The time since which each attachment has been unneeded, by attachment name.
     pub unneeded_since: &'a BTreeMap<String, Timestamp>,
     /// The current time.
     pub now: Timestamp,
 }
 
-/// What has to happen for a node.
+/// The attachments and detachments for one node.
 #[derive(Debug, Default)]
 pub struct AttachmentPlan<'a> {
     /// The volumes to attach.
     pub attach: Vec<&'a WantedVolume>,
-    /// Volumes that cannot be attached, because another node has them.
+    /// Volumes that cannot be attached, because they are attached to another node.
     pub blocked: Vec<&'a WantedVolume>,
     /// The attachments to delete, after the status of the node does not list them any more.
     pub detach: Vec<&'a Attachment>,
     /// `status.volumesAttached` of the node.
     pub attached: Vec<AttachedVolume>,
-    /// Since when attachments are not needed any more, by name.
+    /// The time since which each attachment has been unneeded, by attachment name.
     pub unneeded_since: BTreeMap<String, Timestamp>,
-    /// When a volume is detached although the node may still use it.
+    /// The time of the next forced detachment of a volume that the node may still use.
     pub wake_at: Option<Timestamp>,
 }
 
-/// The name of a volume in the status of nodes; empty if it is not of a CSI driver.
+/// The name of a volume in the status of nodes; empty if it is not a CSI volume.
 pub fn unique_name(volume: &PersistentVolume) -> String {
     let csi = volume.spec.csi.as_ref();
     csi.map_or_else(String::new, |c| {
@@ -122,7 +122,7 @@ fn may_detach(
     a: &Attachment,
     since: Timestamp,
 ) -> bool {
-    // A node that was deleted cannot say what it uses.
+    // A deleted node no longer reports which volumes it uses.
     let is_in_use = i
         .node
         .is_none_or(|n| n.status.volumes_in_use.contains(&a.unique_name));
@@ -218,7 +218,7 @@ mod tests {
                 unneeded_since: &since,
                 now: at(seconds),
             });
-            // What is about to be detached is not reported as attached.
+            // A volume that is about to be detached is not reported as attached.
             assert_ne!(p.detach.is_empty(), p.attached.is_empty());
             (!p.detach.is_empty(), p.wake_at)
         };

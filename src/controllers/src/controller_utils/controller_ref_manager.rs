@@ -1,4 +1,5 @@
-//! Adoption and release of objects by their controller (upstream's `controller_ref_manager`).
+//! Adoption and release of objects by their controller (upstream's `controller_ref_manager`). Patches the owner references and finalizers
+//! of these objects.
 
 use std::sync::Arc;
 
@@ -24,7 +25,7 @@ impl<'a> Owner<'a> {
         Owner { resource, metadata }
     }
 
-    /// The owner reference of an object that it controls.
+    /// The owner reference for the objects that this owner controls.
     pub(crate) fn controller_ref(&self) -> OwnerReference {
         OwnerReference {
             api_version: self.resource.api_version(),
@@ -36,20 +37,20 @@ impl<'a> Owner<'a> {
         }
     }
 
-    /// The subject of events about it.
+    /// The reference to this owner in events.
     pub(crate) fn object_ref(&self) -> ObjectRef {
         ObjectRef::new(self.resource, self.metadata)
     }
 }
 
-/// The objects of a controller, and those whose owner references have to change.
+/// The objects that a controller owns, adopts and releases.
 #[derive(Debug)]
 pub(crate) struct Claims<V> {
-    /// Objects that it controls, and that match.
+    /// Controlled objects that match the selector.
     pub(crate) owned: Vec<Arc<V>>,
-    /// Orphans that match.
+    /// Orphans that match the selector.
     pub(crate) adopt: Vec<Arc<V>>,
-    /// Objects that it controls, and that do not match any more.
+    /// Controlled objects that no longer match the selector.
     pub(crate) release: Vec<Arc<V>>,
 }
 
@@ -109,7 +110,7 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
         }
     }
 
-    /// Adds a finalizer to objects that the owner adopts, and removes it from those that it releases.
+    /// Adds a finalizer to objects that the owner adopts, and removes it from objects that the owner releases.
     pub(crate) fn with_finalizer(mut self, finalizer: &'static str) -> Self {
         self.finalizer = Some(finalizer);
         self
@@ -154,7 +155,7 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
         self.write(object, &owners, None).await.map(drop)
     }
 
-    /// Asks the API whether the owner still exists: the informer may not show its deletion yet.
+    /// Reads the owner from the API to check that it still exists: the informer may not show its deletion yet.
     async fn read_can_adopt(&self) -> Result<bool, CallError> {
         let m = self.owner.metadata;
         let current: Meta = self
@@ -184,8 +185,8 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
     }
 }
 
-/// Adds the controllers of changed objects to the queue: the one that the owner reference of an object names or, for an
-/// orphan, each one whose selector matches.
+/// Enqueues the controllers of changed objects: the controller that the owner reference names or, for an orphan, each controller whose
+/// selector matches.
 pub(crate) fn enqueue_controllers_of<V: View, C: View>(
     objects: &Informer<V>,
     queue: &WorkQueue<Key>,

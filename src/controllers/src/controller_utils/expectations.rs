@@ -20,7 +20,7 @@ pub(crate) struct DeletionExpectations {
 }
 
 impl DeletionExpectations {
-    /// Expectations that are fulfilled by events of this informer.
+    /// Creates expectations that the events of this informer fulfil.
     pub(crate) fn new(pods: &Informer<Pod>) -> DeletionExpectations {
         let pending: Arc<Mutex<HashSet<String>>> = Arc::default();
         let p = pending.clone();
@@ -41,7 +41,7 @@ impl DeletionExpectations {
         self.pending.lock()
     }
 
-    /// Notes that the deletion of a pod will be requested.
+    /// Records that the deletion of a pod will be requested.
     pub(super) fn expect(&self, pod: &Pod) {
         self.pending.lock().insert(pod.metadata.uid.clone());
     }

@@ -1,4 +1,4 @@
-//! Numbers that may be given as a percentage, such as `maxUnavailable`.
+//! Resolves values that are either a number or a percentage, such as `maxUnavailable`.
 
 use serde_json::Value;
 

@@ -1,4 +1,4 @@
-//! Indexes of pods by controller, node and claim.
+//! Informer indexes of pods by controller, node and PersistentVolumeClaim.
 
 use std::sync::Arc;
 

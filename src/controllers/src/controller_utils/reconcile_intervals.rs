@@ -1,4 +1,4 @@
-//! [`ReconcileIntervals`]: time between two reconciliations of a key with many objects.
+//! [`ReconcileIntervals`]: limits how often a work queue key with many objects, such as a Job with thousands of pods, is reconciled.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -9,15 +9,15 @@ use tokio::time::Instant;
 
 /// Keys with fewer objects are reconciled at once.
 const OBJECTS_MIN: usize = 100;
-/// The interval for each object. A reconciliation takes a small part of this time for an object.
+/// The length of the interval per object. Reconciling one object takes a small part of this time.
 const INTERVAL_PER_OBJECT: Duration = Duration::from_micros(100);
 /// The longest interval (upstream's `syncJobBatchPeriod`).
 const INTERVAL_MAX: Duration = Duration::from_secs(1);
 
-/// When keys may be reconciled again.
+/// The time at which each key may be reconciled again.
 ///
-/// A reconciliation looks at all objects of its key. If each event of thousands of pods caused one, their cost would
-/// grow with the square of the number. Events that arrive during the interval are handled together.
+/// A reconciliation reads all objects of its key. If each event of thousands of pods caused a reconciliation, the cost would be quadratic.
+/// Events that arrive during the interval are handled together.
 pub(crate) struct ReconcileIntervals<K>(Mutex<HashMap<K, Instant>>);
 
 impl<K> Default for ReconcileIntervals<K> {
@@ -27,7 +27,7 @@ impl<K> Default for ReconcileIntervals<K> {
 }
 
 impl<K: Clone + Eq + Hash> ReconcileIntervals<K> {
-    /// Begins an interval after a reconciliation that has looked at this number of objects.
+    /// Begins an interval after a reconciliation that has read this number of objects.
     pub(crate) fn begin(&self, key: &K, objects: usize) {
         if objects >= OBJECTS_MIN {
             let objects = u32::try_from(objects).unwrap_or(u32::MAX);

@@ -26,14 +26,14 @@ pub(crate) struct RevisionHistory {
     client: Client,
 }
 
-/// What to do to get a revision with the current template.
+/// The step that yields a revision with the current template.
 #[derive(Debug, PartialEq, Eq)]
 enum RevisionStep {
     /// The newest revision has the template.
     Keep(usize),
-    /// An older revision has the template, as after a rollback: it gets this number.
+    /// An older revision has the template, as after a rollback. That revision gets this number.
     Renumber(usize, i64),
-    /// No revision has the template: a new one gets this number.
+    /// No revision has the template. A new revision gets this number.
     Create(i64),
 }
 
@@ -87,8 +87,8 @@ impl RevisionHistory {
         Ok(owned)
     }
 
-    /// Returns the revision with this template, and creates it if none of `revisions` has it. `collision_count` is
-    /// raised if the name of a new revision is taken by one with another template.
+    /// Returns the revision with this template, and creates it if it is not in `revisions`. `collision_count` is incremented if a revision
+    /// with another template already has the name of the new revision.
     pub(crate) async fn sync(
         &self,
         owner: Owner<'_>,

@@ -1,4 +1,4 @@
-//! What to do for a CronJob, decided on plain data (upstream's `syncCronJob`).
+//! Decides which Jobs of a CronJob to create and delete, and computes its status (upstream's `syncCronJob`). No I/O.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,17 +10,17 @@ use kontiki_api::object::time_text;
 
 use crate::views::{CronJob, CronJobStatus, Job};
 
-/// Added to the time until the next start, against clocks that differ a little (upstream's `nextScheduleDelta`).
+/// Added to the time until the next start, to allow for clock skew (upstream's `nextScheduleDelta`).
 const MARGIN: Duration = Duration::from_millis(100);
 /// A warning is recorded if more starts than this were missed.
 const MISSED_MAX: i64 = 100;
 
-/// What to do for a CronJob.
+/// The writes and events for one CronJob.
 #[derive(Debug, Default)]
 pub(super) struct CronJobPlan {
     /// The new status.
     pub(super) status: CronJobStatus,
-    /// Finished Jobs beyond the limits of the history, and running ones that are replaced.
+    /// Finished Jobs beyond the history limits, and running Jobs that are replaced.
     pub(super) delete: Vec<Arc<Job>>,
     /// The scheduled time of the Job to create.
     pub(super) create: Option<Timestamp>,
@@ -51,7 +51,7 @@ pub(super) fn time_zone(cron_job: &CronJob) -> Result<TimeZone, jiff::Error> {
     }
 }
 
-/// The name of the Job for a scheduled time. It is always the same, so that no Job is created twice.
+/// The name of the Job for a scheduled time. The name is deterministic, so that no Job is created twice.
 pub(super) fn job_name(cron_job: &CronJob, scheduled: Timestamp) -> String {
     let minutes = scheduled.as_second() / 60;
     format!("{}-{minutes}", cron_job.metadata.name)
@@ -86,7 +86,7 @@ impl CronJobPlan {
         self.events.push((is_warning, reason, message.into()));
     }
 
-    /// Removes Jobs that have finished or are gone from the active ones.
+    /// Removes finished and deleted Jobs from `status.active`.
     fn update_status(&mut self, jobs: &[Arc<Job>]) {
         let active = std::mem::take(&mut self.status.active);
         for reference in active {
@@ -202,13 +202,13 @@ fn latest_unmet(
     let Some(second) = schedule.next(first, zone).filter(|t| *t <= now) else {
         return Some((first, 1));
     };
-    // The number of missed times is estimated by the first interval, so that years of them cost nothing.
+    // The number of missed times is estimated from the first interval, which avoids iterating over years of them.
     let interval = second.duration_since(first).as_secs().max(1);
     let missed = now.duration_since(first).as_secs() / interval + 1;
     let skipped = SignedDuration::from_secs(interval.saturating_mul(missed - 2));
     let next = |after| schedule.next(after, zone).filter(|t| *t <= now);
     let times = std::iter::successors(next(first.checked_add(skipped).ok()?), |t| next(*t));
-    // As upstream: there is none if the schedule pauses now, as one for office hours does in the evening.
+    // As upstream, no time is returned during a gap in the schedule, such as the evening in a schedule for office hours.
     times.last().map(|latest| (latest, missed))
 }
 
@@ -284,7 +284,7 @@ mod tests {
         );
         let latest = created(&plan(&irregular, &[], at("10:31:00")));
         assert_eq!(latest.as_deref(), Some("2026-12-21T10:30:00Z"));
-        // Otherwise all times of the afternoon would be made up for, one after the other.
+        // Otherwise a Job would be started for each missed time of the afternoon, one after the other.
         let office_hours = cron_job(
             json!({"schedule": "*/5 8-18 * * *"}),
             json!({"lastScheduleTime": "2026-12-21T16:00:00Z"}),

@@ -1,8 +1,7 @@
-//! Which names and addresses a kubelet's serving certificate may have.
+//! Decides which names and addresses a kubelet's serving certificate may have. No I/O.
 //!
-//! Clients of the API trust a certificate of the cluster CA for any address that it lists. Kubelets report the
-//! addresses of their nodes themselves, so that a reported address only counts if no other node and no API server has
-//! it.
+//! Clients of the API trust a certificate of the cluster CA for any address that it lists. Kubelets report the addresses of their nodes
+//! themselves, so a reported address only counts if no other node and no API server has it.
 
 use std::sync::Arc;
 
@@ -13,7 +12,7 @@ use kontiki_pki::csr::Pkcs10Request;
 use crate::signers::{NODES_GROUP, Signer};
 use crate::views::{CertificateSigningRequest, EndpointSlice, Node};
 
-/// What to do with a request.
+/// The decision about a CertificateSigningRequest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ServingDecision {
     /// All names and addresses belong to the node alone.
@@ -24,8 +23,7 @@ pub enum ServingDecision {
     LeavePending(String),
 }
 
-/// Decides about a node's request for a serving certificate. The reserved names and addresses are those of the API
-/// server.
+/// Decides on a node's request for a serving certificate. The reserved names and addresses belong to the API server.
 pub fn decide(
     csr: &CertificateSigningRequest,
     request: &Pkcs10Request,

@@ -1,4 +1,4 @@
-//! On which nodes the pods of a DaemonSet run, and the constraints that bring each pod to its node.
+//! Decides on which nodes the pods of a DaemonSet run, and adds the tolerations and node affinity that pin each pod to its node. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -56,11 +56,11 @@ struct RawNodeAffinity {
 /// Whether daemon pods run on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NodeFit {
-    /// They do.
+    /// Daemon pods run on the node.
     Run,
-    /// New ones are not created, as a `NoSchedule` taint is not tolerated, and existing ones stay.
+    /// A `NoSchedule` taint is not tolerated: no pod is created, and existing pods stay.
     Keep,
-    /// They do not, and existing ones are deleted.
+    /// Daemon pods must not run on the node; existing pods are deleted.
     Stop,
 }
 

@@ -1,4 +1,4 @@
-//! What to do for a DaemonSet, decided on plain data (upstream's `manage` and `rollingUpdate`).
+//! Decides which pods of a DaemonSet to create and delete, and computes its status (upstream's `manage` and `rollingUpdate`). No I/O.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::views::{DaemonSet, DaemonSetStatus, Node, Pod};
 /// The label of pods and revisions with the hash of their template.
 pub(crate) const REVISION_HASH: &str = "controller-revision-hash";
 
-/// The state that a plan depends on beside the DaemonSet.
+/// The cluster state that the plan for a DaemonSet depends on.
 pub struct ObservedDaemonSet<'a> {
     /// All nodes.
     pub nodes: &'a [Arc<Node>],
@@ -27,7 +27,7 @@ pub struct ObservedDaemonSet<'a> {
     pub backoff: &'a dyn Fn(&str) -> Option<Duration>,
 }
 
-/// What to do for a DaemonSet.
+/// The writes for one DaemonSet.
 #[derive(Debug, Default)]
 pub struct DaemonSetPlan {
     /// Names of the nodes that get a pod.
@@ -45,7 +45,7 @@ struct Planner<'a> {
     observed: &'a ObservedDaemonSet<'a>,
     now: Timestamp,
     fits: BTreeMap<&'a str, NodeFit>,
-    /// Pods by node: those that are assigned to it first, then the oldest.
+    /// Pods by node, sorted: scheduled pods first, then the oldest.
     pods: BTreeMap<&'a str, Vec<&'a Arc<Pod>>>,
     plan: DaemonSetPlan,
 }
@@ -150,7 +150,7 @@ impl<'a> Planner<'a> {
         self.plan.requeue_after = Some(earlier);
     }
 
-    /// Creates missing pods, and deletes excess ones, terminated ones and those on nodes where they must not run.
+    /// Creates missing pods. Deletes excess pods, terminated pods, and pods on nodes where they must not run.
     fn manage(&mut self) {
         let fits: Vec<_> = self.fits.iter().map(|(node, fit)| (*node, *fit)).collect();
         for (node, fit) in fits {
@@ -174,7 +174,7 @@ impl<'a> Planner<'a> {
             }
             self.limit_pods(node, fit, &running);
         }
-        // The scheduler never assigns these pods, and the pod garbage collector only deletes assigned ones.
+        // The scheduler never assigns these pods, and the pod garbage collector only deletes assigned pods.
         let without_node = self
             .pods
             .iter()
@@ -234,7 +234,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// The new and the old pod of a node. There is at most one of each, as nothing is left to manage.
+    /// The new and the old pod of a node. There is at most one of each, because `manage` found no excess pods.
     fn new_and_old(&self, node: &str) -> (Option<&'a Arc<Pod>>, Option<&'a Arc<Pod>>) {
         let (new, old): (Vec<_>, Vec<_>) = self
             .remaining_pods(node)

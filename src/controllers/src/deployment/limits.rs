@@ -1,4 +1,4 @@
-//! The sizes of ReplicaSets during a rollout.
+//! Computes the sizes of ReplicaSets during a rollout from `maxSurge` and `maxUnavailable`. No I/O.
 
 use super::annotations::{MAX_REPLICAS, int_annotation};
 use crate::controller_utils::scaled_value;
@@ -33,13 +33,13 @@ pub(super) fn rolling_limits(d: &Deployment) -> RollingLimits {
     }
 }
 
-/// The most pods that all ReplicaSets may have together during a rollout.
+/// The maximum number of pods of all ReplicaSets together during a rollout.
 pub(super) fn max_replicas(d: &Deployment) -> i32 {
     d.replicas().saturating_add(rolling_limits(d).surge)
 }
 
-/// The size of the new ReplicaSet while it grows (upstream's `NewRSNewReplicas`). `total` is the size of all
-/// ReplicaSets, `new` its own.
+/// The size of the new ReplicaSet while it grows (upstream's `NewRSNewReplicas`). `total` is the size of all ReplicaSets, `new` the current
+/// size of the new ReplicaSet.
 pub(super) fn new_replica_set_size(d: &Deployment, total: i32, new: i32) -> i32 {
     if d.spec.strategy.kind == "Recreate" {
         return d.replicas();

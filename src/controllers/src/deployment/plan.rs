@@ -1,6 +1,6 @@
-//! The next step of a Deployment, decided on plain data.
+//! Decides the next step of a Deployment's rollout or scaling. No I/O.
 //!
-//! The following step is planned when the informers show the writes of this one.
+//! The following step is planned when the informers show the writes of this step.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::status::{self, PROGRESSING, condition};
 use crate::conditions;
 use crate::views::{Deployment, DeploymentStatus, ReplicaSet};
 
-/// A part of the step.
+/// One API write of a step.
 #[derive(Clone, Debug)]
 pub enum Command {
     /// Create the ReplicaSet for the current template.
@@ -23,16 +23,16 @@ pub enum Command {
         hash: String,
         /// The size of the ReplicaSet.
         replicas: i32,
-        /// Its annotations.
+        /// The annotations of the ReplicaSet.
         annotations: BTreeMap<String, String>,
     },
     /// Change the size of a ReplicaSet.
     Scale {
         /// The ReplicaSet.
         set: Arc<ReplicaSet>,
-        /// Its new size.
+        /// The new size.
         replicas: i32,
-        /// Annotations to set with it.
+        /// Annotations to set in the same patch.
         annotations: BTreeMap<String, String>,
     },
     /// Update annotations and `minReadySeconds` of the new ReplicaSet.
@@ -50,7 +50,7 @@ pub enum Command {
     SetStatus(DeploymentStatus),
 }
 
-/// What to do for a Deployment.
+/// The next step for one Deployment.
 #[derive(Debug, Default)]
 pub struct DeploymentPlan {
     /// Commands in their order of execution.
@@ -70,7 +70,7 @@ struct Rollout<'a> {
     commands: Vec<Command>,
 }
 
-/// Plans the next step. `has_old_pods` says whether other ReplicaSets than the given one have pods.
+/// Plans the next step. `has_old_pods` returns whether any ReplicaSet except its argument has pods.
 pub fn plan(
     d: &Deployment,
     sets: &[Arc<ReplicaSet>],
@@ -183,8 +183,8 @@ impl Rollout<'_> {
         true
     }
 
-    /// Updates annotations and revision of the new ReplicaSet, or creates it if `create` is set. Returns whether the
-    /// ReplicaSet is written: then the step ends.
+    /// Updates annotations and revision of the new ReplicaSet, or creates it if `create` is set. Returns true if the ReplicaSet is written,
+    /// which completes the step.
     fn sync_new_replica_set(&mut self, create: bool) -> bool {
         let latest = self.old.iter().map(|s| revision(s)).max().unwrap_or(0);
         let revision_number = latest + 1;
@@ -335,8 +335,7 @@ impl Rollout<'_> {
         self.finish_rollout()
     }
 
-    /// Follows a change of `spec.replicas`, also during a rollout. This is all that happens while the Deployment is
-    /// paused.
+    /// Applies a change of `spec.replicas`, also during a rollout. A paused Deployment is only scaled.
     fn scale(mut self) -> DeploymentPlan {
         if self.sync_new_replica_set(false) {
             return DeploymentPlan {

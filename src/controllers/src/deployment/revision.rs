@@ -1,4 +1,4 @@
-//! Revisions: which ReplicaSet has the current template, and the history of the others.
+//! Revisions of a Deployment: finds the ReplicaSet with the current template, and computes its hash and revision annotations. No I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The status of a Deployment: counts, availability and progress.
+//! Computes the status of a Deployment: replica counts and the conditions `Available`, `Progressing` and `ReplicaFailure`. No I/O.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ pub(super) fn condition(
     }
 }
 
-/// The progress deadline in seconds. `None` if there is none, which the largest number stands for.
+/// The progress deadline in seconds. `None` if it is unset or `i32::MAX`, which means no deadline.
 pub(super) fn deadline(d: &Deployment) -> Option<i32> {
     d.spec.progress_deadline_seconds.filter(|s| *s != i32::MAX)
 }

@@ -1,4 +1,4 @@
-//! The status of a PodDisruptionBudget, calculated from its pods.
+//! Calculates the status of a PodDisruptionBudget from its pods. No I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -34,8 +34,7 @@ pub(super) fn needs_scale(budget: &PodDisruptionBudget) -> bool {
     spec.max_unavailable.is_some() || spec.min_available.as_ref().is_some_and(Value::is_string)
 }
 
-/// Calculates the status of a budget. `expected` is the number of pods that their controllers ask for, or why it is
-/// unknown.
+/// Calculates the status of a budget. `expected` is the sum of the replicas of the pods' controllers, or the reason why it is unknown.
 pub(super) fn plan(
     budget: &PodDisruptionBudget,
     pods: &[Arc<Pod>],

@@ -1,4 +1,4 @@
-//! The endpoints of a Service, and the fewest writes that bring its EndpointSlices to them.
+//! Computes the desired endpoints of a Service, and the fewest writes that update its EndpointSlices to match. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use crate::views::{
     Pod, Service, ServicePort, TargetRef,
 };
 
-/// Endpoints in a slice at most (upstream's `--max-endpoints-per-slice`).
+/// The maximum number of endpoints in a slice (upstream's `--max-endpoints-per-slice`).
 pub const SLICE_ENDPOINTS_MAX: usize = 100;
 /// The value of the `managed-by` label of the slices of this controller.
 pub const MANAGER: &str = "endpointslice-controller.k8s.io";
@@ -23,30 +23,30 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 /// The address family and ports, which all endpoints of a slice share.
 type Group = (String, Vec<EndpointPort>);
 
-/// A write.
+/// A write of an EndpointSlice.
 #[derive(Clone, Debug)]
 pub enum Command {
     /// Create a slice.
     Create {
         /// `IPv4` or `IPv6`.
         address_type: String,
-        /// Its ports.
+        /// The ports of the slice.
         ports: Vec<EndpointPort>,
-        /// Its endpoints.
+        /// The endpoints of the slice.
         endpoints: Vec<Endpoint>,
     },
     /// Replace the endpoints of a slice.
     Update {
         /// The slice.
         slice: Arc<EndpointSlice>,
-        /// Its endpoints.
+        /// The new endpoints.
         endpoints: Vec<Endpoint>,
     },
     /// Delete a slice.
     Delete(Arc<EndpointSlice>),
 }
 
-/// Plans the fewest writes that bring the slices of a Service to its pods.
+/// Plans the fewest writes that make the slices of a Service match its pods.
 pub fn plan(
     service: &Service,
     pods: &[Arc<Pod>],
@@ -69,7 +69,7 @@ pub fn plan(
             }
         }
     }
-    // The empty slice is only kept if the address family has no other.
+    // The empty slice is only kept if the address family has no other slice.
     let families_with_pods: BTreeSet<String> = desired
         .iter()
         .filter(|(_, e)| !e.is_empty())
@@ -167,7 +167,7 @@ fn plan_group(
     }
 }
 
-/// The labels of a Service's slices: those of the Service, its name and the controller.
+/// The labels of a Service's slices: the Service's labels, the Service's name and the managing controller.
 pub fn labels(service: &Service) -> BTreeMap<String, String> {
     let mut out = service.metadata.labels.clone();
     out.remove(HEADLESS);

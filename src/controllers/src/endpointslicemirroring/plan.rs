@@ -1,4 +1,4 @@
-//! The EndpointSlices that mirror an Endpoints object, and the writes that bring the existing ones to them.
+//! Computes the EndpointSlices that mirror an Endpoints object, and the writes that update the existing slices to match. No I/O.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,7 +14,7 @@ use crate::views::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice, En
 
 /// The value of the `managed-by` label of mirrored slices.
 pub(super) const MANAGER: &str = "endpointslicemirroring-controller.k8s.io";
-/// Addresses of a subset that are mirrored at most (upstream's `--mirroring-max-endpoints-per-subset`).
+/// The maximum number of mirrored addresses per subset (upstream's `--mirroring-max-endpoints-per-subset`).
 pub(super) const SUBSET_ADDRESSES_MAX: usize = 1000;
 /// The label of Endpoints that are not mirrored.
 const SKIP: &str = "endpointslice.kubernetes.io/skip-mirror";
@@ -31,9 +31,9 @@ const OWN_ANNOTATIONS: [&str; 2] = [
 pub(super) struct SliceContent {
     /// `IPv4` or `IPv6`.
     pub address_type: &'static str,
-    /// Its ports, sorted.
+    /// The ports, sorted.
     pub ports: Vec<EndpointPort>,
-    /// Its endpoints, sorted.
+    /// The endpoints, sorted.
     pub endpoints: Vec<Endpoint>,
 }
 
@@ -48,7 +48,7 @@ pub(super) struct MirrorResult {
     pub skipped: usize,
 }
 
-/// A write.
+/// A write of an EndpointSlice.
 #[derive(Clone, Debug)]
 pub(super) enum Command {
     /// Create a slice.
@@ -73,7 +73,7 @@ type Ready = (String, bool);
 /// Mirrors subsets to slices. Ports with the same addresses share a slice, even if they are in different subsets.
 pub(super) fn mirror_subsets(subsets: &[Value]) -> MirrorResult {
     let mut out = MirrorResult::default();
-    // By port; `None` for a subset without ports. An address is only ready if it is ready in each subset.
+    // The addresses by port; the key is `None` for a subset without ports. An address is only ready if it is ready in each subset.
     let mut by_port: BTreeMap<Option<EndpointPort>, BTreeMap<String, Address<'_>>> =
         BTreeMap::new();
     for subset in subsets {
@@ -110,7 +110,7 @@ pub(super) fn mirror_subsets(subsets: &[Value]) -> MirrorResult {
     }
     for (mut addresses, mut ports) in by_addresses.into_values() {
         ports.sort();
-        // Ready addresses come first, so that others are skipped before them.
+        // Ready addresses come first, so that truncation drops unready addresses first.
         addresses.sort_by_key(|(_, _, ready)| !ready);
         let mut families = [("IPv4", Vec::new()), ("IPv6", Vec::new())];
         let mut capacity = SUBSET_ADDRESSES_MAX;
@@ -174,7 +174,7 @@ fn endpoint(ip: IpAddr, address: &Value, ready: bool) -> Endpoint {
     }
 }
 
-/// Plans the writes that bring the existing slices to the mirrored ones.
+/// Plans the writes that make the existing slices match the mirrored slices.
 pub(super) fn plan(
     endpoints: &Endpoints,
     desired: Vec<SliceContent>,
@@ -198,7 +198,7 @@ pub(super) fn plan(
             None => new.push(slice),
         }
     }
-    // A slice whose ports are gone is reused for new ones: clients see one change instead of two.
+    // A slice with obsolete ports is reused for new ports, so that clients see one change instead of two.
     for slice in new {
         commands.push(match take(&|s| s.address_type == slice.address_type) {
             Some(old) => Command::Update(old, slice),

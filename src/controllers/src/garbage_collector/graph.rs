@@ -1,4 +1,4 @@
-//! The graph of owner references, and what to do with an object because of it (upstream's `GraphBuilder`).
+//! The in-memory graph of owner references (upstream's `GraphBuilder`), and the garbage collector's decision for each object. No I/O.
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
@@ -12,21 +12,21 @@ pub const ORPHAN: &str = "orphan";
 /// An object in the graph.
 #[derive(Clone, Debug)]
 pub struct ObjectNode {
-    /// Its resource.
+    /// The resource of the object.
     pub resource: &'static Resource,
-    /// Its namespace, or empty.
+    /// The namespace; empty for a cluster-scoped object.
     pub namespace: String,
-    /// Its name.
+    /// `metadata.name`.
     pub name: String,
-    /// Its uid.
+    /// `metadata.uid`.
     pub uid: String,
-    /// Its resourceVersion.
+    /// `metadata.resourceVersion`.
     pub resource_version: String,
-    /// Its owner references.
+    /// `metadata.ownerReferences`.
     pub owners: Vec<OwnerReference>,
-    /// Its finalizers.
+    /// `metadata.finalizers`.
     pub finalizers: Vec<String>,
-    /// Whether it has a deletion timestamp.
+    /// Whether the object has a deletion timestamp.
     pub is_deleting: bool,
 }
 
@@ -52,16 +52,16 @@ impl ObjectNode {
     }
 }
 
-/// What to do with an object.
+/// The garbage collector's action for an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Ask the API whether these owners exist, and plan again.
+    /// Check in the API whether these owners exist, and plan again.
     LookUpOwners(Vec<OwnerReference>),
     /// Delete the object with this propagation policy.
     Delete(&'static str),
-    /// Remove the owners with these uids from its owner references.
+    /// Remove the owners with these uids from the object's owner references.
     RemoveOwners(BTreeSet<String>),
-    /// Enqueue its dependents (uids), which are deleted first.
+    /// Enqueue the object's dependents (uids), which are deleted first.
     EnqueueDependents(Vec<String>),
     /// Remove the object from the owner references of its dependents (uids), and then its finalizer [`ORPHAN`].
     OrphanDependents(Vec<String>),
@@ -87,8 +87,8 @@ enum OwnerState {
 }
 
 impl OwnerGraph {
-    /// Sets the versions in which a custom resource is served, the preferred one first. Returns the uids of the objects to check: those
-    /// that have owners of its kind.
+    /// Sets the versions in which a custom resource is served, the preferred version first. Returns the uids of the objects that have
+    /// owners of this kind, which must be checked.
     pub fn set_versions(&mut self, served: &[&'static Resource]) -> Vec<String> {
         let Some(preferred) = served.first() else {
             return Vec::new();
@@ -101,10 +101,10 @@ impl OwnerGraph {
             (r.group, r.plural) == (preferred.group, preferred.plural)
                 && !served.iter().any(|s| s.version == r.version)
         };
-        // References may still name a version that is gone. The other versions have the same objects.
+        // References may still name a version that is no longer served. The other versions have the same objects.
         let known = self.custom.values_mut();
         known.filter(|r| is_gone(r)).for_each(|r| *r = *preferred);
-        // The informer of another version adds those that there still are.
+        // The informer of another version adds the objects that still exist again.
         let nodes = self.nodes.values().filter(|n| is_gone(n.resource));
         let outdated: Vec<String> = nodes.map(|n| n.uid.clone()).collect();
         let mut affected: Vec<String> = outdated.iter().flat_map(|uid| self.remove(uid)).collect();
@@ -277,7 +277,7 @@ impl OwnerGraph {
         }
     }
 
-    /// Plans what to do with an object. `existing` and `absent` are uids of owners that were looked up in the API.
+    /// Plans the action for an object. `existing` and `absent` are uids of owners that were looked up in the API.
     pub fn plan(
         &self,
         uid: &str,

@@ -1,11 +1,11 @@
-//! Limits how fast the number of replicas changes: stabilization windows, policies, and the bounds of the autoscaler.
+//! Applies `spec.behavior` of a HorizontalPodAutoscaler to the replica count that its metrics propose: stabilization windows, scaling
+//! policies, and `minReplicas` and `maxReplicas`. No I/O.
 
 use jiff::{SignedDuration, Timestamp};
 
 use crate::views::{HorizontalPodAutoscalerSpec, ScalingBehavior, ScalingPolicy, ScalingRules};
 
-/// For how long the highest proposal counts before the target is scaled down (upstream's
-/// `--horizontal-pod-autoscaler-downscale-stabilization`).
+/// How long the highest proposal delays a scale-down (upstream's `--horizontal-pod-autoscaler-downscale-stabilization`).
 const DOWNSCALE_STABILIZATION_SECONDS: i64 = 300;
 /// The longest window and the longest period that an autoscaler can have.
 const HISTORY_SECONDS: i64 = 3600;
@@ -16,7 +16,7 @@ const SCALE_UP_REPLICAS_MIN: i32 = 4;
 /// A number of replicas and when it was proposed, added or removed.
 type Entry = (Timestamp, i32);
 
-/// What an autoscaler has proposed and done. A new leader begins without it, as a new kube-controller-manager does.
+/// The recent proposals and scale events of an autoscaler. They are kept in memory, and lost when the leader changes, as upstream.
 #[derive(Debug, Default)]
 pub(super) struct History {
     proposed: Vec<Entry>,
@@ -31,9 +31,9 @@ pub(super) type Why = (&'static str, &'static str);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Limited {
     pub(super) replicas: i32,
-    /// For the condition `AbleToScale`.
+    /// The reason and message of the condition `AbleToScale`.
     pub(super) stabilized: Why,
-    /// Whether a limit holds, for the condition `ScalingLimited`.
+    /// Whether a limit was applied; the status of the condition `ScalingLimited`.
     pub(super) is_limited: bool,
     pub(super) limit: Why,
 }
@@ -78,7 +78,7 @@ fn add(entries: &mut Vec<Entry>, replicas: i32, now: Timestamp) {
 }
 
 impl History {
-    /// Records the replicas that the target had when it was first seen.
+    /// Records the replicas that the target had when it was first observed.
     pub(super) fn begin(&mut self, current: i32, now: Timestamp) {
         if self.proposed.is_empty() {
             self.proposed.push((now, current));
@@ -163,13 +163,13 @@ impl History {
         }
     }
 
-    /// The highest or lowest of the proposals in a window and this one.
+    /// The highest or lowest of `proposed` and the proposals within the window.
     fn extreme(&self, window: i64, proposed: i32, of: fn(i32, i32) -> i32, now: Timestamp) -> i32 {
         let recent = self.proposed.iter().filter(|e| is_within(e, window, now));
         recent.fold(proposed, |extreme, (_, replicas)| of(extreme, *replicas))
     }
 
-    /// The replicas between the lowest proposal in the window for scaling up, and the highest in that for scaling down.
+    /// Clamps the replicas between the lowest proposal in the scale-up window and the highest proposal in the scale-down window.
     fn stabilize(
         &self,
         behavior: &ScalingBehavior,
@@ -201,13 +201,13 @@ impl History {
         current - sum(&self.added) + sum(&self.removed)
     }
 
-    /// The most replicas that the policies for scaling up allow.
+    /// The highest replica count that the scale-up policies allow.
     fn most(&self, current: i32, rules: &ScalingRules, now: Timestamp) -> i32 {
         let allowed = rules.policies.iter().map(|policy| {
             let start = self.at_start(current, policy, now);
             match &*policy.kind {
                 "Pods" => start.saturating_add(policy.value),
-                // Rounded up: a small target would never be scaled.
+                // Rounded up, because a small target would otherwise never grow.
                 _ => (f64::from(start) * (1.0 + f64::from(policy.value) / 100.0)).ceil() as i32,
             }
         });
@@ -219,7 +219,7 @@ impl History {
         selected.unwrap_or(current)
     }
 
-    /// The fewest replicas that the policies for scaling down allow.
+    /// The lowest replica count that the scale-down policies allow.
     fn fewest(&self, current: i32, rules: &ScalingRules, now: Timestamp) -> i32 {
         let allowed = rules.policies.iter().map(|policy| {
             let start = self.at_start(current, policy, now);

@@ -1,6 +1,6 @@
-//! Reads metrics from the metrics APIs: `metrics.k8s.io`, `custom.metrics.k8s.io` and `external.metrics.k8s.io`.
+//! Reads the metrics of a HorizontalPodAutoscaler from `metrics.k8s.io`, `custom.metrics.k8s.io` and `external.metrics.k8s.io`.
 //!
-//! The API server itself serves the first one unless an extension server does; the others need an extension server.
+//! The API server itself serves `metrics.k8s.io` unless an extension API server does. The other two groups need an extension API server.
 
 use std::sync::{Arc, LazyLock};
 
@@ -16,9 +16,9 @@ use serde_json::Value;
 use super::pods::{PodMetric, PodMetrics, millis};
 use super::proposal::{Measurement, source_field};
 
-/// The window of custom metrics that state none.
+/// The default window of custom metrics.
 const CUSTOM_WINDOW: SignedDuration = SignedDuration::from_secs(60);
-/// The message of an API server without such a group or resource.
+/// The error message of an API server that does not serve a group or resource.
 const NOT_SERVED: &str = "the server could not find the requested resource";
 
 fn resource(group: &'static str, version: &'static str, plural: &'static str) -> &'static Resource {
@@ -36,7 +36,7 @@ fn resource(group: &'static str, version: &'static str, plural: &'static str) ->
 
 static POD_METRICS: LazyLock<&Resource> =
     LazyLock::new(|| resource("metrics.k8s.io", "v1beta1", "pods"));
-/// The paths of other metrics follow that of a namespace.
+/// Custom metrics are requested as subpaths of a namespace.
 static CUSTOM: LazyLock<[&Resource; 2]> = LazyLock::new(|| {
     ["v1beta2", "v1beta1"].map(|v| resource("custom.metrics.k8s.io", v, "namespaces"))
 });
@@ -51,7 +51,7 @@ pub(super) struct MetricsReader<'a> {
     pub(super) selector: &'a str,
 }
 
-/// The error as client-go shows it; `of` is the resource with its group.
+/// Formats an error as client-go does. `of` is the resource with its group.
 fn describe(e: &CallError, of: &str) -> String {
     match e {
         CallError::Refused(e) if e.to_string() == NOT_SERVED => format!("{NOT_SERVED} (get {of})"),
@@ -66,7 +66,7 @@ fn is_not_served(e: &CallError) -> bool {
     e.refusal().is_some_and(|e| e.to_string() == NOT_SERVED)
 }
 
-/// The time of a metric; old if it has none.
+/// The timestamp of a metric. A metric without a timestamp counts as old.
 fn time(v: &Value) -> Timestamp {
     text(v, &["timestamp"])
         .parse()
@@ -108,11 +108,10 @@ impl MetricsReader<'_> {
         })
     }
 
-    /// The measurement for a metric. `pods` is the answer of [`MetricsReader::pods`], `described` the resource of the object that the
-    /// metric is about.
+    /// Measures one metric. `pods` is the response of [`MetricsReader::pods`], `described` the resource of the metric's `describedObject`.
     ///
     /// # Errors
-    /// Upstream's message.
+    /// The metric cannot be read; the text is upstream's message.
     pub(super) async fn measure(
         &self,
         metric: &Value,
@@ -168,7 +167,7 @@ impl MetricsReader<'_> {
         }
     }
 
-    /// The path of a metric behind that of the namespace.
+    /// The path of a metric, relative to the path of the namespace.
     fn path(&self, parts: &[&str]) -> String {
         let mut path = self.namespace.to_owned();
         for part in parts {
@@ -217,14 +216,14 @@ impl MetricsReader<'_> {
     }
 }
 
-/// What stays as it is in a path.
+/// The characters that are percent-encoded in a path.
 const UNRESERVED: &percent_encoding::AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
     .remove(b'.')
     .remove(b'~');
 
-/// The usage of a resource by pod, or that of one container. Pods with a container that has no such metric are left out.
+/// The usage of a resource by pod, for all containers or the named container. Omits pods with a container that lacks the metric.
 fn pod_metrics(answer: &Value, resource: &str, container: &str) -> Result<PodMetrics, String> {
     let items = list(answer, &["items"]);
     if items.is_empty() {

@@ -1,4 +1,4 @@
-//! Decides from the scale of the target and the measured metrics how many replicas it gets, and what the status says.
+//! Computes the desired replicas and the status of a HorizontalPodAutoscaler from the scale of its target and the measured metrics. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::labels::Selector;
@@ -12,7 +12,7 @@ use super::proposal::{Measurement, ProposalContext};
 use crate::context::Key;
 use crate::views::{HorizontalPodAutoscaler, ScalingBehavior, ScalingRules};
 
-/// How far the usage may be from the target without an effect (upstream's `--horizontal-pod-autoscaler-tolerance`).
+/// The relative deviation from the target value that causes no scaling (upstream's `--horizontal-pod-autoscaler-tolerance`).
 const TOLERANCE: f64 = 0.1;
 const ABLE_TO_SCALE: &str = "AbleToScale";
 const SCALING_ACTIVE: &str = "ScalingActive";
@@ -38,7 +38,7 @@ pub(super) struct Replicas {
     pub(super) status: i32,
 }
 
-/// The pods of the target, and what was measured for each metric.
+/// The pods of the target, and the measurement of each metric.
 #[derive(Default)]
 pub(super) struct Measured {
     pub(super) pods: Vec<MeasuredPod>,
@@ -52,14 +52,14 @@ pub(super) struct SelectorError {
     pub(super) condition: (&'static str, String),
 }
 
-/// A change of the target.
+/// A change of the target's replicas.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Rescale {
     pub(super) replicas: i32,
     pub(super) reason: String,
 }
 
-/// The new status of an autoscaler, and the events that go with it.
+/// The new status of an autoscaler, and the events to record.
 #[derive(Debug)]
 pub(super) struct ScalingPlan {
     pub(super) rescale: Option<Rescale>,
@@ -73,17 +73,17 @@ pub(super) struct ScalingPlan {
     now: Timestamp,
 }
 
-/// What has to be known about a target before it is scaled.
+/// The input that determines the desired replicas of a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Basis {
-    /// A user has scaled it to zero.
+    /// A user has scaled the target to zero, which disables autoscaling.
     Disabled,
-    /// It is outside of its bounds.
+    /// The target's replicas are below `minReplicas` or above `maxReplicas`.
     Bounds(i32, &'static str),
     Metrics,
 }
 
-/// What the replicas of a target depend on.
+/// Returns which input determines the desired replicas of a target.
 pub(super) fn basis(hpa: &HorizontalPodAutoscaler, current: i32) -> Basis {
     let (min, max) = (hpa.spec.min_replicas.unwrap_or(1), hpa.spec.max_replicas);
     match current {
@@ -144,7 +144,7 @@ impl ScalingPlan {
         condition.message = message.into();
     }
 
-    /// The scale of the target cannot be read.
+    /// Records that the scale of the target cannot be read.
     pub(super) fn without_scale(mut self, why: &str) -> ScalingPlan {
         let message =
             format!("the HPA controller was unable to get the target's current scale: {why}");
@@ -202,8 +202,8 @@ impl ScalingPlan {
         self
     }
 
-    /// The highest number of replicas that a metric proposes, and its name. `None` if there is none, or if a missing metric could be above
-    /// its target while the others are below.
+    /// The highest number of replicas that a metric proposes, and the name of that metric. `None` if no metric has a proposal, or if a
+    /// missing metric could be above its target while the others are below.
     fn proposed(
         &mut self,
         hpa: &HorizontalPodAutoscaler,
@@ -273,7 +273,7 @@ impl ScalingPlan {
         highest
     }
 
-    /// The target was scaled.
+    /// Records that the target was scaled.
     pub(super) fn scaled(&mut self) {
         let message = format!(
             "the HPA controller was able to update the target scale to {}",
@@ -283,14 +283,14 @@ impl ScalingPlan {
         self.last_scale_time = time_text(self.now).into();
     }
 
-    /// The target could not be scaled.
+    /// Records that the target could not be scaled.
     pub(super) fn not_scaled(&mut self, hpa: &HorizontalPodAutoscaler, why: &str) {
         let message = format!("the HPA controller was unable to update the target scale: {why}");
         self.set(ABLE_TO_SCALE, false, "FailedUpdateScale", message);
         self.desired = ScalingPlan::new(hpa, self.now).desired;
     }
 
-    /// The merge patch for the status; `None` if it says all of this already.
+    /// The merge patch for the status; `None` if the status is up to date.
     pub(super) fn patch(&self, hpa: &HorizontalPodAutoscaler) -> Option<Value> {
         let status = json!({
             "currentReplicas": Some(self.current).filter(|n| *n != 0),
@@ -332,7 +332,7 @@ pub(super) fn parse_selector(selector: &str) -> Result<Selector, SelectorError> 
     })
 }
 
-/// Refuses a selector whose pods several autoscalers select.
+/// Fails if several autoscalers select the pods of this selector.
 pub(super) fn check_owners(selector: &str, autoscalers: &[Key]) -> Result<(), SelectorError> {
     if autoscalers.len() <= 1 {
         return Ok(());

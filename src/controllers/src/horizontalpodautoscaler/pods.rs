@@ -1,4 +1,4 @@
-//! The number of replicas by a metric of the pods (upstream's `replica_calculator.go`).
+//! Computes the desired replicas of a HorizontalPodAutoscaler from a per-pod metric (upstream's `replica_calculator.go`). No I/O.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,16 @@ use kontiki_api::{ObjectMeta, Quantity};
 use serde::Deserialize;
 use serde_json::Value;
 
-/// For how long after its start the CPU usage of a pod only counts if it is ready (upstream's
+/// During this time after its start, the CPU usage of a pod only counts if the pod is ready (upstream's
 /// `--horizontal-pod-autoscaler-cpu-initialization-period`).
 const CPU_INITIALIZATION_PERIOD: SignedDuration = SignedDuration::from_secs(300);
-/// A pod that is not ready since this time after its start has never been ready (upstream's
+/// A pod that became unready within this time after its start counts as never having been ready (upstream's
 /// `--horizontal-pod-autoscaler-initial-readiness-delay`).
 const INITIAL_READINESS_DELAY: SignedDuration = SignedDuration::from_secs(30);
 /// The highest utilization that is assumed for pods without metrics, unless the target is higher.
 const FULL_UTILIZATION: i64 = 100;
 
-/// What the autoscaler reads of a pod. Pods are read when they are needed, as their resources would be large in an informer.
+/// The fields of a pod that the autoscaler reads. Pods are listed on demand, because caching their resources would need much memory.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default)]
 pub(super) struct MeasuredPod {
@@ -73,7 +73,7 @@ struct PodCondition {
     last_transition_time: Option<Timestamp>,
 }
 
-/// The thousandths of a quantity.
+/// The value of a quantity in thousandths.
 pub(super) fn millis(quantity: &Value) -> Option<i64> {
     let quantity: Option<Quantity> = match quantity {
         Value::String(text) => text.parse().ok(),
@@ -88,12 +88,12 @@ impl MeasuredPod {
         self.status.conditions.iter().find(|c| c.kind == "Ready")
     }
 
-    /// Whether it runs and is ready.
+    /// Whether the pod is running and ready.
     pub(super) fn is_ready(&self) -> bool {
         self.status.phase == "Running" && self.ready().is_some_and(|c| c.status == "True")
     }
 
-    /// Whether its CPU usage does not count yet, as it is that of its start.
+    /// Whether the pod is still starting, so that its CPU usage is ignored.
     fn is_starting(&self, metric: &PodMetric, now: Timestamp) -> bool {
         let (Some(ready), Some(started)) = (self.ready(), self.status.start_time) else {
             return true;
@@ -106,7 +106,7 @@ impl MeasuredPod {
         is_unready && changed.duration_since(started) < INITIAL_READINESS_DELAY
     }
 
-    /// The request for a resource, in thousandths; with a container only that of the container.
+    /// The request for a resource in thousandths: of the named container, or of the whole pod if `container` is empty.
     fn request(&self, resource: &str, container: &str) -> Result<i64, String> {
         let pod = &self.metadata.name;
         let of = |list: &BTreeMap<String, Value>| list.get(resource).and_then(millis);
@@ -147,14 +147,14 @@ impl MeasuredPod {
 pub(super) struct PodMetric {
     pub(super) milli_value: i64,
     pub(super) measured: Timestamp,
-    /// The time that it was measured over.
+    /// The interval over which the value was measured.
     pub(super) window: SignedDuration,
 }
 
 /// The metrics of pods by name.
 pub(super) type PodMetrics = BTreeMap<String, PodMetric>;
 
-/// How far the usage may be from the target without an effect, as a part of the target.
+/// The deviation from the target value that causes no scaling, as a fraction of the target value.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Tolerances {
     pub(super) down: f64,
@@ -167,16 +167,16 @@ impl Tolerances {
     }
 }
 
-/// What the pods should use on average.
+/// The target value for the average usage of the pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PodTarget<'a> {
-    /// A percentage of their requests for a resource; of one container, if it is named.
+    /// A percentage of the pods' requests for a resource, or of one container's requests if it is named.
     Utilization {
         percent: i32,
         resource: &'a str,
         container: &'a str,
     },
-    /// Thousandths of the metric's unit.
+    /// An absolute value in thousandths of the metric's unit.
     Average { milli_value: i64, resource: &'a str },
 }
 
@@ -184,7 +184,7 @@ pub(super) enum PodTarget<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PodProposal {
     pub(super) replicas: i32,
-    /// The percentage of the requests.
+    /// The usage as a percentage of the requests.
     pub(super) utilization: Option<i32>,
     pub(super) average_milli_value: i64,
 }
@@ -255,7 +255,7 @@ impl PodTarget<'_> {
         }
     }
 
-    /// What a pod without metrics is assumed to use when the others use less than the target.
+    /// The usage that is assumed for a pod without metrics when the other pods use less than the target.
     fn assumed(&self, request: i64) -> i64 {
         match *self {
             PodTarget::Average { milli_value, .. } => milli_value,
@@ -318,7 +318,7 @@ pub(super) fn replicas(
         let wanted = (usage.ratio * f64::from(ready)).ceil() as i32;
         return Ok(proposal(if is_near { current } else { wanted }));
     }
-    // Pods without metrics are assumed to use what makes the change smaller.
+    // Pods without metrics get an assumed usage that dampens the change.
     let mut assume = |name: &String, milli_value: i64| {
         let metric = PodMetric {
             milli_value,

@@ -1,4 +1,4 @@
-//! The number of replicas that one metric of an autoscaler proposes, with upstream's names and errors.
+//! Computes the number of replicas that one metric of a HorizontalPodAutoscaler proposes, with upstream's metric names and errors. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::Quantity;
@@ -7,16 +7,16 @@ use serde_json::{Value, json};
 
 use super::pods::{self, MeasuredPod, PodMetrics, PodTarget, Tolerances, millis};
 
-/// What was measured for a metric.
+/// The measured value of a metric.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Measurement {
     Pods(PodMetrics),
-    /// Thousandths of the metric's unit.
+    /// The value of an object metric, in thousandths of its unit.
     Object(i64),
     External(Vec<i64>),
 }
 
-/// What a proposal depends on beside the metric.
+/// The inputs of a proposal apart from the metric.
 pub(super) struct ProposalContext<'a> {
     pub(super) namespace: &'a str,
     pub(super) spec_replicas: i32,
@@ -30,23 +30,23 @@ pub(super) struct ProposalContext<'a> {
 #[derive(Debug, PartialEq)]
 pub(super) struct Proposal {
     pub(super) replicas: i32,
-    /// The metric in events and conditions.
+    /// The name of the metric in events and conditions.
     pub(super) name: String,
-    /// The metric in the status.
+    /// The entry for `status.currentMetrics`.
     pub(super) status: Value,
 }
 
-/// Why a metric proposes nothing.
+/// The reason why a metric has no proposal.
 #[derive(Debug, PartialEq)]
 pub(super) struct Failure {
-    /// For the event and the condition.
+    /// The reason of the event and of the condition.
     pub(super) reason: &'static str,
     pub(super) cause: String,
-    /// For the sum of all metrics.
+    /// The text for the combined error of all metrics.
     pub(super) summary: String,
 }
 
-/// The field of a metric with its source, by its type.
+/// The name of the field that holds a metric's source, which depends on the metric's type.
 pub(super) fn source_field(metric: &Value) -> &'static str {
     match text(metric, &["type"]) {
         "Resource" => "resource",
@@ -96,10 +96,10 @@ fn to_replicas(n: f64) -> i32 {
 }
 
 impl ProposalContext<'_> {
-    /// The replicas that a metric proposes.
+    /// Returns the replicas that a metric proposes.
     ///
     /// # Errors
-    /// It was not measured, or its measurement is not usable.
+    /// The metric was not measured, or its measurement is not usable.
     pub(super) fn propose(
         &self,
         metric: &Value,
@@ -358,7 +358,7 @@ impl ProposalContext<'_> {
         })
     }
 
-    /// The replicas for a value that falls as the ready pods become more.
+    /// The replicas for a `Value` target: the number of ready pods, scaled by the usage ratio.
     fn by_ratio(&self, ratio: f64) -> Result<i32, String> {
         if self.spec_replicas == 0 {
             return Ok(to_replicas(ratio));
@@ -374,7 +374,7 @@ impl ProposalContext<'_> {
         Ok(to_replicas(ratio * ready as f64))
     }
 
-    /// The replicas for a value that all pods share, and the part of each of the current ones.
+    /// The replicas for an `AverageValue` target, and the current value per pod.
     fn by_average(&self, usage: i64, target: i64) -> (i32, i64) {
         let (usage, target) = (usage as f64, target as f64);
         let current = f64::from(self.status_replicas);

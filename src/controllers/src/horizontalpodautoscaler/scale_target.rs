@@ -1,4 +1,4 @@
-//! Finds the object that an autoscaler scales, and reads and writes its scale.
+//! Resolves the `scaleTargetRef` of a HorizontalPodAutoscaler, and reads and writes the subresource `scale` of that object.
 
 use bytes::Bytes;
 use kontiki_api::object::{int, map_mut, text};
@@ -66,7 +66,7 @@ impl Scale {
         Ok(Scale { resource, object })
     }
 
-    /// The selector of its pods as text.
+    /// The selector of the object's pods, as text.
     pub(super) fn selector(&self) -> &str {
         text(&self.object, &["status", "selector"])
     }
@@ -82,7 +82,7 @@ impl Scale {
         }
     }
 
-    /// Scales the object. After a conflict the write is repeated with its newest version.
+    /// Scales the object. After a conflict the write is retried with the newest resourceVersion.
     pub(super) async fn write(
         mut self,
         client: &Client,

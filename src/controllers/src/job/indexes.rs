@@ -1,4 +1,4 @@
-//! [`Indexes`]: sets of completion indexes.
+//! [`Indexes`]: a set of completion indexes of an indexed Job, with its text format. No I/O.
 
 use std::fmt::{Display, Formatter};
 
@@ -18,7 +18,7 @@ impl Indexes {
         Indexes::of(intervals.collect())
     }
 
-    /// Merges intervals that overlap or follow each other.
+    /// Builds a set, merging overlapping and adjacent intervals.
     fn of(mut intervals: Vec<(i32, i32)>) -> Indexes {
         intervals.sort_unstable();
         let mut merged: Vec<(i32, i32)> = Vec::with_capacity(intervals.len());
@@ -42,7 +42,7 @@ impl Indexes {
         self.0.iter().map(|(first, last)| last - first + 1).sum()
     }
 
-    /// Whether there is none.
+    /// Whether the set is empty.
     pub(super) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

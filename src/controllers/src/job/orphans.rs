@@ -1,4 +1,5 @@
-//! Removes the tracking finalizer of pods that no Job will count: their Job is gone or has finished (upstream's `syncOrphanPod`).
+//! Removes the tracking finalizer from pods whose Job was deleted or has finished, because no Job will count them (upstream's
+//! `syncOrphanPod`).
 
 use std::sync::Arc;
 

@@ -1,8 +1,8 @@
-//! What to do for a Job, decided on plain data (upstream's `syncJob` and `trackJobStatusAndRemoveFinalizers`).
+//! Decides which pods of a Job to create and delete, and computes its status (upstream's `syncJob` and
+//! `trackJobStatusAndRemoveFinalizers`). No I/O.
 //!
-//! Pods have a finalizer until they are counted. Their uids are first written to `status.uncountedTerminatedPods`, then the finalizers
-//! are removed, then the counters are increased. A controller that stops between two of these writes leaves a state from which the next
-//! one goes on without counting a pod twice, or not at all.
+//! Pods have a finalizer until they are counted. Their uids are first written to `status.uncountedTerminatedPods`, then the finalizers are
+//! removed, then the counters are increased. If the controller restarts between two of these writes, it still counts each pod exactly once.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use super::policies::{self, Failure};
 use crate::controller_utils::sort_for_deletion;
 use crate::views::{Job, JobCondition, JobStatus, Pod};
 
-/// Pods that one reconciliation creates or deletes at most (upstream's `MaxPodCreateDeletePerSync`).
+/// The maximum number of pods that one reconciliation creates or deletes (upstream's `MaxPodCreateDeletePerSync`).
 const BURST: usize = 500;
-/// Pods that a status lists at most before they are counted (upstream's `MaxUncountedPods`).
+/// The maximum number of pods in `status.uncountedTerminatedPods` (upstream's `MaxUncountedPods`).
 const UNCOUNTED_MAX: usize = 500;
 
-/// How a Job ends.
+/// The success or failure of a Job, with its reason.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Outcome {
     pub(super) is_success: bool,
@@ -47,7 +47,8 @@ impl Outcome {
         })
     }
 
-    /// The condition that is set as soon as the outcome is certain, and the one that is set when all pods have terminated.
+    /// The types of the interim condition, set as soon as the outcome is certain, and of the final condition, set when all pods have
+    /// terminated.
     fn conditions(&self) -> [&'static str; 2] {
         if self.is_success {
             ["SuccessCriteriaMet", "Complete"]
@@ -60,9 +61,9 @@ impl Outcome {
 /// A pod to create.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct NewPod {
-    /// Its completion index.
+    /// The completion index of the pod.
     pub(super) index: Option<i32>,
-    /// The failures of earlier pods with this index: those that count, and those that do not.
+    /// The numbers of counted and of ignored failures of earlier pods with this index.
     pub(super) index_failures: Option<(i32, i32)>,
 }
 
@@ -77,7 +78,7 @@ pub(super) enum Command {
 }
 
 impl Command {
-    /// Whether further pods may have to be created or deleted after it.
+    /// Whether the command reaches the burst limit, so that more pods may have to be created or deleted.
     pub(super) fn is_burst(&self) -> bool {
         let pods = match self {
             Command::Create(new) => new.len(),
@@ -87,15 +88,15 @@ impl Command {
     }
 }
 
-/// What to do with the pods of a Job.
+/// The pod creations and deletions for one Job.
 #[derive(Debug, Default)]
 pub(super) struct PodPlan {
     pub(super) command: Option<Command>,
-    /// When a replacement may be created, or the deadline of the Job ends.
+    /// The time until a replacement may be created, or until the deadline of the Job.
     pub(super) requeue_after: Option<Duration>,
 }
 
-/// Decides whether and how a Job ends.
+/// Decides whether a Job has succeeded or failed; `None` while it is running.
 pub(super) fn outcome(pods: &JobPods<'_>, now: Timestamp) -> Option<Outcome> {
     let job = pods.job;
     let spec = &job.spec;
@@ -143,14 +144,14 @@ pub(super) fn outcome(pods: &JobPods<'_>, now: Timestamp) -> Option<Outcome> {
     None
 }
 
-/// The restarts of containers of pods with the restart policy `OnFailure` that have not terminated.
+/// The number of container restarts in the active pods, if the restart policy is `OnFailure`.
 fn restarts(pods: &JobPods<'_>) -> i32 {
     let running = pods.all.iter().filter(|p| !p.is_terminated());
     let restarts = running.filter_map(|p| p.job.as_ref().map(|j| j.restarts_on_failure));
     restarts.fold(0, i32::saturating_add)
 }
 
-/// The time until the deadline of a Job that runs.
+/// The time until the deadline of a running Job.
 fn deadline(job: &Job, now: Timestamp) -> Option<Duration> {
     let seconds = job
         .spec
@@ -186,7 +187,7 @@ pub(super) fn plan_pods(pods: &JobPods<'_>, outcome: Option<&Outcome>, now: Time
     let wanted = match job.spec.completions {
         _ if job.spec.suspend => 0,
         Some(completions) => (completions - pods.succeeded).clamp(0, parallelism),
-        // Once a pod has succeeded, the others go on, and none is replaced.
+        // Once a pod has succeeded, the other pods keep running and are not replaced.
         None if pods.succeeded > 0 => active,
         None => parallelism,
     };
@@ -210,7 +211,7 @@ pub(super) fn plan_pods(pods: &JobPods<'_>, outcome: Option<&Outcome>, now: Time
     }
 }
 
-/// The active pods to delete: those without a valid index, those whose index another one has, and as many others as it takes.
+/// The active pods to delete: pods without a valid index, pods with a duplicate index, and further pods up to `surplus`.
 fn surplus_pods(pods: &JobPods<'_>, surplus: usize, now: Timestamp) -> Vec<Arc<Pod>> {
     let mut ranked = pods.active.clone();
     let (mut discarded, mut kept) = (Vec::new(), Vec::new());
@@ -237,7 +238,7 @@ fn surplus_pods(pods: &JobPods<'_>, surplus: usize, now: Timestamp) -> Vec<Arc<P
     discarded
 }
 
-/// The pods to create now, and when others may be created.
+/// The pods to create now, and the time until further pods may be created.
 fn new_pods(pods: &JobPods<'_>, count: usize, now: Timestamp) -> (Vec<NewPod>, Option<Duration>) {
     if count == 0 {
         return (Vec::new(), None);
@@ -290,7 +291,7 @@ fn failures_of_index(pods: &JobPods<'_>, index: i32) -> (i32, i32) {
     }
 }
 
-/// The new status of a Job, and what can be done once it is written.
+/// The new status of a Job, and the follow-up actions after it is written.
 #[derive(Debug, Default)]
 pub(super) struct Tracking {
     pub(super) status: JobStatus,
@@ -343,8 +344,8 @@ pub(super) fn track(pods: &JobPods<'_>, outcome: Option<&Outcome>, now: Timestam
     }
 }
 
-/// Moves pods without a finalizer from the list to the counters, and adds those that have terminated to the list. Returns the pods whose
-/// finalizers can be removed then.
+/// Moves pods without a finalizer from `uncountedTerminatedPods` to the counters, and adds newly terminated pods to that list. Returns the
+/// pods whose finalizers can be removed afterwards.
 fn count(pods: &JobPods<'_>, outcome: Option<&Outcome>, status: &mut JobStatus) -> Vec<Arc<Pod>> {
     let job = pods.job;
     let mut uncounted = status.uncounted_terminated_pods.take().unwrap_or_default();
@@ -371,7 +372,7 @@ fn count(pods: &JobPods<'_>, outcome: Option<&Outcome>, status: &mut JobStatus) 
     let completed = Indexes::parse(&status.completed_indexes, pods.completions());
     let mut new_indexes = Vec::new();
     let mut counted = Vec::new();
-    // By index, so that the lowest ones complete first when there are more than one status can list.
+    // Sorted by index, so that the lowest indexes complete first if the status cannot list all pods.
     let by_index: BTreeMap<_, _> = pods
         .all
         .iter()

@@ -1,4 +1,4 @@
-//! [`JobPods`]: the pods of a Job, sorted by what they count for.
+//! [`JobPods`]: classifies the pods of a Job as active, terminating, succeeded or failed, and computes the backoff of replacements. No I/O.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -16,13 +16,13 @@ const BACKOFF_MIN: Duration = Duration::from_secs(10);
 /// The longest delay of a replacement.
 const BACKOFF_MAX: Duration = Duration::from_secs(600);
 
-/// Whether the Job has not counted a pod yet.
+/// Whether a pod still has the tracking finalizer, because its Job has not counted it yet.
 pub(super) fn is_tracked(pod: &Pod) -> bool {
     let mut finalizers = pod.metadata.finalizers.iter();
     finalizers.any(|f| f == TRACKING_FINALIZER)
 }
 
-/// The pods of a Job, and what follows from them.
+/// The pods of a Job, with the counts and indexes derived from them.
 pub(super) struct JobPods<'a> {
     pub(super) job: &'a Job,
     pub(super) all: &'a [Arc<Pod>],
@@ -31,9 +31,9 @@ pub(super) struct JobPods<'a> {
     pub(super) active: Vec<Arc<Pod>>,
     /// The number of pods that are being deleted and have not terminated.
     pub(super) terminating: i32,
-    /// The number of successes, those that are not in the status yet included.
+    /// The number of succeeded pods, including pods that the status does not count yet.
     pub(super) succeeded: i32,
-    /// The number of failures that count, those that are not in the status yet included.
+    /// The number of failed pods that are not ignored, including pods that the status does not count yet.
     pub(super) failed: i32,
     /// Indexes that have succeeded. Only indexed Jobs have them.
     pub(super) succeeded_indexes: Indexes,
@@ -152,7 +152,7 @@ impl<'a> JobPods<'a> {
         self.job.spec.completions.unwrap_or(0)
     }
 
-    /// Whether a pod can count: those of indexed Jobs need an index below `completions`.
+    /// Whether a pod can be counted. A pod of an indexed Job needs an index below `completions`.
     pub(super) fn is_valid(&self, pod: &Pod) -> bool {
         !self.job.is_indexed() || index(pod).is_some_and(|i| i < self.completions())
     }
@@ -167,14 +167,14 @@ impl<'a> JobPods<'a> {
         spec.pod_replacement_policy == "Failed" || spec.pod_failure_policy.is_some()
     }
 
-    /// Whether a pod has failed. Deleted pods count as failed, as they may never terminate, unless only terminated ones are
-    /// replaced.
+    /// Whether a pod has failed. Deleted pods count as failed, because they may never terminate, unless the Job replaces only terminated
+    /// pods.
     pub(super) fn is_failed(&self, pod: &Pod) -> bool {
         pod.phase == "Failed"
             || pod.phase != "Succeeded" && !self.replaces_only_failed() && self.is_deleting(pod)
     }
 
-    /// What the failure policy says of a failed pod.
+    /// Applies the pod failure policy to a failed pod.
     pub(super) fn failure(&self, pod: &Pod) -> Failure {
         failure(self.job.spec.pod_failure_policy.as_ref(), pod)
     }
@@ -214,7 +214,7 @@ pub(super) fn index(pod: &Pod) -> Option<i32> {
     pod.job.as_ref()?.index
 }
 
-/// The failures of earlier pods with the same index, also those that were ignored.
+/// The failures of earlier pods with the same index, including ignored failures.
 fn index_failures(pod: &Pod) -> i32 {
     let job = pod.job.as_ref();
     job.map_or(0, |j| {
@@ -235,7 +235,7 @@ fn remaining_backoff(failures: i32, last: Option<Timestamp>, now: Timestamp) -> 
     backoff.saturating_sub(passed)
 }
 
-/// A count as the API has it.
+/// Converts a count to the API's integer type.
 pub(super) fn to_i32(count: usize) -> i32 {
     i32::try_from(count).unwrap_or(i32::MAX)
 }

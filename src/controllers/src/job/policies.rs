@@ -1,17 +1,17 @@
-//! The pod failure policy and the success policy of a Job.
+//! Evaluates the pod failure policy and the success policy of a Job. No I/O.
 
 use super::indexes::Indexes;
 use crate::views::{Job, JobPod, OnExitCodes, Pod, PodFailurePolicy};
 
-/// What a failed pod means for its Job.
+/// The effect of a failed pod on its Job.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) enum Failure {
-    /// It counts towards the limits.
+    /// The failure counts towards the backoff limits.
     #[default]
     Counted,
-    /// It does not count.
+    /// The failure is ignored.
     Ignored,
-    /// Its index has failed.
+    /// The pod's completion index has failed.
     FailsIndex,
     /// The Job has failed, with this message.
     FailsJob(String),

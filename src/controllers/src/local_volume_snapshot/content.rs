@@ -1,4 +1,5 @@
-//! Plans the steps of a VolumeSnapshotContent: its directory is made, and removed with it.
+//! Plans the steps of a local VolumeSnapshotContent: copying the volume to a snapshot directory on the node, and removing that directory
+//! when the object is deleted. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::local_volumes::{CopyResult, NAME_PREFIX, SNAPSHOT_PREFIX};
@@ -13,12 +14,12 @@ use crate::views::{VolumeSnapshotContent, split_handle};
 const UPSTREAM_FINALIZER: &str =
     "snapshot.storage.kubernetes.io/volumesnapshotcontent-bound-protection";
 
-/// A step for a content. A plan has one write at most.
+/// A step for a VolumeSnapshotContent. A plan has at most one write.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ContentStep {
     Patch(Value),
     SetStatus(Value),
-    /// Request a directory of the node.
+    /// Request the node to copy the volume into a directory.
     Copy {
         source: String,
         target: String,
@@ -27,11 +28,11 @@ pub(super) enum ContentStep {
     Discard(String),
 }
 
-/// Where the data of a content is.
+/// The node and directory with the data of a VolumeSnapshotContent.
 struct Location<'a> {
     node: &'a str,
     directory: String,
-    /// The volume, unless the content was created for an existing directory.
+    /// The source volume, unless the content was created for an existing directory.
     source: Option<&'a str>,
 }
 
@@ -56,13 +57,13 @@ fn location(content: &VolumeSnapshotContent) -> Option<Location<'_>> {
     })
 }
 
-/// The node of a content; empty if its handle names none.
+/// The node of a VolumeSnapshotContent; empty if its handle names no node.
 pub(super) fn node_of(content: &VolumeSnapshotContent) -> &str {
     location(content).map_or("", |l| l.node)
 }
 
-/// `is_used` says whether its snapshot exists and is not deleted. `answers` is `None` if the node has left the cluster. `size_bytes` returns
-/// the capacity of a volume.
+/// Plans the next steps. `is_used` is true if the content's snapshot exists and is not being deleted. `answers` is `None` if the node has
+/// left the cluster. `size_bytes` returns the capacity of a volume.
 pub(super) fn plan(
     content: &VolumeSnapshotContent,
     is_used: bool,

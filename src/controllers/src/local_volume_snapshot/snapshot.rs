@@ -1,4 +1,5 @@
-//! Plans the next step of a VolumeSnapshot: it gets a class and a content, shows the status of the content, and deletes it.
+//! Plans the next step of a VolumeSnapshot: setting the default class, creating its VolumeSnapshotContent ("content"), copying the
+//! content's status, or deleting the content. No I/O.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use crate::views::{
     VolumeSnapshotContent,
 };
 
-/// A snapshot and what it refers to.
+/// A VolumeSnapshot and the objects that it refers to.
 #[derive(Clone, Copy)]
 pub(super) struct SnapshotInput<'a> {
     pub(super) snapshot: &'a VolumeSnapshot,
@@ -69,7 +70,8 @@ pub(super) fn plan<'a>(i: &SnapshotInput<'a>) -> Option<SnapshotStep<'a>> {
         None => plan_content(i, class.map(|c| &**c)).map(Some),
     };
     step.unwrap_or_else(|message| {
-        // Upstream's controller has its own words for the same causes. Replacing them would make both write without end.
+        // Upstream's controller writes different error texts for the same causes. Replacing them would make both controllers write in a
+        // loop.
         let is_foreign = m
             .finalizers
             .iter()
@@ -101,13 +103,13 @@ fn plan_deletion<'a>(i: &SnapshotInput<'a>) -> Option<SnapshotStep<'a>> {
     }
 }
 
-/// The steps up to the creation of the content. An error is for the status.
+/// Plans the steps up to the creation of the content. An error is written to the snapshot's status.
 fn plan_content<'a>(
     i: &SnapshotInput<'a>,
     class: Option<&VolumeSnapshotClass>,
 ) -> Result<SnapshotStep<'a>, String> {
     let (snapshot, m) = (i.snapshot, &i.snapshot.metadata);
-    // A snapshot is never taken a second time, with later data.
+    // A snapshot is never taken again, because it would then contain later data.
     let was_bound = snapshot.status.bound_volume_snapshot_content_name.is_some();
     let name = snapshot.spec.source.persistent_volume_claim_name.as_ref();
     let name = name
@@ -153,7 +155,7 @@ fn plan_content<'a>(
     })))
 }
 
-/// The newest default class of the driver. The built-in one gives way to all others.
+/// The newest default class of the driver. The built-in class is used only if there is no other default.
 fn default_class(classes: &[Arc<VolumeSnapshotClass>]) -> Option<&str> {
     let defaults = classes.iter().filter(|c| {
         let is_default = c.metadata.annotations.get(IS_DEFAULT_CLASS);
@@ -165,7 +167,7 @@ fn default_class(classes: &[Arc<VolumeSnapshotClass>]) -> Option<&str> {
     newest.map(|m| m.name.as_str())
 }
 
-/// Binds the content, and shows its status.
+/// Binds the content, and copies its status to the snapshot.
 fn plan_status<'a>(
     i: &SnapshotInput<'a>,
     content: &'a VolumeSnapshotContent,

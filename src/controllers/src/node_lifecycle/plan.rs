@@ -1,4 +1,4 @@
-//! The conditions and taints of a node, decided on plain data.
+//! Computes the conditions and taints that the node lifecycle controller sets on a node. No I/O.
 
 use std::time::Duration;
 
@@ -58,7 +58,7 @@ pub fn unknown_conditions(node: &Node, now: Timestamp) -> Option<Vec<NodeConditi
     (out != node.status.conditions).then_some(out)
 }
 
-/// Whether a taint is one by which this controller evicts the pods of a node that is not ready.
+/// Whether this is one of the `NoExecute` taints that this controller sets on nodes that are not ready.
 pub(super) fn is_eviction_taint(taint: &Taint) -> bool {
     taint.effect == NO_EXECUTE && [NOT_READY, UNREACHABLE].contains(&taint.key.as_str())
 }

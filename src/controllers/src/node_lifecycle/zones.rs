@@ -1,4 +1,4 @@
-//! [`Zones`]: how fast the nodes of each zone may lose their pods.
+//! [`Zones`]: limits, for each zone, the rate at which unready nodes get the taint that evicts their pods. No I/O.
 //!
 //! Follows <https://kubernetes.io/docs/concepts/architecture/nodes/#rate-limits-on-eviction>.
 
@@ -9,15 +9,15 @@ use tokio::time::Instant;
 
 use crate::views::Node;
 
-/// The time between two nodes of a zone that are tainted (upstream's `--node-eviction-rate`).
+/// The interval at which the nodes of a zone are tainted (upstream's `--node-eviction-rate`).
 const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
-/// The same in a large zone that is partly disrupted (upstream's `--secondary-node-eviction-rate`).
+/// The interval in a large zone that is partly disrupted (upstream's `--secondary-node-eviction-rate`).
 const EVICTION_INTERVAL_DISRUPTED: Duration = Duration::from_secs(100);
 /// A disrupted zone with at most this many nodes has no evictions (upstream's `--large-cluster-size-threshold`).
 const SMALL_ZONE_NODES_MAX: i64 = 50;
 /// A zone is disrupted if this share of its nodes is not ready (upstream's `--unhealthy-zone-threshold`).
 const DISRUPTED_PERCENT_MIN: i64 = 55;
-/// Fewer nodes that are not ready are no disruption.
+/// A zone with fewer unready nodes is not disrupted.
 const DISRUPTED_NODES_MIN: i64 = 3;
 /// Nodes with this label do not count for the state of their zone.
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-disruption";
@@ -36,7 +36,7 @@ fn zone_of(node: &Node) -> ZoneName {
 
 #[derive(Debug, Default)]
 struct Zone {
-    /// All of its nodes, with the excluded ones.
+    /// The number of nodes, including excluded nodes.
     nodes: i64,
     ready: i64,
     not_ready: i64,
@@ -65,7 +65,7 @@ pub(super) struct Zones(HashMap<ZoneName, Zone>);
 impl Zones {
     /// Replaces the old state of a node with its new one.
     pub(super) fn update(&mut self, old: Option<&Node>, new: Option<&Node>) {
-        // The new state comes first, so that a zone with one node keeps the time of its last eviction.
+        // The new state is applied first, so that a zone with one node keeps the time of its last eviction.
         for (node, n) in [(new, 1), (old, -1)] {
             let Some(node) = node else { continue };
             let name = zone_of(node);
@@ -89,7 +89,7 @@ impl Zones {
         self.0.values().all(|z| z.ready == 0) && self.0.values().any(|z| z.not_ready > 0)
     }
 
-    /// Whether a node may get a `NoExecute` taint now. If so, the next one of its zone has to wait.
+    /// Whether a node may get a `NoExecute` taint now. If so, the next node of its zone has to wait.
     pub(super) fn admit_eviction(&mut self, node: &Node, now: Instant) -> bool {
         let Some(zone) = self.0.get_mut(&zone_of(node)) else {
             return false;
@@ -115,7 +115,7 @@ mod tests {
         serde_json::from_value(json!({"metadata": metadata, "status": status})).expect("a node")
     }
 
-    /// Zones by name, with the numbers of nodes that are ready and that are not.
+    /// Builds zones from their names and their numbers of ready and unready nodes.
     fn zones(all: &[(&str, usize, usize)]) -> Zones {
         let mut zones = Zones::default();
         for (zone, ready, not_ready) in all {
@@ -126,7 +126,7 @@ mod tests {
         zones
     }
 
-    /// The seconds, of the first 120, in which a node of the zone is admitted.
+    /// Returns the seconds within the first two minutes at which a node of the zone may be tainted.
     fn admitted(zones: &mut Zones, zone: &str) -> Vec<u64> {
         let (start, node) = (Instant::now(), node(zone, "Unknown"));
         let is_admitted = |s: &u64| zones.admit_eviction(&node, start + Duration::from_secs(*s));

@@ -1,4 +1,4 @@
-//! Hands claims over to the provisioners of CSI drivers and others.
+//! Delegates the provisioning of a PersistentVolumeClaim to an external provisioner, such as a CSI driver, by annotating the claim.
 
 use kontiki_reconcile::CallError;
 use serde_json::{Value, json};
@@ -6,14 +6,14 @@ use serde_json::{Value, json};
 use super::VolumeBinder;
 use crate::views::PersistentVolumeClaim;
 
-/// The annotations of a claim with the provisioner that has to make its volume.
+/// The annotations of a claim that name the provisioner of its volume.
 const STORAGE_PROVISIONERS: [&str; 2] = [
     "volume.beta.kubernetes.io/storage-provisioner",
     "volume.kubernetes.io/storage-provisioner",
 ];
 
 impl VolumeBinder {
-    /// Asks an external provisioner for a volume, by annotations.
+    /// Requests a volume from an external provisioner by annotating the claim.
     pub(super) async fn await_provisioner(
         &self,
         claim: &PersistentVolumeClaim,

@@ -1,4 +1,4 @@
-//! Provisions volumes on the disk of a node: for the classes of [`local_volumes::PROVISIONER`].
+//! Creates PersistentVolumes on the disk of a node, for claims whose StorageClass names [`local_volumes::PROVISIONER`].
 
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
@@ -13,7 +13,7 @@ use crate::views::{PersistentVolumeClaim, StorageClass};
 const HOSTNAME: &str = "kubernetes.io/hostname";
 
 impl VolumeBinder {
-    /// Whether a claim is to be copied from a source that cannot be used yet.
+    /// Whether a claim has a data source that is not usable yet.
     pub(super) fn waits_for_source(&self, claim: &PersistentVolumeClaim) -> bool {
         let class = self.classes.get("", claim.class());
         claim.copied_source().is_some()
@@ -25,7 +25,7 @@ impl VolumeBinder {
             && class.is_some_and(|c| c.provisioner == local_volumes::PROVISIONER)
     }
 
-    /// Creates the volume of a claim on the node that the scheduler has selected. It is reserved for the claim.
+    /// Creates the volume of a claim on the node that the scheduler has selected. The volume is reserved for the claim.
     pub(super) async fn provision(
         &self,
         claim: &PersistentVolumeClaim,
@@ -81,7 +81,7 @@ impl VolumeBinder {
             failed(&format!(
                 "the node {node} has no directory for local volumes"
             ));
-            // The scheduler selects another node then.
+            // Removing the annotation makes the scheduler select another node.
             let patch = json!({"metadata": {"annotations": {SELECTED_NODE: null}}});
             return self.patch_claim(claim, "", patch).await.map(drop);
         };
@@ -118,7 +118,7 @@ impl VolumeBinder {
             .await
         {
             Ok(created) => {
-                // Its event binds the claim, or has its data copied before.
+                // The watch event of the volume triggers the copy of its data, if any, and the binding of the claim.
                 self.volumes.observe_write(&created);
                 let text = format!("Successfully provisioned volume {name}");
                 self.event(claim, false, "ProvisioningSucceeded", &text);

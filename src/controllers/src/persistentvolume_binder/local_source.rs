@@ -1,4 +1,5 @@
-//! Finds the directory that a new local volume is copied from: that of another claim, or of a snapshot.
+//! Resolves the data source of a claim (another claim or a VolumeSnapshot) to the node and directory that its new local volume is copied
+//! from, and annotates the claim with that node.
 
 use kontiki_api::Quantity;
 use kontiki_api::local_volumes::{PROVISIONER, SOURCE_NODE};
@@ -10,7 +11,7 @@ use super::VolumeBinder;
 use crate::local_volume_requests::node_of;
 use crate::views::{PersistentVolumeClaim, VolumeSnapshot, VolumeSnapshotContent, split_handle};
 
-/// The data of a source.
+/// The location of a data source.
 pub(super) struct LocalSource {
     node: String,
     pub(super) directory: String,
@@ -21,7 +22,8 @@ pub(super) struct LocalSource {
 type Found = Result<LocalSource, String>;
 
 impl VolumeBinder {
-    /// Finds the source of a claim and shows its node to the scheduler. Returns it when the scheduler has selected that node.
+    /// Resolves the source of a claim and publishes its node for the scheduler. Returns the source once the scheduler has selected that
+    /// node.
     pub(super) async fn locate_source(
         &self,
         claim: &PersistentVolumeClaim,
@@ -57,7 +59,7 @@ impl VolumeBinder {
             .get(SOURCE_NODE)
             .map(String::as_str);
         if shown != node || (selected.is_some() && selected != node) {
-            // Without its selected node the pod is scheduled again.
+            // Removing the selected node makes the scheduler place the pod again.
             let annotations =
                 json!({SOURCE_NODE: node, SELECTED_NODE: selected.filter(|_| selected == node)});
             self.patch_claim(claim, "", json!({"metadata": {"annotations": annotations}}))
@@ -73,7 +75,7 @@ impl VolumeBinder {
             return Err("is being deleted".to_owned());
         }
         let volume = claim.bound_volume().and_then(|v| self.volumes.get("", v));
-        // The annotations and the spec of a claim are written by its user; the volume has to name the claim, too.
+        // A user can forge the annotations and the spec of a claim, so the volume has to refer to the claim, too.
         let volume = volume
             .filter(|v| v.is_reserved_for(&claim))
             .ok_or("is not bound")?;

@@ -1,4 +1,4 @@
-//! Finds the volume for a claim.
+//! Selects the best PersistentVolume and the default StorageClass for a PersistentVolumeClaim. No I/O.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What happens with a volume whose claim was deleted.
+//! Applies the reclaim policy of a PersistentVolume whose claim was deleted: deletes the volume, or marks it `Released` or `Failed`.
 
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
@@ -14,7 +14,7 @@ enum Reclaim {
     /// The volume is retained, or its external provisioner deletes it.
     Release,
     Delete,
-    /// The policy cannot be carried out: the reason of the event, and the message.
+    /// The policy cannot be applied. The fields are the reason and the message of the event.
     Fail(&'static str, &'static str),
 }
 
@@ -34,7 +34,7 @@ fn plan(volume: &PersistentVolume) -> Reclaim {
 }
 
 impl VolumeBinder {
-    /// Carries out the reclaim policy of a volume.
+    /// Applies the reclaim policy of a volume.
     pub(super) async fn reclaim(&self, volume: &PersistentVolume) -> Result<(), CallError> {
         let (r, m) = (known::persistentvolumes(), &volume.metadata);
         match plan(volume) {

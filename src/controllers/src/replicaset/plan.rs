@@ -1,4 +1,4 @@
-//! What to do for a ReplicaSet, decided on plain data.
+//! Decides which pods a ReplicaSet adopts, releases, creates and deletes, and computes its status. No I/O.
 
 use std::cmp::Ordering;
 use std::collections::HashSet;
@@ -16,9 +16,9 @@ use crate::views::{Pod, ReplicaSet, ReplicaSetStatus};
 pub struct ObservedPods<'a> {
     /// Pods that the ReplicaSet controls.
     pub owned: &'a [Arc<Pod>],
-    /// Pods of its namespace without a controller.
+    /// Pods in the ReplicaSet's namespace that have no controller.
     pub orphans: &'a [Arc<Pod>],
-    /// Pods of the other ReplicaSets of its Deployment.
+    /// Pods of the other ReplicaSets of the same Deployment.
     pub related: &'a [Arc<Pod>],
     /// Uids of deleted pods that the informer still shows as running.
     pub expected_deletions: &'a HashSet<String>,
@@ -38,7 +38,7 @@ pub enum Command {
 }
 
 impl Command {
-    /// Whether further pods may have to be created or deleted after it.
+    /// Whether the command reaches the burst limit, so that more pods may have to be created or deleted.
     pub(super) fn is_burst(&self) -> bool {
         match self {
             Command::Create(count) => *count >= BURST_REPLICAS,
@@ -48,12 +48,12 @@ impl Command {
     }
 }
 
-/// What to do for a ReplicaSet.
+/// The writes for one ReplicaSet.
 #[derive(Debug, Default)]
 pub struct ReplicaSetPlan {
     /// Commands in their order of execution.
     pub commands: Vec<Command>,
-    /// When the next pod becomes available: then the status changes without an event.
+    /// The time until the next pod becomes available, which changes the status without an event.
     pub requeue_after: Option<Duration>,
 }
 

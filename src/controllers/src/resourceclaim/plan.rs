@@ -1,4 +1,4 @@
-//! The decisions of the ResourceClaim controller, without I/O.
+//! Builds ResourceClaims from templates, and decides when a claim is deallocated or deleted. No I/O.
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::object::get;
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use crate::views::Pod;
 
-/// The annotation of a claim from a template with its name in the pod's `spec.resourceClaims`.
+/// The annotation of a generated claim that names its entry in the pod's `spec.resourceClaims`.
 pub const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
 /// Leaves room for the suffix in a name of 63 bytes.
 const GENERATE_NAME_BYTES_MAX: usize = 57;
@@ -47,7 +47,7 @@ pub fn claim_from_template(pod: &ObjectMeta, entry: &str, template: &Value) -> V
 /// A write to a claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClaimStep {
-    /// Remove the other consumers.
+    /// Keep only these consumers in `status.reservedFor`.
     KeepConsumers(Vec<ClaimConsumer>),
     /// Remove the allocation with the consumers, and then the finalizer.
     Deallocate,
@@ -59,7 +59,7 @@ pub enum ClaimStep {
 
 /// The next write to a claim. `remaining` are the consumers that may still use it, `owner` is the pod that it was created for.
 ///
-/// An allocation without the finalizer is not the scheduler's, and stays.
+/// An allocation without the finalizer was not made by the scheduler, and is kept.
 pub fn next_step(
     claim: &ResourceClaim,
     remaining: Vec<ClaimConsumer>,
@@ -116,7 +116,7 @@ mod tests {
             next_step(&shared, vec![], None),
             Some(ClaimStep::Deallocate)
         );
-        // The scheduler is between its two writes.
+        // The scheduler has added the finalizer, but has not written the allocation yet.
         assert_eq!(next_step(&claim(own(), false, &[]), vec![], None), None);
         let foreign = claim(json!({}), true, &["a"]);
         let keep_none = ClaimStep::KeepConsumers(vec![]);

@@ -1,4 +1,4 @@
-//! The addresses of a Service of type `LoadBalancer`, decided on plain data.
+//! Chooses the external addresses of a Service of type `LoadBalancer`, and the node that announces them by ARP or NDP. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -13,21 +13,21 @@ use super::service::Service;
 /// The `loadBalancerClass` of this controller. It also manages Services without a class.
 pub const LOAD_BALANCER_CLASS: &str = "kontiki.dev/load-balancer";
 
-/// A node that can take traffic from outside.
+/// A node that can accept external traffic.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IngressNode {
-    /// Its name.
+    /// The name of the node.
     pub name: String,
-    /// Its addresses for external clients.
+    /// The node's addresses for external clients.
     pub addresses: DualStack<IpAddr>,
 }
 
-/// What a plan depends on beside the Service.
+/// The cluster state that the plan for a Service depends on.
 #[derive(Clone, Debug, Default)]
 pub struct LoadBalancerCluster {
     /// All Services.
     pub services: Vec<Arc<Service>>,
-    /// The nodes that can take traffic from outside.
+    /// The nodes that can accept external traffic.
     pub nodes: Vec<IngressNode>,
     /// The pools of addresses. Without them, Services have the addresses of the nodes.
     pub pool: Option<DualStack<IpNet>>,
@@ -69,12 +69,12 @@ pub fn addresses(service: &Service) -> Vec<IpAddr> {
     ingress.filter_map(|i| i.ip.parse().ok()).collect()
 }
 
-/// The order in which Services get an address or port that several of them want: the oldest is first.
+/// The sort key for Services that compete for an address or port: the oldest Service wins.
 fn seniority(m: &ObjectMeta) -> (&Option<String>, &str, &str) {
     (&m.creation_timestamp, &m.namespace, &m.name)
 }
 
-/// Plans the addresses of a Service. `local` are the nodes with a ready endpoint of it.
+/// Plans the addresses of a Service. `local` are the nodes that have one of its ready endpoints.
 pub fn plan(
     service: &Service,
     local: &BTreeSet<String>,
@@ -100,8 +100,7 @@ fn other_services<'a>(
     all.filter(move |s| is_managed(s) && seniority(&s.metadata) != seniority(me))
 }
 
-/// Gives a Service the addresses of the nodes. On them, each port belongs to one Service at most, or to a process of
-/// the nodes.
+/// Assigns the addresses of the nodes to a Service. Each port of these addresses belongs to at most one Service or host process.
 fn from_nodes(
     service: &Service,
     nodes: &[&IngressNode],
@@ -149,7 +148,7 @@ fn from_nodes(
     }
 }
 
-/// Gives a Service an address in each of its families that has a pool, and a node that answers for them.
+/// Assigns a pool address in each of the Service's families that has a pool, and a node that announces these addresses.
 fn from_pool(
     service: &Service,
     nodes: &[&IngressNode],
@@ -203,9 +202,8 @@ fn announced_by(service: &Service) -> Option<&String> {
     service.metadata.annotations.get(ANNOUNCED_BY)
 }
 
-/// Keeps the node that answers for the address while it can take traffic, and else chooses the one that answers for the
-/// fewest Services. If no node can take traffic, the present one stays: it may still serve, and only be disconnected
-/// from the masters.
+/// Keeps the announcing node while it can accept traffic, and otherwise chooses the node that announces the fewest Services. If no node can
+/// accept traffic, the current node stays: it may be disconnected from the masters only, and still serve clients.
 fn choose_announcer(
     service: &Service,
     nodes: &[&IngressNode],

@@ -1,4 +1,4 @@
-//! [`Service`]: the fields that its external addresses depend on.
+//! [`Service`]: a typed view of the fields of a Service that the load balancer controller reads.
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::meta::null_is_default;
@@ -16,7 +16,7 @@ pub struct Service {
     pub status: ServiceStatus,
 }
 
-/// Its spec.
+/// `spec` of a Service.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 #[allow(missing_docs, reason = "the fields are the API's")]
@@ -33,7 +33,7 @@ pub struct ServiceSpec {
     pub ports: Vec<ServicePort>,
 }
 
-/// One of its ports.
+/// `spec.ports[]`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 #[allow(missing_docs, reason = "the fields are the API's")]
@@ -42,7 +42,7 @@ pub struct ServicePort {
     pub port: u16,
 }
 
-/// Its status.
+/// `status` of a Service.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 #[allow(missing_docs, reason = "the fields are the API's")]
@@ -68,7 +68,7 @@ pub struct LoadBalancerIngress {
 }
 
 impl Service {
-    /// Its families.
+    /// The IP families of the Service.
     pub fn families(&self) -> DualStack<IpFamily> {
         let all = self.spec.ip_families.iter().filter_map(|f| f.parse().ok());
         DualStack::first_of_each(all).unwrap_or_default()

@@ -1,4 +1,4 @@
-//! The identity of a StatefulSet's pods: ordinals, names, labels, and the claims for their volumes.
+//! The identity of a StatefulSet's pods: derives their ordinals, names, labels and PersistentVolumeClaims. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub(super) fn statefulsets() -> &'static Resource {
     catalogue::by_name("apps", "v1", "statefulsets").expect("it is in the catalogue")
 }
 
-/// The ordinal in a pod's name, if the name is one of a pod of this StatefulSet.
+/// The ordinal in a pod's name, if the name has the form `<set>-<ordinal>`.
 pub(super) fn ordinal(set: &ObjectMeta, pod: &ObjectMeta) -> Option<i32> {
     let (parent, ordinal) = pod.name.rsplit_once('-')?;
     let is_number = !ordinal.is_empty() && ordinal.bytes().all(|b| b.is_ascii_digit());

@@ -1,7 +1,8 @@
-//! What to do for a StatefulSet, decided on plain data (upstream's `updateStatefulSet`).
+//! Decides which pods and claims of a StatefulSet to create, update and delete, and computes its status (upstream's `updateStatefulSet`).
+//! No I/O.
 //!
-//! With the policy `OrderedReady` a plan stops at the first pod that is not available. With `Parallel` it has a command
-//! for each pod, but creates at most [`BURST_REPLICAS`]. Its cost follows the pods that exist, not `spec.replicas`.
+//! With the policy `OrderedReady` a plan stops at the first pod that is not available. With `Parallel` it has a command for each pod, but
+//! creates at most [`BURST_REPLICAS`] pods. The cost of planning depends on the existing pods, not on `spec.replicas`.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use crate::views::{
 /// The most pods that one plan creates. Their events lead to the next plan.
 const BURST_REPLICAS: usize = 500;
 
-/// The state that a plan depends on beside the StatefulSet.
+/// The cluster state that the plan for a StatefulSet depends on.
 pub struct ObservedStatefulSet<'a> {
     /// The pods that the StatefulSet controls.
     pub pods: &'a [Arc<Pod>],
@@ -35,7 +36,7 @@ pub struct ObservedStatefulSet<'a> {
     pub current: &'a ControllerRevision,
     /// The revision of the current template.
     pub update: &'a ControllerRevision,
-    /// How often the name of a new revision was taken.
+    /// The number of name collisions of revisions.
     pub collision_count: i32,
 }
 
@@ -64,7 +65,7 @@ pub enum Command {
     DeletePod(Arc<Pod>),
 }
 
-/// What to do for a StatefulSet.
+/// The writes for one StatefulSet.
 #[derive(Debug, Default)]
 pub struct StatefulSetPlan {
     /// Commands in their order of execution.
@@ -172,7 +173,7 @@ impl Planner<'_> {
         }
     }
 
-    /// Plans all stages up to the first that is blocked. Returns the number of pods that are deleted for the update.
+    /// Plans the stages in order until one is blocked. Returns the number of pods that are deleted for the update.
     fn run(&mut self) -> i32 {
         let start = self.set.spec.ordinals.start;
         let end = start.saturating_add(self.set.replicas());
@@ -238,7 +239,7 @@ impl Planner<'_> {
             |c: &Meta| c.metadata.is_deleting() || retention::is_stale(&c.metadata, &pod);
         let mut existing = claim_names.iter().filter_map(|n| (self.observed.claim)(n));
         if existing.any(|c| is_unusable(&c)) {
-            // The claim is being deleted, or will be with an earlier pod. The new pod needs a new claim.
+            // The claim is being deleted, or will be deleted with an earlier pod. The new pod needs a new claim.
             return BLOCKED;
         }
         let strategy = &self.set.spec.update_strategy;
@@ -292,8 +293,7 @@ impl Planner<'_> {
         CONTINUE
     }
 
-    /// Deletes a pod beyond the replicas. With `OrderedReady` all other pods must be available, as their replacement
-    /// comes first.
+    /// Deletes a pod whose ordinal is out of range. With `OrderedReady` all other pods must be available first.
     fn plan_condemned(&mut self, pod: &Arc<Pod>, first_unavailable: Option<&str>) -> Flow {
         if self.is_terminating(pod) {
             return BLOCKED;
@@ -364,7 +364,7 @@ impl Planner<'_> {
         claims
     }
 
-    /// Brings the owners of a pod's claims to the retention policy.
+    /// Updates the owner references of a pod's claims according to the retention policy.
     fn sync_claim_owners(&mut self, ordinal: i32, pod: &ObjectMeta, is_scaled_down: bool) {
         let set = Owner::new(statefulsets(), &self.set.metadata);
         let pod = Owner::new(known::pods(), pod);

@@ -1,4 +1,5 @@
-//! The owners of a StatefulSet's claims: through them the garbage collector carries out the retention policy.
+//! Computes the owner references of a StatefulSet's PersistentVolumeClaims, through which the garbage collector applies the retention
+//! policy. No I/O.
 
 use kontiki_api::{ObjectMeta, OwnerReference};
 
@@ -29,10 +30,10 @@ pub(super) fn is_stale(claim: &ObjectMeta, pod: &Owner<'_>) -> bool {
     reference.is_some_and(|r| r.uid != pod.metadata.uid)
 }
 
-/// The change that brings the owners of a claim to the policy. `is_scaled_down` says whether the pod is beyond the
-/// replicas of the set.
+/// Returns the change that makes the owners of a claim match the policy. `is_scaled_down` is true if the pod's ordinal is out of the set's
+/// range.
 ///
-/// The claim is owned by the set if it is deleted with it, and by the pod if it is deleted because of scaling.
+/// The set owns a claim that is deleted together with the set; the pod owns a claim that is deleted by a scale-down.
 pub(super) fn plan(
     claim: &ObjectMeta,
     policy: &ClaimRetentionPolicy,

@@ -1,4 +1,4 @@
-//! [`HorizontalPodAutoscaler`].
+//! Typed views of [`HorizontalPodAutoscaler`] objects: the fields that the controllers read. No I/O.
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::meta::null_is_default;

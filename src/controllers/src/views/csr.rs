@@ -1,4 +1,4 @@
-//! [`CertificateSigningRequest`].
+//! Typed views of [`CertificateSigningRequest`] objects: the fields that the controllers read. No I/O.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -51,13 +51,13 @@ pub struct CertificateSigningRequestStatus {
 /// The state of a request, from its conditions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CsrState {
-    /// It is neither approved nor denied.
+    /// The request is neither approved nor denied.
     Pending,
-    /// It may be signed.
+    /// The request may be signed.
     Approved,
-    /// It must not be signed.
+    /// The request must not be signed.
     Denied,
-    /// The signer has refused it.
+    /// The signer has refused the request.
     Failed,
 }
 

@@ -1,4 +1,4 @@
-//! [`DaemonSet`].
+//! Typed views of [`DaemonSet`] objects: the fields that the controllers read. No I/O.
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::labels::{LabelSelector, Selector};

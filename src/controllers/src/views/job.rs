@@ -1,4 +1,4 @@
-//! [`Job`], [`CronJob`] and what the Job controller reads of pods.
+//! Typed views of [`Job`] and [`CronJob`] objects, and of the pods of Jobs: the fields that the controllers read. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::ObjectMeta;
@@ -203,7 +203,7 @@ impl Job {
         conditions.find(|c| c.kind == kind && c.status == "True")
     }
 
-    /// The condition that says that it has finished: `Complete` or `Failed`.
+    /// The final condition of a finished Job: `Complete` or `Failed`.
     pub fn finished(&self) -> Option<&JobCondition> {
         self.true_condition("Complete")
             .or_else(|| self.true_condition("Failed"))
@@ -286,21 +286,21 @@ pub(crate) const INDEX_FAILURE_COUNT: &str = "batch.kubernetes.io/job-index-fail
 pub(crate) const INDEX_IGNORED_FAILURE_COUNT: &str =
     "batch.kubernetes.io/job-index-ignored-failure-count";
 
-/// What the Job controller reads of a pod. Other pods do not have it.
+/// The fields of a pod that the Job controller reads. Only the pods of Jobs have them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct JobPod {
-    /// Its completion index.
+    /// The completion index.
     pub index: Option<i32>,
-    /// The failures of earlier pods with this index that count.
+    /// The number of counted failures of earlier pods with this index.
     pub index_failures: i32,
-    /// Those that the failure policy ignored.
+    /// The number of failures of earlier pods with this index that the failure policy ignored.
     pub index_ignored_failures: i32,
     /// Exit codes by container: containers first, then init containers.
     pub exit_codes: Vec<(String, i32)>,
-    /// The restarts of all containers, if its restart policy is `OnFailure`.
+    /// The restarts of all containers, if the pod's restart policy is `OnFailure`.
     pub restarts_on_failure: i32,
-    /// Its conditions.
+    /// The pod's conditions.
     pub conditions: Vec<PodConditionStatus>,
-    /// When it has finished, or an estimate (upstream's `getFinishedTime`).
+    /// The time at which the pod finished, or an estimate (upstream's `getFinishedTime`).
     pub finished_at: Option<Timestamp>,
 }

@@ -1,4 +1,4 @@
-//! [`Node`] and its [`Lease`].
+//! Typed views of [`Node`] and [`Lease`] objects: the fields that the controllers read. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use kontiki_api::meta::null_is_default;
 use kontiki_api::taints::Taint;
 use serde::{Deserialize, Serialize};
 
-/// The taint of a node that is shut down and does not come back by itself.
+/// The taint by which an administrator declares that a node is shut down.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 /// A Node.
@@ -68,7 +68,7 @@ pub struct NodeAddress {
     pub address: String,
 }
 
-/// A condition of a Node, with fields of other components.
+/// A condition of a Node. Unknown fields are preserved.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[allow(missing_docs, reason = "the fields are the API's")]

@@ -1,4 +1,4 @@
-//! [`Pod`].
+//! Typed views of [`Pod`] objects: the fields that the controllers read. No I/O.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -25,44 +25,44 @@ const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(from = "RawPod")]
 pub struct Pod {
-    /// Its metadata, without annotations.
+    /// The metadata, without annotations.
     pub metadata: ObjectMeta,
-    /// The node that it is assigned to, or empty.
+    /// The node that the pod is assigned to, or empty.
     pub node_name: String,
-    /// The node that it is assigned to, or the only one that its required node affinity allows (upstream's
-    /// `GetTargetNodeName`), or empty.
+    /// The node that the pod is assigned to, or the only node that its required node affinity allows (upstream's `GetTargetNodeName`), or
+    /// empty.
     pub target_node: String,
-    /// Its tolerations.
+    /// `spec.tolerations`.
     pub tolerations: Vec<Toleration>,
     /// `spec.hostname`, or empty.
     pub hostname: String,
     /// `spec.subdomain`, or empty.
     pub subdomain: String,
-    /// The names of the claims that its volumes use.
+    /// The names of the PersistentVolumeClaims that the pod's volumes use.
     pub claims: Vec<String>,
-    /// Its ResourceClaims, with that for extended resources.
+    /// The pod's ResourceClaims, including the claim for extended resources.
     pub resource_claims: Vec<PodResourceClaim>,
-    /// The named ports of its containers.
+    /// The named ports of the containers.
     pub ports: Vec<PodPort>,
-    /// Its phase.
+    /// `status.phase`.
     pub phase: String,
-    /// Its IP addresses, the first of each family.
+    /// The first IP address of each family.
     pub ips: Vec<String>,
-    /// Whether its condition `Ready` is true.
+    /// Whether the condition `Ready` is true.
     pub ready: bool,
-    /// When it was assigned to its node.
+    /// When the pod was assigned to its node.
     pub scheduled_since: Option<Timestamp>,
-    /// When its condition `Ready` last changed.
+    /// When the condition `Ready` last changed.
     pub ready_since: Option<Timestamp>,
-    /// When its condition `DisruptionTarget` became true, unless the kubelet has set it.
+    /// When the condition `DisruptionTarget` became true, unless the kubelet has set it.
     pub disrupted_since: Option<Timestamp>,
-    /// The highest restart count of its containers.
+    /// The highest restart count of the containers.
     pub restarts: i64,
-    /// The value of the annotation `pod-deletion-cost`: pods with a low one are deleted first.
+    /// The value of the annotation `pod-deletion-cost`: pods with a low cost are deleted first.
     pub deletion_cost: i32,
-    /// A hash of what its usage of quotas depends on after its creation.
+    /// A hash of the mutable fields that the pod's quota usage depends on.
     pub usage_hash: u64,
-    /// What the Job controller reads, if a Job owns or counts it.
+    /// The fields that the Job controller reads, if a Job owns or tracks the pod.
     pub job: Option<Box<JobPod>>,
 }
 
@@ -77,17 +77,17 @@ pub struct PodPort {
 }
 
 impl Pod {
-    /// Whether all of its containers have terminated and none restarts.
+    /// Whether the pod's phase is `Succeeded` or `Failed`.
     pub fn is_terminated(&self) -> bool {
         matches!(self.phase.as_str(), "Succeeded" | "Failed")
     }
 
-    /// Whether it is neither terminated nor being deleted.
+    /// Whether the pod is neither terminated nor being deleted.
     pub fn is_active(&self) -> bool {
         !self.is_terminated() && !self.metadata.is_deleting()
     }
 
-    /// Whether it has been ready for `minReadySeconds`.
+    /// Whether the pod has been ready for `minReadySeconds`.
     pub fn is_available(&self, min_ready_seconds: i64, now: Timestamp) -> bool {
         let long_enough =
             |since: Timestamp| since.as_second() + min_ready_seconds <= now.as_second();
@@ -163,7 +163,7 @@ struct RawContainer {
 }
 
 impl RawContainer {
-    /// Whether this init container goes on running beside the containers.
+    /// Whether this init container keeps running alongside the regular containers.
     fn is_sidecar(&self) -> bool {
         self.restart_policy.as_deref() == Some("Always")
     }
@@ -238,7 +238,7 @@ fn usage_hash(spec: &RawSpec, status: &RawStatus) -> u64 {
     hasher.finish()
 }
 
-/// What the Job controller reads of a pod, if a Job owns or counts it.
+/// Extracts the fields that the Job controller reads, if a Job owns or tracks the pod.
 fn job_pod(m: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<Box<JobPod>> {
     let is_counted = m.finalizers.iter().any(|f| f == TRACKING_FINALIZER);
     if !is_counted && m.controller().is_none_or(|o| o.kind != "Job") {
@@ -276,7 +276,7 @@ fn job_pod(m: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<Box<Job
     }))
 }
 
-/// When a pod has finished: when its last container has, or it is not ready any more, or its deletion was requested.
+/// The finish time of a pod: when its last container terminated, or else when it became unready, or else when its deletion was requested.
 fn finished_at(m: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<Timestamp> {
     let is_sidecar = |status: &&RawContainerStatus| {
         let mut sidecars = spec.init_containers.iter().filter(|c| c.is_sidecar());
@@ -314,7 +314,7 @@ impl From<RawPod> for Pod {
             .get(DELETION_COST)
             .and_then(|c| c.parse().ok())
             .unwrap_or(0);
-        // Only a few are needed, and annotations can be large.
+        // Annotations can be large, and the few that are needed have been read.
         metadata.annotations.clear();
         let mut ips: Vec<String> = status.pod_ips.into_iter().map(|i| i.ip).collect();
         if ips.is_empty() && !status.pod_ip.is_empty() {

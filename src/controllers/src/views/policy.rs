@@ -1,4 +1,4 @@
-//! [`PodDisruptionBudget`] and [`ResourceQuota`].
+//! Typed views of [`PodDisruptionBudget`] and [`ResourceQuota`] objects: the fields that the controllers read. No I/O.
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::labels::{LabelSelector, Selector};

@@ -1,4 +1,4 @@
-//! [`ControllerRevision`].
+//! Typed views of [`ControllerRevision`] objects: the fields that the controllers read. No I/O.
 
 use kontiki_api::ObjectMeta;
 use serde::Deserialize;

@@ -1,4 +1,4 @@
-//! [`Service`], [`EndpointSlice`] and [`Endpoints`].
+//! Typed views of [`Service`], [`EndpointSlice`] and [`Endpoints`] objects: the fields that the controllers read. No I/O.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

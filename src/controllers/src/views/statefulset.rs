@@ -1,4 +1,4 @@
-//! [`StatefulSet`].
+//! Typed views of [`StatefulSet`] objects: the fields that the controllers read. No I/O.
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::labels::{LabelSelector, Selector};

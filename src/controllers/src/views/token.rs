@@ -1,4 +1,4 @@
-//! [`BootstrapTokenSecret`].
+//! Typed views of the Secrets of bootstrap tokens ([`BootstrapTokenSecret`]): the fields that the controllers read. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -15,9 +15,9 @@ use serde::Deserialize;
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub struct BootstrapTokenSecret {
-    /// Its metadata.
+    /// The object's metadata.
     pub metadata: ObjectMeta,
-    /// Its type.
+    /// The type of the Secret.
     pub r#type: String,
     #[serde(deserialize_with = "kontiki_api::meta::null_is_default")]
     data: BTreeMap<String, String>,
@@ -26,11 +26,11 @@ pub struct BootstrapTokenSecret {
 /// When a bootstrap token expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Expiration {
-    /// It does not expire.
+    /// The token does not expire.
     Never,
-    /// It expires at this time.
+    /// The token expires at this time.
     At(Timestamp),
-    /// The expiration is not a time. Such a token counts as expired.
+    /// The expiration is not a valid time. Such a token counts as expired.
     Unreadable,
 }
 

@@ -1,4 +1,4 @@
-//! [`VolumeAttachment`] and [`CsiDriver`].
+//! Typed views of [`VolumeAttachment`] and [`CsiDriver`] objects: the fields that the controllers read. No I/O.
 
 use kontiki_api::ObjectMeta;
 use serde::Deserialize;

@@ -1,4 +1,4 @@
-//! The kinds of `snapshot.storage.k8s.io`, which are custom resources.
+//! Typed views of the custom resources of `snapshot.storage.k8s.io`: the fields that the controllers read. No I/O.
 
 use kontiki_api::local_volumes::{PROVISIONER, SNAPSHOT_GROUP, is_directory_name};
 use kontiki_api::meta::null_is_default;
@@ -72,7 +72,7 @@ impl VolumeSnapshot {
         resource("volumesnapshots", "VolumeSnapshot", true)
     }
 
-    /// The name that its content has or gets, as upstream's snapshot controller chooses it.
+    /// The name of the snapshot's VolumeSnapshotContent, existing or future, as upstream's snapshot controller chooses it.
     pub fn content_name(&self) -> String {
         let named = self.spec.source.volume_snapshot_content_name.clone();
         named.unwrap_or_else(|| format!("snapcontent-{}", self.metadata.uid))
@@ -136,17 +136,17 @@ impl VolumeSnapshotContent {
         resource("volumesnapshotcontents", "VolumeSnapshotContent", false)
     }
 
-    /// Whether it is of a local volume.
+    /// Whether this is a snapshot of a local volume.
     pub fn is_local(&self) -> bool {
         self.spec.driver == PROVISIONER
     }
 
-    /// Whether it is bound to this snapshot.
+    /// Whether the content is bound to this snapshot.
     pub fn is_bound_to(&self, snapshot: &VolumeSnapshot) -> bool {
         self.is_reserved_for(snapshot) && self.spec.volume_snapshot_ref.uid == snapshot.metadata.uid
     }
 
-    /// Whether it is bound to this snapshot, or was created for it by hand.
+    /// Whether the content is bound to this snapshot, or was pre-provisioned for it.
     pub fn is_reserved_for(&self, snapshot: &VolumeSnapshot) -> bool {
         let (r, m) = (&self.spec.volume_snapshot_ref, &snapshot.metadata);
         r.namespace == m.namespace && r.name == m.name && (r.uid.is_empty() || r.uid == m.uid)

@@ -1,4 +1,4 @@
-//! [`Deployment`] and [`ReplicaSet`].
+//! Typed views of [`Deployment`] and [`ReplicaSet`] objects: the fields that the controllers read. No I/O.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! The controllers of claims and volumes against an API in memory. The test takes the parts of scheduler and kubelet.
+//! Tests of the controllers of claims and volumes against the in-memory `FakeApi`. The tests make the writes of the scheduler and the
+//! kubelet.
 
 mod resource_claims;
 mod snapshots;
@@ -94,7 +95,7 @@ async fn a_local_volume_is_provisioned_on_the_selected_node_and_removed_with_its
     assert_eq!(fake.objects(claims).len(), 1);
     fake.remove(known::pods(), "ns", "p");
 
-    // The kubelet removes the directory before the volume goes.
+    // The kubelet removes the directory before the volume is deleted.
     let discard = "kontiki.dev/discard-local-volumes";
     fake.wait_for(known::nodes(), "have a volume to discard", |n| {
         n[0]["metadata"]["annotations"][discard] == *name
@@ -191,7 +192,7 @@ async fn a_csi_volume_is_attached_for_its_pod_and_detached_when_the_node_has_unm
     fake.wait_for(attachments, "exist", |a| !a.is_empty()).await;
     let mut attachment = fake.objects(attachments).remove(0);
     assert_eq!(attachment["spec"]["attacher"], "d");
-    // As the external attacher and the kubelet do it.
+    // Makes the writes of the external attacher and the kubelet.
     attachment["status"] = json!({"attached": true});
     fake.put(attachments, attachment);
     let name = "kubernetes.io/csi/d^h";

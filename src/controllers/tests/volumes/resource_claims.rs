@@ -1,4 +1,4 @@
-//! The controller of ResourceClaims.
+//! Tests of the ResourceClaim controller against the in-memory `FakeApi`.
 
 use super::*;
 
@@ -39,7 +39,7 @@ async fn a_claim_from_a_template_is_created_once_and_ends_with_its_pod() {
         .await;
     tasks.stop().await;
 
-    // As if the controller had ended between its two writes.
+    // Simulates a controller that stopped between its two writes.
     let mut pod = fake.objects(known::pods()).remove(0);
     let statuses = pod["status"]["resourceClaimStatuses"].take();
     fake.put(known::pods(), pod);

@@ -1,4 +1,4 @@
-//! Snapshots and clones of local volumes.
+//! Tests of snapshots and clones of local volumes against the in-memory `FakeApi`. The tests answer copy requests in place of the kubelet.
 
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{COPIED, COPY, DISCARD, DISCARDED, SNAPSHOT_GROUP, SOURCE_NODE};
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::{claim, start, wait_for_phase};
 
-/// A node with the bound claim `data`. Returns the name of its volume.
+/// Creates a node and the bound claim `data`. Returns the name of the claim's volume.
 async fn provision(fake: &FakeApi) -> String {
     let class = json!({"metadata": {"name": "local"}, "provisioner": "kontiki.dev/local", "volumeBindingMode": "WaitForFirstConsumer"});
     fake.put(known::storageclasses(), class);
@@ -67,7 +67,7 @@ async fn answer_copy(fake: &FakeApi, prefix: &str, result: Value) -> (String, Va
     (target, request)
 }
 
-/// Creates the claim `copy`, which is listed first.
+/// Creates the claim `copy`, whose name sorts before `data`.
 fn put_copy(fake: &FakeApi, source: &Value, size: &str) {
     let mut copy = claim("local");
     copy["metadata"]["name"] = "copy".into();

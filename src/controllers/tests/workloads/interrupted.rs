@@ -1,4 +1,5 @@
-//! Controllers that are stopped between any two writes, while their pods make progress in any order.
+//! Tests that workload controllers neither miss nor duplicate pods when the leader changes between any two writes, while pods make progress
+//! in any order. Runs against the in-memory `FakeApi`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -16,7 +17,7 @@ use super::{deployment, start};
 /// The pods that each workload needs.
 const PODS: usize = 4;
 const LEADERS_MAX: usize = 300;
-/// Enough for controllers to do all that they can. The clock is paused.
+/// How long each leader runs: long enough for the controllers to become idle. The runtime's clock is paused.
 const TERM: Duration = Duration::from_millis(50);
 
 /// A workload of each kind, and the field of its status that counts the pods that are done.
@@ -83,7 +84,7 @@ async fn lead(fake: &FakeApi, writes_max: usize) -> usize {
     created.load(Ordering::Relaxed)
 }
 
-/// Lets one of the pods that wait become ready or, in a Job, succeed.
+/// Makes one of the waiting pods ready or, if it belongs to a Job, succeeded.
 fn run_pod(fake: &FakeApi, choice: usize) {
     let mut waiting = fake.objects(known::pods());
     waiting.retain(|p| p["status"]["phase"].is_null());
@@ -99,7 +100,7 @@ fn run_pod(fake: &FakeApi, choice: usize) {
     fake.put(known::pods(), pod);
 }
 
-/// Each term is the number of writes of a leader, and the pod that makes progress afterwards.
+/// Each entry of `terms` is one leader: the number of its writes, and the pod that makes progress afterwards.
 async fn check(terms: &[(usize, usize)]) {
     for (resource, workload, done) in workloads() {
         let fake = FakeApi::default();

@@ -1,4 +1,4 @@
-//! Nodes that fall silent or are deleted, and what becomes of their pods.
+//! Tests of the taints of nodes that stop sending heartbeats, and of the pods of deleted nodes, against the in-memory `FakeApi`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::start_only;
 
-/// Follows the paused clock of the runtime.
+/// A wall clock that advances with the paused clock of the Tokio runtime.
 #[derive(Debug)]
 struct RuntimeClock(Instant);
 

@@ -1,4 +1,4 @@
-//! The workload controllers against an API in memory, with pods that a test makes ready.
+//! Tests of the workload controllers against the in-memory `FakeApi`. The tests mark pods as ready in place of a kubelet.
 
 mod interrupted;
 mod lost_nodes;
@@ -249,7 +249,7 @@ fn run_pods(fake: &FakeApi) {
     }
 }
 
-/// Runs pods until `is_done` accepts them, in the order of their names.
+/// Makes pods ready until `is_done` returns true for the list of pods, sorted by name.
 async fn run_pods_until(fake: &FakeApi, is_done: impl Fn(&[Value]) -> bool) {
     for _ in 0..1000 {
         run_pods(fake);

@@ -1,9 +1,10 @@
-//! CustomResourceDefinitions from a compact description.
+//! Generates CustomResourceDefinitions from a compact text format. No I/O.
 //!
-//! `resource KIND PLURAL SHORT,NAMES SCOPE VERSION...` starts a resource; `-` stands for no short name, and the stored version ends with `*`.
-//! Below it are `column NAME TYPE PATH` and the fields. A field is `NAME[!] TYPE [= DEFAULT]`: `!` is for required fields, and the fields of an
-//! object are indented, as are its rules, `rule MESSAGE: CEL`. `NAME[16]` is a list of at most 16 items, `NAME[16,key]` one that is merged by
-//! this key, `NAME[16,set]` a set, `NAME{16}` a map. `@NAME` stands for the fields below `group NAME`. The types are in [`scalar`].
+//! `resource KIND PLURAL SHORT,NAMES SCOPE VERSION...` starts a resource; `-` stands for no short name, and the stored version ends with
+//! `*`. Below it are `column NAME TYPE PATH` and the fields. A field is `NAME[!] TYPE [= DEFAULT]`: `!` is for required fields, and the
+//! fields of an object are indented, as are its rules, `rule MESSAGE: CEL`. `NAME[16]` is a list of at most 16 items, `NAME[16,key]` a list
+//! that is merged by this key, `NAME[16,set]` a set, `NAME{16}` a map. `@NAME` stands for the fields below `group NAME`. The types are in
+//! [`scalar`].
 
 use std::collections::BTreeMap;
 
@@ -162,7 +163,7 @@ fn add_fields(
         .filter(|(head, _)| !head.text.starts_with(RULE))
     {
         if let Some(group) = head.text.strip_prefix('@') {
-            // Groups refer only to those before them, so that this ends.
+            // A group can only refer to earlier groups, so the recursion terminates.
             let lines = groups.get(group);
             let lines = lines.unwrap_or_else(|| panic!("there is no group {group}"));
             add_fields(&sections(lines), groups, properties, required);
@@ -194,7 +195,7 @@ fn add_fields(
     }
 }
 
-/// The name of a field, and its schema if `value` is that of its items.
+/// Returns the name and the schema of a field. `value` is the schema of its items if it is a list or map.
 fn collection(name: &str, value: Value) -> (&str, Value) {
     let Some((name, limit)) = name.split_once(['[', '{']) else {
         return (name, value);

@@ -1,4 +1,4 @@
-//! [`ResourceClaim`]: requests for devices, and the devices that were allocated for them.
+//! [`ResourceClaim`]: a typed view of the requests for devices, and of the devices that were allocated for them.
 
 use std::collections::BTreeMap;
 
@@ -78,7 +78,7 @@ pub struct ResourceClaimSpec {
     pub devices: DeviceClaim,
 }
 
-/// The devices that a claim asks for.
+/// The devices that a claim requests.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 #[allow(missing_docs, reason = "the fields are the API's")]
@@ -103,7 +103,7 @@ pub struct DeviceRequest {
 }
 
 impl DeviceRequest {
-    /// What satisfies the request, in the order of preference. The name is the one in results: `request` or
+    /// The alternatives that satisfy the request, in the order of preference, each with its name in allocation results: `request` or
     /// `request/subrequest`.
     pub fn alternatives(&self) -> impl Iterator<Item = (String, &ExactDeviceRequest)> {
         let exactly = self.exactly.iter().map(|e| (self.name.clone(), e));
@@ -112,7 +112,7 @@ impl DeviceRequest {
     }
 }
 
-/// The member `exactly` of a request, or a subrequest, which has a name.
+/// The field `exactly` of a request, or a named subrequest.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[allow(missing_docs, reason = "the fields are the API's")]
@@ -293,7 +293,7 @@ pub struct AllocationConfiguration {
     pub opaque: Value,
 }
 
-/// What a driver reports about an allocated device.
+/// The status that a driver reports for an allocated device.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 #[allow(missing_docs, reason = "the fields are the API's")]

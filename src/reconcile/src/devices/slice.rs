@@ -1,4 +1,4 @@
-//! [`ResourceSlice`]: devices that a driver publishes.
+//! [`ResourceSlice`]: a typed view of the devices that a driver publishes.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ impl View for ResourceSlice {
 }
 
 impl ResourceSlice {
-    /// The nodes that have one of its devices.
+    /// The nodes that can access a device of this slice.
     pub fn nodes_of<'a>(&'a self, device: &'a Device) -> &'a NodeSelection {
         if self.spec.per_device_node_selection {
             &device.nodes
@@ -54,7 +54,7 @@ pub struct ResourceSliceSpec {
     pub shared_counters: Vec<CounterSet>,
 }
 
-/// The nodes that have a device. At most one field is set.
+/// The nodes that can access a device. At most one field is set.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[allow(missing_docs, reason = "the fields are the API's")]
@@ -66,7 +66,7 @@ pub struct NodeSelection {
 }
 
 impl NodeSelection {
-    /// Whether a node is one of them.
+    /// Whether a node is selected.
     pub fn matches(&self, node: &ObjectMeta) -> bool {
         self.all_nodes
             || self.node_name.as_ref() == Some(&node.name)
@@ -111,7 +111,7 @@ pub struct Device {
 }
 
 impl Device {
-    /// The attribute with a name of the form `domain/name`. Attributes without a domain are in that of the driver.
+    /// The attribute with a name of the form `domain/name`. Attributes without a domain are in the driver's domain.
     pub fn attribute(&self, driver: &str, name: &str) -> Option<&DeviceAttribute> {
         let short = || {
             self.attributes
@@ -136,7 +136,7 @@ pub struct DeviceAttribute {
     pub version: Option<String>,
 }
 
-/// How much of something a device has.
+/// A capacity of a device, such as its memory.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[allow(missing_docs, reason = "the fields are the API's")]
@@ -146,7 +146,7 @@ pub struct DeviceCapacity {
     pub request_policy: RequestPolicy,
 }
 
-/// The shares of a capacity that requests can have.
+/// The amounts of a capacity that a request may consume.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[allow(missing_docs, reason = "the fields are the API's")]
@@ -157,7 +157,7 @@ pub struct RequestPolicy {
     pub valid_range: Option<CapacityRange>,
 }
 
-/// A range of shares.
+/// A range of valid amounts.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 #[allow(missing_docs, reason = "the fields are the API's")]
@@ -177,7 +177,7 @@ pub struct CounterSet {
     pub counters: BTreeMap<String, Counter>,
 }
 
-/// What an allocated device uses of a [`CounterSet`].
+/// The counters of a [`CounterSet`] that an allocated device consumes.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[allow(missing_docs, reason = "the fields are the API's")]

@@ -1,4 +1,4 @@
-//! Changes of a single object: patches, subresources, preconditions, deletion.
+//! The fake API's operations on a single JSON object: patches, subresources, preconditions and deletion.
 
 use jiff::{SignedDuration, Timestamp};
 use kontiki_api::{ApiError, Reason, Resource, object as read};
@@ -70,7 +70,7 @@ pub(super) fn patch(kind: PatchKind, old: &Value, body: &[u8]) -> Result<Value, 
     Ok(new)
 }
 
-/// Takes over only the part of an update that belongs to its subresource (or to the object without subresources).
+/// Applies only the part of an update that its subresource (or the main resource) may change.
 pub(super) fn merge_part(subresource: &str, old: &Value, mut new: Value) -> Value {
     let mut out = old.clone();
     match subresource {
@@ -152,7 +152,7 @@ pub(super) fn bind(
     Ok(new)
 }
 
-/// Sets the deletion timestamp, with the finalizers and the grace period that kind and options ask for.
+/// Sets the deletion timestamp, with the finalizers and the grace period that the kind and the options require.
 pub(super) fn mark_deleted(r: &Resource, old: &Value, options: &Value, now: Timestamp) -> Value {
     let mut new = old.clone();
     let policy = read::text(options, &["propagationPolicy"]);

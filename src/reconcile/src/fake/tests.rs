@@ -1,3 +1,5 @@
+//! Unit tests of `FakeApi`: preconditions, watches, lists and finalizers.
+
 use futures::StreamExt;
 use kontiki_api::catalogue::known;
 use serde_json::json;

@@ -1,4 +1,4 @@
-//! [`Index`]: the keys of objects by an indexed value.
+//! [`Index`]: a secondary index of an informer's cache, which maps a value to the keys of the objects that have it.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
@@ -10,14 +10,14 @@ type Key = (String, String);
 #[derive(Default)]
 pub(super) struct Index(HashMap<String, Keys>);
 
-/// Most values have one object, for which a tree would take half a kilobyte.
+/// The keys for one value. Most values have a single key, for which a tree would waste half a kilobyte.
 enum Keys {
     One(Key),
     Many(BTreeSet<Key>),
 }
 
 impl Index {
-    /// Adds an object to a value.
+    /// Indexes an object under a value.
     pub(super) fn add(&mut self, value: String, key: &Key) {
         let mut keys = match self.0.entry(value) {
             Entry::Occupied(keys) => keys,
@@ -38,7 +38,7 @@ impl Index {
         }
     }
 
-    /// Removes an object from a value.
+    /// Removes an object from the entry of a value.
     pub(super) fn remove(&mut self, value: &str, key: &Key) {
         let is_last = match self.0.get_mut(value) {
             None => false,

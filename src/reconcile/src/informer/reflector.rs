@@ -83,7 +83,7 @@ impl<V: View> Informer<V> {
                     );
                     let delay = if selection.optional && e.is_not_found() {
                         self.0.synced.send_replace(true);
-                        // Without objects, every revision is reached.
+                        // A resource that is not served has no changes, so waits for any revision return at once.
                         self.0.delivered.send_replace(u64::MAX);
                         ABSENT_RETRY_INTERVAL
                     } else {
@@ -121,7 +121,7 @@ impl<V: View> Informer<V> {
                         existing.insert((m.namespace.clone(), m.name.clone()));
                         observed.push(v);
                     }
-                    // The last decodable state is kept if it is of the same object.
+                    // The last decodable state is kept if it belongs to the same object (by uid).
                     Err(i) => {
                         let held = self.get(&i.namespace, &i.name);
                         if held.is_some_and(|v| v.metadata().uid == i.uid) {

@@ -1,3 +1,5 @@
+//! Unit tests of `Informer`: handlers, indexes, read-your-writes, relisting and undecodable objects.
+
 use std::time::Duration;
 
 use kontiki_base::Metrics;

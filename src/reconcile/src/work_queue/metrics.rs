@@ -1,4 +1,4 @@
-//! The metrics of work queues, with the names of client-go.
+//! The Prometheus metrics of work queues, with the names of client-go.
 
 use std::sync::LazyLock;
 
@@ -10,7 +10,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
 type Labels = [(&'static str, &'static str); 1];
 
-/// Makes histograms with client-go's buckets, from 10 ns to 10 s.
+/// The constructor of histograms with client-go's buckets, from 10 ns to 10 s.
 #[derive(Clone)]
 struct Durations;
 
@@ -20,7 +20,7 @@ impl MetricConstructor<Histogram> for Durations {
     }
 }
 
-/// One set for the whole process, as queues belong to components that know of no registry.
+/// The metrics are global, because the components that own queues have no metrics registry.
 struct Families {
     depth: Family<Labels, Gauge>,
     adds: Family<Labels, Counter>,

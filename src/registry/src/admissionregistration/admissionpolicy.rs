@@ -1,4 +1,4 @@
-//! ValidatingAdmissionPolicies and MutatingAdmissionPolicies.
+//! The strategy of ValidatingAdmissionPolicies and MutatingAdmissionPolicies: defaults, validation and table columns.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
@@ -20,7 +20,7 @@ use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
 pub(crate) struct AdmissionPolicy {
-    /// Whether it is a MutatingAdmissionPolicy.
+    /// Whether the kind is MutatingAdmissionPolicy.
     pub(crate) mutating: bool,
 }
 
@@ -67,7 +67,7 @@ impl Strategy for AdmissionPolicy {
             has_generation: true,
             allow_unconditional_update: false,
             hashed_version: self.mutating.then_some("v1beta1"),
-            // Expressions are compiled.
+            // Validation compiles the CEL expressions.
             has_costly_validation: true,
             ..KindOptions::default()
         }

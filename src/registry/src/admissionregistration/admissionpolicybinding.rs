@@ -1,4 +1,5 @@
-//! ValidatingAdmissionPolicyBindings and MutatingAdmissionPolicyBindings: the parameters and the scope of a policy.
+//! The strategy of ValidatingAdmissionPolicyBindings and MutatingAdmissionPolicyBindings, which set the parameters and the scope of a
+//! policy: validation and table columns.
 
 use std::collections::HashSet;
 
@@ -19,7 +20,7 @@ use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, not_supported};
 
 pub(crate) struct AdmissionPolicyBinding {
-    /// Whether it binds MutatingAdmissionPolicies.
+    /// Whether the kind is MutatingAdmissionPolicyBinding.
     pub(crate) mutating: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Match criteria of webhook configurations and admission policies.
+//! Defaults and validation of the match criteria (rules, selectors and match conditions) of webhook configurations and admission policies.
 
 use std::collections::HashSet;
 
@@ -13,7 +13,7 @@ use crate::validation::{Errors, add_invalid, not_supported, validate_label_selec
 const SCOPES: [&str; 3] = ["*", "Cluster", "Namespaced"];
 const OPERATIONS: [&str; 5] = ["*", "CONNECT", "CREATE", "DELETE", "UPDATE"];
 pub(crate) const FAILURE_POLICIES: [&str; 2] = ["Fail", "Ignore"];
-/// The most match conditions of a webhook or policy.
+/// The maximum number of match conditions of a webhook or policy.
 const MATCH_CONDITIONS_MAX: usize = 64;
 const MATCH_POLICIES: [&str; 2] = ["Equivalent", "Exact"];
 
@@ -68,7 +68,7 @@ pub(crate) fn validate_rule(errors: &mut Errors, at: &Path, r: &Value) {
     validate_enum(errors, at, r, "scope", &SCOPES);
 }
 
-/// Validates a list that has to have items, and none beside `*`. Returns them.
+/// Validates that a list is not empty, and has no other items if it has `*`. Returns the items.
 fn validate_choices<'a>(
     errors: &mut Errors,
     at: &Path,
@@ -87,7 +87,7 @@ fn validate_choices<'a>(
     all
 }
 
-/// Validates resources with their subresources: `x`, `x/y`, `x/*`, `*/y`, `*` and `*/*`. None may be covered by an earlier one.
+/// Validates resources with their subresources: `x`, `x/y`, `x/*`, `*/y`, `*` and `*/*`. No entry may be covered by an earlier entry.
 fn validate_resources(errors: &mut Errors, at: &Path, all: &[Value]) {
     if all.is_empty() {
         errors.push(Error::required(at, ""));
@@ -101,7 +101,7 @@ fn validate_resources(errors: &mut Errors, at: &Path, all: &[Value]) {
             continue;
         }
         let Some((name, subresource)) = resource.split_once('/') else {
-            // Upstream keeps the last one only.
+            // As upstream, only the last entry without a subresource counts.
             last_is_plain = resource != "*";
             continue;
         };
@@ -132,7 +132,7 @@ fn validate_resources(errors: &mut Errors, at: &Path, all: &[Value]) {
     }
 }
 
-/// Validates the match conditions; `check` gives the error of the expression in a field, if it has one.
+/// Validates the match conditions. `check` returns the error of an expression, if it has one.
 pub(crate) fn validate_match_conditions(
     errors: &mut Errors,
     at: &Path,

@@ -1,4 +1,5 @@
-//! Match conditions: CEL expressions that decide whether a webhook is called for a request (upstream's `webhook/matchconditions`).
+//! Compiles and evaluates match conditions: CEL expressions that decide whether a webhook is called for a request (upstream's
+//! `webhook/matchconditions`).
 
 use std::sync::LazyLock;
 
@@ -53,7 +54,7 @@ struct Condition {
     program: Result<Program, String>,
 }
 
-/// What a request has for the variables of conditions.
+/// The values of the CEL variables for one request.
 #[derive(Clone)]
 pub struct ConditionVariables<'a> {
     /// The object after the write.
@@ -80,7 +81,7 @@ impl MatchConditions {
         MatchConditions(conditions.collect())
     }
 
-    /// Whether there are none, so that every request matches.
+    /// Whether there are no conditions, so that every request matches.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -88,7 +89,7 @@ impl MatchConditions {
     /// Whether all conditions hold.
     ///
     /// # Errors
-    /// A condition cannot be evaluated, and no other one is false. The failure policy decides then.
+    /// A condition cannot be evaluated, and no other condition is false. The failure policy decides then.
     pub fn matches(&self, variables: &ConditionVariables<'_>) -> Result<bool, String> {
         let (mut errors, mut remaining) = (Vec::new(), COST_MAX);
         let resolve = |name: &str| {
@@ -102,7 +103,7 @@ impl MatchConditions {
                     let resource = variables.resource.clone();
                     return Some(Ok(CelValue::resource_check(authorize, resource)));
                 }
-                // Upstream does not set it for webhooks.
+                // Upstream does not set the remaining variables for webhooks.
                 _ => None,
             };
             Some(value.map_or(Ok(CelValue::Null), CelValue::from_dynamic_json))

@@ -1,4 +1,5 @@
-//! The evaluation of admission policies for a request.
+//! Evaluates the compiled CEL expressions of an admission policy for a request, within cost limits. Returns refusals, audit annotations or
+//! patches.
 
 use std::collections::BTreeSet;
 
@@ -8,22 +9,22 @@ use serde_json::Value;
 use super::policyexpressions::{Evaluated, Expression, Mutation, PolicyExpressions, Validation};
 use super::policyvariables::PolicyVariables;
 
-/// What the match conditions of a policy may cost together (upstream's `RuntimeCELCostBudgetMatchConditions`).
+/// The cost limit of all match conditions of a policy together (upstream's `RuntimeCELCostBudgetMatchConditions`).
 const CONDITIONS_COST_MAX: u64 = 2_500_000;
-/// What the validations of a policy may cost together, or one mutation (upstream's `RuntimeCELCostBudget`).
+/// The cost limit of all validations of a policy together, or of one mutation (upstream's `RuntimeCELCostBudget`).
 const POLICY_COST_MAX: u64 = 10_000_000;
-/// What one evaluation may cost (upstream's `PerCallLimit`).
+/// The cost limit of one expression (upstream's `PerCallLimit`).
 const EVALUATION_COST_MAX: u64 = 1_000_000;
-/// The longest message that an expression gives.
+/// The longest result of a `messageExpression`.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 
 const OUT_OF_BUDGET: &str =
     "validation failed due to running out of cost budget, no further validation rules will be run";
 
-/// What a ValidatingAdmissionPolicy has found out about a request.
+/// The result of a ValidatingAdmissionPolicy for a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PolicyDecision {
-    /// Why it refuses the request; empty if it admits it, or does not apply to it.
+    /// The reasons for refusing the request; empty if the policy admits the request or does not apply to it.
     pub refusals: Vec<PolicyRefusal>,
     /// Keys and values for the audit log.
     pub annotations: Vec<(String, String)>,
@@ -36,13 +37,13 @@ pub struct PolicyRefusal {
     pub message: String,
     /// The reason of the response; empty if the policy states none.
     pub reason: String,
-    /// The place of the validation.
+    /// The index of the validation in the policy.
     pub index: usize,
-    /// Whether the request is refused whatever the actions of the binding are.
+    /// Whether the request is refused regardless of the binding's `validationActions`.
     pub is_enforced: bool,
 }
 
-/// What a mutation does to an object.
+/// The patch that a mutation produces.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PolicyPatch {
     /// A configuration to apply, without API version and kind.
@@ -60,7 +61,7 @@ impl PolicyExpressions {
     /// Whether all match conditions hold.
     ///
     /// # Errors
-    /// A condition cannot be evaluated, no other one is false, and the failure policy is `Fail`.
+    /// A condition cannot be evaluated, no other condition is false, and the failure policy is `Fail`.
     pub fn matches(&self, variables: &PolicyVariables<'_>) -> Result<bool, String> {
         if !self.has_conditions() {
             return Ok(true);
@@ -138,10 +139,10 @@ impl PolicyExpressions {
         self.mutations.len()
     }
 
-    /// Evaluates the mutation at this place.
+    /// Evaluates the mutation with this index.
     ///
     /// # Errors
-    /// It cannot be evaluated; the message is upstream's.
+    /// The mutation cannot be evaluated; the message is upstream's.
     ///
     /// # Panics
     /// There is no such mutation.
@@ -157,7 +158,7 @@ impl PolicyExpressions {
         if let Err(why) = &expression.program {
             return Err(why.clone());
         }
-        // Each mutation has the variables of the object that the one before has left.
+        // Each mutation evaluates the variables anew, on the result of the previous mutation.
         let mut evaluation = self.evaluation(variables, POLICY_COST_MAX);
         match evaluation.evaluate(expression) {
             Ok(value) if *is_json_patch => value.to_json_patch().map(PolicyPatch::Json),
@@ -179,7 +180,7 @@ impl PolicyExpressions {
 
 /// Why an expression has no value.
 enum Failure {
-    /// No further expression is evaluated.
+    /// The cost budget is exhausted; no further expression is evaluated.
     OutOfBudget,
     Failed(String),
 }
@@ -287,7 +288,7 @@ mod tests {
 
     use super::*;
 
-    /// What `evaluate` makes of a request and a policy with this spec.
+    /// Calls `evaluate` with a policy that has this spec and with a sample request, and returns its result.
     fn evaluated<T>(
         spec: &Value,
         evaluate: impl FnOnce(&PolicyExpressions, &PolicyVariables<'_>) -> T,

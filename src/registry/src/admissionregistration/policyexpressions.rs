@@ -1,4 +1,4 @@
-//! The expressions of admission policies: compiled when a policy is written and when it is put into force.
+//! Compiles the CEL expressions of admission policies: for validation when a policy is written, and for evaluation when it is loaded.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ pub(super) type Evaluated<'a> = Result<CelValue<'a>, EvaluationError>;
 pub struct PolicyExpressions {
     pub(super) ignores_failures: bool,
     pub(super) variables: Vec<Expression>,
-    /// The places of the variables, by `variables.name`.
+    /// The index of each variable, by its name `variables.<name>`.
     pub(super) names: BTreeMap<String, usize>,
     pub(super) conditions: Vec<Expression>,
     pub(super) validations: Vec<Validation>,
@@ -40,7 +40,7 @@ pub(super) struct Annotation {
 
 #[derive(Debug)]
 pub(super) struct Mutation {
-    /// Whether the expression gives a JSON patch, and not a configuration to apply.
+    /// Whether the expression returns a JSON patch rather than an apply configuration.
     pub(super) is_json_patch: bool,
     pub(super) expression: Expression,
 }
@@ -49,11 +49,11 @@ pub(super) struct Mutation {
 pub(super) struct Expression {
     pub(super) source: String,
     pub(super) program: Result<Program, String>,
-    /// The variables that it reads, by their places. They are all before it.
+    /// The indexes of the variables that the expression reads. They are all defined earlier.
     pub(super) needs: Vec<usize>,
 }
 
-/// What is wrong with the expressions of a policy, by their fields.
+/// The compilation errors of a policy's expressions, by field path.
 pub(super) struct ExpressionErrors(BTreeMap<String, Error>);
 
 impl ExpressionErrors {
@@ -70,7 +70,7 @@ struct Compiler {
 }
 
 impl Compiler {
-    /// Compiles the expression in this field. Its result has one of these types, or any if there are none.
+    /// Compiles the expression in this field. Its result must have one of these types; an empty list allows any type.
     fn compile(
         &mut self,
         environment: &Environment,
@@ -122,7 +122,7 @@ impl PolicyExpressions {
     /// Compiles the expressions of a policy, and reports their errors as upstream does.
     pub(super) fn check(policy: &Value) -> (PolicyExpressions, ExpressionErrors) {
         let spec = policy.get("spec").unwrap_or(&Value::Null);
-        // Upstream reports some expressions without the space around them.
+        // Upstream trims some expressions in its errors.
         let place = |item, key: &str, at: &Path| (text(item, &[key]), at.child(key));
         let trimmed = |item, key: &str, at: &Path| (text(item, &[key]).trim(), at.child(key));
         let items = |key: &'static str| {
@@ -134,7 +134,7 @@ impl PolicyExpressions {
             names: BTreeMap::new(),
             errors: BTreeMap::new(),
         };
-        // Messages cannot depend on authorization, and conditions not on variables.
+        // Messages cannot use `authorizer`, and match conditions cannot use `variables`.
         let for_messages = environment(ObjectTypes::dynamic(spec));
         let for_conditions = with_authorizer(for_messages.clone());
         let mut for_messages = with_variables(for_messages, spec);

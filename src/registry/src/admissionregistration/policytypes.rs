@@ -1,5 +1,5 @@
-//! Type checking of ValidatingAdmissionPolicies: what is wrong with their expressions for the kinds that their rules name (upstream's
-//! `validating/typechecking.go`). The results are warnings in the status; they change nothing of how a policy works.
+//! Type-checks the CEL expressions of ValidatingAdmissionPolicies against the kinds that their rules match (upstream's
+//! `validating/typechecking.go`). The results are warnings for the status; they do not affect evaluation.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 use super::policyexpressions::declare;
 use super::policyvariables::{ObjectTypes, environment, with_authorizer, with_variables};
 
-/// The most kinds that the expressions of a policy are checked with.
+/// The maximum number of kinds that a policy is checked against.
 const KINDS_MAX: usize = 10;
 
 /// An entry of `status.typeChecking.expressionWarnings`.
@@ -22,7 +22,7 @@ const KINDS_MAX: usize = 10;
 pub struct ExpressionWarning {
     /// The path of the expression, as in `spec.validations[0].expression`.
     pub field: String,
-    /// What is wrong with it, for each kind.
+    /// The type errors of the expression, for each kind.
     pub warning: String,
 }
 
@@ -96,7 +96,7 @@ fn environment_of(spec: &Value, types: ObjectTypes) -> Environment {
     environment
 }
 
-/// The kinds that the rules name, in their order. Rules with wildcards and those for subresources name none.
+/// The kinds that the rules match, sorted. Rules with wildcards and rules for subresources are skipped.
 fn kinds_of_rules(spec: &Value, definitions: &[Definition]) -> BTreeSet<KindName> {
     let mut kinds = BTreeSet::new();
     for rule in list(spec, &["matchConstraints", "resourceRules"]) {
@@ -149,7 +149,7 @@ fn declaration(
     Declaration::from_schema(&schema, true)
 }
 
-/// The structural schema of what expressions can know of a type. `outer` has the definitions that contain it.
+/// Converts a schema to the structural schema that CEL types derive from. `outer` has the names of the enclosing definitions.
 fn structural<'a>(schema: &'a Schema, outer: &mut Vec<&'a str>) -> Value {
     let is_definition = !schema.name.is_empty();
     if is_definition && outer.contains(&schema.name.as_ref()) {

@@ -1,4 +1,4 @@
-//! The validation of the parts of admission policies and of their bindings. Errors have upstream's order, in which clients see them.
+//! Validation of the fields of admission policies and of their bindings. Errors are reported in upstream's order.
 
 use std::collections::HashSet;
 
@@ -18,15 +18,15 @@ pub(super) const RULES: [&str; 2] = ["resourceRules", "excludeResourceRules"];
 const REASONS: [&str; 3] = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
 const NOT_FOUND_ACTIONS: [&str; 2] = ["Deny", "Allow"];
 const PATCH_TYPES: [&str; 2] = ["ApplyConfiguration", "JSONPatch"];
-/// The operations whose objects can be changed.
+/// The operations that a mutating policy may match.
 const MUTATING_OPERATIONS: [&str; 4] = ["*", "CONNECT", "CREATE", "UPDATE"];
 
-/// The most audit annotations of a policy.
+/// The maximum number of audit annotations of a policy.
 const ANNOTATIONS_MAX: usize = 20;
 /// The longest expression of an audit annotation.
 const ANNOTATION_EXPRESSION_BYTES_MAX: usize = 5 * 1024;
 
-/// Words that are no names in CEL.
+/// The reserved words of CEL, which cannot be variable names.
 const RESERVED: [&str; 21] = [
     "as",
     "break",
@@ -51,7 +51,7 @@ const RESERVED: [&str; 21] = [
     "while",
 ];
 
-/// Validates which requests a policy or a binding is for.
+/// Validates the criteria that select the requests of a policy or binding.
 pub(super) fn validate_match_resources(errors: &mut Errors, at: &Path, m: &Value) {
     validate_match_criteria(errors, at, m);
     for key in RULES {
@@ -71,7 +71,7 @@ pub(super) fn validate_match_resources(errors: &mut Errors, at: &Path, m: &Value
     }
 }
 
-/// Deletions have no object to change.
+/// Refuses the operation `DELETE`, which has no object to mutate.
 pub(super) fn validate_mutating_operations(errors: &mut Errors, at: &Path, m: &Value) {
     let at = at.child("resourceRules").child("operations");
     let rules = list(m, &["resourceRules"]).iter();
@@ -112,7 +112,7 @@ pub(super) fn validate_param_kind(errors: &mut Errors, at: &Path, kind: &Value) 
     }
 }
 
-/// Validates that an expression is there and valid.
+/// Validates that an expression is set and compiles.
 fn validate_expression(
     errors: &mut Errors,
     (at, item, key): (&Path, &Value, &str),

@@ -1,4 +1,4 @@
-//! The variables that the expressions of admission policies can read.
+//! Declares the CEL variables that the expressions of admission policies can read, and resolves their values for a request.
 
 use std::sync::LazyLock;
 
@@ -56,7 +56,7 @@ fn declare(schema: &Value) -> Declaration {
     Declaration::from_schema(schema, false).expect("an object is declared")
 }
 
-/// What a request has for the variables of a policy.
+/// The values of the CEL variables for one request.
 #[derive(Clone)]
 pub struct PolicyVariables<'a> {
     /// The object after the write.
@@ -105,14 +105,14 @@ pub(super) fn environment(types: ObjectTypes) -> Environment {
     environment
 }
 
-/// The same environment, with the variable `authorizer`.
+/// Adds the variable `authorizer` to an environment.
 pub(super) fn with_authorizer(environment: Environment) -> Environment {
     environment
         .with("authorizer", Declaration::authorizer())
         .with("authorizer.requestResource", Declaration::resource_check())
 }
 
-/// The same environment with the variable `variables`, if the policy can have variables. They are its fields.
+/// Adds the variable `variables`, whose fields are the policy's own variables, if the policy can have any.
 pub(super) fn with_variables(environment: Environment, spec: &Value) -> Environment {
     let is_empty = |key| list(spec, &[key]).is_empty();
     if is_empty("variables") && is_empty("mutations") {
@@ -122,7 +122,7 @@ pub(super) fn with_variables(environment: Environment, spec: &Value) -> Environm
 }
 
 impl<'a> PolicyVariables<'a> {
-    /// The value of a variable; `None` if it is one of the policy.
+    /// The value of a built-in variable; `None` for a variable that the policy defines.
     pub(super) fn resolve(&self, name: &str) -> Option<Evaluated<'a>> {
         let json = match name {
             "object" => self.object,

@@ -1,4 +1,5 @@
-//! MutatingWebhookConfigurations and ValidatingWebhookConfigurations.
+//! The API server's strategy for MutatingWebhookConfigurations and ValidatingWebhookConfigurations: defaults, validation and table columns.
+//! No I/O.
 
 use std::collections::HashSet;
 
@@ -141,7 +142,7 @@ fn validate_webhook(errors: &mut Errors, at: &Path, h: &Value) {
     );
 }
 
-/// Webhooks are reached by a URL or a Service.
+/// Validates the `clientConfig` of a webhook, which has either a URL or a Service.
 pub(crate) fn validate_client_config(errors: &mut Errors, at: &Path, c: &Value) {
     let (url, service) = (member(c, "url"), member(c, "service"));
     if url.is_some() == service.is_some() {

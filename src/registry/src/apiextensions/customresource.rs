@@ -1,4 +1,5 @@
-//! Custom resources: what a version of a definition adds to the generic engine (upstream's `customresource.Strategy`).
+//! The API server's strategy for one version of a custom resource: defaults, validation and table columns, as its CustomResourceDefinition
+//! specifies them (upstream's `customresource.Strategy`). No I/O.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -84,7 +85,7 @@ impl CustomResource {
         &self.definition.versions[self.version]
     }
 
-    /// Sets the defaults of the version that the object has. Returns the memory that they add to it, in bytes.
+    /// Applies the defaults of the object's own version. Returns the memory that they add to the object, in bytes.
     pub fn default_by_own_version(&self, object: &mut Value) -> usize {
         let (_, name) = text(object, &["apiVersion"])
             .split_once('/')
@@ -94,8 +95,8 @@ impl CustomResource {
         own.map_or(0, |version| version.schema.default(object))
     }
 
-    /// [`CustomResource::default_by_own_version`] for an object that is only pruned and encoded afterwards. Large defaults are returned as
-    /// JSON if nothing else depends on them.
+    /// Like [`CustomResource::default_by_own_version`], for an object that is only pruned and encoded afterwards. Large defaults are
+    /// returned as encoded JSON instead of being inserted, if nothing else depends on them.
     pub fn default_partly(&self, object: &mut Value) -> (usize, Vec<EncodedDefault<'_>>) {
         let definition = &self.definition;
         let own = format!("{}/{}", definition.group, self.version().name);
@@ -177,7 +178,7 @@ fn cell(kind: &str, value: Option<&Value>, now: Timestamp) -> Value {
     }
 }
 
-/// The warning for a finalizer that other controllers could use as well.
+/// The warnings for a finalizer name that is not qualified enough to be unique.
 fn finalizer_warnings(finalizer: &str) -> Vec<String> {
     let warn = |why: String| format!("metadata.finalizers: {finalizer:?}: {why}");
     let mut all: Vec<String> = names::qualified_name(finalizer)
@@ -196,7 +197,7 @@ impl Strategy for CustomResource {
     }
 
     fn metadata_changes_generation(&self, new: &Value, old: &Value) -> bool {
-        // Without the subresource, the status is a field like others.
+        // Without the subresource, the status is an ordinary field.
         !self.version().has_status && new.get("status") != old.get("status")
     }
 

@@ -1,4 +1,4 @@
-//! CustomResourceDefinitions.
+//! The API server's strategy for CustomResourceDefinitions: defaults, validation and warnings. No I/O.
 
 use kontiki_api::field::Error;
 use kontiki_apiextensions::{definition, names};
@@ -16,7 +16,7 @@ impl Strategy for CustomResourceDefinition {
             categories: &["api-extensions"],
             has_generation: true,
             allow_unconditional_update: false,
-            // As the one that a deletion adds.
+            // Deletion adds a finalizer that would otherwise be refused.
             allow_unqualified_finalizers: true,
             deletion_finalizer: Some(names::CLEANUP_FINALIZER),
             hashed_version: Some("v1beta1"),

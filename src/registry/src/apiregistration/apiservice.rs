@@ -1,4 +1,4 @@
-//! APIServices.
+//! The API server's strategy for APIServices: defaults, validation and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

@@ -1,4 +1,4 @@
-//! ControllerRevisions.
+//! The API server's strategy for ControllerRevisions: validation and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

@@ -1,4 +1,4 @@
-//! ReplicaSets.
+//! The API server's strategy for ReplicaSets: defaults, validation, warnings and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::Path;

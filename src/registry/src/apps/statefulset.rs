@@ -1,4 +1,4 @@
-//! StatefulSets.
+//! The API server's strategy for StatefulSets: defaults, validation, warnings and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

@@ -1,4 +1,5 @@
-//! HorizontalPodAutoscalers. They are stored as `autoscaling/v2`, and hooks get them in this form.
+//! The API server's strategy for HorizontalPodAutoscalers: defaults, validation and table columns. Objects are stored as `autoscaling/v2`,
+//! and the strategy's methods receive them in that version. No I/O.
 
 mod conversion;
 

@@ -1,4 +1,4 @@
-//! `Scale`, the subresource of workloads. It is not stored; only its table is here.
+//! The table columns of `Scale`, the subresource of workloads. `Scale` objects are not stored.
 
 use jiff::Timestamp;
 use kontiki_api::object::int;

@@ -1,4 +1,4 @@
-//! CronJobs.
+//! The API server's strategy for CronJobs: defaults, validation, warnings and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::cron::Schedule;

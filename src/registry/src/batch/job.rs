@@ -1,4 +1,4 @@
-//! Jobs.
+//! The API server's strategy for Jobs: defaults, validation, warnings, field selectors and table columns. No I/O.
 
 mod validation;
 
@@ -78,7 +78,7 @@ impl Strategy for Job {
         map_mut(object, &[]).insert("status".into(), json!({}));
         if !is_true(object, &["spec", "manualSelector"]) {
             generate_selector(object);
-            // Jobs without labels get those of their pod template.
+            // A Job without labels gets the labels of its pod template.
             self.default(object);
         }
     }

@@ -1,4 +1,5 @@
-//! CertificateSigningRequests. The server records the requesting user; each subresource changes only its own fields.
+//! The API server's strategy for CertificateSigningRequests: validation and table columns. It records the requesting user, and lets each
+//! subresource change only its own fields. No I/O.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -21,7 +22,7 @@ pub(crate) struct CertificateSigningRequest;
 
 const APPROVAL: &str = "approval";
 
-/// The description is that of `v1beta1`, which upstream still shows.
+/// The column description of `v1beta1`, which upstream still shows.
 const SIGNER_DESCRIPTION: &str = "Requested signer for the request. It is a qualified name in the form: `scope-hostname.io/name`. If empty, it will be defaulted:\n 1. If it's a kubelet client certificate, it is assigned\n    \"kubernetes.io/kube-apiserver-client-kubelet\".\n 2. If it's a kubelet serving certificate, it is assigned\n    \"kubernetes.io/kubelet-serving\".\n 3. Otherwise, it is assigned \"kubernetes.io/legacy-unknown\".\nDistribution of trust for signers happens out of band. You can select on this field using `spec.signerName`.";
 
 static COLUMNS: LazyLock<[Column; 6]> = LazyLock::new(|| {
@@ -210,7 +211,7 @@ mod tests {
     fn certificates_are_issued_once_through_the_status() {
         let old = with_conditions(&["Approved"]);
         let mut new = old.clone();
-        // `-----BEGIN`
+        // The value is `-----BEGIN` in base64.
         new["status"]["certificate"] = "LS0tLS1CRUdJTg==".into();
         assert_eq!(updated("status", &new, &old).1, ["status.certificate"]);
         let (reset, errors) = updated("status", &old, &new);

@@ -1,4 +1,4 @@
-//! Leases.
+//! The API server's strategy for Leases: validation and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

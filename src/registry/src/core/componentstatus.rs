@@ -1,4 +1,4 @@
-//! ComponentStatuses, which are deprecated and never stored.
+//! The API server's strategy for ComponentStatuses, which are deprecated and never stored.
 
 use crate::strategy::{KindOptions, Strategy};
 

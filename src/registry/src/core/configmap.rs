@@ -1,4 +1,4 @@
-//! ConfigMaps.
+//! The API server's strategy for ConfigMaps: validation and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

@@ -1,4 +1,4 @@
-//! Endpoints.
+//! The API server's strategy for Endpoints: defaults, validation and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

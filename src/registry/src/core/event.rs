@@ -1,7 +1,7 @@
-//! Events of `v1` and of `events.k8s.io/v1`, which name some fields differently.
+//! The API server's strategy for the Events of `v1` and of `events.k8s.io/v1`: validation, field selectors and table columns. No I/O.
 //!
-//! They are stored as `v1`, and hooks get them in this form. Writes through `events.k8s.io` have to meet its stricter
-//! rules.
+//! The two versions name some fields differently. Events are stored as `v1`, and the strategy's methods receive them in that version.
+//! Writes through `events.k8s.io` have to meet its stricter rules.
 
 mod conversion;
 
@@ -64,7 +64,7 @@ const WORD_BYTES_MAX: usize = 128;
 /// The limit for the note in `events.k8s.io`.
 const NOTE_BYTES_MAX: usize = 1024;
 
-/// The field with this name in `v1`, or with that name in `events.k8s.io/v1`.
+/// Reads a field that is named `old` in `v1` and `new` in `events.k8s.io/v1`.
 fn either<'a>(o: &'a Value, old: &str, new: &str) -> Option<&'a Value> {
     member(o, old).or_else(|| member(o, new))
 }
@@ -212,7 +212,7 @@ impl Strategy for Event {
     }
 
     fn selectable_fields(&self) -> &'static [&'static str] {
-        // The engine has translated the fields to the names of `v1`.
+        // The API server has already translated the field names to `v1`.
         if self.strict {
             return &[
                 "involvedObject.kind",

@@ -1,4 +1,4 @@
-//! LimitRanges.
+//! The API server's strategy for LimitRanges: defaults and validation. No I/O.
 
 use std::collections::HashSet;
 
@@ -151,7 +151,7 @@ fn validate_order(errors: &mut Errors, at: &Path, limit: &Value, resource: &str)
         "default" => "default value",
         _ => "default request value",
     };
-    // The field and the value of the error, and the pair that is compared.
+    // Each entry has the field and the value to report, and the pair that is compared.
     let pairs = [
         ("min", &min, "min", &min, "max", &max),
         (

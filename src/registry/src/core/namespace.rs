@@ -1,4 +1,4 @@
-//! Namespaces.
+//! The API server's strategy for Namespaces: defaults, validation, field selectors and table columns. No I/O.
 
 use std::borrow::Cow;
 
@@ -48,7 +48,7 @@ impl Strategy for Namespace {
     }
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
-        // Only now is a generated name known.
+        // The name label is set again, because a generated name is only known now.
         self.default(object);
         if !list(object, &["spec", "finalizers"])
             .iter()

@@ -1,4 +1,4 @@
-//! Nodes.
+//! The API server's strategy for Nodes: defaults, validation, warnings, field selectors and table columns. No I/O.
 
 use std::borrow::Cow;
 use std::collections::{BTreeSet, HashSet};
@@ -42,7 +42,7 @@ static COLUMNS: [Column; 10] = [
     ),
 ];
 
-/// The prefix of labels whose rest is the name of a role.
+/// The prefix of labels of the form `<prefix><role>`.
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 /// The label whose value is the name of a role.
 const ROLE_LABEL: &str = "kubernetes.io/role";
@@ -118,7 +118,7 @@ impl Strategy for Node {
             new.get("spec").unwrap_or(&Value::Null),
             old.get("spec").unwrap_or(&Value::Null),
         );
-        // Unlike upstream, a range can be appended, so that a cluster gets a second family without new Nodes.
+        // Unlike upstream, a range can be appended, so that a cluster can become dual-stack without recreating its Nodes.
         if !list(spec, &["podCIDRs"]).starts_with(list(was, &["podCIDRs"])) {
             let why = "node updates may not change podCIDR except from \"\" to valid";
             errors.push(Error::forbidden(&at.child("podCIDRs"), why));
@@ -218,7 +218,7 @@ fn sync_pod_cidrs(spec: &mut Value) {
 }
 
 fn validate_taints(errors: &mut Errors, all: &[Value]) {
-    // Upstream reports them under `metadata`.
+    // Upstream reports the errors of taints under `metadata`.
     let at = Path::new("metadata").child("taints");
     let mut seen = HashSet::new();
     for (i, t) in all.iter().enumerate() {

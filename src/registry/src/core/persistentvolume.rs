@@ -1,4 +1,4 @@
-//! PersistentVolumes.
+//! The API server's strategy for PersistentVolumes: defaults, validation, warnings and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
@@ -84,7 +84,7 @@ const SOURCES: [&str; 22] = [
     "csi",
 ];
 
-/// The sources that upstream warns of, as no kubelet mounts them any more.
+/// The volume sources that cause a warning, because kubelets no longer mount them.
 const REMOVED: [&str; 6] = [
     "cephfs",
     "photonPersistentDisk",

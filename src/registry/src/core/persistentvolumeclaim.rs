@@ -1,4 +1,4 @@
-//! PersistentVolumeClaims.
+//! The API server's strategy for PersistentVolumeClaims: defaults, validation, warnings and table columns. No I/O.
 
 mod data_source;
 
@@ -66,7 +66,7 @@ pub(crate) fn default_claim(claim: &mut Value) {
     }
 }
 
-/// The warning for claims and volumes whose storage class is in the annotation of older clients.
+/// The warning for claims and volumes that set their StorageClass by the deprecated annotation.
 pub(super) fn class_annotation_warning(object: &Value) -> Option<String> {
     const CLASS: &str = "volume.beta.kubernetes.io/storage-class";
     get(object, &["metadata", "annotations", CLASS])?;
@@ -159,7 +159,7 @@ impl Strategy for PersistentVolumeClaim {
         let size = |v: &Value, of: &[&str]| text(v, of).parse::<Quantity>().ok();
         let requested = ["spec", "resources", "requests", "storage"];
         let wanted = size(new, &requested);
-        // A claim whose expansion failed can request less again, but not less than it has.
+        // A claim whose expansion failed can lower its request again, but only to more than its current capacity.
         if wanted < size(old, &requested) && wanted <= size(old, &["status", "capacity", "storage"])
         {
             errors.push(Error::forbidden(

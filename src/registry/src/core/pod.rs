@@ -1,4 +1,4 @@
-//! Pods.
+//! The API server's strategy for Pods: defaults, validation, warnings, field selectors and table columns. No I/O.
 
 mod resize;
 mod table;
@@ -111,7 +111,7 @@ impl Strategy for Pod {
     }
 
     fn status_metadata(&self) -> &'static [&'static str] {
-        // Old kubelets corrupt owner references.
+        // Status updates cannot change owner references, because old kubelets corrupt them.
         &["labels", "annotations", "finalizers"]
     }
 
@@ -243,7 +243,7 @@ fn qos_class(pod: &Value) -> &'static str {
         }
     };
     if let Some(of_pod) = get(pod, &["spec", "resources"]) {
-        // Pod-level resources take precedence over those of containers.
+        // Pod-level resources take precedence over container resources.
         count(of_pod);
     } else {
         for key in &defaults::CONTAINER_LISTS[..2] {
@@ -259,7 +259,7 @@ fn qos_class(pod: &Value) -> &'static str {
     }
 }
 
-/// Removes fields that may change from a spec that is compared.
+/// Removes mutable fields from a spec before it is compared.
 fn remove_fields(spec: &mut Value, keys: &[&str]) {
     for key in keys {
         remove(spec, key);

@@ -1,4 +1,4 @@
-//! ReplicationControllers.
+//! The API server's strategy for ReplicationControllers: defaults, validation, warnings, field selectors and table columns. No I/O.
 
 use std::borrow::Cow;
 

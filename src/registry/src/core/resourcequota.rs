@@ -1,4 +1,4 @@
-//! ResourceQuotas.
+//! The API server's strategy for ResourceQuotas: validation and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

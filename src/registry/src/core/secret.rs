@@ -1,4 +1,4 @@
-//! Secrets.
+//! The API server's strategy for Secrets: defaults, validation, field selectors and table columns. No I/O.
 
 use std::borrow::Cow;
 

@@ -1,4 +1,5 @@
-//! Services.
+//! The API server's strategy for Services: defaults, validation, allocation of addresses and ports, warnings, field selectors and table
+//! columns. No I/O.
 
 mod allocation;
 mod ip_families;
@@ -154,7 +155,7 @@ impl Strategy for Service {
         allocation::restore_allocations(new, old);
         if validation::validate(new).is_empty() && validation::validate_update(new, old).is_empty()
         {
-            // `validate_update` reports what cannot be allocated, for the Service as it was requested.
+            // If allocation fails, the Service stays as requested, and `validate_update` reports the error.
             let mut allocated = new.clone();
             if allocation::allocate(cx, &mut allocated, Some(old)).is_empty() {
                 *new = allocated;

@@ -1,4 +1,4 @@
-//! ServiceAccounts.
+//! The API server's strategy for ServiceAccounts: table columns. No I/O.
 
 use jiff::Timestamp;
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! EndpointSlices.
+//! The API server's strategy for EndpointSlices: defaults, validation and table columns. No I/O.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -255,7 +255,7 @@ mod tests {
         let o = idempotent(
             &EndpointSlice,
             json!({"addressType": "IPv4", "ports": [
-                // Those of Services can be longer than those of containers.
+                // Port names of Services can be longer than port names of containers.
                 {"name": "service-port-sctp-80", "port": 80}, {"port": 80}, {"port": 0}]}),
         );
         assert_eq!(

@@ -1,4 +1,4 @@
-//! FlowSchemas.
+//! The API server's strategy for FlowSchemas: defaults, validation and table columns. No I/O.
 
 use std::sync::LazyLock;
 
@@ -102,7 +102,7 @@ impl Strategy for FlowSchema {
             let by = text(m, &["type"]);
             if !matches!(by, "ByNamespace" | "ByUser") {
                 let path = at.child("distinguisherMethod").child("type");
-                // Upstream shows its Go type.
+                // Upstream prints the value as its Go struct.
                 let shown = json!({"Type": by});
                 errors.push(not_supported(&path, shown, &["ByNamespace", "ByUser"]));
             }

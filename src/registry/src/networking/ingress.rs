@@ -1,4 +1,4 @@
-//! Ingresses.
+//! The API server's strategy for Ingresses: validation, warnings and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

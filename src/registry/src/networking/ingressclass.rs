@@ -1,4 +1,4 @@
-//! IngressClasses.
+//! The API server's strategy for IngressClasses: defaults, validation and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

@@ -1,4 +1,4 @@
-//! IPAddresses.
+//! The API server's strategy for IPAddresses: validation and table columns. No I/O.
 
 use std::net::IpAddr;
 
@@ -15,7 +15,7 @@ use crate::validation::{Errors, invalid_formatted};
 
 pub(crate) struct IpAddress;
 
-/// The cell of the age has no column, as in upstream.
+/// Rows also have a cell with the age, which has no column, as upstream.
 static COLUMNS: [Column; 2] = [
     NAME,
     string(

@@ -1,4 +1,4 @@
-//! NetworkPolicies.
+//! The API server's strategy for NetworkPolicies: defaults, validation and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

@@ -1,4 +1,4 @@
-//! ServiceCIDRs.
+//! The API server's strategy for ServiceCIDRs: validation and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

@@ -1,4 +1,4 @@
-//! RuntimeClasses.
+//! The API server's strategy for RuntimeClasses: validation and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

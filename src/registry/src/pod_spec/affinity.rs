@@ -41,7 +41,7 @@ pub(super) fn validate_affinity(errors: &mut Errors, at: &Path, a: &Value) {
     }
 }
 
-/// Node selectors of pods and of PersistentVolumes.
+/// Validates a node selector of a pod or of a PersistentVolume.
 pub(crate) fn validate_node_selector(errors: &mut Errors, at: &Path, selector: &Value) {
     let terms = list(selector, &["nodeSelectorTerms"]);
     if terms.is_empty() {

@@ -1,4 +1,4 @@
-//! Validation of the annotations of pods and pod templates that have a meaning.
+//! Validation of the well-known annotations of pods and pod templates: mirror pod, deletion cost, seccomp and AppArmor.
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, list, text};
@@ -44,7 +44,7 @@ pub(crate) fn validate_annotations(errors: &mut Errors, at: &Path, pod: &Value) 
     }
 }
 
-/// Whether this is a number as `strconv` writes it.
+/// Whether a deletion cost is an integer in the canonical form of Go's `strconv`.
 fn is_cost(value: &str) -> bool {
     value.parse::<i32>().is_ok_and(|n| n.to_string() == value)
 }

@@ -20,10 +20,10 @@ const PULL_POLICIES: [&str; 3] = ["Always", "IfNotPresent", "Never"];
 const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
 const PROPAGATIONS: [&str; 3] = ["Bidirectional", "HostToContainer", "None"];
 
-/// The pod of a container that is validated.
+/// The properties of the pod that the validation of a container needs.
 pub(super) struct PodContext<'a> {
     pub(super) spec: &'a Value,
-    /// The names of its valid volumes.
+    /// The names of the pod's valid volumes.
     pub(super) volumes: HashSet<&'a str>,
 }
 
@@ -139,7 +139,7 @@ pub(super) fn validate_container(errors: &mut Errors, at: &Path, c: &Value, pod:
     validate_env_from(errors, &at.child("envFrom"), list(c, &["envFrom"]));
     validate_file_volumes(errors, &at.child("env"), list(c, &["env"]), pod.spec);
     let host_users = get(pod.spec, &["hostUsers"]).and_then(Value::as_bool);
-    // Devices have no idmapped mounts.
+    // Block devices cannot be ID-mapped into a user namespace.
     if host_users == Some(false) && !list(c, &["volumeDevices"]).is_empty() {
         let why = "when `hostUsers` is false";
         errors.push(Error::forbidden(&at.child("volumeDevices"), why));

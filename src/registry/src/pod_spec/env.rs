@@ -1,4 +1,4 @@
-//! Validation of environment variables.
+//! Validation of the environment variables of containers (`env` and `envFrom`), and of their references to fields and resources.
 
 use kontiki_api::Quantity;
 use kontiki_api::field::{Error, Path};
@@ -153,7 +153,7 @@ fn validate_file_key_ref(errors: &mut Errors, at: &Path, v: &Value) {
     }
 }
 
-/// Files with variables are in `emptyDir` volumes of the pod.
+/// Validates that each `fileKeyRef` refers to an `emptyDir` volume of the pod.
 pub(super) fn validate_file_volumes(errors: &mut Errors, at: &Path, env: &[Value], spec: &Value) {
     for (i, e) in env.iter().enumerate() {
         let name = text(e, &["valueFrom", "fileKeyRef", "volumeName"]);
@@ -174,7 +174,7 @@ pub(super) fn validate_file_volumes(errors: &mut Errors, at: &Path, env: &[Value
     }
 }
 
-/// `allowed` are the field paths that can be used in this place.
+/// Validates a `fieldRef`. `allowed` are the field paths that can be used in this place.
 pub(super) fn validate_field_ref(errors: &mut Errors, at: &Path, v: &Value, allowed: &[&str]) {
     if text(v, &["apiVersion"]).is_empty() {
         return errors.push(Error::required(&at.child("apiVersion"), ""));
@@ -213,7 +213,7 @@ pub(super) fn validate_field_ref(errors: &mut Errors, at: &Path, v: &Value, allo
     }
 }
 
-/// `volume` is true for files, which have to name the container.
+/// Validates a `resourceFieldRef`. `volume` is true in a volume, where the reference has to name the container.
 pub(super) fn validate_resource_field_ref(errors: &mut Errors, at: &Path, v: &Value, volume: bool) {
     if volume && text(v, &["containerName"]).is_empty() {
         return errors.push(Error::required(&at.child("containerName"), ""));

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::containers::{PodContext, validate_container};
 use crate::validation::Errors;
 
-/// Fields of other containers, in the order of their errors.
+/// Container fields that ephemeral containers must not set, in the order of their errors.
 const FORBIDDEN: [&str; 8] = [
     "ports",
     "resources",
@@ -22,7 +22,7 @@ const FORBIDDEN: [&str; 8] = [
 ];
 const WHY: &str = "cannot be set for an Ephemeral Container";
 
-/// `others` are the names of the other containers.
+/// Validates the ephemeral containers of a pod. `others` are the names of its other containers.
 pub(super) fn validate(
     errors: &mut Errors,
     at: &Path,

@@ -13,7 +13,7 @@ use crate::validation::{
 /// The types of handlers.
 const HANDLERS: [&str; 4] = ["exec", "httpGet", "tcpSocket", "sleep"];
 
-/// `single` is true for probes whose `successThreshold` has to be 1.
+/// Validates a probe. `single` is true for probes whose `successThreshold` has to be 1.
 pub(super) fn validate_probe(
     errors: &mut Errors,
     at: &Path,
@@ -128,7 +128,7 @@ fn validate_http_get(errors: &mut Errors, at: &Path, h: &Value) {
     }
 }
 
-/// A port number or the name of a port.
+/// Validates a port number or the name of a port.
 fn validate_port(errors: &mut Errors, at: &Path, port: Option<&Value>) {
     match port {
         Some(Value::String(name)) => add_invalid(errors, at, name, port_name(name)),

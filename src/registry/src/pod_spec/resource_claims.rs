@@ -1,4 +1,4 @@
-//! The ResourceClaims of a pod: `spec.resourceClaims`, the references of containers to them, and their statuses.
+//! Validation of a pod's ResourceClaims: `spec.resourceClaims`, the references of containers to them, and their statuses.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -11,7 +11,7 @@ use crate::fields::member;
 use crate::validation::{Errors, add_invalid};
 
 const SOURCES: [&str; 2] = ["resourceClaimName", "resourceClaimTemplateName"];
-/// Further names are not listed in a message.
+/// The maximum number of names in an error message.
 const NAMES_SHOWN_MAX: usize = 32;
 
 fn validate_sources(errors: &mut Errors, at: &Path, entry: &Value) {
@@ -74,7 +74,7 @@ fn validate_references(errors: &mut Errors, at: &Path, claims: &[Value], known: 
                 names::dns1123_label(request),
             );
         }
-        // A reference without a request has all requests of its claim.
+        // A reference without a request covers all requests of its claim.
         let is_repeated =
             !seen_names.insert(name) && (request.is_empty() || seen.contains(&(name, "")));
         if !seen.insert((name, request)) || is_repeated {

@@ -60,7 +60,7 @@ pub(crate) fn validate_resource_name(errors: &mut Errors, at: &Path, name: &str)
     ok
 }
 
-/// Quantities may not be negative, and those of indivisible resources have to be integers.
+/// Validates that a quantity is not negative, and is an integer if the resource is indivisible.
 pub(crate) fn validate_quantity(
     errors: &mut Errors,
     at: &Path,
@@ -89,7 +89,7 @@ fn is_integer(name: &str) -> bool {
     is_extended(name) || name.starts_with(HUGE_PAGES)
 }
 
-/// Whether it is an extended resource, which has a domain other than `kubernetes.io`.
+/// Whether a name is an extended resource, which has a domain other than `kubernetes.io`.
 pub(crate) fn is_extended(name: &str) -> bool {
     name.split_once('/')
         .is_some_and(|(domain, _)| domain != "kubernetes.io" && !domain.ends_with(".kubernetes.io"))
@@ -110,7 +110,7 @@ pub(super) fn validate_resource_requirements(errors: &mut Errors, at: &Path, res
     }
 }
 
-/// Pod-level requests and limits.
+/// Validates pod-level requests and limits.
 pub(super) fn validate_pod_resources(
     errors: &mut Errors,
     at: &Path,

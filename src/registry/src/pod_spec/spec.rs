@@ -1,4 +1,4 @@
-//! Validation of the spec of pods.
+//! Validation of the spec of pods and pod templates: the entry points, and pod-level fields such as policies, names and DNS.
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::names;

@@ -1,4 +1,4 @@
-//! Validation of volumes.
+//! Validation of the volumes in a pod spec.
 
 use std::collections::HashSet;
 
@@ -160,7 +160,7 @@ fn validate_volume_source(errors: &mut Errors, at: &Path, key: &str, s: &Value) 
     }
 }
 
-/// Host paths of pods and of PersistentVolumes.
+/// Validates a `hostPath` of a pod or of a PersistentVolume.
 pub(crate) fn validate_host_path(errors: &mut Errors, at: &Path, s: &Value) {
     let path = text(s, &["path"]);
     if path.is_empty() {
@@ -205,7 +205,7 @@ fn validate_mode(errors: &mut Errors, at: &Path, s: &Value, key: &str) {
     }
 }
 
-/// The mapping of keys of a ConfigMap or Secret to files.
+/// Validates the mapping of keys of a ConfigMap or Secret to files.
 fn validate_key_to_path(errors: &mut Errors, at: &Path, s: &Value) {
     validate_mode(errors, at, s, "defaultMode");
     for (i, item) in list(s, &["items"]).iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Warnings for pods and pod templates that are valid and probably not what was intended.
+//! Warnings for pods and pod templates that are valid but probably contain a mistake.
 
 use std::collections::HashSet;
 
@@ -52,7 +52,7 @@ const VOLUMES: [(&str, &str); 9] = [
     ("rbd", "deprecated in v1.28, non-functional in v1.31+"),
 ];
 
-/// Why a type of volumes has no effect; empty if it has one.
+/// The reason why a volume type is no longer supported; empty if it is supported.
 pub(crate) fn removed_volume(kind: &str) -> &'static str {
     let found = VOLUMES.iter().find(|(removed, _)| *removed == kind);
     found.map_or("", |(_, why)| why)
@@ -65,7 +65,7 @@ pub(crate) fn pod_warnings(pod: &Value) -> Vec<String> {
     out
 }
 
-/// The warnings for a workload with a pod template at this path. An update that leaves the spec has none.
+/// The warnings for a workload with a pod template at this path. An update that does not change the spec has no warnings.
 pub(crate) fn template_warnings(at: &[&str], new: &Value, old: Option<&Value>) -> Vec<String> {
     let generation = |o: &Value| int(o, &["metadata", "generation"]);
     let is_unchanged = old.is_some_and(|old| generation(old) == generation(new));
@@ -76,7 +76,7 @@ pub(crate) fn template_warnings(at: &[&str], new: &Value, old: Option<&Value>) -
     warnings(&path, template)
 }
 
-/// The same for a workload whose name begins those of its pods.
+/// Like [`template_warnings`], and also warns about the workload's name, which is the prefix of its pods' names.
 pub(crate) fn workload_warnings(at: &[&str], new: &Value, old: Option<&Value>) -> Vec<String> {
     let mut out = match old {
         None => name_warnings(new, "Pod names and hostnames"),
@@ -234,7 +234,7 @@ fn annotations(out: &mut Vec<String>, at: &Path, pod: &Value) {
     }
 }
 
-/// Items of a list that have the same value as an earlier one.
+/// Adds a warning for each list item that has the same value for `key` as an earlier item.
 fn duplicates(out: &mut Vec<String>, at: &Path, spec: &Value, items: &str, key: &str) {
     let mut seen = HashSet::new();
     for (i, item) in list(spec, &[items]).iter().enumerate() {
@@ -248,7 +248,7 @@ fn duplicates(out: &mut Vec<String>, at: &Path, spec: &Value, items: &str, key: 
     }
 }
 
-/// Adds a warning for each of these amounts of bytes that is no whole number.
+/// Adds a warning for each of these byte quantities that is not a whole number.
 pub(crate) fn fractions(
     out: &mut Vec<String>,
     at: &Path,
@@ -267,7 +267,7 @@ pub(crate) fn fractions(
     }
 }
 
-/// Environment variables that replace an earlier one instead of extending it.
+/// Adds a warning for each environment variable that overrides an earlier definition without referring to it.
 fn variables(out: &mut Vec<String>, at: &Path, all: &[Value]) {
     let mut seen = HashSet::new();
     for (i, variable) in all.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! PodDisruptionBudgets.
+//! The API server's strategy for PodDisruptionBudgets: validation and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

@@ -1,4 +1,4 @@
-//! Roles and ClusterRoles.
+//! The API server's strategy for Roles and ClusterRoles: validation. No I/O.
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
@@ -10,7 +10,7 @@ use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_label_selector};
 
 pub(crate) struct Role {
-    /// Whether it is a Role, not a ClusterRole.
+    /// True for Roles, false for ClusterRoles.
     pub(crate) namespaced: bool,
 }
 

@@ -1,4 +1,4 @@
-//! RoleBindings and ClusterRoleBindings.
+//! The API server's strategy for RoleBindings and ClusterRoleBindings: defaults, validation and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
@@ -12,7 +12,7 @@ use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, invalid_formatted, not_supported};
 
 pub(crate) struct RoleBinding {
-    /// Whether it is a RoleBinding, not a ClusterRoleBinding.
+    /// True for RoleBindings, false for ClusterRoleBindings.
     pub(crate) namespaced: bool,
 }
 
@@ -177,7 +177,7 @@ fn validate_subject(errors: &mut Errors, at: &Path, s: &Value, namespaced: bool)
             if !group.is_empty() {
                 errors.push(not_supported(&at.child("apiGroup"), group, &[""]));
             }
-            // Service accounts without a namespace are those of the binding's namespace.
+            // A ServiceAccount without a namespace is in the namespace of the binding.
             if !namespaced && text(s, &["namespace"]).is_empty() {
                 errors.push(Error::required(&at.child("namespace"), ""));
             }

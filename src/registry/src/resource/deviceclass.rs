@@ -1,4 +1,4 @@
-//! DeviceClasses: selectors for devices.
+//! The API server's strategy for DeviceClasses (selectors for devices): validation and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

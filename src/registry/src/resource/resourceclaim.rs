@@ -1,4 +1,4 @@
-//! ResourceClaims: requests for devices.
+//! The API server's strategy for ResourceClaims (requests for devices): defaults, validation and table columns. No I/O.
 
 mod spec;
 mod status;

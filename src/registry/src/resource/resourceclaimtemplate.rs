@@ -1,4 +1,5 @@
-//! ResourceClaimTemplates: the ResourceClaims that are created for pods.
+//! The API server's strategy for ResourceClaimTemplates (the ResourceClaims that are created for pods): defaults, validation and table
+//! columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::Path;

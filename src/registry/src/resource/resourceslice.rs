@@ -1,4 +1,4 @@
-//! ResourceSlices: the devices of a driver.
+//! The API server's strategy for ResourceSlices (the devices of a driver): validation, field selectors and table columns. No I/O.
 
 mod spec;
 
@@ -28,7 +28,7 @@ static COLUMNS: LazyLock<[Column; 5]> = LazyLock::new(|| {
     ]
 });
 
-/// The members of attributes that need upstream's feature gate `DRAListTypeAttributes`, which is off.
+/// The attribute fields that need upstream's feature gate `DRAListTypeAttributes`, which is off.
 const LIST_VALUES: [&str; 4] = ["bools", "ints", "strings", "versions"];
 /// Immutable fields.
 const IMMUTABLE: [&[&str]; 3] = [&["driver"], &["pool", "name"], &["nodeName"]];
@@ -102,7 +102,7 @@ impl Strategy for ResourceSlice {
     }
 }
 
-/// Drops the fields of features that are off, and notes when taints were added.
+/// Drops the fields of disabled features, and sets `timeAdded` of new taints.
 fn prepare_device(device: &mut Value, old: &Value, now: &str) {
     for taint in items_mut(device, "taints") {
         let is_same = |t: &&Value| ["key", "value", "effect"].iter().all(|k| t[k] == taint[k]);

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::fields::member;
 use crate::validation::{Errors, add_invalid};
 
-/// The most requests, constraints, configurations, selectors and results.
+/// The maximum number of requests, constraints, configurations, selectors and results.
 pub(super) const ITEMS_MAX: usize = 32;
 pub(super) const TAINT_EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
 /// The longest expression, and the largest parameters or data of a driver.
@@ -20,7 +20,7 @@ const DRIVER_BYTES_MAX: usize = 63;
 const IDENTIFIER_BYTES_MAX: usize = 32;
 const BINDING_CONDITIONS_MAX: usize = 4;
 
-/// The items of a list with their paths. A list with more than `max` is an error, and has none.
+/// The items of a list with their paths. A list with more than `max` items is an error, and yields no items.
 pub(super) fn items<'a>(
     errors: &mut Errors,
     at: &Path,
@@ -38,7 +38,7 @@ pub(super) fn items<'a>(
         .collect()
 }
 
-/// The same for a list whose items differ in the text at the path `id`.
+/// Like [`items`], and also requires that the text at the path `id` is unique among the items.
 pub(super) fn unique_items<'a>(
     errors: &mut Errors,
     at: &Path,
@@ -56,7 +56,7 @@ pub(super) fn unique_items<'a>(
     all
 }
 
-/// A member that has to be a name of some form.
+/// Validates a field that has to be a name of a given format.
 pub(super) fn validate_name(
     errors: &mut Errors,
     at: &Path,
@@ -85,7 +85,7 @@ pub(super) fn pool_name(name: &str) -> Vec<String> {
     name.split('/').flat_map(names::dns1123_subdomain).collect()
 }
 
-/// The name of an attribute or a capacity: a C identifier, with or without a domain.
+/// The errors of an attribute or capacity name: it must be a C identifier, with or without a domain.
 pub(super) fn attribute_name(name: &str) -> Vec<String> {
     let (mut messages, id) = match name.split_once('/') {
         Some(("", id)) => (vec!["the domain must not be empty".to_owned()], id),
@@ -106,7 +106,7 @@ pub(super) fn attribute_name(name: &str) -> Vec<String> {
     messages
 }
 
-/// The member `selectors` of a class or a request.
+/// Validates the field `selectors` of a class or a request.
 pub(super) fn validate_selectors(errors: &mut Errors, at: &Path, parent: &Value) {
     for (at, selector) in items(errors, at, (parent, "selectors"), ITEMS_MAX) {
         let Some(cel) = member(selector, "cel") else {
@@ -133,7 +133,7 @@ pub(super) fn validate_selectors(errors: &mut Errors, at: &Path, parent: &Value)
     }
 }
 
-/// The member `opaque` of a configuration.
+/// Validates the field `opaque` of a configuration.
 pub(super) fn validate_opaque(errors: &mut Errors, at: &Path, configuration: &Value) {
     let at = at.child("opaque");
     let Some(opaque) = member(configuration, "opaque") else {
@@ -146,7 +146,7 @@ pub(super) fn validate_opaque(errors: &mut Errors, at: &Path, configuration: &Va
     }
 }
 
-/// JSON that only a driver reads.
+/// Validates JSON that only a driver reads.
 pub(super) fn validate_driver_data(errors: &mut Errors, at: &Path, data: &Value) {
     if data.to_string().len() > TEXT_BYTES_MAX {
         errors.push(Error::too_long(at, TEXT_BYTES_MAX));
@@ -159,7 +159,7 @@ pub(super) fn validate_driver_data(errors: &mut Errors, at: &Path, data: &Value)
     }
 }
 
-/// `bindingConditions` and `bindingFailureConditions` of a device or a result.
+/// Validates `bindingConditions` and `bindingFailureConditions` of a device or a result.
 pub(super) fn validate_binding_conditions(errors: &mut Errors, at: &Path, parent: &Value) {
     let keys = ["bindingConditions", "bindingFailureConditions"];
     for [key, other] in [keys, [keys[1], keys[0]]] {

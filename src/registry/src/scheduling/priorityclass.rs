@@ -1,4 +1,4 @@
-//! PriorityClasses.
+//! The API server's strategy for PriorityClasses: defaults, validation and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

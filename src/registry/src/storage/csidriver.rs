@@ -1,4 +1,4 @@
-//! CSIDrivers.
+//! The API server's strategy for CSIDrivers: defaults, validation, warnings and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

@@ -1,4 +1,4 @@
-//! CSINodes.
+//! The API server's strategy for CSINodes: validation and table columns. No I/O.
 
 use std::collections::HashSet;
 

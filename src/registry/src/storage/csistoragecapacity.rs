@@ -1,4 +1,4 @@
-//! CSIStorageCapacities.
+//! The API server's strategy for CSIStorageCapacities: validation. No I/O.
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::text;

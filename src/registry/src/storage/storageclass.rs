@@ -1,4 +1,4 @@
-//! StorageClasses.
+//! The API server's strategy for StorageClasses: defaults, validation and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

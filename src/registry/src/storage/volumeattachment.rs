@@ -1,4 +1,4 @@
-//! VolumeAttachments.
+//! The API server's strategy for VolumeAttachments: validation and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

@@ -1,4 +1,4 @@
-//! VolumeAttributesClasses.
+//! The API server's strategy for VolumeAttributesClasses: validation and table columns. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};

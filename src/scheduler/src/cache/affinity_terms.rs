@@ -1,6 +1,6 @@
-//! [`AffinityTerms`]: the pod affinity terms of the assigned pods, with the number of their owners on each node.
+//! [`AffinityTerms`]: the pod affinity terms of the assigned pods, each with the number of pods per node that have the term.
 //!
-//! Pods of one workload have the same terms. A pod is compared with each distinct term once, however many pods have it.
+//! Pods of one workload have the same terms. A new pod is compared with each distinct term once, however many pods have it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{Hash, Hasher};
@@ -13,12 +13,12 @@ use super::selectors::{SelectorIndex, hash_selector};
 use crate::constraints::PodAffinityTerm;
 use crate::pod::Pod;
 
-/// What a term of an assigned pod demands.
+/// The effect of an assigned pod's term on new pods.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TermKind {
-    /// Required anti-affinity: pods that match are kept away.
+    /// Required anti-affinity: matching pods are kept out of the topology domain.
     RequiredAntiAffinity,
-    /// Required affinity: pods that match are preferred beside the owner.
+    /// Required affinity: matching pods get a higher score in the topology domain.
     RequiredAffinity,
     /// Preferred affinity with its weight; negative for anti-affinity.
     Preferred(i64),
@@ -27,7 +27,7 @@ pub enum TermKind {
 /// A term of an assigned pod.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExistingTerm {
-    /// What it demands.
+    /// The effect of the term.
     pub kind: TermKind,
     /// The topology key.
     pub topology_key: String,
@@ -84,7 +84,7 @@ impl ExistingTerm {
             .collect()
     }
 
-    /// Whether it selects a pod in a namespace with these labels.
+    /// Whether the term selects a pod in a namespace with these labels.
     pub fn matches(&self, pod: &Pod, namespace_labels: Option<&BTreeMap<String, String>>) -> bool {
         let m = &pod.metadata;
         let none = BTreeMap::new();
@@ -138,7 +138,7 @@ impl AffinityTerms {
         id
     }
 
-    /// The terms that select a pod, with the numbers of their owners.
+    /// The terms that select a pod, each with the number of pods per node that have the term.
     pub(super) fn matching<'a>(
         &'a self,
         pod: &'a Pod,

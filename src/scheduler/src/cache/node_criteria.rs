@@ -1,4 +1,5 @@
-//! [`NodeCriteria`]: which nodes a pod can use, kept for other pods that demand the same.
+//! Caches which nodes fulfil the [`NodeCriteria`] of a pod (node selector, node affinity, tolerations), for reuse by pods with the same
+//! criteria.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,17 +9,17 @@ use kontiki_api::taints::Toleration;
 
 use crate::node::Node;
 
-/// Criteria whose nodes are kept. At the limit all are dropped.
+/// The maximum number of cached criteria. At the limit the cache is cleared.
 const CRITERIA_MAX: usize = 32;
 
-/// What a pod demands of labels and taints. Pods of one workload demand the same.
+/// A pod's requirements for the labels and taints of nodes. Pods of one workload have the same criteria.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NodeCriteria {
     /// The node selector.
     pub node_selector: BTreeMap<String, String>,
     /// The required node affinity.
     pub affinity: Option<NodeSelector>,
-    /// The tolerations, if taints count.
+    /// The tolerations; `None` if taints are ignored.
     pub tolerations: Option<Vec<Toleration>>,
 }
 
@@ -45,7 +46,7 @@ impl FulfillingNodes {
         found
     }
 
-    /// Drops all: labels or taints have changed.
+    /// Clears the cache after the labels or taints of a node have changed.
     pub(super) fn clear(&mut self) {
         self.0.clear();
     }

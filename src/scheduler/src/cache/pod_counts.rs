@@ -1,7 +1,7 @@
-//! [`PodCounts`]: how many pods of each node match a filter, kept up to date with every binding.
+//! [`PodCounts`]: the number of pods on each node that match a filter, updated with every binding.
 //!
-//! Pods with the same namespace, labels and controller form a group. A filter is compared with groups, never with all
-//! pods, and only once. After that a binding changes one number for each filter that counts the pod.
+//! Pods with the same namespace, labels and controller form a group. A filter is compared once with each group, never with all pods. After
+//! that a binding updates one counter for each filter that matches the pod.
 
 use std::collections::HashMap;
 use std::hash::{Hash, Hasher};
@@ -10,10 +10,10 @@ use std::sync::Arc;
 use super::selectors::{Namespaces, PodSelector, SelectorIndex};
 use crate::pod::Pod;
 
-/// Filters that are kept up to date. At the limit all are dropped, and counted anew when they are used.
+/// The maximum number of tracked filters. At the limit all are dropped, and recounted on demand.
 const FILTERS_MAX: usize = 4096;
 
-/// Which pods are counted. All conditions have to hold.
+/// Selects the pods to count. All conditions have to hold.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PodFilter {
     /// Selectors, at least one.
@@ -25,7 +25,7 @@ pub struct PodFilter {
 }
 
 impl PodFilter {
-    /// Whether it counts the pod.
+    /// Whether the filter matches the pod.
     pub fn matches(&self, pod: &Pod) -> bool {
         (self.includes_terminating || !pod.metadata.is_deleting())
             && self.selectors.iter().all(|s| s.matches(pod))
@@ -37,19 +37,19 @@ fn controller(pod: &Pod) -> Option<&str> {
     pod.metadata.controller().map(|o| o.uid.as_str())
 }
 
-/// Numbers of pods by the index of their node. Nodes without any are left out.
+/// Pod counts by node index. Nodes without matching pods are omitted.
 #[derive(Clone, Debug, Default)]
 pub struct NodeCounts(Vec<(u32, i32)>);
 
 impl NodeCounts {
-    /// The nodes and their numbers.
+    /// Iterates over node indexes and their counts.
     pub fn iter(&self) -> impl Iterator<Item = (usize, i64)> + '_ {
         self.0
             .iter()
             .map(|(node, n)| (*node as usize, i64::from(*n)))
     }
 
-    /// The numbers of all nodes up to the last one with pods, by index.
+    /// The counts as a dense vector by node index, up to the last node with pods.
     pub fn by_index(&self) -> Vec<i64> {
         let mut all = vec![0; self.0.last().map_or(0, |(last, _)| *last as usize + 1)];
         for (node, n) in self.iter() {
@@ -73,7 +73,7 @@ impl NodeCounts {
     }
 }
 
-/// A pod of a group, compared by what its group has in common. The namespace is the key of an outer map.
+/// A representative pod of a group, compared by the fields that define the group. The namespace is the key of an outer map.
 #[derive(Debug)]
 struct GroupKey(Arc<Pod>);
 
@@ -103,12 +103,12 @@ struct PodGroup {
     filters: Vec<usize>,
 }
 
-/// The numbers of pods by filter and node.
+/// The pod counts by filter and node.
 #[derive(Debug, Default)]
 pub(super) struct PodCounts {
     /// Groups by namespace.
     groups: HashMap<String, HashMap<GroupKey, PodGroup>>,
-    /// The number of each filter, which is its index in `counted`.
+    /// The index of each filter in `counted`.
     filters: HashMap<Arc<PodFilter>, usize>,
     counted: Vec<(Arc<PodFilter>, Arc<NodeCounts>)>,
     index: SelectorIndex,
@@ -148,7 +148,7 @@ impl PodCounts {
         }
     }
 
-    /// The pods that a filter counts.
+    /// The counts of the pods that match a filter.
     pub(super) fn get(&mut self, filter: &PodFilter) -> Arc<NodeCounts> {
         let id = match self.filters.get(filter) {
             Some(id) => *id,

@@ -1,4 +1,5 @@
-//! [`PodSelector`]: which pods a constraint counts. [`SelectorIndex`]: which of many selectors may match a pod.
+//! [`PodSelector`] selects the pods that a scheduling constraint counts. [`SelectorIndex`] finds the selectors that may match a pod's
+//! labels.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{Hash, Hasher};
@@ -19,14 +20,14 @@ pub enum Namespaces {
 /// Pods in some namespaces whose labels match a selector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PodSelector {
-    /// Their namespaces.
+    /// The namespaces of the selected pods.
     pub namespaces: Namespaces,
-    /// Their labels.
+    /// The label selector.
     pub labels: Selector,
 }
 
 impl PodSelector {
-    /// Whether it selects the pod.
+    /// Whether the pod is selected.
     pub fn matches(&self, pod: &Pod) -> bool {
         let m = &pod.metadata;
         let in_namespace = match &self.namespaces {
@@ -53,7 +54,7 @@ pub(super) fn hash_selector<H: Hasher>(selector: &Selector, state: &mut H) {
     }
 }
 
-/// Finds the selectors that may match some labels without comparing all of them. Selectors are known by a number.
+/// Finds the selectors that may match a set of labels without comparing all of them. Each selector is identified by a number.
 #[derive(Debug, Default)]
 pub(super) struct SelectorIndex {
     /// Selectors that require a label to have one value, by this label and value.

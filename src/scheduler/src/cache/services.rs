@@ -1,4 +1,4 @@
-//! [`Services`]: the selectors of Services, by which pods are spread without constraints of their own.
+//! [`Services`]: the selectors of all Services. The default topology spread constraints use them for pods without their own constraints.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -84,7 +84,7 @@ impl Services {
         }
     }
 
-    /// The labels that the Services of a pod select together; empty if it has none.
+    /// The union of the selectors of the Services that select a pod; empty if there is no such Service.
     pub fn labels_selected(&self, pod: &Pod) -> BTreeMap<String, String> {
         let labels = &pod.metadata.labels;
         let Some(services) = self.0.get(&pod.metadata.namespace) else {

@@ -1,4 +1,4 @@
-//! [`TopologyDomains`]: the domain of each node for one topology key, as small numbers.
+//! [`TopologyDomains`]: maps each node to its topology domain (such as a zone) for one topology key. Domains are numbered from 0.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub struct TopologyDomains {
 }
 
 impl TopologyDomains {
-    /// The domains of these nodes: each has an index and the value of its label.
+    /// Builds the domains from each node's index and label value.
     pub(super) fn new<'a>(
         key: &str,
         nodes: impl Iterator<Item = (usize, Option<&'a String>)>,
@@ -71,7 +71,7 @@ impl TopologyDomains {
     }
 }
 
-/// A number for each domain of a topology key.
+/// A counter for each domain of a topology key.
 #[derive(Clone, Debug)]
 pub struct DomainCounts {
     domains: Arc<TopologyDomains>,
@@ -80,7 +80,7 @@ pub struct DomainCounts {
 }
 
 impl DomainCounts {
-    /// All numbers are 0.
+    /// Creates counters that are all 0.
     pub fn new(domains: Arc<TopologyDomains>) -> DomainCounts {
         let counts = vec![0; domains.len()];
         DomainCounts {
@@ -95,7 +95,7 @@ impl DomainCounts {
         self.domains.key()
     }
 
-    /// Adds to the domain of a node, if it has one.
+    /// Adds `n` to the counter of the node's domain, if the node has a domain.
     pub fn add(&mut self, node: usize, n: i64) {
         if let Some(domain) = self.domains.of(node) {
             self.counts[domain] += n;
@@ -103,12 +103,12 @@ impl DomainCounts {
         }
     }
 
-    /// The sum of all numbers.
+    /// The sum of all counters.
     pub fn sum(&self) -> i64 {
         self.sum
     }
 
-    /// The number of the node's domain.
+    /// The counter of the node's domain.
     pub fn of_node(&self, node: usize) -> Option<i64> {
         self.domains.of(node).map(|d| self.counts[d])
     }

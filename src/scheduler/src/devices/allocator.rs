@@ -1,7 +1,7 @@
-//! Finds devices of one node for claims, without I/O (upstream's `structured.Allocator`).
+//! Selects devices of one node for ResourceClaims (upstream's `structured.Allocator`). No I/O.
 //!
-//! The search is depth-first: claims, requests and subrequests in their order, devices in that of their pools. Its only state is the
-//! list of picked devices, and its work is limited.
+//! The search is depth-first: claims, requests and subrequests in their order, devices in the order of their pools. Its only state is the
+//! list of picked devices, and it has a work budget.
 
 mod fit;
 mod result;
@@ -21,41 +21,41 @@ use super::DeviceObjects;
 use super::pool::{PoolContent, PoolDevice, PoolId, PoolState};
 use super::usage::DeviceUse;
 
-/// The most devices of a claim.
+/// The maximum number of devices of a claim.
 const CLAIM_DEVICES_MAX: usize = 32;
-/// The most devices that are allocated for a pod at once. It limits the depth of the search.
+/// The maximum number of devices that are allocated for a pod at once. It limits the depth of the search.
 const POD_DEVICES_MAX: usize = 256;
 
 /// Why claims cannot be allocated on a node.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AllocationError {
-    /// A claim has devices already that the node does not have.
+    /// A claim already has devices that the node cannot access.
     #[error("resourceclaim not available on the node")]
     NotAvailable,
     /// There are not enough free devices that fit.
     #[error("cannot allocate all claims")]
     NoDevices,
-    /// The same, while the devices of an invalid pool were left out.
+    /// There are not enough free devices, and the devices of an invalid pool were skipped.
     #[error("invalid resource pools were encountered")]
     InvalidPools,
-    /// The search was stopped at its limit.
+    /// The work budget of the search is exhausted.
     #[error("timed out trying to allocate devices")]
     TooMuchWork,
-    /// A request is for all devices, and those of a pool are not known.
+    /// A request is for all devices, and the devices of a pool are not known.
     #[error("{0}")]
     UnusablePool(String),
-    /// A claim or a class is wrong, whatever the node is.
+    /// A claim or a class is invalid, independently of the node.
     #[error("{0}")]
     Undecidable(String),
 }
 
 type Searched<T = bool> = Result<T, AllocationError>;
 
-/// A device that the node has.
+/// A device that the node can access.
 struct Candidate<'a> {
     pool: &'a PoolId,
     content: &'a PoolContent,
-    /// What other claims have of the pool's devices.
+    /// The usage of the pool's devices by other claims.
     pool_usage: Option<&'a HashMap<String, DeviceUse>>,
     used: Option<&'a DeviceUse>,
     device: &'a PoolDevice,
@@ -67,13 +67,13 @@ struct Alternative<'a> {
     claim: usize,
     /// The index of the request among those of all claims.
     request: usize,
-    /// As in results.
+    /// The name in allocation results: `request` or `request/subrequest`.
     name: String,
     spec: &'a ExactDeviceRequest,
     class: &'a DeviceClass,
-    /// Those of the class, then its own.
+    /// The selectors of the class, followed by the selectors of the request.
     selectors: Vec<Arc<DeviceSelector>>,
-    /// Whether the selectors are true, by candidate, as far as it is known.
+    /// The cached result of the selectors for each candidate.
     selected: Vec<Option<bool>>,
 }
 
@@ -88,21 +88,21 @@ struct Pick {
 struct Search<'a> {
     claims: &'a [&'a ResourceClaim],
     candidates: Vec<Candidate<'a>>,
-    /// The first pool whose devices are no candidates.
+    /// The first pool whose devices cannot be used.
     unusable_pool: Option<(&'a PoolId, PoolState)>,
     alternatives: Vec<Alternative<'a>>,
     picks: Vec<Pick>,
-    /// What other claims leave of a counter, by pool, set and name, as far as it is known.
+    /// The cached amount of each counter that other claims leave, by pool, counter set and name.
     counters_left: HashMap<(&'a PoolId, &'a str, &'a str), Quantity>,
     work_left: u64,
 }
 
-/// Allocates all of the claims on a node; the results are in their order. A share of a device has an empty `shareID`.
+/// Allocates all of the claims on a node; the results are in the order of the claims. A share of a device has an empty `shareID`.
 ///
 /// `work_left` is reduced by the work done: about one for each device that is tried, and the cost of selectors.
 ///
 /// # Errors
-/// Why not all claims can be allocated.
+/// Not all claims can be allocated.
 pub fn allocate(
     objects: &DeviceObjects,
     node: &ObjectMeta,
@@ -212,7 +212,7 @@ impl<'a> Search<'a> {
         left.map(drop).ok_or(AllocationError::TooMuchWork)
     }
 
-    /// Picks devices for a request and all later ones. The picks are unchanged if there are none.
+    /// Picks devices for a request and all later requests. The picks are unchanged if there is no solution.
     fn satisfy(&mut self, request: usize) -> Searched {
         let first = self.alternatives.partition_point(|a| a.request < request);
         let end = self.alternatives.partition_point(|a| a.request <= request);
@@ -230,7 +230,7 @@ impl<'a> Search<'a> {
         Ok(first == end)
     }
 
-    /// Whether the claim of an alternative can have so many more devices.
+    /// Whether the claim of an alternative can hold this many more devices.
     fn has_room(&self, alternative: usize, devices: usize) -> bool {
         let claim = self.alternatives[alternative].claim;
         let of_claim = |p: &&Pick| self.alternatives[p.alternative].claim == claim;
@@ -238,7 +238,7 @@ impl<'a> Search<'a> {
             && devices <= POD_DEVICES_MAX - self.picks.len()
     }
 
-    /// Picks `needed` more devices, from the candidate `from` on: another order of the same devices would be no other solution.
+    /// Picks `needed` more devices, starting at the candidate `from`, so that permutations of the same devices are not tried.
     fn pick(&mut self, alternative: usize, needed: usize, mut from: usize) -> Searched {
         if needed == 0 {
             return self.satisfy(self.alternatives[alternative].request + 1);
@@ -254,8 +254,8 @@ impl<'a> Search<'a> {
         Ok(false)
     }
 
-    /// The first candidate that fits, if `needed` of them do. Without this count, a request for one device too many would try all
-    /// subsets of the others.
+    /// The first candidate that fits, if at least `needed` candidates fit. Without this check, a request for one device too many would try
+    /// all subsets of the devices.
     fn first_of_enough(
         &mut self,
         alternative: usize,
@@ -275,7 +275,7 @@ impl<'a> Search<'a> {
         Ok(None)
     }
 
-    /// Picks all selected devices. There has to be one, and none may be in use.
+    /// Picks all selected devices. There has to be at least one, and none may be in use.
     fn pick_all(&mut self, alternative: usize) -> Searched {
         let a = &self.alternatives[alternative];
         let (spec, next) = (a.spec, a.request + 1);

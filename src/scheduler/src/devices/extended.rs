@@ -1,5 +1,5 @@
-//! Extended resources that a DeviceClass stands for. On a node without a device plugin for them, the scheduler creates a claim for
-//! the pod (upstream's `DRAExtendedResource`).
+//! Extended resources that are backed by a DeviceClass (upstream's `DRAExtendedResource`). Plans the ResourceClaim that the scheduler
+//! creates for a pod on a node without a device plugin for them. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -14,14 +14,14 @@ use crate::extended_request::ExtendedRequest;
 use crate::node::Node;
 use crate::pod::Pod;
 
-/// With the name of a class, the extended resource that each class has.
+/// The prefix of the implicit extended resource of each class. The name of the class follows it.
 const CLASS_PREFIX: &str = "deviceclass.resource.kubernetes.io/";
 const ANNOTATION: &str = "resource.kubernetes.io/extended-resource-claim";
-/// The parts of the name of a claim, which has at most 63 bytes.
+/// The limits for the parts of a claim's name, which has at most 63 bytes.
 const POD_NAME_BYTES_MAX: usize = 33;
 const UID_BYTES_MAX: usize = 10;
 
-/// The name of a pod's claim. It is the same at each attempt, so that a pod never has two.
+/// The name of a pod's claim. It is the same at each attempt, so that a pod never has two claims.
 pub fn claim_name(pod: &ObjectMeta) -> String {
     let name = &pod.name[..pod.name.floor_char_boundary(POD_NAME_BYTES_MAX)];
     let uid = pod.uid.chars().rev().filter(char::is_ascii_alphanumeric);
@@ -32,9 +32,9 @@ pub fn claim_name(pod: &ObjectMeta) -> String {
 /// A claim that is still to be created. Until then it has the uid of its pod.
 #[derive(Clone, Debug, Default)]
 pub struct ExtendedClaim {
-    /// Its requests.
+    /// The claim with its requests.
     pub claim: ResourceClaim,
-    /// Which containers get the devices of which requests.
+    /// Maps the containers to the requests whose devices they get.
     pub mappings: Vec<RequestMapping>,
 }
 
@@ -51,8 +51,8 @@ impl ExtendedClaim {
         });
     }
 
-    /// Adds the requests for one resource. An init container uses the devices of containers that start after it; what these lack is
-    /// in one request that all init containers share.
+    /// Adds the requests for one resource. An init container reuses the devices of containers that start after it. Any further devices come
+    /// from one request that all init containers share.
     fn add_resource(&mut self, all: &[&ExtendedRequest], class: &str) {
         let (short, long): (Vec<&ExtendedRequest>, Vec<_>) =
             all.iter().partition(|r| r.is_short_lived);
@@ -108,7 +108,7 @@ impl ExtendedClaim {
 }
 
 impl DeviceObjects {
-    /// The class that stands for an extended resource. Of several the newest counts, then the first by name.
+    /// The class that backs an extended resource. Among several classes the newest wins, then the first by name.
     fn class_for(&self, resource: &str) -> Option<&DeviceClass> {
         if let Some(name) = resource.strip_prefix(CLASS_PREFIX) {
             return self.class(name);
@@ -124,7 +124,7 @@ impl DeviceObjects {
         })
     }
 
-    /// The extended resources of a pod that classes stand for, each with the name of its class.
+    /// The extended resources of a pod that are backed by a class, each with the name of its class.
     pub fn extended_resources(&self, pod: &Pod) -> Vec<(String, String)> {
         let resources: BTreeSet<&String> =
             pod.extended_requests.iter().map(|r| &r.resource).collect();
@@ -151,7 +151,7 @@ pub fn has_plugin(node: &Node, resource: &str) -> bool {
         .is_some_and(|n| *n > 0)
 }
 
-/// The claim that a pod needs on a node, for those of [`DeviceObjects::extended_resources`] that no device plugin has.
+/// The claim that a pod needs on a node for the resources of [`DeviceObjects::extended_resources`] that no device plugin provides.
 pub fn claim_on(pod: &Pod, node: &Node, resources: &[(String, String)]) -> Option<ExtendedClaim> {
     let mut new = ExtendedClaim::default();
     for (resource, class) in resources.iter().filter(|(r, _)| !has_plugin(node, r)) {

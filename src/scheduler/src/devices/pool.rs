@@ -1,4 +1,4 @@
-//! [`Pool`]: the slices with the same driver and pool name. Only those of the newest generation count.
+//! [`Pool`]: the ResourceSlices with the same driver and pool name, and their devices. Only slices of the newest generation count.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, OnceLock};
@@ -28,7 +28,7 @@ impl PoolId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum PoolState {
     Complete,
-    /// It has another number of slices than they say.
+    /// The number of slices differs from their `resourceSliceCount`.
     Incomplete,
     /// Names occur twice, or devices use counters that the pool does not have.
     Invalid,
@@ -36,19 +36,19 @@ pub(super) enum PoolState {
 
 #[derive(Debug, Default)]
 pub(super) struct Pool {
-    /// By name.
+    /// The slices by name.
     slices: BTreeMap<String, Arc<ResourceSlice>>,
-    /// Made when it is used, and dropped when slices change.
+    /// Computed on demand, and dropped when slices change.
     content: OnceLock<PoolContent>,
 }
 
-/// What the slices of the newest generation have.
+/// The devices and counters in the slices of the newest generation.
 #[derive(Debug)]
 pub(super) struct PoolContent {
     pub(super) state: PoolState,
-    /// In the order of the slices' names.
+    /// The devices, in the order of the slices' names.
     pub(super) devices: Vec<PoolDevice>,
-    /// By the names of set and counter.
+    /// The counters by the names of counter set and counter.
     pub(super) counters: BTreeMap<String, BTreeMap<String, Quantity>>,
     pub(super) has_binding_conditions: bool,
     slices: Vec<Arc<ResourceSlice>>,
@@ -67,12 +67,12 @@ impl PoolDevice {
         &self.slice.spec.devices[self.index]
     }
 
-    /// The nodes that have it.
+    /// The nodes that can access the device.
     pub(super) fn nodes(&self) -> &NodeSelection {
         self.slice.nodes_of(self.spec())
     }
 
-    /// The device as selectors see it.
+    /// The device as the input of CEL selectors.
     pub(super) fn selectable(&self) -> &SelectableDevice {
         self.selectable.get_or_init(|| {
             let d = self.spec();
@@ -92,7 +92,7 @@ impl Pool {
             .insert(slice.metadata.name.clone(), slice.clone());
     }
 
-    /// Removes a slice. Returns the number of the others.
+    /// Removes a slice. Returns the number of remaining slices.
     pub(super) fn remove(&mut self, name: &str) -> usize {
         self.content.take();
         self.slices.remove(name);

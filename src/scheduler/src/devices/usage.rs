@@ -1,4 +1,4 @@
-//! [`DeviceUsage`]: what the allocations of all claims have of each device.
+//! [`DeviceUsage`]: tracks how much of each device the allocations of all ResourceClaims use.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -7,12 +7,12 @@ use kontiki_reconcile::devices::AllocatedDevice;
 
 use super::pool::PoolId;
 
-/// What allocations have of one device. Those with admin access do not count.
+/// The usage of one device. Allocations with admin access do not count.
 #[derive(Debug, Default)]
 pub(super) struct DeviceUse {
-    /// Allocations of the whole device. There are two while an assumed one and the written one overlap.
+    /// The number of allocations of the whole device. It is 2 while an assumed allocation and the written allocation overlap.
     pub(super) exclusive: usize,
-    /// Allocations of a share.
+    /// The number of allocations of a share.
     pub(super) shares: usize,
     /// The sum of the shares, by the name of the capacity.
     pub(super) consumed: BTreeMap<String, Quantity>,

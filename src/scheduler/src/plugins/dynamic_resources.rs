@@ -1,5 +1,5 @@
-//! `DynamicResources`: a pod fits on a node that has the devices of its allocated ResourceClaims, and devices for the other ones.
-//! Nodes are preferred that satisfy earlier subrequests.
+//! The plugin `DynamicResources`: a pod fits on a node that can access the devices of its allocated ResourceClaims, and has free devices
+//! for its other claims. Nodes that satisfy earlier subrequests score higher.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,12 +16,12 @@ use crate::devices::extended::{self, ExtendedClaim};
 use crate::node::Node;
 use crate::pod::Pod;
 
-/// The work of the allocator for one node. No other pod is scheduled meanwhile.
+/// The allocator's work budget for one node. No other pod is scheduled meanwhile.
 const NODE_WORK_MAX: u64 = 500_000;
-/// The work for all nodes, after which each further node has only [`NODE_WORK_MIN`].
+/// The work budget for all nodes. After it is used up, each further node gets only [`NODE_WORK_MIN`].
 const POD_WORK_MAX: u64 = 2_000_000;
 const NODE_WORK_MIN: u64 = 5_000;
-/// The most subrequests of a request. The first one has this score.
+/// The maximum number of subrequests of a request, and the score of the first subrequest.
 const SUBREQUESTS_MAX: i64 = 8;
 
 /// The claims of a pod, each once.
@@ -51,7 +51,7 @@ pub fn claims_of(pod: &Pod, objects: &DeviceObjects) -> Result<Vec<Arc<ResourceC
     Ok(claims)
 }
 
-/// The allocation that a claim has, or may have by now.
+/// The written or assumed allocation of a claim.
 fn allocation_of<'a>(
     claim: &'a ResourceClaim,
     objects: &'a DeviceObjects,
@@ -64,7 +64,7 @@ fn allocation_of<'a>(
 #[derive(Debug)]
 pub struct PreFilterState {
     claims: Vec<Arc<ResourceClaim>>,
-    /// The extended resources that classes stand for, with the names of these.
+    /// The extended resources that are backed by a DeviceClass, each with the name of its class.
     extended: Vec<(String, String)>,
     progress: Mutex<Progress>,
 }
@@ -171,7 +171,7 @@ impl PreFilterState {
         result.clone().map(drop)
     }
 
-    /// The rejection of the pod if a selector has failed on a node. Leaving such nodes out would hide the mistake.
+    /// The rejection of the pod if a selector has failed on a node. Skipping such nodes would hide the error.
     pub fn failure(&self) -> Option<Rejection> {
         let why = self.progress.lock().failure.clone()?;
         let reason = format!("running \"DynamicResources\" filter plugin: {why}");
@@ -200,7 +200,7 @@ fn score(claim: &ResourceClaim, allocation: &AllocationResult) -> i64 {
         .sum()
 }
 
-/// The allocations that claims have or get on a node, in their order.
+/// The existing or new allocations of the claims on a node, in the order of the claims.
 fn allocations(
     claims: &[Arc<ResourceClaim>],
     node: &Node,
@@ -227,12 +227,12 @@ fn allocations(
         .collect())
 }
 
-/// What is allocated for a pod on its node.
+/// The new device allocations for a pod on its node.
 #[derive(Debug)]
 pub struct NewAllocations {
     /// The claims that are not allocated, with their allocations.
     pub claims: Vec<(Arc<ResourceClaim>, AllocationResult)>,
-    /// The one of them that is still to be created.
+    /// The claim for extended resources, if it is still to be created.
     pub extended: Option<ExtendedClaim>,
 }
 
@@ -248,8 +248,8 @@ pub fn new_allocations(pod: &Pod, node: &Node, objects: &DeviceObjects) -> NewAl
     NewAllocations { claims, extended }
 }
 
-/// A claim whose allocation has kept a pod from a node, and that is reserved for no other pod or also for this one (upstream's
-/// `PostFilter`). Giving it up may make the pod fit.
+/// Finds a claim whose allocation has excluded a node for the pod, and that no other pod has reserved (upstream's `PostFilter`).
+/// Deallocating it may make the pod fit.
 pub fn claim_to_give_up(
     pod: &Pod,
     rejections: &[(usize, Rejection)],

@@ -1,13 +1,13 @@
-//! `ImageLocality`: prefers nodes that have the images of the pod, the more so if many nodes have them.
+//! The plugin `ImageLocality`: prefers nodes that already have the images of the pod. An image counts more if many nodes have it.
 
 use super::SCORE_MAX;
 use crate::cache::{NodeInfo, SchedulerCache};
 use crate::pod::Pod;
 
 const MEBIBYTE: i64 = 1024 * 1024;
-/// Images on a node score only above this sum.
+/// A node scores only if the total size of the pod's images on it exceeds this size.
 const BYTES_MIN: i64 = 23 * MEBIBYTE;
-/// The sum for the highest score, for each container.
+/// The total size per container that gives the highest score.
 const BYTES_MAX_PER_CONTAINER: i64 = 1000 * MEBIBYTE;
 
 /// The scores of the nodes.

@@ -1,4 +1,4 @@
-//! `InterPodAffinity`: affinity and anti-affinity between pods in the same topology domain.
+//! The plugin `InterPodAffinity`: filters and scores nodes by the affinity and anti-affinity between pods in the same topology domain.
 
 use kontiki_api::labels::Selector;
 
@@ -51,7 +51,7 @@ impl CountedTerms {
 /// The affinity of existing pods and of the pod itself, by topology domain.
 #[derive(Clone, Debug, Default)]
 pub struct PreFilterState {
-    /// Owners of anti-affinity terms that select the pod, by topology key.
+    /// The existing pods with an anti-affinity term that selects the pod, by topology key.
     existing_anti_affinity: Vec<DomainCounts>,
     /// Pods that match all required affinity terms of the pod.
     affinity: Option<CountedTerms>,
@@ -92,7 +92,7 @@ impl PreFilterState {
             && self.existing_anti_affinity.is_empty()
     }
 
-    /// Counts another pod on a node, or no longer: the number is 1 or -1.
+    /// Adds (1) or removes (-1) another pod on a node in this state.
     pub fn count_pod(
         &mut self,
         pod: &Pod,
@@ -148,7 +148,7 @@ impl PreFilterState {
     }
 }
 
-/// The numbers for a topology key, which are added if they are missing.
+/// Returns the counters for a topology key, and creates them if they are missing.
 fn domains_of<'a>(
     all: &'a mut Vec<DomainCounts>,
     key: &str,
@@ -283,7 +283,7 @@ pub fn is_helped(pod: &Pod, event: &ClusterEvent) -> bool {
             let their_terms = &other.spec.affinity.pod_anti_affinity.required;
             let mut ours = anti_terms.iter().map(std::slice::from_ref);
             let mut theirs = their_terms.iter().map(std::slice::from_ref);
-            // Without the last pod that it selects, the pod can be the first of its group.
+            // Once the last pod that its terms select is gone, the pod can be the first of its group.
             selects(terms, pod, other)
                 || ours.any(|t| selects(t, pod, other))
                 || theirs.any(|t| selects(t, other, pod))
@@ -385,7 +385,7 @@ mod tests {
             score(p, &nodes, c, &Profile::default())
         };
         assert_eq!(scores(&p, &c), [0, 100]);
-        // Terms of existing pods count as well: preferred ones, and required ones with the weight 1.
+        // Terms of existing pods count as well: preferred terms, and required terms with the weight 1.
         let web = pod("w", &json!({"app": "web"}), &json!({}));
         for (kind, want) in [("podAffinity", [0, 100]), ("podAntiAffinity", [0, 0])] {
             let existing = pod_with("db", "db", kind, &term("web"));

@@ -1,4 +1,4 @@
-//! `NodeAffinity`: node selectors and node affinity, with that of the profile.
+//! The plugin `NodeAffinity`: filters and scores nodes by the pod's node selector and node affinity, and by the profile's `addedAffinity`.
 
 use kontiki_api::node_selector::NodeSelectorTerm;
 
@@ -17,7 +17,7 @@ pub fn pre_filter(pod: &Pod) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// The nodes that the required affinity names, as that of DaemonSet pods does. `None` if another node may match as well.
+/// The nodes that the required affinity selects by name, as for DaemonSet pods. `None` if other nodes may match as well.
 pub fn node_names(pod: &Pod) -> Option<Vec<&str>> {
     let required = pod.spec.affinity.node_affinity.required.as_ref()?;
     if required.node_selector_terms.is_empty() {
@@ -83,7 +83,7 @@ pub fn score(pod: &Pod, node: &Node, profile: &Profile) -> i64 {
 
 /// Whether an event may make a pod schedulable that this plugin has rejected.
 pub fn is_helped(pod: &Pod, event: &ClusterEvent) -> bool {
-    // The affinity of the profile has rejected pods without their own.
+    // A pod without its own affinity was rejected by the profile's affinity.
     event.accepts_now(|n| matches(pod, n)) || (matches_all(pod) && event.changes_node_labels())
 }
 

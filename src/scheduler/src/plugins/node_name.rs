@@ -1,10 +1,10 @@
-//! `NodeName`: a pod with `spec.nodeName` fits on this node only.
+//! The plugin `NodeName`: a pod with `spec.nodeName` fits only on that node.
 
 use super::{Plugin, Rejection};
 use crate::node::Node;
 use crate::pod::Pod;
 
-/// Rejects nodes with another name than the pod's.
+/// Rejects nodes whose name differs from the pod's `spec.nodeName`.
 pub fn filter(pod: &Pod, node: &Node) -> Result<(), Rejection> {
     if pod.node_name.is_empty() || pod.node_name == node.metadata.name {
         return Ok(());

@@ -1,4 +1,4 @@
-//! `NodePorts`: two pods cannot use the same host port of a node.
+//! The plugin `NodePorts`: two pods cannot use the same host port of a node.
 
 use super::{Plugin, Rejection};
 use crate::cache::NodeInfo;

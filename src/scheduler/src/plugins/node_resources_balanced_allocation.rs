@@ -1,4 +1,5 @@
-//! `NodeResourcesBalancedAllocation`: prefers nodes whose shares of used CPU and memory become more similar.
+//! The plugin `NodeResourcesBalancedAllocation`: prefers nodes on which the pod brings the used fractions of CPU and memory closer
+//! together.
 
 use super::SCORE_MAX;
 use crate::cache::NodeInfo;
@@ -6,7 +7,7 @@ use crate::node::Node;
 use crate::pod::Pod;
 use crate::resources::Resources;
 
-/// From 50, if the pod makes the shares less similar, to 100; 0 for a pod without requests.
+/// Scores a node from 50, if the pod makes the fractions less balanced, to 100. A pod without requests scores 0.
 pub fn score(pod: &Pod, node: &Node, info: &NodeInfo) -> i64 {
     let (want, used) = (&pod.spec.request, &info.requested);
     if want.milli_cpu == 0 && want.memory_bytes == 0 {

@@ -1,4 +1,5 @@
-//! `NodeResourcesFit`: the requests of a pod must be free on its node. Scores are in [`super::ScoringStrategy`].
+//! The plugin `NodeResourcesFit`: a node must have enough free resources for the requests of a pod. Scoring is in
+//! [`super::ScoringStrategy`].
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -10,7 +11,7 @@ use crate::node::Node;
 use crate::pod::Pod;
 use crate::resources::Resources;
 
-/// Rejects nodes without enough free resources. The rejection names all that are insufficient.
+/// Rejects nodes without enough free resources. The rejection names all insufficient resources.
 #[inline]
 pub fn filter(pod: &Pod, node: &Node, info: &NodeInfo) -> Result<(), Rejection> {
     let (want, used, all) = (&pod.spec.request, &info.requested, &node.allocatable);
@@ -30,7 +31,7 @@ pub fn filter(pod: &Pod, node: &Node, info: &NodeInfo) -> Result<(), Rejection> 
     filter_with_reasons((want, used, all), has_room)
 }
 
-/// The same without the extended resources for which the pod gets a ResourceClaim on this node.
+/// Like [`filter`], but ignores the extended resources for which the pod gets a ResourceClaim on this node.
 pub fn filter_without<'a>(
     pod: &Pod,
     node: &Node,
@@ -49,7 +50,7 @@ fn fits(want: i64, used: i64, all: i64) -> bool {
     want <= 0 || want <= all - used
 }
 
-/// Compares all resources, with the extended ones.
+/// Compares all resources, including extended resources.
 fn filter_with_reasons(
     (want, used, all): (&Resources, &Resources, &Resources),
     has_room: bool,
@@ -106,7 +107,7 @@ pub fn is_helped(pod: &Pod, event: &ClusterEvent) -> bool {
     let want = &pod.spec.request;
     match event {
         ClusterEvent::PodRemoved(_) => true,
-        // A DeviceClass may stand for an extended resource now.
+        // A DeviceClass may back an extended resource now.
         ClusterEvent::DevicesChanged => !pod.extended_requests.is_empty(),
         ClusterEvent::PodUpdated { old, new } => {
             want.needs_any_of(&old.spec.request.excess(&new.spec.request))

@@ -1,4 +1,4 @@
-//! `NodeUnschedulable`: cordoned nodes only accept pods that tolerate it.
+//! The plugin `NodeUnschedulable`: cordoned nodes only accept pods that tolerate the taint `node.kubernetes.io/unschedulable`.
 
 use kontiki_api::taints::{NO_SCHEDULE, Taint, UNSCHEDULABLE, tolerated};
 

@@ -1,4 +1,4 @@
-//! `NodeVolumeLimits`: a CSI driver can attach a limited number of volumes to a node.
+//! The plugin `NodeVolumeLimits`: rejects nodes on which the pod would exceed a CSI driver's limit of attached volumes.
 
 use std::collections::{HashMap, HashSet};
 
@@ -16,7 +16,7 @@ type VolumeId = (String, String);
 pub struct PreFilterState(HashSet<VolumeId>);
 
 impl PreFilterState {
-    /// Looks the volumes of a pod up.
+    /// Looks up the CSI volumes of a pod.
     pub fn new(pod: &Pod, storage: &StorageObjects) -> PreFilterState {
         PreFilterState(volumes(pod, storage).collect())
     }

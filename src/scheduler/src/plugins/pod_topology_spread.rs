@@ -1,8 +1,8 @@
-//! `PodTopologySpread`: spreads pods over topology domains. `DoNotSchedule` constraints reject nodes, `ScheduleAnyway`
-//! ones score them.
+//! The plugin `PodTopologySpread`: spreads pods over topology domains. `DoNotSchedule` constraints reject nodes, `ScheduleAnyway`
+//! constraints score them.
 //!
-//! Pods without constraints have those of the profile. Upstream's spread the pods of the same Services and controller over
-//! hosts and zones.
+//! Pods without constraints get the default constraints of the profile. Upstream's defaults spread the pods of the same Services and
+//! controller over hosts and zones.
 
 use std::sync::Arc;
 
@@ -80,7 +80,7 @@ impl Constraint {
         })
     }
 
-    /// The numbers of pods by node. An empty selector counts none, as upstream has it.
+    /// The pod counts by node. An empty selector matches no pods, as upstream.
     fn count(&self, cache: &SchedulerCache) -> Arc<NodeCounts> {
         if self.counts_nothing() {
             return Arc::default();
@@ -172,7 +172,7 @@ fn constraints(
     }
 }
 
-/// Whether a node that has one of these topology keys has all of them. Then it does not have to be looked at.
+/// Whether every node that has one of these topology keys has all of them. Then nodes do not have to be checked one by one.
 fn are_on_same_nodes(keys: &[Arc<TopologyDomains>], nodes: usize) -> bool {
     keys.len() == 1 || keys.iter().all(|k| k.nodes() == nodes)
 }
@@ -183,16 +183,16 @@ struct CountedConstraint {
     constraint: Constraint,
     /// Whether the constraint counts the pod itself.
     counts_itself: bool,
-    /// The number of pods in each domain. `None` for a domain without a node that counts.
+    /// The number of pods in each domain. `None` for a domain without an eligible node.
     pods: Vec<Option<i64>>,
-    /// The lowest number, or 0 if there are fewer domains than `minDomains`.
+    /// The lowest pod count of a domain, or 0 if there are fewer domains than `minDomains`.
     lowest: i64,
-    /// Whether the pods of each node count. `None` if they do on every node with the topology key.
+    /// Whether each node is eligible. `None` if every node with the topology key is eligible.
     included: Option<Arc<[bool]>>,
 }
 
 impl CountedConstraint {
-    /// Adds to the number of the node's domain, if pods on the node count.
+    /// Adds `n` to the count of the node's domain, if the node is eligible.
     fn add(&mut self, node: usize, n: i64) {
         let mut included = self.included.iter();
         if included.all(|i| i.get(node) == Some(&true))
@@ -267,7 +267,7 @@ impl PreFilterState {
         self.0.is_empty()
     }
 
-    /// Counts another pod on a node (`n` is 1), or no longer (`n` is -1).
+    /// Adds (`n` is 1) or removes (`n` is -1) another pod on a node in this state.
     pub fn count_pod(&mut self, other: &Pod, node: usize, n: i64) {
         for c in &mut self.0 {
             if !c.constraint.counts_nothing() && c.constraint.filter.matches(other) {
@@ -296,10 +296,10 @@ impl PreFilterState {
     }
 }
 
-/// A `ScheduleAnyway` constraint with what it needs for scores.
+/// A `ScheduleAnyway` constraint with its pod counts and weight.
 struct ScoredConstraint {
     constraint: Constraint,
-    /// The pods of each domain or, if the topology key is that of hosts, of each node.
+    /// The pod count of each domain or, if the topology key is the hostname label, of each node.
     pods: Vec<i64>,
     is_by_node: bool,
     /// Makes constraints with few and with many domains comparable.

@@ -1,4 +1,4 @@
-//! [`Profile`]: which plugins run, with which weights and arguments (upstream's `KubeSchedulerProfile`).
+//! [`Profile`]: the enabled scheduling plugins with their weights and arguments (upstream's `KubeSchedulerProfile`).
 
 use super::{Plugin, ScoringStrategy};
 use crate::SCHEDULER_NAME_DEFAULT;
@@ -27,7 +27,7 @@ pub struct Profile {
     pub hard_pod_affinity_weight: i64,
     /// Whether preferred terms of existing pods only count for pods that have such terms too.
     pub ignores_preferred_terms_of_existing_pods: bool,
-    /// The constraints of pods without any. `None` for upstream's, which spread pods over hosts and zones.
+    /// The topology spread constraints for pods that have none. `None` selects upstream's defaults, which spread pods over hosts and zones.
     pub default_constraints: Option<Vec<TopologySpreadConstraint>>,
 }
 

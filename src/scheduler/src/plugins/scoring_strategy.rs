@@ -1,22 +1,22 @@
-//! [`ScoringStrategy`]: how the use of a node's resources becomes a score.
+//! [`ScoringStrategy`]: computes the `NodeResourcesFit` score of a node from the utilization of its resources.
 
 use super::SCORE_MAX;
 use crate::cache::NodeInfo;
 use crate::node::Node;
 use crate::pod::Pod;
 
-/// Upstream's scale of scores in a shape.
+/// The highest score of a shape point, as upstream.
 const SHAPE_SCORE_MAX: i64 = 10;
 
-/// How the share of a resource that is used becomes a score.
+/// The function from the utilization of a resource to its score.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum StrategyKind {
-    /// Free resources score, so that pods are spread.
+    /// Lower utilization scores higher, so that pods are spread.
     #[default]
     LeastAllocated,
-    /// Used resources score, so that few nodes are needed.
+    /// Higher utilization scores higher, so that pods are packed onto few nodes.
     MostAllocated,
-    /// The score for some percentages; between them it is interpolated.
+    /// The score is interpolated between these points.
     RequestedToCapacityRatio(Vec<ShapePoint>),
 }
 
@@ -32,7 +32,7 @@ pub struct ShapePoint {
 /// How `NodeResourcesFit` scores nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScoringStrategy {
-    /// The function.
+    /// The scoring function.
     pub kind: StrategyKind,
     /// The resources that score, with their weights.
     pub resources: Vec<(String, i64)>,

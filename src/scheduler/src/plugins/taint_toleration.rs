@@ -1,4 +1,4 @@
-//! `TaintToleration`: taints repel pods that do not tolerate them.
+//! The plugin `TaintToleration`: filters and scores nodes by the taints that the pod does not tolerate.
 
 use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, PREFER_NO_SCHEDULE, tolerated};
 

@@ -1,4 +1,4 @@
-//! `VolumeBinding`: pods run where their volumes are, or where these can be made.
+//! The plugin `VolumeBinding`: a pod fits on a node where its PersistentVolumes are accessible, or can be bound or provisioned.
 
 use std::sync::Arc;
 
@@ -30,13 +30,13 @@ struct DelayedClaim {
 }
 
 impl DelayedClaim {
-    /// Why no volume can be provisioned for a node, if that is so.
+    /// The reason why no volume can be provisioned for a node; `None` if provisioning is possible.
     fn provision_conflict(&self, node: &Node, storage: &StorageObjects) -> Option<&'static str> {
         let provisioner = self.class.provisioner.as_str();
         if matches!(provisioner, "" | NO_PROVISIONER) || !self.class.allows(&node.metadata) {
             return Some(BIND_CONFLICT);
         }
-        // A local volume is copied on the disk that has its source.
+        // A copy of a local volume can only be made on the node of its source.
         let is_copy =
             provisioner == local_volumes::PROVISIONER && self.claim.copied_source().is_some();
         if is_copy && self.claim.metadata.annotations.get(SOURCE_NODE) != Some(&node.metadata.name)
@@ -57,17 +57,17 @@ pub type VolumeForClaim = (Arc<PersistentVolume>, Arc<PersistentVolumeClaim>);
 /// The claims of a pod.
 #[derive(Debug, Default)]
 pub struct PreFilterState {
-    /// The volumes of bound claims; `None` for a missing one.
+    /// The volumes of bound claims; `None` for a missing volume.
     bound: Vec<Option<Arc<PersistentVolume>>>,
-    /// Those that request the least come first.
+    /// The claims that wait for a node, the smallest request first.
     delayed: Vec<DelayedClaim>,
 }
 
 impl PreFilterState {
-    /// Looks the claims of a pod up.
+    /// Looks up the claims of a pod.
     ///
     /// # Errors
-    /// A claim cannot be used now, whatever the node.
+    /// A claim cannot be used now on any node.
     pub fn new(pod: &Pod, storage: &StorageObjects) -> Result<PreFilterState, Rejection> {
         let reject = |text| Rejection::of_pod(Plugin::VolumeBinding, text);
         let find = |c| find_claim(pod, c, storage).map_err(reject);
@@ -116,7 +116,8 @@ impl PreFilterState {
         }
     }
 
-    /// Chooses existing volumes for delayed claims, each for one claim. An error says why the others cannot get one.
+    /// Chooses a distinct existing volume for each delayed claim where possible. Fails if a remaining claim cannot get a provisioned
+    /// volume.
     fn choose_volumes(
         &self,
         node: &Node,
@@ -229,7 +230,7 @@ mod tests {
         all
     }
 
-    /// The reasons of the nodes a and b for a pod with the claim d.
+    /// The rejection reasons of the nodes `a` and `b` for a pod with the claim `d`.
     fn reasons(storage: &StorageObjects) -> [String; 2] {
         reasons_for(&["d"], storage)
     }

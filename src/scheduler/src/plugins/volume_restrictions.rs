@@ -1,5 +1,4 @@
-//! `VolumeRestrictions`: claims that only one pod may use at a time, and network disks that cannot be used twice on a
-//! node.
+//! The plugin `VolumeRestrictions`: only one pod may use a `ReadWriteOncePod` claim, and some network disks cannot be used twice on a node.
 
 use kontiki_reconcile::View;
 
@@ -10,7 +9,7 @@ use crate::pod::Pod;
 
 const READ_WRITE_ONCE_POD: &str = "ReadWriteOncePod";
 
-/// How often the pod's claims with the access mode `ReadWriteOncePod` are in use by others.
+/// The number of uses of the pod's `ReadWriteOncePod` claims by other pods.
 #[derive(Clone, Debug, Default)]
 pub struct PreFilterState {
     exclusive_claims: Vec<String>,
@@ -18,7 +17,7 @@ pub struct PreFilterState {
 }
 
 impl PreFilterState {
-    /// Looks the claims of a pod up.
+    /// Looks up the claims of a pod.
     ///
     /// # Errors
     /// A claim does not exist.
@@ -44,7 +43,7 @@ impl PreFilterState {
         Ok(out)
     }
 
-    /// Counts another pod (`n` is 1), or no longer (`n` is -1).
+    /// Adds (`n` is 1) or removes (`n` is -1) another pod in this state.
     pub fn count_pod(&mut self, pod: &Pod, other: &Pod, n: i64) {
         if self.exclusive_claims.is_empty() || other.metadata.namespace != pod.metadata.namespace {
             return;
@@ -54,7 +53,7 @@ impl PreFilterState {
         self.uses += n * i64::try_from(shared.count()).unwrap_or(i64::MAX);
     }
 
-    /// Rejects all nodes while a claim is in use, and nodes on which a disk of the pod is.
+    /// Rejects all nodes while a claim is in use, and nodes on which a disk of the pod is in use.
     pub fn filter(&self, pod: &Pod, info: &NodeInfo) -> Result<(), Rejection> {
         let reject = |text| Err(Rejection::unschedulable(Plugin::VolumeRestrictions, text));
         let is_used = |d| {

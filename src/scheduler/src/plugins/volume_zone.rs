@@ -1,4 +1,4 @@
-//! `VolumeZone`: volumes with zone labels are used in these zones only.
+//! The plugin `VolumeZone`: a pod whose PersistentVolumes have zone or region labels fits only on nodes in these zones.
 
 use kontiki_reconcile::volumes::PersistentVolume;
 
@@ -10,7 +10,7 @@ use crate::storage::StorageObjects;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 const REGION: &str = "topology.kubernetes.io/region";
-/// Each label, with the one that has replaced it.
+/// Each topology label, paired with its current name.
 const LABELS: [(&str, &str); 4] = [
     ("failure-domain.beta.kubernetes.io/zone", ZONE),
     ("failure-domain.beta.kubernetes.io/region", REGION),
@@ -32,7 +32,7 @@ struct VolumeZones {
 }
 
 impl PreFilterState {
-    /// Looks the bound volumes of a pod up.
+    /// Looks up the bound volumes of a pod.
     ///
     /// # Errors
     /// The volume or the class of a claim does not exist.

@@ -1,5 +1,5 @@
-//! Allocates and reserves the ResourceClaims of a pod before it is bound (upstream's `Reserve`, `PreBind` and `PostFilter` of the
-//! plugin `DynamicResources`).
+//! Writes the allocations and reservations of a pod's ResourceClaims before the pod is bound (upstream's `Reserve`, `PreBind` and
+//! `PostFilter` of the plugin `DynamicResources`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::select_node::NO_RESOURCE_CLAIMS;
 
 /// How long after their allocation devices have to be ready (upstream's `bindingTimeout`).
 const BINDING_TIMEOUT_SECONDS: i64 = 600;
-/// Writes of a claim that are refused because it has changed. Then the pod is scheduled again.
+/// The maximum number of conflicts when a claim is written. After that the pod is scheduled again.
 const CONFLICTS_MAX: usize = 8;
 
 /// The claims of a pod cannot be used on the selected node.
@@ -44,7 +44,7 @@ pub(super) fn reserve_devices(pod: &Pod, node: &str, cache: &mut SchedulerCache)
     let planned = new.extended.map(|claim| (pod.metadata.uid.clone(), claim));
     cache.devices.planned.extend(planned);
     for (claim, mut result) in new.claims {
-        // An allocation whose write got no answer stays without a writer.
+        // An allocation whose write got no response is still assumed, without a writer.
         if cache.devices.assumed(&claim).is_some() {
             continue;
         }
@@ -154,7 +154,7 @@ impl SchedulingLoop {
     async fn bind_claim(&self, pod: &Pod, node: &str, name: &str) -> Result<(), BindDevicesError> {
         let mut conflicts = 0;
         loop {
-            // One write of a claim at a time: hundreds of pods can share it.
+            // Writes of one claim are serialized, because hundreds of pods can share it.
             let _turn = self.claim_turn(&pod.metadata.namespace, name).await;
             let (claim, allocation) = self.claim_to_bind(pod, node, name)?;
             let written = match allocation {
@@ -211,7 +211,7 @@ impl SchedulingLoop {
         written
     }
 
-    /// Keeps the devices of a write without an answer in use. It takes effect as the next change of the claim, or never.
+    /// Keeps the devices in use after a write got no response. That write takes effect as the next change of the claim, or never.
     fn keep_unanswered(&self, written: &ResourceClaim) {
         let m = &written.metadata;
         let devices = &mut self.state.lock().cache.devices;
@@ -231,7 +231,7 @@ impl SchedulingLoop {
         }
     }
 
-    /// Patches a claim as it was observed. The cache has the result when this returns.
+    /// Patches a claim if it has not changed since it was observed. The cache has the result when this returns.
     async fn patch_claim(
         &self,
         claim: &ResourceClaim,
@@ -250,7 +250,7 @@ impl SchedulingLoop {
         serde_json::from_value(written).map_err(|e| CallError::Malformed(e.to_string()))
     }
 
-    /// Waits for the binding conditions of a pod's devices. A claim whose devices fail or take too long is given up.
+    /// Waits for the binding conditions of a pod's devices. A claim whose devices fail or time out is released.
     async fn wait_for_devices(&self, pod: &Pod, node: &str) -> Result<(), BindDevicesError> {
         let mut changes = self.storage_changed.subscribe();
         let started = self.clock.now();
@@ -288,7 +288,7 @@ impl SchedulingLoop {
                 self.recorder
                     .action(about, true, "BindingConditionsPending", "Scheduling", text);
             }
-            // The next round sees whether the time is over.
+            // The next iteration checks the deadline.
             timeout(
                 Duration::from_secs(seconds.unsigned_abs()),
                 changes.changed(),
@@ -298,14 +298,14 @@ impl SchedulingLoop {
         }
     }
 
-    /// Removes a pod from the consumers of a claim, and deallocates the claim if it has no others. Returns whether it did that.
+    /// Removes a pod from the consumers of a claim, and deallocates the claim if no consumer remains. Returns whether it was deallocated.
     pub(super) async fn give_up_claim(
         &self,
         pod: &Pod,
         claim: &ResourceClaim,
     ) -> Result<bool, CallError> {
         let m = &pod.metadata;
-        // A binding without an answer may have taken effect.
+        // A binding without a response may have taken effect.
         let current: Pod = self
             .client
             .get(known::pods(), &m.namespace, &m.name)
@@ -325,7 +325,7 @@ impl SchedulingLoop {
         Ok(others.is_empty())
     }
 
-    /// Gives up a claim that keeps a pod from nodes. Returns the part of the message for the pod.
+    /// Releases a claim that excludes nodes for a pod. Returns the text for the pod's scheduling message.
     pub(super) async fn post_filter_devices(
         &self,
         pod: &Pod,

@@ -1,4 +1,5 @@
-//! Binds the claims of a pod before the pod itself (upstream's `PreBind` of the plugin `VolumeBinding`).
+//! Binds the PersistentVolumeClaims of a pod before the pod itself (upstream's `PreBind` of the plugin `VolumeBinding`). Writes `claimRef`
+//! of volumes and the selected-node annotation of claims.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -90,7 +91,7 @@ impl SchedulingLoop {
         }
     }
 
-    /// The volume that is reserved for a claim and, if the API does not know this yet, the volume as the API has it.
+    /// The volume that is reserved for a claim and, if the reservation is not written yet, the volume without it.
     fn reserved_volume(
         &self,
         claim: &PersistentVolumeClaim,
@@ -107,7 +108,7 @@ impl SchedulingLoop {
         volume.is_some_and(|v| v.is_reserved_for(claim))
     }
 
-    /// Writes which claim a volume is reserved for. The controller of volumes then binds them.
+    /// Writes the claim reference of a reserved volume. The PersistentVolume binder then completes the binding.
     async fn write_reservation(
         &self,
         volume: &PersistentVolume,
@@ -161,7 +162,7 @@ impl SchedulingLoop {
         Ok(())
     }
 
-    /// Claims without a volume, or whose status does not show yet that they are bound: the kubelet does not mount them before.
+    /// The claims that have no volume, or whose status is not `Bound` yet. The kubelet does not mount such claims.
     fn unbound_claims(
         &self,
         pod: &Pod,

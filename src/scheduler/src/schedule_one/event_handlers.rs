@@ -1,4 +1,4 @@
-//! Updates cache and queue from the informers (upstream's `eventhandlers.go`).
+//! Updates the scheduler's cache and queue from informer events (upstream's `eventhandlers.go`).
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::pod::Pod;
 use crate::{SchedulerInformers, StorageInformers};
 
 impl SchedulingLoop {
-    /// Follows the objects that decide where pods can run.
+    /// Registers handlers for the objects that determine where pods can run.
     pub(crate) fn add_event_handlers(self: &Arc<Self>, informers: &SchedulerInformers) {
         let me = self.clone();
         informers.pods.add_event_handler(move |e| me.pod_changed(e));
@@ -79,7 +79,7 @@ impl SchedulingLoop {
         });
         self.follow(&storage.attachments, |c, attachment, is_deleted| {
             c.storage.csi.set_attachment(attachment, is_deleted);
-            // Only the end of an attachment frees something.
+            // Only the deletion of an attachment can make a pod schedulable.
             is_deleted.then_some(ClusterEvent::CsiChanged)
         });
     }

@@ -1,6 +1,7 @@
-//! Creates the claim for the extended resources of a pod, and deletes that of an attempt that has failed.
+//! Creates the ResourceClaim for the extended resources of a pod, and deletes the claim of a failed attempt. Also writes the pod's
+//! `status.extendedResourceClaimStatus`.
 //!
-//! Invariant: the status of a pod names the claim only while it exists.
+//! Invariant: the status of a pod names the claim only while the claim exists.
 
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
@@ -13,7 +14,7 @@ use super::bind_devices::BindDevicesError;
 use crate::pod::Pod;
 
 impl SchedulingLoop {
-    /// Creates the claim that was planned for a pod, if there is one, and hands it the selected devices.
+    /// Creates the claim that was planned for a pod, if there is one, and transfers the selected devices to it.
     pub(super) async fn create_extended_claim(
         &self,
         pod: &Pod,
@@ -64,7 +65,7 @@ impl SchedulingLoop {
         patched.await.map(drop)
     }
 
-    /// Deletes the claim of an earlier attempt, which was for another node. The controller of claims removes its finalizer.
+    /// Deletes the claim of an earlier attempt, which was for another node. The ResourceClaim controller removes its finalizer.
     pub(super) async fn delete_extended_claim(
         &self,
         pod: &Pod,

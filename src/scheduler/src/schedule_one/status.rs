@@ -1,4 +1,4 @@
-//! The condition `PodScheduled` and the nominated node of pods without a node.
+//! Writes the condition `PodScheduled` and the nominated node into the status of unschedulable pods.
 
 use kontiki_api::catalogue::known;
 use kontiki_api::object;

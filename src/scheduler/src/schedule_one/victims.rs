@@ -1,4 +1,5 @@
-//! Deletes the victims of a preemption (upstream's `prepareCandidate`).
+//! Deletes the pods that preemption has selected as victims, after setting their condition `DisruptionTarget` (upstream's
+//! `prepareCandidate`).
 
 use std::sync::Arc;
 
@@ -15,11 +16,11 @@ use crate::preemption::Candidate;
 
 /// The condition of pods that are about to be disrupted.
 const CONDITION: &str = "DisruptionTarget";
-/// Attempts to write the condition if the pod changes in the meantime.
+/// The maximum number of attempts to write the condition if the pod changes in the meantime.
 const WRITE_TRIES_MAX: usize = 4;
 
 impl SchedulingLoop {
-    /// Removes the nominations of pods whose node another pod gets. They are retried at once.
+    /// Removes the nominations of pods whose nominated node was given to another pod. These pods are retried at once.
     pub(super) async fn clear_displaced(&self, pods: &[Arc<Pod>]) {
         for pod in pods {
             if let Err(e) = self.clear_nomination(pod).await {

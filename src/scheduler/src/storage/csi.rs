@@ -1,4 +1,4 @@
-//! [`CsiObjects`]: what CSI drivers report about nodes and their storage.
+//! [`CsiObjects`]: the scheduler's cache of CSINodes, CSIDrivers, CSIStorageCapacities and VolumeAttachments. No I/O.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -138,7 +138,7 @@ pub struct CsiObjects {
     nodes: HashMap<String, Arc<CsiNode>>,
     drivers: HashMap<String, Arc<CsiDriver>>,
     capacities: HashMap<(String, String), Arc<CsiStorageCapacity>>,
-    /// By the name of the node, then by their own.
+    /// The attachments by node name, then by their own name.
     attachments: HashMap<String, HashMap<String, Arc<VolumeAttachment>>>,
 }
 

@@ -1,4 +1,4 @@
-//! Pods with ResourceClaims.
+//! Tests of the scheduling of pods with ResourceClaims, against the in-memory `FakeApi`.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};

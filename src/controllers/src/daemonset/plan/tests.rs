@@ -1,4 +1,4 @@
-//! Plans for three nodes.
+//! Unit tests of the DaemonSet plan, on a cluster of three nodes.
 
 use kontiki_api::ObjectMeta;
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Simulated rollouts on a model of the ReplicaSets.
+//! Unit and property tests of the Deployment plan: rollouts run in rounds against an in-memory model of the ReplicaSets.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -113,7 +113,7 @@ impl World {
         }
     }
 
-    /// Lets the ReplicaSets create and delete pods. A pod is available after `slow` rounds; unavailable ones are
+    /// Simulates one round in which the ReplicaSets create and delete pods. A pod is available after `slow` rounds; unavailable pods are
     /// deleted first.
     fn live(&mut self, slow: u32) {
         self.second += 1;
@@ -350,7 +350,7 @@ proptest! {
         prop_assert_eq!(w.deployment().status.updated_replicas, replicas);
     }
 
-    /// Every size is reached, however it was changed before.
+    /// The Deployment reaches its final size after any sequence of scalings.
     #[test]
     fn every_size_is_reached(sizes in prop::collection::vec((0_i32..15, 0_u32..6), 1..5)) {
         let mut w = World::rolling(3, &json!("25%"), &json!("25%"));

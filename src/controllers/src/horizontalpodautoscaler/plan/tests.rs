@@ -1,3 +1,5 @@
+//! Unit tests of the HorizontalPodAutoscaler plan: replicas, conditions and events for given metrics.
+
 use jiff::SignedDuration;
 
 use super::super::pods::{PodMetric, PodMetrics};
@@ -26,7 +28,7 @@ fn by_utilization() -> HorizontalPodAutoscaler {
     )])
 }
 
-/// A ready pod that requests 100m.
+/// A ready pod that requests 100m CPU.
 fn pod(name: &str, phase: &str) -> MeasuredPod {
     let container = json!({"name": "c", "resources": {"requests": {"cpu": "100m"}}});
     let ready =

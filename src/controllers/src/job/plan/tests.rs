@@ -1,3 +1,5 @@
+//! Unit tests of the Job plan: its commands are applied to pods in memory.
+
 use std::collections::HashSet;
 
 use kontiki_api::OwnerReference;
@@ -21,7 +23,7 @@ fn job(spec: Value) -> Job {
     serde_json::from_value(job).expect("a Job")
 }
 
-/// A pod that finished a minute ago, if it has.
+/// A pod in this phase. A terminated pod finished a minute ago.
 fn pod(name: &str, phase: &str, index: Option<i32>) -> Pod {
     let mut pod = Pod {
         phase: phase.into(),
@@ -80,7 +82,7 @@ fn count(job: &mut Job, pods: &mut [Arc<Pod>]) {
         let tracking = track(&facts, outcome.as_ref(), now());
         let is_done = tracking.counted.is_empty();
         job.status = tracking.status;
-        // A controller that stops here leaves the finalizers. The next one goes on with the same state.
+        // A controller that stops here leaves the finalizers. After a restart it must compute the same state.
         let repeated = track(&JobPods::new(job, pods, &none), outcome.as_ref(), now());
         assert_eq!(repeated.status, job.status, "nothing is counted twice");
         for pod in pods.iter_mut() {

@@ -1,4 +1,4 @@
-//! Simulated StatefulSets: commands are executed on plain data until the plan is empty.
+//! Unit tests of the StatefulSet plan: its commands are applied to pods and claims in memory until the plan is empty.
 
 use proptest::prelude::*;
 use serde_json::json;
@@ -236,7 +236,7 @@ fn claims_outlive_their_pods_and_follow_the_retention_policy() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
 
-    /// From any pods, the set ends with the right ordinals at the right revision.
+    /// From any initial pods, the set converges to the right ordinals at the right revision.
     #[test]
     fn every_state_is_brought_to_the_spec(
         existing in prop::collection::btree_map(0_i32..8, prop::bool::ANY, 0..8),
@@ -272,7 +272,7 @@ fn the_cost_of_a_parallel_plan_does_not_grow_with_the_replicas() {
     assert_eq!(world.step(), BURST_REPLICAS);
     assert_eq!(world.pods.len(), 2 * BURST_REPLICAS);
 
-    // A pod behind the last one that is created still gets its command.
+    // An existing pod with a higher ordinal than the last created pod still gets its command.
     world.pods.retain(|name, _| name == "web-999");
     world.pods.get_mut("web-999").expect("it exists")["status"]["phase"] = "Failed".into();
     assert_eq!(world.step(), BURST_REPLICAS + 1);

@@ -1,4 +1,4 @@
-//! Validation of Jobs.
+//! Validation of new Jobs, Job templates and Job updates, with upstream's errors. No I/O.
 
 use std::collections::HashSet;
 
@@ -49,7 +49,7 @@ pub(super) fn validate(object: &Value) -> Errors {
     errors
 }
 
-/// The selector is generated, unless `manualSelector` is set.
+/// Validates the selector, which is generated unless `manualSelector` is set.
 fn validate_selector(errors: &mut Errors, at: &Path, object: &Value, spec: &Value) {
     let path = at.child("selector");
     let Some(s) = member(spec, "selector") else {
@@ -236,7 +236,7 @@ fn validate_exit_codes(errors: &mut Errors, at: &Path, codes: &Value) {
     }
 }
 
-/// Immutable fields.
+/// Validates that immutable fields are unchanged.
 pub(super) fn validate_update(new: &Value, old: &Value) -> Errors {
     let mut errors = validate(new);
     let at = Path::new("spec");

@@ -1,4 +1,4 @@
-//! The spec of certificate signing requests.
+//! Parses and validates the spec of CertificateSigningRequests: the PKCS #10 request, the signer name and the usages.
 
 use std::collections::HashSet;
 
@@ -47,7 +47,7 @@ const USAGES: [&str; 23] = [
 /// Parses `spec.request`.
 ///
 /// # Errors
-/// The reason, for the client.
+/// The request is invalid; the text is the message for the client.
 pub fn parse_request(object: &Value) -> Result<csr::Pkcs10Request, String> {
     let pem = STANDARD
         .decode(text(object, &["spec", "request"]))

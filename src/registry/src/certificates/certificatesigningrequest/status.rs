@@ -1,4 +1,4 @@
-//! The status of certificate signing requests: conditions and the certificate.
+//! Defaults and validation of the status of CertificateSigningRequests: the conditions and the issued certificate.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -21,7 +21,7 @@ fn conditions_of_type<'a>(conditions: &'a [Value], kind: &str) -> Vec<&'a Value>
         .collect()
 }
 
-/// Restores `Approved` and `Denied` conditions. Validation refuses added and removed ones.
+/// Restores the `Approved` and `Denied` conditions from the old object. Validation refuses adding or removing them.
 pub(super) fn restore_decisions(new: &mut Value, before: &Value) {
     let Some(status) = object_mut(new, "status") else {
         return;

@@ -25,7 +25,7 @@ pub(super) fn from_core(event: &mut Map<String, Value>) {
     }
 }
 
-/// The name in `v1` of a field that a selector names as in `events.k8s.io/v1`.
+/// Translates a field name in a selector from `events.k8s.io/v1` to `v1`.
 pub(super) fn core_field(newer: &str) -> String {
     match newer {
         "reportingController" => "source".into(),

@@ -1,4 +1,5 @@
-//! `spec.dataSource` and `spec.dataSourceRef` of a claim, which name the same object (upstream's `pkg/api/persistentvolumeclaim`).
+//! Normalizes and validates `spec.dataSource` and `spec.dataSourceRef` of a PersistentVolumeClaim, which must name the same object
+//! (upstream's `pkg/api/persistentvolumeclaim`).
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::local_volumes::SNAPSHOT_GROUP;
@@ -18,7 +19,7 @@ fn identity(source: &Value) -> [&str; 3] {
     ["apiGroup", "kind", "name"].map(|field| text(source, &[field]))
 }
 
-/// Drops the sources of a claim that have no effect, and gives both fields the one that is left.
+/// Drops data sources that have no effect, and sets both fields to the remaining source.
 pub(super) fn normalize(claim: &mut Value, old: Option<&Value>) {
     let had = |field: &str| old.is_some_and(|old| member(&old["spec"], field).is_some());
     let Some(spec) = object_mut(claim, "spec") else {
@@ -37,7 +38,7 @@ pub(super) fn normalize(claim: &mut Value, old: Option<&Value>) {
     complete(spec);
 }
 
-/// Sets the field that is missing from the other one.
+/// Copies `dataSource` to `dataSourceRef`, or the reverse, if one of them is missing.
 pub(super) fn complete(spec: &mut Value) {
     match (
         member(spec, SOURCE).cloned(),

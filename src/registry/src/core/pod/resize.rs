@@ -1,4 +1,4 @@
-//! Changes of the resources of a pod that exists (upstream's `ValidatePodResize`).
+//! Validates the in-place resize of a pod: changes of its CPU and memory (upstream's `ValidatePodResize`).
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, list, text};

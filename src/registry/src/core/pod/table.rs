@@ -1,4 +1,4 @@
-//! The table of `kubectl get pods`.
+//! Builds the table that `kubectl get pods` shows: its columns, and the row of a pod with readiness, status and restarts.
 
 use jiff::Timestamp;
 use kontiki_api::object::{get, int, list, name, text};

@@ -1,4 +1,4 @@
-//! Validation of pod updates (upstream's `ValidatePodUpdate` and its relatives).
+//! Validation of updates of a pod's spec, ephemeral containers and status (upstream's `ValidatePodUpdate` and related functions).
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -102,7 +102,7 @@ fn without_mutable_fields(spec: &Value, was: &Value) -> Value {
         remove_fields(&mut v, &["terminationGracePeriodSeconds"]);
     }
     if !list(was, &["schedulingGates"]).is_empty() {
-        // While scheduling gates hold a pod back, its node selector and affinity can be narrowed.
+        // While a pod has scheduling gates, its node selector and affinity can be narrowed.
         remove_fields(&mut v, &["nodeSelector", "affinity"]);
     }
     v

@@ -1,4 +1,4 @@
-//! The scopes of a quota: which exist, and which resources can be limited in them.
+//! Validation of the scopes of a ResourceQuota: the known scopes, and the resources that each of them can limit.
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, list, text};
@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::pod_spec::resources::is_standard_resource;
 use crate::validation::Errors;
 
-/// Scopes that objects have or not, without a value.
+/// Scopes that take no values: an object either matches them or not.
 const PLAIN: [&str; 5] = [
     "Terminating",
     "NotTerminating",

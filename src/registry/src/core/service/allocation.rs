@@ -1,7 +1,8 @@
-//! Allocation of cluster IPs and node ports.
+//! Allocation of the cluster IPs and node ports of Services.
 //!
-//! Allocations are free as far as this master's cache shows. The engine stores a Service together with its [`claims`], and
-//! the store accepts each claim once: if two masters allocate the same, one of them is refused and allocates again.
+//! An address or port counts as free if no Service in this master's cache has it. The API server stores a Service together with its
+//! [`claims`] (one unique key per address and port), and the store accepts each claim once. If two masters allocate the same value, one of
+//! them is refused and allocates again.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -19,7 +20,7 @@ use crate::fields::{items_mut, object_mut, remove, restore, semantically_equal};
 use crate::strategy::Context;
 use crate::validation::Errors;
 
-/// Dry runs number their ports from here, so that they cannot be mistaken for allocated ones.
+/// The first node port of dry runs. It is outside the range, so that it cannot be mistaken for an allocated port.
 const DRY_RUN_PORT: i64 = 32768;
 
 /// The addresses and ports of other Services.
@@ -28,7 +29,7 @@ struct Allocated {
     ports: HashSet<(i64, String)>,
 }
 
-/// Allocates missing addresses and ports. Returns errors for those that are requested and not available.
+/// Allocates missing addresses and ports. Returns errors for requested values that are not available.
 pub(super) fn allocate(cx: &Context<'_>, object: &mut Value, old: Option<&Value>) -> Errors {
     let mut errors = Errors::new();
     let own = (name(object).to_owned(), namespace_of(cx, object).to_owned());
@@ -105,7 +106,7 @@ pub(super) fn claims(service: &Value) -> Vec<String> {
     ips.chain(ports).collect()
 }
 
-/// Whether the new Service needs no allocation that the old one does not have.
+/// Whether the old Service already has all addresses and ports that the new spec needs.
 fn needs_no_allocation(spec: &Value, old: &Value) -> bool {
     let ports = |v: &Value| -> Vec<i64> {
         let mut all: Vec<i64> = list(v, &["ports"])
@@ -148,7 +149,7 @@ fn needs_health_check_port(spec: &Value) -> bool {
     is_load_balancer(spec) && text(spec, &["externalTrafficPolicy"]) == "Local"
 }
 
-/// Whether an IPAddress reserves its address. Those of cluster IPs only show which Service has it.
+/// Whether an IPAddress object reserves its address. The objects for cluster IPs do not: they only show which Service has the address.
 pub(crate) fn is_reservation(object: &Value) -> bool {
     let managed_by = text(
         object,
@@ -157,7 +158,7 @@ pub(crate) fn is_reservation(object: &Value) -> bool {
     managed_by != "ipallocator.k8s.io"
 }
 
-/// Gives the Service an address in each of its families. It keeps those that it `had`, even if their range is gone.
+/// Allocates an address in each of the Service's families. Addresses in `had` are kept, even if their range was deleted.
 fn allocate_cluster_ips(
     cx: &Context<'_>,
     errors: &mut Errors,
@@ -214,7 +215,8 @@ fn allocate_cluster_ips(
     }
 }
 
-/// A free address, searched upwards from a random one. The first addresses of the range are left for clients that choose one.
+/// Finds a free address, searching upwards from a random start. The first addresses of the range are left for clients that request a
+/// specific address.
 fn find_free_ip(range: &IpNet, is_free: &dyn Fn(IpAddr) -> bool) -> Option<IpAddr> {
     let (first, last) = (ip::number(range.network()), ip::number(range.broadcast()));
     let (low, high) = (first.checked_add(1)?, last.checked_sub(1)?);
@@ -335,7 +337,7 @@ const OF_SOME_TYPES: [(&str, HasField); 8] = [
     ("loadBalancerClass", is_load_balancer),
 ];
 
-/// Restores allocations that the update leaves out, and releases those that the new type does not need.
+/// Restores allocations that the update omits, and releases allocations that the new type does not need.
 pub(super) fn restore_allocations(new: &mut Value, old: &Value) {
     let (Some(spec), Some(was)) = (object_mut(new, "spec"), old.get("spec")) else {
         return;
@@ -363,7 +365,7 @@ pub(super) fn restore_allocations(new: &mut Value, old: &Value) {
     }
 }
 
-/// A Service without a cluster IP in the request keeps its own. If only `clusterIP` is set, `clusterIPs` follows it.
+/// Keeps the old cluster IP if the request has none. If only `clusterIP` is set, `clusterIPs` follows it.
 fn restore_address(spec: &mut Value, was: &Value) {
     let ip = text(spec, &["clusterIP"]).to_owned();
     if !needs_cluster_ip(was) {
@@ -395,7 +397,7 @@ fn restore_address(spec: &mut Value, was: &Value) {
     }
 }
 
-/// A port without a node port in the request keeps its own.
+/// Keeps the old node port of each port that has none in the request.
 fn restore_node_ports(spec: &mut Value, was: &Value) {
     let had = list(was, &["ports"]);
     let used: Vec<i64> = list(spec, &["ports"])

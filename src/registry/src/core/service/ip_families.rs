@@ -1,4 +1,4 @@
-//! `ipFamilies` and `ipFamilyPolicy` of Services, and the ranges that their cluster IPs come from
+//! Defaults and validation of `ipFamilies` and `ipFamilyPolicy` of Services. Reads ServiceCIDRs for the ranges of cluster IPs
 //! (<https://kubernetes.io/docs/concepts/services-networking/dual-stack/#services>).
 
 use std::net::{IpAddr, Ipv4Addr};
@@ -24,7 +24,7 @@ const LISTS: [(&str, &str); 2] = [("clusterIPs", "cluster IP"), ("ipFamilies", "
 
 /// The ranges of cluster IPs.
 pub(super) struct ServiceRanges {
-    /// The families of the default ServiceCIDR, which are those that the nodes serve.
+    /// The families of the default ServiceCIDR. These are the families that the nodes serve.
     pub(super) families: DualStack<IpFamily>,
     /// The ranges of all ServiceCIDRs that are not being deleted. The default one comes first.
     pub(super) ranges: Vec<IpNet>,
@@ -78,7 +78,7 @@ pub(super) fn assign(
     if text(spec, &["ipFamilyPolicy"]) == PREFER && keys.iter().all(|key| is_same(spec, key)) {
         return;
     }
-    // Headless Services without selector get no addresses from this server, and may publish those of any family.
+    // Headless Services without a selector get no addresses from this server, and may publish addresses of any family.
     let selector = spec.get("selector").and_then(Value::as_object);
     let is_headless_without_selector = is_headless(spec) && selector.is_none_or(Map::is_empty);
     let policy = match text(spec, &["ipFamilyPolicy"]) {
@@ -103,7 +103,7 @@ pub(super) fn assign(
                 )));
             }
         } else if count > 1 && is_same(spec, key) {
-            // The policy alone releases the second family.
+            // Changing only the policy releases the second family.
             spec[key] = Value::from(&list(spec, &[key])[..1]);
         } else if count > 1 {
             let items = if key == "ipFamilies" {
@@ -249,7 +249,7 @@ mod tests {
         }
     }
 
-    /// The families of a Service, which have to be those of its addresses, or the first invalid field.
+    /// Returns the families of a Service, after checking that they match its addresses, or else the first invalid field.
     fn families(result: Result<Value, Vec<String>>) -> String {
         let object = match result {
             Ok(object) => object,
@@ -280,7 +280,7 @@ mod tests {
                 json!({"clusterIP": "10.96.0.7"}),
                 "spec.clusterIPs[0]",
             ),
-            // Another ServiceCIDR does not give the nodes a family.
+            // An additional ServiceCIDR does not add a family to the cluster.
             (&[V4], policy(REQUIRE), "spec.ipFamilyPolicy"),
             (&[V4, V6], json!({}), "IPv4"),
             (&[V6, V4], policy(REQUIRE), "IPv6,IPv4"),

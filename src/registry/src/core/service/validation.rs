@@ -334,7 +334,7 @@ fn validate_traffic_policies(errors: &mut Errors, at: &Path, spec: &Value) {
     }
 }
 
-/// Immutable fields.
+/// Validates that immutable fields are unchanged.
 pub(super) fn validate_update(new: &Value, old: &Value) -> Errors {
     let mut errors = Errors::new();
     let at = Path::new("spec");
@@ -379,7 +379,7 @@ pub(super) fn validate_update(new: &Value, old: &Value) -> Errors {
     errors
 }
 
-/// An address of a load balancer in the status.
+/// Validates an entry of `status.loadBalancer.ingress`.
 pub(crate) fn validate_load_balancer_ingress(errors: &mut Errors, at: &Path, ingress: &Value) {
     let (address, host) = (text(ingress, &["ip"]), text(ingress, &["hostname"]));
     if !address.is_empty() {

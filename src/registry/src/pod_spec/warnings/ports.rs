@@ -18,7 +18,7 @@ struct Port<'a> {
 }
 
 impl Port<'_> {
-    /// How this port collides with an earlier one.
+    /// Describes the collision of this port with an earlier port, if there is one.
     fn collision(&self, other: &Port<'_>) -> Option<&'static str> {
         if self.host_ip == other.host_ip && self.host_port == other.host_port {
             Some("duplicate")

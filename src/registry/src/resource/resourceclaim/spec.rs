@@ -1,4 +1,4 @@
-//! Validates the spec of a ResourceClaim, which templates have too.
+//! Validates the spec of a ResourceClaim, also within a ResourceClaimTemplate.
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::names;
@@ -76,7 +76,7 @@ pub(in crate::resource) fn validate_spec(
     }
 }
 
-/// Admin access reaches the devices of other namespaces' pods, so that a namespace has to be marked for it.
+/// Admin access reaches devices that pods of other namespaces use, so the namespace must have a label that allows it.
 pub(super) fn validate_admin_access(
     errors: &mut Errors,
     cx: &Context<'_>,
@@ -95,7 +95,7 @@ pub(super) fn validate_admin_access(
     }
 }
 
-/// The member `requests` of a constraint or a configuration.
+/// Validates the field `requests` of a constraint or a configuration.
 pub(super) fn validate_references(errors: &mut Errors, at: &Path, parent: &Value, spec: &Value) {
     for (at, name) in unique_items(errors, at, (parent, "requests"), ITEMS_MAX, &[]) {
         validate_reference(errors, &at, text(name, &[]), spec);

@@ -14,14 +14,14 @@ use crate::resource::validation::{
 use crate::validation::{Errors, add_invalid};
 
 const DEVICES_MAX: usize = 128;
-/// For slices with taints or counters.
+/// The maximum number of devices in a slice with taints or counters.
 const DEVICES_WITH_TAINTS_OR_COUNTERS_MAX: usize = 64;
 const COUNTER_SETS_MAX: usize = 8;
 const CONSUMED_SETS_MAX: usize = 2;
 const TAINTS_MAX: usize = 16;
 const VALID_VALUES_MAX: usize = 10;
 const ATTRIBUTE_BYTES_MAX: usize = 64;
-/// Fields that say which nodes have the devices of a slice; exactly one has to be set. Devices have all but the last.
+/// The fields that select the nodes of a slice's devices; exactly one has to be set. Devices have all of them except the last.
 const NODE_SELECTIONS: [&str; 4] = [
     "nodeName",
     "nodeSelector",
@@ -129,7 +129,7 @@ fn validate_node_selection(errors: &mut Errors, at: &Path, parent: &Value, keys:
     }
 }
 
-/// A set of counters, or what a device consumes of one. `name` is the member that names the set.
+/// Validates a counter set, or a device's consumption of one. `name` is the field that names the set.
 fn validate_counters(errors: &mut Errors, at: &Path, set: &Value, name: &str) {
     validate_name(errors, at, (set, name), names::dns1123_label);
     let at = at.child("counters");

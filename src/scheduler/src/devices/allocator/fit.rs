@@ -1,4 +1,5 @@
-//! Whether one more device fits: its use by others, taints, capacity, counters and the constraints of the claim.
+//! Checks whether the device allocator can pick one more device: its use by other claims, its taints, capacity and counters, and the
+//! constraints of the claim.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ pub(super) fn applies(requests: &[String], name: &str) -> bool {
     requests.is_empty() || requests.iter().any(|r| r == name || r == parent)
 }
 
-/// What a request consumes of a capacity, rounded up by its policy. `None` if the policy allows no such share.
+/// The amount of a capacity that a request consumes, rounded up by the request policy. `None` if the policy allows no such amount.
 fn consumption(requested: Option<Amount>, capacity: &DeviceCapacity) -> Option<Amount> {
     let policy = &capacity.request_policy;
     let Some(requested) = requested else {
@@ -47,7 +48,7 @@ fn consumption(requested: Option<Amount>, capacity: &DeviceCapacity) -> Option<A
         .then_some(Amount(rounded))
 }
 
-/// What a device uses of a counter.
+/// The amount of a counter that a device consumes.
 fn counted(device: &Device, set: &str, counter: &str) -> Quantity {
     let of_set = device
         .consumes_counters
@@ -58,7 +59,7 @@ fn counted(device: &Device, set: &str, counter: &str) -> Quantity {
 }
 
 impl Search<'_> {
-    /// The pick of a candidate for an alternative, if it fits to the picks so far.
+    /// Returns the pick of a candidate for an alternative, if it is compatible with the earlier picks.
     pub(super) fn try_pick(
         &mut self,
         alternative: usize,
@@ -108,8 +109,8 @@ impl Search<'_> {
         }
     }
 
-    /// What a request consumes of a device that allows multiple allocations, or nothing of another device. `None` if the device
-    /// has not enough capacity.
+    /// The capacity that a request consumes of a device that allows multiple allocations; empty for other devices. `None` if the device
+    /// does not have enough capacity.
     pub(super) fn share(
         &self,
         spec: &ExactDeviceRequest,
@@ -146,7 +147,7 @@ impl Search<'_> {
         Some(share)
     }
 
-    /// Whether the counters of its pool suffice for a device. A device that is in use has its part already.
+    /// Whether the counters of its pool suffice for a device. A device that is already in use consumes no further counters.
     fn has_counters(&mut self, candidate: usize) -> Searched {
         let c = &self.candidates[candidate];
         let (pool, content, usage, device) = (c.pool, c.content, c.pool_usage, c.device.spec());
@@ -174,7 +175,7 @@ impl Search<'_> {
                 let left = *self.counters_left.entry(key).or_insert_with(|| {
                     let devices = content.devices.iter().map(PoolDevice::spec);
                     let used = devices.filter(|d| usage.is_some_and(|u| u.contains_key(&d.name)));
-                    // A pool with devices whose counters it does not have is invalid.
+                    // The counter exists, because a pool whose devices refer to unknown counters is invalid.
                     used.fold(content.counters[set][name], |left, d| {
                         left - counted(d, set, name)
                     })

@@ -1,4 +1,4 @@
-//! The allocation of a claim from the picked devices: results, configuration and node selector.
+//! Builds the `AllocationResult` of a ResourceClaim from the picked devices: results, configuration and node selector.
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::node_selector::{NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};

@@ -1,3 +1,5 @@
+//! Unit and property tests of the device allocator, with ResourceSlices and ResourceClaims in memory.
+
 use proptest::prelude::*;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -67,7 +69,7 @@ impl Cluster {
         Ok(claim)
     }
 
-    /// The same, with the result as text: `request=device …`, or the error.
+    /// Allocates a claim, and returns the result as text: `request=device …`, or the error.
     fn outcome_of(&mut self, devices: &Value) -> String {
         let shown = |claim: Arc<ResourceClaim>| {
             let all = claim.devices().iter();
@@ -276,7 +278,7 @@ fn hopeless_searches_and_failing_selectors_end_with_a_reason() {
 }
 
 proptest! {
-    /// A claim for devices of one NUMA node is allocated exactly if one has enough free devices, and gets none that is in use.
+    /// A claim for devices of one NUMA node is allocated exactly if a NUMA node has enough free devices, and never gets a device in use.
     #[test]
     fn allocations_are_found_and_disjoint(
         numa in prop::collection::vec(0..3_i64, 1..9),
