@@ -12,7 +12,7 @@ fn main() {
         "dra_v1beta1.proto",
         "plugin_registration.proto",
     ];
-    // The kubelet serves these, or a part of them.
+    // The kubelet itself serves some or all services of these files.
     let served = ["device_plugin.proto", "pod_resources.proto"];
     for f in runtime.iter().chain(&served).chain(&["health.proto"]) {
         println!("cargo::rerun-if-changed=proto/{f}");

@@ -1,4 +1,4 @@
-//! The configuration of containerd: paths and options of the node, restrictions of the host, and the file made of both.
+//! Generates containerd's configuration file from the node's paths and options and from the detected restrictions of the host.
 
 use std::ffi::{OsStr, OsString};
 use std::fmt::Write as _;
@@ -58,12 +58,12 @@ impl ContainerdConfig {
         self.state.with_extension("pid")
     }
 
-    /// The `PATH` of containerd. Its own directory comes first, so that it runs the shim and the runc that came with it.
+    /// The `PATH` for containerd. Its own directory comes first, so that it runs the shim and the runc that were installed with it.
     pub(crate) fn search_path(&self) -> OsString {
         let inherited = std::env::var_os("PATH").unwrap_or_default();
         let own = self.binary.parent().map(Path::to_owned);
         let system = ["/usr/sbin", "/usr/bin"].map(PathBuf::from);
-        // runc is not looked up beside the system's containerd first: one in /usr/local has precedence there.
+        // A system directory is not moved to the front, so that a runc in /usr/local keeps its precedence.
         let own = own.filter(|dir| !system.contains(dir));
         let all = own.into_iter().chain(std::env::split_paths(&inherited));
         let all = all.chain(system).filter(|dir| dir.is_absolute());
@@ -71,7 +71,7 @@ impl ContainerdConfig {
     }
 }
 
-/// The first program of this name in a `PATH`.
+/// Finds the first program of this name in a `PATH`.
 pub(crate) fn find_program(name: &str, path: &OsStr) -> Option<PathBuf> {
     let mut all = std::env::split_paths(path).map(|dir| dir.join(name));
     all.find(|file| file.is_absolute() && file.is_file())
@@ -135,7 +135,7 @@ pub fn containerd_toml(c: &ContainerdConfig, host: HostRestrictions) -> String {
     };
     let mut t = String::from("# Generated at each start; changes are overwritten.\nversion = 2\n");
     let mut line = |text: String| writeln!(t, "{text}").expect("writing to a String does not fail");
-    // Another program changes the file, which restarts containerd.
+    // Naming the binary makes the file change with it, which restarts containerd.
     line(format!("# For {}.", quoted(&c.binary)));
     line(format!("root = {}", quoted(&c.root)));
     line(format!("state = {}", quoted(&c.state)));
@@ -165,7 +165,7 @@ pub fn containerd_toml(c: &ContainerdConfig, host: HostRestrictions) -> String {
         "restrict_oom_score_adj = {}",
         host.oom_score_restricted
     ));
-    // The devices of drivers. containerd 1.6 has no CDI and ignores the setting.
+    // CDI provides the devices of DRA drivers. containerd 1.6 has no CDI and ignores the setting.
     line("enable_cdi = true".into());
     // Network namespaces are mounted below the state directory, where the teardown finds them.
     line("netns_mounts_under_state_dir = true".into());

@@ -1,4 +1,4 @@
-//! Lists and imports images without a registry, through `ctr`.
+//! Lists and imports images in containerd's store without a registry, by running `ctr`.
 
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -108,9 +108,9 @@ async fn check_reachable(config: &ContainerdConfig) -> Result<(), Error> {
 /// An image in containerd's store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Image {
-    /// Its reference, as in `docker.io/library/nginx:1.29`.
+    /// The image reference, as in `docker.io/library/nginx:1.29`.
     pub name: String,
-    /// Its size with a unit, as in `4.1 MiB`.
+    /// The size with a unit, as in `4.1 MiB`.
     pub size: String,
 }
 

@@ -1,9 +1,9 @@
-//! Supervises the node's containerd, loads the images that it needs from the start, and removes everything that it made.
+//! Supervises the node's containerd, preloads images into it, and removes everything that it has created.
 //!
 //! Entry points: [`Containerd::start`], [`images::import_directory`], [`teardown::remove_all`].
 //!
-//! Invariants: containerd, its shims and the containers outlive this process. A restart adopts the containerd that runs and never starts a
-//! second one. This crate knows nothing of pods or of the Kubernetes API.
+//! Invariants: containerd, its shims and the containers outlive this process. After a restart this process adopts the running containerd
+//! and never starts a second one. This crate does not depend on pods or on the Kubernetes API.
 
 pub mod config;
 pub mod images;

@@ -4,7 +4,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 use tar::{Builder, EntryType, Header};
 
-/// The image's reference. `localhost` is no registry, so the image is never pulled.
+/// The image's reference. `localhost` is not a registry, so the image is never pulled.
 pub const IMAGE: &str = concat!("localhost/kontiki-pause:", env!("CARGO_PKG_VERSION"));
 
 static PROGRAM: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/pause"));

@@ -1,4 +1,4 @@
-//! Starts or adopts containerd, and restarts it when it exits.
+//! Starts containerd or adopts the running process, and restarts it when it exits. Writes its configuration, PID and log files.
 
 use std::fs;
 use std::os::unix::fs::OpenOptionsExt;
@@ -60,7 +60,7 @@ pub enum Error {
     Failed {
         /// The program with its subcommand.
         program: String,
-        /// Its standard error.
+        /// The program's standard error.
         message: String,
     },
     /// No process listens on the socket, or the connection was refused.
@@ -94,8 +94,8 @@ enum Process {
 }
 
 impl Containerd {
-    /// Adopts or starts containerd, supervises it in `tasks`, and returns once its socket accepts connections. The end of `tasks`
-    /// ends the supervision and leaves containerd running.
+    /// Adopts or starts containerd, supervises it in `tasks`, and returns once its socket accepts connections. Stopping `tasks` ends the
+    /// supervision and leaves containerd running.
     ///
     /// # Errors
     /// A binary is missing, a path cannot be written, or the socket does not accept connections in time.
@@ -134,7 +134,7 @@ impl Containerd {
         Ok(Containerd { config })
     }
 
-    /// The configuration that it was started with.
+    /// The configuration that containerd was started with.
     pub fn config(&self) -> &ContainerdConfig {
         &self.config
     }
@@ -223,7 +223,7 @@ fn spawn(config: &ContainerdConfig) -> Result<Child, Error> {
         .stdin(Stdio::null())
         .stdout(out)
         .stderr(err)
-        // Its own process group: signals to this process's group do not reach containerd.
+        // containerd gets its own process group, so that signals to this process's group do not reach it.
         .process_group(0)
         .kill_on_drop(false)
         .spawn()

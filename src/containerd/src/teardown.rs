@@ -20,8 +20,8 @@ struct Process {
     parent: i32,
     /// The command line, joined by spaces.
     command: String,
-    /// Whether it is in the mount namespace of this process. The nodes of a lab use the same socket paths in separate mount
-    /// namespaces.
+    /// Whether the process is in the caller's mount namespace. The nodes of a lab (a local test cluster) use the same socket paths in
+    /// separate mount namespaces.
     same_mount_namespace: bool,
 }
 
@@ -91,7 +91,7 @@ fn processes_of_socket(all: &[Process], socket: &Path) -> Vec<i32> {
         found.extend(all.iter().filter(|p| p.parent == parent).map(|p| p.pid));
         next += 1;
     }
-    // Containers before their shims: once a shim has exited, its containers are no longer its descendants.
+    // Containers are killed before their shims: once a shim has exited, its containers are no longer its descendants.
     found.reverse();
     found
 }

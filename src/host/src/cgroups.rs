@@ -1,6 +1,6 @@
-//! Cgroups of pods, for cgroup v1 and v2.
+//! Creates, limits and removes the cgroups of pods under `/sys/fs/cgroup`, for cgroup v1 and v2.
 //!
-//! Paths are those of the cgroupfs driver, as `/kubepods/burstable/pod<uid>`.
+//! Paths follow the cgroupfs driver, as in `/kubepods/burstable/pod<uid>`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,7 +17,7 @@ pub use usage::{CgroupUsage, IoUsage};
 
 /// The mount point of cgroup hierarchies.
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
-/// The v1 hierarchies with limits. The container runtime creates its groups in the others itself.
+/// The v1 hierarchies in which limits are set. The container runtime creates its cgroups in the other hierarchies itself.
 const LIMITED_V1: [&str; 3] = ["cpu", "memory", "pids"];
 /// The v2 controllers that are enabled for child groups.
 const CONTROLLERS_V2: [&str; 5] = ["cpuset", "cpu", "io", "memory", "pids"];
@@ -52,12 +52,12 @@ pub struct CgroupLimits {
     pub pids_max: Option<u64>,
 }
 
-/// What the kernel offers for the memory of a group.
+/// The capabilities of the kernel's memory controller.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryController {
-    /// Whether it is that of cgroup v2.
+    /// Whether the controller is cgroup v2's.
     pub is_unified: bool,
-    /// Whether it counts and limits swap space. Kernels can be built or booted without that.
+    /// Whether the controller accounts for and limits swap. Kernels can be built or booted without that.
     pub limits_swap: bool,
 }
 
@@ -82,10 +82,10 @@ pub trait Cgroups: Freezer + Send + Sync + 'static {
     /// The names of the direct children of a group.
     fn children(&self, path: &str) -> Vec<String>;
 
-    /// What the processes of a group and its children use; `None` if it does not exist.
+    /// Returns the resource usage of a cgroup and its children; `None` if it does not exist.
     fn usage(&self, path: &str) -> Option<CgroupUsage>;
 
-    /// The id of a process in a group itself, not in its children.
+    /// Returns the PID of any process directly in the cgroup, excluding its children.
     fn process(&self, path: &str) -> Option<u32>;
 
     /// The memory controller of an existing group other than the root.
@@ -303,7 +303,7 @@ fn remove_tree(dir: &Path) -> Result<(), CgroupError> {
     let Ok(entries) = fs::read_dir(dir) else {
         return Ok(());
     };
-    // In v1 frozen processes do not end when they are killed.
+    // In v1, killed processes do not exit while they are frozen.
     if dir.join("freezer.state").exists() {
         write(&dir.join("freezer.state"), "THAWED")?;
     }
@@ -342,7 +342,7 @@ impl FakeCgroups {
         self.groups.lock().get(path).cloned()
     }
 
-    /// Changes what a group uses.
+    /// Sets the resource usage of a cgroup.
     pub fn set_usage(&self, path: &str, usage: CgroupUsage) {
         self.usage.lock().insert(path.to_owned(), usage);
     }

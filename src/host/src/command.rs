@@ -43,7 +43,7 @@ pub enum CommandError {
     Failed {
         /// The program.
         program: &'static str,
-        /// The start of its standard error.
+        /// The beginning of the program's standard error.
         stderr: String,
     },
 }
@@ -53,7 +53,7 @@ pub enum CommandError {
 pub struct Program {
     /// The name, which is looked up in PATH, `/usr/sbin` and `/sbin`.
     pub name: &'static str,
-    /// The Debian package that contains it.
+    /// The Debian package that contains the program.
     pub package: &'static str,
 }
 
@@ -97,7 +97,7 @@ impl Program {
         Err(CommandError::Failed { program, stderr })
     }
 
-    /// Services often run with a PATH without the `sbin` directories.
+    /// Finds the program, also in the `sbin` directories, which are often missing from the PATH of services.
     fn path(self) -> std::path::PathBuf {
         let in_path = std::env::var_os("PATH").unwrap_or_default();
         std::env::split_paths(&in_path)

@@ -1,7 +1,7 @@
-//! Deletes tracked UDP flows whose endpoint no longer exists.
+//! Lists and deletes the kernel's conntrack entries for UDP flows whose endpoint no longer exists, by running `conntrack`.
 //!
-//! A UDP client that keeps its port keeps its conntrack entry alive, and with it the translation to a removed endpoint. TCP
-//! connections fail and reconnect instead.
+//! A UDP client that keeps its port keeps its conntrack entry alive, and with it the translation to a removed endpoint. TCP connections
+//! fail and reconnect instead.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,7 +16,7 @@ const CONNTRACK: Program = Program {
     name: "conntrack",
     package: "conntrack",
 };
-/// How often a deletion is tried while entries disappear at the same time.
+/// The maximum number of attempts of a deletion while entries expire concurrently.
 const DELETE_ATTEMPTS_MAX: u32 = 10;
 
 /// Selects UDP flows by destination and endpoint.
@@ -57,7 +57,7 @@ impl Conntrack for ConntrackProgram {
         let family = family_name(flow.family);
         let mut args = vec!["-D", "-f", family, "-p", "udp", "--orig-port-dst", &port];
         if let Some(e) = &endpoint {
-            // `--dst-nat` takes the colons of an IPv6 address for the start of a port.
+            // `--dst-nat` would misread the colons of an IPv6 address as the start of a port.
             args.extend(["--reply-src", e]);
         }
         if let Some(a) = &address {
@@ -71,7 +71,7 @@ impl Conntrack for ConntrackProgram {
                 Err(CommandError::Failed { stderr, .. }) if stderr.contains("0 flow entries") => {
                     Ok(())
                 }
-                // An entry has timed out since the program listed it. The program then leaves the other ones.
+                // An entry expired after the program listed it. The program then skips the remaining entries, so the call is repeated.
                 Err(CommandError::Failed { stderr, .. })
                     if stderr.contains("such conntrack doesn't exist")
                         && attempts < DELETE_ATTEMPTS_MAX =>

@@ -1,4 +1,4 @@
-//! [`disk_usage`]: the space and inodes of directories that pods have written.
+//! [`disk_usage`]: measures the space and inodes of a directory tree that pods can write to, by walking it.
 
 use std::collections::HashSet;
 use std::ffi::CString;
@@ -10,9 +10,9 @@ use rustix::fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, Stat, fstat, openat,
 
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
-/// Directories that wait to be read. What is beyond them is not counted.
+/// The maximum number of directories that are queued for reading. Further directories are not counted.
 const PENDING_MAX: usize = 200_000;
-/// Files with several names that are remembered, to count each once. Further ones are counted by name.
+/// The maximum number of hard-linked files that are tracked to count each once. Further files are counted once for each link.
 const LINKED_FILES_MAX: usize = 100_000;
 
 /// The space of files on a disk.
@@ -41,17 +41,17 @@ impl std::iter::Sum for DiskUsage {
     }
 }
 
-/// A directory that is being read: its identity, and its subdirectories that are not read yet.
+/// A directory that is being read: its identity, and its unread subdirectories.
 struct Level {
-    /// Its device and inode.
+    /// The directory's device and inode numbers.
     identity: (u64, u64),
     pending: Vec<CString>,
 }
 
-/// Measures a directory with all that is in it, however deeply it is nested, on the root's file system only. Links are not followed.
+/// Measures a directory tree of any depth, staying on the root's file system. Symlinks are not followed.
 ///
-/// It holds three open files at most, and no path is longer than a name. If a pod moves the directory that is being read, the
-/// rest is not counted.
+/// At most three files are open, and no path is longer than one name. If a pod moves the directory that is being read, the rest is not
+/// counted.
 ///
 /// # Errors
 /// The directory cannot be opened.
@@ -69,7 +69,7 @@ pub fn disk_usage(root: &Path) -> io::Result<DiskUsage> {
     while let Some(level) = levels.last_mut() {
         if let Some(name) = level.pending.pop() {
             walk.pending -= 1;
-            // It can have been removed since it was listed.
+            // The subdirectory may have been removed after it was listed.
             let Ok(child) = open(&current, name.as_c_str()) else {
                 continue;
             };

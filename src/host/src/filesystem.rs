@@ -1,4 +1,4 @@
-//! Faults of a mounted file system for tests of the cluster: frozen writes, a full disk, a power failure.
+//! Injects faults into a mounted file system for cluster tests: frozen writes, a full disk, a power failure.
 
 use std::fs::File;
 use std::io;
@@ -44,10 +44,10 @@ impl MountedFilesystem {
         self.call::<FREEZE, i32>(0)
     }
 
-    /// Ends a [`MountedFilesystem::freeze`]. It is no error if the file system is not frozen.
+    /// Undoes [`MountedFilesystem::freeze`]. It is not an error if the file system is not frozen.
     ///
     /// # Errors
-    /// The file system cannot do it.
+    /// The file system does not support freezing.
     pub fn thaw(&self) -> io::Result<()> {
         match self.call::<THAW, i32>(0) {
             Err(e) if e.raw_os_error() == Some(rustix::io::Errno::INVAL.raw_os_error()) => Ok(()),
@@ -58,7 +58,7 @@ impl MountedFilesystem {
     /// Simulates a power failure: unsynced data is lost, and every access fails until the file system is mounted again.
     ///
     /// # Errors
-    /// The file system cannot do it.
+    /// The file system does not support the shutdown ioctl.
     pub fn cut_power(&self) -> io::Result<()> {
         self.call::<SHUTDOWN, u32>(NO_LOG_FLUSH)
     }

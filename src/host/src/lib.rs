@@ -1,11 +1,11 @@
-//! Access to the host for the components of a node: links, addresses and routes, sysctls, nftables, connection tracking, mounts
-//! and cgroups. Each is a trait with a fake beside the real implementation.
+//! Access to the host for the components of a node: links, addresses and routes, sysctls, nftables, connection tracking, mounts and
+//! cgroups. Each is a trait with a fake beside the real implementation.
 //!
-//! Entry point: [`HostNetwork`], which bundles the networking traits. [`HostNetwork::system`] is the kernel,
-//! [`HostNetwork::fake`] is in memory, for tests.
+//! Entry point: [`HostNetwork`], which bundles the networking traits. [`HostNetwork::system`] uses the kernel; [`HostNetwork::fake`] is in
+//! memory, for tests.
 //!
-//! Invariants: this crate knows nothing of Kubernetes and makes no decisions. It executes single idempotent steps, and its errors
-//! name the step and the object. An error about a missing program names its Debian package.
+//! Invariants: this crate does not depend on Kubernetes and makes no decisions. It executes single idempotent steps, and its errors name
+//! the step and the object. An error about a missing program names its Debian package.
 
 pub mod cgroups;
 pub mod command;
@@ -53,7 +53,7 @@ pub struct HostNetwork {
     pub vxlans: Arc<dyn Vxlans>,
     /// WireGuard links.
     pub wireguards: Arc<dyn WireGuards>,
-    /// The neighbours on a link.
+    /// Address announcements and probes with ARP and NDP.
     pub neighbours: Arc<dyn Neighbours>,
     /// Kernel settings under `/proc/sys`.
     pub sysctls: Arc<dyn Sysctls>,

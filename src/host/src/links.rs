@@ -1,4 +1,5 @@
-//! Links, addresses and routes.
+//! [`Links`]: the trait and types for the host's network links, addresses, routes and routing rules. `links/rt.rs` implements it with
+//! rtnetlink, and `links/fake.rs` in memory.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -23,15 +24,15 @@ pub use wireguard::{
 /// A network link.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Link {
-    /// Its name.
+    /// The link's name.
     pub name: String,
-    /// Its index in the kernel.
+    /// The kernel's interface index.
     pub index: u32,
-    /// Whether it is administratively up. It may lack a carrier.
+    /// Whether the link is administratively up. It may still lack a carrier.
     pub up: bool,
-    /// Its MTU.
+    /// The link's MTU.
     pub mtu_bytes: u32,
-    /// Its MAC address; zeros if it is not an Ethernet link.
+    /// The link's MAC address; all zeros if it is not an Ethernet link.
     pub mac: Mac,
 }
 
@@ -169,8 +170,8 @@ pub trait Links: Send + Sync + 'static {
     /// Adds an address to a link. It is usable at once: there is no duplicate address detection.
     async fn ensure_address(&self, link: &str, address: IpNet) -> Result<(), LinkError>;
 
-    /// Adds an address to a link, or renews it. The kernel removes it after this time, in whole seconds, unless it is renewed
-    /// before: also when this process hangs or was killed. It is never the source address of a connection that is not bound to it.
+    /// Adds an address with a lifetime to a link, or renews it. The kernel removes it when the lifetime (in whole seconds) expires, even if
+    /// this process hangs or was killed. It is never chosen as the source address of a connection that is not bound to it.
     async fn ensure_temporary_address(
         &self,
         link: &str,

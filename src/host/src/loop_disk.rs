@@ -1,4 +1,4 @@
-//! [`LoopDisk`]: a file system in a sparse file, for tests.
+//! [`LoopDisk`]: formats a sparse file and mounts it through a loop device, for tests. Needs root.
 
 use std::fs::File;
 use std::path::PathBuf;

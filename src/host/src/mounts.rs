@@ -1,4 +1,4 @@
-//! Mounts of a node: tmpfs for volumes in memory, bind mounts for sub-paths, overlays for images.
+//! Creates, lists and removes a node's mounts: tmpfs for in-memory volumes, bind mounts for sub-paths, overlays for images.
 
 use std::fs;
 use std::os::fd::AsRawFd;
@@ -89,7 +89,7 @@ impl Mounts for KernelMounts {
             rustix::mount::mount("tmpfs", target, "tmpfs", flags, options.as_c_str())
         };
         match mount(",noswap") {
-            // Older kernels do not know the option, and none allows it in a user namespace.
+            // Older kernels do not support `noswap`, and no kernel allows it in a user namespace.
             Err(rustix::io::Errno::INVAL) => mount(""),
             result => result,
         }

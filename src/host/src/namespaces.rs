@@ -1,4 +1,4 @@
-//! Runs code in new Linux namespaces, for clusters on one host.
+//! Runs code in new Linux namespaces, so that several cluster nodes can run on one host.
 
 use std::io;
 
@@ -32,7 +32,8 @@ fn unshare() -> io::Result<()> {
         | UnshareFlags::NEWIPC;
     // SAFETY: the table of file descriptors stays shared, as `kinds` lacks FILES; the other flags do not affect memory safety.
     unsafe { rustix::thread::unshare_unsafe(kinds) }?;
-    // Mounts do not propagate to or from the host, but within the new namespace, as on a host of its own: containers can ask for that.
+    // Mounts do not propagate to or from the host, but they are shared within the new namespace, because containers can request
+    // propagation.
     for propagation in [
         MountPropagationFlags::PRIVATE,
         MountPropagationFlags::SHARED,

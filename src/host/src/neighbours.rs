@@ -1,7 +1,7 @@
-//! Neighbours on a link: which of them has an address, and that this host has it now.
+//! Announces an address to the neighbours on a link, and probes which neighbour has an address, through packet sockets.
 //!
-//! Neighbours cache for minutes which host has an address. An announcement updates their caches after an address has moved; the
-//! kernel sends one only when a whole link comes up. IPv4 has ARP for this (RFC 5227), IPv6 has Neighbour Discovery (RFC 4861).
+//! Neighbours cache the owner of an address for minutes. An announcement updates their caches after an address has moved; the kernel sends
+//! one only when a whole link comes up. IPv4 uses ARP for this (RFC 5227), and IPv6 uses Neighbour Discovery (RFC 4861).
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,10 +21,10 @@ mod ndp;
 #[cfg(test)]
 mod tests;
 
-/// The answers are shorter; the rest of longer packets is of no interest.
+/// The receive buffer size. Replies are shorter, and the rest of longer packets is irrelevant.
 const PACKET_BYTES_MAX: usize = 128;
 
-/// Informs the neighbours on a link, and asks them.
+/// Sends address announcements and probes on a link.
 pub trait Neighbours: Send + Sync + 'static {
     /// Announces to all neighbours on a link that this host has the address.
     ///
@@ -32,8 +32,8 @@ pub trait Neighbours: Send + Sync + 'static {
     /// The link does not exist or is not an Ethernet link, or the packet socket cannot be opened.
     fn announce(&self, link: &Link, address: IpAddr) -> io::Result<()>;
 
-    /// Asks which neighbour has the address, and returns the first that answers within this time. Blocks the thread meanwhile. This
-    /// host does not answer itself.
+    /// Probes for the address, and returns the MAC address of the first neighbour that replies within the timeout. Blocks the thread. This
+    /// host does not reply to its own probe.
     ///
     /// # Errors
     /// As for [`Neighbours::announce`].
@@ -54,7 +54,7 @@ struct NeighbourPacket {
 #[repr(C)]
 struct LinkAddress {
     family: u16,
-    /// In network order.
+    /// The Ethernet protocol, in network byte order.
     protocol: u16,
     index: i32,
     hardware_type: u16,
@@ -101,7 +101,7 @@ fn send(socket: &OwnedFd, link: &Link, packet: &NeighbourPacket) -> io::Result<(
     Ok(())
 }
 
-/// The neighbours in the network namespace in which this was opened.
+/// The real implementation, bound to the network namespace in which it was opened.
 #[derive(Debug)]
 pub struct PacketNeighbours(Mutex<Option<OwnedFd>>);
 
@@ -158,7 +158,7 @@ impl Neighbours for PacketNeighbours {
     }
 }
 
-/// Records announcements, and answers for neighbours.
+/// A fake that records announcements, and replies to probes for configured addresses.
 #[derive(Debug, Default)]
 pub struct FakeNeighbours {
     announced: Mutex<Vec<(String, IpAddr)>>,
@@ -171,7 +171,7 @@ impl FakeNeighbours {
         self.announced.lock().clone()
     }
 
-    /// Gives an address to a neighbour, or removes it.
+    /// Sets or clears the neighbour that owns an address.
     pub fn set_owner(&self, address: IpAddr, owner: Option<Mac>) {
         let mut owners = self.owners.lock();
         match owner {

@@ -1,6 +1,6 @@
-//! nftables: transactions as nft scripts, and the contents of tables.
+//! [`Nft`]: changes the kernel's nftables rules with `nft` scripts, and lists the contents of tables.
 //!
-//! Scripts instead of JSON, because they are readable in logs and tests, and because nft 1.0 supports some statements (dnat by a
+//! Scripts are used instead of JSON because they are readable in logs and tests, and because nft 1.0 supports some statements (dnat by a
 //! map of address and port) only in scripts.
 
 use std::collections::BTreeSet;
@@ -22,8 +22,8 @@ const NFT: Program = Program {
     package: "nftables",
 };
 
-/// Matches the packets of IPv6 neighbour discovery, which IPv4 does with ARP, outside of its tables. Routers do not forward packets
-/// with this hop limit.
+/// Matches IPv6 neighbour discovery packets. IPv4 needs no such rule, because ARP bypasses its tables. Routers do not forward packets with
+/// this hop limit.
 pub const NEIGHBOUR_DISCOVERY: &str =
     "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255";
 

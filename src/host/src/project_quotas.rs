@@ -1,4 +1,5 @@
-//! Project quotas of XFS and ext4, which limit the size of directory trees. The file system has to be mounted with `prjquota`.
+//! Reads and sets the project quotas of XFS and ext4, which limit the size of directory trees. The file system has to be mounted with
+//! `prjquota`.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -9,7 +10,7 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use rustix::ioctl::{Getter, Opcode, Setter, ioctl, opcode};
 
-/// The number of a project. 0 is that of files without one.
+/// The ID of a quota project. Files without a project have 0.
 pub type ProjectId = u32;
 
 /// FS_IOC_FSGETXATTR of linux/fs.h.
@@ -71,7 +72,7 @@ impl From<io::Error> for QuotaError {
             libc::ENOSYS,
             libc::ESRCH,
             libc::ENODEV,
-            // ext4 without the feature `project`, and mounts that are on no block device.
+            // Returned by ext4 without the feature `project`, and by mounts that have no block device.
             libc::EINVAL,
             libc::ENOTBLK,
         ];
@@ -90,10 +91,10 @@ pub trait ProjectQuotas: Send + Sync + 'static {
     /// The directory does not exist, or its file system has no projects.
     fn project(&self, dir: &Path) -> Result<ProjectId, QuotaError>;
 
-    /// Makes an empty directory, and all that is created in it, part of a project.
+    /// Assigns an empty directory, and everything later created in it, to a project.
     ///
     /// # Errors
-    /// As above.
+    /// As for [`ProjectQuotas::project`].
     fn set_project(&self, dir: &Path, project: ProjectId) -> Result<(), QuotaError>;
 
     /// Limits the space of all files of a project on the file system of this directory. 0 is no limit. ext4 does not limit processes with
@@ -237,7 +238,7 @@ mod tests {
         Ok(())
     }
 
-    /// Whether a test is left out because the kernel has no quotas. `kontiki-vm` runs the tests on one that has them.
+    /// Whether a test is skipped because the kernel has no quotas. `kontiki-vm` runs the tests on a kernel that has them.
     fn is_left_out(disk: Option<&LoopDisk>) -> bool {
         assert!(disk.is_some() || std::env::var_os("KONTIKI_TEST_HAS_QUOTAS").is_none());
         disk.is_none()

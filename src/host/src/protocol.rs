@@ -1,4 +1,4 @@
-//! Transport protocols.
+//! The transport protocols of Service ports, with their names and IP protocol numbers. No I/O.
 
 /// A transport protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -1,4 +1,5 @@
-//! [`reflink_tree`]: copies a directory that pods have written, with files that share their blocks with the originals.
+//! [`reflink_tree`]: copies a directory tree that pods can write to, with reflinks, so that the copies share their blocks with the
+//! originals.
 
 use std::collections::HashMap;
 use std::ffi::{CStr, OsStr};
@@ -14,9 +15,9 @@ use rustix::fs::{
 };
 use rustix::io::Errno;
 
-/// The deepest directory that is copied. Each level holds three open files.
+/// The maximum directory depth that is copied. Each level holds three open files.
 const DEPTH_MAX: usize = 128;
-/// Files with several names that are remembered. Further ones become a file for each name.
+/// The maximum number of hard-linked files that are tracked. Further files are copied once for each link.
 const LINKED_FILES_MAX: usize = 100_000;
 /// The kernel's limit of the value of an extended attribute, and of the list of names.
 const XATTR_BYTES_MAX: usize = 64 << 10;
@@ -44,11 +45,11 @@ impl From<Errno> for ReflinkError {
     }
 }
 
-/// Copies all that is in `source` into the empty directory `target`, with owners, modes, times, extended attributes and hard links. Symbolic
-/// links are not followed. Nothing is synced. The copy is of one point in time only if nothing writes to `source` meanwhile.
+/// Copies the contents of `source` into the empty directory `target`, with owners, modes, times, extended attributes and hard links.
+/// Symbolic links are not followed. Nothing is synced. The copy is consistent only if nothing writes to `source` meanwhile.
 ///
 /// # Errors
-/// See [`ReflinkError`]. What was copied so far stays.
+/// See [`ReflinkError`]. The partial copy is left in place.
 pub fn reflink_tree(
     source: &Path,
     target: &Path,
@@ -71,10 +72,10 @@ fn open_dir(at: impl AsFd, name: impl rustix::path::Arg) -> Result<OwnedFd, Errn
 }
 
 struct TreeCopy {
-    /// The target.
+    /// The target directory.
     root: OwnedFd,
     deadline: Option<Instant>,
-    /// The first path below the target of each inode with several names.
+    /// The first path below the target of each hard-linked inode.
     linked: HashMap<u64, PathBuf>,
     names: Vec<u8>,
     value: Vec<u8>,
@@ -106,7 +107,7 @@ impl TreeCopy {
                 _ => special_file(from, to, name, &found)?,
             }
         }
-        // Last, as new entries change the times and would inherit a default ACL.
+        // The attributes are copied last, because new entries change the times and would inherit a default ACL.
         self.attributes(from, to)
     }
 
@@ -136,7 +137,7 @@ impl TreeCopy {
         self.attributes(&original, &copy)
     }
 
-    /// The owner comes first, as its change removes setuid bits and capabilities.
+    /// Copies the attributes. The owner is set first, because changing it clears setuid bits and capabilities.
     fn attributes(&mut self, from: &OwnedFd, to: &OwnedFd) -> Result<(), ReflinkError> {
         let found = fs::fstat(from)?;
         let (user, group) = owner(&found);

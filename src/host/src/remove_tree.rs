@@ -1,16 +1,16 @@
-//! [`remove_tree`]: removes directories that pods have written.
+//! [`remove_tree`]: removes a directory tree of any depth, such as a volume that a pod has written to.
 
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
-/// Removes a directory with all that is in it, however deeply it is nested. `std::fs::remove_dir_all` needs stack and an open file for each
-/// level, and a pod can nest directories until both run out.
+/// Removes a directory tree of any depth. `std::fs::remove_dir_all` needs stack space and an open file for each level, and a pod can nest
+/// directories until both run out.
 ///
-/// Directories that are not empty are moved up to the root before they are emptied, so that no path gets longer. Links are not followed.
+/// Non-empty directories are moved up to the root before they are emptied, so that paths stay short. Symlinks are not followed.
 ///
 /// # Errors
-/// The directory does not exist, or something in it cannot be removed. The rest is then still there.
+/// The directory does not exist, or an entry cannot be removed. The remaining entries are then left in place.
 pub fn remove_tree(root: &Path) -> io::Result<()> {
     let mut serial = 0_u64;
     let mut pending: Vec<PathBuf> = Vec::new();
@@ -37,7 +37,7 @@ pub fn remove_tree(root: &Path) -> io::Result<()> {
     fs::remove_dir(root)
 }
 
-/// Removes the files and the empty directories of a directory. The others are left to `keep`.
+/// Removes the files and the empty subdirectories of a directory. Non-empty subdirectories are passed to `keep`.
 fn empty(dir: &Path, mut keep: impl FnMut(PathBuf) -> io::Result<()>) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
@@ -69,7 +69,7 @@ mod tests {
         let (root, outside) = (dir.path().join("root"), dir.path().join("outside"));
         fs::create_dir_all(outside.join("kept")).expect("created");
         fs::create_dir(&root).expect("created");
-        // From the inside to the outside, as a path of all levels would be too long.
+        // The tree is built from the innermost level outward, because a path of all levels would be too long.
         let (inner, outer) = (root.join("inner"), root.join("outer"));
         fs::create_dir_all(inner.join("some/more")).expect("created");
         symlink(&outside, inner.join("link")).expect("linked");

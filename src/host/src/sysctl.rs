@@ -1,4 +1,4 @@
-//! Kernel settings (sysctls) under `/proc/sys`.
+//! Reads and writes kernel settings (sysctls) under `/proc/sys`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

@@ -1,4 +1,4 @@
-//! Network namespaces for tests, isolated from the host's network.
+//! Creates network namespaces for tests, isolated from the host's network, and runs code and `ip` and `nft` commands in them. Needs root.
 
 mod bridged_host;
 

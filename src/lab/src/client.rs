@@ -1,4 +1,5 @@
-//! The client of a running lab, for commands and tests.
+//! [`Lab`]: the client of a running lab (a local test cluster), for the CLI and for tests. It sends requests to the Unix socket of the
+//! lab's supervisor.
 
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::net::UnixStream;
@@ -20,7 +21,7 @@ impl Lab {
     /// Opens the lab in a directory.
     ///
     /// # Errors
-    /// There is no lab.
+    /// The directory has no lab.
     pub fn open(dir: &Path) -> Result<Lab, Error> {
         let dir = LabDir::new(dir)?;
         if dir.config()?.is_none() {
@@ -64,10 +65,10 @@ impl Lab {
         self.execute(&LabRequest::Start { node })
     }
 
-    /// Restarts a node's program with SIGTERM.
+    /// Restarts a node's `kontiki` process with SIGTERM.
     ///
     /// # Errors
-    /// There is no such node, or it does not run.
+    /// There is no such node, or it is not running.
     pub fn restart(&self, node: &str) -> Result<(), Error> {
         let node = node.to_owned();
         self.execute(&LabRequest::Restart { node })
@@ -100,7 +101,7 @@ impl Lab {
         self.execute(&LabRequest::Resume { node })
     }
 
-    /// Drops packets between a node and others; with an empty `from` between it and all others.
+    /// Drops packets between a node and the nodes in `from`, or all other nodes if `from` is empty.
     ///
     /// # Errors
     /// There is no such node.
@@ -216,7 +217,7 @@ impl Lab {
     }
 }
 
-/// The PID of a process in the child namespace.
+/// Returns the PID that a process has in the child PID namespace.
 fn namespaced_pid(pid: u32) -> Option<u32> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
     let line = status.lines().find_map(|l| l.strip_prefix("NSpid:"))?;

@@ -1,4 +1,4 @@
-//! Queries to the cluster that runs in the lab: masters, readiness, removed nodes.
+//! Read-only API queries to the cluster in a lab (a local test cluster): its masters, the readiness of nodes, and removed nodes.
 
 use std::path::Path;
 use std::time::Duration;
@@ -44,7 +44,7 @@ impl ClusterAccess {
         RestClient::new(&config).map_err(|e| keys("prepare calls", e))
     }
 
-    /// The pin of the CA, for joining nodes.
+    /// The hash of the CA's public key, with which joining nodes verify the cluster.
     pub(crate) fn pin(&self) -> Result<String, Error> {
         kontiki_pki::ca::pin(&self.admin.ca_pem).map_err(|e| keys("read the cluster's CA", e))
     }
@@ -128,7 +128,7 @@ struct MastersView {
     members: Vec<MasterView>,
 }
 
-/// Lists the masters; empty if this one does not answer.
+/// Lists the masters of the cluster; empty if the queried master does not respond.
 pub(crate) async fn masters(client: &RestClient) -> Vec<MasterView> {
     let call = client.raw(Method::GET, "/kontiki/v1/members", "", Bytes::new());
     let Ok(Ok(answer)) = tokio::time::timeout(QUERY_TIMEOUT, call).await else {
@@ -140,7 +140,7 @@ pub(crate) async fn masters(client: &RestClient) -> Vec<MasterView> {
 /// The largest number of voters in a cluster.
 const VOTERS_MAX: usize = 5;
 
-/// A learner that the cluster is going to promote; it keeps the number of voters odd.
+/// Returns a learner that the cluster is going to promote, given that it keeps the number of voters odd.
 pub(crate) fn next_voter(masters: &[MasterView]) -> Option<&str> {
     let is_voter = |m: &&MasterView| m.role == "voter";
     let count = masters.len().min(VOTERS_MAX);
@@ -171,7 +171,7 @@ struct Condition {
 }
 
 impl NodeView {
-    /// Whether its condition Ready is true.
+    /// Whether the Node's Ready condition is true.
     pub(crate) fn is_ready(&self) -> bool {
         let mut conditions = self.status.conditions.iter();
         conditions.any(|c| c.r#type == "Ready" && c.status == "True")

@@ -1,4 +1,5 @@
-//! Executes requests on the nodes of a lab, one at a time.
+//! Executes the requests to the supervisor of a lab (a local test cluster), one at a time: starts and kills nodes, injects and removes
+//! faults, and writes the lab's configuration and kubeconfig.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -41,7 +42,7 @@ impl LabController {
         }
     }
 
-    /// Starts the fake nodes, if the lab has any. Returns what their readiness is checked with. A master has to be ready.
+    /// Starts the fake nodes, if the lab has any. Returns the arguments for waiting for their readiness. A master has to be ready.
     pub(crate) fn start_fake_nodes(&mut self) -> Result<Option<(RestClient, LabDir, u32)>, Error> {
         if self.config.fake_nodes == 0 {
             return Ok(None);
@@ -100,7 +101,7 @@ impl LabController {
         node.ok_or(not_found)
     }
 
-    /// The masters that can start without another one: those that have joined, else the first, which creates the cluster.
+    /// Returns the masters that can start on their own: the masters that have joined, or else the first master, which creates the cluster.
     pub(crate) fn independent_masters(&self) -> Vec<String> {
         let masters = || self.nodes.iter().filter(|n| n.is_master());
         let mut independent: Vec<String> = masters()
@@ -253,7 +254,7 @@ impl LabController {
         Ok(Some(client))
     }
 
-    /// Records that nodes have been ready with their current disk. They need no token any more.
+    /// Records that nodes have been ready with their current disk, so they no longer need a join token.
     pub(crate) fn record_joined(&mut self, names: &[String]) -> Result<(), Error> {
         let mut is_changed = false;
         for name in names {
@@ -359,7 +360,7 @@ impl LabController {
         Ok(())
     }
 
-    /// The error for a node, or for the first one, that `what`, as `is not ready`.
+    /// Returns the timeout error for a node, or for the first node. `what` is the unmet condition, such as `is not ready`.
     pub(crate) fn timeout_error(&self, what: &str, seconds: u64, node: Option<&str>) -> Error {
         let found = self
             .nodes

@@ -1,4 +1,5 @@
-//! A node's disk: an image with its own file system, so that each disk can be full, slow or without power.
+//! The disk of a node in a lab (a local test cluster): an image file with its own file system, so that each disk can be filled, slowed down
+//! or cut from power.
 
 use std::fs::File;
 use std::os::unix::fs::OpenOptionsExt;
@@ -17,7 +18,7 @@ use crate::programs::MKFS;
 pub(crate) const MOUNT_POINT: &str = "/run/kontiki-lab/disk";
 /// The file that fills a disk.
 pub(crate) const FILLER: &str = "filler";
-/// How long the file system of a slow disk is thawed between two freezes. All blocked writes complete, however short it is.
+/// How long the file system of a slow disk stays thawed between two freezes. All blocked writes complete, however short this is.
 const THAW_DURATION: Duration = Duration::from_millis(1);
 
 /// Creates the image as a sparse file, if it does not exist.
@@ -48,7 +49,7 @@ pub(crate) async fn create(image: &Path, mib: u64) -> Result<(), Error> {
     std::fs::rename(&temporary, image).map_err(Error::file("make the disk image", image))
 }
 
-/// Slows a disk down until it is dropped: the file system is frozen for `latency` again and again.
+/// Slows a disk down until this value is dropped, by repeatedly freezing the file system for `latency`.
 #[derive(Debug)]
 pub(crate) struct SlowDisk {
     pub(crate) latency: Duration,

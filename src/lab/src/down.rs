@@ -1,4 +1,4 @@
-//! Removes a lab: its processes and files. Other files in its directory are kept.
+//! Removes a lab (a local test cluster): its processes, cgroups and files. Other files in its directory are kept.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -46,7 +46,7 @@ pub fn down(path: &Path) -> Result<(), Error> {
 
 /// Kills a supervisor that does not respond. The kernel kills all nodes with it.
 fn kill(supervisor: &Process) {
-    // SIGSTOP first, or it could freeze disks again.
+    // The supervisor is stopped first, or it could freeze disks again.
     supervisor.signal(Signal::STOP);
     let disks: Vec<MountedFilesystem> = process_tree(supervisor.pid)
         .into_iter()

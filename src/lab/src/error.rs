@@ -1,4 +1,4 @@
-//! Errors of the lab.
+//! The error type of the lab (a local test cluster).
 
 use std::path::{Path, PathBuf};
 
@@ -47,7 +47,7 @@ pub enum Error {
     Timeout {
         /// The node.
         node: String,
-        /// As in `is not ready`.
+        /// The unmet condition, such as `is not ready`.
         what: String,
         /// The timeout.
         seconds: u64,

@@ -1,4 +1,5 @@
-//! Fake nodes, to test a control plane at scale: kubelets over a container runtime in memory, all in one process.
+//! Starts the fake nodes of a lab (a local test cluster) and waits for them. They test a control plane at scale: real kubelets with an
+//! in-memory container runtime, all in one child process.
 
 use std::fs::File;
 use std::path::PathBuf;
@@ -21,7 +22,7 @@ use crate::topology::NodeRole;
 
 /// The label of fake nodes.
 pub const FAKE_NODE_LABEL: &str = "kontiki.dev/fake-node";
-/// More need more memory than a machine for tests has.
+/// The maximum number of fake nodes. More would exceed the memory of a typical test machine.
 pub(crate) const FAKE_NODES_MAX: u32 = 5000;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -32,7 +33,7 @@ fn log(dir: &LabDir) -> PathBuf {
     dir.node_log(NAME)
 }
 
-/// Starts the process. It ends with the returned handle.
+/// Starts the fake nodes' process. It is killed when the returned handle is dropped.
 pub(crate) fn start(dir: &LabDir, config: &LabConfig) -> Result<Child, Error> {
     let (own, log) = (dir.node_dir(NAME), log(dir));
     std::fs::create_dir_all(&own).map_err(Error::file("make", &own))?;

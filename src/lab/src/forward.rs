@@ -1,4 +1,4 @@
-//! Forwards connections from 127.0.0.1 of the machine to the masters in the lab's network namespace.
+//! Forwards TCP connections from the machine's 127.0.0.1 to the masters in the network namespace of a lab (a local test cluster).
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 use std::os::fd::{AsFd, BorrowedFd};
@@ -15,7 +15,7 @@ use crate::Error;
 
 /// The port of the API server in each master.
 pub(crate) const API_PORT: u16 = 6443;
-/// Connections of one listener; further clients wait.
+/// The maximum number of connections of one listener. Further clients wait.
 const CONNECTIONS_MAX: usize = 1024;
 /// The connect timeout if there are several masters.
 const FAILOVER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -34,9 +34,9 @@ pub(crate) struct Backend {
 #[derive(Debug)]
 enum BackendState {
     Down,
-    /// The token closes the connections.
+    /// The master is running. Cancelling the token closes its connections.
     Up(CancellationToken),
-    /// Connections stay open; new ones are made only if no other master is up.
+    /// The master is paused. Its connections stay open, and new ones go to it only if no other master is up.
     Paused(CancellationToken),
 }
 
@@ -64,7 +64,7 @@ impl Backend {
         }
     }
 
-    /// Closes all connections, because a machine without power does not.
+    /// Marks the master as down and closes its connections, because a machine without power cannot close them.
     pub(crate) fn set_down(&self) {
         if let BackendState::Up(t) | BackendState::Paused(t) =
             std::mem::replace(&mut *self.state.lock(), BackendState::Down)

@@ -1,4 +1,4 @@
-//! The admin kubeconfig of the lab: one context for the cluster, and one for each master.
+//! Renders the admin kubeconfig of a lab (a local test cluster): one context for the cluster, and one for each master. No I/O.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

@@ -1,4 +1,4 @@
-//! The directory of a lab: its paths and its configuration file.
+//! The directory of a lab (a local test cluster): its paths, and reading and writing its configuration and supervisor files.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ pub(crate) struct LabDir(PathBuf);
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LabConfig {
     version: u32,
-    /// Unique among the labs of the machine.
+    /// An ID that is unique among the labs of the machine.
     id: String,
     #[serde(rename = "members")]
     pub(crate) nodes: Vec<NodeConfig>,
@@ -81,10 +81,10 @@ fn id() -> String {
 }
 
 impl LabDir {
-    /// Validates the path. The directory may not exist yet.
+    /// Validates the path. The directory need not exist yet.
     ///
     /// # Errors
-    /// A lab cannot be kept there.
+    /// The path is unsuitable for a lab.
     pub(crate) fn new(path: &Path) -> Result<LabDir, Error> {
         let path = std::path::absolute(path).map_err(Error::file("find", path))?;
         if let Some(hidden) = HIDDEN.iter().find(|h| path.starts_with(h)) {
@@ -144,14 +144,14 @@ impl LabDir {
         self.node_dir(name).join("disk.img")
     }
 
-    /// The files of a lab outside of the nodes' directories. Others are never removed.
+    /// The files of a lab outside of the nodes' directories. No other files are ever removed.
     pub(crate) fn files(&self) -> [PathBuf; 5] {
         [
             self.supervisor_file(),
             self.socket(),
             self.supervisor_log(),
             self.kubeconfig(),
-            // Last, because this file identifies the directory as a lab.
+            // This file is removed last, because it identifies the directory as a lab.
             self.config_file(),
         ]
     }

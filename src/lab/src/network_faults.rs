@@ -1,9 +1,9 @@
-//! Describes the network faults of a node for the status.
+//! Describes the injected network faults of a node in a lab (a local test cluster), for its status. No I/O.
 
 use crate::switch::DroppedFrames;
 use crate::topology::NodeConfig;
 
-/// The faults of a node, as `cut from master-2 (in)`, or `cut (both)` if they affect all others.
+/// Describes a node's faults, such as `cut from master-2 (in)`, or `cut (both)` if it is cut from all other nodes.
 pub(crate) fn describe(
     node: &NodeConfig,
     all: &[&NodeConfig],

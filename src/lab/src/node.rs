@@ -1,4 +1,4 @@
-//! A node of the lab: its init process, disk and faults.
+//! A node of a lab (a local test cluster), as its supervisor manages it: starts, signals and kills its processes, and injects disk faults.
 
 use std::os::unix::process::CommandExt;
 use std::path::PathBuf;
@@ -26,7 +26,7 @@ use crate::{Error, disk, switch};
 const START_TIMEOUT_SECONDS: u64 = 20;
 /// How long the processes of a killed node may take to end.
 const KILL_TIMEOUT_SECONDS: u64 = 20;
-/// Each round stops the processes that were started during the previous one.
+/// The maximum number of SIGSTOP rounds. Each round stops the processes that were started during the previous round.
 const PAUSE_ROUNDS_MAX: u32 = 20;
 
 /// A node of the lab.
@@ -46,7 +46,7 @@ struct RunningNode {
     disk: Arc<MountedFilesystem>,
     slow: Option<SlowDisk>,
     full: bool,
-    /// Kept open, because the init process takes the end of the input for the end of the supervisor.
+    /// Kept open, because the init process treats the end of its input as the exit of the supervisor.
     _stdin: ChildStdin,
 }
 
@@ -66,17 +66,17 @@ impl LabNode {
         self.config.role == NodeRole::Master
     }
 
-    /// The PID of its init process, if it is running.
+    /// The PID of the node's init process, if it is running.
     pub(crate) fn pid(&self) -> Option<u32> {
         self.running.as_ref().map(|r| r.pid)
     }
 
-    /// When it was started, if it is running.
+    /// The node's start time, if it is running.
     pub(crate) fn since(&self) -> Option<Timestamp> {
         self.running.as_ref().map(|r| r.since)
     }
 
-    /// Its root directory, if it is running.
+    /// The node's root directory, if it is running.
     pub(crate) fn root(&self) -> Option<PathBuf> {
         self.pid().map(|pid| format!("/proc/{pid}/root").into())
     }
@@ -106,7 +106,7 @@ impl LabNode {
         }
     }
 
-    /// Its disk faults, as `full disk`.
+    /// Describes the node's disk faults, such as `full disk`.
     pub(crate) fn faults(&self) -> Vec<String> {
         let mut faults = Vec::new();
         if let Some(r) = &self.running {
@@ -172,7 +172,7 @@ impl LabNode {
         let runtime = tokio::runtime::Handle::current();
         let name = &self.config.name;
         let child = kontiki_host::namespaces::run_in_new_namespaces(|| {
-            // This thread is not one of the runtime, which must reap the child.
+            // This thread is outside the async runtime, so it enters the runtime, which has to reap the child.
             let _guard = runtime.enter();
             command.spawn()
         })
@@ -246,7 +246,7 @@ impl LabNode {
         self.backend.set_down();
     }
 
-    /// Sends SIGTERM to the program. The init process restarts it.
+    /// Sends SIGTERM to the node's `kontiki` process, which the init process then restarts.
     pub(crate) fn restart(&mut self) -> Result<(), Error> {
         let pid = self.running_pid()?;
         // Orphans are children of the init process, too: the shims of containers, and containerd after a restart.
@@ -291,19 +291,19 @@ impl LabNode {
         self.backend.set_up();
     }
 
-    /// Delays writes to its disk by up to `latency`.
+    /// Delays writes to the node's disk by up to `latency`.
     pub(crate) fn slow_disk(&mut self, latency: Duration) -> Result<(), Error> {
         let name = self.config.name.clone();
         let r = self.running_mut()?;
         r.slow = None;
-        // A first freeze, to return its error to the client.
+        // A trial freeze runs first, so that its error can be returned to the client.
         let tried = r.disk.freeze().and_then(|()| r.disk.thaw());
         tried.map_err(Error::system(format!("slow the disk of {name} down")))?;
         r.slow = Some(SlowDisk::start(r.disk.clone(), latency));
         Ok(())
     }
 
-    /// Fills its disk.
+    /// Fills the node's disk.
     pub(crate) fn fill_disk(&mut self) -> Result<(), Error> {
         let name = self.config.name.clone();
         let r = self.running_mut()?;

@@ -1,4 +1,4 @@
-//! The command line of the program in a node, and the tokens that nodes join with.
+//! Builds the `kontiki` command line for each node of a lab (a local test cluster), and creates the tokens that nodes join with.
 
 use crate::Error;
 use crate::cluster::ClusterAccess;
@@ -7,12 +7,12 @@ use crate::lab_dir::LabConfig;
 use crate::programs::NSENTER;
 use crate::topology::{NodeConfig, NodeRole};
 
-/// The nodes that get a range of the default cluster CIDR.
+/// The number of nodes for which the default cluster CIDR has pod ranges.
 const DEFAULT_CIDR_NODES_MAX: usize = 256;
-/// Has ranges for 8,192 nodes.
+/// A cluster CIDR with pod ranges for 8,192 nodes.
 const LARGE_CLUSTER_CIDR: &str = "10.224.0.0/11";
 
-/// The arguments for a node that creates the cluster, or has joined already. `common` are those of [`common_args`].
+/// The arguments for a node that creates the cluster, or has already joined. `common` is the result of [`common_args`].
 pub(crate) fn run_args(node: &NodeConfig, common: &[String]) -> Vec<String> {
     let command = match node.role {
         NodeRole::Master => "server",
@@ -58,7 +58,7 @@ pub(crate) fn common_args(node: &NodeConfig, lab: &LabConfig) -> Vec<String> {
         // The nodes share the cgroup hierarchy of the machine.
         let cgroups = format!("{}/{}", lab.cgroup_root(), node.name);
         args.extend(["--cgroup-root".to_owned(), cgroups]);
-        // The disk is small, and removed images cannot be pulled again: both stay until it is nearly full.
+        // The disk is small and removed images cannot be pulled again, so pods and images are kept until it is nearly full.
         let thresholds = "memory.available<100Mi,nodefs.available<5%";
         args.extend(["--eviction-hard", thresholds].map(str::to_owned));
         args.extend(["--image-gc-high-threshold", "100"].map(str::to_owned));

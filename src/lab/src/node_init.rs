@@ -1,4 +1,5 @@
-//! The init process of a node: it mounts the file systems, configures the network link, and runs and restarts the program.
+//! The init process of a node in a lab (a local test cluster): mounts the file systems, configures the network link, and runs and restarts
+//! `kontiki` (here called the program).
 
 use std::io::{BufRead, Write};
 
@@ -16,13 +17,13 @@ use crate::Error;
 use crate::disk::MOUNT_POINT;
 use crate::programs::current_exe;
 
-/// The name that the program is started with. Nothing else in a node has it.
+/// The name that the program is started with. No other process in a node has this name.
 pub(crate) const PROGRAM_NAME: &str = "kontiki";
 const RESTART_DELAY: Duration = Duration::from_secs(1);
-/// The kernel may still be releasing the loop device of the previous run.
+/// Mounting is retried because the kernel may still be releasing the loop device of the previous run.
 const MOUNT_ATTEMPTS_MAX: u32 = 50;
 const MOUNT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
-/// The membership record of the program. A node that has one does not need a token.
+/// The file in which the program records its cluster membership. A node that has it needs no token.
 const MEMBERSHIP_RECORD: &str = "/var/lib/kontiki/cluster.json";
 /// The message of the init process after it has mounted the file systems.
 pub(crate) const MOUNTED: &str = "mounted";
@@ -39,7 +40,7 @@ pub(crate) struct NodeSpec {
     pub(crate) hosts: String,
     /// The arguments of the program until the node belongs to a cluster.
     pub(crate) first_args: Vec<String>,
-    /// The arguments of the program after that.
+    /// The arguments of the program once the node belongs to a cluster.
     pub(crate) run_args: Vec<String>,
 }
 
@@ -116,7 +117,7 @@ fn file_systems(spec: &NodeSpec) -> Result<(), Error> {
         )
         .map_err(|e| at("mount an overlay on", &target)(e.into()))?;
     }
-    // State and keys are directly on the disk, without the overlay, so that fsync is real.
+    // State and keys are directly on the disk, bypassing the overlay, so that fsync reaches the disk.
     for (dir, target) in [
         ("config", "/etc/kontiki"),
         ("state", "/var/lib/kontiki"),
@@ -134,7 +135,7 @@ fn file_systems(spec: &NodeSpec) -> Result<(), Error> {
         ("/etc/hostname", &format!("{}\n", spec.name)),
         ("/etc/resolv.conf", &no_servers),
     ] {
-        // It can be a symbolic link to a file that the node does not have.
+        // The path can be a symbolic link to a file that the node does not have.
         let _not_there = std::fs::remove_file(path);
         std::fs::write(path, content).map_err(Error::file("write", Path::new(path)))?;
     }
@@ -184,7 +185,7 @@ pub(crate) fn set_ipv6(is_enabled: bool) -> Result<(), Error> {
 }
 
 fn links(spec: &NodeSpec) -> Result<(), Error> {
-    // IPv6 would send router solicitations on every link, so that it is only enabled if the lab has it.
+    // IPv6 is enabled only if the lab uses it, because it would send router solicitations on every link.
     set_ipv6(spec.addresses.has(IpFamily::V6))?;
     let mut batch = "link set lo up\n".to_owned();
     for address in spec.addresses {

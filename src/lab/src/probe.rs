@@ -1,4 +1,4 @@
-//! Probes whether a node is ready, or was removed from the cluster.
+//! Checks through the API whether a node of a lab (a local test cluster) is ready, or was removed from the cluster.
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -11,14 +11,14 @@ use crate::topology::{NodeConfig, NodeRole};
 /// Probes one node. It runs without the lock of the controller.
 pub(crate) struct ReadinessProbe {
     pub(crate) node: NodeConfig,
-    /// For a master a client of itself, for a worker one of any running master; `None` if there is none.
+    /// An API client for the node itself if it is a master, or else for any running master; `None` if none is available.
     pub(crate) client: Option<RestClient>,
     /// When the node was started.
     pub(crate) since: Timestamp,
 }
 
 impl ReadinessProbe {
-    /// Lists the masters; empty if this node is a worker, or does not answer.
+    /// Lists the masters; empty if this node is a worker or does not respond.
     async fn masters(&self) -> Vec<MasterView> {
         match (&self.client, self.node.role) {
             (Some(client), NodeRole::Master) => cluster::masters(client).await,
@@ -48,7 +48,7 @@ impl ReadinessProbe {
     }
 }
 
-/// Lists the masters of the cluster, from the first ready master that answers; empty if there is none.
+/// Lists the masters of the cluster, as reported by the first ready master that responds; empty if none does.
 pub(crate) async fn masters(probes: &[ReadinessProbe]) -> Vec<MasterView> {
     let lists: FuturesUnordered<_> = probes
         .iter()

@@ -1,4 +1,4 @@
-//! Identifies processes by PID, start time and boot, because PIDs are reused.
+//! Finds processes in `/proc` and signals them safely. A process is identified by PID, start time and boot ID, because PIDs are reused.
 
 use std::os::fd::OwnedFd;
 use std::time::{Duration, Instant};
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Unique for the lifetime of the machine.
+/// The identity of a process, which is never reused on this machine.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ProcessIdentity {
     pub(crate) pid: u32,
@@ -33,7 +33,7 @@ impl ProcessIdentity {
     /// Opens the process, if it is still running.
     pub(crate) fn open(&self) -> Option<Process> {
         let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw)?;
-        // The comparison comes after `pidfd_open`: the descriptor cannot refer to another process then.
+        // The identity is compared after `pidfd_open`, so that the descriptor cannot refer to another process.
         let descriptor = pidfd_open(pid, PidfdFlags::empty()).ok()?;
         let current = ProcessIdentity::of(self.pid).ok()?;
         (current == *self).then_some(Process {
@@ -52,7 +52,7 @@ pub(crate) struct Process {
 
 impl Process {
     pub(crate) fn signal(&self, signal: Signal) {
-        // It fails if the process has ended.
+        // Sending fails if the process has exited, which is harmless.
         let _ended = pidfd_send_signal(&self.descriptor, signal);
     }
 

@@ -1,4 +1,4 @@
-//! External programs that the lab runs, and the path of this program.
+//! The external programs that a lab (a local test cluster) runs, and the path of the running `kontiki` executable.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;

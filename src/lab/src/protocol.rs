@@ -1,18 +1,19 @@
-//! The protocol of the supervisor's socket: a request for each connection, then progress messages and a final response, all as lines of JSON.
+//! The messages on the supervisor's socket in a lab (a local test cluster): one request for each connection, then progress messages and a
+//! final response, all as lines of JSON. No I/O.
 
 use serde::{Deserialize, Serialize};
 
 use crate::topology::NodeRole;
 
-/// Which packets of a node are dropped.
+/// The direction of the packets that are dropped, seen from the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Direction {
-    /// Those to the node.
+    /// Packets to the node.
     In,
-    /// Those from the node.
+    /// Packets from the node.
     Out,
-    /// Both.
+    /// Packets in both directions.
     Both,
 }
 
@@ -69,21 +70,21 @@ pub(crate) enum LabRequest {
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Response {
     Progress(String),
-    /// The last line.
+    /// The final response after a success.
     Done(Option<LabStatus>),
-    /// The last line.
+    /// The final response after a failure.
     Failed(String),
 }
 
-/// Whether a node runs.
+/// The power state of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Power {
-    /// It is running.
+    /// The node is running.
     On,
-    /// It was killed, or was never started.
+    /// The node was killed, or was never started.
     Off,
-    /// Its processes are stopped.
+    /// The node's processes are stopped with SIGSTOP.
     Paused,
 }
 
@@ -113,13 +114,13 @@ pub struct LabStatus {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LabNodeStatus {
-    /// As `master-1`.
+    /// The node's name, such as `master-1`.
     pub name: String,
-    /// Its role.
+    /// The node's role.
     pub role: NodeRole,
-    /// Whether it is running.
+    /// The node's power state.
     pub power: Power,
-    /// Its address in the lab's network.
+    /// The node's address in the lab's network.
     pub address: String,
     /// The URL that is forwarded to this master, as `https://127.0.0.1:40002`; empty for workers.
     pub server: String,
@@ -129,7 +130,7 @@ pub struct LabNodeStatus {
     pub leader: bool,
     /// The Raft role of a master, as `voter`; `removed` if the node does not belong to the cluster any more; empty if it is not known.
     pub vote: String,
-    /// The injected faults, as `cut (both)`.
+    /// The injected faults, such as `cut (both)`.
     pub faults: Vec<String>,
     /// The PID of its init process in the supervisor's PID namespace.
     pub pid: Option<u32>,

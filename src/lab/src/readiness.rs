@@ -1,4 +1,4 @@
-//! Waits until nodes are ready.
+//! Polls the nodes of a lab (a local test cluster) until they are ready.
 
 use std::time::Duration;
 
@@ -35,7 +35,8 @@ pub(crate) async fn wait_for_master(
     }
 }
 
-/// Waits until a node is ready, or all nodes are ready and all masters vote that can. Nodes that were removed from the cluster are skipped.
+/// Waits until one node is ready, or until all nodes are ready and all promotable masters are Raft voters. Nodes that were removed from the
+/// cluster are skipped.
 ///
 /// # Errors
 /// The timeout has expired, or `node` was removed from the cluster.
@@ -57,7 +58,7 @@ pub(crate) async fn wait(
     }
 }
 
-/// The first unmet condition, as `is not ready`, and its node.
+/// Returns the first unmet condition, such as `is not ready`, and its node.
 async fn find_unready(
     controller: &Mutex<LabController>,
     node: Option<&str>,

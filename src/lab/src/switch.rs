@@ -1,4 +1,5 @@
-//! The lab's network: a bridge in the supervisor's network namespace, a veth pair to each node, and nftables rules for faults.
+//! Sets up the network of a lab (a local test cluster): a bridge in the supervisor's network namespace, a veth pair to each node, and
+//! nftables rules for partitions.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The nodes of a lab with their names and addresses. Plain data.
+//! The nodes of a lab (a local test cluster), with their names and addresses. No I/O.
 
 use std::net::IpAddr;
 
@@ -8,22 +8,22 @@ use serde::{Deserialize, Serialize};
 
 use crate::Error;
 
-/// The host number of the supervisor.
+/// The host part of the supervisor's address in the lab's networks.
 pub(crate) const SUPERVISOR: u8 = 1;
 const MASTER_FIRST: u8 = 11;
 const WORKER_FIRST: u8 = 51;
 /// More masters make writes slower, without more fault tolerance.
 const MASTERS_MAX: u32 = 7;
-/// The memory of a laptop is enough for these.
+/// The maximum number of workers, chosen to fit in the memory of a laptop.
 const WORKERS_MAX: u32 = 20;
 
 /// The role of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeRole {
-    /// Store, API server, scheduler, controllers.
+    /// Runs the store, API server, scheduler and controllers.
     Master,
-    /// Kubelet, service proxy, DNS.
+    /// Runs the kubelet, service proxy and DNS.
     Worker,
 }
 
@@ -39,10 +39,10 @@ impl std::fmt::Display for NodeRole {
 /// A node of a lab.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NodeConfig {
-    /// As in `master-1`.
+    /// The node's name, such as `master-1`.
     pub(crate) name: String,
     pub(crate) role: NodeRole,
-    /// Its address in each family.
+    /// The node's address in each IP family.
     pub(crate) address: DualStack<IpAddr>,
     /// The port on 127.0.0.1 that is forwarded to a master's API server; 0 until it is assigned, and for workers.
     #[serde(default)]
@@ -52,8 +52,8 @@ pub(crate) struct NodeConfig {
     pub(crate) has_joined: bool,
 }
 
-/// The address of a host with the prefix length. The lab's networks are those for documentation (RFC 5737, RFC 3849), which no real
-/// network uses. The IPv6 address ends in the same digits as the IPv4 address.
+/// Returns a host's address with the prefix length. The lab uses the documentation ranges (RFC 5737, RFC 3849), which no real network uses.
+/// The IPv6 address ends in the same digits as the IPv4 address.
 pub(crate) fn link_address(family: IpFamily, host: u8) -> IpNet {
     let digits = u16::from_str_radix(&host.to_string(), 16).expect("at most three digits");
     match family {
@@ -68,7 +68,7 @@ pub(crate) fn mac_address(host: u8) -> String {
 }
 
 impl NodeConfig {
-    /// Its host number in the lab's networks.
+    /// The host part of the node's address in the lab's networks.
     pub(crate) fn host(&self) -> u8 {
         let address = self.address.primary();
         let [.., last] = ip::number(address).to_be_bytes();
@@ -79,21 +79,21 @@ impl NodeConfig {
         }
     }
 
-    /// The name of its link at the bridge.
+    /// The name of the node's link at the bridge.
     pub(crate) fn switch_port(&self) -> String {
         format!("port{}", self.host())
     }
 
-    /// The address of its API server.
+    /// The address of the node's API server.
     pub(crate) fn api_address(&self) -> std::net::SocketAddr {
         (self.address.primary(), crate::forward::API_PORT).into()
     }
 }
 
-/// The nodes of a new lab.
+/// Returns the nodes of a new lab.
 ///
 /// # Errors
-/// There are none, or too many.
+/// The number of masters or workers is invalid.
 pub(crate) fn node_configs(
     masters: u32,
     workers: u32,

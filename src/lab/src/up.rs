@@ -1,4 +1,4 @@
-//! Starts a lab: writes its configuration and starts the supervisor, which starts the nodes.
+//! Starts a lab (a local test cluster): writes its configuration and starts the supervisor process, which starts the nodes.
 
 use std::fs::File;
 use std::net::IpAddr;
@@ -21,7 +21,7 @@ use crate::topology::node_configs;
 /// How long the supervisor may take to listen on its socket.
 const SUPERVISOR_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// An empty store needs this much.
+/// The minimum disk size, which an empty store needs.
 const DISK_MIB_MIN: u64 = 256;
 
 /// The options of a new lab.
@@ -45,10 +45,12 @@ pub struct LabOptions {
     pub ip_families: DualStack<IpFamily>,
 }
 
-/// Creates and starts a lab, or restarts one that was not removed, and waits until all nodes are ready. `progress` is called with messages.
+/// Creates and starts a lab, or restarts a lab that was not removed, and waits until all nodes are ready. `progress` is called with
+/// messages.
 ///
 /// # Errors
-/// The directory has a running lab, or one with other nodes; a program or root is missing; a node does not become ready.
+/// The directory has a running lab or a lab with other nodes; a required program or root privileges are missing; a node does not become
+/// ready.
 pub fn up(options: &LabOptions, progress: &mut dyn FnMut(&str)) -> Result<LabStatus, Error> {
     if !rustix::process::geteuid().is_root() {
         return Err(Error::Refused(

@@ -8,13 +8,13 @@
 
 use crate::launch::KERNEL_ARGUMENTS;
 
-/// The directory of entries on the ESP.
+/// The directory of entries on the EFI system partition (ESP).
 pub const ENTRIES_DIR: &str = "loader/entries";
 /// The file of the default entry.
 pub const DEFAULT_ENTRY: &str = "kontiki.conf";
 /// The file of the entry on trial, with one attempt left. The boot loader renames it; [`TRIAL_PREFIX`] stays.
 pub const TRIAL_ENTRY: &str = "next+1.conf";
-/// The start of the file name of the entry on trial, whatever its counters.
+/// The prefix of the trial entry's file name, which does not depend on its boot counters.
 pub const TRIAL_PREFIX: &str = "next+";
 
 /// The file with the unified kernel image in an image directory.
@@ -22,7 +22,7 @@ pub const KERNEL_FILE: &str = "kontiki.efi";
 /// The file with the root file system in an image directory.
 pub const ROOT_FILE: &str = "root.squashfs";
 
-/// One of the two places for a version of the image: a partition with its root file system, and a kernel file on the ESP.
+/// One of the two A/B slots for a version of the image: a partition with its root file system, and a kernel file on the ESP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Slot {
     /// The slot of a freshly written image.

@@ -1,5 +1,5 @@
-//! Decodes documents and collects all type errors. serde stops at the first error; the field is then removed and the rest decoded
-//! again, until no error is left.
+//! Decodes YAML documents and collects all type errors. serde stops at the first error, so the invalid field is removed and the rest is
+//! decoded again until no error is left. No I/O.
 
 use serde::de::DeserializeOwned;
 use serde_json::Value;

@@ -1,4 +1,4 @@
-//! Compares two machine configs and determines what each change requires of the machine.
+//! Compares two machine configs and determines what each change requires: a restart, a reboot, a reset or a new cluster. No I/O.
 
 use std::fmt;
 
@@ -18,7 +18,7 @@ const SHOWN_CHARS_MAX: usize = 60;
 pub enum RequiredAction {
     /// Nothing: the field is only used until the machine has joined its cluster.
     None,
-    /// Restart the node's program; pods keep running.
+    /// Restart the `kontiki` process; pods keep running.
     Restart,
     /// Reboot the machine.
     Reboot,
@@ -155,7 +155,7 @@ fn compare(path: &str, old: Option<&Value>, new: Option<&Value>, report: &mut On
     }
 }
 
-/// Whether a range of the cluster gets a second family, which is the only change that it can take.
+/// Whether a cluster-wide address range gains a second IP family, which is the only change that it allows.
 fn adds_family(path: &str, old: Option<&Value>, new: Option<&Value>) -> bool {
     let default = match path {
         "options.serviceClusterIpRange" => crate::options::SERVICE_RANGES[0],
@@ -179,7 +179,7 @@ fn required_action(path: &str) -> RequiredAction {
             .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
     };
     let known = REQUIRED_ACTIONS.iter().find(|(top, _)| is_below(top));
-    // All other fields are options of the node's program.
+    // All other fields are options of the `kontiki` process.
     known.map_or(RequiredAction::Restart, |(_, action)| *action)
 }
 

@@ -34,12 +34,12 @@ impl FieldErrors {
         }])
     }
 
-    /// At least one error.
+    /// Wraps a list of errors, which must not be empty.
     pub(crate) fn new(errors: Vec<FieldError>) -> FieldErrors {
         FieldErrors(errors)
     }
 
-    /// The value, if there are no errors.
+    /// Returns the value if there are no errors.
     pub(crate) fn check<T>(errors: Vec<FieldError>, value: T) -> Result<T, FieldErrors> {
         if errors.is_empty() {
             Ok(value)

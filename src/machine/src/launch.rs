@@ -1,4 +1,5 @@
-//! [`LaunchSpec`]: command line, environment and files of the node's program, derived from the machine config.
+//! [`LaunchSpec`]: the command line, environment and files of the node's program (the `kontiki` process), derived from the machine config.
+//! No I/O.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -68,7 +69,7 @@ impl MachineConfig {
     pub fn bootstrap_launch_spec(&self, init: &InitConfig) -> LaunchSpec {
         let mut config = self.clone();
         config.cluster.init = Some(init.clone());
-        // Without a pin the machine cannot join, and bootstraps instead.
+        // Without a CA pin the machine cannot join, and bootstraps a cluster instead.
         config.cluster.ca_pin = None;
         config.launch_spec()
     }
@@ -138,7 +139,7 @@ impl MachineConfig {
         (arguments, Some(token))
     }
 
-    /// The program's options: `options` of the config, and what other fields imply.
+    /// Returns the program's options: the config's `options`, plus the options that other fields imply.
     pub fn program_options(&self) -> Options {
         let node = &self.node;
         let non_empty = |list: Vec<String>| (!list.is_empty()).then_some(list);

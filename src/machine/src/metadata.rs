@@ -1,4 +1,4 @@
-//! The metadata services of clouds, which provide user data and the host name over HTTP.
+//! Fetches the user data and the host name from a cloud's metadata service over HTTP.
 //!
 //! A machine queries only the service of its own cloud, which the firmware identifies.
 

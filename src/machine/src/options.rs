@@ -1,4 +1,5 @@
-//! [`Options`]: all options of the node's program, whether from flags, `/etc/kontiki/config.yaml` or the machine config.
+//! [`Options`]: all options of the `kontiki` process on a node, whether from flags, `/etc/kontiki/config.yaml` or the machine config. The
+//! doc comments of the fields are the help texts. No I/O.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -428,7 +429,7 @@ impl Options {
         FieldErrors::check(errors, value.unwrap_or_default())
     }
 
-    /// These options, with `under` for those that are not set.
+    /// Merges two sets of options, using the values of `under` for the options that are not set.
     pub fn or(self, under: Options) -> Options {
         layer!(self, under,
             data_dir config_dir run_dir pod_logs_dir pod_manifest_path bind_address secure_port advertise_address peer_port

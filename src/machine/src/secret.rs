@@ -1,4 +1,4 @@
-//! [`Secret`]: text that is serialised and never logged.
+//! [`Secret`]: a string that can be serialised but is hidden in logs.
 
 use std::fmt;
 

@@ -79,7 +79,7 @@ impl VolumeFiles for BTreeMap<String, Vec<u8>> {
 pub enum ConfigSource {
     /// The kernel's command line: `kontiki.config=`, or arguments for single fields alone.
     CommandLine,
-    /// The file `kontiki.yaml` on the ESP.
+    /// The file `kontiki.yaml` on the EFI system partition (ESP).
     Esp,
     /// A volume in the layout of cloud-init's NoCloud.
     NoCloud,
@@ -124,7 +124,7 @@ pub struct ConfigCandidate {
 }
 
 impl fmt::Debug for ConfigCandidate {
-    /// Without the text, which contains secrets.
+    /// Omits the text, which contains secrets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ConfigCandidate")
             .field("source", &self.source)
@@ -223,16 +223,16 @@ fn host_name(metadata: &[u8]) -> Option<String> {
     short_name(&metadata.local_hostname.or(metadata.hostname)?)
 }
 
-/// The host name without its domain, which is the cloud's own.
+/// Strips the domain, which belongs to the cloud, from a host name.
 pub(crate) fn short_name(full: &str) -> Option<String> {
     let name = full.trim().split('.').next()?.to_ascii_lowercase();
     (!name.is_empty()).then_some(name)
 }
 
-/// Resolves the config of the machine: the only document, overridden by the fields on the kernel's command line.
+/// Resolves the config of the machine: the single document, overridden by the fields on the kernel's command line.
 ///
 /// # Errors
-/// There is no document, one is not valid, or two differ.
+/// There is no document, a document is invalid, or two documents differ.
 pub fn resolve(
     command_line: &str,
     mut candidates: Vec<ConfigCandidate>,

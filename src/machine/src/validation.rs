@@ -1,4 +1,5 @@
-//! Validates what types cannot express: formats of names, conflicting fields, fields that a role requires.
+//! Validates the parts of a machine config that types cannot express: formats of names, conflicting fields, and fields that a role
+//! requires. No I/O.
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path};
@@ -16,7 +17,7 @@ use crate::sources;
 
 /// The lengths of a token's ID and of its secret.
 const TOKEN_CHARS: (usize, usize) = (6, 16);
-/// The number of hex digits of a pin.
+/// The number of hex digits in a CA pin.
 const PIN_DIGITS: usize = 64;
 /// The longest name of a link (IFNAMSIZ without the NUL byte).
 const LINK_NAME_BYTES_MAX: usize = 15;

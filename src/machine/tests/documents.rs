@@ -1,4 +1,4 @@
-//! Decoding and validation of machine configs, and what is derived from them.
+//! Tests of decoding, validating and comparing machine configs, and of their launch specs. Reads the files in `tests/golden`.
 
 use std::path::{Path, PathBuf};
 

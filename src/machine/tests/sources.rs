@@ -1,4 +1,4 @@
-//! Resolution of the machine config from its sources.
+//! Tests of resolving the machine config from volumes and from the kernel's command line.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +58,7 @@ fn volumes_in_the_layouts_of_cloud_init_are_read() {
         (found.source, name(&found)),
         (ConfigSource::ConfigDrive, Some("w2"))
     );
-    // A name in the document has precedence, and an ESP provides none.
+    // A name in the document has precedence, and the EFI system partition provides no name.
     let named = format!("{DOCUMENT}node: {{name: mine}}\n");
     let both = candidates(
         ConfigSource::NoCloud,

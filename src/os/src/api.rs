@@ -1,11 +1,10 @@
-//! The machine API: access to a machine that runs the node image, with or without a cluster.
+//! The machine API: a gRPC service for administering a machine that runs the node image, with or without a cluster.
 //!
-//! Entry points: [`serve`] on the machine, [`MachineClient::connect`] for administrators. Both sides authenticate with
-//! certificates of the cluster's CA: the machine's comes from its config, the administrator's from the kubeconfig.
-//! `proto/machine.proto` defines the calls.
+//! Entry points: [`serve`] on the machine, [`MachineClient::connect`] for administrators. Both sides authenticate with certificates of the
+//! cluster's CA: the machine's comes from its config, the administrator's from the kubeconfig. `proto/machine.proto` defines the calls.
 //!
-//! Invariants: the API needs neither a disk nor a cluster, so that it can report why a machine has none. Only members of
-//! `system:masters` have access.
+//! Invariants: the API needs neither a disk nor a cluster, so that it can report why a machine has none. Only members of `system:masters`
+//! have access.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -167,7 +166,7 @@ fn authorize(request: Request<()>) -> Result<Request<()>, Status> {
 
 struct MachineService {
     machine: Arc<dyn MachineControl>,
-    /// Held during an upgrade: one at a time.
+    /// Held during an upgrade, so that only one runs at a time.
     upgrade_lock: Mutex<()>,
 }
 

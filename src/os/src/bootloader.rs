@@ -1,7 +1,7 @@
-//! The boot loader entries on the machine's own disk: which version boots next, and with which kernel arguments.
+//! Manages the boot loader entries on the machine's EFI system partition (ESP): which version boots next, and with which kernel arguments.
 //!
-//! An upgrade is written to the inactive slot ([`Upgrade`]) and boots on trial. It is committed once the machine's node is ready;
-//! a reboot before that returns to the previous version.
+//! An upgrade is written to the inactive A/B slot ([`Upgrade`]) and boots on trial. It is committed once the machine's node is ready; a
+//! reboot before that returns to the previous version.
 
 use std::fs;
 use std::io;
@@ -50,8 +50,8 @@ pub fn set_kernel_arguments(arguments: &[String]) -> io::Result<bool> {
     }
 }
 
-/// Commits a version on trial once its node is ready. Returns if that takes too long: the machine has to reboot then, to its
-/// previous version. Without a trial it never returns.
+/// Commits a trial version once its node is ready. Returns only if that times out, in which case the machine has to reboot into its
+/// previous version. Never returns if there is no trial.
 pub async fn supervise_trial(console: &Console) {
     let entries = BootEntries::open();
     let is_trial = matches!(&entries, Ok(Some(entries)) if entries.is_trial());
@@ -116,7 +116,7 @@ impl BootEntries {
         self.esp.join(ENTRIES_DIR).join(file)
     }
 
-    /// The entry on trial, whatever its contents. The boot loader counts attempts in the file name.
+    /// The file of the trial entry, regardless of its contents. The boot loader counts attempts in the file name.
     fn trial_file(&self) -> Option<PathBuf> {
         let mut files = fs::read_dir(self.esp.join(ENTRIES_DIR)).ok()?.flatten();
         let file = files.find(|f| f.file_name().to_string_lossy().starts_with(TRIAL_PREFIX))?;
@@ -224,7 +224,7 @@ mod tests {
             }
         }
 
-        /// What systemd-boot does when it boots the entry on trial.
+        /// Renames the trial entry as systemd-boot does when it boots it.
         fn count_attempt(&self) {
             let entries = self.booted(Slot::A);
             fs::rename(entries.entry(TRIAL_ENTRY), entries.entry("next+0-1.conf")).expect("there");

@@ -84,7 +84,7 @@ fn correct(offset: Offset, server: &str) {
     }
 }
 
-/// `server` is a name or an address; the port is 123 unless it names one.
+/// Queries a server. `server` is a name or an address, with port 123 by default.
 async fn query(server: &str) -> Result<Offset, Box<dyn std::error::Error + Send + Sync>> {
     // The client's own timeout does not include the resolution of the name.
     let response = timeout(RESPONSE_TIMEOUT, AsyncSntpClient::new().synchronize(server)).await??;
@@ -136,7 +136,7 @@ mod tests {
         assert!(matches!(ahead, Some(Offset::Ahead(d)) if is_about(d, 3600)));
         let behind = offset_of(now - 3600, 2).await;
         assert!(matches!(behind, Some(Offset::Behind(d)) if is_about(d, 3600)));
-        // In the NTP era that begins in 2036.
+        // This time is in the NTP era that begins in 2036.
         let in_2050 = 2_530_000_000;
         let ahead = offset_of(in_2050, 2).await;
         assert!(matches!(ahead, Some(Offset::Ahead(d)) if is_about(d, in_2050 - now)));

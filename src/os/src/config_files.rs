@@ -1,4 +1,4 @@
-//! Writes the files that the machine config lists.
+//! Writes the files of the machine config to the machine's file system: the files that it lists, and generated options and keys.
 
 use std::fs;
 use std::io::{self, Write};
@@ -44,8 +44,7 @@ pub fn write(launch: &LaunchSpec, root: &Path) -> Result<(), FileError> {
     Ok(())
 }
 
-/// Writes a file so that a power failure leaves either none or the whole: a truncated file with `keep_existing` would never be
-/// repaired.
+/// Writes a file atomically, even across a power failure: a truncated file with `keep_existing` would never be repaired.
 fn write_atomically(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     if let Some(parent) = path.parent() {
         fs::create_dir_all(parent)?;
@@ -85,7 +84,7 @@ mod tests {
         write_atomically(&old, b"x", 0o644).expect("written");
         let motto = dir.path().join("run/motto");
         write_atomically(&motto, b"before", 0o644).expect("written");
-        // Left by a power failure during the first write.
+        // A leftover from a power failure during the first write.
         let leftover = dir.path().join("run/motto.new");
         fs::write(&leftover, "fir").expect("written");
         write(&launch, dir.path()).expect("written");

@@ -1,4 +1,4 @@
-//! Keeps the machine config on the state disk, for boots at which its source is not available.
+//! Stores the machine config in `/var/lib/machine-config`, for boots at which its source (such as cloud user data) is not available.
 
 use std::fs;
 use std::io;
@@ -18,8 +18,7 @@ pub struct ConfigStore {
     dir: PathBuf,
     /// The config in use.
     current: PathBuf,
-    /// What the config source provided when an administrator replaced it with `current`. Absent if `current` comes from the
-    /// source.
+    /// The config that the source provided when an administrator replaced it with `current`. Absent if `current` comes from the source.
     overridden: PathBuf,
 }
 
@@ -46,7 +45,7 @@ impl ConfigStore {
         secrets::write(path, text, true)
     }
 
-    /// Chooses between the config of the source and one that an administrator has applied: the applied one is in use until the
+    /// Chooses between the source's config and a config that an administrator has applied: the applied config stays in use until the
     /// source's config changes. The result is stored for boots at which no source is available.
     ///
     /// # Errors

@@ -1,4 +1,5 @@
-//! Reads the machine config from volumes: the ESP, cloud-init's NoCloud volume, OpenStack's config drive.
+//! Mounts volumes to read the machine config from them: the EFI system partition (ESP), cloud-init's NoCloud volume, and OpenStack's config
+//! drive.
 
 use std::fs::{self, File};
 use std::io;

@@ -1,4 +1,4 @@
-//! The machine's status, shown on its consoles in place of a login.
+//! Writes the machine's status to its consoles, which have no login prompt.
 
 use std::fmt;
 use std::fs;
@@ -29,7 +29,7 @@ pub struct MachineStatus {
     pub health: String,
     /// The last error, until the step that failed succeeds.
     pub error: Option<String>,
-    /// Whether the running version is on trial, that is not committed yet. Not shown.
+    /// Whether the running version is on trial, meaning that the upgrade is not committed yet. It is not shown on the console.
     pub is_trial: bool,
 }
 

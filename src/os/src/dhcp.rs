@@ -1,4 +1,4 @@
-//! A DHCP client for one link (RFC 2131).
+//! A DHCP client for one link (RFC 2131). It obtains leases over UDP, and does not apply them.
 
 use std::io;
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -212,7 +212,7 @@ impl DhcpClient {
         set_socket_reuseaddr(&socket, true)?;
         set_socket_broadcast(&socket, true)?;
         let socket = UdpSocket::from_std(socket.into())?;
-        // Before binding the port, which the clients of all links share.
+        // The socket is bound to the link first, because the clients of all links share the port.
         socket.bind_device(Some(self.link.as_bytes()))?;
         rustix::net::bind(&socket, &CLIENT_ADDRESS)?;
         Ok(socket)

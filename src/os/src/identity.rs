@@ -1,4 +1,4 @@
-//! The machine's host name and machine ID, in the files where programs expect them.
+//! Sets the machine's host name and machine ID, in the kernel and in the files where programs expect them.
 
 use std::fs;
 use std::io;
@@ -6,7 +6,7 @@ use std::path::Path;
 
 use kontiki_host::Mac;
 
-/// Outside of the node's state, so that a reset keeps the ID.
+/// This file is outside the node's state, so that a reset keeps the ID.
 const MACHINE_ID_FILE: &str = "/var/lib/machine-id";
 const MACHINE_ID_DIGITS: usize = 32;
 

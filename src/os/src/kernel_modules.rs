@@ -33,7 +33,7 @@ pub async fn load() -> Result<(), CommandError> {
 /// Collects the module aliases of all devices below a directory.
 fn collect_aliases(dir: &Path, aliases: &mut BTreeSet<String>) {
     for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
-        // Symbolic links lead back up.
+        // Symbolic links are skipped because they form cycles.
         if entry.file_type().is_ok_and(|t| t.is_dir()) {
             collect_aliases(&entry.path(), aliases);
         } else if entry.file_name() == "modalias" {

@@ -1,10 +1,11 @@
 //! The operating system of the node image, from the kernel's first process to a running node.
 //!
-//! [`pid1`] is process 1. All that can fail is done by one child of it, which it restarts. That child loads [`kernel_modules`], finds the machine
-//! config on its [`config_volumes`], mounts the [`state_disk`], sets the machine's [`identity`], [`network`] and [`clock`], runs the node's program
-//! under a [`supervisor`], and serves the machine's [`api`]. The [`bootloader`] selects the version that boots next. `kontiki init` composes them.
+//! [`pid1`] is PID 1. Everything that can fail runs in one child process, which it restarts. That child loads [`kernel_modules`], finds the
+//! machine config on its [`config_volumes`], mounts the [`state_disk`], sets the machine's [`identity`], [`network`] and [`clock`], runs
+//! the node's `kontiki` process under a [`supervisor`], and serves the machine's [`api`]. The [`bootloader`] selects the version that boots
+//! next. `kontiki init` composes them.
 //!
-//! Invariants: this crate knows nothing of pods or of the Kubernetes API.
+//! Invariants: this crate does not depend on pods or on the Kubernetes API.
 
 pub mod api;
 pub mod bootloader;

@@ -1,4 +1,4 @@
-//! Configures the machine's links from the machine config and DHCP.
+//! Configures the addresses, routes and MTU of the machine's network links from the machine config and DHCP.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -25,7 +25,7 @@ pub enum NetworkError {
     /// The machine has no such link.
     #[error("there is no link {wanted}; this machine has {present}")]
     NoLink {
-        /// Its name or MAC address.
+        /// The name or MAC address of the missing link.
         wanted: String,
         /// The links of the machine.
         present: String,
@@ -38,7 +38,7 @@ pub enum NetworkError {
 /// The configuration of a link, from the machine config or DHCP.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LinkStatus {
-    /// Its addresses.
+    /// The link's addresses.
     pub addresses: Vec<IpNet>,
     /// DNS servers.
     pub dns: Vec<IpAddr>,

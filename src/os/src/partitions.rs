@@ -69,14 +69,14 @@ fn disk_of(partition: &Path) -> Option<(PathBuf, u32)> {
     Some((Path::new("/dev").join(disk), number.trim().parse().ok()?))
 }
 
-/// Moves the end of the last partition to the end of the disk. Returns the partition's start and new size in bytes; `None` if
-/// there is nothing to gain.
+/// Moves the end of the last partition to the end of the disk. Returns the partition's start and new size in bytes; `None` if it would not
+/// grow enough.
 fn extend_last(disk: &Path, number: u32) -> Result<Option<(u64, u64)>, GptError> {
     let mut table = GptConfig::new().writable(true).open(disk)?;
     let sector_bytes = table.logical_block_size().as_u64();
     let mut partitions = table.partitions().clone();
     let is_last = partitions.keys().max() == Some(&number);
-    // The backup table at the end of the disk takes as many sectors as the first.
+    // The backup partition table at the end of the disk takes as many sectors as the primary table.
     let first_usable = table.header().first_usable;
     let sectors = File::open(disk).and_then(|mut d| io::Seek::seek(&mut d, io::SeekFrom::End(0)));
     let last = sectors.map_err(GptError::Io)? / sector_bytes - first_usable;
@@ -130,7 +130,7 @@ mod tests {
         assert_eq!(grown(1), None, "it is not the last partition");
         let (first, bytes) = grown(2).expect("there is free space");
         assert_eq!(first, 3 << 20);
-        // The backup table takes as many sectors as the first with everything before the first partition.
+        // The space reserved for the backup table matches the space before the first partition.
         assert_eq!(first + bytes, (64 << 20) - (2048 - 1) * 512);
         assert_eq!(grown(2), None, "there is no free space left");
         let checked = sfdisk("/sbin/sfdisk --verify \"$0\"").expect("Debian has it");

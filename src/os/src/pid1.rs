@@ -1,4 +1,5 @@
-//! Process 1 of the node image. The kernel panics when it exits, so it does only what no other process can.
+//! PID 1 of the node image: mounts the virtual file systems, reaps orphans, restarts the worker (the child process that does everything
+//! else), and powers off. The kernel panics when PID 1 exits, so it does only what no other process can.
 
 use std::convert::Infallible;
 use std::io::{self, Write};
@@ -53,7 +54,7 @@ const LINKS: [(&str, &str); 4] = [
 const SYSCTLS: [(&str, &str); 7] = [
     ("/proc/sys/kernel/panic", "10"),
     ("/proc/sys/kernel/panic_on_oops", "1"),
-    // Without rate limit: the worker logs to `/dev/kmsg`.
+    // The rate limit is disabled because the worker logs to `/dev/kmsg`.
     ("/proc/sys/kernel/printk_devkmsg", "on\n"),
     ("/proc/sys/vm/overcommit_memory", "1"),
     ("/proc/sys/fs/inotify/max_user_instances", "8192"),
@@ -62,7 +63,7 @@ const SYSCTLS: [(&str, &str); 7] = [
     ("/sys/kernel/mm/transparent_hugepage/enabled", "madvise"),
 ];
 
-/// What process 1 does when the worker exits. The worker selects it with its exit code; with any other code it is restarted.
+/// The action of PID 1 when the worker exits. The worker selects it with its exit code; with any other code the worker is restarted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PowerAction {
     /// Switch the machine off.

@@ -1,7 +1,7 @@
-//! The state disk: the only writable disk of the machine, mounted on `/var`.
+//! Prepares the state disk: the only writable disk of the machine, mounted on `/var`.
 //!
-//! It is a partition or a whole disk. An empty one is formatted, and one with foreign contents is refused. The file system is
-//! checked at every boot, and grows with its disk.
+//! It is a partition or a whole disk. An empty disk is formatted, and a disk with unknown contents is refused. The file system is checked
+//! at every boot, and grows with its disk.
 
 use std::fs::{self, File};
 use std::io;
@@ -23,7 +23,7 @@ pub const PARTITION: &str = "state";
 const LABEL: &str = "kontiki-state";
 /// Directories below the mount point that programs expect.
 const DIRECTORIES: [&str; 5] = ["etc/cni/net.d", "lib/kontiki", "log", "opt/cni/bin", "tmp"];
-/// The node's keys are mounted on the default path of its program. Only root can read them.
+/// The bind mount of the node's keys on the path that `kontiki` uses by default. Only root can read them.
 const KEYS_BIND_MOUNT: (&str, &str) = ("etc/kontiki", "/etc/kontiki");
 /// How long to wait for the disk to appear.
 const DISK_TIMEOUT: Duration = Duration::from_secs(30);
@@ -57,7 +57,7 @@ pub enum StateDiskError {
     Small {
         /// The disk.
         device: PathBuf,
-        /// Its size.
+        /// The disk's size.
         size_bytes: u64,
     },
     /// The partition could not be enlarged.
@@ -128,7 +128,7 @@ pub async fn prepare(wanted: Option<&str>) -> Result<(), StateDiskError> {
     complete_mounts(root, keys, &KernelMounts, mount_disk(wanted, root)).await
 }
 
-/// Takes the missing steps: a previous attempt may have failed after any of them.
+/// Performs the steps that are still missing: a previous attempt may have failed after any of them.
 async fn complete_mounts(
     root: &Path,
     keys: &Path,

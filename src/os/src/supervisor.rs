@@ -1,4 +1,4 @@
-//! Supervises the node's program and keeps its log.
+//! Runs the node's program (the `kontiki` process), restarts it when it exits, and writes its output to a rotated log file.
 
 use std::collections::VecDeque;
 use std::io;
@@ -21,8 +21,8 @@ const RESTART_DELAY_INITIAL: Duration = Duration::from_secs(1);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(30);
 /// A program that has run for this long resets the restart backoff.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
-/// How long the program has to exit after SIGTERM: a master transfers its leadership and closes its store. Less than the time
-/// that a task group has to end.
+/// How long the program has to exit after SIGTERM: a master transfers its leadership and closes its store. This is shorter than the
+/// shutdown timeout of a task group.
 const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long output is still read after the program has exited.
 const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);

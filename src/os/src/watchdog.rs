@@ -6,7 +6,7 @@ use kontiki_base::Tasks;
 use tokio::io::AsyncWriteExt;
 
 const DEVICE: &str = "/dev/watchdog";
-/// Common watchdogs reset the machine after at least 30 s.
+/// Common watchdogs wait at least 30 s before they reset the machine.
 const FEED_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Feeds the watchdog, if the machine has one, while `tasks` run. The watchdog resets a machine that hangs.

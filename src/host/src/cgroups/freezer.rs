@@ -1,4 +1,4 @@
-//! [`Freezer`]: stops all processes of a cgroup and its children, without a signal that they could notice.
+//! [`Freezer`]: suspends all processes of a cgroup and its children with the kernel's cgroup freezer, which they cannot observe.
 
 use std::fs;
 use std::path::PathBuf;
@@ -7,13 +7,13 @@ use super::{CgroupError, FakeCgroups, KernelCgroups, failed};
 
 /// Freezes and thaws cgroups.
 pub trait Freezer {
-    /// Starts to freeze a group, or thaws it. It is no error if the group does not exist.
+    /// Starts freezing a cgroup, or thaws it. A missing cgroup is not an error.
     ///
     /// # Errors
     /// The kernel refused, or has no freezer.
     fn set_frozen(&self, path: &str, is_frozen: bool) -> Result<(), CgroupError>;
 
-    /// Whether a process of the group can run: it exists, and is not or not yet frozen.
+    /// Whether processes in the cgroup can run: the cgroup exists and is not yet completely frozen.
     fn can_run(&self, path: &str) -> bool;
 }
 

@@ -1,4 +1,4 @@
-//! What the processes of a cgroup use: CPU time, memory, processes, disk I/O.
+//! Reads the resource usage of a cgroup (CPU time, memory, processes, disk I/O) from its files, for cgroup v1 and v2.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,10 +10,10 @@ use super::KernelCgroups;
 /// The unit of `cpuacct.stat` (`USER_HZ`), which is the same on all architectures.
 const NANOS_PER_TICK: u64 = 10_000_000;
 
-/// Limits from here on mean none in v1: `i64::MAX`, rounded down to pages of up to 64 KiB.
+/// In v1, a limit of at least this value means unlimited: `i64::MAX`, rounded down to pages of up to 64 KiB.
 const UNLIMITED_V1_MIN: u64 = 0x7fff_ffff_ffff_0000;
 
-/// The resource usage of a cgroup and its children. Counters begin with the cgroup. What the kernel does not count is 0.
+/// The resource usage of a cgroup and its children. Counters start at the cgroup's creation. Values that the kernel does not track are 0.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CgroupUsage {
     /// CPU time.
@@ -22,7 +22,7 @@ pub struct CgroupUsage {
     pub cpu_user_nanos: u64,
     /// CPU time in the kernel.
     pub cpu_system_nanos: u64,
-    /// Periods of the CPU quota in which there was something to run.
+    /// The number of CPU quota periods in which processes were runnable.
     pub cpu_periods: u64,
     /// Periods in which the quota was used up.
     pub cpu_throttled_periods: u64,
@@ -82,12 +82,12 @@ impl CgroupUsage {
     }
 }
 
-/// Reads a file with one number. A missing one is 0.
+/// Reads a file with one number. A missing file counts as 0.
 fn number(path: &Path) -> u64 {
     limit(path).unwrap_or(0)
 }
 
-/// Reads a file with a limit; `None` without one, which is `max` in v2, and -1 or the largest number of pages in v1.
+/// Reads a file with a limit. Returns `None` for unlimited, which is `max` in v2, and -1 or the largest number of pages in v1.
 fn limit(path: &Path) -> Option<u64> {
     let text = fs::read_to_string(path).ok()?;
     text.trim().parse().ok().filter(|n| *n < UNLIMITED_V1_MIN)
@@ -120,7 +120,7 @@ impl KernelCgroups {
         dir("memory").is_dir().then(|| usage_v1(&dir))
     }
 
-    /// A process of the group itself, not of its children.
+    /// Returns the PID of any process directly in the cgroup, excluding its children.
     pub(super) fn read_process(&self, path: &str) -> Option<u32> {
         self.directories(path).iter().find_map(|dir| {
             let all = fs::read_to_string(dir.join("cgroup.procs")).ok()?;
@@ -164,7 +164,7 @@ fn usage_v2(dir: &Path) -> CgroupUsage {
     }
 }
 
-/// Lines such as `8:0 rbytes=4096 wbytes=0 rios=1 wios=0 dbytes=0 dios=0`.
+/// Parses lines such as `8:0 rbytes=4096 wbytes=0 rios=1 wios=0 dbytes=0 dios=0`.
 fn io_v2(text: &str) -> BTreeMap<String, IoUsage> {
     let device = |line: &str| {
         let (device, values) = line.split_once(' ')?;
@@ -224,7 +224,7 @@ fn usage_v1(dir: &dyn Fn(&str) -> PathBuf) -> CgroupUsage {
     }
 }
 
-/// Lines such as `8:0 Read 4096`.
+/// Parses lines such as `8:0 Read 4096`.
 fn io_v1(bytes: &str, operations: &str) -> BTreeMap<String, IoUsage> {
     let mut out: BTreeMap<String, IoUsage> = BTreeMap::new();
     for (text, is_bytes) in [(bytes, true), (operations, false)] {

@@ -1,4 +1,4 @@
-//! Implements the traits of links over rtnetlink.
+//! Implements [`Links`] with rtnetlink: reads and changes the kernel's links, addresses, routes and rules.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -78,8 +78,8 @@ impl RtLinks {
         Ok(link.header.index)
     }
 
-    /// Returns all items of a dump request. The kernel allows one dump per socket and refuses others with `EBUSY` until the first
-    /// was read to its end, even if its caller has gone. The request is then repeated.
+    /// Returns all items of a dump request. The kernel allows one dump per socket and refuses others with `EBUSY` until the first was read
+    /// to its end, even if its caller was cancelled. The request is then retried.
     async fn list<S>(
         &self,
         what: &str,
@@ -312,7 +312,7 @@ impl Links for RtLinks {
             .await?;
         Ok(all
             .iter()
-            // A kernel without the family answers with the routes of all others.
+            // A kernel without support for the family responds with the routes of all other families.
             .filter(|m| m.header.address_family == address_family(family))
             .filter_map(|m| routes::route(m, family, &names))
             .collect())

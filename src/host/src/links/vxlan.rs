@@ -1,5 +1,5 @@
-//! VXLAN links, which send Ethernet frames to other hosts in UDP packets. Forwarding entries and neighbours are static; nothing
-//! is learned.
+//! The trait and types for VXLAN links, which send Ethernet frames to other hosts in UDP packets. Forwarding and neighbour entries are
+//! static; MAC learning is off.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,8 +22,8 @@ impl fmt::Display for Mac {
     }
 }
 
-/// An address of a range that no host on its link gets, so that a VXLAN link can have it. In IPv6 it is the last one, because the first
-/// is the anycast address of the link's routers.
+/// Returns an address of the range that is never assigned to a host, so that a VXLAN link can use it. In IPv6 this is the last address,
+/// because the first is the subnet-router anycast address.
 pub fn reserved_address(range: IpNet) -> IpAddr {
     match range {
         IpNet::V4(_) => range.network(),

@@ -1,4 +1,4 @@
-//! ARP packets for IPv4 over Ethernet (RFC 826, RFC 5227).
+//! Encodes and parses ARP packets for IPv4 over Ethernet (RFC 826, RFC 5227). No I/O.
 
 use std::net::Ipv4Addr;
 

@@ -1,4 +1,4 @@
-//! Neighbour Discovery for IPv6 (RFC 4861), and its detection of duplicate addresses (RFC 4862).
+//! Encodes and parses IPv6 Neighbour Discovery packets (RFC 4861), including duplicate address detection (RFC 4862). No I/O.
 
 use std::net::Ipv6Addr;
 
@@ -9,7 +9,7 @@ use crate::Mac;
 const PROTOCOL: u16 = 0x86dd;
 const HEADER_BYTES: usize = 40;
 const ICMPV6: u8 = 58;
-/// Routers do not forward packets with this hop limit, and neighbours accept no other.
+/// The hop limit that proves that no router has forwarded a packet. Neighbours accept no other value.
 const HOP_LIMIT: u8 = 255;
 const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
@@ -74,7 +74,7 @@ pub(super) fn announcement(mac: Mac, address: Ipv6Addr) -> NeighbourPacket {
     packet(kind, address, ALL_NODES, address, &option)
 }
 
-/// A solicitation without a source address. The owner of the address answers to all neighbours.
+/// A solicitation without a source address. The owner of the address replies to all neighbours.
 pub(super) fn probe(address: Ipv6Addr) -> NeighbourPacket {
     let [.., a, b, c] = address.octets();
     let group = Ipv6Addr::new(

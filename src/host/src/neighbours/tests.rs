@@ -1,4 +1,4 @@
-//! Two hosts on one link, in network namespaces.
+//! Tests of address announcements and probes against the real kernel, with two network namespaces joined by a veth pair.
 
 use kontiki_base::Tasks;
 
@@ -84,13 +84,13 @@ fn an_address_is_found_announced_and_removed_by_the_kernel() {
         let ip: IpAddr = address.parse().expect("valid");
         assert_eq!(probe(ip, Duration::from_millis(50)), None);
         add_temporary(&two, ip, 3600);
-        // The kernel joins the multicast group of a new IPv6 address later, and misses a question that comes before.
+        // The kernel joins the multicast group of a new IPv6 address with a delay, and misses earlier probes.
         eventually("the neighbour answers", || {
             probe(ip, Duration::from_millis(200)) == Some(mac(2))
         });
         let route = two.ip(&format!("route get {remote}"));
         assert!(route.contains(&format!("src {source} ")), "{route}");
-        // The last renewal counts.
+        // The lifetime of the last renewal applies.
         add_temporary(&two, ip, 1);
         let has_address = || two.ip("-br addr").contains(address);
         eventually("the address is removed", || !has_address());

@@ -1,7 +1,7 @@
-//! Elements of sets and maps, and a fast way to change them over netlink.
+//! The elements of nftables sets and maps, and a fast way to change them in the kernel over netlink.
 //!
-//! Starting `nft` takes some milliseconds for each change, and more with each chain, because it reads the existing rule set. A
-//! netlink message takes a tenth of a millisecond.
+//! Starting `nft` takes some milliseconds for each change, and more with each chain, because it reads the existing rule set. A netlink
+//! message takes a tenth of a millisecond.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -86,7 +86,7 @@ impl fmt::Display for Field {
 pub enum Value {
     /// No value: an element of a set.
     None,
-    /// Data.
+    /// The fields of a map value.
     Fields(Vec<Field>),
     /// A goto verdict to this chain.
     Goto(String),

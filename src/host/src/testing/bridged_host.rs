@@ -1,4 +1,4 @@
-//! [`BridgedHost`]: the network of a host with a bridge, as a node has it for its pods.
+//! [`BridgedHost`]: a test topology of network namespaces, in which a host has a bridge like a node's pod bridge. Needs root.
 
 use std::net::IpAddr;
 use std::path::Path;

@@ -148,7 +148,7 @@ mod tests {
         assert_eq!(state(&volume.join("a/b/file")), (4321, 0o660));
         assert_eq!(state(&volume.join("a/b")).1 & 0o2770, 0o2770);
         assert_eq!(state(&outside), before);
-        // The mode of the root directory shows that the rest is done.
+        // The matching mode of the root directory makes the rest of the volume count as done.
         fs::set_permissions(volume.join("a"), fs::Permissions::from_mode(0o700)).expect("changed");
         give(4321);
         assert_eq!(state(&volume.join("a")).1, 0o700);

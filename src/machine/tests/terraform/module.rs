@@ -1,4 +1,4 @@
-//! A terraform module: its declarations and references.
+//! Parses the files of a terraform module for the tests, and checks its declarations and references.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};

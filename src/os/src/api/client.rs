@@ -1,4 +1,4 @@
-//! The client of the machine API.
+//! The gRPC client of the machine API, with which administrators manage a machine that runs the node image.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -208,7 +208,7 @@ impl MachineClient {
             Ok(())
         };
         let call = self.0.upgrade(ReceiverStream::new(chunks));
-        // A machine that refuses stops reading, which ends the sending as well. Its error is the better message.
+        // A machine that refuses the upgrade stops reading, which also ends the upload. Its error is the more useful message.
         let (read, response) = tokio::join!(read, call);
         response.map_err(ClientError::from).and(read)
     }
@@ -229,7 +229,7 @@ impl MachineClient {
     }
 }
 
-/// Sends a file in chunks and, with an empty last one, its checksum. Ends early when the receiver is closed.
+/// Sends a file in chunks, followed by an empty chunk with its checksum. Returns early when the receiver is closed.
 async fn send_file(
     part: UpgradePart,
     path: &Path,

@@ -1,4 +1,4 @@
-//! Reads and follows the logs of a machine.
+//! Reads and follows a machine's log files and kernel log for the machine API.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -17,11 +17,11 @@ use crate::pid1::KERNEL_LOG;
 use crate::supervisor;
 
 const CONTAINERD: &str = "/var/lib/kontiki/containerd.log";
-/// At most this much of the end of a file is read for the first lines.
+/// The maximum number of bytes read from the end of a file for the initial lines.
 const TAIL_BYTES_MAX: u64 = 4 << 20;
 /// The poll interval for new lines.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Responses that wait for a slow client.
+/// The maximum number of responses that are queued for a slow client.
 const QUEUED_RESPONSES_MAX: usize = 4;
 /// The read buffer. `/dev/kmsg` returns one whole record or an error.
 const BUFFER_BYTES: usize = 16 << 10;

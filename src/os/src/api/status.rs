@@ -1,4 +1,4 @@
-//! The response of the `Status` call: the machine's status with facts from the kernel.
+//! Builds the response of the machine API's `Status` call: the machine's status, plus memory, disk and kernel information.
 
 use std::fs;
 use std::path::Path;

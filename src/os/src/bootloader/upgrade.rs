@@ -1,4 +1,4 @@
-//! Writes a new version of the node image to the inactive slot.
+//! Writes a new version of the node image (kernel and root file system) to the inactive A/B slot, and schedules a trial boot of it.
 
 use std::io;
 
@@ -17,7 +17,7 @@ pub enum UpgradeError {
         "this machine does not boot from a disk of the node image: replace its kernel and root file system in its boot configuration"
     )]
     NoSlots,
-    /// The inactive slot holds the version that the running one may have to return to.
+    /// The running version is on trial, so the inactive slot holds its fallback.
     #[error("the running version is still on trial; wait until the node is ready")]
     TrialRunning,
     /// A part cannot be written.
@@ -40,7 +40,7 @@ pub struct Upgrade {
     pub kernel: UpgradePart,
     /// The root file system.
     pub root: UpgradePart,
-    /// Dropped last: the kernel's file is on the volume that it keeps mounted.
+    /// Dropped last, because it keeps the volume with the kernel file mounted.
     entries: BootEntries,
 }
 
@@ -107,7 +107,7 @@ impl Upgrade {
 }
 
 impl UpgradePart {
-    /// Appends a chunk. `sha256` is the checksum of the whole part with its last chunk, and empty before.
+    /// Appends a chunk. `sha256` is empty, except with the last chunk, where it is the checksum of the whole part.
     ///
     /// # Errors
     /// The chunk cannot be written, or the checksum does not match.

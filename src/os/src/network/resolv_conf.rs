@@ -1,4 +1,4 @@
-//! Keeps `resolv.conf` in line with the machine config and the status of the links.
+//! Writes `/run/resolv.conf` from the machine config and from the DHCP leases of the links.
 
 use std::collections::BTreeSet;
 use std::fs;

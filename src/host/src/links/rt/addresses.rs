@@ -12,7 +12,7 @@ use rtnetlink::packet_route::address::{
 
 /// The address in a message.
 pub(super) fn address(m: &AddressMessage) -> Option<IpNet> {
-    // On point-to-point links `Address` is the address of the peer, and `Local` that of the link.
+    // On point-to-point links `Address` is the peer's address, and `Local` is the link's own.
     let local = m.attributes.iter().find_map(|a| match a {
         AddressAttribute::Local(ip) => Some(*ip),
         _ => None,
@@ -41,13 +41,13 @@ pub(super) fn message(index: u32, address: IpNet) -> AddressMessage {
     }
 }
 
-/// Gives a new address a lifetime, and keeps it from being a source address: IPv4 prefers addresses of a wider scope, and IPv6 those
-/// that are not deprecated, as without a preferred lifetime.
+/// Gives a new address a lifetime, and prevents its selection as a source address: IPv4 prefers addresses of a wider scope, and IPv6 avoids
+/// deprecated addresses, which have a preferred lifetime of zero.
 pub(super) fn make_temporary(m: &mut AddressMessage, lifetime: Duration) {
     if m.header.family == AddressFamily::Inet {
         m.header.scope = AddressScope::Host;
     } else {
-        // The caller has searched for duplicates; the kernel would not use the address for a second.
+        // The caller has already checked for duplicates. The kernel's own detection would make the address unusable for a second.
         m.header.flags = AddressHeaderFlags::Nodad;
     }
     let mut times = CacheInfo::default();

@@ -137,7 +137,7 @@ impl Vxlans for RtLinks {
             let new = new
                 .port(v.port)
                 .learning(false)
-                // The inner packets have their own checksums. Over IPv6 the outer one is mandatory, and stays.
+                // The inner packets have their own checksums. Over IPv6 the outer checksum is mandatory and stays enabled.
                 .udp_csum(false)
                 .address(v.mac.0.to_vec())
                 .mtu(v.mtu_bytes)
@@ -175,7 +175,7 @@ impl Vxlans for RtLinks {
             .add_bridge(index, &to.0)
             .destination(remote)
             .replace();
-        // The entry belongs to the link's own database, not to that of a bridge above it.
+        // The entry belongs to the link's own forwarding database, not to the database of a bridge above it.
         request.message_mut().header.flags = NeighbourFlags::Own;
         let result = request.execute().await;
         result.map_err(failed("forward frames for", format!("{to} to {remote}")))
