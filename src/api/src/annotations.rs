@@ -1,4 +1,4 @@
-//! Annotations of Kontiki.
+//! The keys of Kontiki's own annotations that several components use.
 
-/// On a Service of type `LoadBalancer`: the node that announces its address.
+/// The annotation of a `LoadBalancer` Service with the name of the node that announces its address.
 pub const ANNOUNCED_BY: &str = "kontiki.dev/announced-by";

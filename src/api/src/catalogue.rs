@@ -33,7 +33,7 @@ pub struct Subresource {
     pub name: &'static str,
     /// The group of its kind, or empty.
     pub group: &'static str,
-    /// The version of its kind, or empty if it is that of the resource.
+    /// The version of its kind, or empty if it equals the version of the resource.
     pub version: &'static str,
     /// The kind of its request and response bodies.
     pub kind: &'static str,

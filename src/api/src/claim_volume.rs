@@ -1,9 +1,9 @@
-//! [`ClaimVolume`]: the claims that the volumes of a pod use.
+//! [`ClaimVolume`]: finds the PersistentVolumeClaim that a volume of a pod uses. No I/O.
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
-/// A volume of a pod, as far as it names a PersistentVolumeClaim.
+/// The fields of a pod's volume that refer to a PersistentVolumeClaim.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ClaimVolume {

@@ -1,4 +1,5 @@
-//! Cron schedules as CronJobs have them: the format of robfig/cron's standard parser, which kube-controller-manager uses.
+//! Parses the schedules of CronJobs and computes their next run. The format is that of robfig/cron's standard parser, which
+//! kube-controller-manager uses. No I/O.
 
 use std::time::Duration;
 
@@ -61,7 +62,7 @@ pub struct Schedule(Form);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Form {
-    /// `@every`: a fixed time after the one before.
+    /// `@every`: a fixed interval after the previous run.
     Every(Duration),
     /// The values of each field.
     Fields([Values; 5]),
@@ -71,7 +72,7 @@ enum Form {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Values {
     bits: u64,
-    /// Whether the field is `*` or `?`. Days match if one of their two fields does, but both if one of them is a star.
+    /// Whether the field is `*` or `?`. A day must match day of month or day of week; if either field is a star, it must match both.
     is_star: bool,
 }
 
@@ -120,8 +121,7 @@ impl Schedule {
         Ok(Schedule(Form::Fields(values)))
     }
 
-    /// The first time after `after` that the schedule has in a time zone. There is none for dates that do not exist, such
-    /// as 31 February.
+    /// Returns the first scheduled time after `after` in a time zone, or `None` for dates that do not exist, such as 31 February.
     pub fn next(&self, after: Timestamp, zone: &TimeZone) -> Option<Timestamp> {
         let fields = match &self.0 {
             Form::Every(interval) => {
@@ -154,7 +154,7 @@ impl Schedule {
             } else if !matches_day(&t) {
                 t.tomorrow().ok()?.start_of_day().ok()?
             } else if !hours.has(t.hour()) {
-                // Hours of real time: those that a change of the clock skips or repeats are handled as upstream does it.
+                // Advances by elapsed time, so that hours skipped or repeated by daylight saving time are handled as in upstream.
                 t.checked_add(i64::from(60 - t.minute()).minutes()).ok()?
             } else if !minutes.has(t.minute()) {
                 t.checked_add(1.minute()).ok()?

@@ -1,4 +1,5 @@
-//! The condition of PodDisruptionBudgets (upstream's `component-helpers/apps/poddisruptionbudget`).
+//! Sets the `DisruptionAllowed` condition in a PodDisruptionBudget's status (upstream's `component-helpers/apps/poddisruptionbudget`). No
+//! I/O.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};

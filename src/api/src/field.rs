@@ -24,7 +24,7 @@ impl Path {
         if self.0.is_empty() {
             Path(name.to_owned())
         } else {
-            // Without formatting macros, as validation makes paths for valid fields, too.
+            // Avoids `format!`, which is slow: validation builds paths for valid fields, too.
             Path([self.0.as_str(), ".", name].concat())
         }
     }

@@ -1,4 +1,4 @@
-//! Field selectors: `metadata.name=x,spec.nodeName!=y`.
+//! Parses and matches field selectors such as `metadata.name=x,spec.nodeName!=y`. No I/O.
 
 use std::fmt;
 
@@ -16,7 +16,7 @@ pub struct Term {
     pub negated: bool,
 }
 
-/// All terms have to hold.
+/// A field selector. An object matches if it satisfies all terms.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selector {
     /// The terms, in the order given.
@@ -50,7 +50,7 @@ impl Selector {
         self.terms.is_empty()
     }
 
-    /// Whether the object matches whose fields `get` reads; a field that it lacks is empty.
+    /// Whether an object matches. `get` returns the object's fields; a missing field counts as empty.
     pub fn matches<'a>(&self, get: impl Fn(&str) -> Option<&'a str>) -> bool {
         self.terms
             .iter()

@@ -1,7 +1,7 @@
-//! Names of custom resources as static text, so that they are used like those of the built-in catalogue.
+//! Interns the names of custom resources as `&'static str`, so that they have the same types as those of built-in resources.
 //!
-//! Each distinct name is kept once for the lifetime of the process. Names change only when an administrator changes a definition, and have
-//! 253 bytes at most.
+//! Each distinct name is leaked once and lives as long as the process. The leak is small: names change only when an administrator changes a
+//! CustomResourceDefinition, and have at most 253 bytes.
 
 use std::collections::HashSet;
 use std::sync::LazyLock;

@@ -1,4 +1,4 @@
-//! Label selectors: the text form of query strings and the `LabelSelector` of objects.
+//! Parses and matches label selectors, both in the text form of query strings and as the `LabelSelector` of objects. No I/O.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -36,7 +36,7 @@ pub struct Requirement {
     pub values: Vec<String>,
 }
 
-/// All requirements have to hold. The default selector matches everything.
+/// A label selector. Labels match if they satisfy all requirements; the default selector matches everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selector {
     requirements: Vec<Requirement>,

@@ -1,8 +1,8 @@
-//! The protocol for volumes on the disk of a node and their snapshots, between the controllers and the kubelets.
+//! The annotations with which controllers and kubelets manage local volumes (directories on a node's disk) and their snapshots. No I/O.
 //!
-//! A kubelet says in an annotation of its Node where it keeps such volumes, and creates the directory of a volume when a pod mounts it.
-//! Controllers request the removal and the copying of directories in further annotations, and the kubelet answers in others. It can do
-//! each request any number of times.
+//! A kubelet publishes its volume directory in an annotation of its Node, and creates the directory of a volume when a pod mounts it.
+//! Controllers request the removal and copying of directories in further annotations, and the kubelet reports the results in others. Every
+//! request is idempotent.
 
 use std::collections::BTreeMap;
 
@@ -17,11 +17,11 @@ pub const CLASS: &str = "local";
 pub const DIRECTORY: &str = "kontiki.dev/local-volumes";
 /// The annotation of a Node with the names of deleted volumes and snapshots, separated by commas. The controllers write it.
 pub const DISCARD: &str = "kontiki.dev/discard-local-volumes";
-/// The annotation of a Node with those of them that have no directory any more. The kubelet writes it.
+/// The annotation of a Node with the names from [`DISCARD`] whose directories have been removed. The kubelet writes it.
 pub const DISCARDED: &str = "kontiki.dev/discarded-local-volumes";
 /// The annotation of a Node with a [`CopyRequest`] for each new directory, as a JSON object. The controllers write it.
 pub const COPY: &str = "kontiki.dev/copy-local-volumes";
-/// The annotation of a Node with a [`CopyResult`] for those of them that were tried, as a JSON object. The kubelet writes it.
+/// The annotation of a Node with a [`CopyResult`] for each attempted request in [`COPY`], as a JSON object. The kubelet writes it.
 pub const COPIED: &str = "kontiki.dev/copied-local-volumes";
 /// The annotation of a volume whose data is still to be copied, with the name of the source directory. Such a volume is not bound.
 pub const COPY_OF: &str = "kontiki.dev/copy-of";
@@ -36,7 +36,7 @@ pub const SNAPSHOT_PREFIX: &str = "snapshot-";
 /// The API group of VolumeSnapshots.
 pub const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
 
-/// How a new directory gets its data.
+/// A request to create a directory as a copy of another.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CopyRequest {
@@ -46,13 +46,13 @@ pub struct CopyRequest {
     pub claim: Option<(String, String)>,
 }
 
-/// How a copy has ended.
+/// The outcome of a [`CopyRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum CopyResult {
     /// The directory is complete and on the disk.
     Done,
-    /// Why there is no directory. The kubelet tries again.
+    /// The copy failed with this error. The kubelet retries it.
     Failed(String),
 }
 

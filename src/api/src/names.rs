@@ -1,6 +1,6 @@
-//! Name formats (RFC 1123, RFC 1035, qualified names) with upstream's messages.
+//! Validates name formats (RFC 1123, RFC 1035, qualified names) with upstream's messages, and generates names for `generateName`.
 //!
-//! Each function returns error messages; the list is empty for valid names.
+//! Each validation function returns error messages; the list is empty for valid names.
 
 use std::sync::LazyLock;
 

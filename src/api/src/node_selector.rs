@@ -1,4 +1,4 @@
-//! Node selector terms, as node affinity has them.
+//! Matches the `NodeSelector` of a node affinity against the labels and the name of a node. No I/O.
 
 use std::cmp::Ordering;
 
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::ObjectMeta;
 use crate::meta::null_is_default;
 
-/// Terms, one of which has to match.
+/// A node selector. A node matches if any term matches.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeSelector {
@@ -16,7 +16,7 @@ pub struct NodeSelector {
     pub node_selector_terms: Vec<NodeSelectorTerm>,
 }
 
-/// Requirements that all have to match. A term without any matches nothing.
+/// One term of a node selector. All of its requirements must match; an empty term matches no node.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeSelectorTerm {

@@ -1,4 +1,4 @@
-//! Accessors for the fields of JSON objects.
+//! Accessors for the fields of API objects that are held as untyped JSON. No I/O.
 
 use serde_json::{Map, Value};
 
@@ -33,7 +33,7 @@ pub fn list<'a>(v: &'a Value, path: &[&str]) -> &'a [Value] {
 pub fn map_mut<'a>(v: &'a mut Value, path: &[&str]) -> &'a mut Map<String, Value> {
     let mut at = v;
     for k in path {
-        // Not `entry`, which copies the name of a member that exists.
+        // Avoids `entry`, which would allocate the key even if it exists.
         let members = object_of(at);
         if !members.contains_key(*k) {
             members.insert((*k).to_owned(), Value::Object(Map::new()));

@@ -1,12 +1,12 @@
-//! Regular expressions in the syntax of Go (RE2), which schemas use, and their translation to that of the crate `regex`.
+//! Translates regular expressions in Go's syntax (RE2), which OpenAPI schemas use, to the syntax of the `regex` crate. No I/O.
 //!
-//! The two differ in what needs an escape, in classes within classes, and in `\d`, `\w` and `\s`, which are ASCII in Go.
+//! The syntaxes differ in their escapes, in nested character classes, and in `\d`, `\w` and `\s`, which match only ASCII in Go.
 
 /// The highest count of a repetition, and of repetitions within repetitions.
 const REPEAT_MAX: usize = 1000;
-/// How large an expression is at most with its repetitions written out.
+/// The maximum size of an expression with its repetitions expanded.
 const SIZE_MAX: usize = 100_000;
-/// How many groups are nested in each other at most.
+/// The maximum nesting depth of groups.
 const DEPTH_MAX: usize = 200;
 
 const POSIX_CLASSES: [&str; 14] = [
@@ -49,7 +49,7 @@ struct Size {
 #[derive(Default)]
 struct Group {
     total: Size,
-    /// What a repetition repeats.
+    /// The size of the last operand, to which a repetition operator would apply.
     last: Option<Size>,
 }
 
@@ -68,7 +68,7 @@ struct Translation<'a> {
     out: String,
     /// The open groups; the first is the expression itself.
     groups: Vec<Group>,
-    /// What followed the start of the last repetition, if nothing came after it.
+    /// The input from the start of the last repetition operator, if that operator was the last token.
     last_repeat: Option<&'a str>,
 }
 
@@ -125,7 +125,7 @@ impl<'a> Translation<'a> {
         rest.is_some()
     }
 
-    /// What was read since `before` was the rest.
+    /// Returns the input consumed since the remaining input was `before`.
     fn since(&self, before: &'a str) -> &'a str {
         &before[..before.len() - self.rest.len()]
     }
@@ -211,7 +211,7 @@ impl<'a> Translation<'a> {
         Ok(())
     }
 
-    /// Repeats what came last up to `most` times. `previous` is set if that is a repetition itself.
+    /// Repeats the last operand up to `most` times. `previous` is set if that operand is itself a repetition.
     fn repeat(
         &mut self,
         before: &'a str,
@@ -242,7 +242,7 @@ impl<'a> Translation<'a> {
         Ok(())
     }
 
-    /// Reads `n}`, `n,}` or `n,m}` after a brace. Anything else stays: the brace stands for itself.
+    /// Parses `n}`, `n,}` or `n,m}` after a brace. For other input it consumes nothing, and the brace is a literal.
     fn counts(&mut self) -> Option<(usize, Option<usize>)> {
         let (inside, rest) = self.rest.split_once('}')?;
         let number = |s: &str| {
@@ -342,7 +342,7 @@ impl<'a> Translation<'a> {
             'r' => Some('\r'),
             't' => Some('\t'),
             'v' => Some('\x0b'),
-            // One digit would refer to a group.
+            // A single digit would be a backreference.
             '0'..='7' if c == '0' || self.rest.starts_with(octal) => {
                 let mut code = c.to_digit(8).unwrap_or(0);
                 for _ in 0..2 {

@@ -1,4 +1,5 @@
-//! The objects that a pod refers to. The node authorizer lets a kubelet read those of its own pods only.
+//! Lists the objects (Secrets, ConfigMaps, claims) that a pod refers to. The node authorizer lets a kubelet read only the objects that its
+//! own pods refer to. No I/O.
 
 use std::collections::HashSet;
 
@@ -24,7 +25,7 @@ impl<'a> PodReferences<'a> {
     }
 }
 
-/// Volume sources that name a secret, with the member that names it.
+/// Volume sources that name a Secret, each with the field that holds the name.
 const VOLUME_SECRETS: [(&str, &str); 4] = [
     ("azureFile", "secretName"),
     ("secret", "secretName"),
@@ -33,7 +34,7 @@ const VOLUME_SECRETS: [(&str, &str); 4] = [
 ];
 /// Volume sources with a `secretRef`.
 const SECRET_REF_VOLUMES: [&str; 6] = ["cephfs", "cinder", "iscsi", "rbd", "scaleIO", "storageos"];
-/// Sources of projected volumes that need an object of the API without naming it, with its resource.
+/// Projected volume sources that use an API object without naming it, each with the object's resource.
 const PROJECTED: [(&str, &str); 3] = [
     ("serviceAccountToken", "serviceaccounts"),
     ("clusterTrustBundle", "clustertrustbundles"),
@@ -107,7 +108,7 @@ impl ReferenceSet {
 
     fn volume(&mut self, pod: &str, v: &Value) {
         for (kind, member) in VOLUME_SECRETS {
-            // The member is the name itself, or a reference with a name.
+            // The field is either the name itself or a reference with a `name`.
             self.add("secrets", text(v, &[kind, member]));
             self.add("secrets", text(v, &[kind, member, "name"]));
         }

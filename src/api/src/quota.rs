@@ -1,4 +1,5 @@
-//! The usage of objects in a ResourceQuota (upstream's `pkg/quota/v1/evaluator`).
+//! Computes how much of a ResourceQuota an object uses, and whether it matches the quota's scopes (upstream's `pkg/quota/v1/evaluator`). No
+//! I/O.
 
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
@@ -13,7 +14,7 @@ const LIMITS: &str = "limits.";
 const DEVICE_CLASS: &str = "deviceclass.resource.kubernetes.io/";
 /// Separates the name of a storage class from the resource of its claims.
 const STORAGE_CLASS: &str = ".storageclass.storage.k8s.io/";
-/// Follows the name of a device class.
+/// The suffix after the name of a DeviceClass in the name of a quota resource.
 const CLASS_DEVICES: &str = ".deviceclass.resource.k8s.io/devices";
 /// The usage of a request with the allocation mode `All`.
 const ALL_DEVICES: i64 = 32;
@@ -228,8 +229,8 @@ fn compute(requests: &ResourceList, limits: &ResourceList) -> ResourceList {
     out
 }
 
-/// Tracked resources that containers do not state, each with the names of these containers. Quotas of CPU and memory require
-/// every container to state its requests or limits.
+/// Returns the tracked resources that some container does not specify, each with the names of those containers. Quotas on CPU and memory
+/// require every container to specify its requests or limits.
 pub fn missing_resources<'a>(pod: &'a Value, tracked: &[&'a str]) -> Vec<(&'a str, Vec<&'a str>)> {
     if resource_list::has_pod_level(pod) {
         return Vec::new();

@@ -1,4 +1,4 @@
-//! [`ObjectReader`]: reads of other objects for authorization, admission and validation.
+//! [`ObjectReader`]: the trait through which authorization, admission and validation read other API objects, and a fake for tests.
 
 use std::ops::RangeInclusive;
 
@@ -21,7 +21,8 @@ pub trait ObjectReader: Send + Sync {
             }
         });
     }
-    /// Calls `visit` with the objects of a resource in one namespace until it returns `false`. Returns how many the namespace has.
+    /// Calls `visit` with the objects of a resource in one namespace until it returns `false`. Returns the number of objects in the
+    /// namespace.
     fn each_in_while(
         &self,
         group: &str,
@@ -36,7 +37,7 @@ pub trait ObjectReader: Send + Sync {
         });
         n
     }
-    /// Whether `fits` holds for a pod that is bound to this node.
+    /// Whether `fits` returns true for any pod that is bound to this node.
     fn any_pod_on(&self, node: &str, fits: &mut dyn FnMut(&PodReferences<'_>) -> bool) -> bool;
     /// The range of node ports for Services.
     fn node_ports(&self) -> RangeInclusive<i64> {

@@ -55,7 +55,7 @@ pub fn raise(to: &mut ResourceList, other: &ResourceList) {
     }
 }
 
-/// Which resource list of a container or pod.
+/// Selects the requests or the limits of a container or pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ResourceField {
     /// `resources.requests`

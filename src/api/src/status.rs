@@ -108,7 +108,7 @@ pub struct Status {
     pub code: u16,
     /// The reason that clients match on.
     pub reason: Reason,
-    /// A reason that is none of these; webhooks can have their own. It is written if `reason` is unknown.
+    /// A reason that [`Reason`] lacks, such as one from a webhook. It is serialized if `reason` is unknown.
     pub other_reason: String,
     /// The message.
     pub message: String,

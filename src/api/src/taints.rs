@@ -1,4 +1,4 @@
-//! Taints of nodes and tolerations of pods.
+//! Taints of nodes, tolerations of pods, and the check whether a toleration matches a taint. No I/O.
 
 use serde::{Deserialize, Serialize};
 

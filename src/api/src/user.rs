@@ -11,7 +11,7 @@ pub const UNAUTHENTICATED: &str = "system:unauthenticated";
 /// The group with all rights.
 pub const MASTERS: &str = "system:masters";
 
-/// The attribute with an ID of the credentials.
+/// The key in `extra` that holds the ID of the credential.
 pub const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 
 /// A user with groups.

@@ -1,4 +1,4 @@
-//! The order of API versions: `v2`, `v1`, `v2beta1`, `v1alpha3`, and last all names of another form (upstream's `pkg/version`).
+//! Orders API versions by preference: `v2`, `v1`, `v2beta1`, `v1alpha3`, then all other names (upstream's `pkg/version`). No I/O.
 
 use std::cmp::{Ordering, Reverse};
 

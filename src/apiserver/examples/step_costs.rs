@@ -1,5 +1,5 @@
-//! Measures steps of a request that are too short to show in its CPU time: authorization with many roles, and what the encryption adds to the
-//! write of a Secret, with a store in memory. `step_costs [BYTES]` takes the size of the Secret.
+//! A microbenchmark of request steps that are too short to show in a profile: RBAC authorization with many roles, and the cost that
+//! encryption adds to writing a Secret to an in-memory store. Usage: `step_costs [BYTES]`, where `BYTES` is the size of the Secret.
 
 use std::collections::BTreeMap;
 use std::hint::black_box;

@@ -1,10 +1,10 @@
-//! Admission: an ordered list of plugins that change, check or refuse each write, with upstream's names and order.
+//! Admission: an ordered list of plugins that mutate, validate or reject each write, with upstream's names and order.
 //!
-//! Entry point: [`AdmissionChain`]. Its mutating phase runs on the decoded object before the kind's strategy, its validating
-//! phase on the object as it would be stored. A plugin is one file here and one line in [`AdmissionChain::default`].
+//! Entry point: [`AdmissionChain`]. Its mutating phase runs on the decoded object before the kind's strategy, its validating phase on the
+//! object as it would be stored. A plugin is one file here and one line in [`AdmissionChain::default`].
 //!
-//! Plugins do no I/O of their own on the store: other objects come in through [`AdmissionContext`], and what the write
-//! depends on goes into the transaction through [`AdmissionEffects`].
+//! Plugins never access the store. They read other objects through [`AdmissionContext`], and add preconditions and further writes to the
+//! transaction through [`AdmissionEffects`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -66,7 +66,7 @@ pub(crate) mod webhook;
 /// The annotation of mirror pods: a kubelet runs them from its own configuration and reports them to the API.
 const MIRROR_POD: &str = "kubernetes.io/config.mirror";
 
-/// What a write does to its object.
+/// The operation of an admission request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Operation {
     /// Creates an object, or posts to a subresource such as `eviction`.
@@ -103,7 +103,7 @@ pub(crate) struct AdmissionRequest<'a> {
     /// The stored object. `None` for creations.
     pub(crate) old_object: Option<&'a Value>,
     pub(crate) options: &'a WriteOptions,
-    /// Those of a deletion.
+    /// The options of a delete request.
     pub(crate) delete_options: Option<&'a DeleteOptions>,
     pub(crate) user: &'a UserInfo,
 }
@@ -135,7 +135,7 @@ impl<'a> AdmissionRequest<'a> {
         self.options.dry_run || self.delete_options.is_some_and(|o| o.dry_run)
     }
 
-    /// The namespace of the request; for a Namespace, as upstream has it, its own name.
+    /// The namespace of the request. For a Namespace object this is its own name, as in upstream.
     fn namespace_for_webhooks(&self) -> &str {
         if self.is_for("", "namespaces") {
             self.name
@@ -172,7 +172,7 @@ pub(crate) trait NamespaceReader: Sync {
     fn namespace(&self, name: &str) -> Option<Arc<Value>>;
 }
 
-/// What plugins read beside the request, and the effects that they add to it.
+/// The cluster state that plugins may read, and the effects that they add to the write.
 pub(crate) struct AdmissionContext<'a> {
     /// The other objects, as this server's cache has them.
     pub(crate) objects: &'a dyn ObjectReader,
@@ -183,13 +183,13 @@ pub(crate) struct AdmissionContext<'a> {
     /// Converts objects for webhooks.
     pub(crate) kinds: &'a dyn KindVersions,
     pub(crate) now: Timestamp,
-    /// When webhooks are no longer waited for.
+    /// The deadline for webhook calls.
     pub(crate) deadline: Instant,
     pub(crate) reinvocation: Reinvocation,
     pub(crate) effects: AdmissionEffects,
 }
 
-/// An object that a decision rests on.
+/// An object that an admission decision depends on, with the revision that was read.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ObjectRevision {
     /// Group and plural.
@@ -199,26 +199,26 @@ pub(crate) struct ObjectRevision {
     pub(crate) revision: u64,
 }
 
-/// What plugins add to a write.
+/// The side effects and preconditions that plugins add to a write.
 #[derive(Default)]
 pub(crate) struct AdmissionEffects {
-    /// Warnings for the client, which gets them with a refusal, too.
+    /// Warnings for the client. They are sent even if the request is rejected.
     pub(crate) warnings: Vec<String>,
     /// Annotations for the event in the audit log.
     pub(crate) audit_annotations: Vec<(String, String)>,
-    /// How long webhooks were waited for.
+    /// The time spent waiting for webhooks.
     pub(crate) webhook_time: Duration,
-    /// Objects that the decision rests on. The write is decided again if one of them has changed when it is stored.
+    /// Objects that the decision depends on. Admission runs again if any of them has changed when the write commits.
     pub(crate) unchanged: Vec<ObjectRevision>,
-    /// Group, plural and namespace of objects of which the decision rests on all. The write is decided again if there is a new one.
+    /// Collections (group, plural, namespace) that the decision depends on as a whole. Admission runs again if one has gained an object.
     pub(crate) complete: Vec<(&'static str, &'static str, String)>,
     /// Other objects that the same transaction writes, each with the resourceVersion that it replaces.
     pub(crate) updated: Vec<(&'static Resource, Value)>,
-    /// Held until the write is done.
+    /// Locks that are held until the write has completed.
     pub(crate) locks: Vec<OwnedMutexGuard<()>>,
     /// Whether a webhook or a policy has changed the object, which may now have other values in fields that clients cannot write.
     pub(crate) is_patched: bool,
-    /// Whether the refusal does not depend on what this server's cache has.
+    /// Whether the rejection is independent of this server's cache, which may be stale.
     pub(crate) is_final: bool,
 }
 

@@ -34,11 +34,11 @@ use client::ExtensionClient;
 pub(crate) use documents::openapi_user;
 pub(crate) use proxy::DISCOVERY_TIME_MAX;
 
-/// The longest answer to a request of this server itself.
+/// The maximum size of the response to a request that this server makes itself.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
-/// How long a request of this server itself may take.
+/// The timeout of a request that this server makes itself.
 const CALL_TIME_MAX: Duration = Duration::from_secs(30);
-/// The text of upstream's client for an answer that does not come in time.
+/// The error text of upstream's client for a timeout.
 const TIMED_OUT: &str = "context deadline exceeded";
 
 /// Forwards requests to extension servers.
@@ -46,18 +46,18 @@ pub(crate) struct Aggregator {
     pub(crate) engine: Arc<Engine>,
     /// Connects to pods behind Services.
     pub(crate) pods: Arc<dyn EndpointDialer>,
-    /// By this certificate extension servers recognize this server.
+    /// The front-proxy client certificate, which authenticates this server to extension servers.
     pub(crate) certificate: ReloadableCertificate,
     pub(crate) tasks: Tasks,
-    /// By the name of the APIService.
+    /// The HTTPS clients, keyed by the name of the APIService.
     pub(crate) clients: Mutex<HashMap<Box<str>, Arc<ExtensionClient>>>,
 }
 
-/// A request of this server itself, or of a component in its process.
+/// A request to an extension server from this server or from a component in its process.
 pub(crate) struct ExtensionCall<'a> {
     pub(crate) user: &'a UserInfo,
     pub(crate) method: Method,
-    /// With the query.
+    /// The path, including the query.
     pub(crate) path: &'a str,
     pub(crate) content_type: &'static str,
     pub(crate) body: Bytes,
@@ -65,7 +65,7 @@ pub(crate) struct ExtensionCall<'a> {
 }
 
 impl<'a> ExtensionCall<'a> {
-    /// Reads a document.
+    /// A GET request for this path.
     pub(crate) fn get(user: &'a UserInfo, path: &'a str) -> ExtensionCall<'a> {
         ExtensionCall {
             user,
@@ -116,10 +116,10 @@ impl Aggregator {
         Ok(client)
     }
 
-    /// Sends a request in the name of a user, and returns the answer with its body still to be read.
+    /// Sends a request on behalf of a user, and returns the response without reading its body.
     ///
     /// # Errors
-    /// There is no answer in time. The text is that of upstream's client.
+    /// The request fails or times out. The text is that of upstream's client.
     pub(crate) async fn open(
         &self,
         service: &ApiService,
@@ -141,10 +141,10 @@ impl Aggregator {
         answer.unwrap_or_else(|_| Err(TIMED_OUT.into()))
     }
 
-    /// Sends a request in the name of a user, and reads the whole answer.
+    /// Sends a request on behalf of a user, and reads the whole response.
     ///
     /// # Errors
-    /// There is no complete answer in time. The text is that of upstream's client.
+    /// The request fails or times out. The text is that of upstream's client.
     pub(crate) async fn call(
         &self,
         service: &ApiService,
@@ -160,7 +160,7 @@ impl Aggregator {
         };
         let answer = tokio::time::timeout(time_max, exchange).await;
         answer.unwrap_or_else(|_| {
-            // The other end may be gone, and that of the idle connections with it.
+            // The peer may be dead, so drop the client with its idle connections.
             self.clients.lock().remove(&service.name);
             Err(TIMED_OUT.into())
         })

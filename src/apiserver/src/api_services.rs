@@ -1,7 +1,7 @@
-//! The APIServices: the order of the API groups, and the extension servers behind some of them.
+//! An in-memory index of the APIServices: the priorities of API groups, and the extension servers that serve some of them.
 //!
-//! The cache of APIServices is followed in the thread that applies writes: every master knows an extension server before the write that
-//! registers it is answered.
+//! The watch cache updates the index in the thread that applies writes, so a master knows an extension server before it responds to the
+//! write that registers it.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -24,10 +24,10 @@ pub(crate) use documents::{ExtensionDocuments, aggregated_resources};
 use known_resources::KnownResources;
 pub(crate) use metrics::{METRICS, metrics_resources};
 
-/// The group of APIServices themselves, which comes first.
+/// The API group of APIServices, which comes first in discovery.
 pub(crate) const GROUP: &str = "apiregistration.k8s.io";
 const GROUP_PRIORITY_MAX: i64 = 20_001;
-/// The priorities of groups of custom resources: those of built-in groups are higher, and the versions are sorted by their names.
+/// The priority of custom resource groups. Built-in groups have higher ones; versions are sorted by name.
 pub(crate) const CUSTOM_GROUP_PRIORITY: i64 = 1000;
 pub(crate) const CUSTOM_VERSION_PRIORITY: i64 = 100;
 /// The label of EndpointSlices with the name of their Service.
@@ -58,13 +58,13 @@ const GROUP_PRIORITIES: [(&str, i64); 21] = [
     ("flowcontrol.apiserver.k8s.io", 16100),
 ];
 
-/// The priority of a group that no APIService states.
+/// The priority of a group that has no APIService.
 pub(crate) fn default_priority(group: &str) -> i64 {
     let built_in = GROUP_PRIORITIES.iter().find(|(g, _)| *g == group);
     built_in.map_or(CUSTOM_GROUP_PRIORITY, |(_, priority)| *priority)
 }
 
-/// What this server uses of an APIService.
+/// The fields of an APIService that this server uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ApiService {
     pub(crate) name: Box<str>,
@@ -93,7 +93,7 @@ impl ApiService {
     fn parse(object: &Value) -> ApiService {
         let of = |key: &str| text(object, &["spec", key]);
         let (group, version) = (interned::text(of("group")), interned::text(of("version")));
-        // Built-in resources are never served by others: the cluster could not be repaired without them.
+        // An APIService cannot take over a built-in group version, because repairing the cluster needs those resources.
         let mut built_in = catalogue::all().iter();
         let is_built_in = built_in.any(|r| (r.group, r.version) == (group, version));
         let service = object["spec"].get("service").filter(|s| !s.is_null());
@@ -122,14 +122,14 @@ impl ApiService {
         format!("/apis/{}/{}", self.group, self.version)
     }
 
-    /// Whether discovery shows both in the same way.
+    /// Whether both APIServices look the same in discovery.
     fn is_same_in_discovery(&self, other: &ApiService) -> bool {
         let shown = |s: &ApiService| (s.group_priority, s.version_priority, s.server.is_some());
         shown(self) == shown(other)
     }
 }
 
-/// A group version of an extension server, with what the server says about it.
+/// A group version of an extension server, with the documents fetched from that server.
 pub(crate) struct Extension {
     pub(crate) service: Arc<ApiService>,
     pub(crate) documents: Arc<ExtensionDocuments>,
@@ -139,22 +139,22 @@ pub(crate) struct Extension {
 #[derive(Default)]
 pub(crate) struct ApiServices {
     inner: RwLock<Inner>,
-    /// By group and version.
+    /// The interned resources, keyed by group and version.
     known_resources: Mutex<HashMap<(&'static str, &'static str), KnownResources>>,
-    /// Counts the changes that discovery shows.
+    /// Incremented on every change that is visible in discovery.
     generation: AtomicU64,
-    /// The names of those whose availability has to be checked.
+    /// The names of the APIServices whose availability must be checked.
     pub(crate) checks: WorkQueue<String>,
-    /// The names of those whose documents have to be read again.
+    /// The names of the APIServices whose documents must be fetched again.
     pub(crate) refreshes: WorkQueue<String>,
 }
 
 #[derive(Default)]
 struct Inner {
     all: BTreeMap<Box<str>, Arc<ApiService>>,
-    /// Those of extension servers, by group and version.
+    /// The APIServices of extension servers, keyed by group and version.
     extensions: HashMap<(&'static str, &'static str), Arc<ApiService>>,
-    /// By the name of the APIService.
+    /// The fetched documents, keyed by the name of the APIService.
     documents: HashMap<Box<str>, Arc<ExtensionDocuments>>,
 }
 
@@ -223,7 +223,7 @@ impl ApiServices {
         (resources, unknown)
     }
 
-    /// Takes over what an extension server says. Documents of an APIService that was deleted or changed meanwhile are dropped.
+    /// Stores the documents fetched from an extension server, unless its APIService was deleted or changed in the meantime.
     pub(crate) fn set_documents(&self, of: &Arc<ApiService>, documents: ExtensionDocuments) {
         let mut inner = self.inner.write();
         let current = inner.all.get(&of.name);
@@ -269,13 +269,13 @@ impl ApiServices {
         if is_extension {
             self.refreshes.add(name.to_owned());
         }
-        // Those without a server are available, whatever a client writes.
+        // A local APIService is always available, so a client's write that says otherwise is corrected.
         if is_extension || new.is_some_and(|s| !s.is_available) {
             self.checks.add(name.to_owned());
         }
     }
 
-    /// Checks the extension servers behind a Service again; without its name those of the whole namespace.
+    /// Queues a check of the extension servers behind a Service, or behind all Services of the namespace if `name` is `None`.
     fn check_service(&self, namespace: &str, name: Option<&str>) {
         for service in self.inner.read().extensions.values() {
             let is_affected = |s: &ServerReference| {
@@ -287,7 +287,7 @@ impl ApiServices {
         }
     }
 
-    /// The follower for the cache of this resource; `None` if APIServices do not depend on it.
+    /// Returns the cache follower that updates this index, or `None` if the index does not depend on the resource.
     pub(crate) fn follower(
         self: &Arc<ApiServices>,
         group: &str,
@@ -324,11 +324,11 @@ impl Follower for ApiServiceFollower {
     }
 }
 
-/// Follows Services and EndpointSlices.
+/// Queues availability checks when Services and EndpointSlices change.
 struct ServiceFollower(Arc<ApiServices>);
 
 impl Follower for ServiceFollower {
-    /// The availability is checked from time to time anyway.
+    /// Nothing to do on a reload: availability is also checked periodically.
     fn replaced(&self, _all: &mut dyn Iterator<Item = &Entry>) {}
 
     fn changed(&self, place: &str, new: Option<&Entry>) {
@@ -403,7 +403,7 @@ mod tests {
         services.set_documents(&service, documents());
         assert_eq!(services.generation(), before + 1);
         assert!(services.resources().1.is_empty());
-        // They are of another server.
+        // The documents are dropped when the APIService names another server.
         set(&json!({"namespace": "n", "name": "other"}));
         services.set_documents(&service, documents());
         assert_eq!(services.resources().1, ["example.com/v1"]);

@@ -1,9 +1,9 @@
-//! The audit log: who did what with which result, as a policy requires it (upstream's `apiserver/pkg/audit`).
+//! The audit log: records the user, action and result of the requests that the audit policy selects (upstream's `apiserver/pkg/audit`).
 //!
-//! Entry points: [`Auditor::begin`] evaluates the policy for a request, and [`RequestAudit`] collects what happens to it. The last event of a
-//! request is logged when its [`RequestAudit`] is dropped, so that no request ends without one.
+//! Entry points: [`Auditor::begin`] evaluates the policy for a request, and [`RequestAudit`] collects the data of its events. The final
+//! event is logged when the [`RequestAudit`] is dropped, so that every audited request has one.
 //!
-//! Without a policy there is no [`Auditor`], and requests cost nothing more. With one they never wait for the disk: see [`writer`].
+//! Without a policy there is no [`Auditor`] and no overhead. With a policy, requests still never wait for the disk: see [`writer`].
 
 use std::collections::btree_map::Entry as MapEntry;
 use std::sync::Arc;
@@ -34,7 +34,7 @@ mod log_file;
 mod policy;
 mod writer;
 
-/// The most bytes of the annotations of a request. Further ones are left out.
+/// The maximum total size of a request's annotations. Further ones are omitted.
 const ANNOTATIONS_BYTES_MAX: usize = 64 << 10;
 
 /// The configuration of the audit log.
@@ -155,7 +155,7 @@ impl Auditor {
     }
 }
 
-/// What the audit log gets to know of a request. For requests that take long it is held until they end.
+/// Collects the audit data of one request. A long-running request holds it until it ends.
 pub(crate) struct RequestAudit {
     auditor: Arc<Auditor>,
     decision: Decision,
@@ -201,7 +201,7 @@ impl RequestAudit {
         }
     }
 
-    /// Notes the decision of the authorizer.
+    /// Records the decision of the authorizer.
     pub(crate) fn authorized(&self, user: &UserInfo, decision: &authorizer::Decision) {
         let (decision, reason) = match decision {
             authorizer::Decision::Allowed(None) => ("allow", String::new()),
@@ -213,12 +213,12 @@ impl RequestAudit {
         annotations.insert("authorization.k8s.io/reason".into(), reason);
     }
 
-    /// Notes the user that the request acts as.
+    /// Records the impersonated user.
     pub(crate) fn impersonated(&self, user: &UserInfo) {
         self.outcome.lock().impersonated = Some(user.clone());
     }
 
-    /// Notes the body of the request.
+    /// Records the body of the request.
     pub(crate) fn received(&self, content_type: &str, body: &Bytes) {
         if self.decision.level >= Level::Request && !body.is_empty() {
             let body = Payload::Sent(content_type.to_owned(), body.clone());
@@ -226,7 +226,7 @@ impl RequestAudit {
         }
     }
 
-    /// Notes which object the request has sent: its path does not name it if it is new.
+    /// Records the name of the object in the request body, because the path of a create request has none.
     pub(crate) fn names(&self, sent: &Value) {
         self.outcome.lock().sent_object = ObjectReference {
             namespace: object::namespace(sent).to_owned(),
@@ -237,7 +237,7 @@ impl RequestAudit {
         };
     }
 
-    /// Notes the response to a request for a resource, with its object.
+    /// Records the response to a resource request, with its object.
     pub(crate) fn answered(&self, code: StatusCode, object: impl FnOnce() -> ResponseObject) {
         if self.decision.level == Level::RequestResponse {
             self.outcome.lock().response_object = Some(object().0);
@@ -245,7 +245,7 @@ impl RequestAudit {
         self.responded(code);
     }
 
-    /// Notes that the response is this value; a `Status` also describes the result.
+    /// Records a JSON response; a `Status` also becomes the event's `responseStatus`.
     pub(crate) fn answered_value(&self, code: StatusCode, value: &Value) {
         if object::text(value, &["kind"]) == "Status" {
             self.outcome.lock().status = Some(without_kind(value.clone()));
@@ -253,7 +253,7 @@ impl RequestAudit {
         self.answered(code, || ResponseObject(Payload::json(value)));
     }
 
-    /// Notes why the request is refused.
+    /// Records the error that the request failed with.
     pub(crate) fn refused(&self, error: &ApiError) {
         let status = error.0.to_value();
         let mut outcome = self.outcome.lock();
@@ -263,7 +263,7 @@ impl RequestAudit {
         outcome.status = Some(without_kind(status));
     }
 
-    /// Notes the code of the response.
+    /// Records the status code of the response.
     pub(crate) fn responded(&self, code: StatusCode) {
         let mut outcome = self.outcome.lock();
         let status = outcome
@@ -272,7 +272,7 @@ impl RequestAudit {
         status["code"] = code.as_u16().into();
     }
 
-    /// Logs that the response of a request that takes long has begun.
+    /// Logs the `ResponseStarted` event of a long-running request.
     pub(crate) fn started(&self, code: StatusCode) {
         self.responded(code);
         let outcome = self.outcome.lock().clone();
@@ -295,7 +295,7 @@ impl ResponseObject {
     }
 }
 
-/// The status as a part of an event, which has no kind of its own.
+/// Removes the type fields of a `Status`, for embedding it in an event.
 fn without_kind(mut status: Value) -> Value {
     if let Some(fields) = status.as_object_mut() {
         fields.remove("kind");

@@ -1,5 +1,5 @@
-//! The file with the token issuers and the rules for anonymous requests (upstream's `--authentication-config`). It is read again when
-//! it has changed; a version with errors has no effect.
+//! Reads the file that configures JWT issuers and anonymous access (upstream's `--authentication-config`), polls it for changes, and
+//! updates the authenticators. An invalid version is ignored, and the previous one stays in effect.
 
 use std::fs::File;
 use std::io::Read;
@@ -14,9 +14,9 @@ use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 
-/// How often the file is compared with what was read last.
+/// How often the file is polled for changes.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The longest file.
+/// The maximum size of the file.
 const BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -91,7 +91,7 @@ impl AuthenticationFile {
                     tracing::info!(%path, "the authentication configuration was reloaded");
                     "success"
                 }
-                // It was reported before.
+                // This error has already been reported.
                 Err(why) if why == failure => continue,
                 Err(why) => {
                     tracing::error!(%path, why, "the new authentication configuration is refused, the old one stays in force");

@@ -1,4 +1,5 @@
-//! The bodies of responses: bytes, lists that are assembled while they are sent, watches, and forwarded streams.
+//! The HTTP response bodies: complete bytes, lists that are assembled while they are sent, watches, and proxied streams. A body can hold
+//! the request's seats (its share of concurrency in API Priority and Fairness) until it has been sent.
 
 use std::future::Future;
 use std::io::Write as _;
@@ -22,13 +23,13 @@ use crate::watch_encoder::WatchEncoder;
 /// The size of frames for lists and queued watch events.
 const FRAME_BYTES: usize = 64 * 1024;
 
-/// Room for the item that fills a frame of a list. A larger one makes the frame grow, which copies it.
+/// Spare capacity for the last item of a list frame. A larger item reallocates the frame.
 const LAST_ITEM_BYTES: usize = 16 * 1024;
 
 /// The seats of a request; see [`Body::hold_seats`].
 type Seats = Box<dyn Send + Sync>;
 
-/// Why a body is incomplete.
+/// An error that aborts a body.
 pub(crate) type BodyError = Box<dyn std::error::Error + Send + Sync>;
 
 /// The body of a response.
@@ -50,12 +51,12 @@ impl Body {
         Body::Full(None)
     }
 
-    /// Whether its length is known when it begins: clients have to read it without a pause.
+    /// Whether the body has a known end, so that the client is expected to read it without pausing.
     pub(crate) fn is_finite(&self) -> bool {
         matches!(self, Body::Full(_) | Body::Large(_) | Body::List(_))
     }
 
-    /// Leaves the seats of the request to a body that is long, or takes long to assemble. Others are free at once.
+    /// Keeps the request's seats until the body is sent, if the body is large or slow to assemble. Otherwise releases them now.
     pub(crate) fn hold_seats(&mut self, seats: impl Send + Sync + 'static) {
         match self {
             Body::Full(Some(bytes)) if bytes.len() > FRAME_BYTES => {
@@ -67,7 +68,7 @@ impl Body {
         }
     }
 
-    /// Keeps something until the body of a request that takes long has been sent.
+    /// Keeps `held` alive until the body of a long-running request has been sent.
     pub(crate) fn hold(self, held: Arc<dyn Send + Sync>) -> Body {
         match self {
             Body::Watch(mut watch) => {
@@ -283,7 +284,7 @@ impl WatchBody {
             match self.watch.poll_next(cx) {
                 Poll::Pending => {
                     self.seats = None;
-                    // Events that have happened are sent before the end.
+                    // Queued events are sent before the watch ends.
                     self.ended = first.is_none() && self.stopped.as_mut().poll(cx).is_ready();
                     break;
                 }

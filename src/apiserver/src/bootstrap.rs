@@ -31,7 +31,7 @@ use kontiki_api::user::UserInfo;
 
 /// The field manager of most objects.
 const MANAGER: &str = "kube-apiserver";
-/// The field manager of flow control.
+/// The field manager of FlowSchemas and PriorityLevelConfigurations.
 const FLOW_MANAGER: &str = "api-priority-and-fairness-config-producer-v1";
 /// The field manager of the status of the ServiceCIDR.
 const RANGE_MANAGER: &str = "kubernetes-service-cidr-controller";
@@ -55,7 +55,7 @@ pub(crate) async fn run(
     config: &Config,
     port: u16,
 ) -> Result<(), ApiError> {
-    // Every round of `restore` meets the same refusal, and reports it.
+    // The error can be dropped: the periodic calls of `restore` get the same one, and report it.
     drop(restore(engine, config, port).await?);
     let policy = bootstrap_policy::objects().into_iter();
     let mut all: Vec<BootstrapObject> = policy
@@ -76,7 +76,7 @@ pub(crate) async fn run(
     all.extend(apiservices::objects(discovery));
     all.extend(priority_classes());
     all.push(extension_authentication::object(config));
-    // The day since which uses of tokens in Secrets are recorded.
+    // The ConfigMap with the date since which the use of legacy tokens in Secrets is tracked.
     all.push(BootstrapObject {
         group: "",
         plural: "configmaps",
@@ -96,8 +96,8 @@ pub(crate) async fn run(
     Ok(())
 }
 
-/// Creates those objects again that the cluster cannot work without, if they were deleted. Returns the refusal of the Service
-/// `kubernetes` if another one has its address.
+/// Recreates the essential objects if they were deleted. Returns the validation error of the Service `kubernetes` if another Service has
+/// its cluster IP.
 ///
 /// # Errors
 /// The store is unavailable.
@@ -106,7 +106,7 @@ pub(crate) async fn restore(
     config: &Config,
     port: u16,
 ) -> Result<Option<ApiError>, ApiError> {
-    // First, as Services get their addresses from it.
+    // The ServiceCIDR comes first, because Services get their addresses from it.
     let cidrs: Vec<Value> = config.service_cidr.into_iter().map(|r| json!(r)).collect();
     let cidr = json!({"metadata": {"name": "kubernetes"}, "spec": {"cidrs": cidrs}});
     let mut first = vec![BootstrapObject {
@@ -125,7 +125,7 @@ pub(crate) async fn restore(
     add_service_family(engine, cidrs).await?;
     set_service_cidr_ready(engine).await?;
     match ensure(engine, service(config, port)).await {
-        // The other Service has to be deleted, for which the API has to be available.
+        // Not fatal: the API must stay available so that the other Service can be deleted.
         Err(e) if e.reason() == Reason::Invalid => Ok(Some(e)),
         done => done.map(|()| None),
     }
@@ -210,7 +210,7 @@ fn priority_classes() -> impl Iterator<Item = BootstrapObject> {
     })
 }
 
-/// Appends the range of a second family to the default ServiceCIDR.
+/// Appends the range of a second IP family to the default ServiceCIDR.
 async fn add_service_family(engine: &Engine, cidrs: Vec<Value>) -> Result<(), ApiError> {
     let kind = engine
         .kinds()
@@ -336,7 +336,7 @@ async fn reconcile(
         }
     };
     match done {
-        // Another master that starts is at it.
+        // Another master is bootstrapping concurrently.
         Err(e) if matches!(e.reason(), Reason::Conflict | Reason::AlreadyExists) => Ok(()),
         other => other.map(drop),
     }

@@ -1,8 +1,9 @@
-//! The watch cache of one resource: its objects, their recent events and the watchers.
+//! The in-memory watch cache of one resource: its objects, their recent events and the watchers.
 //!
-//! The store's observer feeds it in the thread that applies writes, before the write is answered: clients read what they
-//! wrote. Readers take a snapshot (a vector of shared entries) under a short read lock. An event is encoded once for all
-//! watchers, and [`watchers`] are indexed by what they select.
+//! The store's observer updates it in the thread that applies writes, before the response is sent, so clients read their own writes.
+//! Readers take a snapshot (a vector of shared entries) under a short read lock. An event is encoded once for all watchers, and
+//! [`watchers`] are indexed by their selectors. Custom resources are cached in a *form*: one version at one revision of their
+//! CustomResourceDefinition (see [`FormId`]).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
@@ -54,9 +55,9 @@ pub(crate) struct Snapshot {
 
 /// A registered watcher.
 pub(crate) struct Subscription {
-    /// The events before it was registered, in order.
+    /// The events from before the registration, in order.
     pub(crate) backlog: Vec<Delivery>,
-    /// The events after it. The queue closes when the watcher falls behind or the cache is reloaded.
+    /// The events after the registration. The queue closes when the watcher falls behind or the cache is reloaded.
     pub(crate) queue: mpsc::Receiver<Delivery>,
     /// The revision at which it was registered.
     pub(crate) revision: u64,
@@ -81,7 +82,7 @@ pub(crate) struct Cache {
     inner: RwLock<Inner>,
 }
 
-/// What the entries of written objects are made with. That of custom resources changes with their definition.
+/// The strategy and form with which new entries are built. For custom resources they change with the CustomResourceDefinition.
 struct Shape {
     strategy: SharedStrategy,
     /// The form in which custom resources are written; `None` for built-in kinds.
@@ -124,7 +125,7 @@ impl Cache {
         }
     }
 
-    /// An empty cache of custom resources that knows of no events up to this revision.
+    /// Creates an empty cache for custom resources whose event history starts after this revision.
     pub(crate) fn beginning_at(prefix: String, strategy: SharedStrategy, revision: u64) -> Cache {
         let mut cache = Cache::new(prefix, strategy);
         cache.shape.get_mut().form = Some(FormId::STORED);
@@ -133,7 +134,7 @@ impl Cache {
         cache
     }
 
-    /// The same cache with a follower.
+    /// Attaches a [`Follower`] that is notified of every change.
     pub(crate) fn followed_by(mut self, follower: Option<Box<dyn Follower>>) -> Cache {
         self.follower = follower;
         self
@@ -198,12 +199,12 @@ impl Cache {
                 "the watch cache was reloaded, and its watches have ended"
             );
         }
-        // Freeing all objects takes long: the lock is released before.
+        // Freeing all objects is slow, so it happens after the lock is released.
         drop(before);
     }
 
-    /// Takes over a changed definition: objects are written in this form from now on. Those that are there stay as they are, and are
-    /// converted when they are requested. All watches end, so that their clients begin again. Called in the thread that applies writes.
+    /// Applies a changed CustomResourceDefinition: new entries get this form. Existing entries are converted on demand. All watches end, so
+    /// that their clients restart them. Called in the thread that applies writes.
     pub(crate) fn set_form(&self, strategy: SharedStrategy, form: FormId) {
         *self.shape.write() = Shape {
             strategy,
@@ -216,7 +217,7 @@ impl Cache {
         inner.watchers.end_all();
     }
 
-    /// The event of a change from the store's history, which goes back further than this cache.
+    /// Builds the event for a change from the store's history, which reaches further back than this cache's.
     pub(crate) fn replayed(&self, change: &Change) -> Option<Arc<Event>> {
         let (_, place) = keys::split(&change.key)?;
         let revision = change.revision.0;

@@ -1,8 +1,7 @@
-//! Protects clients from another cluster with the same CA.
+//! Checks the `kontiki-cluster` header, which protects clients from connecting to another cluster with the same CA.
 //!
-//! A cluster that was created again with the old keys, or a copy for tests, has the same CA. A worker that connects to the
-//! wrong one would stop its pods. The id of a cluster is the uid of the namespace `kube-system`, as other tools use it; it
-//! survives the restore of a snapshot.
+//! A cluster that was recreated with the old keys, or a copy for tests, has the same CA. A worker that connected to the wrong one would
+//! stop its pods. The ID of a cluster is the UID of the namespace `kube-system`, as in other tools; it survives restoring a snapshot.
 
 use std::sync::OnceLock;
 

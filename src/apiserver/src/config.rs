@@ -1,4 +1,4 @@
-//! The configuration of the API server.
+//! [`Config`]: the addresses, credentials and options with which the API server is started. No I/O.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -27,9 +27,9 @@ pub struct Config {
     pub client_ca_pem: String,
     /// The key that signs the tokens of service accounts (PKCS #8; ECDSA P-256 or RSA).
     pub service_account_key_pem: String,
-    /// The keys that have replaced it; `None` if it cannot be replaced.
+    /// The rotated signing keys that supersede that key; `None` if rotation is not available.
     pub service_account_keys: Option<Arc<ServiceAccountKeys>>,
-    /// The issuer of these tokens.
+    /// The issuer of service account tokens.
     pub service_account_issuer: TokenIssuer,
     /// The file with token issuers and rules for anonymous requests (`AuthenticationConfiguration`).
     pub authentication_config: Option<PathBuf>,
@@ -45,7 +45,7 @@ pub struct Config {
     pub node_ports: (u16, u16),
     /// The configuration of the admission plugins.
     pub admission: AdmissionConfiguration,
-    /// Answers requests below `/kontiki/v1/`; without it they get 404.
+    /// The handler for Kontiki's own endpoints under `/kontiki/v1/`; without it they return 404.
     pub endpoints: Option<Arc<dyn Endpoints>>,
     /// The audit log; `None` logs no requests.
     pub audit: Option<AuditConfig>,

@@ -1,8 +1,8 @@
-//! The open connections, and which of them close when a client has too many.
+//! Tracks the open client connections, enforces limits on them, and closes idle or stalled ones.
 //!
-//! Entry point: [`Connections::open`]. Limits hold for each client address, so that one client cannot take the connections of the
-//! others. Connections without a credential cost least to lose: they close first. Those that do nothing, and those whose client does
-//! not read a response, are closed by [`Connections::close_unused`].
+//! Entry point: [`Connections::open`]. Limits apply per client address, so that one client cannot starve the others. At a limit,
+//! unauthenticated connections are closed first. [`Connections::close_unused`] closes idle connections, and connections whose client does
+//! not read its response.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use crate::body::{Body, BodyError};
 use crate::metrics::process::open_files_max;
 
-/// How often unused connections are looked for.
+/// The interval between checks for unused connections.
 pub(crate) const CLOSE_UNUSED_INTERVAL: Duration = Duration::from_secs(5);
 
 /// How long the headers of a request may take (upstream's `ReadHeaderTimeout`).
@@ -31,17 +31,17 @@ pub(crate) const HEADER_TIME_MAX: Duration = Duration::from_secs(32);
 /// The limits of connections.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectionLimits {
-    /// The most connections of all clients.
+    /// The maximum number of connections in total.
     pub(crate) total: usize,
-    /// The most connections of one address. Many clients can share it behind a load balancer.
+    /// The maximum number of connections per address. Many clients can share an address behind a load balancer.
     pub(crate) by_address: usize,
-    /// The most connections of one address that have not authenticated yet.
+    /// The maximum number of connections per address that have not authenticated yet.
     pub(crate) unauthenticated_by_address: usize,
-    /// How long a client has to authenticate before its connection gives way to another one of the same address.
+    /// How long a connection may stay unauthenticated before a new connection from the same address can evict it.
     pub(crate) authentication_time: Duration,
     /// How long a connection without requests stays open, as upstream.
     pub(crate) idle_time: Duration,
-    /// How long a client may take to read a part of a response; the time of a whole request upstream.
+    /// How long a client may take to read one part of a response; it equals upstream's request timeout.
     pub(crate) read_time: Duration,
 }
 
@@ -59,7 +59,7 @@ impl Default for ConnectionLimits {
 }
 
 impl ConnectionLimits {
-    /// The default limits within those of the process, which needs files for other things, too.
+    /// The default limits, reduced to leave some of the process's file descriptors for other uses.
     pub(crate) fn of_process() -> ConnectionLimits {
         let mut limits = ConnectionLimits::default();
         if let Some(files) = open_files_max() {
@@ -81,7 +81,7 @@ pub(crate) struct Connections {
     over_limit: Counter,
 }
 
-/// A client has too many connections, and none that could close.
+/// A limit is reached, and no connection can be evicted.
 #[derive(Debug)]
 struct OverLimit;
 
@@ -95,9 +95,9 @@ pub(crate) struct Connection {
     requests: AtomicU32,
     /// When the last request began or ended, in milliseconds since the start of the server.
     active_ms: AtomicU64,
-    /// When the first bytes of unfinished HTTP/1.1 headers came; 0 if there are none.
+    /// When the first bytes of incomplete HTTP/1.1 headers arrived; 0 if there are none.
     headers_began_ms: AtomicU64,
-    /// For each response of which a part was sent, when that was.
+    /// For each partly sent response, the time at which its last part was sent.
     sending: Mutex<Vec<Weak<AtomicU64>>>,
     started: Instant,
 }
@@ -123,8 +123,8 @@ impl Connections {
         })
     }
 
-    /// Registers a connection that closes with `server`. Another one closes for it if a limit is reached; `None` if there is none
-    /// that could.
+    /// Registers a connection that closes when `server` is cancelled. At a limit another connection is evicted; returns `None` if none can
+    /// be.
     pub(crate) fn open(
         self: &Arc<Self>,
         address: IpAddr,
@@ -158,7 +158,7 @@ impl Connections {
         })
     }
 
-    /// The connection that has to close before this client gets another one; `None` while there is room.
+    /// Returns the connection to evict before this client gets a new one, or `None` if no limit is reached.
     fn gives_way(
         &self,
         all: &HashMap<IpAddr, Vec<Arc<Connection>>>,
@@ -201,7 +201,7 @@ impl Connections {
     }
 }
 
-/// The address by which a client is counted: one has a whole IPv6 subnet.
+/// The key under which a client is counted. IPv6 addresses are grouped by subnet, because one client controls a whole subnet.
 fn client_of(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => {
@@ -212,7 +212,7 @@ fn client_of(address: IpAddr) -> IpAddr {
     }
 }
 
-/// The connection that costs least to lose.
+/// Returns the best candidate for eviction.
 fn least_useful(connections: &[Arc<Connection>]) -> Option<&Arc<Connection>> {
     let use_of = |c: &&Arc<Connection>| {
         let has_requests = c.requests.load(Ordering::Relaxed) > 0;
@@ -234,7 +234,7 @@ fn ms(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Never 0, which stands for no time.
+/// The milliseconds since `started`; never 0, which means unset.
 fn now_ms(started: Instant) -> u64 {
     ms(started.elapsed()) + 1
 }
@@ -303,7 +303,7 @@ impl OpenConnection {
         &self.connection
     }
 
-    /// Is cancelled when the connection has to close.
+    /// A token that is cancelled when the connection must close.
     pub(crate) fn closed(&self) -> &CancellationToken {
         &self.connection.closed
     }
@@ -320,7 +320,7 @@ impl Drop for OpenConnection {
 pub(crate) struct OpenRequest(Arc<Connection>);
 
 impl OpenRequest {
-    /// The body of the response, which now counts for the request.
+    /// Wraps the response body, which keeps the request counted until it is dropped.
     pub(crate) fn respond(self, body: Body) -> TrackedBody {
         TrackedBody {
             body,
@@ -337,7 +337,7 @@ impl Drop for OpenRequest {
     }
 }
 
-/// A body that notes whether the client reads it.
+/// A response body that records whether the client keeps reading it.
 pub(crate) struct TrackedBody {
     body: Body,
     request: OpenRequest,

@@ -1,11 +1,12 @@
-//! Custom resources in the form in which they are served: the one place that makes it from what is stored.
+//! Converts stored custom resources to the *form* in which they are served: the requested version, with the defaults and pruning of the
+//! current CustomResourceDefinition. May call conversion webhooks over HTTPS.
 //!
-//! A stored object has the version and the schema of the time at which it was written. [`Converter::convert`] gives it the defaults of
-//! that version, converts it (by a webhook, if the definition names one), and prunes it. All reads and writes of custom resources get
-//! their objects from there: single objects, lists, pages from the history, and events of watches. Each object is converted once for each
-//! version that is requested ([`crate::cache::FormId`]).
+//! A stored object has the version and the schema of the time at which it was written. [`Converter::convert`] applies the defaults of that
+//! version, converts the object (by webhook, if the definition names one), and prunes it. All reads and writes of custom resources use it:
+//! single objects, lists, pages from the history, and watch events. Each object is converted once for each requested version
+//! ([`crate::cache::FormId`]).
 //!
-//! Objects that were written under the present definition are served in its storage version as they are.
+//! Objects that were written under the current definition are served in its storage version without conversion.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -27,7 +28,8 @@ mod services;
 
 use services::ServiceReader;
 
-/// The objects that are decoded at a time, and that one review has, with their defaults, in bytes. A single object may be larger.
+/// The maximum size, with defaults, of the objects that are decoded together and sent in one ConversionReview. A single object may be
+/// larger.
 const BATCH_BYTES_MAX: usize = 4 << 20;
 
 /// Converts custom resources.
@@ -38,7 +40,7 @@ pub(crate) struct Converter {
 }
 
 impl Converter {
-    /// The caches are those of Services and EndpointSlices, by which webhooks are found.
+    /// Creates a converter that locates webhooks through these caches of Services and EndpointSlices.
     pub(crate) fn new(
         client: WebhookClient,
         services: Arc<Cache>,
@@ -55,10 +57,10 @@ impl Converter {
         }
     }
 
-    /// The objects in the version of the kind. Those of built-in kinds stay as they are.
+    /// Returns the objects in the version of `kind`. Objects of built-in kinds are returned unchanged.
     ///
     /// # Errors
-    /// 500: a webhook has failed, or its answer is not valid. 429: defaults make the objects too large for the memory.
+    /// 500: a webhook has failed or its response is invalid. 429: the defaulted objects exceed the memory limit.
     pub(crate) async fn convert(
         &self,
         kind: &Kind,
@@ -71,7 +73,7 @@ impl Converter {
         if entries.iter().all(|e| e.has_form(id)) {
             return Ok(entries);
         }
-        // What another request has begun is waited for once. If it fails there, it is tried here.
+        // The first pass waits for conversions that other requests have started. The second converts whatever is still missing.
         for waits in [true, false] {
             let token = CancellationToken::new();
             let done = token.clone().drop_guard();
@@ -91,7 +93,7 @@ impl Converter {
                 let converted = self.convert_batch(&mut entries, rest, id, (custom, form));
                 rest = &rest[converted.await?..];
                 if !rest.is_empty() {
-                    // Other tasks run between batches, and a request that was given up ends here.
+                    // Lets other tasks run between batches, and lets a cancelled request stop here.
                     tokio::task::yield_now().await;
                 }
             }
@@ -119,7 +121,7 @@ impl Converter {
         Ok(converted.pop().expect("there are as many as before"))
     }
 
-    /// Converts the first of these objects, as many as a batch may have, and returns their number.
+    /// Converts one batch from the start of these objects, and returns its length.
     async fn convert_batch(
         &self,
         entries: &mut [Arc<Entry>],
@@ -175,7 +177,7 @@ impl Converter {
         Ok(Cow::Owned(object))
     }
 
-    /// The object for code that cannot wait. What only a webhook can convert is left in its version until another request needs it, too.
+    /// Decodes an object without waiting. If it needs a webhook and no request has converted it yet, it keeps its stored version.
     pub(crate) fn decode_without_webhook(&self, kind: &Kind, entry: &Arc<Entry>) -> Value {
         let Some((custom, form)) = kind.custom_form() else {
             return entry.decode();
@@ -207,10 +209,10 @@ impl Converter {
         Some(object)
     }
 
-    /// An object in whatever version, as this kind serves it.
+    /// Converts an object of any version to the version of `kind`.
     ///
     /// # Errors
-    /// 500: a webhook has failed, or its answer is not valid.
+    /// 500: a webhook has failed or its response is invalid.
     pub(crate) async fn to_version_of(
         &self,
         kind: &Kind,
@@ -255,13 +257,13 @@ impl Converter {
     }
 }
 
-/// The rest of every conversion.
+/// The last step of every conversion: sets the `apiVersion` and prunes the object.
 fn complete(object: &mut Value, api_version: &str, version: &Version) {
     object["apiVersion"] = api_version.into();
     version.schema.prune(object);
 }
 
-/// The refusal of a request whose objects need more memory than there is for defaults.
+/// The error for a request whose defaulted objects exceed the memory limit.
 fn too_large(kind: &Kind) -> ApiError {
     let resource = kind.resource;
     let message = format!(

@@ -1,7 +1,7 @@
-//! The kinds that CustomResourceDefinitions add, with the caches of their objects.
+//! The in-memory registry of the kinds that CustomResourceDefinitions (here: definitions) add, with the watch caches of their objects.
 //!
-//! The cache of definitions is followed in the thread that applies writes: every master serves a new kind before the write that
-//! establishes its definition is answered.
+//! The registry is updated in the thread that applies writes, so a master serves a new kind before it responds to the write that
+//! establishes the definition.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -40,15 +40,15 @@ const SUBRESOURCE_VERBS: [&str; 3] = ["get", "patch", "update"];
 #[derive(Default)]
 pub(crate) struct CustomKinds {
     inner: RwLock<Inner>,
-    /// Counts the changes, for documents that are derived from the kinds.
+    /// Incremented on every change, so that discovery and OpenAPI documents can be regenerated.
     generation: AtomicU64,
 }
 
 #[derive(Default)]
 struct Inner {
-    /// By the prefix of their keys. They outlive their definitions, as the objects may.
+    /// The caches, keyed by storage key prefix. They outlive their definitions, because the objects may.
     caches: HashMap<String, Arc<Cache>>,
-    /// By the name of the definition.
+    /// The served definitions, keyed by name.
     definitions: BTreeMap<Box<str>, ServedDefinition>,
     by_plural: HashMap<&'static str, Vec<Arc<Kind>>>,
 }
@@ -57,33 +57,33 @@ struct Inner {
 #[derive(Default)]
 pub(crate) struct ServedGroup {
     pub(crate) kinds: Vec<Arc<Kind>>,
-    /// It changes with the definitions of the group.
+    /// A hash that changes whenever a definition of the group changes.
     pub(crate) fingerprint: u64,
 }
 
 /// A definition that is served.
 struct ServedDefinition {
-    /// What the kinds depend on. Other changes of a definition have no effect on them.
+    /// Hashes of the parts of the definition that affect the kinds.
     source: DefinitionSource,
     /// Empty if the definition cannot be read.
     kinds: Vec<Arc<Kind>>,
     form: Option<Arc<ObjectForm>>,
 }
 
-/// What a change of a definition means for the kinds.
+/// The effect of a changed definition on the served kinds.
 enum Change {
     None,
     Served(ServedDefinition),
     Gone,
 }
 
-/// Hashes of what the kinds of a definition depend on; the definition itself is in its cache.
+/// Hashes of the parts of a definition that affect its kinds; the definition itself is in the watch cache.
 #[derive(Clone, Copy, PartialEq)]
 struct DefinitionSource {
-    /// What the form of the objects depends on: the schemas without descriptions, and the conversion.
+    /// The hash of the parts that affect served objects: the schemas without descriptions, and the conversion settings.
     form: u64,
     spec: u64,
-    /// The accepted names, and whether it is being deleted.
+    /// The hash of the accepted names and of whether the definition is being deleted.
     status: u64,
 }
 
@@ -172,14 +172,14 @@ impl CustomKinds {
         kinds.find(|k| matches(k)).cloned()
     }
 
-    /// The cache of a resource that is not built in. It is created for the first object or definition, and complete after `revision`.
+    /// Returns the cache of a custom resource, creating it for the first object or definition. A new cache has all events after `revision`.
     pub(crate) fn cache(&self, prefix: &str, revision: u64) -> Arc<Cache> {
         if let Some(cache) = self.inner.read().caches.get(prefix) {
             return cache.clone();
         }
         let mut inner = self.inner.write();
         let new = || {
-            // Until a definition says more, objects have no fields to select.
+            // Until the definition is known, the objects have no selectable fields.
             let strategy = SharedStrategy::BuiltIn(strategy("", ""));
             Arc::new(Cache::beginning_at(prefix.to_owned(), strategy, revision))
         };
@@ -192,7 +192,7 @@ impl CustomKinds {
         self.inner.read().caches.values().cloned().collect()
     }
 
-    /// What a definition in its present state means for the kinds; with `None` it was deleted.
+    /// Computes the effect of a definition's new state on the kinds; `None` means that it was deleted.
     fn change(&self, name: &str, definition: Option<&Value>, revision: u64) -> Change {
         let source = definition.and_then(DefinitionSource::of);
         let (before, form) = {
@@ -256,7 +256,7 @@ impl CustomKinds {
         self.generation.fetch_add(1, Ordering::Release);
     }
 
-    /// The kinds of the served versions. Without `form` the objects get a new one.
+    /// Builds the kinds of the served versions. If `form` is `None`, cached objects will be converted again.
     fn kinds_of(
         &self,
         name: &str,
@@ -326,7 +326,7 @@ fn resource(definition: &Definition, version: &Version) -> &'static Resource {
     })
 }
 
-/// Follows the cache of definitions.
+/// Updates the kinds when a definition changes in the watch cache.
 pub(crate) struct DefinitionFollower(pub(crate) Arc<CustomKinds>);
 
 impl Follower for DefinitionFollower {
@@ -336,7 +336,7 @@ impl Follower for DefinitionFollower {
             inner.definitions.keys().cloned().collect()
         };
         let all: Vec<&Entry> = all.collect();
-        // A master serves when all definitions have been read, and there may be thousands.
+        // Parsed in parallel: a master serves only after all definitions are loaded, and there may be thousands.
         let threads = thread::available_parallelism().map_or(1, NonZeroUsize::get);
         let read = |entries: &[&Entry]| {
             for entry in entries {

@@ -1,4 +1,4 @@
-//! What the API server does for CustomResourceDefinitions in the background.
+//! Starts the API server's background controllers for CustomResourceDefinitions, which write their status and their APIServices.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Discovery: `/api`, `/apis`, the lists of resources, and all of it in one document (aggregated discovery).
+//! Builds and caches the discovery documents from the served kinds: `/api`, `/apis`, the resource lists, and aggregated discovery. No I/O.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

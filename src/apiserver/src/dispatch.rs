@@ -1,9 +1,9 @@
-//! The one path of requests for resources: route, authorize, decode, run in the engine with its admission plugins.
+//! The common path of all resource requests: routes, authorizes and decodes them, and runs them in the engine with its admission plugins.
 //!
-//! Entry point: [`Dispatcher::dispatch`]. Two adapters stand above it: [`crate::router`] for HTTP and [`crate::in_process`] for
-//! the components of this process. They translate requests and replies, and decide nothing.
+//! Entry point: [`Dispatcher::dispatch`]. It has two callers: [`crate::router`] for HTTP and [`crate::in_process`] for the components of
+//! this process. They only translate requests and replies.
 //!
-//! Replies hold the bytes and entries of the watch cache; encoding them is up to the adapter.
+//! Replies hold the bytes and entries of the watch cache; the caller encodes them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -39,7 +39,7 @@ mod connect;
 mod decode;
 mod subresources;
 
-/// The most bytes of a body (upstream's `MaxRequestBodyBytes`).
+/// The maximum size of a request body (upstream's `MaxRequestBodyBytes`).
 const BODY_BYTES_MAX: usize = 3 << 20;
 /// Subresources that run something in a pod.
 const EXEC_SUBRESOURCES: [&str; 3] = ["exec", "attach", "portforward"];
@@ -51,7 +51,7 @@ pub(crate) struct Dispatcher {
     /// `None` without an audit log.
     pub(crate) auditor: Option<Arc<Auditor>>,
     pub(crate) aggregator: Arc<Aggregator>,
-    /// Authenticates the tokens that are reviewed.
+    /// Authenticates the tokens of TokenReviews.
     pub(crate) authenticator: Arc<RequestAuthenticator>,
     pub(crate) resource_metrics: ResourceMetrics,
 }
@@ -68,7 +68,7 @@ pub(crate) struct ResourceRequest<'a> {
     pub(crate) content_type: &'a str,
     pub(crate) user_agent: &'a str,
     pub(crate) body: RequestBody<'a>,
-    /// Writes are refused unless this is still the revision of the leader's fence.
+    /// The revision of the leader's fencing key (see `engine/fence.rs`). Writes are rejected if the key has changed.
     pub(crate) fence: Option<u64>,
     /// `None` if the request is not logged.
     pub(crate) audit: Option<&'a RequestAudit>,
@@ -77,22 +77,22 @@ pub(crate) struct ResourceRequest<'a> {
 /// The body of a request. It is read after authorization only.
 pub(crate) enum RequestBody<'a> {
     Full(Bytes),
-    /// The request waits for its seats when the body is complete.
+    /// An HTTP body. The request waits for its flow control seats only after the body has been read.
     Incoming(&'a mut Incoming, &'a RequestAdmission),
 }
 
 /// The outcome of a request.
 pub(crate) struct ResourceResponse {
     pub(crate) result: Result<Reply, Refusal>,
-    /// Warnings for the client; refusals have them, too.
+    /// Warnings for the client; error responses have them, too.
     pub(crate) warnings: Vec<String>,
-    /// The form that the client accepts.
+    /// The representation that the client accepts.
     pub(crate) accepted: Accepted,
-    /// How long webhooks were waited for.
+    /// The time spent waiting for webhooks.
     pub(crate) webhook_time: Duration,
 }
 
-/// What a request is answered with.
+/// The reply to a successful request.
 pub(crate) enum Reply {
     /// An object as it is stored. The client gets it in the version of the kind.
     Object(StatusCode, Arc<Kind>, Bytes),
@@ -106,7 +106,7 @@ pub(crate) enum Reply {
     Extension(Arc<ApiService>),
 }
 
-/// Why a request is refused.
+/// The error of a failed request.
 pub(crate) enum Refusal {
     /// The path names an API group that is not served.
     UnknownGroup,
@@ -130,7 +130,7 @@ impl From<Refusal> for ApiError {
     }
 }
 
-/// The refusal of a verb that the resource does not have.
+/// The error for a verb that the resource does not support.
 pub(crate) fn method_not_allowed() -> ApiError {
     let mut e = ApiError::new(
         Reason::MethodNotAllowed,
@@ -140,7 +140,7 @@ pub(crate) fn method_not_allowed() -> ApiError {
     e
 }
 
-/// The refusal of a resource that is not served.
+/// The error for a resource that is not served.
 pub(crate) fn resource_not_found() -> ApiError {
     let mut e = ApiError::new(
         Reason::NotFound,
@@ -197,7 +197,7 @@ impl Dispatcher {
         self.authorize(&request, verb)
             .await
             .map_err(Refusal::Forbidden)?;
-        // What this process asks for itself is stored here.
+        // Requests of this process itself are always served locally.
         let services = self.engine.kinds().api_services();
         let service = services.extension(&path.group, &path.version);
         if let Some(service) = service.filter(|_| !request.user.is_server()) {
@@ -259,7 +259,7 @@ impl Dispatcher {
         self.engine
             .authorize(request.user, &attributes, audit)
             .await?;
-        // WebSocket handshakes are GET requests, but running a command in a pod takes more than the right to read.
+        // WebSocket handshakes are GET requests, but running a command in a pod requires more than read permission.
         if request.method == Method::GET && EXEC_SUBRESOURCES.contains(&path.subresource.as_str()) {
             let attributes = Attributes {
                 verb: "create",
@@ -284,7 +284,7 @@ impl Dispatcher {
         };
         let has_subresource =
             path.subresource.is_empty() || kind.resource.subresource(&path.subresource).is_some();
-        // A namespaced object is reached through its namespace only, and a cluster-scoped one only without.
+        // The path must have a namespace for a namespaced object, and none for a cluster-scoped one.
         let is_misplaced = kind.resource.namespaced == path.namespace.is_empty()
             && (!path.name.is_empty() || !kind.resource.namespaced);
         let has_rest = path.subresource != "proxy" && !matches!(&*path.rest, "" | "/");
@@ -312,7 +312,7 @@ fn note_result(audit: &RequestAudit, result: &Result<Reply, Refusal>) {
         Ok(Reply::Value(code, value)) => audit.answered_value(*code, value),
         Ok(Reply::Watch(..) | Reply::Forward(_)) => audit.responded(StatusCode::OK),
         Err(Refusal::Forbidden(e) | Refusal::Other(e)) => audit.refused(e),
-        // The response has a code, and no `Status`; that of an extension server is not known yet.
+        // No `Status` to record: an unknown group gets only a status code, and an extension server has not responded yet.
         Err(Refusal::UnknownGroup) | Ok(Reply::Extension(_)) => {}
     }
 }
@@ -348,7 +348,7 @@ fn check_verb(
     Ok(())
 }
 
-/// The options of a write. Those of deletions are in the body or the query, and are read later.
+/// Parses the options of a write. The options of a deletion may be in the body, and are parsed later.
 fn write_options(request: &ResourceRequest<'_>, verb: &str) -> Result<WriteOptions, ApiError> {
     let verb = match verb {
         "create" => WriteVerb::Create,
@@ -386,7 +386,7 @@ impl Operation<'_> {
             "get" => self.get().await,
             "list" => self.list().await,
             "watch" => self.watch().await,
-            // Boxed, as the future of each request would otherwise have the size of that of a write.
+            // Boxed, so that the futures of reads are not as large as those of writes.
             _ => Box::pin(self.write(verb, part, body)).await,
         }
     }

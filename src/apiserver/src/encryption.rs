@@ -1,11 +1,10 @@
-//! Encryption at rest: [`EncryptedStore`] is between the API server and the store.
+//! Encryption at rest: [`EncryptedStore`] wraps the store for the API server.
 //!
-//! It encrypts the objects of some resources when they are written, and decrypts everything that is read or observed. So the
-//! watch cache and its clients have plain objects, and log, state, snapshots and backups of the store have encrypted ones.
-//! Nothing else encrypts or decrypts objects.
+//! It encrypts Secrets when they are written, and decrypts everything that is read or observed. The watch cache and clients see plaintext;
+//! the store's log, state, snapshots and backups hold ciphertext. No other code encrypts or decrypts objects.
 //!
-//! Invariant: no object is written with a key that is being replaced. The revision of the cluster's keys is a precondition of
-//! each such write.
+//! Invariant: no object is written with a key that is being rotated out. The revision of the cluster's key record is a precondition of each
+//! encrypted write.
 
 mod keyring;
 mod maintenance;
@@ -38,17 +37,17 @@ pub use status::{EncryptionStatus, KeyStatus};
 /// The prefixes of the keys of encrypted objects. Objects of a resource that is added here are encrypted when they are written
 /// again, at the latest by the next rotation of the key.
 const RESOURCES: &[&str] = &["/registry/core/secrets/"];
-/// How often a write is repeated because the cluster's keys have changed.
+/// The maximum number of attempts of a write while the cluster's keys keep changing.
 const TRIES_MAX: usize = 8;
 
-/// Whether the objects with this prefix of their keys are encrypted.
+/// Whether the objects under this storage key prefix are encrypted.
 pub(crate) fn is_resource_encrypted(prefix: &str) -> bool {
     RESOURCES.contains(&prefix)
 }
 
-/// What an [`EncryptedStore`] needs to know of its master.
+/// The configuration of an [`EncryptedStore`] on one master.
 pub struct EncryptionConfig {
-    /// The private key of the CA of the masters, which only they have. The cluster's keys are encrypted for its owners.
+    /// The private key of the masters' peer CA, which only masters have. The key that encrypts the cluster's keys is derived from it.
     pub peer_ca_key_pem: String,
     /// The file that gets a copy of the cluster's keys, for restoring snapshots.
     pub key_file: PathBuf,
@@ -63,9 +62,9 @@ pub struct EncryptedStore {
     store: Arc<dyn Store>,
     keyring: Arc<Keyring>,
     config: EncryptionConfig,
-    /// Notified when the keys in the store, or those that masters have, change.
+    /// Notified when the key record, or a master's registration of its key copy, changes in the store.
     changed: Arc<Notify>,
-    /// Until then, some master is known not to support encryption.
+    /// Set if some master does not support encryption; the check is not repeated before this time.
     unsupported_until: Mutex<Option<Instant>>,
     /// Held while the file is written.
     file_lock: tokio::sync::Mutex<()>,
@@ -158,7 +157,7 @@ fn is_encrypted(change: &Change) -> bool {
 }
 
 impl Keyring {
-    /// A value of the store as it was written. One that cannot be decrypted is returned as it is; no reader takes it for an object.
+    /// Decrypts a stored value. A value that cannot be decrypted is returned unchanged; no reader can mistake it for an object.
     fn plain(&self, key: &[u8], value: &Bytes) -> Bytes {
         if !value::is_encrypted(value) || !key.starts_with(keys::ROOT.as_bytes()) {
             return value.clone();

@@ -1,7 +1,7 @@
-//! Kontiki's own endpoints below `/kontiki/v1/`. The server authenticates and authorizes the requests, the program answers them.
+//! The interface for Kontiki's own endpoints under `/kontiki/v1/`. The API server authenticates and authorizes the requests; the `kontiki`
+//! binary implements [`Endpoints`] to handle them.
 //!
-//! Bootstrap tokens for masters may add a master. Everything else is for administrators only, not for components of the
-//! cluster.
+//! A bootstrap token for masters may add a master. Everything else is for administrators only, not for components of the cluster.
 
 use std::pin::Pin;
 
@@ -13,13 +13,13 @@ use kontiki_api::ApiError;
 
 pub use kontiki_auth::authorizer::{ENDPOINTS_PATH, SERVERS_PATH};
 
-/// Answers requests below [`ENDPOINTS_PATH`].
+/// Handles requests under [`ENDPOINTS_PATH`].
 #[async_trait]
 pub trait Endpoints: Send + Sync + 'static {
-    /// Answers an authorized request.
+    /// Handles an authorized request.
     ///
     /// # Errors
-    /// The refusal, which the client gets as a `Status`.
+    /// The error that the client receives as a `Status`.
     async fn answer(&self, call: EndpointCall) -> Result<EndpointAnswer, ApiError>;
 }
 
@@ -28,7 +28,7 @@ pub trait Endpoints: Send + Sync + 'static {
 pub struct EndpointCall {
     /// The method.
     pub method: Method,
-    /// The decoded path behind [`ENDPOINTS_PATH`], as in `members/m1`.
+    /// The decoded path after [`ENDPOINTS_PATH`], as in `members/m1`.
     pub path: String,
     /// The decoded query.
     pub query: Vec<(String, String)>,
@@ -45,7 +45,7 @@ pub type Pieces = Pin<
     Box<dyn Stream<Item = Result<Bytes, Box<dyn std::error::Error + Send + Sync>>> + Send + Sync>,
 >;
 
-/// The answer of an endpoint.
+/// The response of an endpoint.
 pub struct EndpointAnswer {
     /// The status.
     pub status: StatusCode,
@@ -55,7 +55,7 @@ pub struct EndpointAnswer {
     pub content: Content,
 }
 
-/// The body of an answer.
+/// The body of a response.
 pub enum Content {
     /// All bytes.
     Whole(Bytes),
@@ -72,7 +72,7 @@ impl std::fmt::Debug for EndpointAnswer {
 }
 
 impl EndpointAnswer {
-    /// A JSON answer.
+    /// A JSON response.
     pub fn json(value: &serde_json::Value) -> EndpointAnswer {
         EndpointAnswer {
             status: StatusCode::OK,
@@ -81,7 +81,7 @@ impl EndpointAnswer {
         }
     }
 
-    /// A streamed answer.
+    /// A streamed response.
     pub fn stream(content_type: &'static str, pieces: Pieces) -> EndpointAnswer {
         EndpointAnswer {
             status: StatusCode::OK,

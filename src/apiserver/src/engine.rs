@@ -1,7 +1,8 @@
-//! The generic engine: every verb for every kind, over the store and the watch caches (upstream's `registry.Store`).
+//! The generic engine: implements every verb for every kind (upstream's `registry.Store`). It reads from the watch caches and the store,
+//! writes to the store, and has no HTTP code.
 //!
-//! Objects of built-in kinds have their storage version here, and custom resources the version of the request: decoded for writes, and as
-//! served bytes for reads. The engine knows no HTTP.
+//! Objects of built-in kinds have their storage version here, and custom resources the version of the request. They are decoded for writes,
+//! and stay encoded for reads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -65,9 +66,9 @@ pub(crate) use watch::{Watch, WatchItem, WatchOptions};
 
 /// The largest object that is stored, in bytes; upstream's store refuses larger requests (`--max-request-bytes`).
 pub(crate) const OBJECT_BYTES_MAX: usize = 1_572_864;
-/// The bytes of all warnings of one response.
+/// The maximum total size of the warnings of one response.
 const WARNINGS_BYTES_MAX: usize = 4096;
-/// The most warnings of one response: some clients refuse responses with over 100 headers.
+/// The maximum number of warnings of one response: some clients reject responses with over 100 headers.
 const WARNINGS_MAX: usize = 80;
 /// How often a write without a resourceVersion is repeated after a conflict.
 pub(crate) const CONFLICT_RETRIES_MAX: usize = 16;
@@ -78,24 +79,24 @@ const READ_INDEX_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long a write may take in all, with the webhooks that it waits for; the time limit of upstream's requests.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// The field manager of what the server changes beside the object of a request, and of its controllers.
+/// The field manager of the server's own changes and of its controllers.
 pub(crate) const MANAGER: &str = "kube-apiserver";
 
 /// Upstream's message for a conflict.
 pub(crate) const MODIFIED: &str =
     "the object has been modified; please apply your changes to the latest version and try again";
 
-/// A request as the engine sees it, beside its object.
+/// The user, options and collected results of a request to the engine.
 pub(crate) struct RequestContext<'a> {
     /// The user of the request.
     pub(crate) user: &'a UserInfo,
-    /// How to write.
+    /// The options of a write.
     pub(crate) options: WriteOptions,
-    /// Writes are refused unless this is still the revision of the leader's fence.
+    /// The revision of the leader's fencing key (see `engine/fence.rs`). Writes are rejected if the key has changed.
     pub(crate) fence: Option<u64>,
-    /// When webhooks are no longer waited for.
+    /// The deadline for webhook calls.
     deadline: Instant,
-    /// How long they were waited for, in nanoseconds.
+    /// The time spent waiting for webhooks, in nanoseconds.
     webhook_time_ns: AtomicU64,
     /// Whether a webhook has refused the write, which is then not tried again.
     is_refused_by_webhook: AtomicBool,
@@ -135,7 +136,7 @@ impl<'a> RequestContext<'a> {
         )
     }
 
-    /// The same context under the leader's fence.
+    /// Makes the writes of this context conditional on the leader's fencing key.
     pub(crate) fn fenced(mut self, fence: Option<u64>) -> RequestContext<'a> {
         self.fence = fence;
         self
@@ -164,7 +165,7 @@ impl<'a> RequestContext<'a> {
         self.webhook_time_ns.fetch_add(time, Ordering::Relaxed);
     }
 
-    /// How long webhooks were waited for.
+    /// The time spent waiting for webhooks.
     pub(crate) fn webhook_time(&self) -> Duration {
         Duration::from_nanos(self.webhook_time_ns.load(Ordering::Relaxed))
     }
@@ -221,7 +222,7 @@ pub(crate) struct Written {
     pub(crate) created: bool,
 }
 
-/// The engine.
+/// Runs the verbs of all kinds on one master.
 pub(crate) struct Engine {
     store: Arc<dyn Store>,
     kinds: ServedKinds,
@@ -278,8 +279,8 @@ impl Engine {
         }
     }
 
-    /// Serialises the writes of Services at this master, so that they rarely allocate the same. No write waits for the webhooks of
-    /// another one.
+    /// Serializes the writes of Services on this master, so that they rarely allocate the same address or port. The lock is not held while
+    /// webhooks are called.
     async fn lock_services(&self, kind: &Kind) -> Option<tokio::sync::MutexGuard<'_, ()>> {
         if kind.strategy.has_claims() && !self.webhooks.has_rule_for(kind.resource) {
             Some(self.service_lock.lock().await)
@@ -304,7 +305,7 @@ impl Engine {
         &self.store
     }
 
-    /// Now.
+    /// The current time.
     pub(crate) fn now(&self) -> jiff::Timestamp {
         self.clock.now()
     }
@@ -320,7 +321,7 @@ impl Engine {
         }
     }
 
-    /// Requests a bookmark from each watch of this process. All of them are beyond the revision that is returned.
+    /// Requests a bookmark from each in-process watch. Each bookmark will be at least at the returned revision.
     pub(crate) async fn request_progress(&self) -> Result<u64, ApiError> {
         let revision = self.catch_up().await?;
         self.progress_requests.send_modify(|n| *n += 1);
@@ -335,8 +336,8 @@ impl Engine {
         requests
     }
 
-    /// Whether an entry is the newest revision of its object. Refusals and writes that change nothing do not reach the store,
-    /// which would notice a stale entry: they need this check.
+    /// Whether an entry is the newest revision of its object. Rejected and no-op writes need this check, because they never reach the
+    /// store, which would detect a stale entry.
     async fn is_latest(&self, t: Target<'_>, entry: &Entry) -> Result<bool, ApiError> {
         self.catch_up().await?;
         let now = t.kind.cache.get(&entry.namespace, &entry.name);
@@ -358,7 +359,7 @@ impl Engine {
         self.converter.convert_one(t.kind, entry).await
     }
 
-    /// The refusal for an object that is not in the cache: it does not exist, or it is stored and cannot be decrypted.
+    /// The error for an object that is not in the cache: it does not exist, or it is stored and cannot be decrypted.
     fn missing(&self, t: Target<'_>) -> ApiError {
         let prefix = t.kind.cache.prefix();
         if encryption::is_resource_encrypted(prefix) {
@@ -390,7 +391,7 @@ impl Engine {
     }
 }
 
-/// Runs the validation of an object. Other clients do not wait for one that can take long.
+/// Runs the validation of an object. Validation that can be slow runs so that it does not block other requests.
 fn validating<T>(kind: &Kind, validate: impl FnOnce() -> T) -> T {
     let has_rules = |c: &CustomResource| c.version().schema.has_rules();
     if kind.options.has_costly_validation || kind.custom().is_some_and(has_rules) {

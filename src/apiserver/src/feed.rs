@@ -1,4 +1,4 @@
-//! Distributes the store's changes to the watch caches.
+//! [`Feed`]: the store observer that loads the watch caches at startup and passes each change to the cache of its resource.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ impl Feed {
         }
     }
 
-    /// The cache of the resource, and the rest of the key. The definition of a custom resource may come later than its objects.
+    /// Returns the cache for a storage key, and the rest of the key. Custom resources may be loaded before their definition.
     fn find<'a>(&self, key: &'a [u8], revision: u64) -> Option<(Arc<Cache>, &'a str)> {
         let (prefix, place) = keys::split(key)?;
         let built_in = self.built_in.get(prefix).cloned();
@@ -68,7 +68,7 @@ impl Feed {
 
 impl Observer for Feed {
     fn replace(&self, parts: Vec<StatePart<'_>>, revision: Revision) {
-        // A master serves when all have been read.
+        // Decoded in parallel, because a master serves only after all objects are loaded.
         let mut states = thread::scope(|scope| {
             let mut parts = parts.into_iter();
             let first = parts.next();
@@ -88,7 +88,7 @@ impl Observer for Feed {
             let state = states.remove(cache.prefix()).unwrap_or_default();
             cache.load(state, revision.0);
         };
-        // Definitions are among the built-in kinds, and add caches for the objects of theirs.
+        // CustomResourceDefinitions are a built-in kind; loading them adds the caches of their custom resources.
         let before = self.custom.caches();
         before.iter().for_each(|c| load(c));
         self.built_in.values().for_each(|c| load(c));

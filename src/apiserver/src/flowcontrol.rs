@@ -1,8 +1,9 @@
-//! API priority and fairness for the requests of this server: each gets seats of its priority level, waits for them, or is refused.
+//! API Priority and Fairness: each HTTP request takes seats (units of concurrency) of its priority level, waits for them in a queue, or is
+//! rejected.
 //!
-//! Entry point: [`FlowControl::admission`] for each request, and [`RequestAdmission::start`] before it costs anything. The decisions
-//! are those of `kontiki_flowcontrol`; no lock is held while a request waits. Components of this process do not pass through here:
-//! they never wait. A body is read before its request takes seats, so that clients that send slowly hold none.
+//! Entry points: [`FlowControl::admission`] for each request, and [`RequestAdmission::start`] before any expensive work.
+//! `kontiki_flowcontrol` makes the decisions; no lock is held while a request waits. Components of this process bypass flow control. A body
+//! is read before its request takes seats, so that slow clients hold none.
 
 use std::collections::HashMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -38,7 +39,7 @@ use metrics::{FlowControlMetrics, FlowSeries};
 const SEATS: u32 = 600;
 /// How long a request may wait in its queue: a quarter of the time that it may take, as upstream.
 const WAIT_TIME_MAX: Duration = Duration::from_secs(15);
-/// How long a request may hold its seats. Longer ones have clients that do not read the response.
+/// How long a request may hold its seats before they are reclaimed; this guards against clients that do not read the response.
 const SEAT_TIME_MAX: Duration = Duration::from_secs(120);
 
 const FLOW_SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
@@ -53,7 +54,7 @@ pub(crate) struct FlowControl {
     started: Instant,
 }
 
-/// The FlowSchemas, and for each of them what its requests need.
+/// The FlowSchemas, each with its priority level and metrics.
 struct Flows {
     classifier: Classifier,
     flows: Vec<Arc<Flow>>,
@@ -67,7 +68,7 @@ struct Flow {
     series: FlowSeries,
 }
 
-/// A request as the scheduler knows it.
+/// The data of a request that the flow control scheduler keeps.
 struct PendingRequest {
     flow: Arc<Flow>,
     distinguisher: Box<str>,
@@ -82,7 +83,7 @@ fn wake(request: &Arc<PendingRequest>) {
 }
 
 impl FlowControl {
-    /// Begins with the default objects; those of the cluster replace them when they are known.
+    /// Starts with the default FlowSchemas and priority levels; the cluster's objects replace them once they are loaded.
     pub(crate) fn new(all: &kontiki_base::Metrics) -> Arc<FlowControl> {
         let metrics = FlowControlMetrics::new(all);
         let levels = defaults::levels();
@@ -112,7 +113,7 @@ impl FlowControl {
         self.publish_limits();
     }
 
-    /// Updates the metrics of the levels, and takes back the seats of lost clients.
+    /// Updates the metrics of the levels, and reclaims the seats of stalled clients.
     fn maintain(&self) {
         let now = self.started.elapsed();
         let mut scheduler = self.scheduler.lock();
@@ -129,7 +130,7 @@ impl FlowControl {
         self.metrics.set_limits(&scheduler);
     }
 
-    /// The admission of a request. `path` is that of its URL, `seats` what it is expected to take.
+    /// Creates the flow control state of a request. `path` is its URL path, `seats` its estimated cost.
     pub(crate) fn admission(
         self: &Arc<Self>,
         attributes: &RequestAttributes<'_>,
@@ -177,7 +178,7 @@ impl FlowControl {
                 return Err(rejection);
             }
         };
-        // From here on the place in the queue is given up with the future, when the client leaves.
+        // From here on, dropping the future (when the client disconnects) removes the request from its queue.
         let held = HeldTicket {
             control: self.clone(),
             ticket: arrival.ticket,
@@ -247,19 +248,19 @@ impl Drop for HeldTicket {
     }
 }
 
-/// The seats of a request that runs. They are free when this is dropped.
+/// The seats of a running request. Dropping this releases them.
 pub(crate) struct Seats {
     _executing: metrics::Executing,
     _held: HeldTicket,
 }
 
-/// A request on its way through the server.
+/// The flow control state of one request.
 pub(crate) struct RequestAdmission {
     control: Arc<FlowControl>,
     request: Arc<PendingRequest>,
     flow_hash: u64,
     seats: u32,
-    /// The seats are gone when another server has got the request.
+    /// The seats or the rejection. The seats are taken out when the request is forwarded to another server.
     outcome: OnceLock<Result<Mutex<Option<Seats>>, Rejection>>,
     /// How long it waited for its seats, if it did.
     waited: OnceLock<Duration>,
@@ -267,7 +268,7 @@ pub(crate) struct RequestAdmission {
 }
 
 impl RequestAdmission {
-    /// Reserves memory for the body of the request, until the request has ended. `length` is the length that its head states.
+    /// Reserves memory for the body until the request ends. `length` is its `Content-Length`.
     ///
     /// # Errors
     /// The user has too many unfinished bodies.

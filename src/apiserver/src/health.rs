@@ -1,4 +1,5 @@
-//! `/healthz`, `/livez` and `/readyz`: their checks and output.
+//! The health endpoints `/healthz`, `/livez` and `/readyz`: runs their checks against the store and the server's state, and formats the
+//! results.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -27,7 +28,7 @@ const READY: [&str; 6] = [
     CONTROLLERS,
     "shutdown",
 ];
-/// Upstream's names for the parts of a start, which all endpoints check. Scripts exclude some of them.
+/// The names of upstream's post-start hooks, which all endpoints list as checks because scripts exclude some of them by name.
 const STARTED: [&str; 32] = [
     "autoregister-completion",
     "poststarthook/aggregator-reload-proxy-client-cert",
@@ -139,12 +140,12 @@ impl Health {
         self.is_ready.store(true, Ordering::Release);
     }
 
-    /// Load balancers and agents stop sending requests to a server that is shutting down.
+    /// Makes `/readyz` fail, so that load balancers and agents stop sending requests to this server.
     pub(crate) fn set_shutting_down(&self) {
         self.is_shutting_down.store(true, Ordering::Release);
     }
 
-    /// Sets why scheduler and controllers do not run, if this master leads and they do not.
+    /// Records why the scheduler and controllers are not running although this master is the leader; `None` clears the failure.
     pub(crate) fn set_controllers_failure(&self, failure: Option<String>) {
         *self.controllers_failure.lock() = failure;
     }
@@ -171,11 +172,11 @@ async fn run(
     result
 }
 
-/// The answer to `/metrics/slis`, as OpenMetrics text.
+/// The response to `/metrics/slis`, as OpenMetrics text.
 pub(crate) async fn service_levels(engine: &Engine, health: &Health) -> String {
     for endpoint in ["livez", "readyz"] {
         for check in checks(endpoint) {
-            // The metrics have the result.
+            // The result is recorded in the metrics.
             drop(run(endpoint, check, engine, health).await);
         }
     }
@@ -185,7 +186,7 @@ pub(crate) async fn service_levels(engine: &Engine, health: &Health) -> String {
 async fn passes(check: &str, engine: &Engine, health: &Health) -> Result<(), String> {
     let (store, ready) = (engine.store(), health.is_ready());
     match check {
-        // The local store only: a restart would not bring back other masters.
+        // Checks only the local store: restarting this master would not restore a lost quorum.
         "etcd" => store.get(b"/", None).map(drop).map_err(|e| e.to_string()),
         "etcd-readiness" => {
             match tokio::time::timeout(CONFIRM_TIME_MAX, store.read_index()).await {
@@ -218,7 +219,7 @@ pub(crate) fn paths() -> impl Iterator<Item = String> {
     })
 }
 
-/// Answers a health endpoint; `None` if the check does not exist.
+/// Serves a health endpoint; `None` if the check does not exist.
 pub(crate) async fn answer(
     path: &str,
     q: &Query,

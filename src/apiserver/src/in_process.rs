@@ -1,4 +1,4 @@
-//! The API for the components of this process: an adapter above [`Dispatcher`] without HTTP.
+//! The API client for components in the same process, such as controllers: it calls the [`Dispatcher`] directly, without HTTP.
 //!
 //! Lists and watches share the bytes of the watch cache.
 
@@ -32,7 +32,7 @@ const USER_AGENT: &str = "kontiki";
 pub(crate) struct InProcessApi {
     dispatcher: Arc<Dispatcher>,
     user: UserInfo,
-    /// The leader's fence, which the controllers write under.
+    /// The revision of the leader's fencing key, a precondition of the controllers' writes (see `engine/fence.rs`).
     fence: Option<u64>,
     /// Feeds the watch cache for as long as it is held.
     _observation: Arc<ObserverRegistration>,
@@ -119,7 +119,7 @@ fn collection(resource: &Resource, namespace: String) -> ResourcePath {
     ResourcePath::of(resource, namespace, String::new(), "")
 }
 
-/// An unreachable store is no refusal: components try again.
+/// Converts an API error. An unavailable store becomes a transient error, which components retry.
 pub(crate) fn call_error(e: ApiError) -> CallError {
     let unavailable = |maybe_done| CallError::Unavailable {
         reason: e.to_string(),
@@ -237,7 +237,7 @@ impl Api for InProcessApi {
             let mut is_due = requests.has_changed().unwrap_or(false);
             let item = loop {
                 if is_due {
-                    // Before the revision of the bookmark is read: a request that arrives after that gets another one.
+                    // Done before the bookmark's revision is read, so that a later progress request gets another bookmark.
                     requests.mark_unchanged();
                     let item = watch.next_or_progress().await?;
                     if !matches!(item, WatchItem::Bookmark { .. }) {
@@ -249,7 +249,7 @@ impl Api for InProcessApi {
                     item = watch.next() => break item?,
                     changed = requests.changed() => {
                         changed.ok()?;
-                        // `changed` has marked the request as seen; it is answered by the next bookmark only.
+                        // `changed` has marked the progress request as seen, but only the next bookmark satisfies it.
                         requests.mark_changed();
                         is_due = true;
                     }

@@ -1,4 +1,4 @@
-//! Fetches the documents of token issuers over HTTPS.
+//! Fetches the OpenID discovery documents and key sets of JWT issuers over HTTPS.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// The longest document.
+/// The maximum size of a document.
 const BYTES_MAX: usize = 1 << 20;
 /// The port of HTTPS.
 const HTTPS: u16 = 443;
@@ -53,7 +53,7 @@ impl HttpsDocuments {
         let (mut sender, connection) = http1::handshake(io).await.map_err(|e| chain(&e))?;
         self.tasks
             .spawn_transient("connection to a token issuer", async move {
-                // The request has the error.
+                // A connection error is also reported by the request.
                 drop(connection.await);
             });
         let path = uri.path_and_query().map_or("/", |p| p.as_str());

@@ -1,29 +1,30 @@
-//! The keys of the store: `/registry/<group>/<plural>/[<namespace>/]<name>`; the core group is written `core`.
+//! Builds and parses the keys of the store. Objects are at `/registry/<group>/<plural>/[<namespace>/]<name>`, with `core` for the core
+//! group. The part after the resource's prefix, `[<namespace>/]<name>`, is called the object's *place*. No I/O.
 
 use bytes::Bytes;
 
 /// The prefix of the keys of objects.
 pub(crate) const ROOT: &str = "/registry/";
 
-/// The prefix of the keys of exclusive claims, such as cluster IPs.
+/// The prefix of claims: keys that reserve a unique value, such as a cluster IP, for one object.
 const CLAIMS: &str = "/claims/";
 
 /// The prefix of the keys that change with each new object of a resource in a namespace, for writes that depend on all of them.
 const ADDITIONS: &str = "/additions/";
 
-/// The key of the leader's fence. It is no object.
+/// The leader's fencing key. Its value is not an API object.
 pub(crate) const LEADER: &[u8] = b"/leader";
 
-/// The key of the cluster's encryption keys. They are no object.
+/// The key of the record of the cluster's encryption keys. Its value is not an API object.
 pub(crate) const ENCRYPTION: &[u8] = b"/encryption/keys";
 
-/// The prefix of the keys with the encryption keys that each master has; its member id follows.
+/// The prefix under which each master registers the encryption keys that it has; its member ID follows.
 pub(crate) const ENCRYPTION_MASTERS: &str = "/encryption/masters/";
 
-/// The key of the newer keys for tokens of service accounts. They are no object.
+/// The key of the record of rotated service account signing keys. Its value is not an API object.
 pub(crate) const SERVICE_ACCOUNT_KEYS: &[u8] = b"/service-account/keys";
 
-/// The prefix of the keys with which masters register that they read these; the member id follows.
+/// The prefix under which each master registers that it reads the rotated signing keys; its member ID follows.
 pub(crate) const SERVICE_ACCOUNT_MASTERS: &str = "/service-account/masters/";
 
 /// The key of an exclusive claim of an object of this resource.

@@ -1,4 +1,5 @@
-//! [`Kind`]: a resource that is served, in one version.
+//! [`Kind`]: a served resource in one API version, with its strategy, schema and watch cache. It converts objects between the version that
+//! the engine works with and the served version. No I/O.
 
 use std::sync::Arc;
 
@@ -18,11 +19,11 @@ pub(crate) struct Kind {
     pub(crate) resource: &'static Resource,
     /// The version in which the objects are stored.
     pub(crate) storage: &'static Resource,
-    /// The hooks of the kind.
+    /// The kind's defaulting and validation hooks.
     pub(crate) strategy: SharedStrategy,
     /// The properties of the kind.
     pub(crate) options: KindOptions,
-    /// The objects; all versions of a kind share them.
+    /// The watch cache, which all versions of a kind share.
     pub(crate) cache: Arc<Cache>,
     /// How the objects of a custom resource are converted; `None` for built-in kinds.
     pub(crate) form: Option<Arc<ObjectForm>>,
@@ -90,7 +91,7 @@ impl Kind {
         self.decode_served(&stored).to_string().into()
     }
 
-    /// Brings an object from the version that is served into that of the engine, with all defaults.
+    /// Converts an object from the served version to the engine's version, and applies all defaults.
     pub(crate) fn complete_for_engine(&self, object: &mut Value) {
         if self.custom().is_some() {
             return self.strategy.default(object);

@@ -1,4 +1,4 @@
-//! Field ownership (`metadata.managedFields`) and server-side apply, in the version of the request.
+//! Updates field ownership (`metadata.managedFields`) on writes and runs server-side apply, in the version of the request. No I/O.
 
 use kontiki_api::object::map_mut;
 use kontiki_api::{ApiError, Cause, Reason};
@@ -24,14 +24,14 @@ pub(crate) fn on_create(kind: &Kind, v: &mut Value, manager: &str, now: &str) {
     on_write(kind, None, v, (manager, "", now), &[]);
 }
 
-/// What a write changes in the version of this kind, in which `old` and `new` are.
+/// Returns the fields that a write changes. `old` and `new` are in the version of `kind`.
 pub(crate) fn changes(kind: &Kind, old: &Value, new: &Value, subresource: &str) -> VersionChanges {
     let ignored = reset_fields(kind, subresource);
     let api_version = kind.resource.api_version();
     VersionChanges::between(kind.schema(), &api_version, old, new, ignored.as_ref())
 }
 
-/// Updates the managed fields of a changed object, in the version of the request. `versions` are the changes in others.
+/// Updates the managed fields of a changed object, in the version of the request. `versions` holds the changes in other versions.
 pub(crate) fn on_write(
     kind: &Kind,
     old: Option<&Value>,
@@ -105,7 +105,7 @@ pub(crate) fn apply(
                 ApplyError::NotTyped { .. } => ApiError::new(Reason::Unknown, e.to_string()),
             },
         )?;
-    // Configurations lack the zero values of fields that are never omitted.
+    // Apply configurations lack the zero values of fields that upstream always serializes.
     match kind.custom() {
         None => {
             kontiki_schema::check(kind.schema(), &mut v, Strictness::Ignore)

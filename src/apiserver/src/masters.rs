@@ -1,8 +1,8 @@
-//! The identity Leases of the masters in `kube-system`, and the endpoints of the Service `kubernetes`.
+//! Maintains the Endpoints and EndpointSlice of the Service `kubernetes` from the masters' identity Leases in `kube-system`.
 //!
-//! Every master writes its address into a Lease (upstream's `apiserver.kubernetes.io/identity`) and deletes it when it
-//! stops. The leader publishes the masters that have answered it lately. Raft reports when that was, so that the Leases
-//! are seldom renewed, and a failed master is removed within seconds.
+//! Every master writes its address into a Lease (upstream's `apiserver.kubernetes.io/identity`) and deletes it when it stops. The leader
+//! publishes the masters that have recently responded to it in Raft. Because liveness comes from Raft, the Leases are rarely renewed, and a
+//! failed master is still removed within seconds.
 
 mod plan;
 mod register;
@@ -46,11 +46,11 @@ const NAME: &str = "kubernetes";
 /// The field manager of these objects.
 const MANAGER: &str = "kube-apiserver";
 
-/// The leader's contact with the masters.
+/// Reports the Raft leader's last contact with each master.
 #[async_trait]
 pub trait Members: Send + Sync + 'static {
-    /// For each member id the time since its last answer, or `None` if it has not answered this leader yet. `None` for
-    /// all while this is unknown.
+    /// Returns, for each member ID, the time since its last response, or `None` if it has not responded to this leader yet. Returns `None`
+    /// while contacts are unknown.
     async fn last_contacts(&self) -> Option<BTreeMap<u64, Option<Duration>>>;
 }
 
@@ -172,7 +172,7 @@ pub fn publish(
     });
 }
 
-/// Publishes the reachable masters, and deletes the Leases of masters that are no members any more.
+/// Publishes the reachable masters, and deletes the Leases of masters that have left the Raft cluster.
 async fn reconcile(
     read: &MasterInformers,
     client: &Client,
@@ -204,7 +204,7 @@ async fn reconcile(
     let alike = |a: &&SocketAddr| a.is_ipv4() == first.is_ipv4() && a.port() == first.port();
     let addresses: Vec<SocketAddr> = plan.reachable.iter().filter(alike).copied().collect();
     if addresses.iter().copied().collect::<BTreeSet<_>>() != listed {
-        // Before the slice is written, as it shows which addresses were masters.
+        // Done before the slice is written, because the old slice shows which addresses were masters.
         let gone = listed.iter().filter(|a| !addresses.contains(a));
         update_cluster_info(client, gone, first).await?;
         let at = slice.as_deref().map(|s| &s.metadata);
@@ -231,7 +231,8 @@ async fn reconcile(
     Ok(())
 }
 
-/// Replaces the address of a removed master in the ConfigMap `cluster-info`, which machines read before they join. Other addresses there are the administrator's.
+/// Replaces the address of a removed master in the ConfigMap `cluster-info`, which machines read before they join. Addresses that an
+/// administrator has set are kept.
 async fn update_cluster_info(
     client: &Client,
     mut gone: impl Iterator<Item = &SocketAddr>,

@@ -1,6 +1,7 @@
-//! The metrics of the server, under upstream's names and with its labels and buckets: the rules and dashboards for kube-apiserver use them.
+//! The Prometheus metrics of the API server, with upstream's names, labels and buckets, so that alert rules and dashboards for
+//! kube-apiserver work. No I/O.
 //!
-//! Entry point: [`ServerMetrics`]. Clients cannot make time series: labels are names of served kinds, or from a fixed set.
+//! Entry point: [`ServerMetrics`]. Clients cannot create arbitrary time series: labels are names of served kinds, or come from a fixed set.
 
 use std::sync::atomic::AtomicI64;
 use std::time::Duration;
@@ -66,7 +67,7 @@ struct ResultLabels {
     result: &'static str,
 }
 
-/// Makes the histograms of a family.
+/// The constructor for the histograms of a metric family.
 #[derive(Clone, Copy, Debug)]
 struct Histograms(&'static Buckets);
 
@@ -82,18 +83,19 @@ fn histograms<L: Clone + std::hash::Hash + Eq>(
     Family::new_with_constructor(Histograms(buckets))
 }
 
-/// The server's metrics. Clones are the same ones.
+/// The server's metrics. Clones share the same values.
 #[derive(Clone)]
 pub(crate) struct ServerMetrics {
     requests: RequestMetrics,
     long_running: Family<RequestLabels, Gauge>,
-    /// Reads and writes.
+    /// The requests in flight: reads and writes.
     in_flight: [Gauge; 2],
     watches: Gauge,
     watch_events: Family<VersionLabels, Counter>,
     watch_event_sizes: Family<VersionLabels, AtomicHistogram, Histograms>,
     connections: Gauge,
-    /// Failed and successful ones. Gauges, as upstream's name lacks the suffix that OpenMetrics gives to all counters.
+    /// Failed and successful authentications. They are gauges, because OpenMetrics would add `_total` to a counter, and upstream's name
+    /// lacks it.
     authentications: [Gauge; 2],
     /// Denied and allowed requests.
     authorizations: [Counter; 2],
@@ -240,7 +242,7 @@ impl ServerMetrics {
 
     /// Sets how many objects each resource has, for a scrape.
     pub(crate) fn set_objects(&self, counts: impl Iterator<Item = (&'static Resource, usize)>) {
-        // Kinds whose definition is gone have no objects any more.
+        // Removes the series of kinds whose CustomResourceDefinition was deleted.
         self.objects.clear();
         self.stored_objects.clear();
         for (r, count) in counts {

@@ -1,4 +1,4 @@
-//! Content negotiation: the format and the transformation of a response.
+//! Content negotiation: chooses a response's media type and transformation (such as a Table) from the `Accept` header. No I/O.
 
 use kontiki_api::{ApiError, Reason};
 
@@ -48,7 +48,7 @@ pub(crate) enum Include {
     Object,
 }
 
-/// What the client accepts.
+/// The negotiated representation of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Accepted {
     pub(crate) format: Format,
@@ -116,11 +116,11 @@ fn format_of(media: &str) -> Option<Format> {
     }
 }
 
-/// Chooses the form of an answer; `tables` says whether the kind can be printed and cut to its metadata, `protobuf` whether its objects
-/// have that form.
+/// Chooses the representation of a response. `tables` is whether the kind can be served as a Table or as partial metadata, `protobuf`
+/// whether it has a protobuf encoding.
 ///
 /// # Errors
-/// 406 if nothing that is served is accepted.
+/// 406 if the client accepts no supported representation.
 pub(crate) fn negotiate(
     accept: &str,
     q: &Query,

@@ -1,4 +1,5 @@
-//! [`ObjectForm`]: what decides about the form of the objects of a definition.
+//! [`ObjectForm`]: the parts of a CustomResourceDefinition that determine the *form* of its served objects, that is, their schemas (for
+//! defaulting and pruning) and their conversion. No I/O.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,12 +16,12 @@ mod webhook;
 
 use webhook::ConversionWebhook;
 
-/// The schemas and the conversion of a definition, as the kinds of all its versions share them.
+/// The schemas and conversion settings of a definition, shared by the kinds of all its versions.
 pub(crate) struct ObjectForm {
-    /// The revision of the definition with which it began. No other form has it.
+    /// The revision of the definition that introduced this form; it identifies the form.
     since: u64,
     definition_key: Bytes,
-    /// The latest revision of the definition; zero as soon as it gives its objects another form, or is gone.
+    /// The latest revision of the definition; zero once the definition has changed the form or was deleted.
     definition_revision: AtomicU64,
     /// The webhook that converts objects, if there is one.
     pub(crate) webhook: Option<ConversionWebhook>,
@@ -48,12 +49,13 @@ impl ObjectForm {
         }
     }
 
-    /// Takes note of a change of the definition; with zero, objects have another form from now on.
+    /// Records a change of the definition. Zero means that this form is obsolete.
     pub(crate) fn set_definition_revision(&self, revision: u64) {
         self.definition_revision.store(revision, Ordering::Release);
     }
 
-    /// The precondition of every write: all masters can rely on the form of what was written after a change of the definition.
+    /// Returns the precondition that the definition is unchanged. Every write has it, so that objects written after a change of the
+    /// definition are known to have the new form.
     ///
     /// # Errors
     /// The definition has changed since the request began.

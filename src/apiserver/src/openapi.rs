@@ -1,4 +1,4 @@
-//! The OpenAPI documents. They are generated on the first request and cached.
+//! Serves the OpenAPI v2 and v3 documents. They are generated from the served kinds on the first request, and cached in memory.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -55,7 +55,7 @@ struct Documents {
     resources: Vec<&'static Resource>,
     /// The definitions of custom resources, by name.
     custom: BTreeMap<String, Value>,
-    /// The ETag of all documents, if it is known without them.
+    /// The ETag of all documents, if it can be computed without generating them.
     etag: Option<String>,
     /// Only existing names are cached, so that clients cannot fill the map.
     made: Mutex<BTreeMap<String, Document>>,
@@ -98,16 +98,16 @@ impl Documents {
 /// A document of version 2 with the generation of the kinds that it describes.
 type LatestDocument = Mutex<Option<(u64, Document)>>;
 
-/// The documents of all resources that are served. Making them takes long: callers run outside of the async runtime.
+/// The documents of all served resources. Generating them is slow, so callers run outside of the async runtime.
 ///
-/// Those of built-in resources never change. Those of a group of custom resources are made when they are requested after a change; their
-/// ETag follows from the definitions, so that the index needs none of them.
+/// The documents of built-in resources never change. Those of a custom resource group are regenerated on the first request after a change.
+/// Their ETag is computed from the definitions, so the index does not need to generate them.
 pub(crate) struct OpenApi {
     started: jiff::Timestamp,
     built_in: Documents,
     /// The ETags of the built-in documents, most of which are never requested.
     built_in_etags: OnceLock<Vec<(String, String)>>,
-    /// By group, with the fingerprint of its definitions.
+    /// The documents of custom resources by group, each with the fingerprint of the group's definitions.
     custom: Mutex<BTreeMap<&'static str, (u64, Arc<Documents>)>>,
     v2: LatestDocument,
     v2_protobuf: LatestDocument,

@@ -1,4 +1,5 @@
-//! The options of writes and deletions, from the query or the body.
+//! Parses and validates the options of writes and deletions (`dryRun`, `fieldManager`, `DeleteOptions` and so on) from the query or the
+//! body. No I/O.
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, object};
@@ -12,9 +13,9 @@ const FIELD_MANAGER_BYTES_MAX: usize = 128;
 /// The `fieldValidation` of a write: what happens to unknown fields.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum FieldValidation {
-    /// They are dropped.
+    /// Unknown fields are dropped.
     Ignore,
-    /// They are dropped, with a warning for each.
+    /// Unknown fields are dropped, with a warning for each.
     #[default]
     Warn,
     /// The request is refused.

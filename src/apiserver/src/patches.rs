@@ -1,4 +1,5 @@
-//! Patches of stored objects: applied in the version of the request, then checked and defaulted like every other body.
+//! Applies a patch to a stored object in the version of the request, then checks and defaults the result like any other request body. No
+//! I/O.
 
 use bytes::Bytes;
 use kontiki_api::field::{Error, ErrorKind, Path};

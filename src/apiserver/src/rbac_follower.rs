@@ -1,4 +1,4 @@
-//! Keeps the RBAC authorizer up to date with the caches of roles and bindings.
+//! Updates the RBAC authorizer's in-memory index when roles and bindings change in the watch cache.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ struct RbacFollower {
     resource: PolicyResource,
 }
 
-/// The follower for the cache of this resource; `None` if it is no resource of RBAC.
+/// Returns the cache follower for this resource, or `None` if it is not an RBAC resource.
 pub(crate) fn follower(
     rbac: &Arc<RbacAuthorizer>,
     group: &str,

@@ -1,4 +1,4 @@
-//! Parses the path and the query of requests.
+//! Parses the URL path and query of a request, and derives its verb and authorization attributes. No I/O.
 
 use http::Method;
 use kontiki_api::{ApiError, Resource, fields, names};
@@ -20,7 +20,7 @@ pub(crate) struct ResourcePath {
     pub(crate) in_namespace: bool,
 }
 
-/// The subresources of namespaces. Other names behind `/namespaces/{name}` are resources in it.
+/// The subresources of namespaces. Other names after `/namespaces/{name}` are resources in the namespace.
 const NAMESPACE_SUBRESOURCES: [&str; 2] = ["status", "finalize"];
 
 impl ResourcePath {
@@ -131,7 +131,7 @@ impl ResourcePath {
         )
     }
 
-    /// The namespace for authorization; requests for a namespace are in it themselves.
+    /// The namespace for authorization. For a Namespace object this is its own name.
     pub(crate) fn place(&self) -> &str {
         if self.in_namespace && self.namespace.is_empty() {
             &self.name
@@ -152,7 +152,7 @@ impl ResourcePath {
             .then(|| name.to_owned())
     }
 
-    /// What authorization and audit policy depend on. `selected_name` is that of a list or watch of one object.
+    /// The attributes for authorization and the audit policy. `selected_name` is set for a list or watch of a single object.
     pub(crate) fn attributes<'a>(
         &'a self,
         verb: &'a str,
@@ -183,7 +183,7 @@ impl ResourcePath {
             Method::GET | Method::HEAD if query.flag("watch") => "watch",
             Method::GET | Method::HEAD if named => "get",
             Method::GET | Method::HEAD => "list",
-            // Matches rules for all verbs only.
+            // The empty verb matches only rules with the verb `*`.
             _ => "",
         }
     }
@@ -196,7 +196,7 @@ struct Segments<'a> {
 }
 
 impl Segments<'_> {
-    /// The next decoded segment; `None` at the end, also behind a trailing slash.
+    /// The next decoded segment; `None` at the end, also after a trailing slash.
     fn next(&mut self) -> Result<Option<String>, ApiError> {
         if matches!(self.left, "" | "/") {
             return Ok(None);
@@ -253,7 +253,7 @@ impl Query {
             .map(|(_, v)| v.as_str())
     }
 
-    /// Whether the parameter is there.
+    /// Whether the parameter is present.
     pub(crate) fn has(&self, name: &str) -> bool {
         self.0.iter().any(|(k, _)| k == name)
     }

@@ -1,8 +1,8 @@
-//! The resource metrics API, `metrics.k8s.io`: what metrics-server serves, from the statistics of the kubelets.
+//! The resource metrics API, `metrics.k8s.io`: a built-in replacement for metrics-server that scrapes the kubelets over HTTPS.
 //!
-//! Entry point: [`ResourceMetrics::answer`]. Each master asks the kubelets itself, and only while clients request metrics: a request gets
-//! what was measured in the last [`RESOLUTION`], or waits for a new measurement. The first request after a pause waits for two of them,
-//! as the use of CPU is the difference of two counters. An APIService with a server takes the group over
+//! Entry point: [`ResourceMetrics::answer`]. Each master scrapes the kubelets itself, and only while clients request metrics: a request
+//! gets the measurement of the last [`RESOLUTION`], or waits for a new one. The first request after a pause waits for two scrapes, because
+//! CPU usage is the difference of two counters. An APIService that names a server replaces this implementation
 //! ([`crate::api_services::ApiServices::extension`]).
 
 use std::sync::Arc;
@@ -32,7 +32,7 @@ const RESOLUTION: Duration = Duration::from_secs(10);
 const FIRST_WINDOW: Duration = Duration::from_secs(1);
 /// The longest time between two measurements whose difference is served. Without requests for so long, all of them are dropped.
 const WINDOW_MAX: Duration = Duration::from_secs(60);
-/// How many kubelets are asked at a time.
+/// The maximum number of kubelets that are scraped concurrently.
 const KUBELETS_AT_A_TIME: usize = 64;
 
 /// Serves the resource metrics API.
@@ -51,7 +51,7 @@ struct Measured {
     requested_at: Option<Instant>,
     samples: Samples,
     usage: Arc<Usage>,
-    /// Whether a task waits for the end of the requests.
+    /// Whether the task that drops unused samples is running.
     is_followed: bool,
 }
 
@@ -94,7 +94,7 @@ impl ResourceMetrics {
         measured.usage.clone()
     }
 
-    /// Asks all kubelets. Those that do not answer in time are left out.
+    /// Scrapes all kubelets. Kubelets that do not respond in time are omitted.
     async fn measure(&self) -> Samples {
         let nodes = kubelets::reachable(&*self.engine);
         let samples = futures::stream::iter(nodes).map(|kubelet| async {
@@ -133,7 +133,7 @@ impl ResourceMetrics {
     }
 }
 
-/// The refusal of the verb `watch`, which metrics do not have.
+/// The error for the verb `watch`, which metrics do not support.
 fn not_watched(resource: &str) -> ApiError {
     let message = format!(
         "watch is not supported on resources of kind \"{resource}.{}\"",

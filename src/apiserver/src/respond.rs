@@ -1,4 +1,4 @@
-//! HTTP responses: encodings, headers, and a `Status` for each refusal.
+//! Builds HTTP responses: encodes and compresses objects and lists, sets headers, and turns API errors into a `Status`.
 
 use bytes::Bytes;
 use http::header::{
@@ -18,10 +18,10 @@ use crate::table;
 /// Smaller responses are not compressed, as upstream.
 const GZIP_BYTES_MIN: usize = 128 * 1024;
 
-/// The most objects of a list that are converted on a thread of the async runtime.
+/// The maximum number of list items that are converted directly on a thread of the async runtime.
 const CONVERTED_OBJECTS_MAX: usize = 100;
 
-/// An extension of responses: this server has refused or ended the request to protect itself.
+/// A response extension that marks requests which this server has rejected or terminated to protect itself.
 #[derive(Clone)]
 pub(crate) struct Terminated;
 
@@ -63,12 +63,12 @@ pub(crate) fn text(status: StatusCode, text: impl Into<Bytes>) -> Response<Body>
     r
 }
 
-/// The answer to an unknown path.
+/// The response for an unknown path.
 pub(crate) fn page_not_found() -> Response<Body> {
     text(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 
-/// A refusal.
+/// The response for an API error.
 pub(crate) fn refusal(e: &ApiError) -> Response<Body> {
     let status = StatusCode::from_u16(e.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut r = json_value(status, &e.0.to_value());
@@ -89,7 +89,7 @@ pub(crate) fn warn(r: &mut Response<Body>, warnings: &[String]) {
     }
 }
 
-/// An object from its stored version.
+/// The response with an object, converted from its stored version.
 pub(crate) fn object(
     status: StatusCode,
     kind: &Kind,
@@ -147,10 +147,10 @@ fn finish(mut r: Response<Body>, format: &ResponseFormat) -> Response<Body> {
     r
 }
 
-/// A list.
+/// The response with a list.
 pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response<Body> {
     let mut meta = json!({"resourceVersion": list.revision.to_string()});
-    // Upstream's lists of custom resources always have the member.
+    // Upstream's lists of custom resources always have the `continue` field.
     let is_plain = format.accepted.transform == Transform::None;
     if !list.token.is_empty() || is_plain && kind.custom().is_some() {
         meta["continue"] = list.token.into();
@@ -189,7 +189,7 @@ pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response
         let v = table::transformed_list(kind, objects, &meta, &format.accepted, format.now);
         encoded(StatusCode::OK, &v, format)
     };
-    // Other clients do not wait for a long one.
+    // Converting a long list must not block other requests.
     if list.entries.len() > CONVERTED_OBJECTS_MAX {
         kontiki_base::compute(converted)
     } else {

@@ -1,6 +1,7 @@
-//! The HTTP adapter: authenticates requests, passes those for resources to the [`Dispatcher`], and encodes the replies.
+//! Routes HTTP requests: authenticates them, applies impersonation and flow control, passes resource requests to the [`Dispatcher`], and
+//! encodes the replies.
 //!
-//! Paths that are no resource (health, discovery, OpenAPI, metrics) are answered in `non_resource`.
+//! Non-resource paths (health, discovery, OpenAPI, metrics) are served in `non_resource`.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -42,14 +43,14 @@ mod custom_endpoints;
 mod extensions;
 mod non_resource;
 
-/// How long a request may take, watches and streams aside.
+/// The timeout of requests other than watches and streams.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// An extension of responses: the request had a valid credential, other than the certificate of its connection.
+/// A response extension that marks requests with a valid credential other than the connection's client certificate.
 #[derive(Clone)]
 pub(crate) struct Authenticated;
 
-/// An extension of responses: the time for which webhooks and other clients are responsible.
+/// A response extension with the time spent waiting for webhooks and in flow control queues.
 #[derive(Clone)]
 struct WaitTime(Duration);
 
@@ -62,7 +63,7 @@ pub(crate) struct ClientConnection {
     pub(crate) address: IpAddr,
 }
 
-/// What limits a request, and records it.
+/// The flow control state and the audit record of a request.
 #[derive(Clone, Copy)]
 struct RequestGuards<'a> {
     admission: &'a RequestAdmission,
@@ -88,7 +89,7 @@ pub(crate) struct Router {
 }
 
 impl Router {
-    /// Answers a request.
+    /// Serves a request.
     pub(crate) async fn serve(
         &self,
         connection: &ClientConnection,
@@ -154,7 +155,7 @@ impl Router {
         self.discovery.get(self.dispatcher.engine.kinds())
     }
 
-    /// The labels of a request. Paths of unknown resources are up to clients, and get no time series.
+    /// The metric labels of a request. Unknown resources get no time series of their own, because clients choose those paths.
     fn labels(
         &self,
         path: Option<&ResourcePath>,
@@ -220,7 +221,7 @@ impl Router {
         response
     }
 
-    /// Serves a request within the limits of its flow.
+    /// Serves a request under flow control.
     async fn limited(
         &self,
         client: &Client<'_>,
@@ -231,7 +232,7 @@ impl Router {
         audit: Option<&RequestAudit>,
     ) -> Response<Body> {
         if req.uri().path() == kontiki_tunnel::PATH {
-            // The certificate of a node is the right to open its tunnel.
+            // A node's certificate is sufficient authorization to open its tunnel.
             return self.streams.tunnels.accept(user, req, &self.tasks);
         }
         let admission = self.admission(user, path, query, &req);
@@ -385,7 +386,7 @@ impl Router {
             return dispatched(req).await;
         }
         let is_mutating = !matches!(*req.method(), Method::GET | Method::HEAD | Method::OPTIONS);
-        // Others wait when their body is complete.
+        // Mutating requests wait for their flow control seats later, after their body has been read.
         if !is_mutating && let Err(e) = guards.admission.start().await {
             return respond::refusal(&e);
         }
@@ -459,7 +460,7 @@ impl Router {
                 let aggregator = &self.dispatcher.aggregator;
                 return aggregator.forward(&service, user, req).await;
             }
-            // Upstream has sent the head of the response by then: the refusal is the only event.
+            // Upstream has already sent the response headers at this point, so the error is the watch's only event.
             Err(Refusal::Other(e)) if is_watch && e.reason() == Reason::Expired => {
                 let content_type = accepted.format.stream_type();
                 respond::typed(StatusCode::OK, content_type, error_event(&e))
@@ -476,7 +477,7 @@ impl Router {
     }
 }
 
-/// Adds to the time for which others are responsible.
+/// Adds to the response's [`WaitTime`].
 fn add_wait_time(response: &mut Response<Body>, time: Duration) {
     let extensions = response.extensions_mut();
     let before = extensions.get().map_or(Duration::ZERO, |WaitTime(t)| *t);
@@ -493,7 +494,7 @@ fn forbidden(e: &ApiError) -> Response<Body> {
     response
 }
 
-/// The response, or a refusal if it does not begin within [`REQUEST_TIME_MAX`].
+/// Returns the response, or a timeout error if it does not begin within [`REQUEST_TIME_MAX`].
 async fn with_deadline(response: impl Future<Output = Response<Body>>) -> Response<Body> {
     let response = tokio::time::timeout(REQUEST_TIME_MAX, Box::pin(response));
     response.await.unwrap_or_else(|_| {
@@ -502,7 +503,7 @@ async fn with_deadline(response: impl Future<Output = Response<Body>>) -> Respon
     })
 }
 
-/// The refusal of a request that this server does not serve to protect itself.
+/// The response to a request that this server terminates to protect itself.
 fn terminated(e: &ApiError) -> Response<Body> {
     let mut response = respond::refusal(e);
     response.extensions_mut().insert(Terminated);

@@ -1,4 +1,4 @@
-//! Lookups in the built-in schemas for resources that are served.
+//! Looks up the schemas of built-in kinds, and encodes objects as protobuf with them. No I/O.
 
 use kontiki_api::{ApiError, Reason, Resource};
 use kontiki_schema::{Expected, Schema, Schemas, Strictness};

@@ -1,4 +1,4 @@
-//! The kinds that this server serves: those of Kubernetes, and those that definitions add.
+//! [`ServedKinds`]: the in-memory registry of all kinds that this server serves, both built-in and from CustomResourceDefinitions.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use crate::rbac_follower;
 /// All kinds that this server serves.
 pub(crate) struct ServedKinds {
     built_in: Vec<Arc<Kind>>,
-    /// By plural name, which several groups and versions can have.
+    /// The built-in kinds by plural name, which several groups and versions can share.
     by_plural: HashMap<&'static str, Vec<Arc<Kind>>>,
     custom: Arc<CustomKinds>,
     api_services: Arc<ApiServices>,
@@ -32,8 +32,7 @@ fn is_served(r: &Resource) -> bool {
 }
 
 impl ServedKinds {
-    /// The resources of the catalogue. `rbac` follows the caches of roles and bindings, `webhooks` and `policies`
-    /// those of their definitions.
+    /// Creates the built-in kinds. `rbac`, `webhooks` and `policies` are kept up to date by the watch caches of their resources.
     pub(crate) fn new(
         rbac: &Arc<RbacAuthorizer>,
         webhooks: &Arc<WebhookConfigurations>,
@@ -97,7 +96,7 @@ impl ServedKinds {
         &self.api_services
     }
 
-    /// The number of changes so far that discovery shows.
+    /// A counter that increases with every change that is visible in discovery.
     pub(crate) fn generation(&self) -> u64 {
         self.custom.generation() + self.api_services.generation()
     }
@@ -107,7 +106,7 @@ impl ServedKinds {
         &self.built_in
     }
 
-    /// The definitions whose kinds are served, and whose names have this end.
+    /// The served CustomResourceDefinitions whose names end with `name_end`.
     pub(crate) fn definitions(&self, name_end: &str) -> Vec<Value> {
         let definitions = self.stored("apiextensions.k8s.io", "customresourcedefinitions");
         let definitions = definitions

@@ -33,11 +33,11 @@ use crate::router::{Authenticated, ClientConnection, Router};
 const HANDSHAKE_TIME_MAX: Duration = Duration::from_secs(10);
 /// The length of an HTTP/2 preface, which has to arrive within [`HEADER_TIME_MAX`].
 const PREFACE_BYTES: usize = 24;
-/// The most concurrent streams of one HTTP/2 connection.
+/// The maximum number of concurrent streams of one HTTP/2 connection.
 const STREAMS_MAX: u32 = 1000;
-/// The most bytes of a request's headers.
+/// The maximum size of a request's headers.
 const HEADER_BYTES_MAX: u32 = 1 << 20;
-/// The interval of HTTP/2 pings, which detect clients that are gone.
+/// The interval of HTTP/2 pings, which detect dead clients.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 const PING_TIME_MAX: Duration = Duration::from_secs(20);
 /// How long open requests may take when the server stops.

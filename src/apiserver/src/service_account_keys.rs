@@ -1,8 +1,9 @@
-//! [`ServiceAccountKeys`]: the keys that have replaced the first one of the cluster for signing tokens of service accounts.
+//! [`ServiceAccountKeys`]: rotates the keys that sign service account tokens. Reads and writes their record in the store; the cluster's
+//! initial key is not part of it.
 //!
-//! They are in the store, encrypted under a key that is derived from the CA of the masters. A new key is one transaction: it gets to all
-//! masters with the log, also to those that are down or join later. It signs only when all masters have had time to read it
-//! ([`SIGNING_DELAY`]), and so every token is valid at every master.
+//! The keys are encrypted with a key derived from the masters' peer CA. Adding a key is one transaction, which reaches all masters through
+//! the Raft log, even those that are down or join later. A new key signs only after all masters have had time to read it
+//! ([`SIGNING_DELAY`]), so every token is valid on every master.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -31,11 +32,11 @@ use crate::store_error::unavailable;
 const VERSION: u32 = 1;
 /// The value with which a master registers. Versions that read only ECDSA keys register with `1`.
 const READS_RSA_KEYS: &[u8] = b"2";
-/// What the keys are encrypted for in the store.
+/// The purpose (associated data) with which the keys are encrypted in the store.
 const PURPOSE: &[u8] = b"service account key";
-/// The keys that a cluster can have. None is removed, as Secrets can have tokens of each.
+/// The maximum number of keys. None is ever removed, because Secrets can hold tokens signed by any of them.
 const KEYS_MAX: usize = 256;
-/// How often a rotation is repeated because another one came first.
+/// The maximum number of attempts of a rotation that conflicts with another one.
 const TRIES_MAX: usize = 8;
 /// How long a master waits before it tries again to register.
 const REGISTER_DELAY_INITIAL: Duration = Duration::from_millis(100);
@@ -56,7 +57,7 @@ struct StoredKey {
     encrypted: String,
 }
 
-/// What [`ServiceAccountKeys`] need to know of their master.
+/// The configuration of [`ServiceAccountKeys`] on one master.
 pub struct ServiceAccountKeysConfig {
     /// The private key of the CA of the masters, which only they have.
     pub peer_ca_key_pem: String,
@@ -64,11 +65,11 @@ pub struct ServiceAccountKeysConfig {
     pub member: u64,
     /// The members of the cluster.
     pub masters: Arc<dyn Members>,
-    /// The time at which keys are created.
+    /// The clock for the creation time of keys.
     pub clock: Arc<dyn Clock>,
 }
 
-/// The keys of the cluster that sign tokens, beyond the first one.
+/// The cluster's token signing keys, except for the initial one.
 pub struct ServiceAccountKeys {
     store: Arc<dyn Store>,
     masters_key: EncryptionKey,
@@ -100,7 +101,7 @@ impl ServiceAccountKeys {
         }))
     }
 
-    /// Gives the keys to what signs and verifies tokens, now and whenever they change. Registers that this master does so.
+    /// Passes the keys to the token signer and verifier, now and whenever they change, and registers that this master does so.
     pub(crate) fn follow(
         self: &Arc<Self>,
         tokens: &Arc<ServiceAccountTokens>,
@@ -127,7 +128,7 @@ impl ServiceAccountKeys {
         Ok(())
     }
 
-    /// Registers that this master reads the keys. Earlier versions do not.
+    /// Registers that this master reads the keys. Releases without key rotation never register.
     async fn register(&self) -> Result<(), StoreError> {
         let key = master_key(self.config.member);
         let registered = self.store.get(&key, None)?;
@@ -273,7 +274,7 @@ fn conflict(why: impl Into<String>) -> ApiError {
     ApiError::new(Reason::Conflict, why)
 }
 
-/// The key of the store with which a master registers.
+/// The storage key under which a master registers.
 fn master_key(member: u64) -> Bytes {
     Bytes::from(format!("{}{member:016x}", keys::SERVICE_ACCOUNT_MASTERS))
 }
@@ -289,7 +290,7 @@ fn parse(value: &[u8]) -> Result<KeysRecord, String> {
     Ok(record)
 }
 
-/// Passes the keys on when they change.
+/// Passes changed keys to the token signer and verifier.
 struct KeysObserver {
     masters_key: EncryptionKey,
     tokens: Arc<ServiceAccountTokens>,

@@ -1,5 +1,5 @@
-//! Finds a ready endpoint of a Service (upstream's `proxy.ResolveEndpoint`), and runs the connections to it. A master connects to
-//! it directly, as it may run no service proxy.
+//! Finds a ready endpoint of a Service in the cached EndpointSlices (upstream's `proxy.ResolveEndpoint`), and runs the connections to it. A
+//! master connects to endpoints directly, because it may run no service proxy.
 
 use async_trait::async_trait;
 use hyper::rt::Executor;
@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 /// A ready endpoint of a Service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ServiceEndpoint {
-    /// The node that it runs on; empty if it is no pod.
+    /// The node of the endpoint's pod; empty if the endpoint is not a pod.
     pub(crate) node: String,
     pub(crate) host: String,
     pub(crate) port: u16,
@@ -86,7 +86,7 @@ pub(crate) fn find(
             if let (true, Some(host)) = (is_ready.unwrap_or(true), address.and_then(Value::as_str))
             {
                 ready += 1;
-                // Each of them is chosen with the same probability.
+                // Reservoir sampling: each ready endpoint is chosen with the same probability.
                 if rand::random_range(0..ready) == 0 {
                     let node = object::text(endpoint, &["nodeName"]).to_owned();
                     let host = host.to_owned();

@@ -1,4 +1,4 @@
-//! Starts the server: caches, listeners, and the bootstrap objects.
+//! [`ApiServer::start`]: loads the watch caches from the store, opens the listeners, and creates the bootstrap objects.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -46,7 +46,7 @@ use crate::webhook_client::WebhookClient;
 
 const BOOTSTRAP_DELAY_INITIAL: Duration = Duration::from_millis(20);
 const BOOTSTRAP_DELAY_MAX: Duration = Duration::from_secs(2);
-/// How often deleted bootstrap objects are looked for.
+/// How often deleted bootstrap objects are recreated.
 const RESTORE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Why the server cannot be started.
@@ -76,7 +76,7 @@ pub enum StartError {
     AuthenticationConfig {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The description of the error.
         why: String,
     },
     /// The store cannot be read.
@@ -106,8 +106,8 @@ impl Running {
         self.health.is_ready()
     }
 
-    /// Makes this master the one whose scheduler and controllers may write, and returns the API for them. Writes of those of
-    /// earlier leaders are refused from then on.
+    /// Writes the fencing key, so that only this master's scheduler and controllers may write, and returns the API for them. Writes by the
+    /// controllers of earlier leaders are rejected from then on.
     ///
     /// # Errors
     /// Another master has a later term, or the store is unavailable.
@@ -146,7 +146,7 @@ impl Running {
         self.health.set_shutting_down();
     }
 
-    /// Waits until the server is [ready](Self::ready), or stops before.
+    /// Waits until the server is [ready](Self::ready) or has stopped.
     pub async fn wait_ready(&self) {
         const POLL: Duration = Duration::from_millis(2);
         while !self.ready() && !self.tasks.token().is_cancelled() {
@@ -355,7 +355,7 @@ impl ApiServer {
     }
 }
 
-/// Creates deleted bootstrap objects again, for ever. A Service `kubernetes` that cannot be created is logged once.
+/// Periodically recreates deleted bootstrap objects. A failure to create the Service `kubernetes` is logged once.
 async fn keep_bootstrap_objects(engine: &Engine, config: &Config, port: u16) {
     let mut is_reported = false;
     loop {

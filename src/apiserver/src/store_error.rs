@@ -1,9 +1,9 @@
-//! Failures of the store as errors for clients.
+//! Converts errors of the store into API errors for clients. No I/O.
 
 use kontiki_api::{ApiError, Reason};
 use kontiki_raft::StoreError;
 
-/// The refusal for a failure of the store.
+/// The API error for a failure of the store.
 pub(crate) fn unavailable(e: &StoreError) -> ApiError {
     match e {
         StoreError::Compacted { .. } => {

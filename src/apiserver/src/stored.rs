@@ -1,9 +1,8 @@
-//! The stored format of objects, and the served bytes that are made from it.
+//! The stored format of objects, and its conversion to the JSON that is served. No I/O.
 //!
-//! A stored value is a format byte, the offset of the object's body, and the object as JSON without its
-//! resourceVersion: `[format][u16 little endian][{"apiVersion":…,"kind":…,"metadata":{…},…}]`. `apiVersion`, `kind` and
-//! `metadata` come first: the served bytes are made by inserting the revision at a known offset, and an item of a list,
-//! which has neither apiVersion nor kind, is a slice of them.
+//! A stored value is a format byte, the offset of the object's body, and the object as JSON without its resourceVersion: `[format][u16
+//! little endian][{"apiVersion":…,"kind":…,"metadata":{…},…}]`. `apiVersion`, `kind` and `metadata` come first. The served JSON is
+//! therefore built by inserting the revision at a known offset, and a list item, which has neither apiVersion nor kind, is a slice of it.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +15,7 @@ const FORMAT: u8 = 1;
 /// The format of [encrypted](crate::encryption) objects, which are decrypted before they get here.
 pub(crate) const ENCRYPTED: u8 = 2;
 const HEADER_BYTES: usize = 3;
-/// The start of the body. The resourceVersion is inserted behind it.
+/// The start of the body. The resourceVersion is inserted after it.
 const METADATA: &[u8] = b"\"metadata\":{";
 const REVISION: &[u8] = b"\"resourceVersion\":\"";
 
@@ -39,7 +38,7 @@ pub(crate) fn encode(object: &Value) -> Bytes {
     encode_with(object, &[])
 }
 
-/// Encodes an object with these defaults, which it lacks. None is in its metadata.
+/// Encodes an object, inserting these defaults for fields that it lacks. No default may be in its metadata.
 pub(crate) fn encode_with(object: &Value, defaults: &[EncodedDefault<'_>]) -> Bytes {
     let map = object.as_object().expect("an object is a JSON object");
     let bytes: usize = defaults.iter().map(|d| d.json.len()).sum();
@@ -85,12 +84,12 @@ pub(crate) fn encode_with(object: &Value, defaults: &[EncodedDefault<'_>]) -> By
     Bytes::from(out)
 }
 
-/// Whether the member stands before the others.
+/// Whether this top-level field is written before all others.
 fn is_first(key: &str) -> bool {
     matches!(key, "apiVersion" | "kind" | "metadata")
 }
 
-/// Writes the members of a map, at this depth of the object, in the order of their names with the defaults that it lacks.
+/// Writes the fields of a JSON object at this depth, sorted by name and merged with the defaults that it lacks.
 fn members_with(
     out: &mut Vec<u8>,
     map: &Map<String, Value>,
@@ -137,7 +136,7 @@ fn member(out: &mut Vec<u8>, name: &str, v: &Value) {
     serde_json::to_writer(&mut *out, v).expect("a value is written to memory");
 }
 
-/// The offset of the body, and the JSON.
+/// Splits a stored value into the offset of the body and the JSON.
 fn open(stored: &[u8]) -> Result<(usize, &[u8]), FormatError> {
     let [format, low, high, json @ ..] = stored else {
         return Err(FormatError::Damaged);
@@ -159,7 +158,7 @@ pub(crate) fn json(stored: &[u8]) -> Result<&[u8], FormatError> {
     open(stored).map(|(_, json)| json)
 }
 
-/// The JSON of a stored value from its `metadata` on.
+/// The JSON of a stored value, starting at its `metadata`.
 pub(crate) fn metadata(stored: &[u8]) -> Result<&[u8], FormatError> {
     // The constant includes the opening brace of the value.
     open(stored).map(|(body_at, json)| &json[body_at + METADATA.len() - 1..])
@@ -170,14 +169,14 @@ pub(crate) fn metadata(stored: &[u8]) -> Result<&[u8], FormatError> {
 pub(crate) struct Served {
     /// The whole object.
     pub(crate) bytes: Bytes,
-    /// The offset of the body, behind apiVersion and kind.
+    /// The offset of the body, after apiVersion and kind.
     body_at: u16,
     /// The number of digits of the revision.
     digits: u8,
 }
 
 impl Served {
-    /// Encodes the object at a revision between `before` and `after`. Both results share their memory.
+    /// Encodes the object at a revision, between the bytes `before` and `after`. Both results share one buffer.
     pub(crate) fn wrapped(
         stored: &[u8],
         revision: u64,

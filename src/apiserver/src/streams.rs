@@ -1,5 +1,5 @@
-//! Forwards requests: logs, exec, attach and port-forward to kubelets, and the proxies of nodes, pods and Services.
-//! Upgrades (WebSocket, SPDY) are forwarded unchanged, and the bytes behind them copied in both directions.
+//! Proxies requests: logs, exec, attach and port-forward to kubelets, and the `proxy` subresources of nodes, pods and Services. Upgrades
+//! (WebSocket, SPDY) are forwarded unchanged, and the bytes after them are copied in both directions.
 
 use std::sync::Arc;
 
@@ -44,9 +44,9 @@ pub(crate) struct StreamProxy {
 
 /// The TLS configurations for forwarded requests.
 pub(crate) struct Connectors {
-    /// For kubelets, with certificates on both sides; `None` without a client certificate.
+    /// For kubelets, with mutual TLS; `None` if this server has no client certificate.
     kubelets: Option<TlsConnector>,
-    /// For everything else. Users name the other end and could use a certificate that the server shows there, so it shows none.
+    /// For all other servers. It presents no client certificate, because users choose the peer and could misuse the certificate there.
     others: TlsConnector,
 }
 
@@ -100,7 +100,7 @@ impl Upstream {
     }
 }
 
-/// An HTTP connection to such a server.
+/// An HTTP connection to an [`Upstream`].
 pub(crate) type UpstreamConnection = SendRequest<BoxBody<bytes::Bytes, BodyError>>;
 
 impl StreamProxy {
@@ -156,7 +156,7 @@ async fn answer_from(
     }
 }
 
-/// Clients repeat requests to unavailable servers, but not after internal errors.
+/// Turns a failure to connect into 503, which clients retry, unlike an internal error.
 fn unavailable(e: ApiError) -> ApiError {
     match &e.0.causes[..] {
         [cause] if e.reason() == Reason::InternalError => {
@@ -168,7 +168,7 @@ fn unavailable(e: ApiError) -> ApiError {
     }
 }
 
-/// Headers of the connection, which are not forwarded.
+/// The hop-by-hop headers, which are not forwarded.
 const HOP_BY_HOP: [&str; 6] = [
     "keep-alive",
     "proxy-authenticate",
@@ -178,7 +178,7 @@ const HOP_BY_HOP: [&str; 6] = [
     "transfer-encoding",
 ];
 
-/// The headers of a request that is forwarded: without those of the connection, and without credentials.
+/// The headers of a forwarded request, without hop-by-hop headers and credentials.
 pub(crate) fn forwarded_headers(headers: &HeaderMap, upgrade: bool) -> HeaderMap {
     let mut out = headers.clone();
     for h in HOP_BY_HOP {
@@ -234,8 +234,8 @@ async fn forward(
     Ok(relayed(&proxy.tasks, client, head.extensions, answer))
 }
 
-/// The response of another server for the client. Behind an upgrade the bytes are copied in both directions; `held` is kept until then, as
-/// it has the audit of the request.
+/// Converts the response of another server for the client. After an upgrade the bytes are copied in both directions; `held` contains the
+/// request's audit record and is kept until the copying ends.
 pub(crate) fn relayed(
     tasks: &Tasks,
     client: Option<OnUpgrade>,

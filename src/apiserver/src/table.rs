@@ -1,4 +1,5 @@
-//! Representations of objects in `meta.k8s.io`: tables and partial metadata.
+//! Converts objects and lists to the `meta.k8s.io` representations `Table` (which `kubectl get` prints) and `PartialObjectMetadata`. No
+//! I/O.
 
 use kontiki_api::object;
 use kontiki_registry::Strategy;
@@ -127,7 +128,7 @@ pub(crate) fn transformed_list(
         Transform::None => {
             let items: Vec<Value> = objects
                 .map(|mut o| {
-                    // Only the items of built-in kinds lack both.
+                    // Only the list items of built-in kinds omit `apiVersion` and `kind`.
                     if let (None, Some(m)) = (kind.custom(), o.as_object_mut()) {
                         m.remove("apiVersion");
                         m.remove("kind");

@@ -1,4 +1,4 @@
-//! The TLS configurations of the server and of its clients.
+//! Builds the rustls configurations for the API server's listeners and for its outgoing connections.
 
 use std::sync::Arc;
 

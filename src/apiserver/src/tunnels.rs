@@ -1,7 +1,8 @@
-//! The tunnels that nodes have opened to this master, which reaches kubelets and pods through them.
+//! Accepts and tracks the reverse tunnels that nodes open to this master, through which it reaches kubelets and pods that it cannot dial
+//! directly.
 //!
-//! A node can open a tunnel for its own name only, and only connections to this node go through it. A node sees no traffic
-//! of others.
+//! A node can open a tunnel only for its own name, and the tunnel carries only connections to that node, so a node never sees the traffic
+//! of other nodes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ use crate::body::Body;
 use crate::respond;
 use kontiki_api::user::UserInfo;
 
-/// The most tunnels of one node. It opens one to each master, but may reach the same one through a load balancer as well.
+/// The maximum number of tunnels per node. A node opens one to each master, but may reach the same master through a load balancer as well.
 const TUNNELS_PER_NODE_MAX: usize = 4;
 /// The prefix of the user names of nodes.
 const NODE_PREFIX: &str = "system:node:";
@@ -151,7 +152,7 @@ impl Tunnels {
     }
 }
 
-/// The node of a user.
+/// Returns the name of the node that a user authenticates as.
 fn node_of(user: &UserInfo) -> Result<&str, ApiError> {
     let name = user.name.strip_prefix(NODE_PREFIX);
     name.filter(|_| user.is_in(NODES)).ok_or_else(|| {

@@ -1,6 +1,6 @@
-//! Random ids of objects and requests.
+//! Generates the random UIDs of objects and IDs of requests.
 
-/// A UUID of version 4. `Uuid::new_v4` would make a system call for each.
+/// Returns a version 4 UUID. It avoids `Uuid::new_v4`, which makes a system call each time.
 pub(crate) fn random() -> String {
     let uuid = uuid::Builder::from_random_bytes(rand::random()).into_uuid();
     uuid.to_string()

@@ -1,4 +1,4 @@
-//! `/version`.
+//! The served Kubernetes version and the build information, for `/version` and the metric `kubernetes_build_info`. No I/O.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
@@ -49,7 +49,7 @@ pub(crate) fn build_info() -> Family<BuildLabels, Gauge> {
     info
 }
 
-/// What `kubectl version` shows of the server.
+/// The response of `/version`, which `kubectl version` shows.
 pub(crate) fn info() -> Value {
     json!({
         "major": MAJOR,
@@ -80,7 +80,7 @@ fn platform() -> String {
     format!("{}/{}", std::env::consts::OS, architecture())
 }
 
-/// The version of Kubernetes with that of Kontiki behind it, as in `v1.36.2+kontiki0.1.0`.
+/// The Kubernetes version with Kontiki's version appended, as in `v1.36.2+kontiki0.1.0`.
 pub(crate) fn git_version() -> String {
     format!("{KUBERNETES}+kontiki{}", env!("CARGO_PKG_VERSION"))
 }

@@ -1,4 +1,4 @@
-//! Encodes the events of a watch as JSON or protobuf, also as tables.
+//! Encodes the events of a watch as JSON or protobuf, converting objects to tables if the client requests that. No I/O.
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::negotiate::{Accepted, Format, Transform};
 use crate::schemas;
 use crate::table;
 
-/// The annotation of the bookmark behind the initial state of a watch.
+/// The annotation of the bookmark that follows the initial events of a watch.
 const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 
 /// Encodes the events of a watch in the format that its client accepts.

@@ -1,5 +1,4 @@
-//! Sends reviews to webhooks over HTTPS, for admission and for the conversion of custom resources. Connections are kept for the next
-//! requests.
+//! The HTTPS client for admission and conversion webhooks, with a connection pool for each webhook.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -30,16 +29,16 @@ use crate::service_endpoints::{self, ConnectionTasks, EndpointDialer, Stream};
 
 mod error_text;
 
-/// Concurrent requests, and with them connections, to one webhook; further ones wait within their time limit.
+/// The maximum number of concurrent requests and connections to one webhook; further requests wait within their timeout.
 const CALLS_MAX: usize = 100;
-/// Connections to one webhook that are kept without a request.
+/// The maximum number of idle connections to one webhook.
 const IDLE_MAX: usize = 8;
-/// Connections are not used again after this time: the other end may be gone without a trace.
+/// Idle connections are not reused after this time, because the peer may have died without closing them.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 /// The port of HTTPS.
 const HTTPS: u16 = 443;
 
-/// What all webhooks share to connect. Clones share it, too.
+/// The dialer and task group that all webhooks share.
 #[derive(Clone)]
 pub(crate) struct WebhookClient {
     /// Connects to pods behind Services.
@@ -58,7 +57,7 @@ pub(crate) struct Endpoint {
     path: String,
     /// The CA as PEM; empty for the CAs that the system trusts.
     ca_bundle: Vec<u8>,
-    /// Made for the first connection.
+    /// The TLS configuration, built for the first connection.
     tls: OnceLock<Result<Tls, String>>,
     idle: Mutex<Vec<IdleConnection>>,
     calls: Semaphore,
@@ -75,7 +74,7 @@ enum Address {
         name: String,
         port: i64,
     },
-    /// The configuration has neither.
+    /// The `clientConfig` has neither a valid URL nor a Service.
     Invalid(String),
 }
 
@@ -100,34 +99,34 @@ enum Connection {
     Http2(http2::SendRequest<Full<Bytes>>),
 }
 
-/// Why there is no answer of a webhook. The texts are those of upstream's client.
+/// A failed webhook call. The texts are those of upstream's client.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PostError {
-    /// The configuration allows no connection.
+    /// The `clientConfig` is unusable.
     #[error("{0}")]
     NotUsable(String),
-    /// The webhook did not answer within the time, or with an error.
+    /// The call timed out or returned an error.
     #[error("{0}")]
     Failed(String),
 }
 
 /// A request to a webhook.
 pub(crate) struct Post {
-    /// JSON.
+    /// The JSON body.
     pub(crate) body: Bytes,
     pub(crate) timeout: Duration,
-    /// Longer answers are refused.
+    /// The maximum size of the response.
     pub(crate) answer_bytes_max: usize,
 }
 
-/// The version of the reviews that a webhook takes.
+/// The API version of the reviews that a webhook accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReviewVersion {
     V1,
     V1Beta1,
 }
 
-/// A complete answer.
+/// A complete HTTP response.
 struct Answer {
     status: StatusCode,
     is_text: bool,
@@ -135,7 +134,7 @@ struct Answer {
 }
 
 impl ReviewVersion {
-    /// The first known one of those that the configuration of a webhook lists.
+    /// Returns the first supported version in a webhook's list of review versions.
     pub(crate) fn first_known(versions: &[Value]) -> Option<ReviewVersion> {
         versions.iter().find_map(|version| match version.as_str()? {
             "v1" => Some(ReviewVersion::V1),
@@ -206,7 +205,7 @@ impl Endpoint {
         }
     }
 
-    /// Sends a request and returns the body of the answer.
+    /// Sends a request and returns the body of the response.
     ///
     /// # Errors
     /// [`PostError`].
@@ -224,7 +223,7 @@ impl Endpoint {
         let answer = match tokio::time::timeout(post.timeout, exchange).await {
             Ok(answer) => answer,
             Err(_) => {
-                // The server may be gone, and other connections to it with it.
+                // The server may be dead, so its idle connections are dropped, too.
                 self.idle.lock().clear();
                 Err("context deadline exceeded".to_owned())
             }

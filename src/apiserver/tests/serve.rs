@@ -1,4 +1,5 @@
-//! The API server over an in-memory store, with clients that use TLS.
+//! Integration tests of the API server, and the harness of the modules in `serve/`. Each test starts a server on the loopback interface
+//! with an in-memory store, and sends it HTTPS requests.
 
 #![allow(
     clippy::needless_pass_by_value,

@@ -1,4 +1,4 @@
-//! Authentication of requests by client certificates and bearer tokens.
+//! [`RequestAuthenticator`]: finds the user of a request from its client certificate or bearer token, or allows it as anonymous.
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ pub struct RequestAuthenticator {
 }
 
 impl RequestAuthenticator {
-    /// An authenticator that passes tokens to these in order, until one knows the kind of the token.
+    /// An authenticator that tries these token authenticators in order, until one recognizes the kind of the token.
     pub fn new(token_authenticators: Vec<Box<dyn TokenAuthenticator>>) -> RequestAuthenticator {
         RequestAuthenticator {
             token_authenticators,

@@ -35,7 +35,7 @@ pub struct Attributes<'a> {
     pub group: &'a str,
     /// The namespace; empty for all namespaces and for cluster-scoped objects.
     pub namespace: &'a str,
-    /// The resource (plural); empty for paths that are no resource.
+    /// The resource (plural); empty for non-resource paths.
     pub resource: &'a str,
     /// The subresource.
     pub subresource: &'a str,
@@ -43,14 +43,14 @@ pub struct Attributes<'a> {
     pub name: &'a str,
     /// The field selector of a request for a collection.
     pub field_selector: &'a str,
-    /// The path, if it is no resource.
+    /// The path of a non-resource request.
     pub path: &'a str,
 }
 
 /// The decision about a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Allowed, with the RBAC binding that allows it if it is one.
+    /// Allowed, with the RBAC binding that allows it, if any.
     Allowed(Option<Arc<Binding>>),
     /// Denied, with a reason that may be empty.
     Denied(String),
@@ -80,7 +80,7 @@ impl Authorizer {
         &self.rbac
     }
 
-    /// Decides from the newest state: before a denial it waits for what other masters have granted.
+    /// Authorizes a request against the newest state: before a denial it waits until the cache has caught up, and decides again.
     pub async fn authorize(
         &self,
         user: &UserInfo,
@@ -89,7 +89,7 @@ impl Authorizer {
     ) -> Decision {
         let known = objects.applied_revision();
         let decision = self.decide(user, a, objects);
-        // Requests without a credential must not cause rounds among the masters.
+        // Anonymous requests must not trigger Raft quorum reads.
         if decision.is_allowed() || user.is_in(UNAUTHENTICATED) {
             return decision;
         }
@@ -134,8 +134,8 @@ impl Authorizer {
     }
 }
 
-/// Tokens for masters may add a master; everything else is for `system:masters`. Roles do not count here: one that allows
-/// reading all paths would give away the cluster's keys.
+/// Authorizes Kontiki's own endpoints: bootstrap tokens for masters may add a master; everything else requires `system:masters`. RBAC does
+/// not apply, because a role that allows reading all paths would expose the cluster's keys.
 fn is_endpoint_allowed(user: &UserInfo, a: &Attributes<'_>) -> bool {
     if a.path == SERVERS_PATH && a.verb == "post" {
         user.is_in(SERVER_GROUP)
@@ -144,7 +144,7 @@ fn is_endpoint_allowed(user: &UserInfo, a: &Attributes<'_>) -> bool {
     }
 }
 
-/// The verb of a request to a path that is no resource.
+/// The verb of a non-resource request.
 pub fn path_verb(method: &Method) -> String {
     method.as_str().to_ascii_lowercase()
 }

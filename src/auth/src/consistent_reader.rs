@@ -1,4 +1,5 @@
-//! [`ConsistentReader`]: reads that include everything that any master has committed.
+//! [`ConsistentReader`]: the trait for reading cached objects after waiting for all writes that any master has committed (a linearizable
+//! read).
 
 use async_trait::async_trait;
 use kontiki_api::{ApiError, ObjectReader};

@@ -1,4 +1,4 @@
-//! [`ExpiringCache`]: answers that are used again for a while.
+//! [`ExpiringCache`]: a bounded in-memory map whose entries expire, for caching authentication and authorization results. No I/O.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 
-/// The key of a credential or a question, which the cache does not contain itself.
+/// The hash of a credential or an authorization request. The cache holds only the hash.
 pub type CacheKey = [u8; 32];
 
 /// The key for these bytes.
@@ -17,15 +17,15 @@ pub fn cache_key(bytes: impl AsRef<[u8]>) -> CacheKey {
 
 /// A map of limited size whose entries expire. When it is full, entries that have not been read for the longest time are dropped.
 pub struct ExpiringCache<K, V> {
-    /// The size of a generation. There are two.
+    /// The maximum size of each of the two generations.
     generation_max: usize,
     generations: Mutex<Generations<K, V>>,
 }
 
 struct Generations<K, V> {
-    /// The entries that were written or read last.
+    /// The most recently written or read entries.
     young: HashMap<K, Expiring<V>>,
-    /// Those before. They are dropped when `young` is full and takes their place.
+    /// The previous generation. It is dropped when `young` is full and replaces it.
     old: HashMap<K, Expiring<V>>,
 }
 

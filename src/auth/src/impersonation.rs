@@ -1,7 +1,7 @@
-//! Impersonation: the headers `Impersonate-User`, `-Group`, `-Uid` and `-Extra-KEY`.
+//! Parses and authorizes the impersonation headers `Impersonate-User`, `-Group`, `-Uid` and `-Extra-KEY`.
 //!
-//! Follows upstream's "User impersonation": the user needs the verb `impersonate` for each user, group, service account, uid and
-//! extra field, or the rights of [`constrained`] impersonation.
+//! Follows upstream's "User impersonation": the user needs the verb `impersonate` for each user, group, service account, UID and extra
+//! field, or the permissions of [`constrained`] impersonation.
 
 use http::{HeaderMap, HeaderName};
 use kontiki_api::ApiError;
@@ -48,7 +48,7 @@ pub async fn impersonate(
     }
     for a in required_permissions(&impersonated) {
         if let Decision::Denied(reason) = authorizer.authorize(&user, &a, objects).await {
-            // This has waited for the newest permissions. Upstream reports the first mode that applies.
+            // The check above has waited for the newest permissions. Upstream reports the error of the first mode that applies.
             let denied = forbidden(&user, &a, &reason);
             return constrained().unwrap_or(Err(denied));
         }
@@ -100,7 +100,7 @@ fn parse(headers: &HeaderMap) -> Result<Option<UserInfo>, ApiError> {
     )))
 }
 
-/// The user as Go prints it, which upstream's message has.
+/// Formats the user as Go prints it, for upstream's message.
 fn in_go(user: &UserInfo) -> String {
     let strings = |all: &[String]| {
         let all: Vec<String> = all.iter().map(|s| format!("{s:?}")).collect();

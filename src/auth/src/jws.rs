@@ -1,4 +1,4 @@
-//! The parts of a signed JWT (RFC 7515, compact form).
+//! Splits a signed JWT (RFC 7515, compact form) into header, claims and signature, without verifying it. No I/O.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -14,7 +14,7 @@ pub(crate) struct UnverifiedJwt<'a> {
 }
 
 impl UnverifiedJwt<'_> {
-    /// The parts; `None` if the token is no JWT.
+    /// Splits a token; `None` if it is not a JWT.
     pub(crate) fn parse(token: &str) -> Option<UnverifiedJwt<'_>> {
         let (message, signature) = token.rsplit_once('.')?;
         let (header, claims) = message.split_once('.')?;
@@ -27,7 +27,7 @@ impl UnverifiedJwt<'_> {
         })
     }
 
-    /// A text of the header, or an empty one.
+    /// A string parameter of the header; empty if it is missing.
     pub(crate) fn header(&self, name: &str) -> &str {
         let value = self.header.get(name).and_then(Value::as_str);
         value.unwrap_or_default()

@@ -1,4 +1,5 @@
-//! The review kinds of `authentication.k8s.io` and `authorization.k8s.io`. Creating one answers it; nothing is stored.
+//! Evaluates the review kinds of `authentication.k8s.io` and `authorization.k8s.io`, such as `TokenReview`. Creating a review returns it
+//! with its status; nothing is stored.
 
 use jiff::Timestamp;
 use kontiki_api::user::UserInfo;
@@ -40,7 +41,7 @@ pub fn user_of(fields: &Value, name_key: &str) -> UserInfo {
     }
 }
 
-/// Answers reviews.
+/// Evaluates reviews.
 pub struct Reviewer<'a> {
     /// Decides about access.
     pub authorizer: &'a Authorizer,
@@ -80,7 +81,7 @@ impl Reviewer<'_> {
             "selfsubjectrulesreviews" => {
                 let rbac = self.authorizer.rbac();
                 let status = self_subject_rules_review::status(&review, user, rbac)?;
-                // As in upstream the answer has nothing of the request.
+                // As in upstream, the response omits the request's metadata and spec.
                 (review["metadata"], review["spec"]) = (json!({}), json!({}));
                 status
             }
@@ -92,7 +93,7 @@ impl Reviewer<'_> {
         Ok(review)
     }
 
-    /// The status of a review of access: that of the request's user, or of the user that the review names.
+    /// The status of an access review, for the requesting user or for the user that the review names.
     async fn access(&self, resource: &Resource, user: &UserInfo, review: &Value) -> Value {
         let subject = match resource.plural {
             "selfsubjectaccessreviews" => user.clone(),

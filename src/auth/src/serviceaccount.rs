@@ -1,6 +1,6 @@
-//! Tokens of service accounts: JWTs that the cluster issues and authenticates.
+//! Issues and authenticates service account tokens (JWTs). Reads ServiceAccounts and bound objects from the watch cache.
 //!
-//! Tokens from a `TokenRequest` expire and may be bound to an object; those in Secrets do not expire.
+//! Tokens from a `TokenRequest` expire and may be bound to an object; legacy tokens in Secrets do not expire.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -178,10 +178,11 @@ impl ServiceAccountTokens {
         }
     }
 
-    /// The user of a token for one of these audiences, and the audiences that match. Without audiences the token has to be for this API.
+    /// Returns the user of a token for one of these audiences, and the matching audiences. Without audiences the token must be for this API
+    /// server.
     ///
     /// # Errors
-    /// Why the token is not valid, with upstream's text.
+    /// The reason why the token is invalid, in upstream's wording.
     pub fn review(
         &self,
         token: &str,

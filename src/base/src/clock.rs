@@ -1,4 +1,4 @@
-//! The wall clock as a trait, with its fake.
+//! [`Clock`]: the wall clock as a trait, with the system's implementation and a fake for tests.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,8 +1,8 @@
-//! Long computations on the threads of the async runtime.
+//! Runs CPU-heavy work from async code without stalling the other tasks of the tokio runtime.
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Runs a computation that can take long. Another thread takes over the other tasks of this one meanwhile, where the runtime has several.
+/// Runs a slow computation. On a multi-threaded runtime, another thread takes over this thread's other tasks in the meantime.
 pub fn compute<T>(f: impl FnOnce() -> T) -> T {
     let runtime = Handle::try_current().map(|r| r.runtime_flavor());
     if matches!(runtime, Ok(RuntimeFlavor::MultiThread)) {

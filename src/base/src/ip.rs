@@ -1,4 +1,4 @@
-//! Address families, and values that exist once for each of them.
+//! IP address families, address arithmetic, and [`DualStack`], which holds at most one value per family. No I/O.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -160,7 +160,7 @@ pub struct DualStack<T> {
     secondary: Option<T>,
 }
 
-/// The text is not that of a [`DualStack`].
+/// An error in parsing a [`DualStack`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DualStackError<E> {
     /// A value is invalid.
@@ -181,7 +181,7 @@ impl<T> From<T> for DualStack<T> {
 }
 
 impl<T: HasIpFamily + Copy> DualStack<T> {
-    /// These values. A second one of the primary family is left out.
+    /// Creates the pair. `secondary` is dropped if it has the same family as `primary`.
     pub fn new(primary: T, secondary: Option<T>) -> DualStack<T> {
         let secondary = secondary.filter(|s| s.family() != primary.family());
         DualStack { primary, secondary }

@@ -1,4 +1,4 @@
-//! The registry of all metrics, and its text format.
+//! [`Metrics`]: the in-memory registry of all Prometheus metrics of a process, and its encoding as OpenMetrics text.
 
 use std::any::Any;
 use std::collections::HashMap;

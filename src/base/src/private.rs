@@ -1,4 +1,5 @@
-//! Directories that only their owner can read, whatever modes the writers of their files choose.
+//! Creates directories for secrets that only their owner can read. Sets file modes and a default POSIX ACL, so that new files are private
+//! whatever mode their writer chooses.
 
 use std::fs::{self, Permissions};
 use std::io;

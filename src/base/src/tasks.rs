@@ -1,4 +1,4 @@
-//! Supervised tasks: each has a name, and its end and its panics are handled.
+//! [`Tasks`]: a group of named, supervised tokio tasks that are cancelled together. The group handles tasks that exit early or panic.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -17,10 +17,10 @@ const STOP_GRACE: Duration = Duration::from_secs(10);
 const RESTART_DELAY_INITIAL: Duration = Duration::from_millis(100);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(30);
 
-/// A group of supervised tasks. Clones are the same group.
+/// A group of supervised tasks. Clones refer to the same group.
 ///
-/// When an essential task ends early or panics, the whole group is cancelled, and [`Tasks::failed`] names the task: a
-/// component does not run on without a part of itself.
+/// When an essential task exits early or panics, the whole group is cancelled and [`Tasks::failed`] names the task, so that a component
+/// never keeps running with a part missing.
 #[derive(Clone, Debug)]
 pub struct Tasks {
     inner: Arc<TaskSet>,
@@ -135,7 +135,7 @@ impl Tasks {
         running.spawn(TaskKey { number, name }, future);
     }
 
-    /// Which essential task ended early, if one did.
+    /// The name of the essential task that exited early, if any.
     pub fn failed(&self) -> Option<String> {
         self.inner.failure.lock().clone()
     }

@@ -1,4 +1,4 @@
-//! What the tests of several crates need.
+//! Test helpers that several crates share: reserving a free TCP port on the loopback interface.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;

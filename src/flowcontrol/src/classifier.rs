@@ -1,4 +1,4 @@
-//! Finds the FlowSchema of a request.
+//! [`Classifier`]: finds the first FlowSchema that matches a request, in order of precedence. No I/O.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,8 +12,7 @@ use crate::rules::RequestAttributes;
 pub struct Classifier(Vec<Arc<FlowSchema>>);
 
 impl Classifier {
-    /// A classifier with these FlowSchemas. Those without a priority level are left out, and the mandatory ones added if they are
-    /// missing.
+    /// Creates a classifier. FlowSchemas whose priority level does not exist are omitted, and missing mandatory ones are added.
     pub fn new(
         schemas: impl IntoIterator<Item = FlowSchema>,
         levels: &[PriorityLevel],

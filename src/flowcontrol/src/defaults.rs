@@ -1,4 +1,4 @@
-//! The priority levels and FlowSchemas that every cluster starts with.
+//! The default PriorityLevelConfigurations and FlowSchemas of every cluster. No I/O.
 
 use serde_json::{Value, json};
 
@@ -39,7 +39,7 @@ const LEVELS: [(&str, u32, u32, Queues); 7] = [
     ("workload-high", 40, 50, Some((128, 6))),
     ("workload-low", 100, 90, Some((128, 6))),
 ];
-/// The most requests in one queue.
+/// The maximum number of requests in one queue.
 const QUEUE_LENGTH: u32 = 50;
 
 /// The requests that a flow schema matches.
@@ -176,7 +176,7 @@ pub(crate) fn is_mandatory(name: &str) -> bool {
     [EXEMPT, CATCH_ALL].contains(&name)
 }
 
-/// The mandatory object of this name. Its spec is fixed, but for the seats of the level `exempt`.
+/// The mandatory object of this name. Its spec is fixed, except for the concurrency shares of the level `exempt`.
 pub fn mandatory(plural: &str, name: &str) -> Option<Value> {
     if !is_mandatory(name) {
         return None;

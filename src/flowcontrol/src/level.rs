@@ -1,7 +1,7 @@
-//! One priority level: its seats, its queues, and the requests in them.
+//! One priority level of API Priority and Fairness: its seats (units of concurrency), its queues, and the requests in them. No I/O.
 //!
-//! Queues are served by start-time fair queueing. Each has a virtual time, which advances by the seats and seconds that its requests
-//! use, and the queue that has used least is next. A queue that was idle starts at the time of the level: nobody saves up seats.
+//! Queues are served by start-time fair queueing. Each has a virtual time, which advances by the seat-seconds that its requests use, and
+//! the queue that has used least is served next. A queue that was idle starts at the level's virtual time, so it cannot save up credit.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -10,17 +10,17 @@ use crate::objects::{LimitResponse, PriorityLevel};
 use crate::rejection::{Rejection, RejectionReason, RetryAfter};
 use crate::shuffle_sharding::deal;
 
-/// What a request is expected to take. It is corrected when the request has ended.
+/// The estimated duration of a request. It is corrected when the request has ended.
 const EXPECTED_SECONDS: f64 = 0.003;
-/// The most waiting requests of a level, whatever its queues would hold.
+/// The maximum number of waiting requests of a level, regardless of the capacity of its queues.
 pub(crate) const WAITING_MAX: usize = 6400;
-/// The largest part of its level's seats that one request gets.
+/// The maximum percentage of a level's seats that one request gets.
 const REQUEST_SEATS_PERCENT: u32 = 15;
 
 /// The seats of a level.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SeatLimits {
-    /// Its own seats.
+    /// The level's own seats.
     pub nominal: u32,
     /// How many of them other levels may use while they are free.
     pub lendable: u32,
@@ -28,7 +28,7 @@ pub struct SeatLimits {
     pub upper: u32,
 }
 
-/// Counts of a level. Those of requests that are no longer there only grow.
+/// The request counts of a level. The counts of past requests only increase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names say it")]
 pub struct Counts {
@@ -45,7 +45,7 @@ pub struct Counts {
 /// A request that waits or runs.
 #[derive(Debug)]
 pub struct ScheduledRequest<R> {
-    /// What the caller knows of it.
+    /// The caller's data for the request.
     pub request: R,
     /// The seats that it takes.
     pub seats: u32,
@@ -72,7 +72,7 @@ pub struct QueueCounts {
     pub next_start: f64,
 }
 
-/// The first request of the queue that is next.
+/// The request to dispatch next.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NextRequest {
     pub(crate) queue: u32,
@@ -90,7 +90,7 @@ struct Queue<R> {
 }
 
 impl<R> Queue<R> {
-    /// The virtual start of its first request, and this request. A queue does not start earlier than the request has arrived.
+    /// Returns the virtual start time of the queue's first request, and that request. The start is never before the request's arrival.
     fn next(&self) -> Option<(f64, &ScheduledRequest<R>)> {
         let first = self.waiting.front()?;
         Some((self.next_start.max(first.virtual_arrival), first))
@@ -138,7 +138,7 @@ impl<R> Level<R> {
         self.limits
     }
 
-    /// Whether it is deleted, and only finishes what it has.
+    /// Whether the level was deleted and is only finishing its remaining requests.
     pub fn is_quiescing(&self) -> bool {
         self.is_quiescing
     }
@@ -160,7 +160,7 @@ impl<R> Level<R> {
         })
     }
 
-    /// The requests, each with the index of its queue and, while it waits, its place there.
+    /// The requests, each with the index of its queue and, while it waits, its position in the queue.
     pub fn requests(
         &self,
     ) -> impl Iterator<Item = (Option<u32>, Option<usize>, &ScheduledRequest<R>)> {
@@ -180,7 +180,7 @@ impl<R> Level<R> {
         self.executing.contains_key(&id)
     }
 
-    /// The seats of a request that would take `seats`. A wide one may not block the level, nor the queues of its flow.
+    /// Caps the seats of a request, so that a wide request (one with many seats) blocks neither the level nor the queues of its flow.
     pub(crate) fn seats_of(&self, seats: u32) -> u32 {
         let hand_size = match self.config.response {
             LimitResponse::Queue { hand_size, .. } => hand_size,
@@ -196,12 +196,12 @@ impl<R> Level<R> {
         let then = now + seats;
         self.config.response == LimitResponse::Exempt
             || then <= own
-            // Wider than its level.
+            // An idle level starts even a request that needs more seats than the level has.
             || now == 0
             || then <= self.limits.upper && then - now.max(own) <= spare
     }
 
-    /// The queue for a request: of those of its flow the one that has least to do. `None` if it is full.
+    /// Returns the least loaded of the flow's queues, or `None` if that queue is full.
     pub(crate) fn queue_for(&self, flow_hash: u64) -> Option<u32> {
         let LimitResponse::Queue {
             queues,
@@ -225,7 +225,7 @@ impl<R> Level<R> {
         (!is_full).then_some(index)
     }
 
-    /// Adds a request: to its queue or, without one, to those that run.
+    /// Adds a request to its queue or, if it has none, to the running requests.
     pub(crate) fn add(
         &mut self,
         now: Duration,
@@ -288,7 +288,7 @@ impl<R> Level<R> {
         })
     }
 
-    /// Counts a refusal.
+    /// Counts a rejection.
     pub(crate) fn refuse(&mut self, now: Duration, reason: RejectionReason) -> Rejection {
         self.counts.rejected += 1;
         Rejection {
@@ -314,7 +314,7 @@ impl<R> Level<R> {
         &self.executing[&id].request
     }
 
-    /// Removes a request that has ended. `false` if it does not run.
+    /// Removes a finished request. Returns `false` if it is not running.
     pub(crate) fn finish(&mut self, now: Duration, id: u64) -> bool {
         let Some(request) = self.executing.remove(&id) else {
             return false;
@@ -332,7 +332,7 @@ impl<R> Level<R> {
         true
     }
 
-    /// Removes a request that waits. `false` if it does not.
+    /// Removes a waiting request. Returns `false` if it is not waiting.
     pub(crate) fn remove_waiting(&mut self, id: u64, index: Option<u32>) -> bool {
         let Some(index) = index else {
             return false;

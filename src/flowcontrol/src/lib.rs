@@ -1,11 +1,12 @@
-//! API priority and fairness: decides which requests run, wait or are refused.
+//! API Priority and Fairness: decides which requests run, wait or are rejected.
 //!
-//! Entry points: [`Classifier`] finds the FlowSchema of a request, [`Scheduler`] gives it seats of its priority level or a place in
-//! a queue. [`defaults`] has the objects that every cluster starts with, and [`maintenance`] plans what the leader writes to them.
+//! Entry points: [`Classifier`] finds the FlowSchema of a request, [`Scheduler`] gives it seats (units of concurrency) of its priority
+//! level or a place in a queue. [`defaults`] has the objects that every cluster starts with, and [`maintenance`] plans the leader's writes
+//! to them.
 //!
-//! Invariants: everything here is pure. The time comes in as the duration since some start, and nothing blocks. A priority level
-//! always gets its nominal seats, whatever the others do: it lends only seats that it does not use, and does not wait for them to
-//! come back. Within a level no flow waits for another one that has used more.
+//! Invariants: there is no I/O and nothing blocks; callers pass the time as a duration since a fixed start. A priority level always gets
+//! its nominal seats: it lends only unused seats, and does not wait for their return. Within a level, no flow waits for another flow that
+//! has used more.
 
 mod classifier;
 pub mod defaults;

@@ -1,7 +1,7 @@
-//! What the leader writes to FlowSchemas and PriorityLevelConfigurations: the default objects, and the condition `Dangling`.
+//! Plans the leader's writes to FlowSchemas and PriorityLevelConfigurations: the default objects, and the condition `Dangling`. No I/O.
 //!
-//! The annotation `apf.kubernetes.io/autoupdate-spec` decides who changes a default object: with `true` its spec follows the
-//! server, with `false` the operator. The specs of the mandatory objects always follow the server.
+//! If a default object has the annotation `apf.kubernetes.io/autoupdate-spec: "true"`, its spec is reset to the server's default; with
+//! `false` the operator's changes are kept. The specs of the mandatory objects are always reset.
 
 use kontiki_api::object::{get, int, list, name, text};
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use crate::defaults::{
 pub enum Change {
     /// Creates a missing default object.
     Create(&'static str, Value),
-    /// Updates a default object. The resourceVersion is that on which the decision is based.
+    /// Updates a default object, with the resourceVersion that was read as precondition.
     Update(&'static str, Value),
     /// Deletes an object that is no longer one of the defaults.
     Delete(&'static str, Value),
@@ -66,17 +66,17 @@ fn autoupdate(object: &Value) -> Option<bool> {
     }
 }
 
-/// The object as it has to be; `None` if nothing is to be changed.
+/// Returns the desired object, or `None` if it needs no change.
 fn revise(plural: &str, current: &Value, default: &Value) -> Option<Value> {
     let is_mandatory = defaults::is_mandatory(name(default));
-    // Without a valid annotation an object that was never changed is the server's.
+    // Without a valid annotation, an object that was never changed is updated automatically.
     let is_unchanged = || int(current, &["metadata", "generation"]) == Some(1);
     let follows = is_mandatory || autoupdate(current).unwrap_or_else(is_unchanged);
     let mut revised = current.clone();
     if follows {
         revised["spec"] = default["spec"].clone();
         if plural == PRIORITY_LEVELS && name(default) == EXEMPT {
-            // Its seats are up to the operator.
+            // The operator may configure the seats of the exempt level.
             if let Some(exempt) = get(current, &["spec", "exempt"]) {
                 revised["spec"]["exempt"] = exempt.clone();
             }
@@ -88,7 +88,7 @@ fn revise(plural: &str, current: &Value, default: &Value) -> Option<Value> {
     (revised != *current).then_some(revised)
 }
 
-/// The condition `Dangling` of a FlowSchema, unless it is there.
+/// The write that sets the `Dangling` condition of a FlowSchema, unless it is up to date.
 fn dangling(schema: &Value, levels: &[&Value], now: &str) -> Option<Change> {
     let level = text(schema, &["spec", "priorityLevelConfiguration", "name"]);
     let named =

@@ -1,4 +1,5 @@
-//! FlowSchemas and PriorityLevelConfigurations in the form that decisions need.
+//! Parses FlowSchemas and PriorityLevelConfigurations into the structs that the classifier and the scheduler use. A *seat* is a unit of
+//! concurrency. No I/O.
 
 use std::sync::Arc;
 
@@ -22,7 +23,7 @@ pub struct FlowSchema {
     rules: Vec<Rule>,
 }
 
-/// What the flows of a FlowSchema differ in.
+/// The attribute that divides the requests of a FlowSchema into flows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Distinguisher {
     None,
@@ -56,7 +57,7 @@ impl FlowSchema {
         self.rules.iter().any(|r| r.matches(request))
     }
 
-    /// What distinguishes the flow of the request from others of this FlowSchema.
+    /// Returns the request's flow distinguisher.
     pub fn flow<'a>(&self, request: &RequestAttributes<'a>) -> &'a str {
         match self.distinguisher {
             Distinguisher::None => "",
@@ -73,11 +74,11 @@ pub struct PriorityLevel {
     pub name: Arc<str>,
     /// The uid; empty for one that is not stored.
     pub uid: String,
-    /// Its part of the server's seats, in relation to the shares of the other levels.
+    /// The level's share of the server's seats, relative to the shares of the other levels.
     pub shares: u32,
     /// The part of its seats that other levels may use while they are free.
     pub lendable_percent: u32,
-    /// The most seats of other levels that it may use, in relation to its own; `None` for no limit.
+    /// The maximum of borrowed seats, as a percentage of the level's own; `None` for no limit.
     pub borrowing_limit_percent: Option<u32>,
     /// What happens to requests without a free seat.
     pub response: LimitResponse,
@@ -86,17 +87,17 @@ pub struct PriorityLevel {
 /// What happens to requests without a free seat.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LimitResponse {
-    /// They run: the level has no limit.
+    /// Requests always run: the level has no limit.
     Exempt,
-    /// They are refused.
+    /// Requests are rejected.
     Reject,
-    /// They wait in queues.
+    /// Requests wait in queues.
     Queue {
         /// The number of queues.
         queues: u32,
         /// How many of the queues a flow may use.
         hand_size: u32,
-        /// The most requests in a queue.
+        /// The maximum number of requests in a queue.
         queue_length_max: u32,
     },
 }

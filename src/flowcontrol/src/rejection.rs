@@ -1,14 +1,14 @@
-//! Refusals, and how long their clients are asked to wait.
+//! The reasons for which flow control rejects a request, and the adaptive `Retry-After` of the 429 response. No I/O.
 
 use std::time::Duration;
 
-/// The longest wait in seconds, as upstream.
+/// The maximum `Retry-After` in seconds, as in upstream.
 const SECONDS_MAX: u32 = 32;
 
-/// Why a request is refused.
+/// The reason for rejecting a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RejectionReason {
-    /// All seats of its level are taken, and the level has no queues.
+    /// The priority level is at its concurrency limit, and has no queues.
     ConcurrencyLimit,
     /// Its queue is full.
     QueueFull,
@@ -34,16 +34,16 @@ impl RejectionReason {
     }
 }
 
-/// A refusal.
+/// A rejected request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rejection {
-    /// Why.
+    /// The reason.
     pub reason: RejectionReason,
     /// When the client should try again.
     pub retry_after_seconds: u32,
 }
 
-/// The `Retry-After` of a priority level. It doubles while refusals go on, and shrinks by a second for each quiet period.
+/// The `Retry-After` of a priority level. It doubles while rejections continue, and shrinks by a second for each quiet period.
 #[derive(Debug)]
 pub(crate) struct RetryAfter {
     seconds: u32,
@@ -63,7 +63,7 @@ impl Default for RetryAfter {
 }
 
 impl RetryAfter {
-    /// Counts a refusal, and returns the seconds for its `Retry-After`.
+    /// Counts a rejection, and returns the seconds for its `Retry-After`.
     pub(crate) fn refuse(&mut self, now: Duration) -> u32 {
         let periods = now.as_secs().saturating_sub(self.since) / u64::from(self.seconds);
         if periods > 0 {

@@ -1,21 +1,21 @@
-//! The rules of FlowSchemas.
+//! Parses the rules of a FlowSchema, and matches them against the user, verb and target of a request. No I/O.
 
 use kontiki_api::UserInfo;
 use kontiki_api::object::{get, list, text};
 use serde_json::Value;
 
-/// What FlowSchemas compare of a request.
+/// The attributes of a request that FlowSchemas match on.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestAttributes<'a> {
     /// The user.
     pub user: &'a UserInfo,
     /// The verb, as the authorizer has it.
     pub verb: &'a str,
-    /// What the request is for.
+    /// The requested resource or path.
     pub target: RequestTarget<'a>,
 }
 
-/// What a request is for.
+/// The resource or non-resource path of a request.
 #[derive(Clone, Copy, Debug)]
 pub enum RequestTarget<'a> {
     /// A resource.
@@ -82,7 +82,7 @@ enum Subject {
 }
 
 impl Subject {
-    /// `None` for an incomplete subject, which matches nobody.
+    /// Parses a subject; `None` if it is incomplete and so matches no user.
     fn new(v: &Value) -> Option<Subject> {
         Some(match text(v, &["kind"]) {
             "User" => match text(get(v, &["user"])?, &["name"]) {
@@ -128,11 +128,11 @@ struct ResourceRule {
 struct PathRule {
     verbs: Names,
     paths: Names,
-    /// What the paths below the listed ones begin with.
+    /// The prefixes of the paths under the listed paths.
     prefixes: Vec<String>,
 }
 
-/// A rule of a FlowSchema: subjects, and the requests of these that match.
+/// A rule of a FlowSchema: its subjects, and the requests that it matches for them.
 #[derive(Clone, Debug)]
 pub(crate) struct Rule {
     subjects: Vec<Subject>,

@@ -1,4 +1,5 @@
-//! [`Scheduler`]: all priority levels, and the seats that they share.
+//! [`Scheduler`]: divides the server's seats (units of concurrency) among the priority levels, and starts, queues or rejects requests. No
+//! I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use crate::level::{Level, SeatLimits};
 use crate::objects::{LimitResponse, PriorityLevel};
 use crate::rejection::{Rejection, RejectionReason};
 
-/// A request that was admitted: the key to what the scheduler knows of it.
+/// The handle of an admitted request in the scheduler.
 #[derive(Clone, Debug)]
 pub struct Ticket {
     level: Arc<str>,
@@ -20,7 +21,7 @@ pub struct Ticket {
 /// A request that was admitted.
 #[derive(Clone, Debug)]
 pub struct Arrival {
-    /// Its key.
+    /// The handle of the request.
     pub ticket: Ticket,
     /// Whether it may run. Otherwise it waits.
     pub is_started: bool,
@@ -28,8 +29,7 @@ pub struct Arrival {
     pub seats: u32,
 }
 
-/// Gives seats to requests. `R` is what the caller knows of a request. Requests that start after they have waited are passed to a
-/// callback.
+/// Assigns seats to requests. `R` is the caller's data for a request. Requests that start after waiting are passed to a callback.
 #[derive(Debug)]
 pub struct Scheduler<R> {
     seats: u32,
@@ -49,7 +49,7 @@ impl<R> Scheduler<R> {
         scheduler
     }
 
-    /// Replaces the priority levels. Levels that are gone finish the requests that they have.
+    /// Replaces the priority levels. Deleted levels still finish their remaining requests.
     pub fn configure(
         &mut self,
         now: Duration,
@@ -72,7 +72,7 @@ impl<R> Scheduler<R> {
         self.dispatch(now, started);
     }
 
-    /// Removes the levels that are gone and idle, and divides the seats among the others.
+    /// Removes deleted levels that are idle, and divides the seats among the others.
     fn share_seats(&mut self) {
         self.levels.retain(|_, l| !l.is_quiescing || !l.is_idle());
         let shares: u64 = self
@@ -100,7 +100,7 @@ impl<R> Scheduler<R> {
         self.levels.values()
     }
 
-    /// The free seats that levels lend, without those that are lent.
+    /// The lendable seats that are neither in use nor already borrowed.
     fn spare_seats(&self) -> u32 {
         let limited = self
             .levels
@@ -164,7 +164,7 @@ impl<R> Scheduler<R> {
         self.last_id += 1;
         let id = self.last_id;
         level.add(now, id, queue, seats, request);
-        // What waited before cannot start, or it would have. So only this request can.
+        // Requests that were already waiting cannot start, or they would have. So only this request can.
         if level.can_start(seats, spare)
             && let Some(next) = level.next()
             && next.id == id
@@ -184,7 +184,7 @@ impl<R> Scheduler<R> {
         })
     }
 
-    /// Removes a request that has ended, or whose client has gone, and starts others in its place.
+    /// Removes a request that has finished or whose client has disconnected, and starts waiting requests in its place.
     pub fn finish(&mut self, now: Duration, ticket: &Ticket, started: &mut dyn FnMut(&R)) {
         let Some(level) = self.levels.get_mut(&ticket.level) else {
             return;
@@ -211,12 +211,12 @@ impl<R> Scheduler<R> {
         }
         level.counts.timed_out += 1;
         let rejection = level.refuse(now, RejectionReason::TimeOut);
-        // It may have been a wide one that others waited for.
+        // The request may have needed many seats and blocked others.
         self.dispatch(now, started);
         Some(rejection)
     }
 
-    /// Takes back the seats of requests that have been running for longer than `time_max`: their clients do not read the response.
+    /// Reclaims the seats of requests that have been running for longer than `time_max`, because their clients do not read the response.
     pub fn reclaim(&mut self, now: Duration, time_max: Duration, started: &mut dyn FnMut(&R)) {
         let before = now.saturating_sub(time_max);
         for level in self.levels.values_mut() {
@@ -228,7 +228,7 @@ impl<R> Scheduler<R> {
         self.dispatch(now, started);
     }
 
-    /// For each level the most seats that were in use or waited for since the last call.
+    /// Returns each level's peak demand for seats since the last call.
     pub fn take_peaks(&mut self) -> Vec<(Arc<str>, u32)> {
         let levels = self.levels.values_mut();
         levels
@@ -242,11 +242,11 @@ impl<R> Scheduler<R> {
             .collect()
     }
 
-    /// Starts what can be started. Of several levels that borrow, the one that uses least of what it has comes first.
+    /// Starts waiting requests while seats are available. Among levels that borrow, the one with the lowest relative usage comes first.
     fn dispatch(&mut self, now: Duration, started: &mut dyn FnMut(&R)) {
         loop {
             let spare = self.spare_seats();
-            // Looking for the next request of a level takes longer than seeing that it has no seat.
+            // Checking for a free seat first is cheaper than finding a level's next request.
             let ready = self.levels.values();
             let ready = ready.filter(|l| l.counts.waiting > 0 && l.can_start(1, spare));
             let next = ready.filter_map(|level| {

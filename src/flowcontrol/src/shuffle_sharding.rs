@@ -1,18 +1,18 @@
-//! Shuffle sharding: each flow uses a few of the queues, so that two flows rarely have all of theirs in common.
+//! Shuffle sharding: deals each flow a *hand* of a few queues by its hash, so that two flows rarely share all of their queues. No I/O.
 
-/// The most queues of one flow. More would need more than the 60 bits of a hash that validation allows.
+/// The maximum number of queues of one flow. More would need more than the 60 bits of a hash that validation allows.
 pub(crate) const HAND_SIZE_MAX: u32 = 15;
 
 /// Deals `hand_size` different queues of `queues`, which the hash selects.
 pub(crate) fn deal(mut hash: u64, queues: u32, hand_size: u32, mut visit: impl FnMut(u32)) {
     let hand_size = hand_size.min(queues).min(HAND_SIZE_MAX);
-    // In ascending order.
+    // The queues dealt so far, in ascending order.
     let mut dealt = [0_u32; HAND_SIZE_MAX as usize];
     for n in 0..hand_size {
         let left = u64::from(queues - n);
         let mut card = u32::try_from(hash % left).expect("it is less than the number of queues");
         hash /= left;
-        // `card` counts the queues that are left: those before it that are dealt are skipped.
+        // `card` is an index among the remaining queues, so queues that were already dealt are skipped.
         let (n, mut at) = (n as usize, 0);
         while at < n && dealt[at] <= card {
             card += 1;

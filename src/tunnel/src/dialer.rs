@@ -1,4 +1,5 @@
-//! The master's end of a tunnel.
+//! The master's end of a reverse tunnel: opens TCP connections from the node by sending HTTP/2 `CONNECT` requests over the node's
+//! connection.
 
 use bytes::Bytes;
 use http::{Method, Request, StatusCode, Uri};
@@ -13,7 +14,7 @@ use crate::{
     KEEP_ALIVE_INTERVAL, KEEP_ALIVE_TIMEOUT, STREAM_WINDOW_BYTES, TUNNEL_WINDOW_BYTES, TaskExecutor,
 };
 
-/// The longest reason of a refusal that is read.
+/// The maximum length of the error text that is read from a rejection.
 const REASON_BYTES_MAX: usize = 1000;
 
 /// A connection through a tunnel.

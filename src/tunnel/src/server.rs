@@ -1,4 +1,5 @@
-//! The node's end of a tunnel.
+//! The node's end of a reverse tunnel: serves the master's HTTP/2 `CONNECT` requests by opening TCP connections to allowed addresses and
+//! copying bytes in both directions.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, SocketAddr};
@@ -88,7 +89,7 @@ async fn connect(
         Ok(stream) => stream,
         Err(e) => return respond(StatusCode::BAD_GATEWAY, e.to_string()),
     };
-    // For interactive sessions.
+    // Interactive sessions need low latency.
     if let Err(e) = backend.set_nodelay(true) {
         return respond(StatusCode::BAD_GATEWAY, e.to_string());
     }

@@ -1,4 +1,4 @@
-//! Both ends of a tunnel over a pipe in memory.
+//! Tests both ends of a tunnel over an in-memory pipe, with echo servers on the loopback interface.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -52,7 +52,7 @@ async fn echo(tasks: &Tasks) -> u16 {
 async fn connections_are_independent() {
     let tasks = Tasks::default();
     let (dialer, port) = (tunnel(&tasks).await, echo(&tasks).await);
-    // A connection that is not read blocks, but not the others.
+    // A connection that is not read blocks only itself.
     let mut idle = dialer.dial("127.0.0.1", port).await.expect("connects");
     let fill = async {
         for _ in 0..BLOCKING_BYTES / CHUNK.len() {

@@ -1,4 +1,5 @@
-//! `CertificateSigning`: issuing a certificate takes the verb `sign` on its signer.
+//! The `CertificateSigning` admission plugin: writing the certificate of a CertificateSigningRequest requires the verb `sign` on its
+//! signer.
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;

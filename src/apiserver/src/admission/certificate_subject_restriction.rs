@@ -1,4 +1,5 @@
-//! `CertificateSubjectRestriction`: no certificate makes its owner an administrator, as such a right could not be revoked.
+//! The `CertificateSubjectRestriction` admission plugin: rejects CertificateSigningRequests for client certificates in the group
+//! `system:masters`, whose permissions cannot be revoked.
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;

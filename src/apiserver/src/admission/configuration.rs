@@ -1,17 +1,17 @@
-//! `AdmissionConfiguration`: the file of `--admission-control-config-file`.
+//! Parses the `AdmissionConfiguration` that `--admission-control-config-file` names. No I/O.
 
 use serde::Deserialize;
 use serde_json::Value;
 
 use super::pod_security::PodSecurityConfiguration;
 
-/// The configuration of the admission plugins. The default is that without a file.
+/// The configuration of the admission plugins. The default applies if there is no file.
 #[derive(Clone, Debug, Default)]
 pub struct AdmissionConfiguration {
     pub(crate) pod_security: PodSecurityConfiguration,
 }
 
-/// Why a configuration is refused; the message says where.
+/// An invalid configuration. The message names the field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct AdmissionConfigurationError(String);

@@ -1,12 +1,12 @@
-//! The default class of a kind, which an annotation marks.
+//! Finds the default StorageClass or IngressClass, which an annotation marks, in the watch cache.
 
 use std::cmp::Reverse;
 
 use kontiki_api::ObjectReader;
 use kontiki_api::object::{name, text};
 
-/// The class with this annotation; of several the newest, and of equally old ones the first by name. A class named `built_in` gives way to
-/// all others.
+/// Returns the class with this annotation. If there are several, the newest wins, then the first by name. The class named `built_in` is
+/// chosen only if no other class is marked.
 pub(super) fn default_class(
     objects: &dyn ObjectReader,
     (group, plural): (&str, &str),

@@ -1,4 +1,4 @@
-//! `DefaultStorageClass`: a new claim that names no storage class gets the default one.
+//! The `DefaultStorageClass` admission plugin: sets the default StorageClass on a new PersistentVolumeClaim that names no class.
 
 use async_trait::async_trait;
 use kontiki_api::object::{get, map_mut};

@@ -1,4 +1,5 @@
-//! `DefaultTolerationSeconds`: pods leave a failed node after five minutes, unless they say how long they stay.
+//! The `DefaultTolerationSeconds` admission plugin: adds five-minute tolerations for the `not-ready` and `unreachable` taints to pods that
+//! do not already tolerate them.
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;

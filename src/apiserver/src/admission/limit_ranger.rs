@@ -1,4 +1,5 @@
-//! `LimitRanger`: containers get the default requests and limits of their namespace, and stay within its bounds.
+//! The `LimitRanger` admission plugin: applies the default requests and limits of a namespace's LimitRanges to containers, and rejects pods
+//! and PersistentVolumeClaims outside their bounds.
 
 use std::collections::BTreeSet;
 
@@ -103,7 +104,7 @@ fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value)
     });
 }
 
-/// Adds the amounts that a container does not state, and names them.
+/// Adds the default requests or limits that a container lacks, and returns the names of the added resources.
 fn complete(container: &mut Value, side: &str, defaults: &ResourceList) -> Vec<String> {
     let missing: Vec<_> = defaults
         .iter()
@@ -122,7 +123,7 @@ fn check(
     cx: &mut AdmissionContext<'_>,
 ) -> Result<(), ApiError> {
     let (mut refusal, effects) = (None, &mut cx.effects);
-    // The defaults of a new pod rest on all ranges already.
+    // For a new pod, the mutating phase has already made the write depend on all LimitRanges.
     if !request.creates("", "pods") {
         let all = ("", "limitranges", request.namespace.to_owned());
         effects.complete.push(all);
@@ -146,7 +147,7 @@ fn check(
     refusal.map_or(Ok(()), Err)
 }
 
-/// The bounds of one limit that an object violates.
+/// Returns a message for each bound of a LimitRange item that the object violates.
 fn violations(plural: &str, limit: &Value, object: &Value) -> Vec<String> {
     let kind = text(limit, &["type"]);
     let of = |key: &str| resource_list::read(limit.get(key)).into_iter();

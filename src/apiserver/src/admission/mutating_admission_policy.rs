@@ -1,5 +1,5 @@
-//! `MutatingAdmissionPolicy`: changes objects by the expressions of MutatingAdmissionPolicies that are bound (upstream's
-//! `plugin/policy/mutating`).
+//! The `MutatingAdmissionPolicy` admission plugin: mutates objects with the CEL expressions of MutatingAdmissionPolicies that have a
+//! binding (upstream's `plugin/policy/mutating`).
 
 #[cfg(test)]
 mod tests;
@@ -23,9 +23,9 @@ pub(super) struct MutatingAdmissionPolicy {
     pub(super) policies: Arc<AdmissionPolicies>,
 }
 
-/// Why an object was not changed.
+/// The failure of a mutation.
 enum MutationError {
-    /// The failure policy decides.
+    /// The evaluation failed; the policy's `failurePolicy` applies.
     Failed(String),
     /// The result is not an object of the kind.
     Refused(ApiError),
@@ -46,7 +46,7 @@ impl AdmissionPlugin for MutatingAdmissionPolicy {
         request: &mut AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        // Changes have no influence on which policies match.
+        // Policies are matched once, before any mutation.
         let found = invocations(&self.policies.mutating, request, cx);
         if found.is_empty() {
             return Ok(());
@@ -55,7 +55,7 @@ impl AdmissionPlugin for MutatingAdmissionPolicy {
     }
 }
 
-/// Evaluates the policies one after the other. Each gets the object that the one before has left.
+/// Evaluates the policies in order. Each receives the output of the previous one.
 async fn apply(
     found: Vec<Result<Invocation, ConfigurationError>>,
     request: &mut AdmissionRequest<'_>,
@@ -81,7 +81,7 @@ async fn apply(
         };
         let mut view = RequestView::new(&invocation, request, cx);
         view.review.convert(cx.kinds).await?;
-        // Other clients do not wait for expressions that take long.
+        // `compute` keeps a slow expression from blocking other requests.
         let is_match = compute(|| matches(&view, &invocation, request, cx));
         drop(view);
         match is_match {
@@ -120,7 +120,7 @@ async fn apply(
     refusal(request, wrong, refused)
 }
 
-/// Identifies an invocation in both rounds.
+/// Identifies an invocation across the first pass and the reinvocation pass.
 fn id(invocation: &Invocation) -> Arc<str> {
     let param = |key| {
         let params = invocation.params.as_ref();
@@ -205,7 +205,7 @@ fn message(policy: &str, binding: Option<&str>, why: &str) -> String {
     }
 }
 
-/// The refusal for policies that are `wrong`, or could not be evaluated for this request.
+/// The error for policies that are misconfigured (`wrong`) or could not be evaluated for this request.
 fn refusal(
     request: &AdmissionRequest<'_>,
     wrong: Vec<String>,
@@ -220,7 +220,7 @@ fn refusal(
     let status = &mut error.0;
     status.message.clone_from(first);
     if !is_wrong {
-        // The code stays that of `Forbidden`, as upstream has it.
+        // The HTTP code remains 403, as in upstream.
         status.reason = Reason::Invalid;
     }
     status

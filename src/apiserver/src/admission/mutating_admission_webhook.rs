@@ -1,5 +1,5 @@
-//! `MutatingAdmissionWebhook`: calls the webhooks of MutatingWebhookConfigurations one after the other. Each gets the object that the
-//! one before has left.
+//! The `MutatingAdmissionWebhook` admission plugin: calls the webhooks of MutatingWebhookConfigurations in order. Each receives the object
+//! as the previous one has patched it.
 
 use std::sync::Arc;
 

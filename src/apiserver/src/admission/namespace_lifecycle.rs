@@ -1,4 +1,5 @@
-//! `NamespaceLifecycle`: nothing is created in a namespace that is missing or terminating, and the system's namespaces stay.
+//! The `NamespaceLifecycle` admission plugin: rejects creating objects in a missing or terminating namespace, and deleting system
+//! namespaces.
 
 use async_trait::async_trait;
 use kontiki_api::object::text;

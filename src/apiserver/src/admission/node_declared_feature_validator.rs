@@ -1,4 +1,4 @@
-//! `NodeDeclaredFeatureValidator`: a pod is changed only in ways that the kubelet of its node supports.
+//! The `NodeDeclaredFeatureValidator` admission plugin: rejects pod updates that need a feature which the pod's Node does not declare.
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
@@ -9,9 +9,9 @@ use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
 
 pub(super) struct NodeDeclaredFeatureValidator;
 
-/// Resizing the resources of a pod as a whole.
+/// The feature for resizing pod-level resources.
 const POD_LEVEL_RESIZE: &str = "InPlacePodLevelResourcesVerticalScaling";
-/// Resizing init containers that are no sidecars.
+/// The feature for resizing init containers that are not sidecars.
 const INIT_CONTAINER_RESIZE: &str = "InPlacePodVerticalScalingInitContainers";
 
 #[async_trait]

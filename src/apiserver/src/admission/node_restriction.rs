@@ -1,5 +1,5 @@
-//! `NodeRestriction`: a kubelet writes its own Node without taints and restricted labels, the status of its pods, its leases,
-//! and requests tokens for its pods.
+//! The `NodeRestriction` admission plugin: limits a kubelet's writes to its own Node (except taints and restricted labels), the status of
+//! its pods, its mirror pods and Leases, and token requests for its pods.
 
 use async_trait::async_trait;
 use kontiki_api::object::{self, get, is_true, list, text};
@@ -47,7 +47,7 @@ impl AdmissionPlugin for NodeRestriction {
     }
 }
 
-/// Why a write is refused.
+/// The reason for rejecting a write.
 enum Refusal {
     Forbidden(String),
     Other(ApiError),
@@ -132,7 +132,7 @@ fn check_pod(
     }
 }
 
-/// Labels select a pod for Services and policies, and claims give it devices: a status update changes neither.
+/// Rejects status updates that change labels (Services and policies select by them) or resource claims (they grant devices).
 fn check_pod_status(node: &str, new: &Value, old: &Value) -> Result<(), Refusal> {
     for (path, what) in [
         (["metadata", "labels"], "labels through pod status"),
@@ -153,7 +153,7 @@ fn check_pod_status(node: &str, new: &Value, old: &Value) -> Result<(), Refusal>
     Ok(())
 }
 
-/// Kubelets create mirror pods only, which refer to no objects of the API.
+/// Checks that a pod created by a kubelet is a mirror pod and refers to no API objects.
 fn check_mirror_pod(node: &str, pod: &Value, cx: &AdmissionContext<'_>) -> Result<(), Refusal> {
     let only = |what: &str| refuse(format!("node {node:?} can only create pods with {what}"));
     if get(pod, &["metadata", "annotations", MIRROR_POD]).is_none() {
@@ -231,7 +231,7 @@ fn check_node(node: &str, request: &AdmissionRequest<'_>) -> Result<(), Refusal>
     }
 }
 
-/// Kubelets report how far they have resized a volume.
+/// Checks that a kubelet changes only the resize status of a PersistentVolumeClaim.
 fn check_claim(node: &str, request: &AdmissionRequest<'_>) -> Result<(), Refusal> {
     let (Some(new), Some(old), "status") =
         (&request.object, request.old_object, request.subresource)
@@ -262,7 +262,7 @@ fn check_claim(node: &str, request: &AdmissionRequest<'_>) -> Result<(), Refusal
     ))
 }
 
-/// Kubelets request tokens that are bound to their pods, for the audiences that these name.
+/// Checks that a requested token is bound to a pod on this node, and has only audiences that the pod uses.
 fn check_token_request(
     node: &str,
     request: &AdmissionRequest<'_>,
@@ -361,7 +361,7 @@ fn check_resource_slice(node: &str, request: &AdmissionRequest<'_>) -> Result<()
     ))
 }
 
-/// Kubelets request certificates for themselves.
+/// Checks that a kubelet requests a node certificate only for its own node.
 fn check_certificate_request(node: &str, request: &AdmissionRequest<'_>) -> Result<(), Refusal> {
     let (Some(csr), None, "") = (&request.object, request.old_object, request.subresource) else {
         return Ok(());

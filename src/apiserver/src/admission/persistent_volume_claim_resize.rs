@@ -1,4 +1,4 @@
-//! `PersistentVolumeClaimResize`: a claim grows only if its storage class allows it.
+//! The `PersistentVolumeClaimResize` admission plugin: rejects expanding a claim unless it is bound and its StorageClass allows expansion.
 
 use async_trait::async_trait;
 use kontiki_api::object::{get, is_true, text};

@@ -1,4 +1,4 @@
-//! `PodResizeValidator`: a running pod is not resized beyond what its node has.
+//! The `PodResizeValidator` admission plugin: rejects resizing a pod beyond the allocatable resources of its Node.
 
 use async_trait::async_trait;
 use kontiki_api::object::{get, text};
@@ -66,7 +66,7 @@ impl AdmissionPlugin for PodResizeValidator {
     }
 }
 
-/// What the pod requests beyond the allocatable resources of the node.
+/// Describes each request of the pod that exceeds the allocatable resources of the node.
 fn excess(pod: &Value, node: &Value) -> Vec<String> {
     // Without the status only the desired resources count.
     let desired = json!({"spec": pod.get("spec")});

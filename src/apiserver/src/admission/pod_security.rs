@@ -1,6 +1,7 @@
-//! `PodSecurity`: pods comply with the level of the Pod Security Standards that the labels of their namespace select.
+//! The `PodSecurity` admission plugin: checks pods against the level of the Pod Security Standards that the labels of their Namespace
+//! select.
 //!
-//! `enforce` refuses pods. `warn` and `audit` also check the pod templates of workloads.
+//! The mode `enforce` rejects pods. The modes `warn` and `audit` only report, and also check the pod templates of workloads.
 
 use std::time::{Duration, Instant};
 
@@ -23,7 +24,7 @@ mod existing_pods;
 /// The time for checking the existing pods of a namespace.
 const EXISTING_PODS_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// Where workloads have their pod template.
+/// The path of the pod template in each workload resource.
 const TEMPLATES: [(&str, &str, &[&str]); 8] = [
     ("", "podtemplates", &["template"]),
     ("", "replicationcontrollers", &["spec", "template"]),
@@ -109,7 +110,7 @@ fn template_path(request: &AdmissionRequest<'_>) -> Option<&'static [&'static st
     found.map(|(_, _, path)| *path)
 }
 
-/// The request as metrics have it.
+/// Returns the metric labels of the request.
 fn labels_of(request: &AdmissionRequest<'_>) -> PodSecurityRequest {
     PodSecurityRequest {
         request_operation: match request.operation {
@@ -190,7 +191,7 @@ impl PodSecurity {
         let (metadata, spec) = parts(pod);
         let enforced = evaluate(policy.enforce, metadata, spec);
         self.count(request, "enforce", policy.enforce, enforced.is_empty());
-        // What `enforce` allows needs no second check.
+        // A mode with the same level as `enforce` needs no second check if `enforce` found no violation.
         let is_checked = |mode| enforced.is_empty() && mode == policy.enforce;
         if !is_checked(policy.audit) {
             self.report(request, "audit", policy.audit, pod, cx);
@@ -208,7 +209,7 @@ impl PodSecurity {
         Ok(())
     }
 
-    /// Workloads are never refused, as their pods may yet be changed.
+    /// Checks the pod template of a workload. It never rejects, because admission may still mutate the pods.
     fn check_template(
         &self,
         request: &AdmissionRequest<'_>,
@@ -264,7 +265,7 @@ impl PodSecurity {
         annotate(cx, "error", format!("Failed to parse policy: {all}"));
     }
 
-    /// Reports what violates the policy of a mode that refuses nothing: `audit` to the audit log, `warn` to the client.
+    /// Reports violations of the non-enforcing modes: `audit` to the audit log, `warn` to the client.
     fn report(
         &self,
         request: &AdmissionRequest<'_>,

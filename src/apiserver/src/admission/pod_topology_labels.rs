@@ -1,4 +1,4 @@
-//! `PodTopologyLabels`: a pod gets the zone and the region of the node that it is bound to.
+//! The `PodTopologyLabels` admission plugin: copies the zone and region labels of a Node to the pods that are bound to it.
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
@@ -31,7 +31,7 @@ impl AdmissionPlugin for PodTopologyLabels {
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
         let is_binding = request.subresource == "binding";
-        // The labels of a binding become those of its pod.
+        // The labels of a Binding are later copied to its pod.
         let object = request.object_mut();
         let node = if !is_binding {
             text(object, &["spec", "nodeName"])

@@ -1,7 +1,7 @@
-//! What the plugins `MutatingAdmissionPolicy` and `ValidatingAdmissionPolicy` share: the policies that are bound, and which of them a
-//! request matches with which parameters (upstream's `apiserver/pkg/admission/plugin/policy/generic`).
+//! Code shared by the plugins `MutatingAdmissionPolicy` and `ValidatingAdmissionPolicy`: tracks the policies that have bindings, and
+//! matches requests to policies and parameters (upstream's `apiserver/pkg/admission/plugin/policy/generic`).
 //!
-//! Entry points: [`AdmissionPolicies`], which follows the caches of policies and bindings, and [`invocations`].
+//! Entry points: [`AdmissionPolicies`], which the watch caches of policies and bindings keep up to date, and [`invocations`].
 
 mod definitions;
 mod invocations;
@@ -18,7 +18,7 @@ use super::{AdmissionContext, AdmissionRequest};
 pub(crate) use definitions::AdmissionPolicies;
 pub(super) use invocations::{ConfigurationError, Invocation, invocations};
 
-/// What the expressions of a policy see of a request.
+/// A request in the form that the CEL expressions of a policy receive.
 pub(super) struct RequestView<'a> {
     pub(super) review: ReviewRequest<'a>,
     /// The variable `request`.
@@ -41,7 +41,7 @@ impl<'a> RequestView<'a> {
         }
     }
 
-    /// Evaluates something with the variables of this invocation.
+    /// Runs a closure with the CEL variables of this invocation.
     pub(super) fn evaluate<T>(
         &self,
         invocation: &Invocation,

@@ -1,7 +1,7 @@
-//! `PolicyParamsAccess`: admission policies and their bindings refer to parameters only if their writer can read these. Messages could
-//! disclose them otherwise.
+//! The `PolicyParamsAccess` admission plugin: a user may write an admission policy or binding only with permission to read its parameters.
+//! Otherwise the policy's messages could disclose them.
 //!
-//! Upstream checks this in the storage of policies, behind their validation.
+//! Upstream checks this in the storage layer of policies, after validation.
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
@@ -15,7 +15,7 @@ use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
 
 pub(super) struct PolicyParamsAccess;
 
-/// The resources of policies; those of their bindings, which have the same form.
+/// The policy resources, each with the resource of its bindings.
 const POLICIES: [(&str, &str); 2] = [
     (
         "mutatingadmissionpolicies",
@@ -63,14 +63,14 @@ impl AdmissionPlugin for PolicyParamsAccess {
     }
 }
 
-/// What is set at this path; `None` if the update leaves it as it was.
+/// Returns the new value at this path, or `None` if it is unset or unchanged.
 fn changed<'a>(object: &'a Value, old: Option<&Value>, path: &[&str]) -> Option<&'a Value> {
     let value = get(object, path).filter(|v| v.is_object())?;
     let before = old.and_then(|old| get(old, path));
     (before != Some(value)).then_some(value)
 }
 
-/// Group and resource of a kind of parameters; `*` for what is not known.
+/// Returns the group and resource of a `paramKind`, with `*` for unknown parts.
 fn resource_of(kind: Option<&Value>, cx: &AdmissionContext<'_>) -> (String, String) {
     let Some(kind) = kind else {
         return ("*".into(), "*".into());
@@ -153,7 +153,7 @@ mod tests {
     use crate::admission::testing;
     use crate::options::WriteOptions;
 
-    /// Whether a user who may do this can write the object.
+    /// Whether a user with only the `allowed` permission can write the object.
     fn is_admitted(plural: &str, spec: &Value, allowed: (&str, &str, &str)) -> bool {
         let policy = json!({"metadata": {"name": "p"}, "spec": {"paramKind": {"apiVersion": "v1", "kind": "ConfigMap"}}});
         let objects = testing::objects(vec![(GROUP, "mutatingadmissionpolicies", "", policy)]);

@@ -1,4 +1,4 @@
-//! `Priority`: a pod gets the priority and the preemption policy of its priority class.
+//! The `Priority` admission plugin: sets a pod's priority and preemption policy from its PriorityClass.
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
@@ -72,7 +72,7 @@ impl AdmissionPlugin for Priority {
     }
 }
 
-/// An update that leaves them out keeps the values of the creation; validation refuses others.
+/// Restores the priority fields that an update omits. Validation rejects changed values.
 fn keep_priority(pod: &mut Value, old: &Value) {
     for key in ["priority", "preemptionPolicy"] {
         let is_stated = get(pod, &["spec", key]).is_some_and(|v| !v.is_null());
@@ -85,7 +85,7 @@ fn keep_priority(pod: &mut Value, old: &Value) {
     }
 }
 
-/// Of several default classes the lowest counts.
+/// Returns the global default PriorityClass; if there are several, the one with the lowest value.
 fn default_class(cx: &AdmissionContext<'_>) -> Option<Value> {
     let mut lowest: Option<Value> = None;
     cx.objects.each(GROUP, "priorityclasses", &mut |class| {

@@ -1,6 +1,6 @@
-//! `RbacEscalation`: roles and bindings grant no more than their writer has.
+//! The `RbacEscalation` admission plugin: rejects roles and bindings that grant permissions which the requesting user lacks.
 //!
-//! Upstream checks this in the storage of roles, behind all mutating plugins; the position in the list is the same.
+//! Upstream checks this in the storage layer of roles, after all mutating plugins; this plugin runs at the same point.
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;

@@ -1,11 +1,11 @@
-//! [`Reinvocation`]: the mutating phase runs a second time after a webhook or a policy has changed the object (upstream's
-//! `reinvocationContext`).
+//! [`Reinvocation`]: decides whether the mutating admission phase runs a second round, and which webhooks and policies are called again in
+//! it (upstream's `reinvocationContext`). No I/O.
 
 use std::sync::Arc;
 
 use serde_json::Value;
 
-/// What is called again if the object has changed since.
+/// The kinds of mutators that can be reinvoked.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Mutators {
     /// MutatingAdmissionPolicies.
@@ -14,7 +14,7 @@ pub(super) enum Mutators {
     Webhooks,
 }
 
-/// What the second round of the mutating phase has to know of the first.
+/// The record of the first round of the mutating phase, on which the second round depends.
 #[derive(Default)]
 pub(crate) struct Reinvocation {
     is_second_round: bool,
@@ -31,7 +31,7 @@ struct Calls {
     output: Option<Value>,
     /// Webhooks or policies with `reinvocationPolicy: IfNeeded` that were called after the last change.
     up_to_date: Vec<Arc<str>>,
-    /// Those whose object has been changed since they were called.
+    /// The webhooks or policies that were called before the last change of the object.
     outdated: Vec<Arc<str>>,
 }
 
@@ -53,22 +53,22 @@ impl Reinvocation {
         }
     }
 
-    /// These are about to be called.
+    /// Records that these mutators are about to be called.
     pub(super) fn begin(&mut self, mutators: Mutators, object: Option<&Value>) {
         let is_second_round = self.is_second_round;
         let calls = self.of(mutators);
         if is_second_round && calls.output.as_ref() != object {
-            // Others have changed it.
+            // Another plugin has changed the object.
             calls.outdate();
         }
     }
 
-    /// Whether this one may be called in this round. The second one calls nothing for the first time.
+    /// Whether the mutator `id` may be called in this round. The second round only repeats calls of the first.
     pub(super) fn allows(&mut self, mutators: Mutators, id: &str) -> bool {
         !self.is_second_round || self.of(mutators).outdated.iter().any(|o| **o == *id)
     }
 
-    /// One was called. `is_reinvoked` is whether it has the policy `IfNeeded`.
+    /// Records the call of one mutator. `is_reinvoked` is whether it has `reinvocationPolicy: IfNeeded`.
     pub(super) fn called(
         &mut self,
         mutators: Mutators,
@@ -86,7 +86,7 @@ impl Reinvocation {
         }
     }
 
-    /// All of them were called.
+    /// Records that all of these mutators have been called.
     pub(super) fn end(&mut self, mutators: Mutators, object: Option<&Value>) {
         let (is_second_round, is_changed) = (self.is_second_round, self.is_changed);
         let calls = self.of(mutators);
@@ -112,8 +112,8 @@ mod tests {
 
     use super::*;
 
-    /// Which of `a` (`IfNeeded`), `b` (`Never`) and `c` (`IfNeeded`) are called again, if these change the object in the first round, and
-    /// others do before the second.
+    /// Returns which of the mutators `a` (`IfNeeded`), `b` (`Never`) and `c` (`IfNeeded`) are reinvoked. `changing` marks the mutators that
+    /// change the object in the first round; `by_others` is whether another plugin changes it between the rounds.
     fn called_again(mutators: Mutators, changing: [bool; 3], by_others: bool) -> Option<[bool; 3]> {
         let ids = ["a", "b", "c"].map(Arc::<str>::from);
         let (mut round, object) = (Reinvocation::default(), json!({"a": 1}));

@@ -1,6 +1,6 @@
-//! `ResourceClaimStatus`: beside the right on the status of a ResourceClaim, allocating and reserving it takes one on
-//! `resourceclaims/binding`, and reporting on a driver's devices one on `resourceclaims/driver` with the driver's name. Upstream
-//! checks this in the strategy of the kind (`DRAResourceClaimGranularStatusAuthorization`).
+//! The `ResourceClaimStatus` admission plugin: authorizes the parts of a ResourceClaim's status separately. Allocating and reserving
+//! requires a permission on `resourceclaims/binding`; reporting a driver's devices requires one on `resourceclaims/driver` with the
+//! driver's name. Upstream checks this in the strategy of the kind (`DRAResourceClaimGranularStatusAuthorization`).
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 
 const GROUP: &str = "resource.k8s.io";
 const CLAIMS: &str = "resourceclaims";
-/// The node of the pod that a token of a service account is bound to.
+/// The key in a user's `extra` with the node of the pod that the service account token is bound to.
 const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
 
 pub(super) struct ResourceClaimStatus;
@@ -100,7 +100,7 @@ fn changed_drivers<'a>(new: &'a Value, old: &'a Value) -> BTreeSet<&'a str> {
     added.chain(removed).map(|d| text(d, &["driver"])).collect()
 }
 
-/// The only node that an allocation is for.
+/// Returns the node of an allocation that is restricted to a single node.
 fn allocated_node(allocation: &Value) -> Option<&str> {
     let [term] = list(allocation, &["nodeSelector", "nodeSelectorTerms"]) else {
         return None;
@@ -127,7 +127,7 @@ mod tests {
     use crate::admission::{Operation, testing};
     use crate::options::WriteOptions;
 
-    /// Whether a pod on a node may change a status with one right: verb, subresource and name.
+    /// Whether a pod on `node` may change the status with only the permission `right` (verb, subresource and name).
     fn is_admitted(new: &Value, old: &Value, node: &str, right: (&str, &str, &str)) -> bool {
         let user = UserInfo {
             name: "system:serviceaccount:ns:driver".into(),

@@ -1,4 +1,5 @@
-//! `ResourceQuota`: a write that uses more of a quota has to fit into it, and is charged in the same transaction.
+//! The `ResourceQuota` admission plugin: rejects writes that would exceed a quota, and updates the quota's `status.used` in the same
+//! transaction as the write.
 
 use async_trait::async_trait;
 use kontiki_api::object::{get, list, map_mut, name};
@@ -63,7 +64,7 @@ impl AdmissionPlugin for ResourceQuota {
         if read().is_empty() {
             return Ok(());
         }
-        // What others have written meanwhile counts as well.
+        // Lock before reading the quotas, so that concurrent writes on this master are counted.
         cx.effects.locks.push(self.locks.lock(namespace).await);
         let quotas = read();
         let resource = catalogue::by_name("", "v1", "resourcequotas").expect("in the catalogue");
@@ -77,7 +78,7 @@ impl AdmissionPlugin for ResourceQuota {
 
 /// Whether an update changes nothing that quotas count.
 fn is_free(request: &AdmissionRequest<'_>, new: &Value, old: &Value) -> bool {
-    // The last finalizer of a deleted object goes, and the object with it.
+    // Removing the last finalizer of a terminating object deletes the object.
     let is_removed = get(new, &["metadata", "deletionTimestamp"]).is_some()
         && list(new, &["metadata", "finalizers"]).is_empty();
     let is_pod = request.resource.plural == "pods" && request.subresource.is_empty();
@@ -85,10 +86,10 @@ fn is_free(request: &AdmissionRequest<'_>, new: &Value, old: &Value) -> bool {
     new == old || is_removed || keeps_scope
 }
 
-/// The quota with what the write adds to it; `None` if it adds nothing.
+/// Returns the quota with the write's usage added, or `None` if the write adds no usage.
 ///
 /// # Errors
-/// The write does not fit, or a container does not state an amount that the quota limits.
+/// The write exceeds the quota, or a container does not specify a resource that the quota limits.
 fn charge(
     request: &AdmissionRequest<'_>,
     object: &Value,
@@ -129,7 +130,7 @@ fn charge(
     let mut total = used.clone();
     resource_list::add(&mut total, &requested);
     let is_exceeded = |n: &str| requested.contains_key(n) && total[n] > hard[n];
-    // The status reports what the volume has already; refusing it would change nothing.
+    // A status update reports capacity that the volume already has, so rejecting it would free nothing.
     if request.subresource != "status" && requested.keys().any(|n| is_exceeded(n)) {
         let exceeded = |amounts: &ResourceList| {
             let amounts = amounts.iter().filter(|(n, _)| is_exceeded(n));
@@ -149,7 +150,7 @@ fn charge(
     Ok(Some(charged))
 }
 
-/// Refuses a pod whose containers do not state an amount that the quota limits.
+/// Rejects a pod whose containers do not specify a resource that the quota limits.
 fn check_stated(
     request: &AdmissionRequest<'_>,
     pod: &Value,
@@ -180,7 +181,7 @@ mod tests {
     use crate::admission::testing;
     use crate::options::WriteOptions;
 
-    /// What is used of the quota after a write, if the write changes it.
+    /// Returns the quota's `status.used` after a write, if the write changes it.
     fn used_after(
         resource: &'static Resource,
         old: Option<&Value>,

@@ -1,4 +1,4 @@
-//! `ServiceAccount`: a new pod runs as an account of its namespace and gets its token and its pull secrets.
+//! The `ServiceAccount` admission plugin: defaults the ServiceAccount of a new pod, and adds its token volume and image pull secrets.
 
 use async_trait::async_trait;
 use kontiki_api::object::{get, list, map_mut, text};
@@ -51,7 +51,7 @@ impl AdmissionPlugin for ServiceAccount {
             )));
         };
         let spec = map_mut(pod, &["spec"]);
-        // The second member is the deprecated alias of the first.
+        // `serviceAccount` is the deprecated alias of `serviceAccountName`.
         for key in ["serviceAccountName", "serviceAccount"] {
             spec.insert(key.into(), name.as_str().into());
         }

@@ -1,4 +1,4 @@
-//! Rights on the signers of certificates, which the certificate plugins share.
+//! The authorization check on `signers` that the plugins `CertificateApproval` and `CertificateSigning` share.
 
 use kontiki_api::ApiError;
 use kontiki_api::object::text;
@@ -19,7 +19,7 @@ pub(super) fn authorize(
         request.old_object.unwrap_or(&Value::Null),
         &["spec", "signerName"],
     );
-    // The right may be for one signer, or for all of its domain.
+    // The permission may name one signer, or all signers of a domain.
     let domain = signer.split_once('/').map_or(signer, |(domain, _)| domain);
     let is_authorized = [signer, &format!("{domain}/*")].into_iter().any(|name| {
         (cx.is_authorized)(&Attributes {

@@ -1,4 +1,5 @@
-//! `StorageObjectInUseProtection`: volumes, claims and attribute classes get a finalizer that keeps them while they are used.
+//! The `StorageObjectInUseProtection` admission plugin: adds a finalizer to new PersistentVolumes, PersistentVolumeClaims and
+//! VolumeAttributesClasses, so that they are not deleted while in use.
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;

@@ -1,4 +1,5 @@
-//! `TaintNodesByCondition`: a new Node takes no pods until it has reported that it is ready.
+//! The `TaintNodesByCondition` admission plugin: adds the `not-ready` taint to a new Node, so that no pod is scheduled on it before it is
+//! ready.
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;

@@ -1,4 +1,4 @@
-//! What the tests of the plugins share.
+//! Fakes and helpers for the unit tests of admission plugins. No I/O.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::webhook_client::WebhookClient;
 use kontiki_api::FakeObjectReader;
 use kontiki_auth::authorizer::rbac::RbacAuthorizer;
 
-/// Events are served under two groups; everything else has one version.
+/// A fake [`KindVersions`]: Events are served under two groups; every other kind has one version.
 pub(super) struct Versions;
 
 #[async_trait]
@@ -62,7 +62,7 @@ impl KindVersions for Versions {
     }
 }
 
-/// A cluster without networks.
+/// A fake dialer that cannot reach any pod.
 struct NoPods;
 
 #[async_trait]
@@ -106,7 +106,7 @@ impl NamespaceReader for Namespaces<'_> {
     }
 }
 
-/// A context of a cluster without roles, in which the user is authorized to do nothing else.
+/// An admission context in which every further authorization check is denied.
 pub(super) fn context(objects: &dyn ObjectReader) -> AdmissionContext<'_> {
     static RBAC: std::sync::LazyLock<RbacAuthorizer> =
         std::sync::LazyLock::new(RbacAuthorizer::default);
@@ -144,7 +144,7 @@ pub(super) fn create<'a>(
     }
 }
 
-/// The object that the mutating phase of one plugin makes of a new object.
+/// Runs the mutating phase of one plugin on a new object, and returns the result.
 pub(super) fn admit(
     plugin: &dyn AdmissionPlugin,
     objects: &dyn ObjectReader,
@@ -154,7 +154,7 @@ pub(super) fn admit(
     write(plugin, objects, resource, object, None)
 }
 
-/// The same for an update of `old`.
+/// Like [`admit`], but for an update of `old`.
 pub(super) fn write(
     plugin: &dyn AdmissionPlugin,
     objects: &dyn ObjectReader,
@@ -175,7 +175,7 @@ pub(super) fn write(
     Ok(request.object.expect("an object"))
 }
 
-/// The refusal of the validating phase of one plugin, as text.
+/// Runs the validating phase of one plugin, and returns its error as text.
 pub(super) fn validate(
     plugin: &dyn AdmissionPlugin,
     request: &AdmissionRequest<'_>,
@@ -189,7 +189,7 @@ pub(super) fn validate(
     validated.map_err(|e| e.to_string())
 }
 
-/// A pod with one container and these members of its spec.
+/// A pod with one container and these fields in its spec.
 pub(super) fn pod(spec: Value) -> Value {
     let Value::Object(members) = spec else {
         panic!("the spec is no object: {spec}");

@@ -1,4 +1,5 @@
-//! `ValidatingAdmissionPolicy`: refuses requests by the expressions of ValidatingAdmissionPolicies that are bound.
+//! The `ValidatingAdmissionPolicy` admission plugin: evaluates the CEL expressions of ValidatingAdmissionPolicies that have a binding, and
+//! denies, warns or audits as the binding specifies.
 
 #[cfg(test)]
 mod tests;
@@ -17,7 +18,7 @@ use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 /// The annotation of the audit log with the failures of bindings that have the action `Audit`.
 const FAILURE_ANNOTATION: &str = "validation.policy.admission.k8s.io/validation_failure";
 
-/// The longest value of an annotation of the audit log.
+/// The maximum length of an audit annotation's value.
 const ANNOTATION_BYTES_MAX: usize = 10 * 1024;
 
 /// The plugin, with the policies of the cluster.
@@ -53,7 +54,7 @@ impl AdmissionPlugin for ValidatingAdmissionPolicy {
                 views.push((invocation.resource, view));
             }
         }
-        // Other clients do not wait for expressions that take long.
+        // `compute` keeps a slow expression from blocking other requests.
         kontiki_base::compute(|| decide(found, &views, request, cx))
     }
 }
@@ -68,7 +69,7 @@ fn view_of<'a, 'r>(views: &'a Views<'r>, resource: &Resource) -> Option<&'a Requ
         .map(|(_, view)| view)
 }
 
-/// Evaluates the policies, and refuses the request by the first one that denies it.
+/// Evaluates the policies, and returns the error of the first one that denies the request.
 fn decide(
     found: Vec<Result<Invocation, ConfigurationError>>,
     views: &Views<'_>,
@@ -118,7 +119,7 @@ fn decide(
     refusal.map_or(Ok(()), Err)
 }
 
-/// The annotations of the policies, which can have a value for each binding and parameter.
+/// The audit annotations of the policies. A key can have one value per binding and parameter.
 #[derive(Default)]
 struct Annotations(BTreeMap<String, Vec<String>>);
 

@@ -1,4 +1,4 @@
-//! `ValidatingAdmissionWebhook`: calls the webhooks of ValidatingWebhookConfigurations at the same time.
+//! The `ValidatingAdmissionWebhook` admission plugin: calls the matching webhooks of ValidatingWebhookConfigurations concurrently.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::webhook::{WebhookCall, WebhookConfigurations, matched_resource};
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 use crate::webhook_client::WebhookClient;
 
-/// Concurrent calls for one request; each has a copy of the object.
+/// The maximum number of concurrent calls for one request; each holds a copy of the object.
 const CALLS_MAX: usize = 16;
 
 pub(super) struct ValidatingAdmissionWebhook {

@@ -1,10 +1,10 @@
-//! What the plugins `MutatingAdmissionWebhook` and `ValidatingAdmissionWebhook` share: the configured webhooks, which of them a request
-//! matches, and the calls (upstream's `apiserver/pkg/admission/plugin/webhook`).
+//! Code shared by the plugins `MutatingAdmissionWebhook` and `ValidatingAdmissionWebhook`: tracks the configured webhooks, matches requests
+//! to them, and calls them over HTTPS (upstream's `apiserver/pkg/admission/plugin/webhook`).
 //!
-//! Entry points: [`WebhookConfigurations`], which follows the cache of the configurations, and [`WebhookCall`].
+//! Entry points: [`WebhookConfigurations`], which the watch caches of the configurations keep up to date, and [`WebhookCall`].
 //!
-//! A webhook that hangs, redirects or answers nonsense costs only the requests that it matches: each call has a time limit, its answer a
-//! length limit, and each webhook its own connections.
+//! A webhook that hangs, redirects or sends an invalid response affects only the requests that it matches: each call has a timeout, each
+//! response a size limit, and each webhook its own connections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ pub(super) struct WebhookList(RwLock<Webhooks>);
 #[derive(Default)]
 struct Webhooks {
     by_configuration: BTreeMap<Box<str>, Vec<Arc<Webhook>>>,
-    /// All of them, in the order in which they are called.
+    /// All webhooks, in call order.
     all: Arc<[Arc<Webhook>]>,
 }
 
@@ -73,8 +73,8 @@ impl WebhookList {
         self.0.read().all.clone()
     }
 
-    /// Whether the request may have to be sent to a webhook. The configurations themselves and admission policies never are: a broken
-    /// webhook could not be removed otherwise.
+    /// Whether the request may have to be sent to a webhook. Requests for webhook configurations and admission policies never are, so that
+    /// a broken webhook can be removed.
     pub(super) fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
         request.resource.group != GROUP
             && !request.options.skips_webhooks
@@ -83,7 +83,7 @@ impl WebhookList {
 }
 
 impl WebhookConfigurations {
-    /// The follower for the cache of this resource; `None` if it has no configurations of webhooks.
+    /// Returns the cache follower that updates the webhooks, or `None` if the resource holds no webhook configurations.
     pub(crate) fn follower(
         self: &Arc<Self>,
         group: &str,

@@ -1,6 +1,7 @@
-//! The controller of APIServices: checks extension servers, and writes the condition `Available` with upstream's reasons and messages.
+//! The availability controller of APIServices: probes extension servers over HTTPS, and writes the `Available` condition with upstream's
+//! reasons and messages.
 //!
-//! The leader does this; every master forwards requests only while the condition is true.
+//! It runs on the leader. Every master forwards requests only while the condition is true.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,9 +22,9 @@ use crate::api_services::{ApiService, GROUP, ServerReference};
 use crate::engine::{MANAGER, Part, RequestContext, Target};
 use crate::options::WriteOptions;
 
-/// Servers that hang do not delay the checks of the others for long.
+/// The number of concurrent checks, so that a server that hangs does not delay the others for long.
 const WORKERS: usize = 5;
-/// A server is available if it answers one of this many requests.
+/// A server is available if it responds to any of this many requests.
 const ATTEMPTS: usize = 5;
 /// How long a server may take to answer.
 const CHECK_TIME_MAX: Duration = Duration::from_secs(5);
@@ -58,7 +59,7 @@ impl Availability {
     }
 }
 
-/// Why a server cannot be reached, as far as its Service and EndpointSlices show.
+/// Returns the reason why a server is unreachable according to its Service and EndpointSlices, if there is one.
 fn plan(objects: &dyn ObjectReader, server: &ServerReference) -> Option<Availability> {
     let ServerReference {
         namespace,
@@ -70,7 +71,7 @@ fn plan(objects: &dyn ObjectReader, server: &ServerReference) -> Option<Availabi
         let message = format!("service/{name} in {namespace:?} is not present");
         return Some(Availability::missing("ServiceNotFound", message));
     };
-    // Other types may lead out of the cluster.
+    // Services of other types may point outside the cluster, and have no endpoints to check.
     if text(&service, &["spec", "type"]) != "ClusterIP" {
         return None;
     }
@@ -110,7 +111,7 @@ fn plan(objects: &dyn ObjectReader, server: &ServerReference) -> Option<Availabi
     (!has_endpoint).then(|| Availability::missing("MissingEndpoints", message))
 }
 
-/// The status with this condition; `None` if it has it already.
+/// Returns the status with this condition set, or `None` if it is unchanged.
 fn with_condition(status: &Value, new: &Availability, now: &str) -> Option<Value> {
     let mut conditions = list(status, &["conditions"]).to_vec();
     let at = conditions
@@ -139,7 +140,7 @@ fn with_condition(status: &Value, new: &Availability, now: &str) -> Option<Value
 
 struct AvailabilityController {
     aggregator: Arc<Aggregator>,
-    /// The next delays for servers that do not answer, by the name of the APIService.
+    /// The retry backoff of each failing server, keyed by the name of the APIService.
     backoffs: Mutex<HashMap<String, Backoff>>,
 }
 
@@ -200,7 +201,7 @@ impl Reconciler<String> for AvailabilityController {
         };
         self.write(name, &availability).await?;
         if availability.reason == "FailedDiscoveryCheck" {
-            // No event says that the server has recovered.
+            // No watch event reports a recovery, so the check is retried with backoff.
             let mut backoffs = self.backoffs.lock();
             let new = || Backoff::new(RETRY_DELAY_INITIAL, CHECK_INTERVAL);
             let backoff = backoffs.entry(name.clone()).or_insert_with(new);
@@ -212,7 +213,7 @@ impl Reconciler<String> for AvailabilityController {
 }
 
 impl AvailabilityController {
-    /// Requests the resources of the group version, which every extension server has to list.
+    /// Requests the discovery document of the group version, which every extension server must serve.
     async fn check(&self, service: &ApiService, server: &ServerReference) -> Result<(), String> {
         let url = url(&*self.aggregator.engine, service, server);
         let (user, path) = (own_user(), service.path());
@@ -230,7 +231,7 @@ impl AvailabilityController {
         };
         let mut result = attempt().await;
         if result.is_err() {
-            // Some endpoints of the Service may be gone.
+            // Some endpoints of the Service may be dead, so try several.
             let mut others: FuturesUnordered<_> = (1..ATTEMPTS).map(|_| attempt()).collect();
             while result.is_err()
                 && let Some(next) = others.next().await
@@ -289,7 +290,7 @@ impl AvailabilityController {
     }
 }
 
-/// The URL in messages. It has the address of the Service: the pods behind it change.
+/// The URL for condition messages. It has the stable address of the Service instead of a pod's.
 fn url(objects: &dyn ObjectReader, service: &ApiService, server: &ServerReference) -> String {
     let ServerReference {
         namespace,

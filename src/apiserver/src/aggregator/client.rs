@@ -1,4 +1,4 @@
-//! The HTTPS client of one extension server.
+//! The HTTPS client, with a connection pool, for one extension API server (the Service of an APIService).
 
 use std::io;
 use std::pin::Pin;
@@ -34,11 +34,11 @@ use crate::body::BodyError;
 use crate::engine::Engine;
 use crate::service_endpoints::{self, ConnectionTasks, EndpointDialer, ServiceEndpoint, Stream};
 
-/// How long a connection may take, TLS included.
+/// The timeout for connecting, including the TLS handshake.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
-/// Connections without a request that are kept.
+/// The maximum number of idle connections in the pool.
 const IDLE_MAX: usize = 8;
-/// Connections are not used again after this time: the other end may be gone without a trace.
+/// Idle connections are closed after this time, because the peer may have died without closing them.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// The body of a request to an extension server.
@@ -122,7 +122,7 @@ fn tls_config(
     Ok(config)
 }
 
-/// What went wrong, in the words of upstream's client.
+/// Formats an error with the wording of upstream's client.
 fn text_of(e: &ClientError) -> String {
     let source = std::error::Error::source(e);
     source.map_or_else(|| e.to_string(), kontiki_base::chain)

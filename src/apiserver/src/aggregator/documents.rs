@@ -1,6 +1,6 @@
-//! Reads the documents of extension servers in the background: their resources, and where their OpenAPI documents are.
+//! Fetches the discovery documents and OpenAPI locations of extension API servers in the background, and keeps them in memory.
 //!
-//! Each master does it. Documents of a server that does not answer are marked as stale for clients.
+//! It runs on every master. The documents of a server that does not respond are marked as stale in discovery.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,18 +19,18 @@ use serde_json::Value;
 use super::{Aggregator, DISCOVERY_TIME_MAX, ExtensionCall, own_user};
 use crate::api_services::{ApiService, ExtensionDocuments, aggregated_resources};
 
-/// Servers that hang do not delay the others for long.
+/// The number of concurrent fetches, so that a server that hangs does not delay the others for long.
 const WORKERS: usize = 3;
 /// How often documents are read again.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
-/// The first delay before a server that does not answer is asked again. It doubles up to [`REFRESH_INTERVAL`].
+/// The first delay before a failed fetch is retried. It doubles up to [`REFRESH_INTERVAL`].
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(500);
-/// The most resources of a group version.
+/// The maximum number of resources in a group version.
 const RESOURCES_MAX: usize = 1000;
 
 struct DocumentController {
     aggregator: Arc<Aggregator>,
-    /// The next delays for servers that do not answer, by the name of the APIService.
+    /// The retry backoff of each failing server, keyed by the name of the APIService.
     backoffs: Mutex<HashMap<String, Backoff>>,
 }
 
@@ -102,7 +102,7 @@ impl DocumentController {
             return Err(format!("{path} has more than {RESOURCES_MAX} resources"));
         }
         let resources = aggregated_resources(resources)?;
-        // Discovery does not depend on the schemas, which old servers do not have in both forms.
+        // A missing OpenAPI document must not fail discovery: old servers do not serve both v2 and v3.
         let index = self.get(service, &openapi_user(), "/openapi/v3").await;
         let index = index.ok().flatten().unwrap_or_default();
         let schemas = self.get(service, &openapi_user(), "/openapi/v2").await;

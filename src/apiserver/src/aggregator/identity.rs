@@ -1,4 +1,5 @@
-//! The headers from which an extension server reads the user of a request. It trusts them because of this server's certificate.
+//! Sets the `X-Remote-*` headers from which an extension server reads the user of a forwarded request. The extension server trusts them
+//! because of this server's client certificate. No I/O.
 
 use std::fmt::Write;
 
@@ -12,7 +13,7 @@ const GROUP: HeaderName = HeaderName::from_static("x-remote-group");
 const EXTRA_PREFIX: &str = "x-remote-extra-";
 const PREFIX: &str = "x-remote-";
 
-/// Removes the headers that are for this server only, as the client's `Connection` header lists them.
+/// Removes the hop-by-hop headers that the client's `Connection` header lists.
 pub(super) fn remove_connection_headers(headers: &mut HeaderMap) {
     let named = headers.get_all(CONNECTION).iter();
     let named = named
@@ -27,10 +28,10 @@ pub(super) fn remove_connection_headers(headers: &mut HeaderMap) {
     }
 }
 
-/// Replaces the headers by those for this user.
+/// Replaces any identity headers with those of this user.
 ///
 /// # Errors
-/// A part of the identity cannot be a header. It is not left out, as that could give the user other rights.
+/// A part of the identity is not valid in a header. Omitting it could change the user's permissions.
 pub(super) fn set(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), String> {
     // For many servers, such as those behind WSGI, "_" and "-" are the same.
     let is_identity = |name: &&HeaderName| name.as_str().replace('_', "-").starts_with(PREFIX);
@@ -61,7 +62,7 @@ pub(super) fn set(headers: &mut HeaderMap, user: &UserInfo) -> Result<(), String
     Ok(())
 }
 
-/// Escapes what a header's name cannot have.
+/// Percent-encodes the characters that are not allowed in a header name.
 fn escaped(key: &str) -> String {
     let mut out = String::new();
     for byte in key.bytes() {

@@ -1,4 +1,4 @@
-//! Forwards the requests of clients. Bodies are streamed in both directions, and upgraded connections are relayed.
+//! Proxies client requests to extension API servers. Bodies are streamed in both directions, and upgraded connections are relayed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::body::{Body, BodyError};
 use crate::respond;
 use crate::streams;
 
-/// How long the list of the resources of a group version may take: clients read it often, and wait for it.
+/// The timeout of a discovery request. It is short because clients send these often and block on them.
 pub(crate) const DISCOVERY_TIME_MAX: Duration = Duration::from_secs(5);
 
 impl Aggregator {
@@ -30,13 +30,13 @@ impl Aggregator {
         user: &UserInfo,
         req: Request<Incoming>,
     ) -> Response<Body> {
-        // The server could clean such a path, and answer a request that was not authorized.
+        // The extension server could normalize such a path, and serve a request that was not authorized.
         let path = percent_decode_str(req.uri().path()).decode_utf8_lossy();
         if path.split('/').any(|part| matches!(part, "." | "..")) {
             let why = format!("the path {path:?} is ambiguous: a part of it is \".\" or \"..\"");
             return respond::refusal(&ApiError::bad_request(why));
         }
-        // A Service that leads back to this server would let a request run in circles.
+        // A Service that points back to this server would cause a forwarding loop.
         let is_own = user.name == FRONT_PROXY;
         let Some(server) = service
             .server
@@ -68,7 +68,7 @@ impl Aggregator {
     }
 }
 
-/// The request as the extension server gets it, and the client's end of an upgrade.
+/// Returns the request to send to the extension server, and the client's end of a connection upgrade.
 fn forwarded(
     user: &UserInfo,
     mut req: Request<Incoming>,

@@ -1,4 +1,4 @@
-//! What an extension server says about a group version: its resources, and where their schemas are.
+//! The discovery and OpenAPI documents of an extension server for one group version, and their conversion to aggregated discovery. No I/O.
 
 use std::sync::Arc;
 
@@ -11,16 +11,16 @@ use serde_json::{Value, json};
 pub(crate) struct ExtensionDocuments {
     /// The resources in the form of aggregated discovery.
     pub(crate) resources: Vec<Value>,
-    /// Whether they could not be read the last time.
+    /// Whether the last fetch failed.
     pub(crate) is_stale: bool,
-    /// The path of the OpenAPI document of version 3, with its hash.
+    /// The path of the OpenAPI v3 document, with its hash.
     pub(crate) openapi_v3: Option<String>,
-    /// Its part of the OpenAPI document of version 2.
+    /// The group version's part of the OpenAPI v2 document.
     pub(crate) openapi_v2: Option<Arc<ForeignApi>>,
 }
 
 impl Default for ExtensionDocuments {
-    /// Nothing is known yet.
+    /// The state before the first fetch.
     fn default() -> ExtensionDocuments {
         ExtensionDocuments {
             resources: Vec::new(),

@@ -1,6 +1,6 @@
-//! The resources of a group version that an extension server has ever reported, in the form of the catalogue.
+//! Interns the resources that an extension server reports for a group version, as entries like those of `kontiki_api::catalogue`. No I/O.
 //!
-//! Their names are kept for the lifetime of the process (`kontiki_api::interned`), so their number has a limit.
+//! Interned names are never freed (`kontiki_api::interned`), so their number is limited.
 
 use std::collections::HashMap;
 
@@ -9,7 +9,7 @@ use kontiki_api::object::{list, text};
 use kontiki_api::{Resource, interned};
 use serde_json::Value;
 
-/// The most resources of a group version that are ever known. The controllers of this program ignore further ones.
+/// The maximum number of resources ever interned for a group version. Kontiki's controllers ignore further ones.
 const RESOURCES_MAX: usize = 2000;
 /// The verbs that the controllers of this program use.
 const VERBS: [&str; 7] = [
@@ -21,12 +21,12 @@ const VERBS: [&str; 7] = [
 pub(super) struct KnownResources {
     by_plural: HashMap<&'static str, Vec<&'static Resource>>,
     count: usize,
-    /// Whether some were ignored, which is logged once.
+    /// Whether the limit was exceeded; this is logged once.
     ignores_some: bool,
 }
 
 impl KnownResources {
-    /// The resource that aggregated discovery describes in this way. `None` if there are too many, or its names are too long.
+    /// Returns the resource for an entry of aggregated discovery, or `None` if the limit is reached or its names are too long.
     pub(super) fn get(
         &mut self,
         group: &'static str,

@@ -1,4 +1,4 @@
-//! The group version of resource metrics, which this server serves until an APIService names another server.
+//! The discovery entry of `metrics.k8s.io/v1beta1`, which this server serves itself unless an APIService names another server. No I/O.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use super::{ApiService, ApiServices, Extension, ExtensionDocuments, aggregated_r
 
 /// The group and version.
 pub(crate) const METRICS: (&str, &str) = ("metrics.k8s.io", "v1beta1");
-/// Group and version have the priority that the APIService of metrics-server has.
+/// The group and version priority, the same as in the APIService of metrics-server.
 const METRICS_PRIORITY: i64 = 100;
 
 /// The `APIResourceList`, as metrics-server has it.

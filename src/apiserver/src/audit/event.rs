@@ -1,4 +1,4 @@
-//! The events of the audit log (`audit.k8s.io/v1`, kind `Event`), and their encoding as lines of JSON.
+//! The events of the audit log (`audit.k8s.io/v1`, kind `Event`), and their encoding as lines of JSON. No I/O.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -20,18 +20,18 @@ use super::policy::{Decision, Level, Stage};
 use crate::cache::Entry;
 use crate::kind::Kind;
 
-/// The most bytes of the objects of one event. Larger ones are left out, and the event says so.
+/// The maximum size of the objects in one event. Larger ones are omitted, and the event is marked as truncated.
 const OBJECT_BYTES_MAX: usize = 10 << 20;
-/// The annotation of events without their objects, as upstream has it.
+/// Upstream's annotation for events whose objects were omitted.
 const TRUNCATED: &str = "audit.k8s.io/truncated";
-/// The longest user agent, in bytes; upstream cuts longer ones, too.
+/// The maximum length of the user agent. Longer ones are truncated, as in upstream.
 const USER_AGENT_BYTES_MAX: usize = 1024;
-/// The most proxies of a request whose addresses are logged.
+/// The maximum number of proxy addresses that are logged for a request.
 const PROXIES_MAX: usize = 32;
-/// What an event takes beside its texts and objects, for the limit of the queue; an estimate.
+/// The estimated size of an event without its strings and objects, for the limit of the queue.
 const EVENT_BYTES: usize = 1024;
 
-/// What is known of a request when it arrives.
+/// The data of a request that is known when it arrives.
 pub(crate) struct RequestMetadata {
     pub(crate) id: String,
     /// Path and query.
@@ -41,7 +41,7 @@ pub(crate) struct RequestMetadata {
     pub(crate) user: Option<UserInfo>,
     pub(crate) source_ips: Vec<IpAddr>,
     pub(crate) user_agent: String,
-    /// `None` for paths that are no resource.
+    /// The requested object; `None` for non-resource paths.
     pub(crate) object: Option<ObjectReference>,
     pub(crate) received: Timestamp,
 }
@@ -79,11 +79,11 @@ pub(super) enum Payload {
     List(Arc<Kind>, u64, Vec<Arc<Entry>>),
 }
 
-/// What happens during a request.
+/// The data that is collected while a request is served.
 #[derive(Clone, Default)]
 pub(super) struct Outcome {
     pub(super) impersonated: Option<UserInfo>,
-    /// Name, uid and resourceVersion of the object in the request; they count where the path has none.
+    /// The name, UID and resourceVersion in the request body; used where the path has none.
     pub(super) sent_object: ObjectReference,
     pub(super) annotations: BTreeMap<String, String>,
     /// `metav1.Status`
@@ -101,7 +101,7 @@ pub(super) struct Event {
     pub(super) outcome: Outcome,
 }
 
-/// The addresses that a request comes from: those that proxies have added, which the client can choose itself, and that of the connection.
+/// The source addresses of a request: those in proxy headers, which the client can forge, then the peer address of the connection.
 pub(crate) fn source_ips(headers: &HeaderMap, client: IpAddr) -> Vec<IpAddr> {
     let header = |name| {
         let value = headers
@@ -214,7 +214,7 @@ impl Event {
 }
 
 impl ObjectReference {
-    /// The reference of a path.
+    /// The reference to the object that the request path names.
     pub(crate) fn new(a: &Attributes<'_>, api_version: &str) -> ObjectReference {
         ObjectReference {
             resource: a.resource.to_owned(),
@@ -227,7 +227,7 @@ impl ObjectReference {
         }
     }
 
-    /// This reference, with what it does not have from the object that was sent.
+    /// Returns this reference with its empty fields filled in from `sent`.
     fn or(&self, sent: &ObjectReference) -> ObjectReference {
         let mut all = self.clone();
         for (own, other) in [
@@ -257,7 +257,7 @@ impl Payload {
         }
     }
 
-    /// The object as JSON on one line. `None` for a body that is none.
+    /// Encodes the object as JSON on one line; `None` if the body is not an object.
     fn encode(&self, omits_managed_fields: bool) -> Option<Box<RawValue>> {
         let text = match self {
             Payload::Sent(content_type, body) => {
@@ -308,7 +308,7 @@ fn object_text(mut object: Value, omits_managed_fields: bool) -> String {
 mod tests {
     use super::*;
 
-    /// The reviews that are answered are not stored, and may have megabytes.
+    /// Review objects in responses are not stored, and can be megabytes large.
     #[test]
     fn all_objects_of_a_response_count_for_the_queue() {
         let long = "x".repeat(10 * EVENT_BYTES);

@@ -1,4 +1,4 @@
-//! The file of the audit log, with rotation by size, age and count. Old files are named as kube-apiserver names them:
+//! Appends to the audit log file, rotates it by size, and removes old files by age and count. Rotated files are named as by kube-apiserver:
 //! `audit-2026-01-31T12-00-00.000.log`.
 
 use std::fs::{self, File, OpenOptions};
@@ -12,12 +12,12 @@ use jiff::Timestamp;
 /// Only the owner reads the log.
 const FILE_MODE: u32 = 0o600;
 
-/// Where the audit log is, and how much of it is kept.
+/// The location and retention of the audit log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditLogConfig {
     /// The file.
     pub path: PathBuf,
-    /// The size at which a new file begins.
+    /// The size at which the file is rotated.
     pub size_bytes_max: u64,
     /// The age at which old files are removed; 0 keeps them.
     pub age_max: Duration,
@@ -51,13 +51,13 @@ impl LogFile {
         options.open(&self.config.path)
     }
 
-    /// Appends lines. They are in one file, which may exceed the limit if they alone do.
+    /// Appends lines. They always go into a single file, even if they alone exceed the size limit.
     ///
     /// # Errors
-    /// The lines are not written.
+    /// The lines could not be written.
     pub(super) fn append(&mut self, lines: &[u8], now: Timestamp) -> io::Result<()> {
         let mut file = match self.file.take() {
-            // It may have been removed meanwhile.
+            // The file may have been deleted since it was opened.
             Some(file) if file.metadata()?.nlink() > 0 => file,
             _ => self.open_file()?,
         };
@@ -68,7 +68,7 @@ impl LogFile {
             self.clean_up(now);
         }
         if let Err(e) = file.write_all(lines) {
-            // A part of a line would spoil the next one.
+            // A partial line would corrupt the next one.
             file.set_len(size_bytes)?;
             return Err(e);
         }

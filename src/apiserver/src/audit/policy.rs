@@ -1,4 +1,4 @@
-//! The audit policy: which requests are logged, and how much of them (`audit.k8s.io/v1`, kind `Policy`).
+//! Parses and evaluates the audit policy (`audit.k8s.io/v1`, kind `Policy`), which selects the requests to log and their level. No I/O.
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{UserInfo, names};
@@ -13,7 +13,7 @@ const KIND: &str = "Policy";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) enum Level {
     None,
-    /// Who did what, and with what result.
+    /// The user, the action and the result, without bodies.
     Metadata,
     /// Also the object in the request.
     Request,
@@ -25,7 +25,7 @@ pub(super) enum Level {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Stage {
     RequestReceived,
-    /// The head of the response is there, and its body will take long: watches, and connections to pods and nodes.
+    /// The response headers of a long-running request (a watch, or a connection to a pod or node) have been sent.
     ResponseStarted,
     ResponseComplete,
     Panic,
@@ -78,12 +78,12 @@ struct GroupResources {
     resource_names: Vec<String>,
 }
 
-/// Why a policy cannot be used: the errors with the paths of their fields, one a line.
+/// An invalid policy: one error per line, each with the path of its field.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct AuditPolicyError(String);
 
-/// What the policy records of a request.
+/// The level and stages that the policy selects for a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Decision {
     pub(super) level: Level,
@@ -144,7 +144,7 @@ impl AuditPolicy {
         errors
     }
 
-    /// What is logged of a request. `user` is `None` if the request has a credential that is not valid.
+    /// Evaluates the policy for a request. `user` is `None` if the request has an invalid credential.
     pub(super) fn evaluate(&self, user: Option<&UserInfo>, a: &Attributes<'_>) -> Decision {
         let rule = self.rules.iter().find(|r| r.matches(user, a));
         let omitted = rule.map_or(&[][..], |r| r.omit_stages.as_slice()).iter();

@@ -1,4 +1,5 @@
-//! Writes events to the log file. Requests only put them into a bounded queue: a slow or full disk costs events, and never requests.
+//! The task that writes audit events to the log file. Requests only push events into a bounded queue, so a slow or full disk drops events
+//! but never blocks or fails requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -13,15 +14,15 @@ use super::AuditMetrics;
 use super::event::Event;
 use super::log_file::LogFile;
 
-/// The most events that wait to be written (upstream's `--audit-log-batch-buffer-size`).
+/// The maximum number of queued events (upstream's `--audit-log-batch-buffer-size`).
 const QUEUE_EVENTS_MAX: usize = 10_000;
-/// The most memory that they take with their objects.
+/// The maximum size of the queued events, including their objects.
 const QUEUE_BYTES_MAX: usize = 32 << 20;
-/// The most events that are written at once.
+/// The maximum number of events in one write.
 const BATCH_EVENTS_MAX: usize = 256;
-/// After this time without events a server that stops closes the log.
+/// During shutdown, the log is closed after this time without an event.
 const LAST_EVENT_TIME_MAX: Duration = Duration::from_millis(100);
-/// How long a server that stops writes events at most.
+/// The maximum time spent writing events during shutdown.
 const STOP_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// The events that wait to be written.
@@ -39,7 +40,7 @@ pub(super) struct EventWriter {
 struct Log {
     file: Mutex<LogFile>,
     metrics: AuditMetrics,
-    /// What the events in the queue take.
+    /// The size of the queued events.
     queued_bytes: AtomicUsize,
     /// Whether events are being dropped, so that this is logged once only.
     is_dropping: AtomicBool,
@@ -113,13 +114,13 @@ impl EventWriter {
                 () = token.cancelled() => 0,
             };
             if received == 0 {
-                // The server stops, or no request is left that could have events.
+                // Either the server is stopping, or all senders have been dropped.
                 token.cancelled().await;
                 break;
             }
             self.write(std::mem::take(&mut batch)).await;
         }
-        // Requests that end with the server have events, too.
+        // Requests that the shutdown terminates still produce events.
         let rest = async {
             loop {
                 let next = self.events.recv_many(&mut batch, BATCH_EVENTS_MAX);

@@ -1,4 +1,4 @@
-//! The APIServices of the built-in groups.
+//! Builds the APIServices of the built-in groups, which the server creates at startup. No I/O.
 
 use kontiki_api::catalogue;
 use serde_json::json;
@@ -10,8 +10,8 @@ use crate::discovery::Discovery;
 /// The label of APIServices that the server creates at its start.
 const AUTOMANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
 
-/// One APIService for each version of each built-in group but their own. There is none for metrics: the manifest or chart of another
-/// metrics server creates it.
+/// One APIService for each built-in group version except `apiregistration.k8s.io`. There is none for `metrics.k8s.io`, so that the manifest
+/// of an external metrics server can create it.
 pub(super) fn objects(discovery: &Discovery) -> Vec<BootstrapObject> {
     let is_built_in = |(group, version): &(&str, &str)| {
         let mut all = catalogue::all().iter();

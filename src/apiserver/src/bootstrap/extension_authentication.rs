@@ -1,4 +1,5 @@
-//! The ConfigMap `kube-system/extension-apiserver-authentication`: how extension servers authenticate users and this server.
+//! Writes the ConfigMap `kube-system/extension-apiserver-authentication`, which holds the CAs and header names with which extension servers
+//! authenticate users and this server.
 
 use kontiki_api::{ApiError, UserInfo, object};
 use kontiki_pki::ca::FRONT_PROXY;
@@ -12,7 +13,7 @@ use crate::patches::Patch;
 const NAMESPACE: &str = "kube-system";
 const NAME: &str = "extension-apiserver-authentication";
 
-/// Lists are JSON in text.
+/// The data of the ConfigMap. Lists are encoded as JSON strings.
 fn data(config: &Config) -> Value {
     let list = |item: &str| json!([item]).to_string();
     json!({
@@ -34,7 +35,7 @@ pub(super) fn object(config: &Config) -> BootstrapObject {
     }
 }
 
-/// Adds what an earlier release did not write. What is there stays: an administrator may have added a CA.
+/// Adds the keys that an earlier release did not write. Existing keys are kept, because an administrator may have added a CA.
 pub(super) async fn complete(engine: &Engine, config: &Config) -> Result<(), ApiError> {
     let kind = engine.kinds().stored("", "configmaps");
     let kind = kind.expect("it is in the catalogue");

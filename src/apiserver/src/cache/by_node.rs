@@ -1,4 +1,5 @@
-//! An index of objects by `spec.nodeName`. Every kubelet lists its own pods, and all of them at once after a restart of a master.
+//! An in-memory index of cached objects by `spec.nodeName`. It keeps pod lists of kubelets cheap; all kubelets list at once after a master
+//! restarts.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! A cached object: its served bytes, and the labels and fields that selectors compare.
+//! [`Entry`]: an object in the watch cache, with its encoded JSON and the labels and fields that selectors compare. No I/O.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub(crate) struct Entry {
     pub(super) forms: Option<Box<Forms>>,
 }
 
-/// Why a stored value is no object.
+/// An error in decoding a stored value.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EntryError {
     /// The value does not have the stored format.
@@ -112,7 +112,7 @@ impl Entry {
         })
     }
 
-    /// The same object in another form, decoded and as it would be stored. The bytes are shared if they do not differ.
+    /// Builds the entry of the same object in another form (see `forms.rs`), from its decoded and encoded value. Equal bytes are shared.
     pub(crate) fn reshaped(
         &self,
         (object, stored): (&Value, &[u8]),

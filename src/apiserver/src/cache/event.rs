@@ -1,4 +1,5 @@
-//! The change of an object with its encoded watch event, which all watchers share.
+//! [`Event`]: a change of a cached object with its encoded watch event, which all watchers share. [`Delivery`] is the event as one watcher
+//! receives it. No I/O.
 
 use std::sync::{Arc, OnceLock};
 
@@ -53,7 +54,7 @@ pub(crate) struct Event {
     as_added: OnceLock<Bytes>,
     /// The object and the encoded event for watchers whose selector no longer matches it.
     as_deleted: OnceLock<(Bytes, Bytes)>,
-    /// `frame` as protobuf, once a watcher has needed it.
+    /// `frame` as protobuf, encoded on first use.
     as_protobuf: OnceLock<Bytes>,
 }
 
@@ -137,10 +138,10 @@ pub(crate) fn framed(kind: EventKind, object: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// An event as one watcher gets it.
+/// An event as one watcher receives it.
 #[derive(Clone)]
 pub(crate) struct Delivery {
-    /// The type with regard to the selectors of the watcher.
+    /// The event type, adjusted for the selectors of the watcher.
     pub(crate) kind: EventKind,
     what: What,
 }
@@ -149,7 +150,7 @@ pub(crate) struct Delivery {
 enum What {
     Change(Arc<Event>),
     State(Arc<Entry>),
-    /// A change of a custom resource that is served in another form than it is stored.
+    /// A change of a custom resource that was converted to the watcher's version.
     Converted(Arc<Entry>, u64),
 }
 
@@ -161,7 +162,7 @@ impl Delivery {
         }
     }
 
-    /// An object of the initial state.
+    /// The `ADDED` event for an object of the watch's initial state.
     pub(crate) fn of_state(entry: Arc<Entry>) -> Delivery {
         Delivery {
             kind: EventKind::Added,
@@ -169,7 +170,7 @@ impl Delivery {
         }
     }
 
-    /// The change of an object that is served in another form than in the event.
+    /// The event for an object that was converted to the watcher's version.
     pub(crate) fn of_converted(kind: EventKind, object: Arc<Entry>, revision: u64) -> Delivery {
         Delivery {
             kind,

@@ -1,4 +1,4 @@
-//! Selects the objects of a list or watch.
+//! [`Filter`]: matches cached objects and events against the namespace, label selector and field selector of a list or watch. No I/O.
 
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ impl Filter {
         }
     }
 
-    /// The part that is the same in all versions of an object: its namespace and its name.
+    /// The part of the filter that does not depend on the API version: the namespace and the name.
     pub(crate) fn location(&self) -> Filter {
         let mut fields = self.fields.clone();
         fields

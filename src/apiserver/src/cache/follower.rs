@@ -1,8 +1,8 @@
-//! [`Follower`]: state that is derived from a cache, such as the RBAC index.
+//! [`Follower`]: the callback trait for state that is derived from a watch cache, such as the RBAC index.
 
 use super::Entry;
 
-/// Follows the changes of a cache in the thread that applies writes, before the writes are answered.
+/// Receives the changes of a cache in the thread that applies writes, before the responses to the writes are sent.
 pub(crate) trait Follower: Send + Sync {
     /// The cache was loaded with these objects.
     fn replaced(&self, all: &mut dyn Iterator<Item = &Entry>);

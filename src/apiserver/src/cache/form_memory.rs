@@ -1,23 +1,24 @@
-//! [`FormMemory`]: how much memory custom resources may take because of the form in which they are served.
+//! [`FormMemory`]: limits the memory that custom resources gain when they are converted and defaulted for serving (into a *form*, see
+//! `forms.rs`). No I/O.
 //!
-//! A definition can give small objects large defaults. Stored objects do not have them, and so each object that is requested grows by
-//! them. What an object needs beyond about twice its stored size counts here.
+//! A CustomResourceDefinition can give small objects large defaults. Stored objects lack them, so each object grows when it is served. The
+//! size beyond about twice the stored size is counted here as growth.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// The growth up to which objects in other forms are kept for later requests. Beyond it each request makes its own.
+/// The total growth up to which converted objects are cached. Above it, each request converts its own copy.
 const KEPT_BYTES_MAX: usize = 64 << 20;
-/// The growth up to which objects are converted for requests.
+/// The total growth above which no more objects are converted.
 const BYTES_MAX: usize = 512 << 20;
-/// What an object may grow by in any case, beside its stored size.
+/// The growth that is not counted, in addition to the object's stored size.
 const USUAL_GROWTH_BYTES: usize = 1024;
 
 /// Counts the growth of all objects of a master, in bytes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct FormMemory(Arc<AtomicUsize>);
 
-/// The growth of an object. It is free when this is dropped.
+/// The counted growth of one object. Dropping it releases the bytes.
 #[derive(Debug)]
 pub(super) struct GrowthReservation {
     memory: FormMemory,

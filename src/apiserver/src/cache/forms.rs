@@ -1,7 +1,8 @@
-//! The forms of a custom resource: what requests for other versions, or for the present schema, have made of a stored object.
+//! Caches the *forms* of a custom resource. A form is the stored object converted to one API version, and pruned and defaulted with one
+//! revision of its CustomResourceDefinition. No I/O.
 //!
-//! A definition that changes touches none of its objects. The first request that needs an object in a new form makes it, and later
-//! requests use the same.
+//! Changing a definition does not touch its objects. The first request that needs an object in a new form converts it, and later requests
+//! reuse the result.
 
 use std::sync::Arc;
 
@@ -11,10 +12,10 @@ use parking_lot::Mutex;
 use super::Entry;
 use super::form_memory::{FormMemory, GrowthReservation};
 
-/// A form of custom resources: a version of their definition in one of its states.
+/// Identifies a form: an API version at one revision of the CustomResourceDefinition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct FormId {
-    /// The revision of the definition that began the state. Zero stands for an object as it was stored, perhaps under an earlier state.
+    /// The revision of the definition. Zero means the object as it was stored, possibly under an earlier definition.
     pub(crate) since: u64,
     /// The version, as in `v1`.
     pub(crate) version: &'static str,
@@ -33,23 +34,23 @@ impl FormId {
 pub(super) struct Forms {
     own: FormId,
     others: Mutex<Vec<(FormId, OtherForm)>>,
-    /// What this form takes beyond the stored one, if that is much.
+    /// The memory that this form needs beyond the stored object, if it is significant.
     growth: Option<GrowthReservation>,
 }
 
 #[derive(Debug)]
 enum OtherForm {
     Ready(Arc<Entry>),
-    /// The token is cancelled when the request that makes the form is done with it, or has failed.
+    /// A request is converting the object. The token is cancelled when it has finished or failed.
     InProgress(CancellationToken),
 }
 
-/// What there is of a form.
+/// The result of [`Entry::claim_form`].
 pub(crate) enum FormClaim {
     Ready(Arc<Entry>),
-    /// Another request makes it.
+    /// Another request is converting the object.
     InProgress(CancellationToken),
-    /// The caller has to make it.
+    /// The caller must convert the object.
     Granted,
 }
 
@@ -74,7 +75,7 @@ impl Entry {
         self.forms.as_ref().is_none_or(|forms| forms.own == form)
     }
 
-    /// The object in this form, if a request has made it already.
+    /// Returns the object in this form, if it has already been converted.
     pub(crate) fn in_form(self: &Arc<Entry>, form: FormId) -> Option<Arc<Entry>> {
         if self.has_form(form) {
             return Some(self.clone());
@@ -86,7 +87,7 @@ impl Entry {
         })
     }
 
-    /// The object in this form, or the right to make it until `token` is cancelled.
+    /// Returns the object in this form, or grants the caller the exclusive right to convert it until `token` is cancelled.
     pub(crate) fn claim_form(
         self: &Arc<Entry>,
         form: FormId,
@@ -104,7 +105,7 @@ impl Entry {
             }
             _ => {}
         }
-        // Those of earlier definitions are not needed any more.
+        // Forms of earlier revisions of the definition are no longer needed.
         others.retain(|(other, _)| other.since == form.since && *other != form);
         others.push((form, OtherForm::InProgress(token.clone())));
         FormClaim::Granted

@@ -1,14 +1,14 @@
-//! The size of a part of the cache.
+//! Measures the bytes of cached objects, so that flow control can estimate the cost of a list. No I/O.
 
 use std::ops::Bound;
 
 use super::{Cache, Entry};
 
-/// The most objects that are counted. Those of a longer list are sizeable in any case.
+/// The maximum number of objects that are measured. A longer list is expensive in any case.
 const COUNTED_OBJECTS_MAX: usize = 1000;
 
 impl Cache {
-    /// The bytes of the first objects of a namespace, or of all with an empty one. Counting ends at `objects_max` or `bytes_max`.
+    /// Sums the bytes of the objects in a namespace (all namespaces if empty), stopping at `objects_max` or `bytes_max`.
     pub(crate) fn size(&self, namespace: &str, objects_max: usize, bytes_max: usize) -> usize {
         let inner = self.inner.read();
         let from = if namespace.is_empty() {

@@ -1,3 +1,5 @@
+//! Unit tests of the watch cache: selectors, slow watchers, expiry of old events, and reloads. No I/O.
+
 use kontiki_api::{fields, labels};
 use kontiki_raft::{Op, Range, Store, Txn};
 use serde_json::{Value, json};

@@ -1,4 +1,4 @@
-//! Parses an object without its `managedFields`, which are half of a pod and which no selector reads.
+//! Parses an object's JSON while skipping `metadata.managedFields`, which are half the size of a pod and which no selector reads. No I/O.
 
 use std::fmt;
 
@@ -6,7 +6,7 @@ use serde::Deserializer;
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, Visitor};
 use serde_json::{Map, Value};
 
-/// A map on the way to `metadata.managedFields`.
+/// The nesting level of the JSON object being parsed, on the path to `metadata.managedFields`.
 #[derive(Clone, Copy)]
 enum Level {
     Object,

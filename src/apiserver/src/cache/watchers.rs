@@ -69,7 +69,7 @@ impl Watchers {
         }
     }
 
-    /// Removes all watchers and returns their number. Their queues close behind the queued events.
+    /// Removes all watchers and returns their number. They still receive the events that are already queued.
     pub(super) fn end_all(&mut self) -> usize {
         let ended = self.scopes.len();
         *self = Watchers {

@@ -1,3 +1,5 @@
+//! Unit tests of connection limits, eviction and idle timeouts. They open no sockets.
+
 use super::*;
 
 fn limits() -> ConnectionLimits {
@@ -121,7 +123,7 @@ async fn unfinished_headers_close_a_connection_earlier_than_idleness() {
     for opened in [&idle, &stalled] {
         opened.connection().note_received();
         let _request = opened.connection().begin_request();
-        // The body.
+        // These bytes belong to the request body, so they do not start new headers.
         opened.connection().note_received();
     }
     for _ in 0..4 {

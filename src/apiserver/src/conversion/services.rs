@@ -1,4 +1,5 @@
-//! [`ServiceReader`]: finds the Services of conversion webhooks, also for watches, which outlive their request.
+//! [`ServiceReader`]: reads the Services and EndpointSlices of conversion webhooks from the watch cache. It owns references to the caches,
+//! so that watches can use it after their request handler has returned.
 
 use std::sync::Arc;
 

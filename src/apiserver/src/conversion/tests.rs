@@ -1,3 +1,5 @@
+//! Unit tests of the defaulting of cached custom resources, and of its memory limit. No I/O.
+
 use async_trait::async_trait;
 use kontiki_base::{Metrics, Tasks};
 use kontiki_raft::{KeyValue, Observer, Revision, StatePart};
@@ -50,7 +52,7 @@ fn a(name: &str, revision: u64) -> KeyValue {
     kv("example.com", "as", &object, revision)
 }
 
-/// A master's caches, and what converts their objects.
+/// The caches of one master, with their converter.
 struct Caches {
     kinds: ServedKinds,
     feed: Feed,

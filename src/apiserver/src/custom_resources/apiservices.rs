@@ -1,6 +1,7 @@
-//! The APIServices of the groups that definitions add (upstream's `crd-autoregister` and `autoregister` controllers).
+//! The controller that creates and deletes an APIService for each group version of the CustomResourceDefinitions (upstream's
+//! `crd-autoregister` and `autoregister`).
 //!
-//! APIServices with a `spec.service`, and those that a user has made, are left alone.
+//! It does not touch APIServices that have a `spec.service` or that a user has created.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use super::status::{BY_GROUP, DefinitionView};
 use crate::api_services::{CUSTOM_GROUP_PRIORITY, CUSTOM_VERSION_PRIORITY};
 use crate::engine::MANAGER;
 
-/// The label of APIServices that this controller keeps, and its value.
+/// The label and value that mark the APIServices which this controller manages.
 const AUTOMANAGED: (&str, &str) = ("kube-aggregator.kubernetes.io/automanaged", "true");
 
 #[derive(Debug, Deserialize)]
@@ -151,7 +152,7 @@ impl Reconciler<GroupVersion> for ApiServiceController {
             _ => Ok(()),
         };
         match written {
-            // Another master was faster. The event of its write leads here again.
+            // Another master wrote first. The watch event of that write triggers another reconciliation.
             Err(e) if e.is_conflict() || e.is_not_found() || e.is_already_exists() => {}
             other => other?,
         }

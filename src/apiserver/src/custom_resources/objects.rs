@@ -1,4 +1,4 @@
-//! [`CustomObjects`]: the deletion of all objects of a definition.
+//! [`CustomObjects`]: deletes all custom resources of a CustomResourceDefinition that is being deleted.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -22,14 +22,14 @@ pub(super) struct CustomResource {
     pub(super) plural: String,
 }
 
-/// The objects of definitions.
+/// Deletes the objects of a CustomResourceDefinition.
 #[async_trait]
 pub(super) trait CustomObjects: Send + Sync + 'static {
-    /// Deletes all objects of a resource. Returns how many are left, as those with finalizers are.
+    /// Deletes all objects of a resource. Returns how many remain, for example because of finalizers.
     async fn delete_all(&self, resource: &CustomResource) -> Result<usize, ApiError>;
 }
 
-/// The objects as this server has them.
+/// The implementation that uses this server's caches and dispatcher.
 pub(super) struct ServedObjects {
     pub(super) dispatcher: Arc<Dispatcher>,
 }

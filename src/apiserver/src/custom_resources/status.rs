@@ -1,7 +1,8 @@
-//! The controller of CustomResourceDefinitions: accepts names, establishes definitions, and deletes the objects of deleted ones.
+//! The controller of CustomResourceDefinitions: writes their status (accepted names, `Established`), and deletes the objects of deleted
+//! definitions.
 //!
-//! It runs on every master, so that a new definition is served at once. Each write has the revision that it is based on as
-//! precondition: of several masters one writes, and the others see that there is nothing left to do.
+//! It runs on every master, so that a new definition is served at once. Each write has a resourceVersion precondition, so one master
+//! succeeds and the others find nothing left to do.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,7 @@ use super::objects::{CustomObjects, CustomResource, ServedObjects};
 use crate::dispatch::Dispatcher;
 use crate::engine::MANAGER;
 
-/// Those that delete objects do not delay new definitions.
+/// Several workers, so that deleting objects does not delay new definitions.
 const WORKERS: usize = 4;
 /// How often the objects of a deleted definition are counted while finalizers keep some.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
@@ -103,13 +104,13 @@ impl DefinitionView {
         &self.definition["status"]["acceptedNames"]
     }
 
-    /// Whether it is deleted, and its objects have to be.
+    /// Whether the definition is being deleted and its objects still have to be deleted.
     fn needs_cleanup(&self) -> bool {
         let m = &self.metadata;
         m.deletion_timestamp.is_some() && m.finalizers.iter().any(|f| f == CLEANUP_FINALIZER)
     }
 
-    /// The resource in a version that is served. Objects need no webhook in their storage version.
+    /// The resource in a served version; the storage version is preferred because it needs no conversion webhook.
     fn resource(&self) -> Option<CustomResource> {
         let versions = list(&self.definition, &["spec", "versions"]).iter();
         let served = versions.filter(|v| v["served"] == true);
@@ -122,11 +123,11 @@ impl DefinitionView {
     }
 }
 
-/// What has to be reconciled.
+/// A key of the work queue.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 enum Key {
     Definition(String),
-    /// The definitions of a group of which one has given names back.
+    /// All definitions of a group, after one of them has released names.
     Group(String),
 }
 
@@ -135,7 +136,7 @@ struct StatusController {
     client: Client,
     objects: Arc<dyn CustomObjects>,
     queue: WorkQueue<Key>,
-    /// Held while names are accepted, so that two definitions do not get the same.
+    /// Held while names are accepted, so that two definitions cannot get the same name.
     accepting: Mutex<()>,
 }
 
@@ -227,12 +228,12 @@ impl StatusController {
         Ok(Action::AwaitChange)
     }
 
-    /// Deletes the objects of a deleted definition, and then lets it go.
+    /// Deletes the objects of a deleted definition, and then removes its finalizer.
     async fn clean_up(&self, definition: &DefinitionView) -> Result<Action, CallError> {
         let v = &definition.definition;
         let mut outcome = Cleanup::NeverEstablished;
         if names::is_condition_true(v, "Established") {
-            // The event of this write leads to the next step.
+            // The watch event of this write triggers the next step.
             if let Some(status) = names::cleanup_status(v, Cleanup::InProgress, &now()) {
                 self.patch(definition, status, None).await?;
                 return Ok(Action::AwaitChange);

@@ -1,4 +1,4 @@
-//! Admission of connections to nodes, pods and Services, as webhooks can refuse them (upstream's `ConnectResource`).
+//! Runs admission for CONNECT requests (`exec`, `attach`, `portforward`, `proxy`), which webhooks can deny (upstream's `ConnectResource`).
 
 use std::sync::Arc;
 
@@ -12,7 +12,7 @@ use crate::options::WriteOptions;
 use crate::request::{Query, ResourcePath};
 
 impl Dispatcher {
-    /// Runs admission for a connection. Reading a log is none.
+    /// Runs admission for a connection. Reading a log does not count as one.
     pub(super) async fn admit_connection(
         &self,
         kind: &Arc<Kind>,

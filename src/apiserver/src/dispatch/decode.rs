@@ -1,4 +1,4 @@
-//! Decodes the bodies of requests: objects, patches and options, as JSON, YAML or protobuf.
+//! Decodes request bodies (objects, patches and delete options) from JSON, YAML or protobuf. No I/O.
 
 use bytes::Bytes;
 use kontiki_api::{ApiError, Reason};

@@ -1,4 +1,4 @@
-//! Subresources that have a kind of their own: `binding`, `eviction`, `scale` and `token`.
+//! Handles requests for the subresources whose body has its own kind: `binding`, `eviction`, `scale` and `token`.
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
@@ -98,7 +98,7 @@ impl Operation<'_> {
         self.decode(&self.read_body(body).await?, expected, expected)
     }
 
-    /// The same for a body that is read already. `kind` has the schema.
+    /// Checks and defaults a body that has already been read, using the schema of `kind`.
     fn decode(
         &self,
         bytes: &Bytes,

@@ -1,7 +1,7 @@
-//! The keys of the cluster, in the store and in the memory of a master.
+//! The cluster's encryption keys: reads their record from the store, and keeps them decrypted in memory.
 //!
-//! The store holds the keys encrypted under a key that is derived from the CA of the masters, which each of them has. A new
-//! key gets to all masters with the log, before the first value that needs it; also to those that are down or join later.
+//! The stored keys are encrypted with a key derived from the masters' peer CA, which every master has. A new key reaches each master
+//! through the Raft log before the first value that needs it, even if the master is down or joins later.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -22,9 +22,9 @@ use crate::keys;
 
 /// The version of [`KeysRecord`].
 const VERSION: u32 = 1;
-/// What the cluster's keys are encrypted for in the store.
+/// The purpose (associated data) with which the cluster's keys are encrypted in the store.
 const PURPOSE: &[u8] = b"cluster key";
-/// Data keys that are kept decrypted; each start of a master makes one.
+/// The maximum number of decrypted data keys in memory; each start of a master generates one.
 const DATA_KEYS_MAX: usize = 256;
 
 /// The keys of the cluster, as they are stored.
@@ -60,7 +60,7 @@ pub(super) struct Current {
 pub(super) struct Keyring {
     store: Arc<dyn Store>,
     masters_key: EncryptionKey,
-    /// All keys since the start, as the history can still need them.
+    /// All keys seen since startup, because the store's history may still need them.
     keys: RwLock<HashMap<KeyId, EncryptionKey>>,
     data_keys: RwLock<HashMap<Head, Arc<LessSafeKey>>>,
     current: RwLock<Arc<Current>>,
@@ -87,7 +87,7 @@ impl Keyring {
         }
     }
 
-    /// The keys when they were last read.
+    /// The keys as of the last reload.
     pub(super) fn current(&self) -> Arc<Current> {
         self.current.read().clone()
     }
@@ -129,7 +129,7 @@ impl Keyring {
         Ok(current.clone())
     }
 
-    /// Replaces a data key that has encrypted as many objects as it may.
+    /// Replaces a data key that has reached its limit of encrypted values.
     pub(super) fn replace_data_key(&self, used: &Arc<Current>) -> Result<(), StoreError> {
         let mut current = self.current.write();
         if Arc::ptr_eq(&current, used)
@@ -175,7 +175,7 @@ impl Keyring {
         (decrypted.id().to_string() == key.id).then_some(decrypted)
     }
 
-    /// Decrypts the value that is stored under `place`.
+    /// Decrypts the value that is stored under the storage key `place`.
     pub(super) fn decrypt(&self, place: &[u8], value: &[u8]) -> Result<Bytes, DecryptError> {
         let value = EncryptedValue::parse(value)?;
         let known = self.data_keys.read().get(value.head).cloned();
@@ -184,7 +184,7 @@ impl Keyring {
         }
         let id = value.id();
         let key = self.key(id).or_else(|| {
-            // The keys may have changed in the state that this value is from.
+            // The value may come from a newer state of the store, which has new keys.
             let reloaded = self.reload();
             reloaded
                 .inspect_err(|error| tracing::error!(%error, "the encryption keys cannot be read"))

@@ -1,7 +1,8 @@
-//! Creates and replaces the cluster's keys, and rewrites what earlier ones have encrypted.
+//! Creates and rotates the cluster's encryption keys, and re-encrypts Secrets with the newest key. Writes to the store and to this master's
+//! key file.
 //!
-//! Every master keeps its copies of the keys up to date. The leader rewrites objects; a new leader continues where the record
-//! of the keys says that something is left.
+//! Every master keeps its key file up to date. The leader re-encrypts objects; the key record shows a new leader whether that work is
+//! unfinished.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,14 +24,14 @@ use super::{EncryptedStore, NotifyingObserver, RESOURCES, TRIES_MAX, keys_keep_c
 use crate::keys;
 use crate::store_error::unavailable;
 
-/// How often the leader continues with unfinished work. Changes of the keys trigger it at once.
+/// How often the leader resumes unfinished work. A change of the keys triggers it at once.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Objects that are rewritten at the same time.
+/// The maximum number of objects that are rewritten concurrently.
 const REWRITE_OBJECTS_MAX: usize = 64;
-/// The keys that a cluster can have at the same time: the newest, and those that the history still needs.
+/// The maximum number of keys of a cluster: the newest, and those that the history still needs.
 const KEYS_MAX: usize = 8;
 
-/// Why the maintenance of the keys has to be repeated.
+/// A failure of key maintenance, which is retried.
 #[derive(Debug, thiserror::Error)]
 enum MaintenanceError {
     #[error(transparent)]
@@ -84,7 +85,7 @@ impl EncryptedStore {
         }
     }
 
-    /// Creates the first key of a new cluster, and writes this master's copy of the keys. That is repeated later if it fails.
+    /// Creates the first key of a new cluster, and writes this master's key file. Failures are retried later.
     pub async fn prepare(&self) {
         if let Err(e) = self.update_keys().await {
             tracing::warn!(
@@ -100,7 +101,7 @@ impl EncryptedStore {
         Ok(current)
     }
 
-    /// Does what is to be done. True if this master has to continue later.
+    /// Runs one round of maintenance. Returns whether this master has work left.
     async fn maintain_once(&self) -> Result<bool, MaintenanceError> {
         let mut current = self.update_keys().await?;
         let leads = self.store.leadership().borrow().leads;
@@ -113,7 +114,7 @@ impl EncryptedStore {
         if current.record.rewritten_at.is_none() {
             current = self.rewrite(&current).await?;
         }
-        // The history up to the compacted revision is gone, and with it the last use of the other keys.
+        // Once the history is compacted past the rewrite, no value needs the older keys.
         let compacted = self.store.compacted_revision().0;
         let is_unused = |r: &KeysRecord| r.rewritten_at.is_some_and(|at| at <= compacted);
         if current.record.keys.len() > 1 && is_unused(&current.record) {
@@ -129,7 +130,7 @@ impl EncryptedStore {
         Ok(current.record.keys.len() > 1 || current.record.rewritten_at.is_none())
     }
 
-    /// The keys; creates the first one as soon as all masters support encryption.
+    /// Returns the keys, creating the first one as soon as all masters support encryption.
     pub(super) async fn create_first_key(&self) -> Result<Arc<Current>, StoreError> {
         self.store.read_index().await?;
         let current = self.keyring.reload()?;
@@ -154,7 +155,7 @@ impl EncryptedStore {
         .await
     }
 
-    /// Whether all masters have registered their copies of the keys. Earlier versions do not.
+    /// Whether all masters have registered their key copies. Releases without encryption never register.
     async fn is_supported_by_all(&self) -> Result<bool, StoreError> {
         let members = self.config.masters.last_contacts().await;
         let members = members.ok_or_else(|| StoreError::Unavailable {
@@ -295,7 +296,7 @@ impl EncryptedStore {
     }
 }
 
-/// The key of the store with the ids of the keys that a master has.
+/// The storage key under which a master registers the IDs of the encryption keys that it has.
 pub(super) fn master_key(member: u64) -> Bytes {
     Bytes::from(format!("{}{member:016x}", keys::ENCRYPTION_MASTERS))
 }

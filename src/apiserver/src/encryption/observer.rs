@@ -1,4 +1,4 @@
-//! Observers of the store below the API server's.
+//! Observers that `EncryptedStore` registers on the underlying store: one decrypts changes, the other signals that keys have changed.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use tokio::sync::Notify;
 use super::is_encrypted;
 use super::keyring::Keyring;
 
-/// Decrypts what another observer gets.
+/// Decrypts changes before it passes them to another observer.
 pub(super) struct DecryptingObserver {
     pub(super) keyring: Arc<Keyring>,
     pub(super) observer: Arc<dyn Observer>,
@@ -34,7 +34,7 @@ impl Observer for DecryptingObserver {
     }
 }
 
-/// Reports that there are changes.
+/// Notifies a waiting task of every change.
 pub(super) struct NotifyingObserver(pub(super) Arc<Notify>);
 
 impl Observer for NotifyingObserver {

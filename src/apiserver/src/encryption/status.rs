@@ -1,4 +1,4 @@
-//! Reports which keys encrypt how many objects, and removes objects that no key decrypts.
+//! Reads all Secrets from the store to report how many each key encrypts, and deletes Secrets that cannot be decrypted on request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,9 +13,9 @@ use super::{EncryptedStore, RESOURCES};
 use crate::keys;
 use crate::store_error::unavailable;
 
-/// Objects that are read at a time.
+/// The number of objects that are read at a time.
 const PAGE_OBJECTS: usize = 256;
-/// The unreadable objects that are named.
+/// The maximum number of unreadable Secrets that the status names.
 const UNREADABLE_NAMES_MAX: usize = 100;
 
 /// The state of the encryption.
@@ -30,14 +30,14 @@ pub struct EncryptionStatus {
     pub unencrypted: u64,
     /// The number of Secrets that cannot be decrypted.
     pub unreadable: u64,
-    /// The first of them, as `NAMESPACE/NAME`.
+    /// The first unreadable Secrets, as `NAMESPACE/NAME`.
     pub unreadable_names: Vec<String>,
     /// The member ids of the masters with a copy of all keys.
     #[serde(skip)]
     pub up_to_date: BTreeSet<u64>,
 }
 
-/// A key.
+/// The status of one encryption key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct KeyStatus {
@@ -110,10 +110,10 @@ impl EncryptedStore {
         Ok(status)
     }
 
-    /// Removes a Secret that cannot be decrypted. The API does not have it as an object that could be deleted.
+    /// Removes a Secret that cannot be decrypted from the store; the API cannot delete it.
     ///
     /// # Errors
-    /// There is no such Secret, or it can be decrypted.
+    /// The Secret does not exist, or it can be decrypted.
     pub async fn discard_unreadable(&self, namespace: &str, name: &str) -> Result<(), ApiError> {
         let reached = self.store.read_index().await;
         reached.map_err(|e| unavailable(&e))?;

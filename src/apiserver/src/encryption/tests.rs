@@ -1,3 +1,6 @@
+//! Tests of encryption at rest: key rotation, upgrades and damaged values, with several masters on one store. They write to temporary
+//! directories.
+
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
@@ -59,7 +62,7 @@ impl Cluster {
         stored.expect("it is stored")
     }
 
-    /// Writes a value below the masters.
+    /// Writes a value directly to the underlying store, bypassing encryption.
     async fn put_stored(&self, key: &str, value: Bytes) {
         put(&*self.store, key, value).await;
     }
@@ -93,7 +96,7 @@ async fn is_rewritten(master: &EncryptedStore) -> bool {
     !status.is_rewriting && !status.keys.is_empty()
 }
 
-/// Keeps the values that it gets.
+/// An observer that records the values that it receives.
 #[derive(Default)]
 struct Observed(Mutex<Vec<Bytes>>);
 
@@ -265,7 +268,7 @@ async fn damaged_and_moved_values_are_no_objects() {
         .put_stored(&format!("{SECRET}2"), moved.clone())
         .await;
     assert_eq!(read(&*master, &format!("{SECRET}2")), moved);
-    // Neither stops a rotation.
+    // Unreadable values do not block a rotation.
     until("the first key is in use", async || {
         is_rewritten(&master).await
     })

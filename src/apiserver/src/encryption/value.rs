@@ -1,10 +1,10 @@
-//! The stored format of encrypted objects.
+//! The stored format of encrypted objects (envelope encryption). No I/O.
 //!
-//! `[format][id of the cluster's key][data key, encrypted with it][nonce][object, encrypted with the data key]`. The object is
-//! in the format of [`stored`](crate::stored), and is encrypted for the key of the store that it is stored under.
+//! `[format][ID of the cluster's key][data key, encrypted with it][nonce][object, encrypted with the data key]`. The object is in the
+//! format of [`stored`](crate::stored). Its storage key is authenticated with it, so a value cannot be moved.
 //!
-//! Each master has data keys of its own, which it generates and never stores unencrypted. A nonce is the number of the
-//! value and eight random bytes: it does not repeat, even if a virtual machine is set back to an earlier state.
+//! Each master generates its own data keys and never stores them unencrypted. A nonce consists of a counter and eight random bytes, so it
+//! does not repeat even if a virtual machine is rolled back.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -18,7 +18,7 @@ use crate::stored;
 const ID_BYTES: usize = 8;
 /// Format, id and data key: the same for all values of a data key.
 const HEAD_BYTES: usize = 1 + ID_BYTES + KEY_BYTES + OVERHEAD_BYTES;
-/// What data keys are encrypted for.
+/// The purpose (associated data) with which data keys are encrypted.
 const PURPOSE: &[u8] = b"data key";
 
 /// The part of a value that identifies its data key.
@@ -30,7 +30,7 @@ pub(crate) enum DecryptError {
     /// The cluster does not have the key.
     #[error("it needs encryption key {0}, which this cluster does not have")]
     UnknownKey(KeyId),
-    /// The value is not what was stored under this key of the store.
+    /// Authentication failed: the value is corrupt or was moved from another storage key.
     #[error("it is damaged, or was moved here from another object")]
     Damaged,
 }
@@ -50,7 +50,7 @@ pub(super) fn is_encrypted(value: &[u8]) -> bool {
 pub(super) struct DataKey {
     head: Head,
     cipher: LessSafeKey,
-    /// The number of the next value. There are 2^32 of them.
+    /// The counter for the next nonce. A data key encrypts at most 2^32 values.
     values: AtomicU64,
 }
 
@@ -74,7 +74,7 @@ impl DataKey {
         id(&self.head)
     }
 
-    /// Encrypts an object for a key of the store; `None` if this data key has encrypted as many as it may.
+    /// Encrypts an object for a storage key; `None` if this data key has reached its limit.
     pub(super) fn encrypt(&self, place: &[u8], object: &[u8]) -> Result<Option<Bytes>, Error> {
         let number = self.values.fetch_add(1, Ordering::Relaxed);
         let Ok(number) = u32::try_from(number) else {
@@ -136,7 +136,7 @@ impl EncryptedValue<'_> {
         Ok(encryption::cipher(&own))
     }
 
-    /// Decrypts the object that is stored under this key of the store.
+    /// Decrypts the object that is stored under this storage key.
     pub(super) fn decrypt(
         &self,
         cipher: &LessSafeKey,

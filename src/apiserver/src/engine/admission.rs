@@ -1,4 +1,4 @@
-//! Runs the admission plugins, and puts what they require into the transaction of the write.
+//! Runs the admission plugins for a write, and adds their preconditions and extra writes to its store transaction.
 
 use std::sync::atomic::Ordering;
 
@@ -96,7 +96,7 @@ impl Engine {
         if admitted.is_ok() || call.is_refused_by_webhook() {
             return admitted;
         }
-        // Another master may have written an object that the decision rests on a moment ago.
+        // The rejection may be due to a stale cache: another master may have just written an object that it depends on.
         self.catch_up().await?;
         self.admit_and_validate(request(), call).await
     }
@@ -121,8 +121,8 @@ impl Engine {
         self.admit_and_validate(request, call).await.map(drop)
     }
 
-    /// What plugins require of the transaction. They have seen at least the state at the revision `seen`. The client gets their warnings
-    /// with a refusal, too.
+    /// Converts the effects of the plugins into transaction extras. The plugins have read the state at revision `seen` or later. Their
+    /// warnings reach the client even if the write is rejected.
     fn transaction(
         &self,
         result: Result<(), ApiError>,
@@ -183,7 +183,7 @@ impl Engine {
         }
     }
 
-    /// Runs both phases for a request that stores no object itself. Returns the object as plugins have left it.
+    /// Runs both phases for a request that stores no object itself. Returns the mutated object.
     pub(super) async fn admit_and_validate(
         &self,
         mut request: AdmissionRequest<'_>,

@@ -1,4 +1,4 @@
-//! The engine as the source of objects for authentication and authorization.
+//! Authorizes requests in the engine, and gives authentication and authorization access to cached objects and the store.
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
@@ -64,12 +64,12 @@ impl Engine {
         &self.authorizer
     }
 
-    /// Whether the user may do it, from this master's cache.
+    /// Whether the request is authorized, according to this master's cache.
     pub(crate) fn allows(&self, user: &UserInfo, a: &Attributes<'_>) -> bool {
         self.authorizer.decide(user, a, self).is_allowed()
     }
 
-    /// Authorizes a request, and notes the decision in its audit.
+    /// Authorizes a request, and records the decision for the audit log.
     ///
     /// # Errors
     /// `Forbidden`

@@ -1,4 +1,4 @@
-//! Creation (upstream's `createHandler`, `rest.BeforeCreate`, `Store.Create`).
+//! The verb `create`: admits, validates and stores a new object (upstream's `createHandler`, `rest.BeforeCreate`, `Store.Create`).
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::cache::Entry;
 use crate::kind::Kind;
 use crate::managed_fields;
 
-/// How many names are generated until one is free.
+/// The maximum number of names that are tried for a `generateName`.
 const GENERATE_NAME_TRIES_MAX: usize = 8;
 
 impl Engine {
@@ -54,7 +54,7 @@ impl Engine {
             .await
     }
 
-    /// Sets the metadata of an object that is answered and not stored, such as a review.
+    /// Sets the metadata of an object that is returned but not stored, such as a review.
     ///
     /// # Errors
     /// The object names another namespace.
@@ -85,7 +85,7 @@ impl Engine {
             .await
     }
 
-    /// Stores a new object. The decision is repeated while its preconditions fail.
+    /// Stores a new object. Admission and validation run again if a precondition of the transaction fails.
     async fn store_with_retries(
         &self,
         kind: &Kind,
@@ -101,7 +101,7 @@ impl Engine {
             match self.try_store(kind, namespace, v.clone(), call, now).await {
                 Ok(Some(written)) => return Ok(written),
                 Ok(None) => drop(self.catch_up().await?),
-                // The refusal may rest on a state that other masters have changed since.
+                // The rejection may be based on a stale cache.
                 Err(e) if !is_latest && is_from_cache(&e) && !call.is_refused_by_webhook() => {
                     if self.catch_up().await? == known {
                         return Err(e);

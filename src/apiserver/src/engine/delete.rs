@@ -1,4 +1,5 @@
-//! Deletion: grace, finalizers, propagation (upstream's `rest.BeforeDelete` and `Store.Delete`).
+//! The verbs `delete` and `deletecollection`, with grace periods, finalizers and propagation policies (upstream's `rest.BeforeDelete` and
+//! `Store.Delete`). Writes to the store.
 
 use std::sync::Arc;
 
@@ -25,11 +26,11 @@ const FOREGROUND: &str = "foregroundDeletion";
 /// The outcome of a deletion.
 pub(crate) struct Deleted {
     pub(crate) answer: DeletedAnswer,
-    /// Whether the object is gone; finalizers and a grace period keep it.
+    /// Whether the object was removed from the store; finalizers and a grace period prevent that.
     pub(crate) gone: bool,
 }
 
-/// What a deletion is answered with.
+/// The body of the response to a deletion.
 pub(crate) enum DeletedAnswer {
     /// The object in its last state.
     Object(bytes::Bytes),
@@ -37,7 +38,7 @@ pub(crate) enum DeletedAnswer {
     Status(Value),
 }
 
-/// What a deletion has to write.
+/// The write that a deletion requires.
 #[derive(Debug, PartialEq)]
 enum DeletePlan {
     /// The object is being deleted already.
@@ -314,7 +315,8 @@ fn plan(kind: &Kind, old: &Value, options: &DeleteOptions, now: jiff::Timestamp)
     DeletePlan::Remove(v)
 }
 
-/// The first deletion of a definition, whose objects are deleted first. It has no grace period, and ignores the propagation policy.
+/// Marks a CustomResourceDefinition as deleted and adds the finalizer that deletes its objects. Grace period and propagation policy are
+/// ignored.
 fn mark_definition(mut definition: Value, finalizer: &str, now: jiff::Timestamp) -> Value {
     let mut finalizers = finalizers(&definition, &DeleteOptions::default(), false);
     if !finalizers.iter().any(|f| f == finalizer) {
@@ -335,7 +337,7 @@ pub(super) fn set_deletion_timestamp(
     again: bool,
 ) {
     let meta = metadata::of(v);
-    // Times beyond the calendar become its last one.
+    // A time that overflows is capped.
     let due = now
         .checked_add(jiff::SignedDuration::from_secs(grace_seconds))
         .unwrap_or(jiff::Timestamp::MAX);

@@ -1,4 +1,5 @@
-//! Eviction: deletes a pod unless a disruption budget forbids it (upstream's `pkg/registry/core/pod/storage/eviction.go`).
+//! The `eviction` subresource: deletes a pod unless a PodDisruptionBudget forbids it, and updates the budget's status (upstream's
+//! `pkg/registry/core/pod/storage/eviction.go`).
 
 use kontiki_api::{ApiError, Cause, disruption, labels, object};
 use serde_json::{Value, json};
@@ -10,7 +11,7 @@ use crate::admission::{AdmissionRequest, Operation};
 use crate::cache::{Entry, Filter};
 use crate::options::{DeleteOptions, WriteOptions};
 
-/// The most evicted pods that a budget lists before their deletion is confirmed.
+/// The maximum number of entries in a budget's `status.disruptedPods`.
 const DISRUPTED_PODS_MAX: usize = 2000;
 /// How long clients wait for a budget whose status is outdated.
 const RETRY_SECONDS: u32 = 10;
@@ -19,7 +20,7 @@ const REFUSAL: &str = "Cannot evict pod as it would violate the pod's disruption
 
 /// Why a pod may be evicted.
 enum EvictionGrounds {
-    /// Its state, which must be the same when it is deleted.
+    /// The pod's state needs no budget. The pod must be unchanged when it is deleted.
     State,
     /// A budget allows the disruption, or there is no budget.
     Budget,
@@ -56,7 +57,7 @@ impl Engine {
             let entry = self.current(t).await?;
             let pod = entry.decode();
             check_preconditions(t.kind, &pod, &options)?;
-            // The decision is about this pod, not about a later one of the same name.
+            // The decision applies only to this pod, not to a later pod of the same name.
             options
                 .uid
                 .get_or_insert_with(|| object::uid(&pod).to_owned());
@@ -232,7 +233,7 @@ fn disrupt(budget: &Value, pod: &str, now: jiff::Timestamp) -> Result<Value, Api
     if allowed == 1 {
         disruption::set_condition(&mut new["status"], None, now);
     }
-    // The disruption controller does not count the pod as healthy until it is gone.
+    // The disruption controller does not count a listed pod as healthy while its deletion is pending.
     object::map_mut(&mut new, &["status", "disruptedPods"])
         .insert(pod.to_owned(), object::time_text(now).into());
     Ok(new)

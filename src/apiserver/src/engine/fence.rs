@@ -1,4 +1,5 @@
-//! The fence: a key that names the master whose scheduler and controllers may write. Its revision is a precondition of each of their writes.
+//! The fence: a key in the store that names the master whose scheduler and controllers may write. Its revision is a fencing token: a
+//! precondition of each of their writes, so that a deposed leader cannot write.
 
 use bytes::Bytes;
 use kontiki_api::{ApiError, Reason};
@@ -17,9 +18,9 @@ const TRIES_MAX: usize = 8;
 pub struct Leader {
     /// The id of the store's cluster. A restored snapshot contains the fence of another cluster, whose terms do not compare.
     pub cluster: String,
-    /// The term in which it was elected.
+    /// The Raft term in which the leader was elected.
     pub term: u64,
-    /// Its name and its member id.
+    /// The leader's name and member ID.
     pub holder: String,
 }
 
@@ -74,7 +75,7 @@ pub(super) fn fence_unchanged(fence: u64) -> Precondition {
     }
 }
 
-/// The refusal of a write under an outdated fence.
+/// The error for a write with an outdated fence revision.
 pub(super) fn fence_conflict() -> ApiError {
     ApiError::new(Reason::Conflict, "another master runs the controllers")
 }

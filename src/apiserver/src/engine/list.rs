@@ -1,4 +1,4 @@
-//! Lists, from the watch cache or page by page from the store's history at one revision.
+//! The verb `list`: reads from the watch cache, or page by page from the store's history at one revision.
 
 use std::sync::Arc;
 
@@ -224,7 +224,7 @@ impl ContinueToken {
 }
 
 impl Engine {
-    /// Lists the objects of a namespace (empty: of all), or a page of them.
+    /// Lists the objects of a namespace (all namespaces if empty), or one page of them.
     pub(crate) async fn list(
         &self,
         kind: &Kind,
@@ -284,7 +284,7 @@ impl Engine {
         })
     }
 
-    /// Continues a list behind the key in its token.
+    /// Continues a list after the key in its `continue` token.
     async fn continue_list(
         &self,
         kind: &Kind,
@@ -322,8 +322,8 @@ impl Engine {
         })
     }
 
-    /// The first objects that match, in the version of the kind, the number of those beyond the limit, and the newest revision of the
-    /// resource.
+    /// Returns the first matching objects in the version of the kind, the number of matches beyond the limit, and the newest revision of
+    /// the resource.
     async fn snapshot(
         &self,
         kind: &Kind,
@@ -414,7 +414,7 @@ impl Engine {
     }
 }
 
-/// Why there is no page.
+/// An error in reading a page.
 enum PageError {
     Store(StoreError),
     /// The objects cannot be converted.
@@ -459,7 +459,7 @@ impl PageStart<'_> {
     }
 }
 
-/// The key of the object below the prefix of the list.
+/// The storage key of the object, relative to the prefix of the list.
 fn relative_key(e: &Entry, namespace: &str) -> String {
     if namespace.is_empty() {
         keys::place(&e.namespace, &e.name)

@@ -1,4 +1,4 @@
-//! Sets and validates the metadata of objects (upstream's `rest.BeforeCreate`, `rest.BeforeUpdate` and `ValidateObjectMeta`).
+//! Sets and validates the metadata of objects (upstream's `rest.BeforeCreate`, `rest.BeforeUpdate` and `ValidateObjectMeta`). No I/O.
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{names, object};
@@ -7,10 +7,10 @@ use serde_json::{Map, Value};
 
 use crate::kind::Kind;
 
-/// The most bytes of all annotations together.
+/// The maximum total size of an object's annotations.
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 
-/// The metadata of an object, made if it is missing.
+/// Returns the metadata of an object, creating it if it is missing.
 pub(crate) fn of(v: &mut Value) -> &mut Map<String, Value> {
     object::map_mut(v, &["metadata"])
 }
@@ -66,7 +66,7 @@ pub(super) fn update_generation(new: &mut Value, old: &Value, kind: &Kind) {
     of(new).insert("generation".into(), (generation + changed).into());
 }
 
-/// The members whose changes count for the generation, in the order of their names.
+/// The top-level fields whose changes increment the generation, sorted by name.
 fn desired_state(v: &Value) -> impl Iterator<Item = (&String, &Value)> {
     let members = v.as_object().into_iter().flatten();
     members.filter(|(k, _)| !matches!(k.as_str(), "metadata" | "status" | "kind" | "apiVersion"))
@@ -123,7 +123,7 @@ pub(super) fn validate(v: &Value, kind: &Kind) -> Vec<Error> {
     errors
 }
 
-/// Labels, annotations, owner references and finalizers.
+/// Validates labels, annotations, owner references and finalizers.
 fn common(v: &Value, meta: &Path, kind: &Kind, errors: &mut Vec<Error>) {
     let entries = |key: &str| {
         object::get(v, &["metadata", key])
@@ -148,7 +148,7 @@ fn common(v: &Value, meta: &Path, kind: &Kind, errors: &mut Vec<Error>) {
     let path = meta.child("annotations");
     let mut bytes = 0;
     for (k, value) in entries("annotations") {
-        // Upstream lowers the key first, so that upper-case prefixes are valid.
+        // Upstream lowercases the key first, so that uppercase prefixes are valid.
         errors.extend(
             names::qualified_name(&k.to_lowercase())
                 .into_iter()
@@ -228,7 +228,7 @@ fn owners(refs: &[Value], path: &Path, errors: &mut Vec<Error>) {
             controllers.push(format!("{}/{}", text("kind"), text("name")));
         }
     }
-    // Each error contains the whole list: one for each further controller would be too much.
+    // Only one error is reported, because each would contain the whole list of owners.
     if let [first, second, ..] = &controllers[..] {
         let detail = format!(
             "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {second}"

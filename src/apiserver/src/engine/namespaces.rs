@@ -1,4 +1,4 @@
-//! Namespaces: what admission reads of them, and their deletion.
+//! Caches decoded Namespaces for admission, and computes the change that deleting a Namespace makes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use super::{Engine, metadata};
 use crate::admission::NamespaceReader;
 use crate::options::DeleteOptions;
 
-/// The most Namespaces that stay decoded.
+/// The maximum number of decoded Namespaces that are cached.
 const DECODED_MAX: usize = 64;
 
-/// A revision of a Namespace.
+/// A decoded Namespace with its revision.
 type Decoded = (u64, Arc<Value>);
 
-/// The Namespaces that admission has read lately, by name: each write reads its own several times.
+/// The Namespaces that admission has read recently, by name. Each write reads its Namespace several times.
 #[derive(Default)]
 pub(super) struct DecodedNamespaces(Mutex<HashMap<Box<str>, Decoded>>);
 

@@ -1,4 +1,5 @@
-//! The parts of objects that subresources write. A subresource changes no other fields, whatever the client sends.
+//! [`Part`]: the fields of an object that a write to a subresource may change. Other fields in the request are reset to their stored
+//! values. No I/O.
 
 use std::collections::HashMap;
 
@@ -24,7 +25,7 @@ pub(crate) enum Part {
     Approval,
 }
 
-/// Stands for each item of a list; items are matched by name.
+/// The path segment that matches every item of a list; items are paired by name.
 const ITEMS: &str = "*";
 
 impl Part {

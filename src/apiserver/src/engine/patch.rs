@@ -1,4 +1,4 @@
-//! Patches of the four kinds.
+//! The verb `patch`: applies a JSON patch, merge patch, strategic merge patch or server-side apply to an object, and stores the result.
 
 use kontiki_api::{ApiError, Reason, object};
 use serde_json::Value;
@@ -69,7 +69,7 @@ impl Engine {
             Ok(_) => {}
         }
         let force = call.options.force;
-        // What changes in other versions is known before conflicts are.
+        // With a conversion webhook, conflict detection first needs the changes in the other versions.
         let has_webhook = t.kind.form.as_ref().is_some_and(|f| f.webhook.is_some());
         let (live, versions) = if has_webhook {
             let live = self.current(t).await?.decode();

@@ -1,4 +1,4 @@
-//! Binding of pods to nodes.
+//! The `binding` subresource: sets a pod's `spec.nodeName` and its `PodScheduled` condition in the store.
 
 use kontiki_api::{ApiError, Reason, object};
 use serde_json::{Value, json};
@@ -34,7 +34,7 @@ impl Engine {
             errors.push(kontiki_api::field::Error::required(&path.child("name"), ""));
         }
         if !errors.is_empty() {
-            // Upstream answers 500 here.
+            // Upstream returns 500 here.
             let all: Vec<String> = errors.iter().map(ToString::to_string).collect();
             return Err(ApiError::new(Reason::Unknown, all.join(", ")));
         }

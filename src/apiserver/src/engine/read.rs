@@ -1,4 +1,4 @@
-//! Reads of one object.
+//! The verb `get`: reads one object from the watch cache, after waiting until the cache is recent enough.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,7 +47,7 @@ impl Engine {
     }
 }
 
-/// The refusal of a revision that does not exist yet.
+/// The error for a revision that does not exist yet.
 pub(super) fn too_large(revision: u64, current: u64) -> ApiError {
     let message = format!("Too large resource version: {revision}, current: {current}");
     let mut e = ApiError::new(Reason::Timeout, format!("Timeout: {message}"));

@@ -1,4 +1,4 @@
-//! The `scale` subresource, which is the same for all workloads.
+//! The `scale` subresource: reads and updates the replicas of a workload or custom resource through a `Scale` object.
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, labels, object};
@@ -71,7 +71,7 @@ impl Engine {
                 )));
             }
             let replicas = replicas_of(&scale).unwrap_or(0);
-            // Those of custom resources are validated with the rest of the object.
+            // The replicas of a custom resource are validated with the rest of the object.
             if replicas < 0 && t.kind.custom().is_none() {
                 let path = Path::new("spec").child("replicas");
                 let e = Error::invalid(&path, replicas, "must be greater than or equal to 0");
@@ -96,7 +96,7 @@ impl Engine {
         Ok(without_zero(scale_of(t.kind, &v)))
     }
 
-    /// Runs both phases of admission for the `Scale` of a workload that is updated. Plugins see and change nothing else of it.
+    /// Runs both admission phases on the `Scale` of a workload that is updated. Plugins see only the `Scale`, not the workload.
     pub(super) async fn admit_scale(
         &self,
         kind: &Kind,
@@ -139,7 +139,8 @@ fn set_replicas(kind: &Kind, workload: &mut Value, replicas: i64) {
     }
 }
 
-/// Removes the manager of a scale to 0, which upstream encodes without the field. The next apply then has no conflict.
+/// Removes the field manager of `replicas` after scaling to 0, which upstream encodes without the field. The next apply then has no
+/// conflict.
 pub(super) fn disown_zero(kind: &Kind, workload: &mut Value) {
     let is_zero = replicas_of(&scale_of(kind, workload)) == Some(0);
     let managers = metadata::of(workload).get_mut("managedFields");
@@ -155,7 +156,7 @@ pub(crate) const SCALE: kontiki_schema::Expected<'static> = kontiki_schema::Expe
     kind: "Scale",
 };
 
-/// The paths in a custom resource.
+/// The paths of the scale fields in a custom resource.
 fn custom_scale(kind: &Kind) -> Option<&ScalePaths> {
     kind.custom()?.version().scale.as_ref()
 }
@@ -168,12 +169,12 @@ fn without_zero(mut scale: Value) -> Value {
     scale
 }
 
-/// The wanted replicas of a scale.
+/// The desired replicas of a `Scale`.
 fn replicas_of(scale: &Value) -> Option<i64> {
     object::int(scale, &["spec", "replicas"])
 }
 
-/// The scale of a workload. That of a custom resource may lack the replicas.
+/// Builds the `Scale` of a workload. For a custom resource it may lack the replicas.
 fn scale_of(kind: &Kind, v: &Value) -> Value {
     let (replicas, observed, selector) = match custom_scale(kind) {
         None => (

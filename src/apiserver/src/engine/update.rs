@@ -1,4 +1,5 @@
-//! Updates of objects and their subresources (upstream's `Store.Update` and `GuaranteedUpdate`).
+//! The verb `update`: admits, validates and stores a new version of an object or subresource, retrying on conflicts (upstream's
+//! `Store.Update` and `GuaranteedUpdate`).
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, Reason, object};
@@ -12,20 +13,20 @@ use super::{
 use crate::admission::{AdmissionRequest, Operation};
 use crate::managed_fields;
 
-/// How the new object was made.
+/// The kind of request that produced the new object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum UpdateSource {
     /// The client sent the whole object.
     Replace,
-    /// From the stored object.
+    /// A patch was applied to the stored object.
     Patch,
-    /// From the stored object, with complete managed fields.
+    /// Server-side apply has merged into the stored object; the managed fields are already complete.
     Apply,
     /// The client sent the `Scale` of the object.
     Scale,
 }
 
-/// What an update has to write.
+/// The write that an update requires.
 enum UpdatePlan {
     Unchanged(Value),
     Put(Value, TxnExtras),
@@ -63,7 +64,7 @@ impl Engine {
             .await
     }
 
-    /// Makes a new object from the stored one and writes it. Both are repeated while other clients write in between.
+    /// Computes a new object from the stored one and writes it. Retries both steps if another client writes in between.
     pub(super) async fn modify(
         &self,
         t: Target<'_>,
@@ -86,7 +87,7 @@ impl Engine {
             if (!writes || call.options.dry_run) && !self.is_latest(t, &entry).await? {
                 continue;
             }
-            // The refusal may rest on other objects that have changed since.
+            // The rejection may be based on stale cached objects.
             let may_be_outdated = !is_retried && !call.is_refused_by_webhook();
             if plan.is_err() && may_be_outdated && self.store.applied_revision() > known {
                 is_retried = true;
@@ -164,7 +165,7 @@ impl Engine {
                 _ => part.subresource(),
             };
             let versions = self.changes_in_versions(kind, old, &new, subresource);
-            // Without the webhook, owners keep their fields in other versions: the write does not depend on it, as in upstream.
+            // If the conversion webhook fails, managers keep their fields in other versions and the write proceeds, as in upstream.
             let versions = versions.await.unwrap_or_default();
             let manager = (call.options.field_manager.as_str(), subresource, &*now);
             managed_fields::on_write(kind, Some(old), &mut new, manager, &versions);

@@ -1,4 +1,4 @@
-//! The versions of kinds, for webhooks: they get objects in the version that their rules name, and patch them there.
+//! Converts objects between API versions for admission (the engine's `KindVersions`) and for managed fields. May call conversion webhooks.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -114,8 +114,8 @@ impl KindVersions for Engine {
 }
 
 impl Engine {
-    /// What a write changes in the other versions that the owners of its fields have written. Without a webhook, fields have the same names
-    /// in all versions.
+    /// Returns the changes that a write makes in each other version that a field manager has used. Without a conversion webhook, fields
+    /// have the same names in all versions.
     ///
     /// # Errors
     /// The webhook has failed.
@@ -133,7 +133,7 @@ impl Engine {
         let own = kind.resource.api_version();
         for version in written_versions(old).into_iter().filter(|v| *v != own) {
             let (group, name) = version.split_once('/').unwrap_or_default();
-            // Owners that have written a version that is gone keep their fields.
+            // Managers of a version that is no longer served keep their fields.
             let Some(other) = self.kinds.get(group, name, kind.resource.plural) else {
                 continue;
             };

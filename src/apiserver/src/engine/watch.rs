@@ -1,4 +1,5 @@
-//! Watches: their options, start, events, bookmarks and end.
+//! The verb `watch`: parses its options, and streams events and bookmarks from the watch cache, replaying older events from the store's
+//! history.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use conversion::WatchConversion;
 
 /// Watches without `timeoutSeconds` end after a random time between this and its double, so that not all end together.
 const WATCH_TIME_MIN: Duration = Duration::from_secs(1800);
-/// Changes that are read from the store's history for one watch; clients that are further behind have to list.
+/// The maximum number of changes replayed from the store's history for one watch; clients that are further behind must list again.
 const REPLAY_EVENTS_MAX: usize = 10_000;
 /// The interval of bookmarks.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
@@ -108,10 +109,10 @@ pub(crate) struct Watch {
     store: Arc<dyn Store>,
     subscription: Subscription,
     backlog: std::vec::IntoIter<Delivery>,
-    /// For custom resources.
+    /// The conversion of events; set for custom resources only.
     conversion: Option<WatchConversion>,
     has_failed: bool,
-    /// The revision of the bookmark behind the initial events, until it is sent.
+    /// The revision of the bookmark that follows the initial events, until it is sent.
     initial_end: Option<u64>,
     bookmarks: Option<tokio::time::Interval>,
     deadline: std::pin::Pin<Box<tokio::time::Sleep>>,

@@ -1,8 +1,8 @@
-//! Writes objects as transactions with preconditions.
+//! Writes objects to the store as transactions with preconditions.
 //!
-//! Several masters write at the same time, each from its own cache. Everything that a decision depends on is therefore a
-//! precondition of the transaction: the revision of the object, the objects that admission read, exclusive claims such as
-//! cluster IPs and, for the controllers of the leader, its fence.
+//! Several masters write at the same time, each from its own cache. Everything that a decision depends on is therefore a precondition of
+//! the transaction: the revision of the object, the objects that admission read, *claims* (keys that reserve a unique value, such as a
+//! cluster IP, for one object) and, for the leader's controllers, the fencing key.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use crate::stored;
 /// The lifetime of Events (upstream's `--event-ttl`).
 const EVENT_TTL: Duration = Duration::from_secs(3600);
 
-/// The resources of which some writes depend on all objects of a namespace: each new object changes a key ([`keys::additions`]).
+/// The resources whose whole collection in a namespace can be a precondition. Each new object changes a marker key ([`keys::additions`]).
 const COUNTED: [(&str, &str); 1] = [("", "limitranges")];
 
 /// Namespace and name.
@@ -48,7 +48,7 @@ impl<T> WriteOutcome<T> {
     }
 }
 
-/// Preconditions and operations of a transaction beside those of its object.
+/// The preconditions and operations of a transaction in addition to those for its object.
 #[derive(Default)]
 pub(super) struct TxnExtras {
     pub(super) preconditions: Vec<Precondition>,
@@ -106,7 +106,7 @@ impl Engine {
         })
     }
 
-    /// Updates an object if its revision is still `before`, and returns the new one.
+    /// Updates an object if its revision is still `before`, and returns the new revision.
     pub(super) async fn put_existing(
         &self,
         kind: &Kind,
@@ -138,8 +138,8 @@ impl Engine {
         Ok(bytes)
     }
 
-    /// Whether an object that did not change would be stored with other bytes, as after a change of the storage version. Then it is
-    /// written all the same: that is how objects are migrated.
+    /// Whether an unchanged object would be stored with different bytes, as after a change of the storage version. It is then written
+    /// anyway, which is how objects are migrated.
     pub(super) async fn is_stored_differently(
         &self,
         kind: &Kind,
@@ -159,7 +159,7 @@ impl Engine {
         Ok(served.is_ok_and(|served| served.bytes != entry.served.bytes))
     }
 
-    /// Deletes an object if its revision is still `before`, and returns whether it was.
+    /// Deletes an object if its revision is still `before`, and returns whether it was deleted.
     pub(super) async fn remove(
         &self,
         kind: &Kind,
@@ -183,7 +183,7 @@ impl Engine {
         call: &RequestContext<'_>,
     ) -> Result<WriteOutcome<u64>, ApiError> {
         let key = keys::object(kind.cache.prefix(), place.0, place.1);
-        // The index of the failed precondition tells the cases apart.
+        // The index of the failed precondition identifies the cause.
         let mut preconditions = vec![Precondition::ModRevision {
             key: key.clone(),
             revision: Revision(before),
@@ -225,8 +225,8 @@ impl Engine {
         }
     }
 
-    /// Adds to the transaction what a write changes of the claims of its object. Returns false if the object does not have the
-    /// revision `before` any more.
+    /// Adds the creation and release of the object's claims to the transaction. Returns false if the object no longer has the revision
+    /// `before`.
     fn update_claims(
         &self,
         kind: &Kind,
@@ -248,14 +248,14 @@ impl Engine {
         let of = |claim: &String| keys::claim(prefix, claim);
         let own = Bytes::from(keys::place(place.0, place.1));
         for key in had.difference(&has).map(of) {
-            // The claim to the address of an IPAddress can be that of a Service.
+            // The claim on the address of an IPAddress object may be held by a Service.
             if self.holder_of(&key)?.as_ref() == Some(&own) {
                 txn.ops.push(Op::Delete { key });
             }
         }
         for claim in &has {
             let (key, is_new) = (of(claim), !had.contains(claim));
-            // Earlier versions could lose claims, which are renewed here. An IPAddress that is no longer managed by the controller leaves
+            // Earlier releases could lose claims, which are restored here. An IPAddress that is no longer managed by the controller leaves
             // the claim to the Service.
             let can_be_of_other = !is_new || (before > 0 && of_other.is_some());
             if can_be_of_other && self.holder_of(&key)?.is_some() {
@@ -269,14 +269,14 @@ impl Engine {
         Ok(true)
     }
 
-    /// The object that has a claim. It changes only together with that object.
+    /// Returns the storage key of the object that holds a claim. A claim changes only together with that object.
     fn holder_of(&self, claim: &[u8]) -> Result<Option<Bytes>, ApiError> {
         let found = self.store.get(claim, None).map_err(|e| unavailable(&e))?;
         Ok(found.map(|found| found.value))
     }
 }
 
-/// The changes of the keys that stand for the new objects of a namespace. They go with the namespace.
+/// The operations on the marker keys for new objects in a namespace. The keys are deleted with the namespace.
 fn additions(
     kind: &Kind,
     (namespace, name): ObjectName<'_>,
@@ -300,7 +300,7 @@ fn ttl_of(prefix: &str) -> Option<Duration> {
     (prefix == "/registry/core/events/").then_some(EVENT_TTL)
 }
 
-/// Upstream's refusal of requests that are too large for etcd.
+/// Upstream's error for requests that are too large for etcd.
 fn too_large() -> ApiError {
     ApiError::new(Reason::Unknown, "etcdserver: request is too large")
 }

@@ -1,7 +1,7 @@
-//! The memory for bodies of requests.
+//! Limits the memory of request bodies, per user. No I/O.
 //!
-//! A user may take as much as is left for all others. So one that sends thousands of unfinished bodies takes half of the memory at most,
-//! and the others still have room.
+//! A user may hold at most as much as remains free. A user who sends thousands of unfinished bodies therefore gets at most half of the
+//! memory.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -10,9 +10,9 @@ use parking_lot::Mutex;
 
 /// The bytes for the bodies of all requests that are being read or processed.
 const BODIES_BYTES_MAX: u64 = 256 << 20;
-/// What a small body counts, with the stream that it arrives on.
+/// The minimum charge for a body, which covers the stream that it arrives on.
 const BODY_BYTES_MIN: u64 = 16 << 10;
-/// What a body without a stated length counts; longer ones are refused.
+/// The charge for a body without a `Content-Length`; longer bodies are rejected.
 const BODY_BYTES_UNKNOWN: u64 = 3 << 20;
 
 /// Counts the bytes of bodies by user.
@@ -25,7 +25,7 @@ struct BodyBytes {
     by_user: HashMap<Box<str>, u64>,
 }
 
-/// Memory for a body. It is free when this is dropped.
+/// The memory reserved for a body. Dropping this releases it.
 #[derive(Debug)]
 pub(super) struct BodyReservation {
     budget: Arc<BodyBudget>,
@@ -34,7 +34,7 @@ pub(super) struct BodyReservation {
 }
 
 impl BodyBudget {
-    /// Reserves memory for a body of this length. `None` if the user has more than is left.
+    /// Reserves memory for a body of this length. Returns `None` if the user would hold more than remains free.
     pub(super) fn reserve(
         self: &Arc<Self>,
         user: &str,

@@ -1,5 +1,5 @@
-//! Follows the FlowSchemas and PriorityLevelConfigurations of the cluster. The leader maintains the default ones, and the condition
-//! `Dangling` of all FlowSchemas.
+//! Watches FlowSchemas and PriorityLevelConfigurations, and applies them to this server's flow control. The leader also writes the default
+//! objects and the `Dangling` condition of all FlowSchemas.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,15 +27,15 @@ use crate::health::Health;
 const PRODUCER: &str = "api-priority-and-fairness-config-producer-v1";
 /// The field manager of conditions.
 const CONSUMER: &str = "api-priority-and-fairness-config-consumer-v1";
-/// How often seats are lent anew in the metrics and those of lost clients taken back, as upstream adjusts its limits.
+/// How often the metrics of borrowed seats are updated and the seats of stalled clients reclaimed; it is upstream's adjustment period.
 const MAINTENANCE_INTERVAL: Duration = Duration::from_secs(10);
-/// How often a server that starts is asked whether it is ready.
+/// How often a starting server's readiness is polled.
 const READINESS_INTERVAL: Duration = Duration::from_millis(100);
-/// The shortest time between two rounds, as other components may write the same conditions. A new FlowSchema gets its condition at
-/// once, before its author has read it and writes it again.
+/// The minimum time between two rounds, because other components may write the same conditions. It is short so that a new FlowSchema gets
+/// its condition before its client reads and updates it.
 const ROUND_INTERVAL_MIN: Duration = Duration::from_millis(10);
 
-/// An object with everything that is stored of it.
+/// A FlowSchema or PriorityLevelConfiguration with all of its fields.
 #[derive(Debug, Deserialize)]
 #[serde(from = "Value")]
 struct ConfigurationObject {
@@ -66,7 +66,7 @@ struct Configuration {
     api: Arc<dyn Api>,
 }
 
-/// Starts to follow the objects. It ends with the tasks.
+/// Starts watching the objects, until the tasks are stopped.
 pub(crate) fn start(
     control: &Arc<FlowControl>,
     api: &Arc<dyn Api>,
@@ -98,7 +98,7 @@ pub(crate) fn start(
                 if has_changed {
                     configuration.follow(&control);
                 }
-                // Until then the default objects are being created.
+                // Before the server is ready, bootstrap is still creating the default objects.
                 let is_ready = health.is_ready();
                 if is_ready && leadership.borrow().leads {
                     configuration.maintain().await;
@@ -132,7 +132,7 @@ impl Configuration {
         control.configure(schemas.collect(), levels.collect());
     }
 
-    /// Writes what is missing. What fails is tried again in the next round.
+    /// Writes missing default objects and conditions. Failed writes are retried in the next round.
     async fn maintain(&self) {
         let (schemas, levels) = (self.schemas.list(), self.levels.list());
         let schemas: Vec<&Value> = schemas.iter().map(|s| &s.object).collect();
@@ -141,7 +141,7 @@ impl Configuration {
         for change in maintenance::plan(&schemas, &levels, &now) {
             match self.write(change).await {
                 Ok(()) => {}
-                // Another client was faster.
+                // Another client wrote first.
                 Err(e) if e.is_conflict() || e.is_not_found() || e.is_already_exists() => {}
                 Err(e) => {
                     tracing::warn!(

@@ -1,4 +1,4 @@
-//! The tables below `/debug/api_priority_and_fairness/`, in upstream's form.
+//! Renders the state of flow control as the tables under `/debug/api_priority_and_fairness/`, in upstream's format. No I/O.
 
 use std::fmt::Write;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use crate::request::{Query, ResourcePath};
 
 /// The smallest width of a column.
 const WIDTH_MIN: usize = 8;
-/// The start of a request that waits.
+/// The start time shown for a request that is still queued.
 const NEVER: &str = "0001-01-01T00:00:00Z";
 
 impl FlowControl {

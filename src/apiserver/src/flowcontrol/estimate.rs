@@ -1,13 +1,14 @@
-//! What a request is expected to take: lists and the initial events of watches take seats by their size.
+//! Estimates the cost of a request in flow control seats (units of concurrency). Lists and the initial events of watches cost more with the
+//! size of their objects in the watch cache.
 
 use kontiki_api::fields;
 
 use crate::kind::Kind;
 use crate::request::{Query, ResourcePath};
 
-/// The bytes of objects for which a list takes a seat, as upstream.
+/// A list takes one seat per this many bytes of objects, as in upstream.
 const BYTES_PER_SEAT: usize = 100_000;
-/// The most seats of a list. The response is sent in pieces, so that a longer one does not take more memory.
+/// The maximum number of seats of a list. The response is streamed, so a longer list needs no more memory.
 const LIST_SEATS_MAX: usize = 10;
 
 /// The seats of a request for a resource.

@@ -1,4 +1,4 @@
-//! The metrics `apiserver_flowcontrol_*`, under upstream's names.
+//! Defines and updates the Prometheus metrics `apiserver_flowcontrol_*` of API Priority and Fairness, with upstream's names. No I/O.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -73,7 +73,7 @@ pub(super) struct FlowSeries {
     waiting_seats: Gauge,
     executing: Gauge,
     executing_seats: Gauge,
-    /// Of requests that were executed, and of others.
+    /// The queue wait time of executed requests and of rejected requests.
     wait_time: [Histogram; 2],
     execution_time: Histogram,
 }
@@ -210,7 +210,7 @@ impl FlowControlMetrics {
             .set(seats.into());
     }
 
-    /// Publishes the seats of all levels, and removes those of levels that are gone.
+    /// Publishes the seat limits of all priority levels, and removes the series of deleted levels.
     pub(super) fn set_limits(&self, scheduler: &Scheduler<Arc<PendingRequest>>) {
         let now = scheduler
             .levels()

@@ -1,3 +1,5 @@
+//! Unit tests of queueing, timeouts and cancellation in the server's flow control. No I/O.
+
 use kontiki_api::UserInfo;
 use kontiki_base::Metrics;
 use kontiki_flowcontrol::RequestTarget;
@@ -5,7 +7,7 @@ use serde_json::json;
 
 use super::*;
 
-/// A server where ordinary users share one seat, and wait for it.
+/// Flow control in which ordinary users share one seat (unit of concurrency), and queue for it.
 fn control(metrics: &Metrics) -> Arc<FlowControl> {
     let control = FlowControl::new(metrics);
     let queuing = json!({"queues": 8, "handSize": 2, "queueLengthLimit": 10});

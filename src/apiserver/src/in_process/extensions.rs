@@ -1,4 +1,4 @@
-//! Calls of components for the resources of extension servers, such as those of the garbage collector.
+//! Forwards the calls of in-process components, such as the garbage collector, to extension API servers over HTTPS.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::aggregator::ExtensionCall;
 use crate::api_services::ApiService;
 use crate::dispatch::resource_not_found;
 
-/// The longest event of a watch.
+/// The maximum size of a watch event.
 const EVENT_BYTES_MAX: usize = 4 << 20;
 
 fn unavailable(reason: String, method: &Method) -> CallError {
@@ -27,7 +27,7 @@ fn unavailable(reason: String, method: &Method) -> CallError {
     }
 }
 
-/// The error for an answer that is no success.
+/// The error for an unsuccessful response.
 fn refused(status: StatusCode, body: &[u8]) -> CallError {
     let stated: Option<Value> = serde_json::from_slice(body).ok();
     match stated.as_ref().and_then(Status::from_value) {
@@ -126,14 +126,14 @@ impl InProcessApi {
     }
 }
 
-/// The events of a watch, one a line.
+/// The events of a watch response, one per line.
 struct Events {
     body: Incoming,
     read: BytesMut,
 }
 
 impl Events {
-    /// The next event; `None` if the watch has ended, or has to begin again.
+    /// The next event; `None` if the watch has ended or must be restarted.
     async fn next(&mut self) -> Option<WatchEvent> {
         let mut searched = 0;
         loop {

@@ -1,10 +1,11 @@
-//! Decides which masters are published, by their Leases and their contact with the leader.
+//! Decides which masters are listed as endpoints of the Service `kubernetes`, from their Leases and their last Raft contact with the
+//! leader. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// A master that has not answered the leader for so long is removed from the endpoints. Short pauses are tolerated.
+/// A master that has not responded to the leader for this long is removed from the endpoints. Shorter pauses are tolerated.
 pub const SILENCE_MAX: Duration = Duration::from_secs(5);
 
 /// The Lease of a master.
@@ -21,18 +22,18 @@ pub(super) struct RegisteredMaster {
 /// The leader's contact with the members.
 #[derive(Clone, Debug)]
 pub(super) struct LeaderView {
-    /// For each member the time since its last answer; `None` while this is unknown.
+    /// For each member, the time since its last response; `None` while this is unknown.
     pub(super) contacts: Option<BTreeMap<u64, Option<Duration>>>,
     /// The time since this master became the leader.
     pub(super) leading_for: Duration,
 }
 
-/// What has to be published and deleted.
+/// The addresses to publish and the Leases to delete.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct MastersPlan {
     /// The addresses to publish.
     pub(super) reachable: BTreeSet<SocketAddr>,
-    /// The Leases of masters that are no members any more.
+    /// The Leases of masters that have left the Raft cluster.
     pub(super) stale_leases: BTreeSet<String>,
 }
 
@@ -51,7 +52,7 @@ pub(super) fn plan_masters(
                     false
                 }
                 Some(Some(ago)) => *ago < SILENCE_MAX,
-                // A new leader keeps the published masters until they have had time to answer.
+                // A new leader keeps the published masters until they have had time to respond.
                 Some(None) => view.leading_for < SILENCE_MAX && listed.contains(&master.address),
             },
             // Without contact information no master is removed.

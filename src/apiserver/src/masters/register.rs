@@ -1,4 +1,4 @@
-//! The identity Lease of this master.
+//! Creates, renews and deletes this master's identity Lease in `kube-system`, which holds the address of its API server.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::{ADDRESS, IDENTITY, LEASES, MANAGER, MEMBER};
 
-/// The value of upstream's identity Leases. It has no effect here.
+/// The `leaseDurationSeconds` of upstream's identity Leases. It has no effect here.
 const DURATION_SECONDS: u64 = 3600;
 /// The interval of renewals. It is long, as each one is a write on every master.
 const RENEW_INTERVAL: Duration = Duration::from_secs(300);
@@ -43,7 +43,7 @@ pub struct Registration {
     lease: String,
     /// The uid of the Lease, once it is written.
     written: Arc<Mutex<Option<String>>>,
-    /// The renewal.
+    /// The task that renews the Lease.
     kept: Tasks,
 }
 
@@ -70,7 +70,7 @@ impl Registration {
         let (c, w, master) = (client.clone(), written.clone(), master.clone());
         let token = kept.token().clone();
         let name = lease.clone();
-        // The parent waits for the task, and the child cancels it.
+        // The parent task group waits for the task, and the child group cancels it.
         tasks.spawn_transient("master-lease", async move {
             let keep = async {
                 let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);

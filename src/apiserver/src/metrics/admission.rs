@@ -1,4 +1,4 @@
-//! The metrics of admission: each plugin, each phase and each webhook.
+//! The Prometheus metrics of admission: durations and rejections per plugin, phase and webhook. No I/O.
 
 use std::sync::OnceLock;
 use std::time::{Duration, Instant};
@@ -12,7 +12,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use super::histogram::{ADMISSION, AtomicHistogram, WEBHOOKS};
 use super::{Histograms, PodSecurityMetrics, histograms};
 
-/// Codes of refusals above this one are counted as this one, so that a webhook cannot make any number of time series.
+/// Higher status codes are recorded as this value, so that a webhook cannot create unlimited time series.
 const CODE_MAX: u16 = 600;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -58,14 +58,14 @@ struct SkippedLabels {
     r#type: &'static str,
 }
 
-/// The metrics of webhooks, and those that [`StepMetrics`] are made of.
+/// The metrics of webhooks, and the metric families that [`StepMetrics`] records into.
 #[derive(Clone)]
 pub(crate) struct WebhookMetrics {
     plugins: Family<PluginLabels, AtomicHistogram, Histograms>,
     steps: Family<StepLabels, AtomicHistogram, Histograms>,
     durations: Family<WebhookLabels, AtomicHistogram, Histograms>,
     requests: Family<WebhookRequestLabels, Counter>,
-    /// Gauges, as upstream's names of these counters lack the suffix that OpenMetrics gives to all counters.
+    /// Gauges, because OpenMetrics would add `_total` to a counter, and upstream's names lack it.
     rejections: Family<RejectionLabels, Gauge>,
     skipped: Family<SkippedLabels, Gauge>,
     pub(crate) pod_security: PodSecurityMetrics,
@@ -79,7 +79,7 @@ pub(crate) struct WebhookObservation<'a> {
     pub(crate) is_rejected: bool,
     /// Upstream's `error_type`; empty without an error.
     pub(crate) error_type: &'static str,
-    /// The code of the answer; 0 if there is none.
+    /// The status code of the response; 0 if there is none.
     pub(crate) code: u16,
     pub(crate) duration: Duration,
 }
@@ -164,7 +164,7 @@ const OPERATIONS: [&str; 4] = ["CREATE", "UPDATE", "DELETE", "CONNECT"];
 /// The durations of plugins. The histograms are looked up once only, as every write records several of them.
 pub(crate) struct StepMetrics {
     metrics: WebhookMetrics,
-    /// For each plugin, and at the end for all of them: by phase, operation and result.
+    /// One row per plugin and a last row for the whole chain, each indexed by phase, operation and result.
     known: Box<[[OnceLock<AtomicHistogram>; 4 * OPERATIONS.len()]]>,
 }
 
@@ -173,7 +173,7 @@ pub(crate) struct StepTimer<'a> {
     metrics: &'a StepMetrics,
     phase: &'static str,
     operation: &'static str,
-    /// Where [`StepMetrics`] have the phase and operation, for results that are no refusal.
+    /// The index in a row of [`StepMetrics`] for this phase and operation, if the request is not rejected.
     index: usize,
     started: Instant,
     last: Instant,

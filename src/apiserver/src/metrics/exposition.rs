@@ -1,11 +1,11 @@
-//! The format of `/metrics`: OpenMetrics or Prometheus' text format.
+//! Chooses the format of `/metrics` by the `Accept` header, and converts OpenMetrics to Prometheus' text format if needed. No I/O.
 
 use std::collections::HashSet;
 
 /// The content type of Prometheus' text format, the default of scrapers.
 const CLASSIC_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8; escaping=underscores";
 
-/// Metrics, which are OpenMetrics text, in this format or that of Prometheus, whichever the client accepts.
+/// Returns the content type and the metrics in the format that the client accepts. `text` is OpenMetrics.
 pub(crate) fn exposition(text: String, accept: Option<&str>) -> (&'static str, String) {
     if accept.is_some_and(|a| a.contains("application/openmetrics-text")) {
         return (kontiki_base::metrics::CONTENT_TYPE, text);
@@ -13,8 +13,8 @@ pub(crate) fn exposition(text: String, accept: Option<&str>) -> (&'static str, S
     (CLASSIC_TYPE, classic(&text))
 }
 
-/// Converts OpenMetrics to Prometheus' text format: families of counters have the suffix `_total`, whole bounds of buckets no fraction, and there
-/// is no `# EOF`.
+/// Converts OpenMetrics to Prometheus' text format: counter families get the suffix `_total`, integer bucket bounds lose their `.0`, and `#
+/// EOF` is removed.
 fn classic(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let counters: HashSet<&str> = text

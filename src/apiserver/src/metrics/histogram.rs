@@ -1,4 +1,4 @@
-//! [`AtomicHistogram`]: a histogram that is recorded without locks, as each event of a watch is.
+//! [`AtomicHistogram`]: a lock-free Prometheus histogram for hot paths such as watch events, and upstream's bucket bounds. No I/O.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ const MS: u64 = 1_000_000;
 pub(crate) struct Buckets {
     /// In nanoseconds, or in the unit of the metric.
     bounds: &'static [u64],
-    /// How many of them are one unit of the metric.
+    /// The divisor that converts a bound to the unit of the metric.
     unit: f64,
 }
 
@@ -115,13 +115,13 @@ pub(super) static WATCH_EVENTS: Buckets = Buckets::whole(&[
     128 << 10,
 ]);
 
-/// A histogram. Clones are the same one.
+/// A histogram. Clones share the same counts.
 #[derive(Clone)]
 pub(crate) struct AtomicHistogram(Arc<Counts>);
 
 struct Counts {
     buckets: &'static Buckets,
-    /// One more than there are bounds.
+    /// The count of each bucket; the last one is for values above all bounds.
     counts: Box<[AtomicU64]>,
     sum: AtomicU64,
 }

@@ -1,4 +1,4 @@
-//! The labels of requests, as upstream makes them.
+//! Computes the metric labels of a request (verb, resource, scope and so on) as upstream does. No I/O.
 
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, Method};
@@ -10,7 +10,7 @@ use crate::request::{Query, ResourcePath};
 /// The label `component`.
 const COMPONENT: &str = "apiserver";
 
-/// What a request is, for the labels of its metrics.
+/// The metric labels of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct RequestLabels {
     pub(super) verb: &'static str,
@@ -23,7 +23,7 @@ pub(crate) struct RequestLabels {
 }
 
 impl RequestLabels {
-    /// The labels of a request. `resource` is `None` for paths that are no resource, and for resources that are not served.
+    /// The labels of a request. `resource` is `None` for non-resource paths, and for resources that are not served.
     pub(crate) fn new(
         resource: Option<&'static Resource>,
         path: Option<&ResourcePath>,
@@ -65,7 +65,7 @@ impl RequestLabels {
         }
     }
 
-    /// Addresses for the labels; the same ones are the same label.
+    /// The memory addresses of the label strings, as a cheap lookup key: equal addresses imply equal labels.
     pub(super) fn addresses(&self) -> [usize; 6] {
         [
             self.verb,
@@ -84,7 +84,7 @@ impl RequestLabels {
     }
 }
 
-/// The address of a text, with its length: one can be the beginning of another.
+/// Combines the memory address of a string with its length, because one string can be a prefix of another.
 pub(super) fn address(text: &'static str) -> usize {
     text.as_ptr().addr() ^ text.len().rotate_right(16)
 }

@@ -1,11 +1,11 @@
-//! The metrics of the admission plugin `PodSecurity`.
+//! The Prometheus metrics of the admission plugin `PodSecurity`: evaluations, exemptions and errors. No I/O.
 
 use kontiki_base::Metrics;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 
-/// What a request writes, in upstream's words.
+/// The metric labels of a request, with upstream's values.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
 pub(crate) struct PodSecurityRequest {
     /// `create` or `update`.

@@ -1,26 +1,26 @@
-//! The metrics of the process, with the names that client libraries of Prometheus have for them.
+//! The standard Prometheus `process_*` metrics (CPU, memory, file descriptors). Reads `/proc`.
 
 use std::fmt::Write;
 use std::fs;
 use std::str::FromStr;
 
-/// The unit of CPU times in `/proc`; the kernel has the same for all programs.
+/// The unit of CPU times in `/proc` (`USER_HZ`), which is fixed.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// The last line of OpenMetrics text.
 const EOF: &str = "# EOF\n";
 
-/// What the kernel reports of this process.
+/// The resource usage of this process, from `/proc`.
 #[derive(Debug, PartialEq)]
 struct Usage {
     cpu_seconds: f64,
-    /// In seconds since the start of the machine.
+    /// The start time of the process, in seconds since boot.
     started: f64,
     resident_bytes: u64,
     virtual_bytes: u64,
 }
 
-/// Adds the metrics to OpenMetrics text. What cannot be read is left out.
+/// Adds the metrics to OpenMetrics text. Values that cannot be read are omitted.
 pub(crate) fn add_to(mut text: String) -> String {
     let end = text.ends_with(EOF).then(|| text.len() - EOF.len());
     text.truncate(end.unwrap_or(text.len()));
@@ -60,12 +60,12 @@ fn read(file: &str) -> String {
     fs::read_to_string(file).unwrap_or_default()
 }
 
-/// The most files that this process may open; `None` if there is no limit.
+/// The limit on open files of this process; `None` if there is none.
 pub(crate) fn open_files_max() -> Option<usize> {
     number_after(&read("/proc/self/limits"), "Max open files")
 }
 
-/// The first number behind the start of a line.
+/// Returns the first number on the line that begins with `start`.
 fn number_after<T: FromStr>(text: &str, start: &str) -> Option<T> {
     let line = text.lines().find_map(|l| l.strip_prefix(start))?;
     let word = line.trim_start_matches(':').split_whitespace().next()?;
@@ -77,7 +77,7 @@ impl Usage {
         // The name of the program, in parentheses, may have spaces.
         let (_, fields) = stat.rsplit_once(") ")?;
         let fields: Vec<&str> = fields.split_whitespace().collect();
-        // The first of them is the third of the line.
+        // `fields[0]` is field 3 in the numbering of proc(5).
         let ticks = |n: usize| fields.get(n - 3)?.parse::<f64>().ok();
         let bytes = |name| {
             let line = status.lines().find_map(|l| l.strip_prefix(name))?;

@@ -1,4 +1,4 @@
-//! The metrics of finished requests.
+//! Records the Prometheus metrics of finished requests: counts, durations and response sizes. No I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -43,7 +43,7 @@ pub(crate) struct Observation {
     pub(crate) dry_run: &'static str,
     pub(crate) code: StatusCode,
     pub(crate) duration: Duration,
-    /// The part of the duration for which others are responsible: webhooks, and clients with too many requests.
+    /// The time spent waiting for webhooks and in flow control queues, which the service level metric excludes.
     pub(crate) excluded: Duration,
     /// The size of the response, if it is known.
     pub(crate) bytes: Option<u64>,
@@ -51,7 +51,7 @@ pub(crate) struct Observation {
     pub(crate) is_terminated: bool,
 }
 
-/// The addresses of the labels, and the code.
+/// The memory addresses of the label strings, and the status code.
 type SeriesKey = [usize; 8];
 
 #[derive(Clone)]
@@ -61,7 +61,7 @@ pub(super) struct RequestMetrics {
     service_level: Family<RequestLabels, AtomicHistogram, Histograms>,
     sizes: Family<RequestLabels, AtomicHistogram, Histograms>,
     terminations: Family<CodeLabels, Counter>,
-    /// What requests have recorded before. Hashing the texts of the labels takes ten times as long as comparing their addresses.
+    /// The series used so far. Comparing the addresses of the labels is ten times faster than hashing their text.
     known: Arc<RwLock<BTreeMap<SeriesKey, RequestSeries>>>,
 }
 

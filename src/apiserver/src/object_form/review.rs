@@ -1,4 +1,4 @@
-//! `ConversionReview` (`apiextensions.k8s.io`): what a conversion webhook is sent, and the checks of its answer.
+//! Encodes the `ConversionReview` (`apiextensions.k8s.io`) that is sent to a conversion webhook, and validates its response. No I/O.
 
 use bytes::Bytes;
 use kontiki_api::names;
@@ -10,7 +10,7 @@ use crate::webhook_client::ReviewVersion;
 
 const GROUP: &str = "apiextensions.k8s.io";
 const KIND: &str = "ConversionReview";
-/// The most bytes of all annotations together.
+/// The maximum total size of an object's annotations.
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 
 /// The body of the request to the webhook.
@@ -47,10 +47,10 @@ pub(super) fn encode(
     body.expect("a review is written to memory").into()
 }
 
-/// The converted objects in the answer to the request with this uid. They are not checked yet.
+/// Returns the converted objects in the response to the request with this UID. They are not validated yet.
 ///
 /// # Errors
-/// The answer is not valid, or the webhook could not convert the objects.
+/// The response is invalid, or the webhook could not convert the objects.
 pub(super) fn parse_answer(
     body: &[u8],
     version: ReviewVersion,
@@ -61,7 +61,7 @@ pub(super) fn parse_answer(
     let mut review = review.value;
     let (api_version, kind) = (text(&review, &["apiVersion"]), text(&review, &["kind"]));
     let expected = version.api_version(GROUP);
-    // Earlier versions checked neither the version nor the identity of the answer.
+    // Only `v1` requires the response to repeat the type and the UID.
     let is_checked = version == ReviewVersion::V1;
     if is_checked && (api_version, kind) != (expected.as_str(), KIND) {
         let got = match api_version {
@@ -98,10 +98,10 @@ pub(super) fn parse_answer(
     }
 }
 
-/// The converted object with the metadata of the original; only labels and annotations may change.
+/// Returns the converted object with the metadata of the original; only labels and annotations may change.
 ///
 /// # Errors
-/// What is wrong with it.
+/// The converted object is invalid.
 pub(super) fn accept(
     original: &Value,
     mut converted: Value,
@@ -168,7 +168,7 @@ pub(super) fn accept(
     Ok(converted)
 }
 
-/// Checks labels or annotations. Those that the object had before are not validated again.
+/// Validates labels or annotations, except those that the original object already had.
 fn check_entries(
     field: &str,
     entries: &Map<String, Value>,
@@ -220,7 +220,7 @@ fn shortened(value: &Value) -> String {
     value.to_string().chars().take(CHARS_MAX).collect()
 }
 
-/// The name that messages of upstream have for the type of a value.
+/// The Go type name that upstream's messages use for a value.
 fn go_type(value: &Value) -> &'static str {
     match value {
         Value::Null => "<nil>",
@@ -267,7 +267,7 @@ mod tests {
         ] {
             assert_eq!(parse(ReviewVersion::V1, &wrong), Err(why.to_owned()));
         }
-        // The first version of the API has no such checks.
+        // `v1beta1` has no such checks.
         let anonymous = json!({"response": {"result": success, "convertedObjects": [{}]}});
         assert_eq!(parse(ReviewVersion::V1Beta1, &anonymous), Ok(1));
     }

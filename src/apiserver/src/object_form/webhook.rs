@@ -1,4 +1,4 @@
-//! [`ConversionWebhook`]: the webhook of a definition (`spec.conversion.webhook`).
+//! [`ConversionWebhook`]: calls the conversion webhook of a CustomResourceDefinition (`spec.conversion.webhook`) over HTTPS.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use crate::webhook_client::{Endpoint, Post, ReviewVersion, WebhookClient};
 
 /// Upstream's time limit of a review.
 const TIMEOUT: Duration = Duration::from_secs(30);
-/// The longest answer. Converted objects may be larger than before, as many webhooks keep fields of other versions in annotations.
+/// The maximum size of a response. Converted objects may grow, because many webhooks keep the fields of other versions in annotations.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 
 /// A webhook and its connections.
 pub(crate) struct ConversionWebhook {
     endpoint: Endpoint,
-    /// `None` if it supports no version that is known here.
+    /// The `ConversionReview` version to send; `None` if the webhook supports none that this server knows.
     version: Option<ReviewVersion>,
 }
 
@@ -29,10 +29,10 @@ impl ConversionWebhook {
         }
     }
 
-    /// Replaces the objects by those that the webhook makes of them.
+    /// Replaces the objects with the webhook's conversions.
     ///
     /// # Errors
-    /// The webhook cannot be called, or its answer is not valid. The text is upstream's. Some objects may have been replaced.
+    /// The call fails or its response is invalid; the text is upstream's. Some objects may already have been replaced.
     pub(crate) async fn convert(
         &self,
         client: &WebhookClient,

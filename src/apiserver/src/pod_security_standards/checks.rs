@@ -1,4 +1,5 @@
-//! The checks, with the versions in which they came or changed.
+//! The table of all Pod Security Standards checks, with the Kubernetes versions that introduced or changed them, and [`evaluate`], which
+//! runs them on a pod. No I/O.
 
 use serde_json::Value;
 
@@ -12,18 +13,18 @@ mod sysctls;
 mod users;
 mod volumes;
 
-/// Why a check refuses a pod.
+/// A failed check.
 pub(super) struct Violation {
-    /// What is forbidden, as in `host namespaces`.
+    /// The forbidden feature, as in `host namespaces`.
     reason: &'static str,
-    /// Who violates it and how.
+    /// The offending containers or fields, and their values.
     detail: String,
 }
 
 /// Returns the violation of a pod.
 type CheckFn = fn(PodParts<'_>) -> Option<Violation>;
 
-/// A check of `baseline` holds for `restricted`, too, unless one of `restricted` replaces it.
+/// One check. A `baseline` check also applies to `restricted`, unless a `restricted` check replaces it.
 struct Check {
     id: &'static str,
     level: Level,
@@ -55,7 +56,7 @@ const fn restricted(
     }
 }
 
-/// In the order of the messages.
+/// All checks, in the order in which their messages appear.
 const CHECKS: [Check; 19] = [
     baseline("appArmorProfile", &[(0, profiles::app_armor)]),
     baseline(
@@ -160,7 +161,7 @@ const CHECKS: [Check; 19] = [
     ),
 ];
 
-/// Windows has no such field, and validation refuses it there.
+/// Skips a check for Windows pods, for which validation forbids the checked field.
 fn unless_for_windows(pod: PodParts<'_>, check: CheckFn) -> Option<Violation> {
     if pod.is_for_windows() {
         None
@@ -170,7 +171,7 @@ fn unless_for_windows(pod: PodParts<'_>, check: CheckFn) -> Option<Violation> {
 }
 
 impl Check {
-    /// The check as it is in this version; `None` if it came later.
+    /// Returns the check's function for this version, or `None` if the check was introduced later.
     fn at(&self, version: Version) -> Option<CheckFn> {
         let is_known = |since: u32| match version {
             Version::Minor(minor) => since <= minor,
@@ -185,7 +186,7 @@ impl Check {
     }
 }
 
-/// What a pod violates; empty if it is allowed.
+/// The failed checks of a pod; empty if it is allowed.
 pub(crate) struct Violations(Vec<Violation>);
 
 impl Violations {
@@ -193,13 +194,13 @@ impl Violations {
         self.0.is_empty()
     }
 
-    /// What is forbidden, without the names of containers: the same for similar pods.
+    /// Lists the forbidden features without container names, so that similar pods get the same text.
     pub(crate) fn reasons(&self) -> String {
         let all: Vec<&str> = self.0.iter().map(|v| v.reason).collect();
         all.join(", ")
     }
 
-    /// What is forbidden, and who violates it.
+    /// Lists the forbidden features with the offending containers and values.
     pub(crate) fn details(&self) -> String {
         let all = self
             .0

@@ -1,4 +1,4 @@
-//! A pod, or the pod template of a workload, as the checks read it.
+//! Helpers for the Pod Security Standards checks: accessors for a pod or pod template, and message formatting. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -59,12 +59,12 @@ pub(super) fn named(noun: &str, names: &[&str]) -> String {
     )
 }
 
-/// The noun with its ending for this number.
+/// Returns the noun in singular or plural for this count.
 pub(super) fn plural(noun: &str, n: usize) -> String {
     format!("{noun}{}", if n == 1 { "" } else { "s" })
 }
 
-/// What sets a forbidden value: the pod, containers, or both. `None` if neither does.
+/// Names the source of a forbidden value in a message: the pod, containers, or both. `None` if neither sets it.
 pub(super) fn setters(pod: bool, containers: &[&str]) -> Option<String> {
     let pod = pod.then(|| "pod".to_owned());
     let containers = (!containers.is_empty()).then(|| named("container", containers));

@@ -1,4 +1,5 @@
-//! Levels, versions, and the labels with which a namespace selects them.
+//! The levels and versions of the Pod Security Standards, and the parsing of the `pod-security.kubernetes.io/*` labels that select them for
+//! a namespace. No I/O.
 
 use std::fmt;
 
@@ -66,7 +67,7 @@ impl Version {
     }
 }
 
-/// What a mode checks.
+/// A level with the version of the standards to apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LevelVersion {
     pub(crate) level: Level,
@@ -83,7 +84,7 @@ impl fmt::Display for LevelVersion {
     }
 }
 
-/// What each mode checks in a namespace.
+/// The level and version of each mode in a namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NamespacePolicy {
     /// Pods that violate this are refused.

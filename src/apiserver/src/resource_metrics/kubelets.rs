@@ -1,4 +1,4 @@
-//! Requests the statistics of kubelets. Connections are kept between two measurements.
+//! Scrapes `/metrics/resource` from kubelets over HTTPS. Connections are reused between scrapes.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,9 +16,9 @@ use serde_json::Value;
 use super::samples::NodeSample;
 use crate::streams::{self, Backend, StreamProxy, Upstream, UpstreamConnection};
 
-/// How long a kubelet may take to answer.
+/// The timeout of a scrape.
 const KUBELET_TIME_MAX: Duration = Duration::from_secs(3);
-/// The most bytes of an answer: some 10,000 containers.
+/// The maximum size of a response: about 10,000 containers.
 const ANSWER_BYTES_MAX: usize = 8 << 20;
 
 /// The connections to kubelets.
@@ -35,7 +35,7 @@ pub(super) fn reachable(objects: &dyn ObjectReader) -> Vec<Upstream> {
     kubelets
 }
 
-/// The kubelet of a node; `None` if it does not answer, as its condition `Ready` is unknown.
+/// The kubelet of a node; `None` if the node's `Ready` condition is `Unknown`.
 fn kubelet(node: &Value) -> Option<Upstream> {
     let mut conditions = list(node, &["status", "conditions"]).iter();
     let is_lost = |c: &Value| text(c, &["type"]) == "Ready" && text(c, &["status"]) == "Unknown";

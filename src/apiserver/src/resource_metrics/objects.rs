@@ -1,4 +1,5 @@
-//! Answers requests: NodeMetrics and PodMetrics, their lists and tables, with metrics-server's messages.
+//! Builds the responses of the resource metrics API: NodeMetrics and PodMetrics, their lists and tables, with metrics-server's messages.
+//! Reads nodes and pods from the watch cache.
 
 use std::borrow::Cow;
 use std::sync::LazyLock;
@@ -24,7 +25,7 @@ enum Measured {
     Pods,
 }
 
-/// The table of both kinds.
+/// The table columns of NodeMetrics and PodMetrics.
 struct MetricsTable;
 
 static COLUMNS: LazyLock<[Column; 4]> = LazyLock::new(|| {
@@ -150,7 +151,7 @@ fn filter(of: Measured, path: &ResourcePath, query: &Query) -> Result<Filter, Ap
 }
 
 impl ResourceMetrics {
-    /// The answer to an authorized `get`, `list` or `watch`, in the form that the client accepts; `None` if there is no such resource.
+    /// Serves an authorized `get`, `list` or `watch` in the representation that the client accepts; `None` if there is no such resource.
     ///
     /// # Errors
     /// The object has no metrics, or the request is invalid.
@@ -201,7 +202,7 @@ impl ResourceMetrics {
         let (entry, missing, name) = match of {
             Measured::Nodes => (entry, "nodemetrics", path.name.clone()),
             Measured::Pods => {
-                // Pods that do not run are not known to metrics-server.
+                // Like metrics-server, report only running pods.
                 let runs = |e: &_| text(&Entry::decode(e), &["status", "phase"]) == "Running";
                 let name = format!("{}/{}", path.namespace, path.name);
                 (entry.filter(|e| runs(e)), "podmetrics", name)

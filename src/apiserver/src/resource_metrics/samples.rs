@@ -1,9 +1,9 @@
-//! Reads `/metrics/resource` of a kubelet: counters of the node and its containers in Prometheus' text format.
+//! Parses a kubelet's `/metrics/resource` response: the CPU and memory of the node and its containers in Prometheus' text format. No I/O.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
-/// Counters at one time.
+/// The CPU and memory values of a node or container at one time.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(super) struct Sample {
     /// When the node or container was started, in milliseconds since 1970; 0 if the kubelet does not report it.
@@ -42,7 +42,7 @@ struct Line<'a> {
 }
 
 fn parse_line(line: &str) -> Option<Line<'_>> {
-    // Values of labels are names of Kubernetes, which have neither braces nor escaped characters.
+    // Label values are Kubernetes names, which contain neither braces nor escapes.
     let (name, labels, rest) = match line.split_once('{') {
         Some((name, rest)) => {
             let (labels, rest) = rest.split_once('}')?;

@@ -1,4 +1,4 @@
-//! The usage of nodes and pods: what has changed between two samples, by the rules of metrics-server.
+//! Computes the CPU and memory usage of nodes and pods from two kubelet samples, by the rules of metrics-server. No I/O.
 
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
@@ -7,18 +7,18 @@ use std::sync::Arc;
 use super::NodeSample;
 use super::samples::{PodKey, Sample};
 
-/// The ages at which the usage of a container can be that since its start, instead of that between two samples.
+/// The container ages at which usage can be computed since the container's start, instead of between two samples.
 const FRESH_CONTAINER_MS: RangeInclusive<i64> = 10_000..=60_000;
 
 /// The samples of all nodes by name.
 pub(super) type Samples = HashMap<Box<str>, NodeSample>;
 
-/// What a node or container has used between two samples.
+/// The usage of a node or container between two samples.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Measurement {
     pub(super) measured_ms: i64,
     pub(super) window_ms: i64,
-    /// Cores.
+    /// The CPU usage in cores.
     pub(super) cpu: f64,
     pub(super) memory_bytes: f64,
 }
@@ -31,7 +31,7 @@ pub(super) struct Usage {
     pub(super) pods: HashMap<PodKey, Vec<(Arc<str>, Measurement)>>,
 }
 
-/// The usage between two samples; `None` if the counters of the first one are not those of the second.
+/// The usage between two samples; `None` if they are not comparable, as after a counter reset.
 fn between(first: &Sample, last: &Sample) -> Option<Measurement> {
     let window_ms = last.measured_ms - first.measured_ms;
     let has_restarted = last.started_ms > first.measured_ms || last.cpu_seconds < first.cpu_seconds;
@@ -64,7 +64,7 @@ fn of_container(first: Option<&Sample>, last: &Sample) -> Option<Measurement> {
 }
 
 impl Usage {
-    /// The usage between two samples of all nodes. Pods with a container that has none are left out.
+    /// The usage between two samples of all nodes. Pods are omitted if any of their containers has no usage.
     pub(super) fn between(first: &Samples, last: &Samples) -> Usage {
         let mut usage = Usage::default();
         for (name, last) in last {

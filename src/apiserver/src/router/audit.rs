@@ -1,4 +1,4 @@
-//! Begins the audit of requests over HTTP.
+//! Assigns the `Audit-Id` of an HTTP request, and starts its audit record.
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -21,14 +21,14 @@ pub(super) struct Client<'a> {
     pub(super) audit_id: &'a HeaderValue,
 }
 
-/// The id of a request: that of the client, or a new one.
+/// The audit ID of a request: the value of its `Audit-Id` header, or a new one.
 pub(super) fn id(headers: &HeaderMap) -> HeaderValue {
     let own = headers.get(AUDIT_ID).filter(|id| !id.is_empty()).cloned();
     let mut id = own.unwrap_or_else(|| {
         let id = crate::uid::random();
         HeaderValue::try_from(id).expect("it has no control characters")
     });
-    // Each id is new: in the HPACK table of the connection it would evict headers that are sent again.
+    // Keeps the unique ID out of the connection's HPACK table, where it would evict reusable headers.
     id.set_sensitive(true);
     id
 }

@@ -1,4 +1,4 @@
-//! Passes requests below `/kontiki/v1/` to the [`Endpoints`] of the program.
+//! Passes authorized HTTP requests under `/kontiki/v1/` to the configured [`Endpoints`] handler, and converts its responses.
 
 use futures::TryStreamExt;
 use http::{Request, Response};
@@ -14,10 +14,10 @@ use crate::flowcontrol::RequestAdmission;
 use crate::request::Query;
 use crate::respond;
 
-/// The longest body of a request in bytes.
+/// The maximum size of a request body.
 const BODY_BYTES_MAX: usize = 1 << 20;
 
-/// Answers a request. `path` is what follows [`crate::endpoints::ENDPOINTS_PATH`].
+/// Serves a request. `path` is the part after [`crate::endpoints::ENDPOINTS_PATH`].
 pub(super) async fn answer(
     endpoints: &dyn Endpoints,
     user: UserInfo,

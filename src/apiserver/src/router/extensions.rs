@@ -1,4 +1,4 @@
-//! Documents that are those of an extension server: the resources of a group version, and their schemas.
+//! Forwards requests for the discovery and OpenAPI documents of an aggregated group version to its extension API server.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ impl Router {
         services.extension(group, version)
     }
 
-    /// Forwards an authorized request for such a document. Clients read them often, and do not wait long for a server that hangs.
+    /// Forwards an authorized request for such a document, with a short timeout because clients request them often.
     pub(super) async fn answer_from_extension(
         &self,
         service: &Arc<ApiService>,

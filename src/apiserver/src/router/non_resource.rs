@@ -1,4 +1,4 @@
-//! Paths that are no resource: health, metrics, OpenAPI, discovery, OpenID and the index of all paths.
+//! Serves the non-resource paths: health, metrics, OpenAPI, discovery, OpenID and the index of all paths.
 
 use std::collections::BTreeSet;
 
@@ -19,7 +19,7 @@ use crate::{health, metrics, negotiate, version};
 const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList";
 
 impl Router {
-    /// Answers a request that is authorized.
+    /// Serves an authorized request.
     pub(super) async fn answer_non_resource(
         &self,
         path: &str,
@@ -105,7 +105,7 @@ impl Router {
         self.answer_discovery(&parts, req.headers())
     }
 
-    /// Documents are made outside of the async runtime, as that can take long.
+    /// Serves an OpenAPI document. It is generated outside of the async runtime, because that can be slow.
     async fn answer_openapi(&self, path: &str, q: &Query, headers: &HeaderMap) -> Response<Body> {
         let (openapi, engine) = (self.openapi.clone(), self.dispatcher.engine.clone());
         let (path, q, headers) = (path.to_owned(), q.clone(), headers.clone());
@@ -224,7 +224,7 @@ impl Router {
     }
 }
 
-/// Clients of OpenID discovery ask again after an hour.
+/// Lets clients cache an OpenID discovery response for an hour.
 fn cached(mut response: Response<Body>) -> Response<Body> {
     let value = HeaderValue::from_static("public, max-age=3600");
     response.headers_mut().insert(CACHE_CONTROL, value);

@@ -1,4 +1,4 @@
-//! Connects to a kubelet or a pod, directly or through the tunnel of its node.
+//! Opens TCP and TLS connections to a kubelet or a pod, directly or through the tunnel that its node has opened to this master.
 
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
@@ -15,7 +15,7 @@ use super::{Backend, StreamProxy, Upstream};
 use crate::service_endpoints::{EndpointDialer, ServiceEndpoint, Stream};
 use crate::tunnels::{Tunnel, Tunnels};
 
-/// How long a connection may take, TLS included.
+/// The timeout for connecting, including the TLS handshake.
 const DIAL_TIME_MAX: Duration = Duration::from_secs(10);
 /// How long the first route is tried before the second one starts as well.
 const HEAD_START: Duration = Duration::from_millis(300);
@@ -44,7 +44,7 @@ pub(super) async fn dial(proxy: &StreamProxy, up: &Upstream) -> Result<Box<dyn S
         if !up.tls {
             return Ok(stream);
         }
-        // The certificate of a kubelet has to name its node, as the node itself reports the address.
+        // A kubelet's certificate is checked against the node name, because the node itself reports its address.
         let (connector, name) = match up.backend {
             Backend::Kubelet => (proxy.connectors.kubelets.as_ref(), &up.node),
             Backend::Node | Backend::Pod => (Some(&proxy.connectors.others), &up.host),
@@ -64,7 +64,7 @@ pub(super) async fn dial(proxy: &StreamProxy, up: &Upstream) -> Result<Box<dyn S
         .unwrap_or_else(|_| Err(failed(&"i/o timeout")))
 }
 
-/// Connects to pods for components that need no more than a connection.
+/// Opens plain connections to pods, for the clients of webhooks and extension servers.
 pub(crate) struct PodDialer {
     pub(crate) tunnels: Tunnels,
     pub(crate) tunnels_only: bool,
@@ -124,8 +124,8 @@ async fn directly(up: &Upstream) -> ConnectResult {
         .map_err(|e| e.to_string())
 }
 
-/// Whether an address can belong to a pod or another machine. Addresses of this machine or of the cloud's metadata service
-/// would give users access to services that are for the machine only.
+/// Whether an address can belong to a pod or another machine. Addresses of this machine or of the cloud's metadata service would expose
+/// machine-local services to users.
 fn is_remote(ip: IpAddr) -> bool {
     let is_local = match ip.to_canonical() {
         IpAddr::V4(ip) => ip.is_link_local() || ip.is_broadcast(),

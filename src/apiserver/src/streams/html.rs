@@ -1,8 +1,8 @@
-//! Rewrites the links of an HTML page while it is streamed. All other bytes stay the same.
+//! Rewrites the links of an HTML page chunk by chunk, for the `proxy` subresources. All other bytes stay the same. No I/O.
 
 use super::pages::Links;
 
-/// The longest tag whose links are rewritten.
+/// The maximum length of a tag whose links are rewritten.
 const TAG_BYTES_MAX: usize = 64 << 10;
 /// The attributes that hold a URL, by their elements.
 const URLS: [(&str, &[&str]); 28] = [
@@ -35,7 +35,7 @@ const URLS: [(&str, &[&str]); 28] = [
     ("video", &["poster", "src"]),
     ("image", &["href"]),
 ];
-/// Elements whose content is text, and the tag that ends it.
+/// Raw text elements, each with its closing tag.
 const TEXTS: [(&str, &str); 4] = [
     ("script", "</script"),
     ("style", "</style"),
@@ -48,9 +48,9 @@ const COMMENT_END: &str = "-->";
 /// The state between two chunks of a page.
 pub(super) struct Html {
     links: Links,
-    /// Bytes that need the next chunk: the start of a tag, or of the end of a text.
+    /// Buffered bytes that need the next chunk: an incomplete tag, or a possible end of raw text.
     held: Vec<u8>,
-    /// The end of the current text, in which there are no tags.
+    /// The delimiter that ends the current raw text or comment, in which tags are not parsed.
     text_until: Option<&'static str>,
 }
 
@@ -63,7 +63,7 @@ impl Html {
         }
     }
 
-    /// Adds a chunk, and writes what is complete.
+    /// Adds a chunk, and writes the bytes that need no further input.
     pub(super) fn push(&mut self, piece: &[u8], out: &mut Vec<u8>) {
         let mut all = std::mem::take(&mut self.held);
         all.extend_from_slice(piece);
@@ -107,7 +107,7 @@ impl Html {
             return (0, false);
         }
         if rest.starts_with(COMMENT) {
-            // Its end may share the dashes of its beginning, as in `<!-->`.
+            // The end of a comment may share the dashes of its beginning, as in `<!-->`.
             copy(2);
             self.text_until = Some(COMMENT_END);
             return (2, true);
@@ -176,7 +176,7 @@ fn tag_end(bytes: &[u8]) -> Option<usize> {
     None
 }
 
-/// The names of the attributes that have a value, and where the values stand in the tag.
+/// Returns the name and the byte range of the value of each attribute that has a value.
 fn attributes(tag: &str, from: usize) -> Vec<(&str, std::ops::Range<usize>)> {
     let bytes = tag.as_bytes();
     let skip = |mut at: usize, is_in: fn(u8) -> bool| {

@@ -1,4 +1,5 @@
-//! Finds the server that a request has to be forwarded to: a kubelet, a pod, or an endpoint of a Service.
+//! Finds the server to forward a `log`, `exec`, `attach`, `portforward` or `proxy` request to: a kubelet, a pod, or an endpoint of a
+//! Service. Reads Pods, Nodes, Services and EndpointSlices from the watch cache.
 
 use std::sync::Arc;
 
@@ -13,7 +14,7 @@ use crate::request::{Query, ResourcePath};
 use crate::service_endpoints;
 use kontiki_api::ObjectReader;
 
-/// The port of kubelets whose Node has none.
+/// The default kubelet port, used if the Node reports none.
 const KUBELET_PORT: u16 = 10250;
 /// The types of node addresses by preference.
 const ADDRESS_ORDER: [&str; 4] = ["InternalIP", "InternalDNS", "Hostname", "ExternalIP"];
@@ -119,7 +120,7 @@ fn split_name(name: &str) -> Option<(&str, &str, &str)> {
     (matches!(scheme, "" | "http" | "https") && !name.is_empty()).then_some(split)
 }
 
-/// The refusal of an invalid name, scheme or port.
+/// The error for an invalid name, scheme or port.
 fn invalid(kind: &Kind, name: &str) -> ApiError {
     let kind = kind.resource.kind.to_lowercase();
     ApiError::bad_request(format!("invalid {kind} request {name:?}"))

@@ -1,4 +1,4 @@
-//! Streams the log of a container over WebSocket, for browsers, which cannot read endless responses.
+//! Streams the log of a container from its kubelet to a WebSocket client. Browsers need this, because they cannot read endless responses.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ use crate::body::Body;
 
 /// The subprotocols, and whether their messages are text.
 const PROTOCOLS: [(&str, bool); 2] = [("binary.k8s.io", false), ("base64.binary.k8s.io", true)];
-/// The most bytes of a message from the client. They are ignored.
+/// The maximum size of a message from the client. Such messages are ignored.
 const MESSAGE_BYTES_MAX: usize = 4 << 10;
 /// How long the client may take to answer the close frame.
 const CLOSE_TIME_MAX: Duration = Duration::from_secs(5);
@@ -58,7 +58,7 @@ fn protocol(headers: &HeaderMap) -> Result<Option<(&'static str, bool)>, ApiErro
     Ok(known)
 }
 
-/// Answers a request for a log over WebSocket. Errors of the kubelet are forwarded.
+/// Serves a log request over WebSocket. Errors of the kubelet are forwarded.
 pub(super) async fn answer(
     proxy: &StreamProxy,
     up: Upstream,
@@ -80,7 +80,7 @@ pub(super) async fn answer(
     ] {
         req.headers_mut().remove(name);
     }
-    // The audit of the request, which ends with the stream.
+    // Keeps the request's audit record alive until the stream ends.
     let held = req.extensions().clone();
     let log = forward(proxy, up, req).await?;
     if log.status() != StatusCode::OK {

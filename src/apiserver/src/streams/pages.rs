@@ -1,5 +1,5 @@
-//! Rewrites redirects and HTML links of servers behind the proxies of nodes, pods and Services, which expect to be at the
-//! root of their host and not below the path of the proxy.
+//! Rewrites redirects and HTML links in the responses of the `proxy` subresources of nodes, pods and Services. The proxied servers expect
+//! to be at the root of their host, not under the proxy's path.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -65,7 +65,7 @@ impl Links {
         }
     }
 
-    /// Links without hosts.
+    /// A rewriter for this prefix that knows no hosts.
     #[cfg(test)]
     pub(super) fn under(prefix: &str) -> Links {
         Links {

@@ -1,4 +1,5 @@
-//! Texts for failed calls. Operators search for the messages that upstream's HTTP client has, so these are the same where the cause is.
+//! Formats the errors of failed webhook calls. They match the messages of upstream's HTTP client for the same cause, because operators
+//! search for these. No I/O.
 
 use std::error::Error;
 use std::io;
@@ -7,10 +8,10 @@ use http::StatusCode;
 use kontiki_api::Status;
 use rustls::CertificateError;
 
-/// The part of an answer that is quoted.
+/// The maximum length of the response body that a message quotes.
 const QUOTED_BYTES_MAX: usize = 2048;
 
-/// A TCP connection could not be opened.
+/// The message for a failed TCP connect.
 pub(super) fn of_connect(host: &str, port: u16, e: &io::Error) -> String {
     let text = e.to_string();
     let is_lookup = e.raw_os_error().is_none() && text.contains("lookup");
@@ -26,7 +27,7 @@ pub(super) fn of_connect(host: &str, port: u16, e: &io::Error) -> String {
     format!("dial tcp {host}:{port}: connect: {}", reason.to_lowercase())
 }
 
-/// The TLS handshake has failed.
+/// The message for a failed TLS handshake.
 pub(super) fn of_tls(e: &io::Error) -> String {
     let inner = e.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
     match inner {
@@ -55,7 +56,7 @@ fn of_certificate(e: &CertificateError) -> String {
             expected,
             presented,
         } => {
-            // rustls has them as `DnsName("a.b")`.
+            // rustls formats the certificate's names as `DnsName("a.b")`.
             let names = presented.iter();
             let names: Vec<&str> = names.map(|n| n.split('"').nth(1).unwrap_or(n)).collect();
             let (names, expected) = (names.join(", "), expected.to_str());
@@ -65,7 +66,7 @@ fn of_certificate(e: &CertificateError) -> String {
     }
 }
 
-/// The connection broke before an answer had come.
+/// The message for a connection that broke before the response arrived.
 pub(super) fn of_exchange(e: &hyper::Error) -> String {
     let source = e.source();
     let is_eof = source
@@ -80,13 +81,13 @@ pub(super) fn of_exchange(e: &hyper::Error) -> String {
     }
 }
 
-/// What is wrong with an answer that is no success: its `Status`, or a text for the code.
+/// The message for an unsuccessful response: its `Status`, or a text for the status code.
 pub(super) fn of_status(status: StatusCode, is_text: bool, body: &[u8]) -> Option<String> {
     if status.is_success() {
         return None;
     }
     if status.is_redirection() {
-        // The webhook could lead this server to any address that it can reach.
+        // Redirects are not followed: the webhook could send this server to any address that it can reach.
         return Some(format!(
             "the server answered with a redirect ({}), which is not followed",
             status.as_u16()

@@ -1,3 +1,5 @@
+//! Tests of the webhook client's addresses, TLS names and connection reuse, against an HTTPS server on the loopback interface.
+
 use std::net::Ipv4Addr;
 
 use async_trait::async_trait;
@@ -32,7 +34,7 @@ fn addresses_have_upstreams_defaults() {
     }
 }
 
-/// Leads to a local server, whatever the endpoint is.
+/// A dialer that connects to a local server for every endpoint.
 struct LocalPods {
     port: u16,
     dialled: Mutex<Vec<ServiceEndpoint>>,

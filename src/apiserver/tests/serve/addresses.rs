@@ -1,4 +1,4 @@
-//! Addresses of Services: ranges, and addresses that other objects have reserved.
+//! Tests the allocation of cluster IPs with ServiceCIDRs and IPAddress objects, against an API server with an in-memory store.
 
 use std::sync::Arc;
 
@@ -67,7 +67,7 @@ async fn a_service_keeps_its_address_when_the_ipaddress_is_deleted() {
     let c = start().await;
     let made = c.ask(Method::POST, SERVICES, service("a", "10.96.7.7"));
     assert_eq!(made.await.status, 201);
-    // As the controller creates it.
+    // An IPAddress with the label that the controller sets.
     let managed_by = json!({"ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io"});
     let parent = json!({"resource": "services", "namespace": "default", "name": "a"});
     let mut address = json!({"metadata": {"name": "10.96.7.7", "labels": managed_by}, "spec": {"parentRef": parent}});
@@ -82,7 +82,7 @@ async fn a_service_keeps_its_address_when_the_ipaddress_is_deleted() {
     let refused = c.ask(Method::POST, ADDRESSES, address.clone()).await;
     assert_eq!(refused.status, 409, "the Service still has the address");
 
-    // Earlier versions lost the claim here. It is renewed with the next change of the Service.
+    // Earlier releases lost the store key that reserves the address here. The next update of the Service restores it.
     let key = "/claims/core/services/ip/10.96.7.7".into();
     let lost = Txn {
         ops: vec![Op::Delete { key }],

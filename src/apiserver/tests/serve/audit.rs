@@ -1,4 +1,4 @@
-//! The audit log, and the metrics of requests.
+//! Tests the audit log (in a temporary file) and the request metrics of an API server with an in-memory store.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -130,7 +130,7 @@ rules:
     assert_eq!(event["responseStatus"]["reason"], "Unauthorized");
     assert!(log.events().iter().all(|e| e["requestURI"] != "/livez"));
 
-    // Components of the same process are clients like others.
+    // In-process components are audited like other clients.
     let api = &c.running.in_process;
     let listed = api.list(known::nodes(), ListParams::default()).await;
     listed.expect("a list");

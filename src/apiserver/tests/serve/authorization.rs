@@ -1,4 +1,4 @@
-//! Authorization: roles, nodes, service accounts and impersonation.
+//! Tests RBAC, node authorization, service account tokens and impersonation against an API server with an in-memory store.
 
 use http::{Method, Request};
 use http_body_util::{BodyExt, Full};
@@ -287,7 +287,7 @@ async fn impersonation_takes_permissions() {
     let refused = reviewed_user(&helper, &as_jane).await;
     assert_eq!(refused["reason"], "Forbidden", "{refused}");
 
-    // This right is for one kind of request.
+    // Constrained impersonation allows only one kind of request.
     let rules = json!([
         {"apiGroups": ["authentication.k8s.io"], "resources": ["selfsubjectreviews"], "verbs": ["impersonate-on:user-info:create"]},
         {"apiGroups": ["authentication.k8s.io"], "resources": ["users"], "resourceNames": ["joe"], "verbs": ["impersonate:user-info"]},

@@ -1,4 +1,5 @@
-//! Custom resources whose versions a webhook converts, and objects that are older than the present state of their definition.
+//! Tests conversion webhooks, and custom resources that were stored under an older CustomResourceDefinition, against an API server with an
+//! in-memory store and a local webhook server.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ const DEFINITION: &str =
 const V1: &str = "/apis/example.com/v1/namespaces/default/hosts";
 const V2: &str = "/apis/example.com/v2/namespaces/default/hosts";
 
-/// What a webhook answers to a review of objects with `hostPort` in v1, and `host` and `port` in v2.
+/// The webhook's response to a ConversionReview. Objects have `hostPort` in v1, and `host` and `port` in v2.
 pub(super) async fn answer(path: &str, review: &Value) -> Value {
     let request = &review["request"];
     let desired = request["desiredAPIVersion"].as_str().expect("a version");
@@ -214,7 +215,7 @@ async fn every_request_gets_objects_in_its_version() {
     let watch = format!("{V2}?watch=1&timeoutSeconds=1&resourceVersion={revision}&fieldSelector=");
     let seen = events(&c, &format!("{watch}host%3Dx")).await;
     let types: Vec<&Value> = seen.iter().map(|e| &e["type"]).collect();
-    // It is no longer selected when its host changes.
+    // The object no longer matches the selector after its host changes.
     assert_eq!(types, ["MODIFIED", "DELETED"]);
     assert_eq!(seen[0]["object"]["port"], "3");
     let seen = events(&second, &format!("{watch}host%3Dy")).await;
@@ -297,7 +298,7 @@ async fn objects_are_migrated_by_updates_that_change_nothing() {
         )
     };
     assert!(!stored().await.0, "nothing has written it yet");
-    // An empty patch, as migrators send it.
+    // An empty patch, as storage version migrators send.
     let migrated = c.ask(Method::PATCH, &format!("{V1}/a"), json!({})).await;
     assert_eq!(migrated.status, 200, "{:?}", migrated.body);
     assert_ne!(
@@ -343,7 +344,7 @@ async fn thousands_of_objects_get_a_new_default() {
     let mut plain = definition(&hooks, "", 0);
     plain["spec"]["conversion"] = json!({"strategy": "None"});
     define(&c, plain).await;
-    // As another master has written them.
+    // Written directly to the store, as if by another master.
     let store = Arc::clone(&c.store);
     let template = create(&c, host("template", "x:1")).await;
     let key = |name: &str| format!("/registry/example.com/hosts/default/{name}");
@@ -394,7 +395,7 @@ async fn thousands_of_objects_get_a_new_default() {
         };
         assert_eq!(names(&list).len(), expected);
     }
-    // So do events from before the change.
+    // Events from before the change also come from the history.
     let revision = &template["metadata"]["resourceVersion"];
     let revision = revision.as_str().expect("a revision");
     let watch = format!("{V1}?watch=1&timeoutSeconds=1&resourceVersion={revision}");

@@ -1,4 +1,4 @@
-//! Custom resources: kinds that a definition adds.
+//! Tests serving custom resources (schemas, versions, discovery, deletion) against API servers with an in-memory store.
 
 use http::Method;
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use super::{Cluster, DEADLINE, start, start_on};
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 pub(super) const WIDGETS: &str = "/apis/example.com/v1/namespaces/default/widgets";
 
-/// A definition with a default, a limit, a status and a scale.
+/// A CustomResourceDefinition with a default, a limit, and the subresources `status` and `scale`.
 fn definition() -> Value {
     let spec = json!({"type": "object", "properties": {
         "size": {"type": "string", "default": "small"},
@@ -41,7 +41,7 @@ pub(super) fn widget(name: &str, spec: Value) -> Value {
     json!({"apiVersion": "example.com/v1", "kind": "Widget", "metadata": {"name": name}, "spec": spec})
 }
 
-/// Waits for the status of a path.
+/// Waits until a request for the path returns this status code.
 pub(super) async fn wait_for(c: &Cluster, path: &str, status: u16) {
     let reached = async {
         while c.ask(Method::GET, path, Value::Null).await.status != status {

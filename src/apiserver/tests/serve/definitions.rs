@@ -1,4 +1,5 @@
-//! The status of CustomResourceDefinitions: names, conditions, and the deletion of their objects.
+//! Tests the controller of CustomResourceDefinitions (accepted names, conditions, APIServices, deletion of objects) against an API server
+//! with an in-memory store.
 
 use http::Method;
 use serde_json::{Value, json};
@@ -83,7 +84,7 @@ async fn a_deleted_definition_waits_for_the_finalizers_of_its_objects() {
     let object = format!("{objects}/a");
     let release = json!({"metadata": {"finalizers": null}});
     let released = async {
-        // The object is deleted after the definition shows it.
+        // The object is deleted only after the definition's status has changed, so wait for it.
         while c.ask(Method::GET, &path, Value::Null).await.status != 404 {
             c.ask(Method::PATCH, &object, release.clone()).await;
         }
@@ -142,7 +143,7 @@ async fn the_group_of_a_definition_has_an_apiservice() {
     wait_for(200).await;
     let created = c.ask(Method::GET, &service, Value::Null).await.json();
     assert_eq!(created["status"]["conditions"][0]["reason"], "Local");
-    // It comes back when a user deletes it.
+    // The APIService is recreated after a user deletes it.
     c.ask(Method::DELETE, &service, Value::Null).await;
     wait_for(200).await;
     let deleted = c.ask(Method::DELETE, &definition, Value::Null).await;

@@ -1,4 +1,4 @@
-//! Secrets of an encrypted store, as clients see them.
+//! Tests that clients read encrypted Secrets as plaintext, and get errors for damaged ones, against an API server with an in-memory store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -78,7 +78,7 @@ async fn clients_get_secrets_and_errors_for_damaged_ones() {
         .ask(Method::GET, &format!("{SECRETS}/d"), Value::Null)
         .await;
     assert_eq!(missing.status, 404);
-    // From the cache, then from the history.
+    // Read from the watch cache, then from the store's history.
     let revision = stored("b").mod_revision;
     let exact = format!("&resourceVersion={revision}&resourceVersionMatch=Exact");
     for query in ["", &exact] {

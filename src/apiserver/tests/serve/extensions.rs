@@ -1,4 +1,5 @@
-//! An extension server behind HTTPS, which serves an API group of its own.
+//! Tests API aggregation (proxying, identity headers, discovery) against an API server with an in-memory store and a local HTTPS extension
+//! server.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -39,7 +40,7 @@ const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGrou
 
 type Answer = Response<BoxBody<Bytes, Infallible>>;
 
-/// A server with the resource `flunders`.
+/// A fake extension server with the resource `flunders`, named after upstream's sample API server.
 struct Wardle {
     port: u16,
     ca: Ca,
@@ -239,7 +240,7 @@ impl Cluster {
         )
     }
 
-    /// Waits until aggregated discovery says this about the group version.
+    /// Waits until aggregated discovery reports this freshness for the group version.
     async fn wait_for_freshness(&self, freshness: &str) -> Value {
         let reached = async {
             loop {
@@ -297,7 +298,7 @@ async fn requests_reach_the_extension_server_with_the_identity_of_the_user() {
     let refused = c.ask(Method::GET, &climbing, Value::Null).await;
     assert_eq!(refused.status, 400);
 
-    // The components of this process reach it, too.
+    // In-process components reach the extension server, too.
     let flunders = interned::resource(Resource {
         group: "wardle.example.com",
         version: "v1alpha1",
@@ -385,7 +386,7 @@ async fn discovery_shows_extension_servers_and_does_not_wait_for_them() {
 
     wardle.is_broken.store(true, Ordering::SeqCst);
     let path = format!("{API_SERVICES}/v1alpha1.wardle.example.com");
-    // Any change leads to a check.
+    // Any change of the APIService triggers an availability check.
     let touched = json!({"metadata": {"labels": {"a": "b"}}});
     c.ask(Method::PATCH, &path, touched).await;
     wait_for(&c, FLUNDERS, 503).await;

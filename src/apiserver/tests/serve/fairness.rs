@@ -1,4 +1,5 @@
-//! Clients that take too much do not keep others from their work.
+//! Tests API Priority and Fairness and the connection limits: a greedy client must not block other clients. Runs an API server with an
+//! in-memory store.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use tokio_rustls::TlsConnector;
 use super::{CONFIGMAPS, Cluster, DEADLINE, start};
 
 const FLOW_CONTROL: &str = "/apis/flowcontrol.apiserver.k8s.io/v1";
-/// More than the seats of a server.
+/// The number of unfinished requests; more than the server's seats (its concurrency limit).
 const UNFINISHED: usize = 700;
 
 fn identity(c: &Cluster, user: &str, group: &str) -> Identity {
@@ -105,7 +106,7 @@ async fn default_levels_follow_the_server_unless_the_operator_says_otherwise() {
     let mut own = change;
     own["metadata"] = json!({"annotations": {"apf.kubernetes.io/autoupdate-spec": "false"}});
     c.ask(Method::PATCH, &path, own).await;
-    // The condition of a new FlowSchema is written after everything that the change led to.
+    // A new FlowSchema gets its condition after all writes that the earlier change caused, so it serves as a barrier.
     let schema = json!({
         "apiVersion": "flowcontrol.apiserver.k8s.io/v1", "kind": "FlowSchema", "metadata": {"name": "later"},
         "spec": {"priorityLevelConfiguration": {"name": "workload-low"}},
@@ -149,7 +150,7 @@ async fn unfinished_bodies_do_not_keep_others_from_writing() {
         let request = Request::post(format!("https://localhost{CONFIGMAPS}"));
         let request = request.header("content-length", "100").body(body);
         sender.ready().await.expect("connected");
-        // Sent at once; dropping it would cancel the request.
+        // The request is sent at once; dropping its future would cancel it.
         answers.push(sender.send_request(request.expect("a request")));
     }
     let deadline = tokio::time::Instant::now() + DEADLINE;

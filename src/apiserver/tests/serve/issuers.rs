@@ -1,4 +1,5 @@
-//! Users with tokens of another issuer. The issuer is a second cluster, whose service accounts log in to the first one.
+//! Tests authentication with the JWTs of an external issuer, configured in a temporary file. The issuer is a second API server, whose
+//! service accounts log in to the first one.
 
 use std::path::Path;
 
@@ -21,7 +22,7 @@ fn configuration(issuer: &Cluster, prefix: &str) -> String {
     .to_string()
 }
 
-/// Replaces the file at once, as a reader may come in between.
+/// Replaces the file atomically, because the server may read it at any time.
 fn write(path: &Path, text: &str) {
     let new = path.with_extension("new");
     std::fs::write(&new, text).expect("written");

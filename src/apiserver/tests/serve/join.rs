@@ -1,4 +1,5 @@
-//! The permissions of joining machines, and the program's own endpoints.
+//! Tests the permissions of bootstrap tokens (used by machines that join) and the endpoints under `/kontiki/v1/`, against an API server
+//! with an in-memory store.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ const INFO: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
 const SERVERS: &str = "/kontiki/v1/servers";
 const SERVER_GROUP: &str = "system:bootstrappers:kontiki:server";
 
-/// Answers with the request; with a stream for `stream`, and with one that fails for `broken`.
+/// Endpoints that echo the request. The path `stream` returns a stream, and `broken` a stream that fails.
 struct Echo;
 
 #[async_trait]
@@ -136,7 +137,7 @@ async fn wrong_expired_and_deleted_bootstrap_tokens_are_refused() {
     let (status, why) = post(expired).await;
     assert_eq!(status, 401);
     assert!(why.contains("expired at 2020-01-01T00:00:00Z"), "{why}");
-    // The refusal does not show whether the token id exists.
+    // The error does not reveal whether the token ID exists.
     let wrong = post("aaaaaa.0123456789abcdee").await;
     assert_eq!(wrong, (401, "Unauthorized".into()));
     let path = format!("{SECRETS}/bootstrap-token-bbbbbb");

@@ -1,4 +1,5 @@
-//! The leader: only its controllers may write, and it is ready only while they run.
+//! Tests leader fencing with API servers on an in-memory store: only the current leader's controllers may write, and the leader is ready
+//! only while they run.
 
 use http::Method;
 use kontiki_api::catalogue::known;
@@ -23,7 +24,7 @@ pub(super) fn leader(cluster: &str, term: u64) -> Leader {
 async fn the_fence_of_a_restored_snapshot_is_ignored() {
     let a = start().await;
     a.running.lead(&leader("old", 9)).await.expect("it leads");
-    // The data is that of the old cluster, while terms start at 1 again.
+    // A restored snapshot has the data of the old cluster, but Raft terms start at 1 again.
     let api = a.running.lead(&leader("new", 2)).await.expect("it leads");
     Client::new(api, "loop")
         .create(known::configmaps(), "default", &configmap("mine"))
@@ -47,7 +48,7 @@ async fn a_leader_without_controllers_is_not_ready() {
     );
     let why = a.ask(Method::GET, path, Value::Null).await;
     assert!(String::from_utf8_lossy(&why.body).contains("the disk is full"));
-    // It is live, and the other masters are ready.
+    // The leader is still live, and the other masters are ready.
     for alive in ["/livez", "/livez/etcd"] {
         assert_eq!(a.ask(Method::GET, alive, Value::Null).await.status, 200);
     }

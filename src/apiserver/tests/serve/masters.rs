@@ -1,4 +1,5 @@
-//! Several masters over one store: concurrent writes, a master that is behind, and one without a quorum.
+//! Tests several API servers on one in-memory store: concurrent writes, a master with a stale cache, a master without a quorum, and the
+//! endpoints of the Service `kubernetes`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,13 +26,13 @@ use super::addresses::start_in;
 use super::leader::leader;
 use super::{CONFIGMAPS, Cluster, DEADLINE, configmap, start_on};
 
-/// A store as one of several masters sees it. It can be behind, or without a quorum.
+/// A wrapper of the shared store for one master. It can delay changes or simulate the loss of the quorum.
 pub(super) struct View {
     store: Arc<MemoryStore>,
     seen: Arc<ViewState>,
 }
 
-/// How far a master is behind, and what fails there.
+/// The delayed changes and the injected fault of one master.
 #[derive(Default)]
 struct ViewState {
     /// Whether changes are delayed until a read needs them.
@@ -40,7 +41,7 @@ struct ViewState {
     state: Mutex<AppliedChanges>,
 }
 
-/// What the observer of a master has got, and what it will get later.
+/// The changes that a master's observer has received, and those that are still delayed.
 #[derive(Default)]
 struct AppliedChanges {
     applied: Revision,
@@ -50,9 +51,9 @@ struct AppliedChanges {
 
 /// No quorum: reads and writes fail.
 const CUT_OFF: u8 = 1;
-/// Writes succeed, but their answers are lost.
+/// Writes succeed, but their responses are lost.
 const ANSWERS_LOST: u8 = 2;
-/// Reads are never answered.
+/// Reads never return.
 const SILENT: u8 = 3;
 
 impl ViewState {
@@ -68,7 +69,7 @@ impl ViewState {
     }
 }
 
-/// Passes the changes on when the view allows it.
+/// Passes changes to the master's observer unless they are being delayed.
 struct HoldingObserver(Arc<ViewState>);
 
 impl Observer for HoldingObserver {
@@ -332,7 +333,7 @@ async fn no_object_is_created_in_a_namespace_that_another_master_deletes() {
         .delete(known::namespaces(), "", "ns", &DeleteOptions::default())
         .await
         .expect("on its way");
-    // The cache of the other master still has it as active, but the transaction fails.
+    // The other master's cache still has the namespace as active, but the transaction fails.
     let e = client(&b)
         .create(known::configmaps(), "ns", &configmap("late"))
         .await
@@ -380,7 +381,7 @@ async fn decisions_do_not_rest_on_a_stale_cache() {
     put["data"]["x"] = "3".into();
     let put = b.ask(Method::PUT, &path, put).await;
     assert_eq!(put.status, 200, "{:?}", put.body);
-    // An update that equals the stale entry is written all the same.
+    // An update that equals the stale entry is still written.
     let four = a
         .ask(Method::PATCH, &path, json!({"data": {"x": "4"}}))
         .await;
@@ -433,7 +434,7 @@ async fn reads_wait_for_revisions_of_other_masters() {
         .expect("a revision");
     let path = |q: &str| format!("{CONFIGMAPS}{q}");
 
-    // resourceVersion 0 is answered at once from the cache.
+    // resourceVersion 0 is served at once from the cache.
     let old = b
         .ask(Method::GET, &path("?resourceVersion=0"), Value::Null)
         .await;
@@ -563,7 +564,7 @@ async fn a_master_without_a_quorum_is_unavailable() {
     assert!(asked.elapsed() < Duration::from_secs(5));
     assert_eq!(b.ask(Method::GET, "/livez", Value::Null).await.status, 200);
 
-    // The outcome is unknown: neither a success nor a refusal.
+    // The outcome of the write is unknown: it is reported as neither a success nor a rejection.
     view.trouble(ANSWERS_LOST);
     let lost = b.ask(Method::POST, CONFIGMAPS, configmap("lost")).await;
     assert_eq!(
@@ -711,7 +712,7 @@ async fn the_service_kubernetes_has_the_reachable_masters() {
     heard.0.lock().insert(3, Some(SILENCE_MAX));
     until_listed(&c, &["10.0.0.1"]).await;
     assert!(introduces(&c, "https://10.0.0.1:6443").await);
-    // An address of an administrator stays.
+    // An address that an administrator has set is kept.
     let balancer = "https://api.example.test:6443";
     introduce(&c, balancer).await;
     heard.0.lock().insert(3, Some(Duration::ZERO));
@@ -727,7 +728,7 @@ async fn the_service_kubernetes_has_the_reachable_masters() {
     let api = b.running.lead(&leader("c", 2)).await.expect("it leads");
     let informers = SharedInformerFactory::new(b.running.in_process.clone(), b.tasks.clone());
     masters::publish(&informers, &api, heard.clone(), &leads);
-    // A removed member goes with its Lease.
+    // The Lease of a removed member is deleted.
     heard.0.lock().insert(3, Some(Duration::ZERO));
     let after: Value = c
         .get(known::endpointslices(), "default", "kubernetes")

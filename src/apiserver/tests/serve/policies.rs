@@ -1,4 +1,5 @@
-//! Admission by policies: quotas, limit ranges, disruption budgets, and ValidatingAdmissionPolicies.
+//! Tests ResourceQuotas, Pod Security, LimitRanges, PodDisruptionBudgets and CEL admission policies against an API server with an in-memory
+//! store.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;

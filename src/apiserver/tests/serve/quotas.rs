@@ -1,4 +1,4 @@
-//! Quotas with many clients at several masters.
+//! Tests that concurrent clients of several API servers on one in-memory store never exceed a ResourceQuota.
 
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ async fn many_clients_at_several_masters_never_exceed_a_quota() {
             loop {
                 let widget = widget(&format!("w{i}"), json!({}));
                 let answer = master.ask(Method::POST, WIDGETS, widget).await;
-                // Too many others have written the quota in between.
+                // A conflict means that too many other clients wrote the quota in between; the request is retried.
                 if answer.json()["reason"] != "Conflict" {
                     return answer.status;
                 }

@@ -1,4 +1,4 @@
-//! The resource metrics API over a kubelet with statistics.
+//! Tests `metrics.k8s.io` against an API server with an in-memory store and a fake kubelet on the loopback interface.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -93,7 +93,7 @@ async fn metrics_are_those_of_the_kubelets() {
         "measurements are shared"
     );
 
-    // Another server takes the group over, until its APIService is deleted.
+    // An APIService with an external server replaces the built-in metrics until it is deleted.
     let services = "/apis/apiregistration.k8s.io/v1/apiservices";
     let path = &format!("{services}/v1beta1.metrics.k8s.io");
     let own = c.ask(Method::GET, path, Value::Null).await;

@@ -1,4 +1,4 @@
-//! Tokens in Secrets, and new keys for tokens.
+//! Tests legacy service account tokens in Secrets and the rotation of signing keys, against API servers with an in-memory store.
 
 use std::collections::BTreeMap;
 
@@ -87,7 +87,7 @@ impl Members for TwoMembers {
     }
 }
 
-/// Masters of one cluster. Their clock is slow, so that a new key signs at once.
+/// The masters of one cluster. Their clock lags, so that a new key signs at once.
 struct Masters {
     store: Arc<dyn Store>,
     keys: ClusterKeys,

@@ -1,4 +1,5 @@
-//! Connections through the tunnel of a node.
+//! Tests proxying to pods through a node's reverse tunnel, against an API server with an in-memory store and fake pods on the loopback
+//! interface.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Bookmarks of watches.
+//! Tests that a bookmark never overtakes the queued events of a watch, against an API server with an in-memory store.
 
 use futures::StreamExt;
 use kontiki_api::catalogue::known;

@@ -1,4 +1,5 @@
-//! Admission webhooks behind HTTPS, good and bad ones. Their server answers the reviews of `conversion`, too.
+//! Tests admission webhooks, including faulty ones, against an API server with an in-memory store and a local HTTPS webhook server. The
+//! `conversion` tests use that webhook server, too.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -217,7 +218,7 @@ async fn mutating_webhooks_change_objects_in_order() {
     let (c, hooks) = (start().await, Webhooks::start(&["http/1.1"]).await);
     let hook = |path, members| hooks.webhook(path, "configmaps", members);
     let again = json!({"reinvocationPolicy": "IfNeeded"});
-    // By the names of the configurations, and within one in its order.
+    // Webhooks are called in the order of their configurations' names, then in their order within a configuration.
     c.configure_mutating("z", vec![hook("once", json!({}))])
         .await;
     c.configure_mutating("y", vec![hook("b", again), hook("a", json!({}))])
@@ -381,7 +382,7 @@ async fn bad_webhooks_cost_only_their_requests() {
         let gone = c.ask(Method::DELETE, &configuration, Value::Null).await;
         assert_eq!(gone.status, 200, "no webhook keeps its configuration");
     }
-    // A patch that does not fit is an error whatever the policy is.
+    // A patch that cannot be applied is an error, whatever the `failurePolicy` is.
     for path in ["impossible", "type"] {
         let ignore = hooks.webhook(path, "configmaps", json!({"failurePolicy": "Ignore"}));
         c.configure_mutating(path, vec![ignore]).await;
@@ -396,7 +397,7 @@ async fn bad_webhooks_cost_only_their_requests() {
 #[tokio::test]
 async fn a_webhook_that_hangs_delays_no_other_request() {
     let (c, hooks) = (start().await, Webhooks::start(&["http/1.1"]).await);
-    // Writes that are charged to a quota, and those of Services, run one after the other; webhooks are called before.
+    // Writes that are charged to a quota, and writes of Services, are serialized; webhooks must be called before the lock is taken.
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"secrets": "9"}}});
     let quotas = "/api/v1/namespaces/default/resourcequotas";
     c.ask(Method::POST, quotas, quota).await;

@@ -1,6 +1,7 @@
-//! Bootstrap tokens, which authenticate machines that join the cluster.
+//! Authenticates bootstrap tokens, which machines use to join the cluster, against their Secrets in `kube-system`.
 //!
-//! Follows upstream's "Authenticating with Bootstrap Tokens". The reason of a refusal is shown only to clients that have the token's secret.
+//! Follows upstream's "Authenticating with Bootstrap Tokens". The reason for a rejection is shown only to clients that know the token's
+//! secret.
 
 use std::sync::Arc;
 
@@ -45,7 +46,7 @@ impl TokenAuthenticator for BootstrapTokenAuthenticator {
         let name = format!("{SECRET_PREFIX}{}", token.id());
         let find = || self.objects.get("", "secrets", NAMESPACE, &name);
         let mut secret = find();
-        // Another master may have created it a moment ago.
+        // Another master may have just created the Secret.
         if secret.is_none() && self.objects.read_index().await.is_ok() {
             secret = find();
         }

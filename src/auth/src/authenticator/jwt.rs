@@ -1,7 +1,7 @@
-//! Authentication by JWTs of OpenID Connect providers, as upstream's `AuthenticationConfiguration` describes it.
+//! Authenticates the JWTs of OpenID Connect providers, as configured by upstream's `AuthenticationConfiguration`.
 //!
-//! The configuration can be replaced at any time. The keys of each issuer are fetched in the background: an issuer that does not answer
-//! delays only its own users.
+//! The configuration can be replaced at any time. The keys of each issuer are fetched over HTTPS in the background, so an unresponsive
+//! issuer delays only its own users.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use issuer_keys::IssuerKeys;
 
 /// How long a verified token is not verified again (upstream's success TTL).
 const VERIFIED_TTL: Duration = Duration::from_secs(10);
-/// The most verified tokens that are kept.
+/// The maximum number of cached verified tokens.
 const VERIFIED_MAX: usize = 4096;
 /// How far the clock of an issuer may be ahead.
 const CLOCK_SKEW_SECONDS_MAX: i64 = 300;
@@ -42,7 +42,7 @@ pub struct JwtAuthenticator {
     client: Arc<dyn DocumentClient>,
     clock: Arc<dyn Clock>,
     tasks: Tasks,
-    /// By URL.
+    /// The issuers, keyed by URL.
     issuers: RwLock<HashMap<String, Arc<ConfiguredIssuer>>>,
     verified: ExpiringCache<CacheKey, Arc<UserInfo>>,
 }
@@ -68,7 +68,7 @@ impl JwtAuthenticator {
         }
     }
 
-    /// Replaces the issuers. Those whose documents come from the same place keep their keys.
+    /// Replaces the issuers. An issuer whose URLs and CA are unchanged keeps its fetched keys.
     pub fn configure(&self, configuration: AuthenticationConfiguration) {
         let old = self.issuers.read().clone();
         let configured = |issuer: Issuer| {
@@ -109,7 +109,7 @@ impl TokenAuthenticator for JwtAuthenticator {
             return Ok(None);
         };
         let url = match object::text(&jwt.claims, &["iss"]) {
-            // As upstream: tokens of Google may have either.
+            // Google's tokens may name their issuer with or without the scheme; upstream accepts both.
             "accounts.google.com" => "https://accounts.google.com",
             url => url,
         };
@@ -134,10 +134,10 @@ impl TokenAuthenticator for JwtAuthenticator {
 }
 
 impl ConfiguredIssuer {
-    /// The user of a token.
+    /// Returns the user of a token.
     ///
     /// # Errors
-    /// Why it is refused.
+    /// The reason why the token is rejected.
     async fn authenticate(
         &self,
         jwt: &UnverifiedJwt<'_>,

@@ -1,5 +1,5 @@
-//! What the gateway of every node reads: Secrets with certificates and passwords that an Ingress or a Gateway of Kontiki's classes names, and
-//! ConfigMaps with the CA certificates of BackendTLSPolicies.
+//! Decides which Secrets and ConfigMaps the node authorizer lets every node read for its built-in gateway: Secrets that an Ingress or a
+//! Gateway of Kontiki's classes names, and the CA ConfigMaps of BackendTLSPolicies. Reads these objects from the watch cache.
 
 use kontiki_api::ObjectReader;
 use kontiki_api::object::{get, list, name, namespace, text};

@@ -1,4 +1,5 @@
-//! The node authorizer: kubelets read what their pods need, and write their own objects.
+//! The node authorizer: lets a kubelet read the objects that its pods use, and write its own objects. Reads pods and related objects from
+//! the watch cache.
 //!
 //! Follows upstream's "Using Node Authorization". The admission plugin `NodeRestriction` checks the content of writes.
 
@@ -22,7 +23,7 @@ pub const NODE_LEASE_NAMESPACE: &str = "kube-node-lease";
 /// The rules that apply to all nodes.
 static RULES: LazyLock<Vec<PolicyRule>> = LazyLock::new(bootstrap_policy::node_rules);
 
-/// The name of the node if the user is one; it may be empty.
+/// Returns the node name if the user is a node; the name may be empty.
 pub fn node_identity(user: &UserInfo) -> Option<&str> {
     let name = user.name.strip_prefix(NODE_USER_PREFIX)?;
     user.is_in(NODES_GROUP).then_some(name)

@@ -1,7 +1,7 @@
-//! Role-based access control: decides from an index of roles and bindings.
+//! Role-based access control: authorizes requests from an in-memory index of roles and bindings.
 //!
-//! The index is updated with each write of a role or binding before the writer gets its response, so that a permission
-//! counts from then on. Bindings are found by namespace and subject: a request costs a few lookups, however many bindings there are.
+//! The index is updated on each write of a role or binding before the response is sent, so a permission takes effect at once. Bindings are
+//! indexed by namespace and subject, so a request costs a few lookups however many bindings there are.
 
 use std::collections::{BTreeSet, HashMap};
 use std::fmt;
@@ -70,9 +70,9 @@ pub struct RbacAuthorizer(RwLock<PolicyIndex>);
 #[derive(Default)]
 struct PolicyIndex {
     rules: HashMap<RoleRef, Box<[PolicyRule]>>,
-    /// By namespace and name.
+    /// All bindings, keyed by namespace and name.
     bindings: HashMap<(Box<str>, Box<str>), Arc<Binding>>,
-    /// By namespace; the empty one has the ClusterRoleBindings.
+    /// The subject index of each namespace; the empty namespace holds the ClusterRoleBindings.
     by_subject: HashMap<Box<str>, BindingsBySubject>,
 }
 
@@ -93,7 +93,8 @@ impl BindingsBySubject {
 }
 
 impl PolicyIndex {
-    /// The bindings of the user in all namespaces and in this one. A binding that names the user and one of its groups comes twice.
+    /// The user's ClusterRoleBindings, and RoleBindings in this namespace. A binding that names both the user and one of its groups appears
+    /// twice.
     fn bindings_of<'a>(
         &'a self,
         user: &'a UserInfo,
@@ -172,10 +173,10 @@ impl fmt::Display for MissingRoles {
 }
 
 impl RbacAuthorizer {
-    /// The binding that allows the request.
+    /// Returns the binding that allows the request.
     ///
     /// # Errors
-    /// No binding does; the missing roles might have allowed it.
+    /// No binding allows it. The error lists the missing roles, which might have allowed it.
     pub fn authorize(
         &self,
         user: &UserInfo,

@@ -1,4 +1,4 @@
-//! Decisions with the default policy.
+//! Unit tests of the authorizer's decisions and messages with the default RBAC policy. No I/O.
 
 use kontiki_api::user::{AUTHENTICATED, UNAUTHENTICATED};
 use serde_json::{Value, json};
@@ -137,7 +137,7 @@ fn default_permissions_of_anonymous_and_authenticated_users() {
 
 #[test]
 fn permissions_of_the_user_facing_roles() {
-    // The controller for aggregation does not run here.
+    // The ClusterRole aggregation controller does not run here, so the test aggregates the rules.
     let aggregated = |name: &str, from: &[&str]| {
         let policy = default_policy();
         let rules: Vec<Value> = from

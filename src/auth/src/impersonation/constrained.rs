@@ -1,7 +1,7 @@
-//! Constrained impersonation (KEP-5284): a user may act as another one for some requests only.
+//! Authorizes constrained impersonation (KEP-5284), in which a user may impersonate another user for certain requests only.
 //!
-//! It takes the verb `impersonate-on:MODE:VERB` for the request, and `impersonate:MODE` in `authentication.k8s.io` for each part of the
-//! impersonated user. The mode depends on whom the user acts as.
+//! It requires the verb `impersonate-on:MODE:VERB` for the request, and `impersonate:MODE` in `authentication.k8s.io` for each part of the
+//! impersonated user. The mode depends on the type of the impersonated user.
 
 use kontiki_api::ApiError;
 use kontiki_api::user::{MASTERS, UserInfo};
@@ -12,7 +12,7 @@ use crate::authorizer::node::NODE_USER_PREFIX;
 use crate::authorizer::{Attributes, Authorizer, Decision, forbidden};
 use crate::serviceaccount;
 
-/// The attribute of a service account's token with the node of its pod.
+/// The key in a service account's `extra` with the node of the token's pod.
 const NODE_NAME: &str = "authentication.kubernetes.io/node-name";
 /// The group that impersonated nodes have.
 const NODES_GROUP: &str = "system:nodes";

@@ -1,4 +1,4 @@
-//! `SelfSubjectRulesReview`
+//! Computes the status of a `SelfSubjectRulesReview`: the RBAC rules that apply to the requesting user in a namespace.
 
 use kontiki_api::ApiError;
 use kontiki_api::object::text;

@@ -1,4 +1,4 @@
-//! `SubjectAccessReview`, `LocalSubjectAccessReview` and `SelfSubjectAccessReview`
+//! Validates a `SubjectAccessReview`, `LocalSubjectAccessReview` or `SelfSubjectAccessReview`, and computes its status with the authorizer.
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, list, text};

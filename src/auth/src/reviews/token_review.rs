@@ -1,4 +1,4 @@
-//! `TokenReview`
+//! Computes the status of a `TokenReview`: authenticates its token, and returns the user and audiences.
 
 use kontiki_api::ApiError;
 use kontiki_api::object::{list, text};

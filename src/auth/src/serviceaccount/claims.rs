@@ -1,4 +1,5 @@
-//! The claims of tokens that expire, as upstream's `pkg/serviceaccount/claims.go`.
+//! Validates the claims of expiring service account tokens, and checks that the objects which they name still exist (upstream's
+//! `pkg/serviceaccount/claims.go`).
 //!
 //! The claim `kubernetes.io` names the service account and, for bound tokens, a Pod, Secret or Node.
 

@@ -1,8 +1,8 @@
-//! The keys of the cluster that sign tokens, and their rotation.
+//! The cluster's ring of keys that sign and verify service account tokens, and their rotation. No I/O.
 //!
-//! A new key verifies tokens at once and signs them a little later, when all masters have it. Old keys verify tokens until the last
-//! one that they signed has expired. Tokens in Secrets do not expire, and keep their keys: they count only while their Secret has them, so
-//! that a stolen key alone makes none.
+//! A new key verifies tokens at once, and starts signing after a delay, when all masters have it. An old key verifies tokens until the last
+//! one that it signed has expired. Legacy tokens in Secrets do not expire, so old keys keep verifying them; they are valid only while their
+//! Secret contains them, so a stolen key alone cannot forge one.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ use crate::jws::UnverifiedJwt;
 /// How long after its creation a key begins to sign.
 pub const SIGNING_DELAY: Duration = Duration::from_secs(60);
 
-/// A key that replaces earlier ones.
+/// A rotated key, which supersedes earlier ones.
 #[derive(Clone, PartialEq, Eq)]
 pub struct NewerKey {
     /// The key (PKCS #8; ECDSA P-256 or RSA).
@@ -131,7 +131,7 @@ impl KeyRing {
         self.signing(now).key.sign(claims)
     }
 
-    /// The claims of a JWT that one of the keys has signed, if `is_own` holds for them.
+    /// Returns the claims of a JWT that one of the keys has signed, if `is_own` accepts them.
     pub(super) fn verify(
         &self,
         token: &str,

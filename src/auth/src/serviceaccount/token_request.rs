@@ -1,4 +1,5 @@
-//! `TokenRequest`: tokens for a limited time and audience, optionally bound to an object.
+//! Validates a `TokenRequest` and issues its token, which has a limited lifetime and audience, and is optionally bound to a Pod, Secret or
+//! Node.
 
 use jiff::Timestamp;
 use kontiki_api::{ApiError, ObjectReader, Reason, catalogue, field, object};
@@ -10,7 +11,7 @@ use super::{ServiceAccountTokens, TOKEN_LIFE_MAX};
 const EXPIRATION_SECONDS_MIN: i64 = 600;
 const EXPIRATION_SECONDS_DEFAULT: i64 = 3600;
 const EXPIRATION_SECONDS_MAX: i64 = 1 << 32;
-/// Longer requests are shortened, as upstream does with `--service-account-max-token-expiration`.
+/// The maximum lifetime. Longer requests are shortened, as with upstream's `--service-account-max-token-expiration`.
 #[allow(clippy::cast_possible_wrap, reason = "a year has few seconds")]
 const LIFE_SECONDS_MAX: i64 = TOKEN_LIFE_MAX.as_secs() as i64;
 
@@ -102,7 +103,7 @@ fn check_uid(account: &Value, request: &Value) -> Result<(), ApiError> {
     Err(conflict(group_kind, object::name(account), &why))
 }
 
-/// A conflict about an object that is named by its kind, as upstream has it for tokens.
+/// A conflict error that names the object by its kind, as upstream does for tokens.
 fn conflict((group, kind): (&str, &str), name: &str, why: &str) -> ApiError {
     let shown = if group.is_empty() {
         kind.to_owned()

@@ -1,5 +1,5 @@
-//! Tokens that were verified a moment ago, as upstream's token cache. What they depend on is checked again at each request: the
-//! deletion of a service account, Pod or Secret counts at once.
+//! An in-memory cache of recently verified service account tokens, like upstream's token cache. The revisions of the objects that a token
+//! depends on are checked on each request, so deleting its ServiceAccount, Pod or Secret takes effect at once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::expiring_cache::{CacheKey, ExpiringCache};
 
 /// How long a verified token is not verified again (upstream's success TTL).
 const TTL: Duration = Duration::from_secs(10);
-/// The most tokens that are kept.
+/// The maximum number of cached tokens.
 const TOKENS_MAX: usize = 16_384;
 
 /// An object that a token depends on.
@@ -53,7 +53,7 @@ struct VerifiedToken {
     revisions: Revisions,
 }
 
-/// The users of tokens that were verified a moment ago.
+/// The users of recently verified tokens.
 pub(super) struct VerifiedTokens(ExpiringCache<CacheKey, Arc<VerifiedToken>>);
 
 impl VerifiedTokens {
@@ -61,7 +61,7 @@ impl VerifiedTokens {
         VerifiedTokens(ExpiringCache::new(TOKENS_MAX))
     }
 
-    /// The user of the token, if it was verified a moment ago and nothing that it depends on has changed.
+    /// Returns the user of the token, if it was verified recently and none of the objects that it depends on has changed.
     pub(super) fn get(
         &self,
         key: &CacheKey,
@@ -90,7 +90,7 @@ impl VerifiedTokens {
         self.0.insert(key, token, now, until);
     }
 
-    /// Forgets all tokens, because the keys have changed.
+    /// Removes all tokens; called when the keys change.
     pub(super) fn clear(&self) {
         self.0.clear();
     }

@@ -1,3 +1,5 @@
+//! Unit tests of the flow control scheduler: fair queueing, lending of seats (units of concurrency), rejections and deleted levels. No I/O.
+
 use serde_json::{Value, json};
 
 use super::*;
@@ -70,7 +72,7 @@ fn a_level_lends_free_seats_and_gets_its_own_at_once() {
         own.iter().all(|a| a.is_started),
         "it does not wait for what it has lent"
     );
-    // What is given back stays with the lender.
+    // Borrowed seats that are released return to the lending level.
     for done in many.iter().filter(|a| a.is_started).take(40) {
         s.finish(HALF, &done.ticket, &mut |_| {});
     }

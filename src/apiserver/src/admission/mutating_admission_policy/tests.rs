@@ -1,4 +1,4 @@
-//! Policies and what they change.
+//! Unit tests of the `MutatingAdmissionPolicy` plugin: mutations, parameters, failure policies and reinvocation. No I/O.
 
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectReader, UserInfo};
@@ -29,7 +29,7 @@ fn json_patch(expression: &str) -> Value {
     json!({"patchType": "JSONPatch", "jsonPatch": {"expression": expression}})
 }
 
-/// What the policy makes of a pod with one container.
+/// Applies the policy to a pod with one container, and returns the mutated pod.
 fn admit(spec: &Value, objects: &dyn ObjectReader) -> Result<Value, ApiError> {
     let reference = json!({"name": "labels", "parameterNotFoundAction": "Deny"});
     let binding =

@@ -1,4 +1,4 @@
-//! The labels that a kubelet may not set on its own Node.
+//! Finds the label changes that `NodeRestriction` forbids a kubelet to make on its own Node. No I/O.
 
 use std::collections::BTreeSet;
 

@@ -1,4 +1,4 @@
-//! The configuration of `PodSecurity`: what holds for namespaces without labels, and what is exempt.
+//! Parses the configuration of the `PodSecurity` plugin: the default levels for namespaces without labels, and the exemptions. No I/O.
 
 use kontiki_api::object::{get, text};
 use kontiki_api::{field, names};
@@ -10,16 +10,16 @@ use crate::pod_security_standards::{Level, LevelVersion, NamespacePolicy, Versio
 /// `PodSecurityConfiguration` of `pod-security.admission.config.k8s.io/v1`.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PodSecurityConfiguration {
-    /// What holds for namespaces without labels.
+    /// The policy for namespaces without labels.
     pub(crate) defaults: NamespacePolicy,
     exemptions: Exemptions,
 }
 
-/// Whose pods are not checked.
+/// The users, namespaces and runtime classes whose pods are not checked.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
 struct Exemptions {
-    /// Users who create pods. Controllers create most pods, with users of their own.
+    /// Exempt users. Most pods are created by controllers, which have their own user names.
     usernames: Vec<String>,
     namespaces: Vec<String>,
     runtime_classes: Vec<String>,

@@ -1,4 +1,4 @@
-//! Checks the existing pods of a namespace that gets a stricter level.
+//! Checks the existing pods of a namespace whose `enforce` level becomes stricter, and returns warnings. Reads pods from the watch cache.
 
 use std::collections::{BTreeMap, HashSet};
 use std::time::Instant;
@@ -10,10 +10,10 @@ use serde_json::Value;
 use super::parts;
 use crate::pod_security_standards::{LevelVersion, evaluate};
 
-/// The number of pods that are checked.
+/// The maximum number of pods that are checked.
 const PODS_MAX: usize = 3000;
 
-/// A pod that was checked: what it violates, and its name. `None` if it is allowed.
+/// The violation and the name of a checked pod, or `None` if the pod is allowed.
 type CheckedPod = Option<(String, String)>;
 
 /// Returns warnings for the pods that violate the new level. Pods without a controller and one pod of each controller come first, as
@@ -78,7 +78,7 @@ fn controller(pod: &Value) -> Option<&str> {
         .map(|o| text(o, &["uid"]))
 }
 
-/// The first pod by name, and how many others violate the same.
+/// Formats a warning with the first pod by name and the number of other pods with the same violation.
 fn summary(reason: &str, names: &[String]) -> String {
     let first = names.iter().min().map_or("", String::as_str);
     match names.len() {

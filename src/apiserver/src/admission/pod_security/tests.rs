@@ -1,3 +1,5 @@
+//! Unit tests of the `PodSecurity` plugin: modes, exemptions and warnings about existing pods. No I/O.
+
 use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::{FakeObjectReader, Resource, UserInfo};
 use serde_json::json;

@@ -1,4 +1,5 @@
-//! [`AdmissionPolicies`]: the policies of the cluster with their bindings, in the form in which requests are compared with them.
+//! [`AdmissionPolicies`]: an in-memory index of the admission policies and their bindings, parsed for matching against requests. The watch
+//! caches of these resources keep it up to date.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -14,7 +15,7 @@ use crate::admission::AdmissionRequest;
 use crate::admission::webhook::{GROUP, MatchCriteria, read_selector};
 use crate::cache::{Entry, Follower};
 
-/// A policy.
+/// A parsed MutatingAdmissionPolicy or ValidatingAdmissionPolicy.
 pub(in crate::admission) struct Policy {
     pub(in crate::admission) name: String,
     pub(super) criteria: MatchCriteria,
@@ -25,7 +26,7 @@ pub(in crate::admission) struct Policy {
     /// API version and kind of the parameters.
     pub(super) param_kind: Option<(String, String)>,
     definition: Value,
-    /// Compiled when the first request needs them.
+    /// The CEL expressions, compiled on first use.
     expressions: OnceLock<PolicyExpressions>,
 }
 
@@ -59,22 +60,22 @@ impl Policy {
 pub(in crate::admission) struct Binding {
     pub(in crate::admission) name: String,
     policy: String,
-    /// `None` for all requests that the policy is for.
+    /// The binding's `matchResources`; `None` matches every request that the policy matches.
     pub(super) criteria: Option<MatchCriteria>,
     pub(super) params: Option<ParamsReference>,
-    /// What happens if a validation fails. Bindings of mutating policies have no actions.
+    /// The `validationActions`. Bindings of mutating policies have none.
     pub(in crate::admission) actions: Vec<Value>,
     pub(in crate::admission) denies: bool,
     pub(in crate::admission) warns: bool,
     pub(in crate::admission) audits: bool,
 }
 
-/// Which objects are the parameters of a binding.
+/// The `paramRef` of a binding.
 pub(super) struct ParamsReference {
     pub(super) name: String,
     pub(super) namespace: String,
     pub(super) selector: Result<Selector, String>,
-    /// Whether requests are refused if there are none.
+    /// Whether requests are rejected if no parameter object is found.
     pub(super) are_required: bool,
 }
 
@@ -162,7 +163,7 @@ impl PolicyList {
         self.0.read().in_force.clone()
     }
 
-    /// Whether a policy may be for the request. None is for policies and their bindings: a wrong one could not be removed otherwise.
+    /// Whether any policy may match the request. Policies never apply to policies and bindings, so that a broken one can be removed.
     pub(in crate::admission) fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
         !is_policy(request.resource)
             && !request.options.skips_webhooks
@@ -190,7 +191,7 @@ fn is_policy(resource: &Resource) -> bool {
     place_of(resource.group, resource.plural).is_some()
 }
 
-/// Whether the resource has mutating policies or their bindings, and whether it has bindings; `None` if it has neither.
+/// Classifies a resource as `(is_mutating, is_binding)`. Returns `None` if it holds neither policies nor bindings.
 fn place_of(group: &str, plural: &str) -> Option<(bool, bool)> {
     match (group, plural) {
         (GROUP, "mutatingadmissionpolicies") => Some((true, false)),
@@ -209,7 +210,7 @@ pub(crate) struct AdmissionPolicies {
 }
 
 impl AdmissionPolicies {
-    /// The follower for the cache of this resource; `None` if it has neither policies nor bindings.
+    /// Returns the cache follower that updates this index, or `None` if the resource holds neither policies nor bindings.
     pub(crate) fn follower(
         self: &Arc<Self>,
         group: &str,

@@ -1,4 +1,4 @@
-//! [`Invocation`]: a policy that has to be evaluated for a request.
+//! Matches a request against the admission policies and their bindings, and returns an [`Invocation`] for each evaluation to run.
 
 use std::sync::Arc;
 
@@ -13,15 +13,15 @@ use crate::admission::{AdmissionContext, AdmissionRequest};
 pub(in crate::admission) struct Invocation {
     pub(in crate::admission) policy: Arc<Policy>,
     pub(in crate::admission) binding: Arc<Binding>,
-    /// The resource that the rules of the policy name, which can be another version of the one of the request.
+    /// The resource that the policy's rules name. Its version can differ from the version in the request.
     pub(in crate::admission) resource: &'static Resource,
     pub(in crate::admission) params: Option<Value>,
 }
 
-/// Why it cannot be decided whether a request matches a policy, or with which parameters.
+/// An error in a policy or binding that prevents matching the request or resolving the parameters.
 pub(in crate::admission) struct ConfigurationError {
     pub(in crate::admission) policy: Arc<Policy>,
-    /// `None` if it concerns all bindings.
+    /// The faulty binding, or `None` if the policy itself is faulty.
     pub(in crate::admission) binding: Option<Arc<Binding>>,
     pub(in crate::admission) message: String,
 }

@@ -1,4 +1,4 @@
-//! The parameters with which a policy is evaluated.
+//! Resolves the `paramRef` of an admission policy binding to parameter objects from the watch cache.
 
 use serde_json::Value;
 
@@ -6,7 +6,7 @@ use super::definitions::{Binding, Policy};
 use crate::admission::webhook::selects;
 use crate::admission::{AdmissionContext, AdmissionRequest};
 
-/// The most objects that a selector of a binding gives; the policy is evaluated with each of them.
+/// The maximum number of objects that a binding's selector may match. The policy is evaluated once for each.
 const PARAMS_MAX: usize = 100;
 
 /// The parameters of a binding: one for each evaluation, `None` for an evaluation without parameters.

@@ -1,4 +1,4 @@
-//! Writes that are charged to the same quotas run one after the other at a master, so that they do not conflict in the store.
+//! In-memory locks that serialize writes charged to the same ResourceQuotas on one master, so that they do not conflict in the store.
 
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use tokio::sync::{Mutex, OwnedMutexGuard};
 /// Namespaces share this number of locks by hash.
 const LOCKS: usize = 64;
 
-/// Held from the decision about a quota until it is written. No webhook is called in between.
+/// The locks by namespace. Each is held from the quota check until the write commits; no webhook is called in between.
 pub(super) struct QuotaLocks([Arc<Mutex<()>>; LOCKS]);
 
 impl Default for QuotaLocks {

@@ -1,4 +1,4 @@
-//! Policies and the requests that they refuse.
+//! Unit tests of the `ValidatingAdmissionPolicy` plugin: actions, match criteria and parameters. No I/O.
 
 use kontiki_api::catalogue::known;
 use kontiki_api::{ObjectReader, UserInfo};
@@ -29,7 +29,7 @@ fn binding(spec: &Value) -> Value {
     binding
 }
 
-/// The answer to the creation of a ConfigMap with this data, and its warnings.
+/// Validates the creation of a ConfigMap with this data, and returns the result and the warnings.
 fn create(
     policy: Value,
     binding: Value,

@@ -1,4 +1,4 @@
-//! The answers of webhooks: checks, and the refusals that are made of them.
+//! Parses and validates the `AdmissionReview` response of a webhook, and converts a denial into an API error. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -12,14 +12,14 @@ use serde_json::{Value, json};
 use super::review::{GROUP, KIND};
 use crate::webhook_client::ReviewVersion;
 
-/// The only type of patches.
+/// The only supported patch type.
 const JSON_PATCH: &str = "JSONPatch";
 
-/// The valid answer of a webhook.
+/// A validated webhook response.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct ReviewAnswer {
     pub(super) is_allowed: bool,
-    /// The `Status` of a refusal.
+    /// The `Status` of a denial.
     pub(super) status: Option<Value>,
     /// A JSON patch; empty without one.
     pub(super) patch: Vec<u8>,
@@ -46,10 +46,10 @@ struct ResponseBody {
     audit_annotations: Option<BTreeMap<String, String>>,
 }
 
-/// Reads the answer to the request with this uid.
+/// Parses the response to the request with this UID.
 ///
 /// # Errors
-/// The answer is not valid; the message is upstream's.
+/// The response is invalid; the message is upstream's.
 pub(super) fn parse_answer(
     body: &[u8],
     version: ReviewVersion,
@@ -79,7 +79,7 @@ pub(super) fn parse_answer(
             format!("failed to call webhook: json: cannot unmarshal the response: {e}")
         })?,
     };
-    // Earlier versions did not check the identity of the answer.
+    // Only `v1` requires the response to repeat the UID and the type.
     if version == ReviewVersion::V1 {
         let answered = response.uid.as_deref().unwrap_or_default();
         if answered != uid {
@@ -141,7 +141,7 @@ fn check_patch_type(
     }
 }
 
-/// The refusal of a webhook, with its `Status` if it has one (upstream's `ToStatusErr`).
+/// Converts a webhook's denial, with its `Status` if any, into an API error (upstream's `ToStatusErr`).
 pub(super) fn refusal(webhook: &str, status: Option<Value>) -> ApiError {
     let denied = format!("admission webhook {webhook:?} denied the request");
     let mut status = status.filter(Value::is_object).unwrap_or_else(|| json!({}));
@@ -151,7 +151,7 @@ pub(super) fn refusal(webhook: &str, status: Option<Value>) -> ApiError {
         ("", reason) => format!("{denied}: {reason}"),
         (message, _) => format!("{denied}: {message}"),
     };
-    // A refusal is never answered as a success, and never with a code that HTTP does not have.
+    // A denial must have a valid HTTP error code.
     let code = status.get("code").and_then(Value::as_i64).unwrap_or(0);
     let code = code.clamp(400, 599);
     status["code"] = code.into();

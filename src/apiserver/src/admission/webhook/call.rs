@@ -1,4 +1,4 @@
-//! [`WebhookCall`]: one call of a webhook, and what its answer or its failure means for the request.
+//! [`WebhookCall`]: sends one `AdmissionReview` to a webhook over HTTPS, and turns the response or failure into an admission result.
 
 use std::borrow::Cow;
 
@@ -16,22 +16,22 @@ use crate::admission::{AdmissionEffects, AdmissionRequest};
 use crate::metrics::WebhookObservation;
 use crate::webhook_client::{Post, PostError, WebhookClient};
 
-/// The longest answer. A patch can replace the largest object, in base64.
+/// The maximum size of a response. It must fit a base64 patch that replaces the largest object.
 const ANSWER_BYTES_MAX: usize = 3 << 20;
 
 /// A webhook that is called for a request.
 pub(in crate::admission) struct WebhookCall<'a> {
     pub(in crate::admission) webhook: &'a Webhook,
-    /// The resource that its rules name.
+    /// The resource that the webhook's rules name.
     pub(in crate::admission) resource: &'static Resource,
     pub(in crate::admission) client: &'a WebhookClient,
     pub(in crate::admission) objects: &'a dyn ObjectReader,
     pub(in crate::admission) kinds: &'a dyn KindVersions,
-    /// When the request of the client is over.
+    /// The deadline of the client's request.
     pub(in crate::admission) deadline: Instant,
 }
 
-/// What a call means for the request.
+/// The result of a webhook call.
 pub(in crate::admission) struct WebhookOutcome {
     /// The object as it would be stored, if the webhook has patched it.
     result: Result<Option<Value>, ApiError>,
@@ -60,13 +60,13 @@ impl WebhookOutcome {
     }
 }
 
-/// Why a webhook has not admitted a request.
+/// The reason why a webhook did not admit a request.
 enum CallError {
-    /// It could not be called, or its answer is not valid. The failure policy decides.
+    /// The call failed or the response is invalid; the webhook's `failurePolicy` applies.
     Failed(String),
-    /// It refuses the request.
+    /// The webhook denied the request.
     Refused(ApiError),
-    /// The request cannot be sent to it, or its patch cannot be applied.
+    /// The request cannot be converted for the webhook, or the webhook's patch cannot be applied.
     Internal(ApiError),
 }
 

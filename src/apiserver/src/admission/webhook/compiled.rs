@@ -1,4 +1,4 @@
-//! [`Webhook`]: a webhook of a configuration, in the form in which requests are compared with it.
+//! [`Webhook`]: one entry of a webhook configuration, parsed for matching against requests, with its HTTPS client.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use super::criteria::MatchCriteria;
 use crate::webhook_client::{Endpoint, ReviewVersion};
 
-/// The time limit of webhooks that state none; defaulting sets the same one.
+/// The timeout of webhooks that specify none; it equals the API default.
 const TIMEOUT_DEFAULT_SECONDS: u64 = 10;
 
 /// A webhook and its connections.
@@ -29,13 +29,13 @@ pub(crate) struct Webhook {
     /// Whether it is called again after other webhooks have changed the object.
     pub(in crate::admission) is_reinvoked: bool,
     pub(super) timeout: Duration,
-    /// The first version of `AdmissionReview` that it takes and that is known here.
+    /// The first entry of `admissionReviewVersions` that this server supports.
     pub(super) review_version: Option<ReviewVersion>,
     pub(super) endpoint: Endpoint,
 }
 
 impl Webhook {
-    /// The webhooks of a configuration.
+    /// Parses all webhooks of a configuration.
     pub(super) fn all_of(configuration: &Value) -> Vec<Arc<Webhook>> {
         let webhooks = list(configuration, &["webhooks"]).iter().enumerate();
         webhooks
@@ -62,7 +62,7 @@ impl Webhook {
         }
     }
 
-    /// What the audit log has of a call.
+    /// Describes a call for the audit log.
     pub(in crate::admission) fn describe_mutation(&self, is_changed: bool) -> String {
         let configuration = self.id.split('/').next();
         json!({"configuration": configuration, "webhook": self.name, "mutated": is_changed})

@@ -1,4 +1,5 @@
-//! [`MatchCriteria`]: which requests a webhook or an admission policy is for, by their resources and selectors.
+//! [`MatchCriteria`]: matches a request against the resource rules, namespace selector and object selector of a webhook or an admission
+//! policy. Reads Namespaces from the watch cache.
 
 use kontiki_api::labels::{LabelSelector, Selector};
 use kontiki_api::object::{get, list, text};
@@ -9,27 +10,27 @@ use super::KindVersions;
 use super::rules::Rule;
 use crate::admission::{AdmissionContext, AdmissionRequest, NamespaceReader, Operation};
 
-/// Rules and selectors.
+/// The rules and selectors of a webhook, a policy or a policy binding.
 #[derive(Debug)]
 pub(in crate::admission) struct MatchCriteria {
-    /// `None` for all resources.
+    /// The resource rules; `None` matches all resources.
     rules: Option<Vec<Rule>>,
     /// Exceptions from the rules.
     excluded: Vec<Rule>,
-    /// Whether the rules are for the other versions of a resource as well.
+    /// Whether the rules also match other versions of a resource (`matchPolicy: Equivalent`).
     matches_equivalents: bool,
-    /// A selector that cannot be read refuses the requests that match the rules.
+    /// The namespace selector. If it is invalid, requests that match the rules are rejected.
     namespace_selector: Result<Selector, String>,
     object_selector: Result<Selector, String>,
 }
 
 impl MatchCriteria {
-    /// Those of a webhook.
+    /// Parses the criteria of a webhook.
     pub(super) fn of_webhook(webhook: &Value) -> MatchCriteria {
         MatchCriteria::new(webhook, Some(rules(webhook, "rules")), Vec::new())
     }
 
-    /// Those of a policy or of its binding, which can be without rules.
+    /// Parses the criteria of a policy or a binding; a binding may have no rules.
     pub(in crate::admission) fn of_policy(resources: &Value) -> MatchCriteria {
         let included = Some(rules(resources, "resourceRules")).filter(|rules| !rules.is_empty());
         MatchCriteria::new(
@@ -55,10 +56,10 @@ impl MatchCriteria {
         rules.is_none_or(|rules| rules.iter().any(|r| r.names(resource)))
     }
 
-    /// The resource that the rules are for, which can be another version of the one of the request; `None` if the request does not match.
+    /// Returns the resource that the rules match, whose version can differ from the request's, or `None` if the request does not match.
     ///
     /// # Errors
-    /// It cannot be decided.
+    /// A selector cannot be evaluated.
     pub(in crate::admission) fn matched_resource(
         &self,
         request: &AdmissionRequest<'_>,
@@ -107,7 +108,7 @@ impl MatchCriteria {
         })
     }
 
-    /// The selector is compared with the object before and after the write.
+    /// Whether the object selector matches the new or the old object.
     fn matches_object(&self, request: &AdmissionRequest<'_>) -> Result<bool, ApiError> {
         let selector = self.object_selector.as_ref().map_err(ApiError::internal)?;
         // The options of a connection have no metadata.
@@ -118,7 +119,7 @@ impl MatchCriteria {
             || matches(request.old_object))
     }
 
-    /// Objects without a namespace match every selector, except that a Namespace is compared itself.
+    /// Whether the namespace selector matches. A Namespace is matched by its own labels; other cluster-scoped objects always match.
     fn matches_namespace(
         &self,
         request: &AdmissionRequest<'_>,
@@ -147,7 +148,7 @@ fn rules(v: &Value, key: &str) -> Vec<Rule> {
     list(v, &[key]).iter().map(Rule::new).collect()
 }
 
-/// The selector, which selects everything if it is missing.
+/// Parses a label selector. A missing one matches everything.
 pub(in crate::admission) fn read_selector(selector: Option<&Value>) -> Result<Selector, String> {
     match selector {
         None | Some(Value::Null) => Ok(Selector::everything()),

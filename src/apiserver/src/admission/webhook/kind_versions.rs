@@ -1,4 +1,5 @@
-//! [`KindVersions`]: the versions of a kind. A webhook gets objects in the version that its rule names.
+//! [`KindVersions`]: the trait with which admission converts objects between API versions. Webhooks and policies receive objects in the
+//! version that their rules name.
 
 use std::borrow::Cow;
 
@@ -9,19 +10,19 @@ use serde_json::Value;
 
 use super::review::{has_own_kind, kind_of};
 
-/// Converts objects between the version that the engine has and those in which they are served.
+/// Converts objects between their storage version and the versions in which they are served.
 #[async_trait]
 pub(crate) trait KindVersions: Send + Sync {
-    /// The other resources under which the objects of this one are served.
+    /// Returns the other resources (versions or groups) under which the same objects are served.
     fn equivalents(&self, resource: &Resource) -> Vec<&'static Resource>;
 
     /// The served resource of a kind.
     fn of_kind(&self, api_version: &str, kind: &str) -> Option<&'static Resource>;
 
-    /// A stored object, as it is served under this resource. Custom resources that only a webhook can convert stay as they are.
+    /// Converts a stored object to the version of this resource. Custom resources that need a conversion webhook are returned unchanged.
     fn to_served<'a>(&self, stored: &'a Value, resource: &Resource) -> Cow<'a, Value>;
 
-    /// A custom resource in the version of this resource, if a webhook has to convert it; `None` if it has that version.
+    /// Converts a custom resource to the version of this resource by webhook; `None` if it already has that version.
     ///
     /// # Errors
     /// The webhook has failed.
@@ -33,10 +34,10 @@ pub(crate) trait KindVersions: Send + Sync {
         Ok(None)
     }
 
-    /// An object that is served under this resource, as it would be stored: checked, without unknown fields, and with defaults.
+    /// Converts an object of this resource to its stored form: checked against the schema, pruned and defaulted.
     ///
     /// # Errors
-    /// It does not have the schema of the kind.
+    /// The object does not match the schema of the kind.
     fn to_stored(
         &self,
         served: Value,
@@ -44,7 +45,7 @@ pub(crate) trait KindVersions: Send + Sync {
         strictness: Strictness,
     ) -> Result<Value, String>;
 
-    /// Merges a configuration into an object of this kind, which is served under this resource or sent to a subresource of it.
+    /// Merges an apply configuration into an object of this kind, which belongs to this resource or to one of its subresources.
     ///
     /// # Errors
     /// The configuration cannot be merged.
@@ -56,18 +57,18 @@ pub(crate) trait KindVersions: Send + Sync {
         kind: (&str, &str, &str),
     ) -> Result<Value, String>;
 
-    /// The body of a subresource that has a kind of its own, checked and with defaults.
+    /// Checks and defaults the body of a subresource that has its own kind.
     ///
     /// # Errors
-    /// It does not have the schema of this kind.
+    /// The body does not match the schema of this kind.
     fn check_body(&self, body: Value, kind: (&str, &str, &str)) -> Result<Value, String>;
 }
 
 impl dyn KindVersions + '_ {
-    /// What a webhook or a policy has made of the object of a request, as it would be stored.
+    /// Converts an object that a webhook or a policy has mutated to its stored form.
     ///
     /// # Errors
-    /// It does not have the schema of the kind.
+    /// The object does not match the schema of the kind.
     pub(in crate::admission) fn complete(
         &self,
         changed: Value,

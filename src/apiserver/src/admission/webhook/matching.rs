@@ -1,4 +1,5 @@
-//! Decides whether a webhook is called for a request (upstream's `generic.Webhook.ShouldCallHook`).
+//! Decides whether a webhook is called for a request, by its rules, selectors and `matchConditions` (upstream's
+//! `generic.Webhook.ShouldCallHook`).
 
 use kontiki_api::{ApiError, Resource, UserInfo};
 use kontiki_auth::authorizer::Attributes;
@@ -9,11 +10,10 @@ use super::compiled::Webhook;
 use super::review::ReviewRequest;
 use crate::admission::{AdmissionContext, AdmissionRequest};
 
-/// The resource that the webhook has to be called with, which can be another version of the one of the request; `None` if the webhook
-/// is not called.
+/// Returns the resource to call the webhook with, whose version can differ from the request's, or `None` if the webhook does not match.
 ///
 /// # Errors
-/// It cannot be decided.
+/// A selector or condition cannot be evaluated.
 pub(in crate::admission) fn matched_resource(
     webhook: &Webhook,
     request: &AdmissionRequest<'_>,
@@ -26,7 +26,7 @@ pub(in crate::admission) fn matched_resource(
     Ok(matches.then_some(resource))
 }
 
-/// The conditions see the objects in the version in which the webhook gets them. If they cannot be evaluated, the failure policy decides.
+/// Evaluates the `matchConditions` on the objects in the webhook's version. If that fails, the `failurePolicy` applies.
 fn matches_conditions(
     webhook: &Webhook,
     request: &AdmissionRequest<'_>,
@@ -52,7 +52,7 @@ fn matches_conditions(
     }
 }
 
-/// Answers a condition that asks whether the user of the request, or a service account, is authorized to do something.
+/// Runs an authorization check of a CEL expression for the user of the request or for a service account.
 pub(in crate::admission) fn decide(
     check: &AuthorizationCheck,
     cx: &AdmissionContext<'_>,
@@ -84,7 +84,7 @@ pub(in crate::admission) fn decide(
     }
 }
 
-/// The resource of a request, as conditions refer to it.
+/// The authorization check for the request's own resource, as CEL expressions refer to it.
 pub(in crate::admission) fn authorization_check(
     request: &AdmissionRequest<'_>,
 ) -> AuthorizationCheck {

@@ -1,4 +1,4 @@
-//! `AdmissionReview` (`admission.k8s.io`): what a webhook is sent.
+//! Builds the `AdmissionReview` request (`admission.k8s.io`) that is sent to a webhook.
 
 use std::borrow::Cow;
 
@@ -15,7 +15,7 @@ use crate::webhook_client::ReviewVersion;
 pub(super) const GROUP: &str = "admission.k8s.io";
 pub(super) const KIND: &str = "AdmissionReview";
 
-/// What a webhook is asked about.
+/// An admission request, converted to the version that a webhook expects.
 pub(in crate::admission) struct ReviewRequest<'a> {
     request: &'a AdmissionRequest<'a>,
     /// The resource that the webhook has a rule for.
@@ -86,7 +86,7 @@ impl<'a> ReviewRequest<'a> {
                 kinds.to_served(stored, resource)
             }
         };
-        // The object that an eviction is about is not the one that it creates.
+        // For an eviction the old object is a Pod, while the new object is an Eviction.
         let old_object = request.old_object;
         let old_object = old_object.filter(|_| request.operation != Operation::Create);
         ReviewRequest {
@@ -97,10 +97,10 @@ impl<'a> ReviewRequest<'a> {
         }
     }
 
-    /// Has the objects converted that only a webhook can convert.
+    /// Converts the objects that need a conversion webhook.
     ///
     /// # Errors
-    /// The webhook has failed.
+    /// The conversion webhook has failed.
     pub(in crate::admission) async fn convert(
         &mut self,
         kinds: &dyn KindVersions,
@@ -198,7 +198,7 @@ fn options(request: &AdmissionRequest<'_>) -> Option<Value> {
         out["fieldManager"] = request.options.field_manager.as_str().into();
     }
     match request.options.field_validation {
-        // The default is left out, as upstream leaves out what the client does not state.
+        // The default is omitted, because upstream omits options that the client did not set.
         FieldValidation::Warn => {}
         FieldValidation::Ignore => out["fieldValidation"] = "Ignore".into(),
         FieldValidation::Strict => out["fieldValidation"] = "Strict".into(),

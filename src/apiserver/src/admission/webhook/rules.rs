@@ -1,4 +1,4 @@
-//! The rules of webhooks: which operations on which resources they are for (upstream's `predicates/rules`).
+//! Parses the rules of webhooks and policies, and matches them against an operation on a resource (upstream's `predicates/rules`). No I/O.
 
 use kontiki_api::Resource;
 use kontiki_api::object::{list, text};
@@ -16,7 +16,7 @@ pub(super) struct Rule {
     versions: Vec<String>,
     /// Resource and subresource, which is empty for the object itself.
     resources: Vec<(String, String)>,
-    /// Of objects; empty for all of them.
+    /// The `resourceNames`; empty matches all objects.
     names: Vec<String>,
     scope: Scope,
 }
@@ -26,7 +26,7 @@ enum Scope {
     All,
     Cluster,
     Namespaced,
-    /// None that is known.
+    /// An unknown scope, which matches nothing.
     None,
 }
 
@@ -35,7 +35,7 @@ fn has(items: &[String], wanted: &str) -> bool {
 }
 
 impl Rule {
-    /// A rule of a configuration.
+    /// Parses a rule of a configuration.
     pub(super) fn new(rule: &Value) -> Rule {
         let texts = |key: &str| list(rule, &[key]).iter().filter_map(Value::as_str);
         let split = |resource: &str| {
@@ -57,7 +57,7 @@ impl Rule {
         }
     }
 
-    /// Whether the rule is for this operation on the resource, in the version that it has.
+    /// Whether the rule matches this operation on exactly this group, version and resource.
     pub(super) fn matches(
         &self,
         operation: Operation,
@@ -69,7 +69,7 @@ impl Rule {
             && has(&self.versions, resource.version)
     }
 
-    /// Whether the rule is for this operation on the resource, whatever its group and version.
+    /// Whether the rule matches this operation on the resource, ignoring group and version.
     pub(super) fn matches_some_version(
         &self,
         operation: Operation,
@@ -90,12 +90,12 @@ impl Rule {
             && self.resources.iter().any(names_resource)
     }
 
-    /// Whether the rule is for an object of this name.
+    /// Whether the rule matches an object of this name.
     pub(super) fn has_name(&self, name: &str) -> bool {
         self.names.is_empty() || self.names.iter().any(|n| n == name)
     }
 
-    /// Whether the rule is for some operation on the resource or on one of its subresources.
+    /// Whether the rule matches any operation on the resource or on one of its subresources.
     pub(super) fn names(&self, resource: &Resource) -> bool {
         let mut resources = self.resources.iter();
         resources.any(|(r, _)| r == ANY || r == resource.plural)

@@ -1,4 +1,5 @@
-//! [`WatchConversion`]: the events of a watch of custom resources, in the version that the watch is for.
+//! [`WatchConversion`]: converts the events of a custom resource watch to the requested version, possibly by webhook, and then applies the
+//! watch's selectors.
 
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -13,13 +14,13 @@ use crate::kind::Kind;
 /// An event in the version of the watch; `None` if its selectors do not match.
 type Converted = Result<Option<Delivery>, ApiError>;
 
-/// Converts the objects of a watch, and selects them then.
+/// Converts the objects of a watch, and then applies its selectors.
 pub(super) struct WatchConversion {
     converter: Arc<Converter>,
     kind: Arc<Kind>,
     form: FormId,
     filter: Filter,
-    /// The event that waits for its conversion. Those behind it wait, too.
+    /// The conversion in progress. Later events wait for it, to keep their order.
     pending: Option<BoxFuture<'static, Converted>>,
 }
 
@@ -56,7 +57,7 @@ impl WatchConversion {
         self.pending.is_some()
     }
 
-    /// The event that waits.
+    /// Polls the conversion in progress.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Converted> {
         let pending = self.pending.as_mut().expect("it is called when it is busy");
         let converted = pending.as_mut().poll(cx);
@@ -66,12 +67,12 @@ impl WatchConversion {
         converted
     }
 
-    /// Converts an event. `None` if it has to wait for that.
+    /// Starts converting an event. Returns `None` if the conversion is pending.
     pub(super) fn begin(&mut self, delivery: Delivery) -> Option<Option<Delivery>> {
         let Some(event) = delivery.event().cloned() else {
             return Some(Some(delivery));
         };
-        // What the object was before matters for selectors and deletions only.
+        // The old object is needed only for selectors and deletions.
         let needs_old = event.new.is_none() || self.filter.selects();
         let (old, new) = (event.old.clone(), event.new.clone());
         let ready = |entry: &Option<Arc<Entry>>| match entry {

@@ -1,4 +1,5 @@
-//! What gives a pod access to its node: namespaces, ports and processes of the host.
+//! The Pod Security Standards checks for access to the node: host namespaces, host ports, the `host` of probes and lifecycle handlers, and
+//! Windows host processes. No I/O.
 
 use kontiki_api::object::{int, is_true, list, text};
 use serde_json::Value;
@@ -66,7 +67,7 @@ pub(super) fn probes_and_lifecycle(pod: PodParts<'_>) -> Option<Violation> {
         used.extend(hosts(c));
         hosts(c).next().is_some()
     });
-    // This message alone has the names in order.
+    // Only this message sorts the container names.
     let names: Vec<&str> = names
         .into_iter()
         .collect::<Values<'_>>()
@@ -94,7 +95,7 @@ pub(super) fn windows_process(pod: PodParts<'_>) -> Option<Violation> {
     })
 }
 
-/// The verb for this number of subjects.
+/// Returns "uses" or "use" for this number of subjects.
 pub(super) fn uses(n: usize) -> &'static str {
     if n == 1 { "uses" } else { "use" }
 }

@@ -1,4 +1,4 @@
-//! Privileged containers, privilege escalation, capabilities and `/proc`.
+//! The Pod Security Standards checks for privileged containers, privilege escalation, capabilities and `procMount`. No I/O.
 
 use kontiki_api::object::list;
 use serde_json::Value;
@@ -22,7 +22,7 @@ const ADDABLE: [&str; 13] = [
     "SETUID",
     "SYS_CHROOT",
 ];
-/// The one that `restricted` allows.
+/// The only capability that `restricted` allows containers to add.
 const NET_BIND_SERVICE: &str = "NET_BIND_SERVICE";
 
 pub(super) fn privileged(pod: PodParts<'_>) -> Option<Violation> {
@@ -75,7 +75,7 @@ pub(super) fn added_capabilities(pod: PodParts<'_>) -> Option<Violation> {
     })
 }
 
-/// Containers have to drop all capabilities, and may add one.
+/// Checks that containers drop all capabilities, and add none but `NET_BIND_SERVICE`.
 pub(super) fn kept_capabilities(pod: PodParts<'_>) -> Option<Violation> {
     let drops_all = |c: &Value| {
         security(c, &["capabilities"])

@@ -1,4 +1,4 @@
-//! Profiles of AppArmor, SELinux and seccomp.
+//! The Pod Security Standards checks for AppArmor, SELinux and seccomp settings. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ use crate::pod_security_standards::pod::{
 const APP_ARMOR: &str = "container.apparmor.security.beta.kubernetes.io/";
 const SECCOMP_OF_POD: &str = "seccomp.security.alpha.kubernetes.io/pod";
 const SECCOMP_OF_CONTAINER: &str = "container.seccomp.security.alpha.kubernetes.io/";
-/// The last one is allowed since v1.31.
+/// The allowed SELinux types. The last one is allowed since v1.31.
 pub(super) const SELINUX_TYPES: [&str; 4] = [
     "container_t",
     "container_init_t",
@@ -106,7 +106,7 @@ pub(super) fn selinux(pod: PodParts<'_>, types: &[&str]) -> Option<Violation> {
     })
 }
 
-/// Before v1.19 the profiles were in annotations.
+/// Checks the annotations that held seccomp profiles before v1.19.
 pub(super) fn seccomp_annotations(pod: PodParts<'_>) -> Option<Violation> {
     let is_allowed =
         |v: &str| matches!(v, "runtime/default" | "docker/default") || v.starts_with("localhost/");

@@ -1,11 +1,11 @@
-//! Kernel parameters.
+//! The Pod Security Standards check that a pod sets only safe sysctls. No I/O.
 
 use kontiki_api::object::{list, text};
 
 use super::Violation;
 use crate::pod_security_standards::pod::PodParts;
 
-/// Parameters that concern the pod alone. Later versions allow more of them.
+/// The sysctls that affect only the pod. Later versions allow more of them.
 const SAFE: [&str; 12] = [
     "kernel.shm_rmid_forced",
     "net.ipv4.ip_local_port_range",

@@ -1,3 +1,5 @@
+//! Unit tests of the Pod Security Standards checks and their messages. No I/O.
+
 use serde_json::json;
 
 use super::*;
@@ -11,12 +13,12 @@ fn check(level: Level, version: Version, pod: &Value) -> String {
     .details()
 }
 
-/// What `baseline` refuses in the latest version.
+/// Returns the violations of `baseline` in the latest version.
 fn baseline(spec: &Value) -> String {
     check(Level::Baseline, Version::Latest, &json!({ "spec": spec }))
 }
 
-/// A pod that `restricted` allows, with other members in its spec and in its container.
+/// A pod that `restricted` allows, with additional fields in its spec and in its container.
 fn confined(spec: Value, container: Value) -> Value {
     let mut pod = json!({"spec": {
         "securityContext": {"runAsNonRoot": true, "seccompProfile": {"type": "RuntimeDefault"}},

@@ -1,11 +1,11 @@
-//! Containers that run as root.
+//! The Pod Security Standards checks that containers do not run as root (`runAsNonRoot`, `runAsUser`). No I/O.
 
 use serde_json::Value;
 
 use super::{CheckFn, Violation};
 use crate::pod_security_standards::pod::{PodParts, named, security, setters};
 
-/// Root in a user namespace is an unprivileged user of the node.
+/// Skips a check for pods with a user namespace, whose root is an unprivileged user of the node.
 pub(super) fn unless_in_user_namespace(pod: PodParts<'_>, check: CheckFn) -> Option<Violation> {
     if pod.has_user_namespace() {
         None

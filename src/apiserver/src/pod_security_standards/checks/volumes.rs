@@ -1,4 +1,4 @@
-//! Types of volumes.
+//! The Pod Security Standards checks for volume types: `baseline` forbids `hostPath`, and `restricted` allows only a few types. No I/O.
 
 use kontiki_api::object::{list, text};
 use serde_json::Value;
@@ -20,7 +20,7 @@ const ALLOWED: [&str; 9] = [
     "secret",
 ];
 
-/// The type of a volume: its only member beside the name.
+/// The type of a volume: its only field other than `name`.
 fn type_of(volume: &Value) -> &str {
     let members = volume.as_object().into_iter().flatten();
     let mut types = members.filter(|(key, v)| *key != "name" && !v.is_null());

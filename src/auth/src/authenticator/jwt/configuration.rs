@@ -1,4 +1,4 @@
-//! `AuthenticationConfiguration` (`apiserver.config.k8s.io/v1`), with upstream's validation.
+//! Parses an `AuthenticationConfiguration` (`apiserver.config.k8s.io/v1`) and validates it as upstream does. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -22,10 +22,10 @@ const API_VERSIONS: [&str; 2] = [
 ];
 const ISSUERS_MAX: usize = 64;
 
-/// Why a configuration is refused.
+/// An invalid configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigurationError {
-    /// It is not YAML of this kind. The message names the place.
+    /// The text is not a YAML document of this kind. The message names the position.
     #[error("{0}")]
     Malformed(#[from] serde_yaml_ng::Error),
     /// Fields have wrong values.
@@ -36,12 +36,12 @@ pub enum ConfigurationError {
 /// The requests that need no credential.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum AnonymousAccess {
-    /// All; authorization decides.
+    /// All requests; authorization then decides.
     #[default]
     Allowed,
-    /// Those for these paths.
+    /// Only requests for these paths.
     Paths(Vec<String>),
-    /// None.
+    /// No requests.
     Denied,
 }
 
@@ -292,7 +292,7 @@ impl Check {
             .ok()
     }
 
-    /// Where an attribute comes from; `None` without a claim and an expression. `is_prefixed` needs a prefix beside a claim.
+    /// Parses the claim or expression for a user attribute; `None` if neither is set. With `is_prefixed`, a claim requires a `prefix`.
     fn mapping(&mut self, path: &Path, m: MappingFields, is_prefixed: bool) -> Option<Mapping> {
         match (m.claim.is_empty(), m.expression.is_empty()) {
             (true, true) => None,

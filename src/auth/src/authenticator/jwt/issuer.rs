@@ -1,4 +1,4 @@
-//! A configured issuer: what its tokens have to say, and the users that they describe.
+//! [`Issuer`]: checks the claims of a verified JWT against an issuer's audiences and rules, and maps them to a user. No I/O.
 
 use kontiki_api::object;
 use kontiki_api::user::{CREDENTIAL_ID, UserInfo};
@@ -6,12 +6,12 @@ use serde_json::Value;
 
 use super::mapping::{Expression, Rule, texts};
 
-/// Where the documents of an issuer come from.
+/// The location of an issuer's discovery document and keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct IssuerSource {
     /// The URL, which is the `iss` of its tokens.
     pub(super) url: String,
-    /// The URL of the discovery document, if it is another one than usual.
+    /// The URL of the discovery document, if it overrides the default.
     pub(super) discovery_url: Option<String>,
     /// The CAs of the server, or empty.
     pub(super) ca_pem: String,
@@ -20,12 +20,12 @@ pub(super) struct IssuerSource {
 /// A configured issuer.
 pub(super) struct Issuer {
     pub(super) source: IssuerSource,
-    /// A token has to be for one of these.
+    /// The accepted audiences; a token must have one of them.
     pub(super) audiences: Vec<String>,
     pub(super) username: Mapping,
     pub(super) groups: Option<Mapping>,
     pub(super) uid: Option<Mapping>,
-    /// Attributes of the user with their expressions.
+    /// The keys of the user's `extra`, each with its expression.
     pub(super) extra: Vec<(String, Expression)>,
     /// Claims that a token has to have, with their values.
     pub(super) required_claims: Vec<(String, String)>,
@@ -33,7 +33,7 @@ pub(super) struct Issuer {
     pub(super) user_rules: Vec<Rule>,
 }
 
-/// Where an attribute of a user comes from.
+/// The source of a user attribute.
 pub(super) enum Mapping {
     /// A claim, with a prefix.
     Claim {
@@ -44,8 +44,10 @@ pub(super) enum Mapping {
 }
 
 impl Issuer {
+    /// Checks the `aud` claim.
+    ///
     /// # Errors
-    /// The token is for others only.
+    /// The token has none of the accepted audiences.
     pub(super) fn check_audience(&self, claims: &Value) -> Result<(), String> {
         let audiences = texts(claims.get("aud").unwrap_or(&Value::Null))?;
         let is_own = audiences.iter().any(|a| self.audiences.contains(a));

@@ -1,4 +1,4 @@
-//! The keys of an issuer: fetched in the background, and again when a token has a new key.
+//! Fetches the public keys of a JWT issuer over HTTPS: periodically in the background, and on demand when a token has an unknown key.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,21 +17,20 @@ use crate::jws::UnverifiedJwt;
 
 /// The path of the discovery document below the URL of an issuer.
 const DISCOVERY_PATH: &str = "/.well-known/openid-configuration";
-/// How often the keys are fetched without a reason.
+/// The interval of the periodic refresh.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(600);
-/// The delay after a failure, and the shortest time between two requests for the same keys: tokens with unknown keys cannot load an
-/// issuer.
+/// The delay after a failure, and the minimum time between two fetches, so that tokens with unknown keys cannot overload an issuer.
 const RETRY_DELAY: Duration = Duration::from_secs(10);
-/// How long the documents of an issuer may take, both together.
+/// The timeout for fetching the discovery document and the key set together.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Fetches documents over HTTPS.
 #[async_trait]
 pub trait DocumentClient: Send + Sync + 'static {
-    /// The JSON document at an `https` URL. `ca_pem` has the CAs of the server; empty for those that the system trusts.
+    /// Fetches the JSON document at an `https` URL. `ca_pem` holds the CAs of the server; if it is empty, the system's CAs are trusted.
     ///
     /// # Errors
-    /// There is no answer, or it is no document.
+    /// The request fails, or the response is not JSON.
     async fn get(&self, url: &str, ca_pem: &str) -> Result<Value, String>;
 }
 
@@ -45,7 +44,7 @@ struct Fetcher {
     source: IssuerSource,
     client: Arc<dyn DocumentClient>,
     keys: RwLock<Option<Arc<KeySet>>>,
-    /// When the keys were requested last. Held during a request, so that others join it.
+    /// The time of the last fetch. Locked during a fetch, so that concurrent callers share its result.
     requested: Mutex<Option<Instant>>,
     /// Counts successful requests.
     fetched: watch::Sender<u64>,
@@ -96,10 +95,10 @@ impl IssuerKeys {
         drop(fetched.wait_for(|n| *n > 0).await);
     }
 
-    /// Verifies the signature of a token. For a key that is not known yet the keys are fetched again.
+    /// Verifies the signature of a token. If its key is unknown, the keys are fetched again.
     ///
     /// # Errors
-    /// Why it is not valid.
+    /// The reason why the signature is not valid.
     pub(super) async fn verify(&self, jwt: &UnverifiedJwt<'_>) -> Result<(), String> {
         let keys = || self.fetcher.keys.read().clone();
         let known = keys().ok_or("the keys of its issuer are not known yet")?;
@@ -115,7 +114,7 @@ impl IssuerKeys {
 }
 
 impl Fetcher {
-    /// Fetches the keys, unless that was done a moment ago.
+    /// Fetches the keys, unless they were fetched within [`RETRY_DELAY`].
     async fn refresh(&self) -> Result<(), String> {
         let mut requested = self.requested.lock().await;
         if requested.is_some_and(|at| at.elapsed() < RETRY_DELAY) {

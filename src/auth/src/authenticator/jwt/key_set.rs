@@ -1,4 +1,4 @@
-//! JSON Web Key Sets (RFC 7517), and the signatures that their keys verify.
+//! Parses JSON Web Key Sets (RFC 7517), and verifies the signatures of JWTs with their keys. No I/O.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::jws::UnverifiedJwt;
 
-/// The most keys of an issuer; further ones are ignored.
+/// The maximum number of keys of an issuer; further ones are ignored.
 const KEYS_MAX: usize = 100;
 
 /// The public keys of an issuer.
@@ -21,7 +21,7 @@ pub(super) struct KeySet(Vec<PublicKey>);
 
 struct PublicKey {
     id: String,
-    /// The only algorithm that it is for, or empty.
+    /// The only algorithm that the key may be used with, or empty for any.
     algorithm: String,
     material: Material,
 }

@@ -1,11 +1,12 @@
-//! CEL expressions over the claims of a token, or over the user that they describe.
+//! Compiles and evaluates the CEL expressions of an `AuthenticationConfiguration`, over the claims of a JWT or over the mapped user. No
+//! I/O.
 
 use std::sync::LazyLock;
 
 use kontiki_cel::{Declaration, Environment, Program, Type, Value as CelValue};
 use serde_json::{Value, json};
 
-/// What the evaluation of an expression may cost (upstream's `PerCallLimit`).
+/// The cost limit of one evaluation (upstream's `PerCallLimit`).
 const COST_MAX: u64 = 1_000_000;
 
 /// The variable `claims`: a map of values of any type.
@@ -38,10 +39,10 @@ pub(super) struct Expression {
 }
 
 impl Expression {
-    /// Compiles an expression. With `is_rule` it has to give a bool.
+    /// Compiles an expression. With `is_rule` its result must be a bool.
     ///
     /// # Errors
-    /// It is not valid.
+    /// The expression is invalid.
     pub(super) fn compile(
         variable: &str,
         source: &str,
@@ -77,10 +78,10 @@ impl Expression {
         value.ok_or_else(|| format!("oidc: {source}: it gives no value of JSON"))
     }
 
-    /// The text that the expression gives.
+    /// Evaluates the expression to a string.
     ///
     /// # Errors
-    /// It gives something else, or nothing.
+    /// The evaluation fails, or its result is not a string.
     pub(super) fn text(&self, variable: &str, value: &Value) -> Result<String, String> {
         match self.evaluate(variable, value)? {
             Value::String(text) => Ok(text),
@@ -88,10 +89,10 @@ impl Expression {
         }
     }
 
-    /// The texts that the expression gives; empty ones are left out.
+    /// Evaluates the expression to a list of strings, omitting empty ones.
     ///
     /// # Errors
-    /// It gives something else, or nothing.
+    /// The evaluation fails, or its result has another type.
     pub(super) fn texts(&self, variable: &str, value: &Value) -> Result<Vec<String>, String> {
         let mut all = texts(&self.evaluate(variable, value)?)
             .map_err(|why| format!("oidc: {}: {why}", self.source))?;
@@ -103,7 +104,7 @@ impl Expression {
 /// An expression that has to be true.
 pub(super) struct Rule {
     pub(super) expression: Expression,
-    /// The reason of the refusal, or empty.
+    /// The message for a failed rule, or empty.
     pub(super) message: String,
 }
 
@@ -121,10 +122,10 @@ impl Rule {
     }
 }
 
-/// A text or a list of texts. `null` is an empty list.
+/// Converts a string or a list of strings to a list. `null` is an empty list.
 ///
 /// # Errors
-/// It is something else.
+/// The value has another type.
 pub(super) fn texts(value: &Value) -> Result<Vec<String>, String> {
     let other = || "it must be a string or a list of strings".to_owned();
     match value {

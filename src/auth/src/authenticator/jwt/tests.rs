@@ -1,3 +1,5 @@
+//! Unit tests of JWT authentication with fake issuers: claim mappings, key refresh, reloads and configuration errors. No network I/O.
+
 #![allow(
     clippy::needless_pass_by_value,
     reason = "tests hand over data that they write in place"
@@ -56,7 +58,7 @@ impl TestKey {
     }
 }
 
-/// Issuers by their host. Those without keys never answer.
+/// Fake issuers, keyed by host. An issuer without keys never responds.
 #[derive(Default)]
 struct FakeIssuers {
     keys: Mutex<BTreeMap<&'static str, Vec<Value>>>,

@@ -1,4 +1,4 @@
-//! RoleBindings and ClusterRoleBindings.
+//! Parses RoleBindings and ClusterRoleBindings into their subjects and role reference, for the RBAC index. No I/O.
 
 use kontiki_api::object::{self, list, text};
 use kontiki_api::user::UserInfo;
@@ -132,7 +132,7 @@ impl Binding {
         }
     }
 
-    /// Why the user may do what the binding allows, with upstream's text.
+    /// The reason for allowing a request through this binding, in upstream's wording.
     pub fn reason(&self, user: &UserInfo) -> String {
         let subject = self.subjects.iter().find(|s| s.matches(user));
         let (kind, name) = if self.namespace.is_empty() {

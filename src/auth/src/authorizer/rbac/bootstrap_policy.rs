@@ -1,6 +1,6 @@
-//! The roles and bindings that every cluster has, as upstream's `bootstrappolicy`.
+//! Builds the default RBAC roles and bindings of every cluster (upstream's `bootstrappolicy`). No I/O.
 //!
-//! They come from the table `facts/rbac.txt`, which describes its format.
+//! They are parsed from the embedded table `facts/rbac.txt`, which documents its own format.
 
 use serde_json::{Map, Value, json};
 

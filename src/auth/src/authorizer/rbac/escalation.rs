@@ -1,4 +1,5 @@
-//! Prevention of privilege escalation: users grant only permissions that they have, unless they may `escalate` roles or `bind` them.
+//! Prevents privilege escalation: a user may write a role or binding only with all permissions that it grants, or with the verb `escalate`
+//! or `bind`. Reads the RBAC index.
 //!
 //! Follows upstream's "Privilege escalation prevention and bootstrapping".
 
@@ -38,8 +39,8 @@ pub struct RoleWrite<'a> {
     pub old: Option<&'a Value>,
 }
 
-/// Checks that the write grants no permission that the user lacks. `is_authorized` returns whether the user may do something else.
-/// Writes of other API groups pass.
+/// Checks that the write grants no permission that the user lacks. `is_authorized` runs further authorization checks for the user. Writes
+/// of other API groups pass.
 ///
 /// # Errors
 /// `Forbidden`, or `NotFound` if the role of a binding does not exist.
@@ -136,7 +137,7 @@ mod tests {
         json!([{"apiGroups": [""], "resources": ["pods"], "verbs": verbs}])
     }
 
-    /// Jane may get pods.
+    /// A test user, `jane`, who may get pods.
     fn jane() -> (Arc<RbacAuthorizer>, UserInfo) {
         let named = |n: &str| json!({"name": n});
         let rbac = rbac_with(&[
@@ -162,7 +163,7 @@ mod tests {
         (rbac, jane)
     }
 
-    /// Checks a write by Jane, who also has this verb.
+    /// Checks a write by the test user, who additionally has this verb.
     fn check_write(
         plural: &str,
         new: &Value,

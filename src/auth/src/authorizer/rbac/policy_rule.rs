@@ -1,7 +1,7 @@
-//! [`PolicyRule`]: what the rules of roles allow, and whether they cover other rules.
+//! [`PolicyRule`]: matches an RBAC rule against a request, and checks whether rules cover other rules. No I/O.
 //!
-//! Follows upstream's "Using RBAC Authorization": `*` matches everything, `*/scale` this subresource of every resource, and a URL
-//! that ends in `*` all URLs with this prefix.
+//! Follows upstream's "Using RBAC Authorization": `*` matches everything, `*/scale` this subresource of every resource, and a URL that ends
+//! in `*` all URLs with this prefix.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,7 +14,7 @@ use crate::authorizer::Attributes;
 /// Matches everything.
 const ALL: &str = "*";
 
-/// A rule of a role: verbs on resources, or on URLs that are no resource.
+/// A rule of a role: verbs on resources, or on non-resource URLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PolicyRule {
     verbs: Vec<String>,
@@ -48,12 +48,12 @@ impl PolicyRule {
             .collect()
     }
 
-    /// Whether it is a rule for URLs that are no resource.
+    /// Whether it is a rule for non-resource URLs.
     pub fn is_non_resource(&self) -> bool {
         !self.non_resource_urls.is_empty()
     }
 
-    /// The members that are not empty, with their names in the API.
+    /// The non-empty fields, with their names in the API.
     fn members(&self) -> impl Iterator<Item = (&'static str, &Vec<String>)> {
         [
             ("apiGroups", &self.api_groups),

@@ -1,5 +1,6 @@
-//! Reconciles existing roles and bindings with the default policy, as upstream's auto-reconciliation at each start: missing rules
-//! and subjects are added, additional ones stay. Objects with the annotation `autoupdate: "false"` are not changed.
+//! Plans the reconciliation of existing roles and bindings with the default policy, like upstream's auto-reconciliation at each start:
+//! missing rules and subjects are added, additional ones are kept. Objects with the annotation `autoupdate: "false"` are not changed. No
+//! I/O.
 
 use kontiki_api::object::{get, list, map_mut, text};
 use serde_json::Value;
@@ -15,13 +16,13 @@ pub(super) const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate
 pub enum ReconcileAction {
     /// The object is up to date.
     None,
-    /// Update it to this.
+    /// Update the object to this value.
     Update(Value),
-    /// Delete and create it: its `roleRef` differs, which is immutable.
+    /// Delete and recreate the binding, because its immutable `roleRef` differs.
     Recreate,
 }
 
-/// Compares an existing object with that of the default policy.
+/// Compares an existing object with its counterpart in the default policy.
 pub fn plan(existing: &Value, expected: &Value) -> ReconcileAction {
     if text(existing, &["metadata", "annotations", AUTOUPDATE]) == "false" {
         return ReconcileAction::None;

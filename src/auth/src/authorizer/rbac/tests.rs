@@ -1,3 +1,5 @@
+//! Unit tests of the RBAC index: the scope of bindings, and updates of roles and bindings. No I/O.
+
 use serde_json::json;
 
 use super::testing::{put, rbac_with};

@@ -1,4 +1,4 @@
-//! The fields of an `AuthenticationConfiguration`.
+//! The serde structs of an `AuthenticationConfiguration` file, before validation. No I/O.
 
 use kontiki_api::meta::null_is_default;
 use serde::Deserialize;
