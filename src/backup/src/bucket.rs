@@ -1,4 +1,4 @@
-//! Snapshots in an S3-compatible bucket.
+//! Uploads, lists, reads and deletes snapshots in an S3-compatible bucket.
 
 use std::io;
 use std::sync::Arc;
@@ -80,7 +80,7 @@ impl Bucket {
                         .into(),
                 ));
             }
-            // On Amazon's own machines the metadata service provides them.
+            // On EC2, the instance metadata service provides the credentials.
             None => {}
         }
         let store = builder.build().map_err(|e| invalid(e.to_string()))?;
@@ -155,7 +155,7 @@ pub(crate) struct BucketUpload {
     shown: String,
     path: Path,
     part: BytesMut,
-    /// Begun with the second part.
+    /// The multipart upload, which starts once there is a second part.
     parts: Option<Box<dyn MultipartUpload>>,
 }
 

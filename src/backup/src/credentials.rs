@@ -1,8 +1,8 @@
-//! The credentials of a bucket, from the same places as Amazon's own tools.
+//! Reads the credentials for an S3 bucket from the environment or a credentials file, as the AWS tools do.
 
 use std::path::PathBuf;
 
-/// What requests are signed with.
+/// The credentials that sign requests.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Credentials {
     pub(crate) access_key_id: String,
@@ -11,7 +11,7 @@ pub(crate) struct Credentials {
 }
 
 impl std::fmt::Debug for Credentials {
-    /// Leaves out the secret.
+    /// Omits the secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Credentials")
             .field("access_key_id", &self.access_key_id)
@@ -19,7 +19,7 @@ impl std::fmt::Debug for Credentials {
     }
 }
 
-/// Reads the credentials from the environment, or else from the file that it names, or else from `~/.aws/credentials`.
+/// Reads the credentials from environment variables, else from the file that the environment names, else from `~/.aws/credentials`.
 pub(crate) fn find(env: &dyn Fn(&str) -> Option<String>) -> Result<Option<Credentials>, String> {
     let set = |name: &str| env(name).filter(|value| !value.is_empty());
     match (set("AWS_ACCESS_KEY_ID"), set("AWS_SECRET_ACCESS_KEY")) {

@@ -1,4 +1,4 @@
-//! [`Destination`]: one interface to directories and buckets.
+//! [`Destination`]: the common interface for storing snapshots in a local directory or an S3 bucket.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,9 +27,9 @@ pub struct BucketOptions {
 /// A snapshot in a destination.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its name.
+    /// The name of the snapshot.
     pub name: SnapshotName,
-    /// Its size.
+    /// The size of the snapshot.
     pub bytes: u64,
 }
 
@@ -60,7 +60,7 @@ impl Destination {
     /// Opens a directory by its path, or a bucket by `s3://BUCKET/PREFIX`. Nothing is read or written yet.
     ///
     /// # Errors
-    /// It is neither, or there are no credentials for the bucket.
+    /// The text is neither a path nor a bucket URL, or there are no credentials for the bucket.
     pub fn open(destination: &str, options: &BucketOptions) -> Result<Destination, Error> {
         let invalid = |reason: &str| Error::Invalid {
             destination: destination.to_owned(),
@@ -85,7 +85,7 @@ impl Destination {
         })
     }
 
-    /// Whether it is on a disk of this machine. Then every master keeps its own snapshots.
+    /// Whether the destination is on a disk of this machine, in which case every master keeps its own snapshots.
     pub fn is_local(&self) -> bool {
         matches!(self.kind, DestinationKind::Directory(_))
     }
@@ -93,7 +93,7 @@ impl Destination {
     /// Lists the snapshots, oldest first. Other files are ignored.
     ///
     /// # Errors
-    /// It cannot be read.
+    /// The destination cannot be read.
     pub async fn list(&self) -> Result<Vec<Entry>, Error> {
         let mut entries = match &self.kind {
             DestinationKind::Directory(path) => directory::list(path).await?,
@@ -121,7 +121,7 @@ impl Destination {
     /// Reads a snapshot in chunks.
     ///
     /// # Errors
-    /// It does not exist, or cannot be read.
+    /// The snapshot does not exist, or cannot be read.
     pub async fn read(&self, name: &str) -> Result<BoxStream<'static, io::Result<Bytes>>, Error> {
         let found = match &self.kind {
             DestinationKind::Directory(path) => read_file(&path.join(name)).await,
@@ -136,7 +136,7 @@ impl Destination {
     /// Deletes a snapshot.
     ///
     /// # Errors
-    /// It cannot be deleted.
+    /// The snapshot cannot be deleted.
     pub async fn delete(&self, name: &SnapshotName) -> Result<(), Error> {
         match &self.kind {
             DestinationKind::Directory(path) => {

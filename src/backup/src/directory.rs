@@ -1,4 +1,4 @@
-//! Snapshots in a directory.
+//! Writes snapshots atomically to a local directory, and lists them.
 
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use crate::{Entry, Error, SnapshotName};
 
 /// The suffix of incomplete files. Their names also begin with a dot.
 const PARTIAL: &str = ".partial";
-/// An older incomplete file is left from a crash.
+/// An incomplete file older than this is a leftover from a crash.
 const PARTIAL_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 pub(crate) fn file_error(

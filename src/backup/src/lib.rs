@@ -34,7 +34,7 @@ pub enum Error {
     Invalid {
         /// The destination.
         destination: String,
-        /// What is wrong with it.
+        /// Why the destination is invalid.
         reason: String,
     },
     /// There is no such snapshot.

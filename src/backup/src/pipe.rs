@@ -1,4 +1,4 @@
-//! Pipes between threads that read or write blocking, and asynchronous tasks.
+//! In-memory pipes that connect blocking readers and writers on threads with asynchronous tasks.
 
 use std::io::{self, Read, Write};
 use std::pin::Pin;
@@ -10,13 +10,13 @@ use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt};
 use tokio::sync::mpsc;
 
-/// Chunks that wait in a pipe; at the limit the writer waits.
+/// The maximum number of queued chunks; at the limit the writer blocks.
 const CHUNKS_MAX: usize = 4;
-/// A chunk is sent when it has so many bytes.
+/// A chunk is sent when it reaches this size.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// A pipe from a thread to a task. The writer has to call [`PipeWriter::finish`]: if it is dropped before, the chunks
-/// end with an error, so that an incomplete snapshot is not taken for a complete one.
+/// A pipe from a thread to a task. The writer has to call [`PipeWriter::finish`]: if it is dropped first, the stream ends with an error, so
+/// that an incomplete snapshot is not mistaken for a complete one.
 pub fn pipe() -> (PipeWriter, ChunkStream) {
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
     let finished = Arc::new(AtomicBool::new(false));
@@ -99,7 +99,7 @@ impl Write for PipeWriter {
     }
 }
 
-/// A pipe from a stream to a thread: the reading end, and a future that has to be polled until it ends.
+/// A pipe from a stream to a thread. Returns the reading end, and a future that has to be polled to completion.
 pub fn reader<S>(mut chunks: S) -> (PipeReader, impl Future<Output = ()> + Send)
 where
     S: Stream<Item = io::Result<Bytes>> + Send + Unpin,

@@ -1,9 +1,9 @@
-//! Decides which snapshots are old: the newest ones of a cluster are kept.
+//! Decides which snapshots to delete, keeping the newest snapshots of a cluster. No I/O.
 
 use crate::SnapshotName;
 
-/// The names to delete, oldest first: snapshots of this cluster beyond the newest `keep`. Nothing is deleted unless
-/// `verified` exists, a snapshot that has been read back and checked, and that one is always kept.
+/// The names to delete, oldest first: snapshots of this cluster beyond the newest `keep`. `verified` is a snapshot that has been read back
+/// and checked. It is always kept, and nothing is deleted unless it is among `names`.
 pub fn plan(names: &[String], cluster: &str, keep: usize, verified: &SnapshotName) -> Vec<String> {
     let mut snapshots: Vec<(SnapshotName, &String)> = names
         .iter()

@@ -1,4 +1,4 @@
-//! Decides when the next snapshot is due.
+//! Computes when the next snapshot is due, from the names of the existing snapshots. No I/O.
 
 use std::time::Duration;
 

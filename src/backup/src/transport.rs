@@ -1,4 +1,4 @@
-//! The HTTP client of the bucket: hyper and rustls, as everywhere else in this program.
+//! The HTTP client for S3 buckets. It uses hyper and rustls, like the rest of the program.
 
 use std::time::Duration;
 

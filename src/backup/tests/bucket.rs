@@ -19,7 +19,7 @@ const KEY_ID: &str = "TESTKEYID";
 struct S3 {
     objects: Mutex<BTreeMap<String, Bytes>>,
     uploads: Mutex<BTreeMap<String, BTreeMap<u32, Bytes>>>,
-    /// How many requests of a kind are still to fail.
+    /// The number of remaining injected failures, by kind of request.
     failures: Mutex<BTreeMap<&'static str, u32>>,
     unsigned: Mutex<u32>,
 }
@@ -229,7 +229,7 @@ async fn get(destination: &Destination, name: &str) -> Result<Vec<u8>, Error> {
         .expect("it is read"))
 }
 
-/// The test of every destination.
+/// The checks that every kind of destination must pass.
 async fn holds_snapshots(destination: &Destination) {
     assert!(destination.list().await.expect("a list").is_empty());
     let small = b"a snapshot".to_vec();

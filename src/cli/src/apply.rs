@@ -13,11 +13,11 @@ use serde_json::Value;
 /// An object to apply.
 #[derive(Debug, PartialEq)]
 pub struct Manifest {
-    /// Its resource.
+    /// The object's resource.
     pub resource: &'static Resource,
-    /// Its namespace; `default` if the manifest has none.
+    /// The object's namespace; `default` if the manifest has none.
     pub namespace: String,
-    /// Its name.
+    /// The object's name.
     pub name: String,
     /// The object.
     pub object: Value,
@@ -68,7 +68,7 @@ pub fn parse(text: &str) -> Result<Vec<Manifest>> {
 /// Applies the documents of a text in order, and prints a line for each.
 ///
 /// # Errors
-/// A document cannot be read (nothing is applied then), or the server refuses one (those before it are applied).
+/// A document cannot be parsed (nothing is applied), or the server refuses a document (the earlier documents are applied).
 pub async fn run(client: &RestClient, text: &str, out: &mut dyn Write) -> Result<()> {
     for m in parse(text)? {
         let path = format!(

@@ -1,4 +1,4 @@
-//! Durations as `kubectl` and kubeadm take them on the command line.
+//! Parses durations in the command-line syntax of `kubectl` and kubeadm.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The server's endpoints below `/kontiki/v1`, which are no resources of the API.
+//! Client helpers for Kontiki's own HTTP endpoints below `/kontiki/v1`, which are not Kubernetes resources.
 
 use std::io::Write;
 
@@ -10,7 +10,7 @@ use serde::de::DeserializeOwned;
 /// Sends a request without a body, and returns the body of the response.
 ///
 /// # Errors
-/// The server's, or no master answers; `failure` says what is not done.
+/// The server returns an error, or no master responds. `failure` describes the failed operation in the message.
 pub(crate) async fn request(
     client: &RestClient,
     method: http::Method,
@@ -25,7 +25,7 @@ pub(crate) async fn request(
 /// Parses the body of a response.
 ///
 /// # Errors
-/// It has another format.
+/// The body has an unexpected format.
 pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     serde_json::from_slice(body)
         .context("the answer is not understood; is the master of another version?")
@@ -34,7 +34,7 @@ pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
 /// Prints the body of a response: as `describe` renders it, or with `json` as the server has sent it.
 ///
 /// # Errors
-/// It has another format, or cannot be printed.
+/// The body has an unexpected format, or cannot be printed.
 pub(crate) fn print<T: DeserializeOwned>(
     body: &[u8],
     json: bool,

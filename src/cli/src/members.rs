@@ -43,7 +43,7 @@ pub async fn list(client: &RestClient, json: bool, out: &mut dyn Write) -> Resul
 /// Removes a master by name or id.
 ///
 /// # Errors
-/// The server's: there is no such member, or its removal would break the quorum.
+/// The server refuses: there is no such member, or its removal would break the quorum.
 pub async fn remove(client: &RestClient, member: &str, out: &mut dyn Write) -> Result<()> {
     #[derive(Deserialize)]
     struct Removed {

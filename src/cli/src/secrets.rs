@@ -1,4 +1,5 @@
-//! `kontiki secrets`: the encryption of Secrets in the store.
+//! `kontiki secrets`: shows the status of Secret encryption, rotates the key, and deletes Secrets that cannot be decrypted, through the API
+//! server.
 
 use std::io::Write;
 use std::time::Duration;
@@ -49,10 +50,10 @@ pub async fn status(client: &RestClient, json: bool, out: &mut dyn Write) -> Res
     endpoint::print(&read(client).await?, json, describe, out)
 }
 
-/// Replaces the key, and waits until all Secrets are encrypted with the new one. That continues if this command is interrupted.
+/// Replaces the key, and waits until all Secrets are encrypted with the new key. The rotation continues if this command is interrupted.
 ///
 /// # Errors
-/// The server's: an earlier rotation is not complete, or a master does not support encryption.
+/// The server refuses: an earlier rotation is not complete, or a master does not support encryption.
 pub async fn rotate_key(client: &RestClient, out: &mut dyn Write) -> Result<()> {
     #[derive(Deserialize)]
     struct Rotated {
@@ -89,7 +90,7 @@ pub async fn rotate_key(client: &RestClient, out: &mut dyn Write) -> Result<()> 
 /// Deletes a Secret, given as `NAMESPACE/NAME`, that cannot be decrypted.
 ///
 /// # Errors
-/// The server's: there is no such Secret, or it can be decrypted.
+/// The server refuses: there is no such Secret, or it can be decrypted.
 pub async fn discard(client: &RestClient, secret: &str, out: &mut dyn Write) -> Result<()> {
     let is_valid = |part: &str| {
         let is_part = |b: u8| b.is_ascii_alphanumeric() || b"-.".contains(&b);

@@ -1,4 +1,4 @@
-//! `kontiki service-accounts`: the keys that sign the tokens of service accounts.
+//! `kontiki service-accounts`: lists and rotates the keys that sign service account tokens, through the API server.
 
 use std::io::Write;
 use std::path::Path;
@@ -16,7 +16,7 @@ use crate::endpoint;
 const PATH: &str = "/kontiki/v1/service-accounts";
 /// How often a rotation is checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a rotation is checked without an answer. The cluster may elect a new leader meanwhile.
+/// How long polling continues without a response. The cluster may elect a new leader meanwhile.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// The keys, as the endpoint returns them.
@@ -46,7 +46,7 @@ pub async fn status(client: &RestClient, json: bool, out: &mut dyn Write) -> Res
     endpoint::print(&read(client).await?, json, describe, out)
 }
 
-/// Adds the key in `key_file` or else a generated key, and waits until it signs. That happens also if this command is interrupted.
+/// Adds the key in `key_file` or else a generated key, and waits until it signs. The rotation continues if this command is interrupted.
 ///
 /// # Errors
 /// The file cannot be read, or the server refuses: the key is not usable, the newest key does not sign yet, or a master does not

@@ -1,4 +1,4 @@
-//! `kontiki status`: readiness of API server, scheduler, controllers and nodes.
+//! `kontiki status`: reads and prints the readiness of the API server, scheduler, controllers and nodes.
 
 use std::io::Write;
 use std::time::Duration;
@@ -141,7 +141,7 @@ async fn check_server(client: &RestClient) -> Result<Timestamp> {
     };
     let mut failed = Vec::new();
     for check in failed_checks(&refused) {
-        // The list of all checks withholds the reasons.
+        // The combined `/readyz` response omits the reasons, so each failed check is requested separately.
         failed.push(match get(format!("/readyz/{check}")).await {
             Err(CallError::Refused(e)) if e.code() == 500 => {
                 let text = e.to_string();
@@ -192,7 +192,7 @@ fn leader_component_status(lease: Result<LeaseView, CallError>, now: Timestamp) 
 /// Repeats [`run`] until it succeeds, and prints the output of the last attempt.
 ///
 /// # Errors
-/// That of the last attempt, at the deadline.
+/// The deadline has passed; the error is from the last attempt.
 pub async fn wait(
     connect: impl Fn() -> Result<RestClient>,
     server_only: bool,

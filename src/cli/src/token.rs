@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 
 use crate::duration;
 
-/// What a machine with the token joins as.
+/// The role that a machine joins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     /// A master.
@@ -31,7 +31,7 @@ pub enum Role {
 /// The properties of a new token.
 #[derive(Clone, Debug)]
 pub struct TokenSpec {
-    /// What machines join as.
+    /// The role that machines join with.
     pub role: Role,
     /// The time to live; `None` for no expiry.
     pub ttl: Option<Duration>,
@@ -39,7 +39,7 @@ pub struct TokenSpec {
     pub description: String,
 }
 
-/// The group of the token in addition to `system:bootstrappers`. That of workers is kubeadm's.
+/// The token's group in addition to `system:bootstrappers`. Workers use kubeadm's group.
 fn extra_group(role: Role) -> &'static str {
     match role {
         Role::Server => SERVER_GROUP,
@@ -213,7 +213,7 @@ fn remaining(seconds: i64) -> String {
 /// Deletes tokens, each given in full or by its id.
 ///
 /// # Errors
-/// One is not a token, or does not exist; those before it are deleted.
+/// An argument is not a token, or the token does not exist; the earlier tokens are deleted.
 pub async fn delete(remote: &RestClient, tokens: &[String], out: &mut dyn Write) -> Result<()> {
     let client = client(remote);
     for text in tokens {

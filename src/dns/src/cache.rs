@@ -1,4 +1,4 @@
-//! The cache of answers from other resolvers. Expired answers are kept for the case that no resolver responds (RFC 8767).
+//! The in-memory cache of DNS answers from upstream resolvers. Expired answers are kept, to be served when no resolver responds (RFC 8767).
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -9,19 +9,19 @@ use hickory_proto::rr::{Name, RData, RecordType};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// The most records in the cache; an answer without records counts as one. Past it the answers that expire first are evicted.
+/// The maximum number of cached records; an answer without records counts as one. At the limit, the answers that expire first are evicted.
 const RECORDS_MAX: usize = 50_000;
 /// Answers with more records than this are not cached.
 const ANSWER_RECORDS_MAX: usize = 100;
-/// The longest lifetime of an answer, whatever the TTL of its records; that of kubeadm's CoreDNS.
+/// The maximum lifetime of an answer, regardless of the TTL of its records, as in kubeadm's CoreDNS configuration.
 const TTL_SECONDS_MAX: u32 = 30;
 /// How long a failure is cached.
 const FAILURE_TTL_SECONDS: u32 = 5;
 /// How long an answer is kept after it has expired (RFC 8767).
 const STALE_MAX: Duration = Duration::from_secs(24 * 3600);
-/// An answer that was used more often than this is refreshed before it expires,
+/// An answer that was used more often than this is refreshed before it expires.
 const POPULAR_USES: u32 = 3;
-/// when one part in this many of its lifetime is left.
+/// The refresh starts when the remaining lifetime falls to the full lifetime divided by this number.
 const REFRESH_PART: u32 = 10;
 
 /// The key of the cache: the name in lower case, the type, and whether DNSSEC signatures are wanted.
@@ -37,9 +37,9 @@ pub(crate) struct Question {
 pub(crate) struct CachedAnswer {
     pub(crate) message: Arc<Message>,
     pub(crate) age_seconds: u32,
-    /// Whether it has expired.
+    /// Whether the answer has expired.
     pub(crate) is_stale: bool,
-    /// Whether to refresh it now. Only one lookup gets `true`.
+    /// Whether the caller should refresh the answer now. Only one lookup gets `true`.
     pub(crate) needs_refresh: bool,
 }
 

@@ -1,4 +1,4 @@
-//! The watch caches of Services, EndpointSlices, Namespaces and the ConfigMap with settings.
+//! The DNS server's watch caches of Services, EndpointSlices, Namespaces and the ConfigMap with its settings, and the lookups in them.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -18,7 +18,7 @@ const SLICE_BY_SERVICE: &str = "service";
 const SLICE_BY_ADDRESS: &str = "address";
 /// The namespace of the ConfigMap with the settings.
 pub(crate) const CONFIG_NAMESPACE: &str = "kube-system";
-/// Its name.
+/// The name of the ConfigMap with the settings.
 pub(crate) const CONFIG_NAME: &str = "kube-dns";
 
 /// Services, endpoints, namespaces and settings. Clones share the same caches.
@@ -37,7 +37,7 @@ pub(crate) struct ClusterCache {
 #[derive(Clone, Debug)]
 pub(crate) struct EndpointHost {
     pub(crate) ip: IpAddr,
-    /// Its label below the service's name.
+    /// The endpoint's DNS label below the service's name.
     pub(crate) label: String,
     pub(crate) ports: Vec<PortView>,
 }
@@ -62,8 +62,8 @@ impl Default for ClusterCache {
             let all = s.endpoints.iter().flat_map(|e| e.addresses.clone());
             all.collect()
         });
-        // A change is in the cache before its event is sent, and hosts are collected with the lock held: those from an older state
-        // are always removed here.
+        // A change reaches the cache before its event is sent, and hosts are collected with the lock held. This handler therefore always
+        // removes hosts that were computed from an older state.
         let hosts = cluster.hosts.clone();
         cluster.slices.add_event_handler(move |e| {
             if let Some(key) = e.object().service_key() {
@@ -79,7 +79,7 @@ impl Default for ClusterCache {
 }
 
 impl ClusterCache {
-    /// Keeps the caches current until the task group ends.
+    /// Keeps the caches current until the task group stops.
     pub(crate) fn follow(&self, tasks: &Tasks, api: &Arc<dyn Api>) {
         let all = Selection::default();
         self.services
@@ -177,7 +177,7 @@ fn endpoint_hosts(service: &ServiceView, slices: &[Arc<EndpointSliceView>]) -> V
     hosts
 }
 
-/// Whether the endpoint has a DNS record: it is ready, or the service publishes addresses that are not.
+/// Whether the endpoint has a DNS record: it is ready, or the service sets `publishNotReadyAddresses`.
 fn is_published(service: &ServiceView, e: &EndpointView) -> bool {
     service.spec.publish_not_ready_addresses || e.conditions.ready.unwrap_or(true)
 }
@@ -199,7 +199,7 @@ pub(crate) fn ip_label(ip: IpAddr) -> String {
     ip.to_string().replace(['.', ':'], "-")
 }
 
-/// Parses such a label.
+/// Parses a label that [`ip_label`] produces.
 pub(crate) fn ip_from_label(label: &str) -> Option<IpAddr> {
     if label.split('-').count() == 4
         && let Ok(ip) = label.replace('-', ".").parse()

@@ -1,4 +1,4 @@
-//! The configuration and start errors of the server.
+//! The configuration of the cluster DNS server, and its startup errors.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -8,13 +8,13 @@ use ipnet::IpNet;
 /// The configuration of the server on this node.
 #[derive(Clone, Debug)]
 pub struct DnsConfig {
-    /// Where it listens, over UDP and TCP. With port 0 both get the same free port.
+    /// The addresses to listen on, over UDP and TCP. With port 0 both protocols get the same free port.
     pub listen: Vec<SocketAddr>,
     /// The cluster's domain.
     pub domain: String,
     /// The file with the host's resolvers.
     pub resolv_conf: PathBuf,
-    /// Resolvers to use instead of those in the file; empty to use the file. The cluster's settings take precedence over both.
+    /// Resolvers that replace the ones in `resolv_conf`; empty to use the file. The cluster's settings take precedence over both.
     pub upstreams: Vec<SocketAddr>,
     /// Address ranges of pods and services: their reverse names are never forwarded.
     pub ranges: Vec<IpNet>,

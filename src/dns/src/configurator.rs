@@ -1,4 +1,5 @@
-//! Applies the ConfigMap `kube-dns` and the host's `resolv.conf` to the forwarder, at start and on every change.
+//! Configures the upstream resolvers of the DNS forwarder from the ConfigMap `kube-dns` and the host's `resolv.conf`, at startup and on
+//! every change. Creates an Event if the ConfigMap is invalid.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -27,7 +28,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(1);
 /// The host's resolvers.
 #[derive(Debug)]
 pub(crate) enum HostResolvers {
-    /// Those in a `resolv.conf`, which is read again when it changes.
+    /// The resolvers in a `resolv.conf`, which is read again when it changes.
     File(ResolvConf),
     /// A fixed list.
     List(Vec<SocketAddr>),
@@ -43,7 +44,7 @@ pub(crate) struct Configurator {
     pub(crate) own_addresses: Vec<SocketAddr>,
     /// Set once the first settings have been applied.
     pub(crate) configured: watch::Sender<bool>,
-    /// For Events about invalid settings.
+    /// The API client for Events about invalid settings.
     pub(crate) client: Client,
 }
 

@@ -1,4 +1,4 @@
-//! Starts the DNS server and its tasks.
+//! Starts the cluster DNS server: binds its sockets, loads the saved state, and starts its watches and tasks.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -103,7 +103,7 @@ impl Dns {
         Ok(Dns { addresses, cluster })
     }
 
-    /// Where the server listens.
+    /// The addresses that the server listens on.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }

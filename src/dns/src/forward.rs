@@ -1,4 +1,4 @@
-//! Forwards names outside of the cluster to other resolvers, and caches their answers.
+//! Forwards DNS queries for names outside the cluster to upstream resolvers, and caches their answers.
 
 mod attempts;
 
@@ -18,7 +18,7 @@ use crate::forward_routes::ForwardRoutes;
 use crate::metrics::DnsMetrics;
 use crate::upstream::Upstream;
 
-/// The most queries in flight. Past it the answer is SERVFAIL, at once.
+/// The maximum number of queries in flight. Further requests get SERVFAIL at once.
 const IN_FLIGHT_MAX: usize = 1000;
 /// How long a query may take in all. Clients time out after five seconds.
 const QUERY_DEADLINE: Duration = Duration::from_millis(4500);
@@ -91,7 +91,7 @@ impl Forwarder {
         cached
     }
 
-    /// The cached answer, or that of the resolvers. If they fail or take too long, a stale answer is used.
+    /// Returns the cached answer, or queries the resolvers. If they fail or take too long, a stale answer is used.
     pub(crate) async fn resolve(
         self: &Arc<Self>,
         question: &Question,
@@ -123,7 +123,8 @@ impl Forwarder {
         }
     }
 
-    /// Starts the query, or joins the one in flight. It continues when all its requests have timed out, to fill the cache.
+    /// Starts the query, or joins an identical query in flight. The query continues after all its requests have timed out, to fill the
+    /// cache.
     fn start(self: &Arc<Self>, question: &Question) -> Result<InFlight, ForwardError> {
         let mut in_flight = self.in_flight.lock();
         if let Some(running) = in_flight.get(question) {
@@ -143,7 +144,7 @@ impl Forwarder {
             let query = guard.0.run_query(&guard.1);
             let outcome = token.run_until_cancelled(query).await;
             drop(guard);
-            // No request may be waiting any more.
+            // All requests may have stopped waiting.
             let _ = done.send(outcome.unwrap_or(Err(ForwardError::NoAnswer)));
         });
         Ok(running)
@@ -155,7 +156,7 @@ impl Forwarder {
         let query = self.query_upstreams(&route.upstreams, question);
         let outcome = tokio::time::timeout(QUERY_DEADLINE, query).await;
         let message = Arc::new(outcome.unwrap_or(Err(ForwardError::NoAnswer))?);
-        // An answer of replaced routes is not cached.
+        // The answer is not cached if the routes were replaced in the meantime.
         if Arc::ptr_eq(&routes, &self.routes()) {
             let evicted = self.cache.put(question.clone(), &message);
             self.metrics.cache_size(self.cache.counts(), evicted);
@@ -174,7 +175,7 @@ impl Forwarder {
     }
 }
 
-/// Removes a query from those in flight when dropped.
+/// Removes a query from `in_flight` when dropped.
 struct InFlightGuard(Arc<Forwarder>, Question);
 
 impl Drop for InFlightGuard {

@@ -1,4 +1,4 @@
-//! Which resolvers are responsible for which names.
+//! The forwarding table of the DNS server: maps stub domains, and all other external names, to their upstream resolvers. No I/O.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -16,7 +16,7 @@ pub(crate) struct ForwardRoute {
     pub(crate) domain: Name,
     /// The domain as a label for metrics.
     pub(crate) label: Arc<str>,
-    /// In the configured order.
+    /// The resolvers, in the configured order.
     pub(crate) upstreams: Vec<Arc<Upstream>>,
 }
 
@@ -34,7 +34,7 @@ impl ForwardRoute {
 pub(crate) struct ForwardRoutes {
     /// Stub domains, the longest first.
     stubs: Vec<Arc<ForwardRoute>>,
-    /// All other names.
+    /// The route of all other names.
     default: Arc<ForwardRoute>,
     /// Names with fixed addresses, which are not forwarded.
     pub(crate) hosts: StaticHosts,
@@ -93,7 +93,8 @@ impl ForwardRoutes {
         stub.unwrap_or(&self.default)
     }
 
-    /// Whether this name is the check name of one of the resolvers, which therefore forwards to this server. That is recorded.
+    /// Whether this is the name that a resolver's health check queries. If so, that resolver forwards to this server, and is marked as
+    /// looping.
     pub(crate) fn detect_loop(&self, name: &Name) -> bool {
         self.upstreams().iter().any(|u| u.detect_loop(name))
     }
@@ -116,7 +117,7 @@ impl ForwardRoutes {
 }
 
 impl fmt::Display for ForwardRoutes {
-    /// As `corp.example.: 192.0.2.1:53; .: 192.0.2.9:53 192.0.2.10:53`.
+    /// Formats the routes as `corp.example.: 192.0.2.1:53; .: 192.0.2.9:53 192.0.2.10:53`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for r in &self.stubs {
             write!(f, "{r}; ")?;

@@ -1,4 +1,4 @@
-//! Binds the TCP and the UDP socket of an address.
+//! Binds the DNS server's TCP and UDP sockets to the same address.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -50,7 +50,7 @@ impl ListenSockets {
         let tcp = TcpListener::bind(address).await.map_err(failed("TCP"))?;
         let address = tcp.local_addr().map_err(failed("TCP"))?;
         let udp = UdpSocket::bind(address).await.map_err(failed("UDP"))?;
-        // Exceeds the host's limit where the process has the capability.
+        // `SO_RCVBUFFORCE` can exceed the host's limit if the process has `CAP_NET_ADMIN`.
         set_socket_recv_buffer_size_force(&udp, RECEIVE_BUFFER_BYTES)
             .or_else(|_| set_socket_recv_buffer_size(&udp, RECEIVE_BUFFER_BYTES))
             .map_err(|e| failed("UDP")(e.into()))?;

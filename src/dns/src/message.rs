@@ -10,7 +10,7 @@ use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
 use crate::cache::CachedAnswer;
 use crate::records::ZoneAnswer;
 
-/// The largest answer over UDP, whatever the client allows: larger ones would be fragmented on some paths.
+/// The maximum size of an answer over UDP, even if the client allows more, because larger answers would be fragmented on some paths.
 pub(crate) const UDP_BYTES_MAX: u16 = 1232;
 /// The largest answer over UDP to a client without EDNS (RFC 1035).
 const UDP_BYTES_CLASSIC: u16 = 512;
@@ -37,7 +37,7 @@ impl DnsRequest {
         first.expect("parse rejects requests without a question")
     }
 
-    /// Where the answer's records are rotated to. It is the request's ID, which clients choose at random.
+    /// The offset by which the answer's records are rotated. It is the request's ID, which clients choose at random.
     pub(crate) fn rotation(&self) -> usize {
         self.message.metadata.id.into()
     }
@@ -49,7 +49,7 @@ impl DnsRequest {
     }
 }
 
-/// What a received packet is.
+/// The result of parsing a received packet.
 #[derive(Debug)]
 pub(crate) enum Parsed {
     /// A request to answer.
@@ -181,8 +181,8 @@ pub(crate) fn records_max(limit_bytes: u16) -> usize {
     usize::from(limit_bytes / RECORD_BYTES_MIN) + 1
 }
 
-/// Encodes the message within the limit. Additional records are left out first, without a mark; if others do not fit either, the
-/// message is marked as truncated. It still has the records that fit, because some clients never retry over TCP.
+/// Encodes the message within the limit. Additional records are dropped first, without setting the TC flag; if other records do not fit
+/// either, the message is marked as truncated. It still has the records that fit, because some clients never retry over TCP.
 pub(crate) fn encode(m: &Message, limit_bytes: u16) -> Result<Vec<u8>, ProtoError> {
     let mut bytes = Vec::with_capacity(usize::from(UDP_BYTES_CLASSIC));
     let mut encoder = BinEncoder::new(&mut bytes);
@@ -220,7 +220,7 @@ pub(crate) fn encode(m: &Message, limit_bytes: u16) -> Result<Vec<u8>, ProtoErro
     Ok(bytes)
 }
 
-/// Encodes as many records as fit. Returns their number, and whether those are all.
+/// Encodes as many records as fit. Returns their number, and whether all records fit.
 fn emit(
     encoder: &mut BinEncoder<'_>,
     records: &[Record],

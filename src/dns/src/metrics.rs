@@ -1,4 +1,4 @@
-//! Metrics with the names, labels and buckets of CoreDNS, for existing dashboards and alerts.
+//! The DNS server's Prometheus metrics. They have the names, labels and buckets of CoreDNS, so that existing dashboards and alerts work.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -271,7 +271,7 @@ impl DnsMetrics {
         }
     }
 
-    /// Sets the number of cached answers, in all and negative, and counts evictions.
+    /// Sets the total and the negative number of cached answers, and counts evictions.
     pub(crate) fn cache_size(&self, (all, denials): (usize, usize), evicted: usize) {
         let labels = CacheLabels { server: SERVER };
         let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
@@ -330,7 +330,7 @@ fn cache_type(is_denial: bool) -> CacheTypeLabels {
     }
 }
 
-/// The types that have a series of their own.
+/// The metric label of a record type. Only common types have their own label.
 fn type_name(kind: RecordType) -> &'static str {
     match kind {
         RecordType::A => "A",

@@ -1,4 +1,4 @@
-//! The records of the cluster's zone, computed from the watch caches.
+//! Computes the DNS records of the cluster's zone from the watch caches. No I/O.
 
 mod service;
 
@@ -20,7 +20,7 @@ const NEGATIVE_TTL_SECONDS: u32 = 5;
 /// The longest chain of aliases within the cluster. A longer one is most likely a loop.
 const ALIASES_MAX: usize = 8;
 
-/// The cluster's domain and what else records depend on.
+/// The cluster's domain, and the other settings that records depend on.
 #[derive(Clone, Debug)]
 pub(crate) struct Zone {
     /// The domain, fully qualified and in lower case.
@@ -39,7 +39,7 @@ pub(crate) struct RecordQuery<'a> {
     pub(crate) kind: RecordType,
     /// By how many places the records are rotated. Clients take the first one, so it should vary.
     pub(crate) rotation: usize,
-    /// The most records in the answer.
+    /// The maximum number of records in the answer.
     pub(crate) records_max: usize,
 }
 
@@ -210,7 +210,7 @@ impl Zone {
         Record::from_rdata(name.clone(), self.ttl_seconds, data)
     }
 
-    /// Filters the data by the type in question. A negative answer gets the SOA record with its TTL.
+    /// Filters the data by the queried type. A negative answer gets the SOA record with its TTL.
     fn finish(
         &self,
         name: &Name,

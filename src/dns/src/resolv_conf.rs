@@ -1,10 +1,10 @@
-//! The host's resolvers, from its `resolv.conf`.
+//! Reads the host's DNS resolvers from its `resolv.conf`.
 
 use std::net::{IpAddr, SocketAddr, SocketAddrV6};
 use std::path::PathBuf;
 use std::time::SystemTime;
 
-/// How many resolvers are used; the rest of the list is left out, as the C library does.
+/// The maximum number of resolvers. Further entries are ignored, as in the C library.
 const RESOLVERS_MAX: usize = 3;
 const DNS_PORT: u16 = 53;
 

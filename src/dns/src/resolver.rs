@@ -1,4 +1,4 @@
-//! Answers requests from the cluster's zone, static hosts or other resolvers.
+//! Answers DNS requests from the cluster's zone, from static hosts, or by forwarding to upstream resolvers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::upstream;
 /// How long a request waits for the caches to sync. Clients retry after five seconds.
 const READY_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// What has to be ready before requests are answered.
+/// The conditions that must hold before requests are answered.
 #[derive(Clone, Debug)]
 pub(crate) struct ResolverReadiness {
     /// Whether the cluster's services, endpoints and namespaces are known.

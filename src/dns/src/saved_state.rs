@@ -1,4 +1,4 @@
-//! Saves the caches to disk. A node that starts while no master can be reached answers names from this file.
+//! Saves the DNS server's watch caches to a file, and loads them. A node that starts while no master is reachable answers from this file.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -54,7 +54,7 @@ struct SavedState<S, E, N, C> {
 
 type LoadedState = SavedState<ServiceView, EndpointSliceView, NamespaceView, ConfigMapView>;
 
-/// Loads the file into the caches. Returns whether there was one.
+/// Loads the file into the caches. Returns whether the file existed.
 pub(crate) fn load(path: &Path, cluster: &ClusterCache) -> Result<bool, StateError> {
     let text = match std::fs::read(path) {
         Ok(text) => text,
@@ -104,7 +104,7 @@ pub(crate) fn save(path: &Path, cluster: &ClusterCache) -> Result<(), StateError
     if let Some(dir) = path.parent() {
         std::fs::create_dir_all(dir).map_err(file_error("make", dir))?;
     }
-    // Written to a temporary file and renamed, so that a crash leaves a complete one.
+    // The state is written to a temporary file and renamed, so that a crash leaves a complete file.
     let temporary = path.with_extension("new");
     let write = || -> std::io::Result<()> {
         let mut file = std::io::BufWriter::new(std::fs::File::create(&temporary)?);
@@ -127,7 +127,7 @@ fn file_error<'a>(
     }
 }
 
-/// Saves the caches after changes, from when they are synced until the token is cancelled, and a last time then.
+/// Once the caches are synced, saves them after changes, and one last time when the token is cancelled.
 pub(crate) async fn run(path: PathBuf, cluster: ClusterCache, token: CancellationToken) {
     if token.run_until_cancelled(cluster.synced()).await.is_none() {
         return;

@@ -17,15 +17,15 @@ const STUB_DOMAINS: &str = "stubDomains";
 const UPSTREAM_NAMESERVERS: &str = "upstreamNameservers";
 const HOSTS: &str = "hosts";
 const DNS_PORT: u16 = 53;
-/// The most resolvers of one domain.
+/// The maximum number of resolvers of one domain.
 const RESOLVERS_MAX: usize = 15;
 
-/// The settings of the operator.
+/// The DNS settings from the ConfigMap.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DnsSettings {
     /// The resolvers of each stub domain.
     pub(crate) stub_domains: BTreeMap<Name, Vec<SocketAddr>>,
-    /// The resolvers of all other names; empty for those of the host.
+    /// The resolvers of all other names; if empty, the host's resolvers are used.
     pub(crate) upstreams: Vec<SocketAddr>,
     pub(crate) hosts: StaticHosts,
 }

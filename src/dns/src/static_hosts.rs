@@ -1,4 +1,4 @@
-//! Names with fixed addresses, as in `/etc/hosts`.
+//! Parses and looks up static host entries, in the format of `/etc/hosts`, for the cluster DNS server. No I/O.
 
 use std::collections::HashMap;
 use std::net::IpAddr;

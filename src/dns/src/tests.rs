@@ -1,4 +1,4 @@
-//! Tests of the whole crate, by subject. This file has the shared test objects and a server for them.
+//! Shared helpers for the tests of the cluster DNS server: sample Services and EndpointSlices, and a server on loopback with a fake API.
 
 mod forwarding;
 mod names;
@@ -80,7 +80,7 @@ impl TestObjects {
     }
 }
 
-/// A service, a headless one with two endpoints that are ready and one that is not, and one without any.
+/// Three Services: a normal one, a headless one with two ready endpoints and one unready endpoint, and one without endpoints.
 fn objects() -> TestObjects {
     let port = json!([{"name": "sql", "protocol": "TCP", "port": 5432}]);
     TestObjects {

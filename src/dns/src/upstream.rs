@@ -1,4 +1,5 @@
-//! A resolver of names outside of the cluster: queries and health checks.
+//! Sends queries and health checks to one upstream DNS resolver, over UDP and TCP. A health check queries a unique name, the check name,
+//! which also detects a resolver that forwards back to this server.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,15 +19,15 @@ use crate::message::UDP_BYTES_MAX;
 
 /// The number of failed checks in a row after which a resolver is down.
 const FAILURES_MAX: u32 = 2;
-/// The time between checks of a resolver that does not answer, at first and at most.
+/// The initial and maximum interval between checks of a resolver that does not answer.
 const CHECK_INTERVAL_INITIAL: Duration = Duration::from_millis(500);
 const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// How long to wait for the answer to a check.
 const CHECK_DEADLINE: Duration = Duration::from_secs(1);
 /// The last label of the names in health checks. The domain does not exist, and every resolver can answer that.
 const CHECK_DOMAIN: &str = "kontiki-dns-check";
-/// The most concurrent queries to one resolver; further ones wait. Each has a socket, and a resolver that does not answer must not use
-/// up the file descriptors of the process.
+/// The maximum number of concurrent queries to one resolver; further queries wait. Each query has a socket, and a resolver that does not
+/// answer must not exhaust the file descriptors of the process.
 const QUERIES_MAX: usize = 150;
 /// The largest answer over UDP that is read whole. Some resolvers exceed the size in the request.
 const ANSWER_BYTES_MAX: usize = 4096;
@@ -47,11 +48,11 @@ pub(crate) enum UpstreamError {
 /// The health of a resolver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum UpstreamHealth {
-    /// It answers, or has not been checked.
+    /// The resolver answers, or has not been checked.
     Up,
-    /// It does not answer.
+    /// The resolver does not answer.
     Down,
-    /// It forwards queries back to this server.
+    /// The resolver forwards queries back to this server.
     Loops,
 }
 
@@ -64,7 +65,7 @@ pub(crate) struct Upstream {
     /// Whether the name was requested from this server since the last check began.
     has_looped: AtomicBool,
     health: Mutex<UpstreamHealth>,
-    /// Whether a task is checking it.
+    /// Whether a task is checking the resolver's health.
     is_checked: AtomicBool,
     /// Limits concurrent queries.
     permits: Semaphore,
@@ -89,7 +90,7 @@ impl Upstream {
         *self.health.lock()
     }
 
-    /// Records that it answered a query.
+    /// Records that the resolver answered a query.
     pub(crate) fn answered(&self) {
         let mut health = self.health.lock();
         if *health == UpstreamHealth::Down {

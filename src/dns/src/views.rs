@@ -1,6 +1,6 @@
-//! The fields of Services, EndpointSlices, Namespaces and ConfigMaps that DNS reads.
+//! Partial types ("views") of Services, EndpointSlices, Namespaces and ConfigMaps, with only the fields that the DNS server reads.
 //!
-//! They can be serialized too, for the saved state (see `saved_state.rs`).
+//! They are also serializable, for the saved state (see `saved_state.rs`).
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -59,7 +59,7 @@ pub(crate) struct EndpointSliceView {
     pub(crate) metadata: ObjectMeta,
     #[serde(deserialize_with = "null_is_default")]
     pub(crate) endpoints: Vec<EndpointView>,
-    /// Each endpoint has all of them.
+    /// The ports, which apply to every endpoint of the slice.
     #[serde(deserialize_with = "null_is_default")]
     pub(crate) ports: Vec<PortView>,
 }
@@ -150,12 +150,12 @@ impl ServiceView {
         all.iter().filter_map(|ip| ip.parse().ok())
     }
 
-    /// Whether its name resolves to its endpoints.
+    /// Whether the Service is headless: its name resolves to its endpoints.
     pub(crate) fn is_headless(&self) -> bool {
         self.spec.cluster_ip == "None" && !self.is_alias()
     }
 
-    /// Whether its name is an alias (`ExternalName`).
+    /// Whether the Service is an alias (`ExternalName`).
     pub(crate) fn is_alias(&self) -> bool {
         self.spec.type_ == "ExternalName"
     }
@@ -172,7 +172,7 @@ impl EndpointSliceView {
 }
 
 impl PortView {
-    /// Whether a name's protocol (`tcp` of `_tcp`) is this one's; the API's default is TCP.
+    /// Whether the port uses the protocol of an SRV name (`tcp` for `_tcp`); the API's default is TCP.
     pub(crate) fn is_over(&self, protocol: &str) -> bool {
         let own = if self.protocol.is_empty() {
             "TCP"

@@ -1,7 +1,7 @@
-//! Measures the gateway beside nginx: HTTPS with keep-alive, responses of 1 KB, one core for each proxy.
+//! Benchmarks the gateway's proxy against nginx: HTTPS with keep-alive, responses of 1 KB, one core for each proxy.
 //!
-//! Clients and backend have the other cores. What counts is the processor time of the proxy for a request: on a machine with few cores the
-//! clients limit the rate. nginx is left out if it is not installed.
+//! The clients and the backend use the other cores. The metric is the proxy's CPU time per request, because on a machine with few cores the
+//! clients limit the request rate. nginx is skipped if it is not installed.
 
 #![allow(clippy::print_stdout, reason = "it prints its results")]
 
@@ -36,7 +36,7 @@ const CONNECTIONS: usize = 32;
 const WARM_UP: Duration = Duration::from_secs(1);
 const DURATION: Duration = Duration::from_secs(5);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
-/// Clock ticks of `/proc` in a second.
+/// The clock ticks per second in `/proc`.
 const TICKS: f64 = 100.0;
 
 fn main() -> Result<(), Error> {
@@ -103,7 +103,7 @@ async fn measure() -> Result<(), Error> {
         nginx.kill()?;
         nginx.wait()?;
         for worker in workers {
-            // They end with their master, unless it was killed.
+            // nginx workers exit with their master process, unless it was killed with SIGKILL.
             let _ = Command::new("kill")
                 .arg(worker.to_string())
                 .stderr(Stdio::null())
@@ -148,7 +148,7 @@ fn config(port: u16, backend: SocketAddr, certificate: TlsCertificate) -> Gatewa
     config
 }
 
-/// A server that reads no more of a request than its end.
+/// Starts a minimal backend, which only scans each request for its end.
 async fn start_backend() -> std::io::Result<SocketAddr> {
     let listener = TcpListener::bind("127.0.0.1:0").await?;
     let address = listener.local_addr()?;
@@ -194,7 +194,7 @@ fn start_nginx(
     }
     std::fs::write(dir.join("tls.crt"), &certificate.chain_pem)?;
     std::fs::write(dir.join("tls.key"), &certificate.key_pem)?;
-    // As ingress-nginx writes it.
+    // The configuration follows what ingress-nginx generates.
     let config = format!(
         "daemon off; worker_processes 1; pid {dir}/nginx.pid; error_log stderr crit;
         events {{ worker_connections 4096; multi_accept on; }}
@@ -220,7 +220,7 @@ fn start_nginx(
     Ok(Some(command.spawn()?))
 }
 
-/// The processes that a master process of nginx has started, once it serves.
+/// Waits until nginx serves the port, and returns the PIDs of its worker processes.
 async fn workers_of(master: u32, port: u16) -> Result<Vec<u32>, Error> {
     let deadline = Instant::now() + START_TIMEOUT;
     loop {
@@ -260,7 +260,7 @@ async fn report(name: &str, tls: &TlsConnector, port: u16, processes: &[u32]) ->
     Ok(())
 }
 
-/// Sends requests on all connections, each after the answer to the one before. Returns the latencies in microseconds.
+/// Sends requests on all connections, each after the previous response. Returns the latencies in microseconds.
 async fn load(tls: &TlsConnector, port: u16, duration: Duration) -> Result<Vec<u32>, Error> {
     let end = Instant::now() + duration;
     let clients = (0..CONNECTIONS).map(|_| tokio::spawn(client(tls.clone(), port, end)));
@@ -296,7 +296,7 @@ async fn client(tls: TlsConnector, port: u16, end: Instant) -> Result<Vec<u32>, 
     Ok(latencies)
 }
 
-/// The processor time of processes.
+/// The total CPU time of these processes.
 fn processor_seconds(processes: &[u32]) -> f64 {
     let ticks = |pid: &u32| {
         let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();

@@ -1,4 +1,5 @@
-//! The annotation of a Node with the ports that its gateway serves. The addresses in the status of Ingresses follow from it.
+//! Publishes the ports that this node's gateway serves as an annotation of its Node. The addresses in the status of Ingresses are derived
+//! from these annotations.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,7 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 pub(crate) struct Announcement(watch::Sender<Option<Vec<u16>>>);
 
 impl Announcement {
-    /// Starts without a change: the annotation of an earlier process counts until [`Announcement::set`] is called.
+    /// Starts the writer. The annotation of an earlier process stays unchanged until [`Announcement::set`] is called.
     pub(crate) fn start(api: &Arc<dyn Api>, node: &str, tasks: &Tasks) -> Announcement {
         let ports = watch::Sender::new(None);
         let client = Client::new(api.clone(), "kontiki-gateway");
@@ -49,7 +50,7 @@ impl Announcement {
 
 async fn follow(client: &Client, node: &str, wanted: &mut watch::Receiver<Option<Vec<u16>>>) {
     let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
-    // The sender is gone when the gateway has stopped.
+    // The sender is dropped when the gateway stops.
     while wanted.changed().await.is_ok() {
         loop {
             let ports = wanted.borrow_and_update().clone().unwrap_or_default();
@@ -59,7 +60,7 @@ async fn follow(client: &Client, node: &str, wanted: &mut watch::Receiver<Option
             let (r, at) = (known::nodes(), ("", node));
             match client.patch(r, at, "", PatchKind::Merge, &patch).await {
                 Ok(_) => break,
-                // At first the kubelet has not registered the node yet.
+                // At startup, the kubelet may not have registered the Node yet.
                 Err(e) => {
                     tracing::debug!(
                         error = chain(&e),

@@ -1,4 +1,4 @@
-//! Backends: the endpoints of a port of a Service.
+//! Resolves a route's reference to a Service port into a backend: the list of endpoints from the Service's EndpointSlices. No I/O.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -10,56 +10,56 @@ use crate::config::{Affinity, Backend, BackendProtocol};
 use crate::problem::Problem;
 use crate::views::{EndpointSliceView, EndpointView, ObjectName, ServicePort, ServiceView};
 
-/// The endpoints of one backend. Further ones get no requests.
+/// The maximum number of endpoints of one backend. Further endpoints get no requests.
 const ENDPOINTS_MAX: usize = 5000;
 
 /// A port of a Service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PortRef {
-    /// By its number.
+    /// The port's number.
     Number(u16),
-    /// By its name.
+    /// The port's name.
     Name(String),
 }
 
-/// What the endpoints speak.
+/// The protocol of the endpoints.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProtocolChoice {
-    /// What the `appProtocol` of the Service says, else HTTP/1.1.
+    /// The `appProtocol` of the Service port, else HTTP/1.1.
     #[default]
     OfService,
     /// HTTP/2 without TLS.
     H2c,
-    /// HTTP over TLS, with any certificate.
+    /// HTTP over TLS, without certificate verification.
     Https,
 }
 
-/// What a route refers to.
+/// A route's reference to a Service port.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BackendRef {
     /// The Service.
     pub service: ObjectName,
-    /// Its port.
+    /// The port of the Service.
     pub port: PortRef,
-    /// Whether the port is one for UDP.
+    /// Whether the port is a UDP port.
     pub is_udp: bool,
-    /// What the endpoints speak.
+    /// The protocol of the endpoints.
     pub protocol: ProtocolChoice,
-    /// The cookie that names the endpoint of a client.
+    /// The name of the session affinity cookie.
     pub cookie: Option<String>,
 }
 
 /// The TLS settings of a BackendTLSPolicy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackendTls {
-    /// The name for SNI and for the check of the certificate.
+    /// The name for SNI and certificate verification.
     pub hostname: String,
     /// The CA certificates, as PEM.
     pub ca_pem: String,
 }
 
 impl BackendRef {
-    /// A port for HTTP with the defaults.
+    /// A reference to an HTTP port, with default settings.
     pub fn http(service: ObjectName, port: PortRef) -> BackendRef {
         BackendRef {
             service,
@@ -101,10 +101,10 @@ impl BackendRef {
         })
     }
 
-    /// Why a Service does not have this backend.
+    /// Finds the referenced port in the Service.
     ///
     /// # Errors
-    /// The Service or its port is missing, or it has no endpoints of its own.
+    /// The Service or its port is missing, or the Service is of type ExternalName.
     pub fn check<'a>(&self, service: Option<&'a ServiceView>) -> Result<&'a ServicePort, Problem> {
         let name = &self.service;
         let missing = || Problem::new("ServiceNotFound", format!("Service {name} does not exist"));
@@ -124,7 +124,7 @@ impl BackendRef {
         })
     }
 
-    /// The backend, which is empty if there is a problem.
+    /// Resolves the backend. It has no endpoints if the reference is invalid.
     pub fn resolve(
         &self,
         service: Option<&ServiceView>,
@@ -150,7 +150,7 @@ impl BackendRef {
             _ => BackendProtocol::Http1,
         };
         let mut endpoints = endpoints(&port.name, self.is_udp, slices);
-        // A pod is an endpoint in each family of its Service. It is used once, in the primary one.
+        // A pod is an endpoint in each address family of its Service. Only the primary family is used, so that each pod counts once.
         let primary = service.and_then(|s| s.spec.ip_families.first());
         let is_primary = |e: &SocketAddr| primary.is_some_and(|f| f == e.ip().family().name());
         if endpoints.iter().any(is_primary) {
@@ -164,7 +164,7 @@ impl BackendRef {
     }
 }
 
-/// The ready endpoints of a port; without any, those that still answer while they end.
+/// The ready endpoints of a port; if there are none, the terminating endpoints that are still serving.
 fn endpoints(port: &str, is_udp: bool, slices: &[Arc<EndpointSliceView>]) -> Vec<SocketAddr> {
     let with = |is_wanted: fn(&EndpointView) -> bool| {
         let mut found = BTreeSet::new();
@@ -178,7 +178,7 @@ fn endpoints(port: &str, is_udp: bool, slices: &[Arc<EndpointSliceView>]) -> Vec
                 continue;
             };
             let wanted = slice.endpoints.iter().filter(|e| is_wanted(e));
-            // All addresses of an endpoint are of the same pod.
+            // All addresses of an endpoint belong to the same pod.
             let addresses = wanted.filter_map(|e| e.addresses.first()?.parse::<IpAddr>().ok());
             found.extend(addresses.map(|ip| SocketAddr::new(ip, number)));
         }

@@ -1,4 +1,4 @@
-//! Certificates in Secrets of type `kubernetes.io/tls`.
+//! Parses the certificates in Secrets of type `kubernetes.io/tls`, and generates the self-signed default certificate. No I/O.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -11,10 +11,10 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use crate::config::TlsCertificate;
 use crate::views::DataView;
 
-/// The name in the certificate for hostnames without one of their own.
+/// The name in the default certificate, which serves hostnames that have no certificate.
 const DEFAULT_NAME: &str = "ingress.local";
 
-/// A certificate with the names and the time that it is valid for.
+/// A certificate with its DNS names and expiry time.
 #[derive(Clone, Debug, PartialEq)]
 pub struct NamedCertificate {
     /// Chain and key.
@@ -33,7 +33,7 @@ impl NamedCertificate {
     /// Reads `tls.crt` and `tls.key` of a Secret.
     ///
     /// # Errors
-    /// A key is missing or has no PEM text; the message follows the name of the Secret.
+    /// A key is missing or is not PEM. The message is meant to be appended to the name of the Secret.
     pub fn read(secret: &DataView) -> Result<NamedCertificate, String> {
         let text = |key: &str| {
             let text = secret_text(secret, key);
@@ -66,13 +66,13 @@ impl NamedCertificate {
         })
     }
 
-    /// Whether it has expired.
+    /// Whether the certificate has expired.
     pub fn has_expired(&self, now: Timestamp) -> bool {
         self.not_after <= now
     }
 }
 
-/// A new self-signed certificate, for hostnames without one of their own.
+/// Generates the self-signed default certificate.
 ///
 /// # Errors
 /// The key cannot be generated.

@@ -1,4 +1,5 @@
-//! The objects that the gateway follows, and the plan that follows from them. Nodes and the leader use the same.
+//! Watches Ingresses, Gateway API objects and the objects that they refer to, and keeps a [`GatewayPlan`] up to date with them. Both the
+//! gateway of each node and the controllers on the leader use this module.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,11 +25,11 @@ use crate::views::{
     ServiceView,
 };
 
-/// How often certificates are checked for their expiration, and Secrets are read that are not watched.
+/// How often certificates are checked for expiry, and unwatched Secrets are read again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// How long a start waits for resources of the Gateway API, whose definitions may be missing.
+/// How long startup waits for the Gateway API resources, whose CRDs may be missing.
 const DEFINITIONS_TIMEOUT: Duration = Duration::from_secs(2);
-/// Slices by their Service.
+/// The index of EndpointSlices by their Service.
 const BY_SERVICE: &str = "service";
 
 /// The resource `ingresses`.
@@ -49,22 +50,22 @@ pub(crate) fn endpoint_slices() -> &'static Resource {
     resource.expect("it is in the catalogue")
 }
 
-/// A plan that has followed changes of objects.
+/// The plan after it has been updated for changed objects.
 pub(crate) struct PlanUpdate<'a> {
     pub(crate) plan: &'a GatewayPlan,
     pub(crate) objects: &'a Cluster,
     pub(crate) changes: &'a BTreeSet<Change>,
-    /// Whether the configuration may differ.
+    /// Whether the proxy configuration may have changed.
     pub(crate) is_changed: bool,
 }
 
-/// Uses the plan after each change.
+/// Receives the plan after each update.
 #[async_trait]
 pub(crate) trait PlanObserver: Send + 'static {
     async fn observe(&mut self, update: PlanUpdate<'_>);
 }
 
-/// What says whether there is anything to serve. It is always watched.
+/// The informers that determine whether there is anything to serve. They always run.
 #[derive(Clone, Default)]
 struct Demand {
     classes: Informer<IngressClassView>,
@@ -159,7 +160,7 @@ impl Objects for Cluster {
     }
 }
 
-/// Follows the objects and keeps a plan of them.
+/// Watches the objects, and keeps the plan up to date.
 pub(crate) struct Follower {
     pub(crate) api: Arc<dyn Api>,
     pub(crate) tasks: Tasks,
@@ -168,7 +169,7 @@ pub(crate) struct Follower {
     pub(crate) changes: Arc<ChangeTracker<Change>>,
 }
 
-/// Adds a change for each event that `change` returns one for.
+/// Records the [`Change`] that `change` returns for each event of the informer, if any.
 fn track<V: View>(
     informer: &Informer<V>,
     changes: &Arc<ChangeTracker<Change>>,
@@ -182,13 +183,13 @@ fn track<V: View>(
     });
 }
 
-/// Waits for a resource whose definition may be missing. Its objects are followed whenever it is there.
+/// Waits briefly for a resource whose CRD may be missing. The informer picks up its objects whenever the CRD exists.
 async fn wait_briefly<V: View>(informer: &Informer<V>) {
     let _ = tokio::time::timeout(DEFINITIONS_TIMEOUT, informer.wait_for_sync()).await;
 }
 
 impl Follower {
-    /// Runs until the group of tasks ends. Without an Ingress of our classes nothing but Ingresses and their classes is watched.
+    /// Runs until the task group stops. While there is nothing to serve, only Ingresses, Gateways and their classes are watched.
     pub(crate) async fn run(self, mut observer: impl PlanObserver) {
         let changes = &self.changes;
         let demand = Demand::default();
@@ -203,7 +204,7 @@ impl Follower {
             (!is_known).then_some(Change::Ingress(name))
         });
         track(&demand.gateway_classes, changes, |_| Some(Change::Gateways));
-        // Also after a change of the status alone: the leader compares it with its own.
+        // Status-only changes count too, because the leader compares the status with the one that it computes.
         track(&demand.gateways, changes, |_| Some(Change::Gateways));
         let all = Selection::default;
         let (api, tasks) = (&self.api, &self.tasks);
@@ -222,7 +223,7 @@ impl Follower {
         );
         loop {
             loop {
-                // Before the check, so that no later change is lost.
+                // Cleared before the check, so that no later change is lost.
                 changes.take();
                 if demand.exists() {
                     break;
@@ -236,7 +237,7 @@ impl Follower {
         }
     }
 
-    /// Watches what routes refer to, and waits until it is known.
+    /// Starts watching the objects that routes refer to, and waits for the caches to sync.
     async fn watch(
         &self,
         demand: &Demand,
@@ -325,7 +326,7 @@ impl Follower {
     async fn follow(&self, mut cluster: Cluster, observer: &mut impl PlanObserver) {
         let changes = &self.changes;
         let mut plan = GatewayPlan::new(self.options.clone());
-        // Changes from before the plan was created are a part of it.
+        // Changes from before the plan was created are already reflected in the caches that it is built from.
         let mut pending: BTreeSet<Change> = [
             Change::IngressClasses,
             Change::Gateways,

@@ -1,6 +1,7 @@
-//! What the proxy serves, as plain data: computed from the objects of the API, and sent to the proxy, which knows no Kubernetes.
+//! The configuration of the proxy, as plain data. It is computed from API objects and sent to the proxy, which has no Kubernetes
+//! dependency.
 //!
-//! Listeners, virtual hosts and backends are kept apart, so that a change of one endpoint or one route sends and replaces only its part.
+//! Listeners, virtual hosts and backends are separate, so that a change of one endpoint or route sends and replaces only that part.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -16,7 +17,7 @@ pub struct GatewayConfig {
     pub listeners: BTreeMap<u16, ListenerProtocol>,
     /// Virtual hosts of HTTP, HTTPS and TLS listeners, by port and hostname.
     pub hosts: BTreeMap<HostKey, VirtualHost>,
-    /// Where the streams of TCP and UDP listeners go, by port.
+    /// The backends of TCP and UDP listeners, by port.
     pub streams: BTreeMap<u16, Vec<WeightedBackend>>,
     /// Backends by the name that routes refer to.
     pub backends: BTreeMap<String, Backend>,
@@ -27,15 +28,15 @@ pub struct GatewayConfig {
 pub enum ListenerProtocol {
     /// HTTP/1.1 and HTTP/2 with prior knowledge.
     Http,
-    /// TLS, ended here or passed through: the virtual host decides.
+    /// TLS, terminated or passed through, as the virtual host specifies.
     Tls,
-    /// Bytes.
+    /// Raw TCP streams.
     Tcp,
-    /// Datagrams.
+    /// UDP datagrams.
     Udp,
 }
 
-/// A port and a hostname: `www.example.com`, `*.example.com`, or empty for all hostnames. The most specific one is taken.
+/// A port and a hostname: `www.example.com`, `*.example.com`, or empty for all hostnames. The most specific match wins.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct HostKey {
@@ -64,22 +65,22 @@ impl TryFrom<String> for HostKey {
     }
 }
 
-/// What a hostname serves on a port.
+/// The TLS mode and routes of a hostname on a port.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct VirtualHost {
-    /// How TLS connections to this name are handled. `None` on ports without TLS; on others the certificate of the port's host for all
-    /// hostnames serves.
+    /// How TLS connections to this name are handled. `None` on ports without TLS. On a TLS port, `None` selects the certificate of the
+    /// port's catch-all host.
     pub tls: Option<TlsMode>,
-    /// HTTP routes in their order of precedence: the first that matches a request is taken.
+    /// HTTP routes in order of precedence: the first match wins.
     pub routes: Vec<HttpRoute>,
 }
 
 /// How TLS connections to a hostname are handled.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum TlsMode {
-    /// The proxy ends TLS with this certificate.
+    /// The proxy terminates TLS with this certificate.
     Terminate(TlsCertificate),
-    /// The connection goes to these backends as it is.
+    /// The connection is forwarded unchanged to these backends.
     Passthrough(Vec<WeightedBackend>),
 }
 
@@ -101,25 +102,25 @@ impl std::fmt::Debug for TlsCertificate {
 /// One rule of an Ingress or of a route.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct HttpRoute {
-    /// The object that it comes from, for logs and metrics: `Ingress shop/web`.
+    /// The object that defines the route, for logs and metrics: `Ingress shop/web`.
     pub source: String,
-    /// The requests that it takes; all conditions have to hold.
+    /// The conditions that a request must all meet.
     pub matches: RequestMatch,
-    /// What happens to request and response, in this order.
+    /// The filters for request and response, in the order of application.
     pub filters: Vec<Filter>,
-    /// Where the request goes. Without backends of a weight above 0 the answer is 500, unless a filter answers.
+    /// The backends. If none has a weight above 0, the response is 500, unless a filter responds.
     pub backends: Vec<WeightedBackend>,
-    /// The time for the whole request; `None` is unlimited.
+    /// The timeout for the whole request; `None` is unlimited.
     pub request_timeout: Option<Duration>,
-    /// The time until a backend has sent its response headers.
+    /// The timeout for the response headers of a backend.
     pub backend_timeout: Option<Duration>,
-    /// How often the request is sent again when the connection to a backend fails, or it answers with one of `retry_on`.
+    /// The number of retries when the connection to a backend fails, or the backend responds with a status in `retry_on`.
     pub retries: u32,
     /// The status codes that lead to a retry.
     pub retry_on: Vec<u16>,
 }
 
-/// Which requests a route takes.
+/// The conditions under which a route matches a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct RequestMatch {
     /// The path.
@@ -137,7 +138,7 @@ pub struct RequestMatch {
 pub enum PathMatch {
     /// The whole path.
     Exact(String),
-    /// Whole elements of the path: `/a` has `/a`, `/a/` and `/a/b`, but not `/ab`.
+    /// Whole path segments: `/a` matches `/a`, `/a/` and `/a/b`, but not `/ab`.
     Prefix(String),
     /// A regular expression for the beginning of the path.
     Regex(String),
@@ -158,10 +159,10 @@ pub enum ValueMatch {
     Regex(String),
 }
 
-/// What happens to a request or its response.
+/// An action on a request or its response.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Filter {
-    /// Answers with a redirect.
+    /// Responds with a redirect.
     Redirect(Redirect),
     /// Replaces hostname and path of the request.
     Rewrite {
@@ -174,36 +175,36 @@ pub enum Filter {
     RequestHeaders(HeaderChanges),
     /// Changes the headers of the response.
     ResponseHeaders(HeaderChanges),
-    /// Sends a copy of this share of the requests (of 1,000,000) to a backend, and ignores its answer.
+    /// Sends a copy of a fraction of the requests to a backend, and ignores its response.
     Mirror {
         /// The name of the backend.
         backend: String,
-        /// The share.
+        /// The fraction of requests to mirror, in parts per million.
         per_million: u32,
     },
-    /// Answers 403 to clients outside these ranges.
+    /// Responds with 403 to clients outside these ranges.
     AllowSources(Vec<IpNet>),
-    /// Answers 413 to longer bodies, in bytes.
+    /// Responds with 413 to bodies longer than this many bytes.
     MaxBodySize(u64),
-    /// Answers 401 without one of these users: the lines of an htpasswd file.
+    /// Responds with 401 unless the request authenticates as one of these users.
     BasicAuth {
         /// The realm that the client shows.
         realm: String,
-        /// `NAME:HASH`.
+        /// The lines of an htpasswd file, as `NAME:HASH`.
         users: Vec<String>,
     },
-    /// Answers with this status, for example 500 where a route refers to a missing Service.
+    /// Responds with this status, for example 500 if a route refers to a missing Service.
     Respond(u16),
 }
 
-/// A redirect; what is `None` stays as the client requested it.
+/// A redirect. Fields that are `None` keep the value of the request.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Redirect {
     /// `http` or `https`.
     pub scheme: Option<String>,
     /// The hostname.
     pub hostname: Option<String>,
-    /// The port; `None` is the well-known port of a given scheme, else that of the listener.
+    /// The port. `None` means the well-known port of `scheme` if that is set, else the listener's port.
     pub port: Option<u16>,
     /// The path.
     pub path: Option<PathRewrite>,
@@ -214,9 +215,9 @@ pub struct Redirect {
 /// A new path.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PathRewrite {
-    /// The whole path.
+    /// Replaces the whole path.
     Full(String),
-    /// What the route's prefix matched.
+    /// Replaces the part that the route's prefix matched.
     Prefix(String),
     /// A template with the groups (`$1`) of the route's regular expression.
     Template(String),
@@ -247,11 +248,11 @@ pub struct WeightedBackend {
 /// The endpoints of a port of a Service.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Backend {
-    /// The ready endpoints. Without any the answer is 503.
+    /// The ready endpoints. If there are none, the response is 503.
     pub endpoints: Vec<SocketAddr>,
-    /// Their protocol.
+    /// The protocol of the endpoints.
     pub protocol: BackendProtocol,
-    /// Which endpoint a client gets.
+    /// The session affinity.
     pub affinity: Affinity,
 }
 
@@ -265,19 +266,19 @@ pub enum BackendProtocol {
     H2c,
     /// HTTP over TLS.
     Https {
-        /// The name for SNI and for the check of the certificate.
+        /// The name for SNI and certificate verification.
         hostname: Option<String>,
-        /// The CA certificates to check with, as PEM; `None` accepts every certificate, as ingress-nginx does.
+        /// The CA certificates to verify with, as PEM; `None` accepts every certificate, as ingress-nginx does.
         ca_pem: Option<String>,
     },
 }
 
-/// Which endpoint a client gets.
+/// How the endpoint for a request is chosen.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Affinity {
-    /// The one with the fewest requests in flight of two random ones.
+    /// No affinity: of two random endpoints, the one with fewer requests in flight is chosen.
     #[default]
     None,
-    /// The one that a cookie of this name names.
+    /// The cookie with this name identifies the endpoint.
     Cookie(String),
 }

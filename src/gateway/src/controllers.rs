@@ -1,4 +1,5 @@
-//! What the leader runs: classes and definitions, the status of Ingresses, Gateways and routes, and events about what has no effect.
+//! Starts the gateway's controllers, which run on the leader. They install the Gateway API CRDs and the default classes, write the status
+//! of Ingresses, Gateways and routes, and record Events for Ingress settings that have no effect.
 
 mod definitions;
 mod events;
@@ -30,10 +31,10 @@ const COMPONENT: &str = "kontiki-gateway";
 pub struct GatewayControllers;
 
 impl GatewayControllers {
-    /// Starts the controllers. They end with the group of tasks. The ports are those of the proxies for Ingresses.
+    /// Starts the controllers, which run until the task group stops. The ports are the proxies' HTTP and HTTPS ports for Ingresses.
     ///
     /// # Errors
-    /// No certificate can be created.
+    /// The default certificate cannot be created.
     pub fn start(
         (http_port, https_port): (u16, u16),
         api: &Arc<dyn Api>,
@@ -89,7 +90,8 @@ impl GatewayControllers {
         Ok(GatewayControllers)
     }
 
-    /// Starts what is left to do while the gateway is switched off: its IngressClass is not the default, and its Ingresses have no addresses.
+    /// Starts the cleanup controllers for a disabled gateway: they unset its IngressClass as the default, and remove the addresses of its
+    /// Ingresses.
     pub fn withdraw(api: &Arc<dyn Api>, tasks: &Tasks) {
         ingress_class::start(api, false, tasks);
         let nodes = Informer::<NodeView>::default();

@@ -1,4 +1,5 @@
-//! The Secrets and ConfigMaps that routes and policies name. Each is read by its name, as nodes may list none.
+//! Reads and watches the Secrets and ConfigMaps that routes and policies refer to. Each is requested by name, because nodes are not allowed
+//! to list them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,15 +13,15 @@ use kontiki_reconcile::{Api, CallError, ChangeTracker, Client, Informer, Selecti
 use crate::plan::Change;
 use crate::views::{DataState, DataView, ObjectName};
 
-/// Objects that are watched. The API server allows 1,000 streams on a connection. Further objects are read once a minute.
+/// The maximum number of watched objects; the API server allows 1,000 streams per connection. Further objects are polled once a minute.
 const WATCHES_MAX: usize = 500;
-/// How long new routes wait for them.
+/// How long new routes wait for the first read of their objects.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The objects of a resource that the plan has named.
+/// The objects of one resource that the plan refers to.
 pub(crate) struct DataObjects {
     resource: &'static Resource,
-    /// What a changed object is for the plan.
+    /// Maps a changed object to a [`Change`] of the plan.
     change: fn(ObjectName) -> Change,
     api: Arc<dyn Api>,
     tasks: Tasks,
@@ -58,7 +59,7 @@ impl DataObjects {
         }
     }
 
-    /// Follows these objects and no others. Returns the changes for those that are new, after they were read.
+    /// Tracks exactly these objects. Reads the newly added objects, and returns their changes.
     pub(crate) async fn follow(&mut self, wanted: &BTreeSet<ObjectName>) -> BTreeSet<Change> {
         let watched = std::mem::take(&mut self.watched);
         for (name, (informer, tasks)) in watched {
@@ -125,7 +126,7 @@ impl DataObjects {
         self.read.entry(name.clone()).or_default();
     }
 
-    /// Reads those again that are not watched.
+    /// Reads the unwatched objects again.
     pub(crate) async fn refresh(&mut self) {
         let names: Vec<ObjectName> = self.read.keys().cloned().collect();
         for name in names {

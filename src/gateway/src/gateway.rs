@@ -1,4 +1,5 @@
-//! The gateway of a node: follows the objects, and hands what they ask for to the proxy.
+//! Runs the gateway of a node: watches the API objects, sends the resulting configuration to the proxy, and publishes the served ports on
+//! the Node.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ pub struct GatewayOptions {
     pub https_port: u16,
 }
 
-/// What serves the configuration: the proxy.
+/// The receiver of the configuration: the proxy, or a fake in tests.
 #[async_trait]
 pub trait ConfigReceiver: Send + Sync + 'static {
     /// Serves this configuration from now on. Returns the ports that cannot be bound.
@@ -36,7 +37,7 @@ pub trait ConfigReceiver: Send + Sync + 'static {
 pub struct Gateway;
 
 impl Gateway {
-    /// Starts to follow Ingresses and Gateways. Until there is one, the proxy gets no configuration.
+    /// Starts watching Ingresses and Gateways. The proxy gets no configuration until one of them exists.
     ///
     /// # Errors
     /// The default certificate cannot be created.
@@ -64,7 +65,7 @@ impl Gateway {
         });
         let (api, group) = (api.clone(), tasks.clone());
         tasks.spawn_restarting("gateway", move || {
-            // The informers of a run end with it.
+            // The informers of a run stop with that run.
             let watches = group.child();
             let follower = Follower {
                 api: api.clone(),
@@ -89,7 +90,7 @@ impl Gateway {
         Ok(Gateway)
     }
 
-    /// Removes the announcement of an earlier configuration with a gateway.
+    /// Removes the Node's ports annotation, which an earlier run with the gateway enabled has left.
     pub fn withdraw(node_name: &str, api: &Arc<dyn Api>, tasks: &Tasks) {
         Announcement::start(api, node_name, tasks).set(Vec::new());
     }
@@ -106,7 +107,7 @@ struct NodeObserver {
     shared: Arc<NodeGateway>,
     /// Whether the proxy has a configuration of this run.
     is_applied: bool,
-    /// Ports that could not be bound. They are tried again with the next change, and once a minute.
+    /// Ports that could not be bound. They are retried with the next change, and once a minute.
     refused: BTreeSet<u16>,
 }
 
@@ -155,7 +156,7 @@ mod tests {
     use crate::config::{HostKey, TlsMode};
     use crate::plan::fake::{certificate, service};
 
-    /// Keeps the last configuration. Port 443 is taken.
+    /// A proxy that records the last configuration, and reports port 443 as in use.
     struct FakeProxy(watch::Sender<Option<GatewayConfig>>);
 
     #[async_trait]

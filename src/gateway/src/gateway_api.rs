@@ -1,7 +1,7 @@
-//! The Gateway API: [`listeners`] judges the listeners of Gateways, [`routes`] attaches routes to them, and [`rules`] translates the rules of
-//! routes.
+//! Translates Gateway API objects, without I/O: [`listeners`] validates the listeners of Gateways, [`routes`] attaches routes to them, and
+//! [`rules`] translates the rules of routes.
 //!
-//! Conditions and their reasons are those of the API's specification.
+//! Conditions and their reasons follow the Gateway API specification.
 
 pub mod backend_tls;
 pub mod condition;
@@ -92,14 +92,14 @@ fn may_refer(from: (&str, &str), to: (&str, &ObjectName), objects: &dyn Objects)
     grants.any(|g| g.spec.from.iter().any(is_from) && g.spec.to.iter().any(is_to))
 }
 
-/// Whether a hostname includes another one: `*.example.com` has `www.example.com` and `*.www.example.com`, and the empty one has all.
+/// Whether `wider` matches `hostname`: `*.example.com` matches `www.example.com` and `*.www.example.com`, and the empty name matches all.
 pub fn covers(wider: &str, hostname: &str) -> bool {
     let domain = wider.strip_prefix('*');
     let is_below = |domain: &str| hostname.len() > domain.len() && hostname.ends_with(domain);
     wider.is_empty() || wider == hostname || domain.is_some_and(is_below)
 }
 
-/// The hostnames that two have in common.
+/// The intersection of two hostnames, which may be wildcards; `None` if they are disjoint.
 fn intersection(a: &str, b: &str) -> Option<String> {
     if covers(a, b) {
         Some(b.to_owned())

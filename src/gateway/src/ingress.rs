@@ -1,6 +1,7 @@
-//! Ingresses: [`translate`] turns one into the routes of its hostnames, and [`virtual_hosts`] joins those of all Ingresses with a hostname.
+//! Translates Ingresses, without I/O: [`translate`] turns one Ingress into routes per hostname, and [`virtual_hosts`] merges the routes
+//! that all Ingresses have for one hostname.
 //!
-//! Follows "Ingress" in the documentation of Kubernetes, and for annotations that of ingress-nginx.
+//! Follows "Ingress" in the Kubernetes documentation, and the ingress-nginx documentation for annotations.
 
 mod canary;
 pub mod class;
@@ -28,34 +29,34 @@ use crate::views::{
     DataState, IngressBackend, IngressTls, IngressView, ObjectName, ServiceBackend,
 };
 
-/// The routes of one Ingress. Further paths have no effect.
+/// The maximum number of routes of one Ingress. Further paths have no effect.
 const ROUTES_MAX: usize = 10_000;
 
-/// What an Ingress asks for.
+/// A translated Ingress.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct IngressPlan {
-    /// The creation time of the Ingress. Of two that conflict, the older one counts.
+    /// The creation time of the Ingress. In a conflict, the older Ingress wins.
     pub created: String,
-    /// Its part of each hostname; the empty name is that of all hostnames.
+    /// The Ingress's routes and certificate per hostname; the empty name stands for all hostnames.
     pub hosts: BTreeMap<String, IngressHost>,
-    /// The backends that its routes refer to.
+    /// The backends that the routes refer to.
     pub backends: BTreeSet<BackendRef>,
-    /// The Secrets that it names.
+    /// The Secrets that the Ingress refers to.
     pub secrets: BTreeSet<ObjectName>,
-    /// What has no effect, or not the desired one.
+    /// The settings that are invalid or have no effect.
     pub problems: Vec<Problem>,
 }
 
-/// What an Ingress asks for with one hostname.
+/// The routes and certificate that one Ingress defines for one hostname.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct IngressHost {
-    /// Its routes.
+    /// The routes for the hostname.
     pub routes: Vec<IngressRoute>,
     /// The certificate for the hostname.
     pub certificate: Option<TlsCertificate>,
-    /// Whether `spec.tls` names the hostname, also if the certificate is missing or expired.
+    /// Whether `spec.tls` lists the hostname, even if the certificate is missing or expired.
     pub has_tls: bool,
-    /// The route for requests that no other one takes.
+    /// The route for requests that no other route matches.
     pub fallback: Option<IngressRoute>,
 }
 
@@ -66,11 +67,11 @@ pub struct IngressRoute {
     pub ranked: RankedRoute,
     /// Whether requests over HTTP are redirected.
     pub https_redirect: HttpsRedirect,
-    /// The conditions, if it takes a part of the requests of another route.
+    /// The canary conditions, if this route receives a part of another route's requests.
     pub canary: Option<Canary>,
 }
 
-/// Translates an Ingress. `secret` finds the Secrets that it names, `now` decides about expired certificates.
+/// Translates an Ingress. `secret` looks up the Secrets that it refers to, and `now` is used to detect expired certificates.
 pub fn translate(
     ingress: &IngressView,
     secret: &dyn Fn(&ObjectName) -> DataState,
@@ -198,7 +199,7 @@ impl Translation<'_> {
         }
     }
 
-    /// The filters for who may send which requests.
+    /// The filters that restrict access.
     fn access_filters(&mut self) -> Vec<Filter> {
         let mut out = Vec::new();
         if self.settings.is_denied {
@@ -245,7 +246,7 @@ impl Translation<'_> {
         Ok(lines.map(str::to_owned).collect())
     }
 
-    /// The certificate for a hostname: that of the entry with the name, or of one without names whose certificate covers it.
+    /// The certificate for a hostname: from the `spec.tls` entry that lists it, or from an entry without hosts whose certificate covers it.
     fn certificate(&mut self, hostname: &str) -> Option<TlsCertificate> {
         let entries = &self.ingress.spec.tls;
         let named = entries.iter().find(|tls| names_host(tls, hostname));
@@ -280,7 +281,7 @@ impl Translation<'_> {
         None
     }
 
-    /// The route for a path, after one that answers preflight requests if these are enabled.
+    /// The route for a path, preceded by a route for CORS preflight requests if CORS is enabled.
     fn routes(
         &mut self,
         path: PathMatch,
@@ -348,7 +349,7 @@ impl Translation<'_> {
             filters,
             backends,
             backend_timeout: self.settings.backend_timeout,
-            // As with nginx, requests that may be repeated go to another endpoint if the first one fails.
+            // As in nginx, idempotent requests are retried on another endpoint if the first fails.
             retries: 1,
             ..HttpRoute::default()
         };
@@ -403,7 +404,7 @@ fn names_host(tls: &IngressTls, hostname: &str) -> bool {
     names.any(|h| h == hostname || covers(&h, hostname))
 }
 
-/// Whether a wildcard has this hostname.
+/// Whether a wildcard matches this hostname.
 fn covers(wildcard: &str, hostname: &str) -> bool {
     let domain = wildcard.strip_prefix("*.");
     domain.is_some() && hostname.split_once('.').map(|(_, rest)| rest) == domain

@@ -1,4 +1,4 @@
-//! The fields of Nodes from which the addresses of Ingresses and Gateways follow.
+//! The fields of Nodes that determine the addresses in the status of Ingresses and Gateways. No I/O.
 
 use std::net::IpAddr;
 
@@ -10,16 +10,16 @@ use serde::Deserialize;
 
 use crate::announcement::PORTS_ANNOTATION;
 
-/// The label of a node that clients outside of the cluster do not use.
+/// The label that excludes a node from serving clients outside the cluster.
 const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// A Node.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 pub(crate) struct NodeView {
-    /// Its metadata.
+    /// The Node's metadata.
     pub(crate) metadata: ObjectMeta,
-    /// Its status.
+    /// The Node's status.
     #[serde(deserialize_with = "null_is_default")]
     pub(crate) status: NodeStatus,
 }
@@ -59,8 +59,8 @@ impl View for NodeView {
 }
 
 impl NodeView {
-    /// The address of the node for clients in each family, with the ports that its gateway serves; empty if it is not ready or serves
-    /// none.
+    /// The node's address for clients in each address family, with the ports that its gateway serves. Empty if the node is not ready or
+    /// serves no ports.
     pub(crate) fn served(&self) -> Vec<(IpAddr, Vec<u16>)> {
         let mut conditions = self.status.conditions.iter();
         let is_ready = conditions.any(|c| c.type_ == "Ready" && c.status == "True");

@@ -1,4 +1,4 @@
-//! [`Objects`]: the objects of the API that the plan is made of.
+//! [`Objects`]: read access to the cached API objects from which the proxy's configuration is computed.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub trait Objects {
     fn service(&self, name: &ObjectName) -> Option<Arc<ServiceView>>;
     /// The EndpointSlices of a Service.
     fn endpoint_slices(&self, service: &ObjectName) -> Vec<Arc<EndpointSliceView>>;
-    /// A Secret, if the plan has named it.
+    /// A Secret that the plan refers to.
     fn secret(&self, name: &ObjectName) -> DataState;
     /// All GatewayClasses.
     fn gateway_classes(&self) -> Vec<Arc<GatewayClassView>>;
@@ -36,7 +36,7 @@ pub trait Objects {
     fn grants(&self, namespace: &str) -> Vec<Arc<GrantView>>;
     /// The BackendTLSPolicies of a namespace; all of them for an empty name.
     fn tls_policies(&self, namespace: &str) -> Vec<Arc<TlsPolicyView>>;
-    /// A ConfigMap, if the plan has named it.
+    /// A ConfigMap that the plan refers to.
     fn config_map(&self, name: &ObjectName) -> DataState;
     /// A Namespace.
     fn namespace(&self, name: &str) -> Option<Arc<NamespaceView>>;

@@ -1,4 +1,5 @@
-//! [`GatewayPlan`]: the configuration of the proxy, which follows the objects of the API. A change recomputes what depends on it.
+//! [`GatewayPlan`] computes the proxy's configuration from Ingresses and Gateway API objects. When an object changes, it recomputes only
+//! the dependent parts. No I/O.
 
 #[cfg(test)]
 pub(crate) mod fake;
@@ -49,7 +50,7 @@ pub enum Change {
     ConfigMap(ObjectName),
     /// A route of the Gateway API.
     Route(RouteId),
-    /// A Node. The configuration does not depend on them, but the status of objects does.
+    /// A Node. The configuration does not depend on Nodes, but the status of objects does.
     Nodes,
     /// Time has passed: certificates may have expired.
     Time,
@@ -62,32 +63,32 @@ pub struct PlanOptions {
     pub http_port: u16,
     /// The port for HTTPS.
     pub https_port: u16,
-    /// The certificate for hostnames without one of their own.
+    /// The certificate for hostnames that have none.
     pub default_certificate: TlsCertificate,
 }
 
-/// What a port serves for a hostname: TLS, the routes for the hostname, and those for wildcards that include it.
+/// The parts of a virtual host: its TLS mode, the routes for the hostname, and the routes of wildcards that match it.
 type VirtualHostParts = (Option<TlsMode>, Vec<RankedRoute>, Vec<Vec<RankedRoute>>);
 
-/// The configuration of the proxy with what it was computed from.
+/// The proxy's configuration, with the intermediate results that it was computed from.
 #[derive(Debug)]
 pub struct GatewayPlan {
     options: PlanOptions,
     classes: ServedClasses,
     ingresses: BTreeMap<ObjectName, IngressPlan>,
     gateways: GatewayState,
-    /// The Ingresses with a part of each hostname.
+    /// The Ingresses that contribute to each hostname.
     by_host: BTreeMap<String, BTreeSet<ObjectName>>,
     config_maps: BTreeSet<ObjectName>,
     /// How many objects use each backend.
     backends: BTreeMap<BackendRef, usize>,
-    /// Problems between the objects of a hostname.
+    /// The conflicts between the objects of each hostname.
     host_problems: BTreeMap<String, Vec<(ObjectName, Problem)>>,
     config: GatewayConfig,
 }
 
 impl GatewayPlan {
-    /// The plan without objects.
+    /// An empty plan.
     pub fn new(options: PlanOptions) -> GatewayPlan {
         GatewayPlan {
             options,
@@ -102,19 +103,19 @@ impl GatewayPlan {
         }
     }
 
-    /// What the proxy serves.
+    /// The proxy's configuration.
     pub fn config(&self) -> &GatewayConfig {
         &self.config
     }
 
-    /// The Secrets that the objects name.
+    /// The Secrets that the objects refer to.
     pub fn secrets(&self) -> BTreeSet<ObjectName> {
         let all = self.ingresses.values().flat_map(|i| &i.secrets);
         let of_gateways = &self.gateways.listeners().secrets;
         all.chain(of_gateways).cloned().collect()
     }
 
-    /// The ConfigMaps that the objects name.
+    /// The ConfigMaps that the objects refer to.
     pub fn config_maps(&self) -> &BTreeSet<ObjectName> {
         &self.config_maps
     }
@@ -134,7 +135,7 @@ impl GatewayPlan {
         self.ingresses.keys()
     }
 
-    /// What has no effect in an Ingress, or not the desired one.
+    /// The settings of an Ingress that are invalid or have no effect.
     pub fn problems(&self, name: &ObjectName, objects: &dyn Objects) -> Vec<Problem> {
         let Some(plan) = self.ingresses.get(name) else {
             return Vec::new();
@@ -152,7 +153,7 @@ impl GatewayPlan {
         out
     }
 
-    /// Follows the changes of objects. Returns whether the configuration may have changed.
+    /// Updates the plan for changed objects. Returns whether the configuration may have changed.
     pub fn update(
         &mut self,
         changes: &BTreeSet<Change>,
@@ -166,7 +167,7 @@ impl GatewayPlan {
         }
         let has_ingresses = !self.ingresses.is_empty();
         if had_ingresses != has_ingresses {
-            // The host for all names has the default certificate as long as there are Ingresses.
+            // The catch-all host serves the default certificate as long as there are Ingresses.
             hosts.insert(String::new());
         }
         let are_ports_changed = had_ingresses != has_ingresses;
@@ -231,7 +232,7 @@ impl GatewayPlan {
         out
     }
 
-    /// Follows changes of Gateways and routes.
+    /// Updates the plan for changed Gateways and routes.
     fn update_gateways(
         &mut self,
         changes: &BTreeSet<Change>,
@@ -247,7 +248,7 @@ impl GatewayPlan {
             Change::Secret(name) => secrets.contains(name),
             _ => false,
         };
-        // ReferenceGrants and Namespaces concern routes even if no listener differs.
+        // ReferenceGrants and Namespaces affect routes even if no listener has changed.
         let mut are_all_concerned = changes.contains(&Change::Gateways)
             || (changes.contains(&Change::Namespaces)
                 && self.gateways.listeners().select_namespaces());
@@ -285,8 +286,8 @@ impl GatewayPlan {
         }
     }
 
-    /// Adds the hostnames that a changed wildcard includes: they have its routes, too. The default backends of Ingresses for all hostnames
-    /// are a part of every hostname.
+    /// Adds the hostnames that a changed wildcard matches, because they inherit its routes. Likewise, every hostname inherits the default
+    /// backends of catch-all Ingresses.
     fn add_narrower_hosts(&self, hosts: &mut BTreeSet<String>) {
         let wide = hosts.iter().filter(|h| h.is_empty() || h.starts_with('*'));
         let wide: Vec<String> = wide.cloned().collect();
@@ -298,7 +299,7 @@ impl GatewayPlan {
         hosts.extend(narrower.cloned());
     }
 
-    /// Translates an Ingress, and adds the hostnames that it is or was a part of.
+    /// Translates an Ingress, and adds its old and new hostnames to `hosts`.
     fn set_ingress(
         &mut self,
         name: &ObjectName,
@@ -360,7 +361,7 @@ impl GatewayPlan {
         let service = objects.service(&backend.service);
         let slices = objects.endpoint_slices(&backend.service);
         let new = match backend_tls::settings(backend, service.as_deref(), objects) {
-            // No request goes to a backend that cannot be checked as it has to be.
+            // A backend with an invalid TLS policy cannot be verified, so it gets no requests.
             Some(Err(_)) => Backend::default(),
             Some(Ok(tls)) => backend.resolve(service.as_deref(), &slices, Some(&tls)),
             None => backend.resolve(service.as_deref(), &slices, None),
@@ -387,7 +388,7 @@ impl GatewayPlan {
         changed.fold(false, |any, is_changed| any | is_changed)
     }
 
-    /// The parts that Ingresses have of a hostname; the oldest first.
+    /// The entries that Ingresses have for a hostname, oldest first.
     fn parts(&self, host: &str) -> Vec<(&ObjectName, &IngressHost)> {
         let names = self.by_host.get(host).into_iter().flatten();
         let found = names.filter_map(|name| self.ingresses.get_key_value(name));
@@ -428,7 +429,7 @@ impl GatewayPlan {
         for port in self.gateways.ports().into_keys() {
             if let Some(found) = self.gateways.host(port, host) {
                 let (tls, routes, wider) = ports.entry(port).or_default();
-                // The certificate of a listener counts more than the default one.
+                // The certificate of a listener takes precedence over the default certificate.
                 if !has_certificate || tls.is_none() {
                     *tls = found.tls.or(tls.take());
                 }
@@ -484,7 +485,7 @@ impl GatewayPlan {
         .into()
     }
 
-    /// Returns whether ports or streams have changed.
+    /// Recomputes the listeners and the TCP and UDP backends. Returns whether they have changed.
     fn set_listeners(&mut self) -> bool {
         let mut listeners = self.gateways.ports();
         listeners.extend(self.ingress_ports());

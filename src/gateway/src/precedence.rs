@@ -1,4 +1,4 @@
-//! The order of the routes of a hostname.
+//! Orders the routes of a hostname by precedence, and detects routes that another route shadows. No I/O.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -7,8 +7,8 @@ use std::collections::hash_map::Entry;
 use crate::config::{HttpRoute, PathMatch, RequestMatch};
 use crate::views::ObjectName;
 
-/// Which of two routes that match a request takes it: the smaller one. The order is that of the Gateway API, which includes that of
-/// Ingresses: exact paths, then longer ones, then more conditions, then older objects.
+/// The sort key of a route: if two routes match a request, the smaller key wins. The order follows the Gateway API, which is compatible
+/// with Ingresses: exact paths, then longer paths, then more conditions, then older objects.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Precedence {
     is_inexact: bool,
@@ -19,7 +19,7 @@ pub struct Precedence {
     /// The creation time of the object, as RFC 3339 text.
     created: String,
     object: ObjectName,
-    /// The place of the rule in its object.
+    /// The index of the rule in its object.
     rule: usize,
 }
 
@@ -64,15 +64,15 @@ pub struct RankedRoute {
 pub struct Conflict {
     /// The object whose route gets no requests.
     pub object: ObjectName,
-    /// Its kind and name, such as `Ingress shop/web`.
+    /// The object's kind and name, such as `Ingress shop/web`.
     pub source: String,
-    /// The path of both.
+    /// The path that both routes have.
     pub path: String,
-    /// Kind and name of the object that gets them.
+    /// The kind and name of the object that gets the requests.
     pub taken_by: String,
 }
 
-/// The routes in their order. Of those with the same conditions only the first can get requests, and stays.
+/// Sorts the routes by precedence. If several have the same conditions, only the first is kept.
 pub fn ordered(mut routes: Vec<RankedRoute>) -> (Vec<HttpRoute>, Vec<Conflict>) {
     routes.sort_by(|a, b| a.precedence.cmp(&b.precedence));
     let mut first: HashMap<RequestMatch, (ObjectName, String)> = HashMap::new();
@@ -99,7 +99,7 @@ pub fn ordered(mut routes: Vec<RankedRoute>) -> (Vec<HttpRoute>, Vec<Conflict>) 
     (out, conflicts)
 }
 
-/// The path as it is written. Regular expressions of Ingresses begin with the flag that ignores the case.
+/// The path as the user wrote it, without the case-insensitivity flag that regular expressions of Ingresses get.
 fn path_text(path: &PathMatch) -> &str {
     match path {
         PathMatch::Exact(text) | PathMatch::Prefix(text) => text,

@@ -1,11 +1,11 @@
-//! What is wrong with an object, for its events.
+//! [`Problem`]: a configuration error in an object, which is reported as a Kubernetes Event.
 
-/// A part of an object that has no effect, or not the desired one.
+/// A setting of an object that is invalid or has no effect.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Problem {
     /// The reason of the event.
     pub reason: &'static str,
-    /// Its message.
+    /// The message of the event.
     pub message: String,
 }
 

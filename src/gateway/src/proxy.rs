@@ -1,8 +1,8 @@
-//! The proxy: serves a [`GatewayConfig`](crate::GatewayConfig) to clients. It knows nothing of Kubernetes.
+//! The proxy: serves clients according to a [`GatewayConfig`](crate::GatewayConfig). It never uses the Kubernetes API.
 //!
-//! Entry point: [`Proxy`]; [`process::run`] runs it in a process of its own with few rights, which [`supervisor`](crate::supervisor) starts.
+//! Entry point: [`Proxy`]. [`process::run`] runs it in a separate, unprivileged process, which [`supervisor`](crate::supervisor) starts.
 //!
-//! Invariants: everything that a client, a backend or a configuration can make large has a limit in `limits`. An error in a part of the
+//! Invariants: every resource that a client, a backend or a configuration can grow has a limit in `limits`. An error in one part of the
 //! configuration affects only that part.
 
 mod backends;
@@ -59,7 +59,7 @@ pub struct Proxy {
     listeners: Mutex<HashMap<u16, CancellationToken>>,
 }
 
-/// What all connections use.
+/// The state that all connections share.
 #[derive(Debug)]
 struct Shared {
     hosts: RwLock<HostTable>,
@@ -68,12 +68,12 @@ struct Shared {
     tls: ServerTls,
     stats: Arc<Stats>,
     tasks: Tasks,
-    /// One for each connection that may be open.
+    /// One permit per open connection.
     slots: Arc<Semaphore>,
     mirrored: Arc<Semaphore>,
-    /// Connections end after their current request.
+    /// When cancelled, connections close after their current request.
     draining: CancellationToken,
-    /// The same without a lock.
+    /// A lock-free copy of the state of `draining`.
     is_draining: AtomicBool,
 }
 
@@ -114,7 +114,7 @@ impl Proxy {
         &self.shared.stats.metrics
     }
 
-    /// Makes a change. Those of hosts are in force after [`Proxy::commit`], all at once. `socket` is that of a new listener.
+    /// Applies a change. Host changes take effect together at the next [`Proxy::commit`]. `socket` is the socket of a new listener.
     ///
     /// # Errors
     /// A listener has no socket, or the runtime cannot use it.
@@ -189,11 +189,11 @@ impl Proxy {
         Ok(closed)
     }
 
-    /// Brings the changes of hosts in force.
+    /// Activates the pending host changes.
     pub fn commit(&self) {
         let changed = std::mem::take(&mut *self.changed_hosts.lock());
         let mut hosts = self.shared.hosts.write();
-        // What is replaced is dropped without the lock.
+        // The replaced hosts are dropped outside the lock.
         let replaced: Vec<Option<Arc<Host>>> = changed
             .into_iter()
             .map(|(key, host)| hosts.set(&key, host))
@@ -203,12 +203,12 @@ impl Proxy {
         self.shared.stats.clean();
     }
 
-    /// Accepts no more connections, and waits until all requests are answered. Connections that stay are cut off after some minutes.
+    /// Stops accepting connections, and waits until all requests have finished, for at most the drain timeout.
     pub async fn drain(&self) {
         self.shared.is_draining.store(true, Ordering::Relaxed);
         self.shared.draining.cancel();
         let all = u32::try_from(CONNECTIONS_MAX).expect("it is far smaller");
-        // The end of the time is an end as well.
+        // A timeout also completes the drain.
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, self.shared.slots.acquire_many(all)).await;
     }
 }

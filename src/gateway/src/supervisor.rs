@@ -1,9 +1,9 @@
-//! Runs the proxy in a process of its own, and gives it sockets and configuration.
+//! Runs in the node agent: starts and restarts the proxy as a separate process, and passes it sockets and configuration.
 //!
 //! Entry point: [`GatewayProxy`].
 //!
-//! Invariants: the process outlives the agent and serves its last configuration. It is replaced when the next agent has a configuration, and then
-//! finishes its requests. The next one gets its sockets.
+//! Invariants: the proxy process outlives the agent, and keeps serving its last configuration. Once a new agent has a configuration, it
+//! starts a new process, which takes over the sockets while the old process finishes its requests.
 
 mod process;
 mod sockets;
@@ -26,28 +26,28 @@ use crate::gateway::ConfigReceiver;
 use crate::proxy::changes::{Change, difference};
 use process::{PidFile, Predecessor, Process};
 
-/// The running program, also when its file was replaced.
+/// The running executable, even if its file has been replaced.
 const THIS_PROGRAM: &str = "/proc/self/exe";
 const RESTART_DELAY_INITIAL: Duration = Duration::from_millis(50);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(10);
 /// A process that has run this long resets the delay.
 const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
-/// Configurations that wait for the one before.
+/// The maximum number of queued configurations.
 const REQUESTS_MAX: usize = 4;
 
-/// How the process of the proxy runs.
+/// The options for starting the proxy process.
 #[derive(Clone, Debug)]
 pub struct GatewayProxyOptions {
     /// The program that calls [`process::run`](crate::proxy::process::run), with its arguments.
     pub command: Vec<OsString>,
-    /// Holds the PID file of the process.
+    /// The directory of the PID file.
     pub run_dir: PathBuf,
     /// Where the process serves its metrics.
     pub metrics_address: Option<SocketAddr>,
 }
 
 impl GatewayProxyOptions {
-    /// For this program's subcommand `gateway-proxy`.
+    /// Options that run the `gateway-proxy` subcommand of the current executable.
     pub fn new(
         run_dir: &Path,
         metrics_address: Option<SocketAddr>,
@@ -86,7 +86,7 @@ struct Request {
 }
 
 impl GatewayProxy {
-    /// Supervises the proxy in `tasks`. The process goes on after their end.
+    /// Supervises the proxy in `tasks`. The process keeps running after the tasks stop.
     pub fn start(options: GatewayProxyOptions, tasks: &Tasks) -> GatewayProxy {
         let (requests, mut received) = mpsc::channel::<Request>(REQUESTS_MAX);
         let token = tasks.token().clone();
@@ -97,7 +97,7 @@ impl GatewayProxy {
                     () = token.cancelled() => return,
                     Some(request) = received.recv() => {
                         let refused = supervisor.apply(request.config);
-                        // The caller may have ended.
+                        // The caller may have been cancelled.
                         let _ = request.refused.send(refused);
                     }
                     () = supervisor.event() => {}
@@ -107,16 +107,16 @@ impl GatewayProxy {
         GatewayProxy { requests }
     }
 
-    /// Serves this configuration from now on: when this returns, it is in force. Returns the ports that cannot be bound, because another program
-    /// has them; each call tries them again.
+    /// Applies a configuration, and returns once it is active. Returns the ports that cannot be bound because another program uses them;
+    /// each call retries them.
     pub async fn apply(&self, config: GatewayConfig) -> BTreeSet<u16> {
         let (refused, answer) = oneshot::channel();
-        // Both fail only when the tasks have ended.
+        // Sending and receiving fail only when the tasks have stopped.
         let _ = self.requests.send(Request { config, refused }).await;
         answer.await.unwrap_or_default()
     }
 
-    /// Ends the process of a run directory at once.
+    /// Kills the proxy process of a run directory.
     pub fn remove(run_dir: &Path) {
         if let Some(process) = PidFile::new(run_dir).running() {
             process.kill();
@@ -147,7 +147,7 @@ struct Supervisor {
     process: Option<Process>,
     /// The process of an earlier agent.
     predecessor: Option<Predecessor>,
-    /// Its sockets, by port and whether they are for UDP.
+    /// The predecessor's sockets, by port and whether they are UDP.
     inherited: HashMap<(u16, bool), OwnedFd>,
     started: Instant,
     backoff: Backoff,
@@ -173,7 +173,7 @@ impl Supervisor {
         }
     }
 
-    /// Handles the end of the process, or the time of its restart.
+    /// Waits for the process to exit or for its restart to be due, and handles that event.
     async fn event(&mut self) {
         if let Some(process) = &mut self.process {
             let status = process.wait().await;
@@ -233,7 +233,7 @@ impl Supervisor {
             && let Some(predecessor) = self.predecessor.take()
         {
             predecessor.terminate();
-            // Ports without a listener are free from now on.
+            // Closes the inherited sockets that no listener uses.
             self.inherited.clear();
         }
         refused
@@ -255,7 +255,7 @@ impl Supervisor {
             if known.is_some() && old.get(port) == Some(protocol) {
                 continue;
             }
-            // A socket for TCP serves all protocols over it.
+            // The same TCP socket can serve any TCP-based protocol.
             let same = known
                 .filter(|_| is_udp(old.get(port)) == is_udp(Some(protocol)))
                 .cloned();

@@ -1,4 +1,5 @@
-//! The fields of Ingresses, IngressClasses, Services, EndpointSlices, Secrets and Namespaces that the gateway reads.
+//! Partial types ("views") of Ingresses, IngressClasses, Services, EndpointSlices, Secrets and Namespaces, with only the fields that the
+//! gateway reads.
 
 pub mod gateway_api;
 
@@ -47,17 +48,17 @@ impl std::fmt::Display for ObjectName {
     }
 }
 
-/// An Ingress. Of its annotations it has those of classes and of ingress-nginx.
+/// An Ingress. Only the class annotation and the ingress-nginx annotations are kept.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct IngressView {
-    /// Its metadata.
+    /// The object's metadata.
     #[serde(deserialize_with = "ingress_metadata")]
     pub metadata: ObjectMeta,
-    /// Its spec.
+    /// The object's spec.
     #[serde(deserialize_with = "null_is_default")]
     pub spec: IngressSpec,
-    /// Its status.
+    /// The object's status.
     #[serde(deserialize_with = "null_is_default")]
     pub status: IngressStatus,
 }
@@ -154,7 +155,7 @@ pub struct IngressTls {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct IngressStatus {
-    /// `status.loadBalancer`, as it is written.
+    /// `status.loadBalancer`, as raw JSON.
     pub load_balancer: serde_json::Value,
 }
 
@@ -162,9 +163,9 @@ pub struct IngressStatus {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct IngressClassView {
-    /// Its metadata.
+    /// The object's metadata.
     pub metadata: ObjectMeta,
-    /// Its spec.
+    /// The object's spec.
     #[serde(deserialize_with = "null_is_default")]
     pub spec: IngressClassSpec,
 }
@@ -181,10 +182,10 @@ pub struct IngressClassSpec {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct ServiceView {
-    /// Its name.
+    /// The object's metadata.
     #[serde(deserialize_with = "lean_metadata")]
     pub metadata: ObjectMeta,
-    /// Its spec.
+    /// The object's spec.
     #[serde(deserialize_with = "null_is_default")]
     pub spec: ServiceSpec,
 }
@@ -268,10 +269,10 @@ impl EndpointSliceView {
 #[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct DataView {
-    /// Its name.
+    /// The object's metadata.
     #[serde(deserialize_with = "lean_metadata")]
     pub metadata: ObjectMeta,
-    /// Its data.
+    /// The object's data.
     #[serde(deserialize_with = "null_is_default")]
     pub data: BTreeMap<String, String>,
 }
@@ -282,15 +283,15 @@ impl std::fmt::Debug for DataView {
     }
 }
 
-/// What is known of a Secret or ConfigMap.
+/// The cached state of a Secret or ConfigMap.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum DataState {
-    /// It is not read yet.
+    /// The object has not been read yet.
     #[default]
     Unknown,
-    /// It does not exist.
+    /// The object does not exist.
     Missing,
-    /// It exists.
+    /// The object exists.
     Found(Arc<DataView>),
 }
 
@@ -298,7 +299,7 @@ pub enum DataState {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct NamespaceView {
-    /// Its metadata.
+    /// The object's metadata.
     pub metadata: ObjectMeta,
 }
 

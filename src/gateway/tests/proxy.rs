@@ -1,4 +1,5 @@
-//! The proxy over real sockets: clients and backends of these tests speak HTTP as bytes where the bytes matter.
+//! Integration tests of the proxy over real sockets, and their shared helpers. Clients and backends write raw HTTP where the exact bytes
+//! matter.
 
 #[path = "proxy/backends.rs"]
 mod backends;
@@ -91,7 +92,7 @@ impl Gateway {
         });
     }
 
-    /// Sends bytes, and returns everything that comes back until the end of the connection.
+    /// Sends raw bytes, and returns everything received until the connection closes.
     async fn exchange(&self, request: &str) -> String {
         exchange(([127, 0, 0, 1], self.port).into(), request).await
     }
@@ -101,7 +102,7 @@ async fn exchange(address: SocketAddr, request: &str) -> String {
     let mut stream = TcpStream::connect(address).await.expect("connected");
     stream.write_all(request.as_bytes()).await.expect("sent");
     let mut response = Vec::new();
-    // The proxy may reset the connection after its answer.
+    // The proxy may reset the connection after its response.
     let _ = stream.read_to_end(&mut response).await;
     String::from_utf8_lossy(&response).into_owned()
 }
@@ -126,7 +127,7 @@ fn endpoints(addresses: &[SocketAddr]) -> Backend {
     }
 }
 
-/// A server that answers with the request that it got, and counts them.
+/// Starts a server that echoes each request in its response, and counts the requests.
 async fn echo_server() -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let address = listener.local_addr().expect("an address");

@@ -1,4 +1,4 @@
-//! Translates commands into netlink messages, with the errors that count as success.
+//! Encodes IPVS commands as netlink messages, and records for each message the errors that count as success. No I/O.
 
 use rustix::io::Errno;
 
@@ -12,7 +12,7 @@ use crate::{Command, Destination, Service, ServiceKey};
 pub(crate) struct MessageInfo {
     /// The index of the command.
     pub(crate) command: usize,
-    /// Errors that mean that the wanted state is already there.
+    /// Errors that mean that the desired state already exists.
     pub(crate) ignored_errors: &'static [Errno],
 }
 

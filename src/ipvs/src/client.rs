@@ -1,4 +1,4 @@
-//! [`Ipvs`], the client of the crate.
+//! [`Ipvs`]: the client that reads and changes the kernel's IPVS table over generic netlink.
 
 use std::collections::HashSet;
 use std::fmt::Display;
@@ -19,11 +19,11 @@ use crate::{
     Timeouts,
 };
 
-/// The most commands in one datagram. The kernel answers each refused message, and all these answers must fit into a socket buffer of
-/// the default size (208 KiB; about 1 KiB per answer, two messages per command).
+/// The maximum number of commands in one datagram. The kernel replies to each refused message, and all these replies must fit into a socket
+/// buffer of the default size (208 KiB; about 1 KiB per reply, two messages per command).
 const BATCH_COMMANDS_MAX: usize = 64;
 
-/// How often a long list is read at most until two results in a row agree.
+/// The maximum number of reads of a long list, until two consecutive results agree.
 const LIST_ATTEMPTS_MAX: usize = 10;
 
 /// The generic netlink controller, which maps names of families to their IDs.

@@ -1,4 +1,4 @@
-//! Changes of the IPVS table.
+//! [`Command`]: the changes that can be made to the kernel's IPVS table, as plain data.
 
 use std::fmt;
 use std::net::SocketAddr;

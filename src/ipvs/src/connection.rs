@@ -1,8 +1,8 @@
-//! Requests and replies on a netlink socket. A datagram has many requests, and only the last one asks for an acknowledgement. The kernel
-//! replies to the others only with errors, so the exchange is complete when the last one is acknowledged. (`netlink-proto` asks for an
-//! acknowledgement of each message, and waits forever if one is lost.)
+//! Sends requests and reads replies on a netlink socket. An exchange is one datagram of requests with its replies. Only the last request
+//! has `NLM_F_ACK`; the kernel replies to the others only with errors, so the exchange is complete when the last request is acknowledged.
+//! (`netlink-proto` requests an acknowledgement for each message, and waits forever if one is lost.)
 //!
-//! Invariant: an exchange begins only when the replies of the previous one have been read or are known to be lost.
+//! Invariant: an exchange begins only when the replies of the previous exchange have been read or are known to be lost.
 
 use std::io;
 
@@ -75,9 +75,9 @@ impl RequestBatch {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PendingReply {
     Nothing,
-    /// All up to the acknowledgement of this sequence number.
+    /// All replies up to the acknowledgement of this sequence number.
     EndOf(u32),
-    /// Replies were lost, for instance because the buffer was full. It is unknown which.
+    /// An unknown set of replies was lost, for instance because the buffer was full.
     Lost,
 }
 
@@ -219,7 +219,8 @@ impl Connection {
                     Err(_) if self.pending == PendingReply::Lost => {}
                     other => other?,
                 },
-                // The acknowledgement of the exchange may be among the lost replies. That of an empty message comes after all others.
+                // The exchange's acknowledgement may be among the lost replies, so an empty message is sent, whose acknowledgement follows
+                // all others.
                 PendingReply::Lost => {
                     let mut noop = Writer::default();
                     let sequence = self.next_sequence;

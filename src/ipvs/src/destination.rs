@@ -1,4 +1,4 @@
-//! Destinations, the real servers of a virtual service.
+//! The data types for IPVS destinations, which are the real servers of a virtual service.
 
 use std::net::SocketAddr;
 
@@ -40,7 +40,7 @@ pub enum Tunnel {
 /// Checksums of a tunnel's outer packets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum TunnelChecksum {
-    /// None.
+    /// No checksum.
     None,
     /// A checksum in the outer header.
     Full,
@@ -51,17 +51,18 @@ pub enum TunnelChecksum {
 /// A server behind a virtual service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Destination {
-    /// The address and port, which identify it within its service. Only tunnels allow another family than the service's. The port is
-    /// used only with [`Forwarding::Masquerade`]; otherwise packets keep the service's port.
+    /// The address and port, which identify the destination within its service. Only tunnels allow another family than the service's. The
+    /// port is used only with [`Forwarding::Masquerade`]; otherwise packets keep the service's port.
     pub address: SocketAddr,
-    /// How packets are forwarded to it.
+    /// How packets are forwarded to the destination.
     pub forwarding: Forwarding,
-    /// Its share of new connections, relative to the other destinations. With 0 it gets none and keeps its existing ones, which drains
-    /// it.
+    /// The destination's share of new connections, relative to the others. Weight 0 drains it: it keeps existing connections, and gets no
+    /// new ones.
     pub weight: u32,
-    /// The number of connections at which it gets no new ones; 0 means no limit.
+    /// The connection count at which the destination gets no new connections; 0 means no limit.
     pub upper_threshold: u32,
-    /// After reaching the upper threshold, it gets new connections again below this number; 0 means three quarters of the upper threshold.
+    /// The connection count below which an overloaded destination gets new connections again; 0 means three quarters of the upper
+    /// threshold.
     pub lower_threshold: u32,
 }
 

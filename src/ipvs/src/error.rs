@@ -1,4 +1,4 @@
-//! Errors, with the operation that failed.
+//! The error types of the IPVS client. Each error names the operation that failed.
 
 use std::fmt;
 use std::io;
@@ -137,7 +137,7 @@ impl fmt::Display for Reason {
 pub struct Failure {
     /// The index of the command.
     pub index: usize,
-    /// Why it failed.
+    /// The error of the command.
     pub error: Error,
 }
 

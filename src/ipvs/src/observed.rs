@@ -1,4 +1,4 @@
-//! The kernel's state: services and destinations with their counters, and settings.
+//! The data types for state that is read from the kernel's IPVS: services and destinations with their counters, timeouts and version.
 
 use std::time::Duration;
 
@@ -11,21 +11,21 @@ pub struct Stats {
     pub connections: u64,
     /// Packets from clients.
     pub packets_in: u64,
-    /// Packets to clients; only those of masqueraded destinations pass this host.
+    /// Packets to clients. Only replies from masqueraded destinations pass through this host.
     pub packets_out: u64,
     /// Bytes from clients.
     pub bytes_in: u64,
     /// Bytes to clients.
     pub bytes_out: u64,
-    /// New connections a second.
+    /// New connections per second.
     pub connections_per_s: u64,
-    /// Packets from clients a second.
+    /// Packets from clients per second.
     pub packets_in_per_s: u64,
-    /// Packets to clients a second.
+    /// Packets to clients per second.
     pub packets_out_per_s: u64,
-    /// Bytes from clients a second.
+    /// Bytes from clients per second.
     pub bytes_in_per_s: u64,
-    /// Bytes to clients a second.
+    /// Bytes to clients per second.
     pub bytes_out_per_s: u64,
 }
 
@@ -34,7 +34,7 @@ pub struct Stats {
 pub struct ServiceEntry {
     /// The service.
     pub service: Service,
-    /// Its counters.
+    /// The service's counters.
     pub stats: Stats,
 }
 
@@ -49,7 +49,7 @@ pub struct DestinationEntry {
     pub inactive_connections: u32,
     /// Persistence entries for this destination.
     pub persistent_connections: u32,
-    /// Its counters.
+    /// The destination's counters.
     pub stats: Stats,
 }
 

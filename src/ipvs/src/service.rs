@@ -1,4 +1,4 @@
-//! Virtual services and their settings.
+//! The data types for IPVS virtual services: key, protocol, scheduler, flags and persistence.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -49,7 +49,7 @@ impl Family {
         }
     }
 
-    /// The length of its addresses in bits.
+    /// The length of the family's addresses in bits.
     pub(crate) fn bits(self) -> u8 {
         match self {
             Family::V4 => 32,
@@ -177,12 +177,12 @@ impl Scheduler {
         known.unwrap_or_else(|| Scheduler(Cow::Owned(name.to_owned())))
     }
 
-    /// Whether it is one of the schedulers of Linux.
+    /// Whether this is one of the schedulers that Linux ships.
     pub(crate) fn is_known(&self) -> bool {
         Scheduler::ALL.contains(self)
     }
 
-    /// Its name in the kernel.
+    /// The scheduler's name in the kernel.
     pub fn name(&self) -> &str {
         &self.0
     }
@@ -239,7 +239,7 @@ bitflags::bitflags! {
     }
 }
 
-/// Session affinity: all connections of a client go to the same destination until it has had none for a while.
+/// Session affinity: all connections of a client go to the same destination, until the client has been idle for the timeout.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Persistence {
     /// How long after its last connection a client keeps its destination, in whole seconds; fractions are rounded up.

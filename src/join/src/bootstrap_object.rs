@@ -1,4 +1,4 @@
-//! Objects that a cluster has from its first start, and how they are kept.
+//! Creates and reconciles bootstrap objects: the API objects that a cluster has from its first start.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,18 +26,18 @@ pub enum ApplyMode {
 /// An object that a cluster has from its first start.
 #[derive(Clone, Debug)]
 pub struct BootstrapObject {
-    /// Its resource.
+    /// The object's resource.
     pub resource: &'static Resource,
-    /// Its namespace; empty for cluster-scoped resources.
+    /// The object's namespace; empty for cluster-scoped resources.
     pub namespace: &'static str,
     /// The object.
     pub object: Value,
-    /// When it is written.
+    /// When the object is written.
     pub mode: ApplyMode,
 }
 
-/// Applies the objects once in the background, with retries until the group ends. `marker` is one of them: it is created after all
-/// [`ApplyMode::CreateOnce`] objects, and its existence says that the cluster is initialized.
+/// Applies the objects once in the background, with retries until the task group stops. `marker` is one of the objects: it is created after
+/// all [`ApplyMode::CreateOnce`] objects, and its existence marks the cluster as initialized.
 pub fn apply(
     objects: Vec<BootstrapObject>,
     marker: &'static str,

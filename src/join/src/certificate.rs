@@ -50,10 +50,10 @@ impl Purpose {
 /// Why no certificate was issued.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateError {
-    /// No key can be made, or the issued certificate is not usable.
+    /// No key can be generated, or the issued certificate is not usable.
     #[error("the certificate cannot be used")]
     Keys(#[from] kontiki_pki::Error),
-    /// The API server does not answer, or refuses.
+    /// The API server does not respond, or refuses the call.
     #[error("the certificate cannot be requested")]
     Call(#[from] CallError),
     /// The request was denied, or signing failed.
@@ -69,7 +69,7 @@ pub enum CertificateError {
     Pending {
         /// The name of the request.
         name: String,
-        /// How long it has been pending.
+        /// How long the request has been pending.
         seconds: u64,
     },
 }

@@ -16,7 +16,7 @@ const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 /// Why a node is not drained.
 #[derive(Debug, thiserror::Error)]
 pub enum DrainError {
-    /// The API server does not answer, or refuses.
+    /// The API server does not respond, or refuses the call.
     #[error("the node cannot be drained")]
     Call(#[from] CallError),
     /// These pods have no controller that replaces them.
@@ -46,7 +46,7 @@ pub enum DrainError {
 pub struct DrainOptions {
     /// How long the drain may take.
     pub timeout: Duration,
-    /// Whether it succeeds even if pods are still running at the timeout, or have no controller.
+    /// Whether the drain succeeds even if pods are still running at the timeout, or have no controller.
     pub force: bool,
 }
 
@@ -66,11 +66,11 @@ struct PodStatus {
 /// What a drain does with a pod.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum DrainFilter {
-    /// Mirror pods and those of DaemonSets are not evicted.
+    /// Mirror pods and DaemonSet pods are not evicted.
     Skip,
-    /// It is evicted; its controller replaces it, or it has finished.
+    /// The pod is evicted; its controller replaces it, or it has finished.
     Evict,
-    /// It has no controller: it is only evicted with `force`.
+    /// The pod has no controller, and is only evicted with `force`.
     Unmanaged,
 }
 
@@ -95,7 +95,7 @@ fn names<'a>(pods: impl Iterator<Item = &'a PodView>) -> String {
     all.join(", ")
 }
 
-/// Cordons the node, evicts its pods and waits until they have ended. A Node that does not exist is drained.
+/// Cordons the node, evicts its pods and waits until they have terminated. A Node that does not exist counts as drained.
 ///
 /// # Errors
 /// [`DrainError`]; the node stays cordoned.
@@ -163,7 +163,7 @@ async fn evict(client: &Client, pod: &PodView) -> Result<(), CallError> {
     let evicted = client.create_subresource(known::pods(), at, "eviction", &eviction);
     match evicted.await {
         Err(e) if e.is_not_found() || e.is_conflict() => Ok(()),
-        // A disruption budget does not allow it now.
+        // A PodDisruptionBudget currently blocks the eviction.
         Err(e)
             if e.refusal()
                 .is_some_and(|r| r.reason() == Reason::TooManyRequests) =>
@@ -177,7 +177,7 @@ async fn evict(client: &Client, pod: &PodView) -> Result<(), CallError> {
 /// Deletes the Node. Its kubelet must have stopped, or it registers again.
 ///
 /// # Errors
-/// The API server does not answer, or refuses.
+/// The API server does not respond, or refuses the call.
 pub async fn delete_node(client: &Client, node: &str) -> Result<(), DrainError> {
     let options = DeleteOptions::default();
     match client.delete(known::nodes(), "", node, &options).await {

@@ -1,6 +1,7 @@
-//! kubeadm's objects for joining workers: the ConfigMaps `kubeadm-config` and `kubelet-config`, and the roles of bootstrap tokens.
+//! Builds and parses kubeadm's objects for joining workers: the ConfigMaps `kubeadm-config` and `kubelet-config`, and the roles of
+//! bootstrap tokens. No I/O.
 //!
-//! `kubeadm join` and other tools read the cluster's ranges there, and Kontiki workers can join a cluster of kubeadm.
+//! `kubeadm join` and other tools read the cluster's ranges from them, and Kontiki workers use them to join a kubeadm cluster.
 
 use std::net::IpAddr;
 
@@ -196,7 +197,7 @@ struct Networking {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 struct ApiServer {
-    /// A list of names and values, and before v1beta4 a map.
+    /// A list of names and values; before v1beta4, a map.
     extra_args: Value,
 }
 

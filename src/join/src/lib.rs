@@ -29,7 +29,7 @@ const NODES_GROUP: &str = "system:nodes";
 pub struct NodeIdentity {
     /// The name of its Node object.
     pub name: String,
-    /// Its address.
+    /// The node's address.
     pub address: IpAddr,
 }
 

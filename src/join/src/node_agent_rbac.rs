@@ -17,7 +17,7 @@ const DNS_CONFIG: (&str, &str) = ("kube-system", "kube-dns");
 pub fn objects() -> Vec<BootstrapObject> {
     let read = ["get", "list", "watch"];
     let cluster_wide = json!([
-        // The pod network has routes to all nodes; `kontiki leave` deletes the node's own.
+        // The pod network needs routes to all nodes; `kontiki leave` deletes the local Node.
         rule("", "nodes", &["get", "list", "watch", "delete"]),
         // Service proxy and DNS serve every Service; the masters are the endpoints of `kubernetes`.
         rule("discovery.k8s.io", "endpointslices", &read),

@@ -1,4 +1,5 @@
-//! Checks before a machine joins: may this version join, and how is the cluster configured.
+//! The preflight checks before a worker joins: verifies the version skew, and reads the cluster's configuration from the API. Changes
+//! nothing.
 
 use bytes::Bytes;
 use kontiki_api::catalogue::known;
@@ -10,16 +11,16 @@ use serde_json::Value;
 
 use crate::kubeadm::{self, ClusterConfiguration};
 
-/// Upstream's version skew policy: a kubelet may be so many minor versions older than the API server, and never newer.
+/// Upstream's version skew policy: a kubelet may be this many minor versions older than the API server, and never newer.
 const OLDER_MINORS_MAX: u32 = 3;
 
 /// Why a machine cannot join.
 #[derive(Debug, thiserror::Error)]
 pub enum PreflightError {
-    /// The API server does not answer, or refuses.
+    /// The API server does not respond, or refuses the call.
     #[error("the cluster's configuration cannot be read")]
     Call(#[from] CallError),
-    /// The token is not one for workers.
+    /// The token is not valid for workers.
     #[error(
         "this token does not add workers; make one that does with `kontiki token create` on a master"
     )]
@@ -38,7 +39,7 @@ pub enum PreflightError {
     /// The cluster's configuration is incomplete.
     #[error("the cluster's configuration lacks what a worker needs: {reason}")]
     Configuration {
-        /// What is missing.
+        /// The missing or invalid part.
         reason: String,
     },
 }

@@ -1,4 +1,4 @@
-//! Constructors for roles and bindings. Without a namespace they are ClusterRoles and ClusterRoleBindings.
+//! Builds RBAC roles and bindings as bootstrap objects. Without a namespace they are ClusterRoles and ClusterRoleBindings. No I/O.
 
 use kontiki_api::catalogue::by_name;
 use serde_json::{Value, json};

@@ -1,4 +1,5 @@
-//! Certificate rotation: a worker's certificates are renewed while it runs, without a restart.
+//! Renews a worker's certificates through CertificateSigningRequests while the worker runs, and saves them to their files. No restart is
+//! needed.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,9 +24,9 @@ pub type Install = Arc<dyn Fn(&Identity) -> Result<(), Box<dyn std::error::Error
 /// A certificate that is renewed before it expires.
 #[derive(Clone)]
 pub struct RotatedCertificate {
-    /// Its use.
+    /// The use of the certificate.
     pub purpose: Purpose,
-    /// Its subject and names.
+    /// The subject and names of the certificate.
     pub profile: Profile,
     /// The PEM file with certificate and key.
     pub path: PathBuf,
@@ -45,16 +46,16 @@ impl std::fmt::Debug for RotatedCertificate {
 /// Reads the certificate in a file; `None` if there is none, or if it was issued for another profile.
 ///
 /// # Errors
-/// The file is there and cannot be read.
+/// The file exists but cannot be read.
 pub fn load(path: &Path, profile: &Profile) -> Result<Option<Identity>, kontiki_pki::Error> {
     let identity = files::read(path)?.and_then(|text| Identity::from_pem(&text));
     Ok(identity.filter(|i| profile.matches(&i.cert_pem)))
 }
 
-/// Renews a certificate until the task group ends, beginning with the one in its file. Without one a request is sent at once.
+/// Renews a certificate until the task group stops, starting from the certificate in its file. If there is none, a request is sent at once.
 ///
 /// # Errors
-/// The file is there and cannot be read.
+/// The file exists but cannot be read.
 pub fn start(
     certificate: RotatedCertificate,
     client: Client,

@@ -1,4 +1,4 @@
-//! The kubeconfig that a command uses.
+//! Selects the kubeconfig of a command from flags, environment and defaults, and builds an API client from it.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -41,8 +41,8 @@ impl ClusterAccess {
     }
 }
 
-/// A client for the server of a kubeconfig. On a master with a virtual IP it can also use the master itself: no master has the
-/// virtual IP for a moment after a failure.
+/// A client for the server of a kubeconfig. On a master with a virtual IP, the client falls back to the local master, because the virtual
+/// IP is briefly unassigned after a failure.
 fn client(path: &Path) -> Result<RestClient, SetupError> {
     let mut remote = RemoteConfig::from(Kubeconfig::read(path)?);
     let local = path.with_file_name(LOCAL_KUBECONFIG);

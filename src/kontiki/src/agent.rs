@@ -1,4 +1,4 @@
-//! `kontiki agent`: starts a worker that has joined, with the certificates and masters on its disk.
+//! `kontiki agent`: starts a worker that has already joined, using the certificates and master addresses stored on its disk.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,9 +22,9 @@ use crate::worker;
 
 /// The membership of a worker.
 pub(crate) struct JoinedWorker {
-    /// The masters that it joined with.
+    /// The masters that the worker joined through.
     masters: Vec<String>,
-    /// The masters that the cluster published last.
+    /// The most recent list of masters that the cluster published.
     known: Vec<String>,
     /// The id of the cluster for API clients.
     cluster: Option<String>,
@@ -124,10 +124,10 @@ impl JoinedWorker {
     }
 }
 
-/// Starts a worker that has joined, and returns its kubelet: API client, certificate rotation, components.
+/// Starts the API client, certificate rotation and components of a worker that has joined, and returns its kubelet.
 ///
 /// # Errors
-/// It has not joined, or a component does not start.
+/// The machine has not joined, or a component does not start.
 pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> Result<Kubelet> {
     let joined = JoinedWorker::read(config)?.context(
         "this machine is no worker yet: join it with the line that `kontiki token create --print-join-command` on a master prints",
@@ -154,7 +154,7 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
     Ok(worker.kubelet)
 }
 
-/// Saves the current masters for the next start, because those that the machine joined with may have been replaced by then.
+/// Saves the current masters for the next start, because the masters that the machine joined through may have been replaced by then.
 fn save_masters(config: &Config, masters: Vec<String>, id: Option<String>) -> Result<()> {
     let Some(mut record) = MembershipRecord::read(&config.data_dir)? else {
         return Ok(());

@@ -1,4 +1,4 @@
-//! The command line.
+//! The subcommands and options of the `kontiki` program, as clap types. The doc comments are the `--help` texts.
 
 use std::path::PathBuf;
 
@@ -165,7 +165,7 @@ pub(crate) enum MembersCommand {
 pub(crate) struct MembersRemoveArgs {
     #[command(flatten)]
     pub(crate) access: ClusterAccess,
-    /// Its name or id
+    /// The name or id of the master
     #[arg(value_name = "NAME|ID")]
     pub(crate) member: String,
 }
@@ -186,7 +186,7 @@ pub(crate) enum TokenCommand {
 pub(crate) struct TokenCreateArgs {
     #[command(flatten)]
     pub(crate) access: ClusterAccess,
-    /// What machines with the token join as
+    /// The role that machines join with when they use the token
     #[arg(long, value_parser = ["server", "worker"], default_value = "worker")]
     pub(crate) role: String,
     /// How long the token is valid, such as 24h or 90m; 0 for no expiry
@@ -235,13 +235,13 @@ pub(crate) enum SnapshotCommand {
 pub(crate) struct SnapshotSaveArgs {
     #[command(flatten)]
     pub(crate) node: NodeArgs,
-    /// Writes it to this file [default: a new name in the snapshot destination]
+    /// Writes the snapshot to this file [default: a new name in the snapshot destination]
     #[arg(long, value_name = "FILE")]
     pub(crate) output: Option<PathBuf>,
     /// Kubeconfig to use [default: that of the environment variable KUBECONFIG, or admin.kubeconfig in the configuration directory]
     #[arg(long, value_name = "FILE")]
     pub(crate) kubeconfig: Option<PathBuf>,
-    /// Takes it from the disk of this master, which must be stopped
+    /// Takes the snapshot from the disk of this master, which must be stopped
     #[arg(long, conflicts_with = "kubeconfig")]
     pub(crate) offline: bool,
 }
@@ -338,7 +338,7 @@ pub(crate) struct ServiceAccountsRotateKeyArgs {
 pub(crate) struct RecoverArgs {
     #[command(flatten)]
     pub(crate) node: NodeArgs,
-    /// Confirms that the other masters cannot be brought back in a number that makes a quorum
+    /// Confirms that too many masters are permanently lost to restore a quorum
     #[arg(long)]
     pub(crate) others_are_lost: bool,
 }

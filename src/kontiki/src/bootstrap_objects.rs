@@ -1,5 +1,5 @@
-//! The objects that a cluster has from its first start, in addition to the defaults of Kubernetes: the Service of the cluster's DNS, bootstrap
-//! tokens, and what workers need ([`kontiki_join`]).
+//! Builds the objects that a cluster has from its first start, in addition to the Kubernetes defaults: the cluster DNS Service, bootstrap
+//! tokens, and the objects that workers need to join ([`kontiki_join`]). No I/O.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ use crate::config::Config;
 use crate::version::VERSION;
 
 const NAMESPACE: &str = "kube-system";
-/// The lifetime of the initial tokens. They are in machine configs and in the user data of clouds.
+/// The lifetime of the initial tokens. It is limited because they are stored in machine configs and cloud user data.
 const INITIAL_TOKEN_TTL: Duration = Duration::from_hours(24);
 
 /// The objects of a cluster with this configuration.
@@ -54,7 +54,7 @@ pub(crate) fn objects(config: &Config, ca_pem: &str) -> Vec<BootstrapObject> {
         object: local_storage_class(),
         mode: ApplyMode::EnsureExists,
     });
-    // No master has a virtual IP that was removed.
+    // After the virtual IP is removed, no master serves that address.
     let own_url = || {
         let is_removed = config.removes_api_virtual_ip;
         is_removed.then(|| certificates::local_url(config))
@@ -79,7 +79,7 @@ fn cluster_info(server: &str, ca_pem: &str) -> BootstrapObject {
     }
 }
 
-/// The default class, until the administrator makes another one the default: volumes on the disk of the pod's node.
+/// The default StorageClass, until the administrator chooses another: volumes on the disk of the pod's node.
 fn local_storage_class() -> Value {
     json!({
         "apiVersion": "storage.k8s.io/v1",
@@ -92,8 +92,8 @@ fn local_storage_class() -> Value {
     })
 }
 
-/// Name, labels and ports are those of CoreDNS, because tools look for them. The Service has no selector: the agent of each node serves
-/// the address itself.
+/// Name, labels and ports match CoreDNS, because tools depend on them. The Service has no selector: the agent of each node serves the
+/// address itself.
 fn dns_service(config: &Config) -> Value {
     let port = |name: &str, protocol: &str| json!({"name": name, "port": 53, "targetPort": 53, "protocol": protocol});
     json!({
@@ -141,7 +141,7 @@ mod tests {
         };
         assert_eq!(server(Some("192.0.2.100")), Some((true, false)));
         assert_eq!(server(Some("0.0.0.0")), Some((false, true)));
-        // The API server has created it, and an administrator can have changed it.
+        // The API server has created the ConfigMap, and an administrator may have changed it.
         assert_eq!(server(None), None);
     }
 }

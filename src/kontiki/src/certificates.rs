@@ -18,7 +18,7 @@ use crate::config::Config;
 
 /// The kubeconfig of administrators.
 pub(crate) const ADMIN_KUBECONFIG: &str = "admin.kubeconfig";
-/// The kubeconfig with the address of this master, which exists if the other one has the virtual IP.
+/// The kubeconfig with the address of this master. It exists only if the admin kubeconfig uses the virtual IP.
 pub(crate) const LOCAL_KUBECONFIG: &str = "local.kubeconfig";
 const MASTERS_GROUP: &str = "system:masters";
 /// Certificates are valid for a year and due for renewal months before.
@@ -28,7 +28,7 @@ const RENEWAL_CHECK_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 pub(crate) struct MasterCertificates {
     /// The CAs and the service-account key.
     pub(crate) pki: Pki,
-    /// For Raft peers, as client and server. It is valid as long as its CA.
+    /// The client and server certificate for Raft peers. It is valid as long as its CA.
     pub(crate) peer: Identity,
     /// The serving certificate of the API server.
     pub(crate) apiserver: ReloadableCertificate,
@@ -80,10 +80,10 @@ pub(crate) fn local_url(config: &Config) -> String {
 }
 
 impl MasterCertificates {
-    /// Loads the certificates, issues those that are missing, expire soon or have other names, and writes the kubeconfigs.
+    /// Loads the certificates, reissues any that is missing, expires soon or has outdated names, and writes the kubeconfigs.
     ///
     /// # Errors
-    /// A file exists and is not usable; it is not replaced then.
+    /// A file exists but is not usable; it is left unchanged.
     pub(crate) fn load_or_issue(config: &Config, pki: Pki) -> Result<MasterCertificates> {
         let peer = pki.peer_identity(
             "peer",
@@ -107,14 +107,14 @@ impl MasterCertificates {
         Ok(certificates)
     }
 
-    /// Issues certificates that are due, and installs all of them.
+    /// Reissues the certificates that are due for renewal, and loads all certificates into the running servers and clients.
     fn renew(&self, config: &Config) -> Result<()> {
         let (pki, ca_pem) = (&self.pki, self.pki.ca().cert_pem());
         let names = apiserver_names(config);
         let profile = Profile::server("kube-apiserver", &names.dns_names, &names.addresses);
         self.apiserver
             .replace(&pki.identity("apiserver", &profile)?)?;
-        // Without a group: RBAC grants this user access to nodes only, and kubelets know its name.
+        // The user has no group: RBAC grants it access to nodes only, and kubelets recognize it by name.
         let profile = Profile {
             common_name: "kube-apiserver-kubelet-client".into(),
             client: true,
@@ -122,7 +122,7 @@ impl MasterCertificates {
         };
         let client = pki.identity("apiserver-kubelet-client", &profile)?;
         self.kubelet_client.replace(&client)?;
-        // It has no rights itself: extension servers accept the users that it names in headers.
+        // This user has no permissions of its own: extension servers accept the users that it names in request headers.
         let profile = Profile {
             common_name: FRONT_PROXY.into(),
             client: true,
@@ -152,7 +152,7 @@ impl MasterCertificates {
         write(ADMIN_KUBECONFIG, virtual_url.as_ref().unwrap_or(&local))
     }
 
-    /// Renews the certificates until the task group ends.
+    /// Renews the certificates periodically until the task group stops.
     pub(crate) fn start_renewal(self: &Arc<Self>, config: &Config, tasks: &Tasks) {
         let (me, config, token) = (self.clone(), config.clone(), tasks.token().clone());
         tasks.spawn("certificates", async move {

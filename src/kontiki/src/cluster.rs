@@ -17,7 +17,7 @@ use crate::config::Config;
 pub(crate) use membership::{MembershipRecord, Stage};
 pub(crate) use settings::ClusterSettings;
 
-/// The CA of the Raft peers. Only a cluster creates it, never the administrator.
+/// The CA of the Raft peers. Only Kontiki creates this file, never the administrator.
 const PEER_CA: &str = "peer-ca.crt";
 
 /// The directory of the store.
@@ -25,10 +25,10 @@ pub(crate) fn store_path(config: &Config) -> PathBuf {
     config.data_dir.join("store")
 }
 
-/// What the disk of a node holds.
+/// The cluster state found on the disk of a node.
 #[derive(Debug)]
 pub(crate) struct DiskState {
-    /// The owner of the store's directory.
+    /// The cluster member that the store's directory belongs to.
     pub(crate) store: Option<DirectoryOwner>,
     /// The cluster's keys, if they are complete.
     pub(crate) pki: Option<Pki>,
@@ -81,7 +81,7 @@ enum OpenMode {
     Existing,
 }
 
-/// Decides from the state of the disk. `data_dir` and `pki_dir` are for error messages.
+/// Decides how to open the store from the state of the disk. `data_dir` and `pki_dir` are used in error messages.
 fn open_mode(
     store: Option<&DirectoryOwner>,
     has_keys: bool,
@@ -287,7 +287,7 @@ mod tests {
             format!("{e:#}").contains("restore it from a backup"),
             "{e:#}"
         );
-        // A CA alone was provided by the administrator.
+        // A cluster CA without the peer CA counts as provided by the administrator.
         remove("peer-ca.crt");
         remove("peer-ca.key");
         let disk = DiskState::read(&config).expect("a new cluster");

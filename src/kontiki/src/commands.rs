@@ -1,4 +1,4 @@
-//! Dispatches the subcommands.
+//! Dispatches the subcommands: sets up logging and the async runtime, resolves the configuration, and calls the implementation.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -32,11 +32,11 @@ const WORKER_THREADS_MAX: usize = 8;
 /// The error of the subcommand, with its causes.
 pub(crate) fn run(args: Args) -> Result<()> {
     if let Command::Init(i) = &args.command {
-        // Process 1 must not fail, so it does without an async runtime.
+        // Process 1 must not fail, so it runs without an async runtime.
         return crate::init::run(i);
     }
     if let Command::GatewayProxy(g) = &args.command {
-        // It gives up the rights of its only thread before it starts others.
+        // The proxy drops its privileges while it has one thread, so it starts the async runtime itself.
         logging::init(LOG_LEVEL_DEFAULT, logging::Format::Text)?;
         let options = ProcessOptions {
             root: g.root.clone(),
@@ -144,7 +144,8 @@ async fn node_config(node: args::NodeArgs) -> Result<Config> {
     Config::resolve(options, &host)
 }
 
-/// As [`node_config`], with the ranges of the node's cluster, which its routes are for. A record that is not usable is no obstacle.
+/// Like [`node_config`], with the address ranges of the node's cluster, which identify the routes to remove. An unusable membership record
+/// is ignored.
 async fn teardown_config(node: args::NodeArgs) -> Result<Config> {
     let options = read_options(node)?;
     let host = HostFacts::read(options.pod_bridge.as_deref()).await;
@@ -156,7 +157,7 @@ async fn teardown_config(node: args::NodeArgs) -> Result<Config> {
     of_member.map_or_else(|| Config::resolve(options, &host), Ok)
 }
 
-/// As [`node_config`], with the settings of the cluster that this node belongs to as defaults. Also returns the explicit options.
+/// Like [`node_config`], with the settings of this node's cluster as defaults. Also returns the explicit options.
 async fn member_config(node: args::NodeArgs) -> Result<(Options, Config)> {
     let options = read_options(node)?;
     let host = HostFacts::read(options.pod_bridge.as_deref()).await;

@@ -1,4 +1,4 @@
-//! The configuration of a node: flags, then the configuration file, then defaults.
+//! Resolves and validates the configuration of a node. Flags override the configuration file, which overrides the defaults.
 
 mod addresses;
 mod audit;
@@ -37,7 +37,7 @@ pub(crate) struct PodNetworkConfig {
     pub(crate) mtu_bytes: Option<u32>,
 }
 
-/// The gateway of the nodes.
+/// The settings of the built-in gateway, which serves Ingresses and the Gateway API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct GatewaySettings {
     /// The port of Ingresses for HTTP.
@@ -48,13 +48,13 @@ pub(crate) struct GatewaySettings {
     pub(crate) has_access_log: bool,
 }
 
-/// What happens to NetworkPolicies on this node.
+/// Whether this node enforces NetworkPolicies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum NetworkPolicyMode {
     Enforce,
-    /// The kernel also logs what is dropped.
+    /// Policies are enforced, and the kernel logs dropped packets.
     EnforceAndLog,
-    /// An add-on enforces them, or nothing does.
+    /// Kontiki does not enforce policies; an add-on may.
     Off,
 }
 
@@ -72,7 +72,7 @@ pub(crate) struct Config {
     pub(crate) advertise_address: IpAddr,
     pub(crate) peer_port: u16,
     pub(crate) peer_address: IpAddr,
-    /// The address of the API server that a healthy master has.
+    /// The virtual IP of the API server, which one healthy master holds at a time.
     pub(crate) api_virtual_ip: Option<IpAddr>,
     /// Whether the options remove the virtual IP that the cluster had.
     pub(crate) removes_api_virtual_ip: bool,
@@ -96,10 +96,10 @@ pub(crate) struct Config {
     /// The node's address in the primary family.
     pub(crate) node_ip: IpAddr,
     pub(crate) secondary_node_ip: Option<IpAddr>,
-    /// The networks that these addresses are in.
+    /// The subnets of the node's addresses.
     pub(crate) node_networks: Vec<IpNet>,
     pub(crate) node_labels: Vec<(String, String)>,
-    /// Key, value, effect.
+    /// The node's taints, as key, value and effect.
     pub(crate) node_taints: Vec<(String, String, String)>,
     pub(crate) kubelet_port: u16,
     pub(crate) max_pods: u32,
@@ -131,7 +131,7 @@ pub(crate) const NODE_PORT_RANGE: &str = "30000-32767";
 /// The configuration file in the configuration directory. It is optional.
 const DEFAULT_FILE: &str = "config.yaml";
 pub(crate) const DEFAULT_CONFIG_DIR: &str = "/etc/kontiki";
-/// The directory of static pods below that of the configuration.
+/// The directory of static pods, relative to the configuration directory.
 const STATIC_PODS_DIR: &str = "static-pods";
 pub(crate) const DEFAULT_RUN_DIR: &str = "/run/kontiki";
 const DEFAULT_DATA_DIR: &str = "/var/lib/kontiki";
@@ -169,7 +169,7 @@ pub(crate) fn data_dir(o: &Options) -> PathBuf {
 }
 
 impl Config {
-    /// Validates the options and adds defaults. Those for the node's name, address and CNI plugins come from `host`.
+    /// Validates the options and adds defaults. The defaults for the node's name, address and CNI plugins come from `host`.
     ///
     /// # Errors
     /// An option is invalid, or two conflict; the message names them.

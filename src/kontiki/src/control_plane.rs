@@ -1,7 +1,8 @@
-//! What the leader runs: scheduler, controllers, the endpoints of the Service `kubernetes`, leader election Leases and bootstrap objects.
+//! Starts the components that run only on the Raft leader: the scheduler, the controllers, and the writers of the endpoints of the Service
+//! `kubernetes`, of the leader election Leases and of the bootstrap objects.
 //!
 //! The informers are kept current on every master, so that a new leader acts at once. Writes are fenced: after a new leader has started, no
-//! write of the previous one is accepted.
+//! write of the previous leader is accepted.
 
 use std::sync::Arc;
 
@@ -71,7 +72,7 @@ impl LeaderCallbacks for ControlPlane {
             holder: self.holder.clone(),
         };
         let api = self.apiserver.lead(&leader).await?;
-        // Writes of the previous leader are fenced off now: after catching up, the informers have all of them.
+        // The previous leader can no longer write, so after catching up the informers contain all of its writes.
         self.informers.catch_up().await?;
         masters::publish(&self.informers, &api, self.members.clone(), group);
         if let Some(loops) = &self.loops {

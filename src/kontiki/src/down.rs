@@ -19,7 +19,7 @@ use crate::worker;
 pub(crate) enum Keep {
     /// State, keys, images and logs: the node can be started again.
     State,
-    /// None.
+    /// No files are kept.
     Nothing,
 }
 
@@ -52,7 +52,7 @@ pub(crate) async fn remove(config: &Config, keep: Keep, _lock: RunDirLock) -> Re
     if keep == Keep::Nothing {
         dirs.extend([&config.data_dir, &config.config_dir, &config.pod_logs_dir]);
     }
-    // Last, because it has the lock: a new node can start as soon as it is removed.
+    // The run directory is removed last, because it contains the lock: a new node can start as soon as the lock is gone.
     dirs.push(&config.run_dir);
     for dir in dirs {
         if let Err(e) = remove_dir(dir) {
@@ -92,7 +92,7 @@ async fn remove_from_kernel(config: &Config, keep: Keep) -> Vec<String> {
     let cgroups = KernelCgroups::default();
     let removed = kontiki_kubelet::teardown::remove_cgroups(&cgroups, &config.cgroup_root).await;
     check("the control groups of pods", removed.map_err(Into::into));
-    // `host` must live until the tasks are stopped: its netlink task ends with it.
+    // `host` must live until the tasks are stopped: dropping it stops its netlink task.
     let tasks = Tasks::default();
     let host = HostNetwork::system(&tasks);
     match &host {

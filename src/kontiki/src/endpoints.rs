@@ -1,6 +1,6 @@
-//! Kontiki's own endpoints below `/kontiki/v1/`: `servers`, `members`, `snapshot`, `secrets` and `service-accounts`.
+//! Serves Kontiki's own HTTP endpoints below `/kontiki/v1/`: `servers`, `members`, `snapshot`, `secrets` and `service-accounts`.
 //!
-//! The API server has authenticated and authorized the request.
+//! The API server has already authenticated and authorized each request.
 
 mod join_request;
 mod secrets;
@@ -51,7 +51,7 @@ impl Membership for RaftStore {
 /// Serves the endpoints.
 pub(crate) struct ProgramEndpoints {
     pub(crate) membership: Arc<dyn Membership>,
-    /// The keys that new masters get.
+    /// The keys that are sent to joining masters.
     pub(crate) keys: ClusterKeys,
     pub(crate) settings: ClusterSettings,
     /// Whether this master listens for Raft peers.
@@ -126,7 +126,7 @@ impl ProgramEndpoints {
         self.membership.members().await.map_err(|e| api_error(&e))
     }
 
-    /// What the state of the cluster demands of its masters.
+    /// The features that a master must support to serve the cluster's current state.
     async fn required_features(&self) -> Result<Vec<Feature>, ApiError> {
         let mut features = Vec::new();
         if let Some(encryption) = &self.encryption

@@ -16,9 +16,9 @@ use kontiki_reconcile::Api;
 
 use crate::version::VERSION;
 
-/// Nodes that share a connection to the masters, whose connections from one address are limited.
+/// The number of nodes that share one connection, because masters limit the connections from one address.
 const NODES_PER_CONNECTION: u32 = 20;
-/// The first address of pods. The range is that of carrier-grade NAT (RFC 6598), with 256 addresses for each node.
+/// The first pod address. It is in the carrier-grade NAT range (RFC 6598), of which each node gets 256 addresses.
 const POD_ADDRESSES: Ipv4Addr = Ipv4Addr::new(100, 64, 0, 0);
 
 /// The options of `lab fake-nodes`.

@@ -1,4 +1,4 @@
-//! The limit of open files of this process.
+//! Raises this process's limit of open files (`RLIMIT_NOFILE`).
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 

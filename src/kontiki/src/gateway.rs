@@ -1,4 +1,4 @@
-//! Starts the gateway of a node: Ingresses and the Gateway API.
+//! Starts the node's built-in gateway, which serves Ingresses and the Gateway API through a separate proxy process.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::config::Config;
 const METRICS_ADDRESS: SocketAddr =
     SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 10254);
 
-/// Starts the gateway. If Ingresses are left to an add-on, it removes what an earlier configuration has left.
+/// Starts the gateway. If the gateway is turned off, removes what an earlier run has left instead.
 pub(crate) fn start(config: &Config, api: &Arc<dyn Api>, tasks: &Tasks) -> Result<()> {
     let Some(gateway) = config.gateway else {
         GatewayProxy::remove(&config.run_dir);

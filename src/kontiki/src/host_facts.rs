@@ -1,4 +1,4 @@
-//! Properties of the host that are defaults for options.
+//! Reads the host properties that serve as defaults for options: hostname, addresses and the CNI plugin directory.
 
 use std::net::{IpAddr, UdpSocket};
 use std::path::PathBuf;
@@ -17,14 +17,14 @@ pub(crate) struct HostFacts {
     pub(crate) name: Option<String>,
     /// For each family the source address of the default route, else the first address that is not loopback or link-local.
     pub(crate) addresses: Vec<IpAddr>,
-    /// All such addresses with their prefix lengths.
+    /// All addresses that are not loopback or link-local, with their prefix lengths.
     pub(crate) networks: Vec<IpNet>,
     /// The directory of the CNI plugins.
     pub(crate) cni_bin_dir: PathBuf,
 }
 
 impl HostFacts {
-    /// Reads them from this host. Addresses of links that Kontiki creates do not count.
+    /// Reads the properties of this host. Addresses on links that Kontiki creates are ignored.
     pub(crate) async fn read(pod_bridge: Option<&str>) -> HostFacts {
         let own_links = [
             pod_bridge.unwrap_or("kontiki0"),
@@ -40,7 +40,7 @@ impl HostFacts {
         let mut networks: Vec<IpNet> = others.into_iter().map(|(_, net)| net).collect();
         networks.retain(|net| {
             let (ip, family) = (net.addr(), net.family());
-            // IPv6 addresses of load balancers are on the link of the Service addresses and on that of the node.
+            // The IPv6 address of a load balancer is assigned both to the link for Service addresses and to the node's own link.
             let is_balancer = family == IpFamily::V6 && own.iter().any(|(_, a)| a == net);
             !ip.is_loopback() && !family.link_local().contains(&ip) && !is_balancer
         });
@@ -83,7 +83,7 @@ impl HostFacts {
 
 async fn link_addresses() -> Vec<(String, IpNet)> {
     let tasks = Tasks::default();
-    // `host` must live until the tasks are stopped: its netlink task ends with it.
+    // `host` must live until the tasks are stopped: dropping it stops its netlink task.
     let host = HostNetwork::system(&tasks);
     let addresses = match &host {
         Ok(host) => host.links.addresses().await.unwrap_or_default(),

@@ -199,7 +199,7 @@ async fn start(
     }
 }
 
-/// The machine config of the last start, if no source has one any more. An invalid config is an error.
+/// Returns the machine config cached by the last start, for when no source provides one any more. An invalid config is an error.
 async fn cached_config(why: anyhow::Error) -> Result<MachineConfig> {
     let is_missing = match why.downcast_ref::<SourceError>() {
         Some(e) => matches!(e, SourceError::NotFound),
@@ -246,7 +246,7 @@ fn connect() -> io::Result<TcpStream> {
     Ok(stream)
 }
 
-/// Runs the node's program, and restarts it when it exits, until the task group ends.
+/// Runs the Kontiki node as a child process, and restarts it when it exits, until the task group stops.
 fn run_program(launch: LaunchSpec, console: &Console, tasks: &Tasks) {
     let (console, token) = (console.clone(), tasks.token().clone());
     tasks.spawn("program", async move {
@@ -278,7 +278,7 @@ fn hostname(config: &MachineConfig, link_statuses: &LinkStatuses, mac: Mac) -> S
     let by_dhcp = || link_statuses.values().find_map(|g| g.hostname.clone());
     let name = config.node.name.clone().or_else(by_dhcp);
     let name = name.unwrap_or_else(|| identity::default_hostname(mac));
-    // The hostname of DHCP can be fully qualified.
+    // The hostname from DHCP can be fully qualified.
     name.split('.').next().unwrap_or_default().to_lowercase()
 }
 
@@ -287,7 +287,7 @@ fn addresses(link_statuses: &LinkStatuses) -> Vec<std::net::IpAddr> {
     all.map(ipnet::IpNet::addr).collect()
 }
 
-/// The NTP servers of the machine config; those of DHCP replace its default.
+/// The NTP servers of the machine config. Servers from DHCP replace only the default.
 fn time_servers(config: &MachineConfig, link_statuses: &LinkStatuses) -> Vec<String> {
     let of_dhcp: Vec<String> = link_statuses
         .values()

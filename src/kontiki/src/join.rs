@@ -21,7 +21,7 @@ const PIN_DIGITS: usize = 64;
 
 /// The cluster to join, and the credentials for it.
 pub(crate) struct JoinTarget {
-    /// Each as `https://HOST:PORT`.
+    /// The URLs of the masters, as `https://HOST:PORT`.
     masters: Vec<String>,
     token: Option<BootstrapToken>,
     /// The client certificate of a discovery file, which can replace the token.
@@ -108,7 +108,7 @@ impl JoinTarget {
     }
 }
 
-/// How the CA is verified.
+/// Determines from the options how the cluster's CA is verified.
 fn trust(a: &args::JoinArgs, token: Option<&BootstrapToken>) -> Result<Trust> {
     let pins: Vec<String> = a
         .discovery_token_ca_cert_hash

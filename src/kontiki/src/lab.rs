@@ -1,4 +1,4 @@
-//! `kontiki lab`: a test cluster on this machine, with fault injection.
+//! The `kontiki lab` subcommands, which run a test cluster on this machine and inject faults into it.
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -76,7 +76,7 @@ pub(crate) struct UpArgs {
     /// The number of workers
     #[arg(long, value_name = "N", default_value_t = 0)]
     workers: u32,
-    /// The number of further nodes without containers: kubelets over a container runtime in memory, to test the masters at scale
+    /// The number of additional nodes whose kubelets use an in-memory container runtime, to test the masters at scale
     #[arg(long, value_name = "N", default_value_t = 0)]
     fake_nodes: u32,
     /// The size of each node's disk, which is a sparse file
@@ -85,7 +85,7 @@ pub(crate) struct UpArgs {
     /// The log level of the nodes: error, warn, info, debug, trace, or per target
     #[arg(long, value_name = "LEVEL")]
     log_level: Option<String>,
-    /// A virtual IP for the API server, as 192.0.2.100: an address that the leader has
+    /// A virtual IP for the API server, such as 192.0.2.100, which the leader holds
     #[arg(long, value_name = "IP")]
     api_virtual_ip: Option<std::net::IpAddr>,
     /// The address families of the network and the cluster: IPv4, IPv6, or both, with the primary one first
@@ -128,10 +128,10 @@ pub(crate) struct NodeArgs {
 pub(crate) struct CutArgs {
     #[command(flatten)]
     node: NodeArgs,
-    /// The nodes to cut it off from [default: all others]
+    /// The nodes to disconnect the node from [default: all others]
     #[arg(long, value_name = "NODE", value_delimiter = ',')]
     from: Vec<String>,
-    /// Which packets are dropped: those to the node, those from it, or both
+    /// The packets to drop: to the node, from the node, or both
     #[arg(long, value_name = "in|out|both", default_value = "both", value_parser = direction)]
     direction: Direction,
 }
@@ -192,7 +192,7 @@ fn latency(text: &str) -> Result<Duration, String> {
 /// Runs a subcommand.
 ///
 /// # Errors
-/// The lab refuses the request, or it fails.
+/// The lab refuses the request, or the request fails.
 pub(crate) async fn run(command: LabCommand) -> Result<()> {
     match command {
         LabCommand::Up(u) => up(&u),
@@ -332,7 +332,7 @@ fn exec(e: &ExecArgs) -> Result<()> {
     // KUBECONFIG of the caller is not valid in the node.
     nsenter.env_remove("KUBECONFIG");
     match command {
-        // The program of the node may not be in its PATH.
+        // The `kontiki` binary may not be in the node's PATH.
         [first, rest @ ..] if first == "kontiki" => nsenter.arg("/proc/1/exe").args(rest),
         all => nsenter.args(all),
     };

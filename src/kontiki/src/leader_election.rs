@@ -1,4 +1,4 @@
-//! Starts and stops the control plane with the Raft leadership of this master.
+//! Starts the control plane when this master becomes the Raft leader, and stops it when the master loses the leadership.
 
 use std::future::Future;
 use std::time::Duration;
@@ -13,17 +13,17 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// Called when this master gains or loses the leadership, as client-go's `LeaderCallbacks`.
 pub(crate) trait LeaderCallbacks: Send + Sync + 'static {
-    /// Starts the tasks of the leader of this term in a group that ends with the leadership.
+    /// Starts the leader's tasks for this term, in a task group that is cancelled when the leadership is lost.
     fn started_leading(&self, term: u64, group: &Tasks) -> impl Future<Output = Result<()>> + Send;
 
     /// Reports why the tasks do not start; `None` if they run, or if this master does not lead.
     fn report(&self, failure: Option<String>);
 
-    /// The tasks have ended.
+    /// Called after the leader's tasks have stopped.
     fn stopped_leading(&self);
 }
 
-/// Follows the leadership of this master until the task group ends.
+/// Follows the leadership of this master until the task group stops.
 pub(crate) fn run(
     leadership: watch::Receiver<Leadership>,
     callbacks: impl LeaderCallbacks,
@@ -89,7 +89,7 @@ async fn follow(
                 callbacks.report(None);
             }
             () = leading => {}
-            // A start can wait for caches that have ended with the group.
+            // A start may be waiting for caches that stopped with the task group.
             () = group.token().cancelled() => {}
         }
         group.stop().await;
@@ -170,7 +170,7 @@ mod tests {
             sender.send_replace(leadership(term, false));
             until("it stops", || callbacks.running.load(Ordering::SeqCst) == 0).await;
         }
-        // The references of the test and of the election task; the tasks have dropped theirs.
+        // Only the test and the election task still hold references; the leader's tasks have dropped theirs.
         until("the tasks are dropped", || {
             Arc::strong_count(&callbacks.held) == 2
         })
@@ -219,7 +219,7 @@ mod tests {
         tasks.stop().await;
     }
 
-    /// Starts that never finish.
+    /// Callbacks whose start never finishes.
     struct Hangs(Arc<AtomicUsize>);
 
     impl LeaderCallbacks for Hangs {
@@ -247,7 +247,7 @@ mod tests {
         }
     }
 
-    /// Fails the first two starts.
+    /// Callbacks that fail the first two starts.
     #[derive(Clone, Default)]
     struct FailsTwice {
         tries: Arc<AtomicUsize>,

@@ -1,6 +1,6 @@
-//! Upstream's leader election Leases for tools that read them: `kube-scheduler` and `kube-controller-manager` in `kube-system`.
+//! Writes the leader election Leases `kube-scheduler` and `kube-controller-manager` in `kube-system`, for tools that read them.
 //!
-//! They are informational: Raft elects the leader, and Kontiki never waits for their expiry.
+//! The Leases are informational: Raft elects the leader, and Kontiki never waits for their expiry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +20,7 @@ const LEASE_DURATION_SECONDS: u64 = 60;
 const RENEW_INTERVAL: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// By Lease: 1 if this master holds it, else 0.
+/// A gauge per Lease: 1 if this master holds it, else 0.
 type StatusMetric = Family<[(&'static str, &'static str); 1], Gauge>;
 
 /// Registers upstream's metric `leader_election_master_status` with 0 for each Lease.
@@ -36,7 +36,7 @@ pub(crate) fn register(metrics: &Metrics) -> StatusMetric {
     status
 }
 
-/// Holds the Leases until the task group ends.
+/// Holds the Leases until the task group stops.
 pub(crate) fn hold(
     holder: &str,
     api: &Arc<dyn Api>,

@@ -17,7 +17,7 @@ use crate::run_dir_lock::RunDirLock;
 /// Drains the node, stops the worker, deletes the Node and resets the machine.
 ///
 /// # Errors
-/// This machine is not a worker, the cluster does not answer, or the drain fails: the worker keeps running then, and stays cordoned.
+/// This machine is not a worker, the cluster does not respond, or the drain fails. The worker then keeps running, and stays cordoned.
 pub(crate) async fn leave(a: &args::LeaveArgs, config: &Config) -> Result<()> {
     let timeout =
         kontiki_cli::token::ttl(&a.timeout).map_err(|e| anyhow::anyhow!("--timeout {e}"))?;

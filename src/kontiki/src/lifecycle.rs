@@ -26,7 +26,7 @@ struct RunningComponents {
     kubelet: Arc<OnceLock<Kubelet>>,
 }
 
-/// Runs master and worker. `_lock` is held until the process ends.
+/// Runs master and worker. `_lock` is held until the process exits.
 pub(crate) async fn run_up(config: &Config, _lock: RunDirLock) -> Result<()> {
     raise_file_limit();
     let (tasks, running) = tasks_until_signal(config);
@@ -42,7 +42,7 @@ pub(crate) async fn run_up(config: &Config, _lock: RunDirLock) -> Result<()> {
     wait(&tasks, Some(master)).await
 }
 
-/// Runs a master. `_lock` is held until the process ends.
+/// Runs a master. `_lock` is held until the process exits.
 pub(crate) async fn run_server(config: &Config, _lock: RunDirLock) -> Result<()> {
     raise_file_limit();
     let (tasks, running) = tasks_until_signal(config);
@@ -51,7 +51,7 @@ pub(crate) async fn run_server(config: &Config, _lock: RunDirLock) -> Result<()>
     wait(&tasks, Some(master)).await
 }
 
-/// Runs a worker. `_lock` is held until the process ends.
+/// Runs a worker. `_lock` is held until the process exits.
 pub(crate) async fn run_agent(config: &Config, _lock: RunDirLock) -> Result<()> {
     crate::cluster::MembershipRecord::keep_added_family(config)?;
     raise_file_limit();
@@ -68,8 +68,8 @@ fn metrics() -> Metrics {
     metrics
 }
 
-/// A task group that SIGTERM and SIGINT cancel: after the graceful shutdown of the components, or at once with a second signal.
-/// SIGPWR only ends the node's pods.
+/// A task group that SIGTERM and SIGINT cancel: after the graceful shutdown of the components, or at once on a second signal. SIGPWR only
+/// terminates the node's pods.
 fn tasks_until_signal(config: &Config) -> (Tasks, RunningComponents) {
     let tasks = Tasks::new(CancellationToken::new());
     let (token, running) = (tasks.token().clone(), RunningComponents::default());
@@ -119,7 +119,7 @@ fn tasks_until_signal(config: &Config) -> (Tasks, RunningComponents) {
 async fn wait(tasks: &Tasks, master: Option<Master>) -> Result<()> {
     tasks.token().cancelled().await;
     if let (Some(master), Some(_)) = (&master, tasks.failed()) {
-        // After a failure the signal handler has not done it.
+        // After a task failure, the signal handler has not run the graceful shutdown.
         master.shutdown.run().await;
     }
     tasks.stop().await;

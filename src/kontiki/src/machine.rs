@@ -92,7 +92,7 @@ fn validate(paths: &[PathBuf]) -> Result<String> {
     Ok(out)
 }
 
-/// Parses a machine config, and validates also its certificates and options, which `kontiki_machine` cannot.
+/// Parses a machine config, and also validates its certificates and node options, which `kontiki_machine` cannot check.
 pub(crate) fn check(text: &str) -> Result<MachineConfig> {
     let config = kontiki_machine::parse(text)?;
     if let Some(api) = &config.api {
@@ -105,10 +105,10 @@ pub(crate) fn check(text: &str) -> Result<MachineConfig> {
     Ok(config)
 }
 
-/// Checks that a key pair is a CA, with this pin.
+/// Checks that a key pair is a CA with this pin.
 ///
 /// # Errors
-/// It is not usable, or has another pin.
+/// The key pair is not usable, or has another pin.
 pub(crate) fn check_ca(pair: &KeyPair, pin: Option<&str>) -> Result<()> {
     let ca = Ca::from_pem(&pair.certificate, pair.key.expose()).context("cluster.init.ca")?;
     let own = ca.pin()?;
@@ -126,7 +126,7 @@ pub(crate) fn identity(api: &ApiConfig) -> Identity {
     }
 }
 
-/// The machine may not exist yet: name and address that are not in its config are placeholders.
+/// The machine may not exist yet, so placeholders stand in for a name or address that its config does not set.
 fn host_facts(config: &MachineConfig) -> HostFacts {
     let addresses = config.network.links.iter().flat_map(|l| &l.addresses);
     let placeholders = [

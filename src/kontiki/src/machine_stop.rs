@@ -1,8 +1,8 @@
-//! Ends the node's pods before the machine stops. A stop of the program alone leaves them running.
+//! Terminates the node's pods before the machine shuts down. Stopping only the node process leaves them running.
 //!
-//! On the node image, process 1 sends SIGPWR to the node's program and waits ([`request_end_of_pods`]). The program answers in a file
-//! of the run directory: first with the seconds that it needs at most, then with 0. Elsewhere systemd stops the program together
-//! with the machine, and says so ([`is_announced`]).
+//! On the node image, process 1 sends SIGPWR to the node process and waits ([`request_end_of_pods`]). The node process replies in a file in
+//! the run directory: first with the maximum number of seconds that it needs, then with 0. On other hosts, the node process queries systemd
+//! to learn whether the machine is shutting down ([`is_announced`]).
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,15 +14,15 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::run_dir_lock::PID_FILE;
 
-/// The answer of the node's program.
+/// The file with the reply of the node process.
 const ANSWER_FILE: &str = "node-shutdown";
-/// How long the program has to answer for the first time.
+/// The timeout for the first reply of the node process.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// systemd answers at once, unless it hangs.
+/// systemd responds at once, unless it hangs.
 const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether systemd stops the machine.
+/// Whether systemd is shutting the machine down.
 pub(crate) async fn is_announced() -> bool {
     let mut systemctl = tokio::process::Command::new("systemctl");
     systemctl.arg("is-system-running").kill_on_drop(true);
@@ -33,7 +33,7 @@ pub(crate) async fn is_announced() -> bool {
     }
 }
 
-/// Ends the pods, and answers in the run directory.
+/// Terminates the pods, and reports the progress in the run directory.
 pub(crate) async fn end_pods(run_dir: &Path, kubelet: Option<&Kubelet>, token: &CancellationToken) {
     let answer = |seconds: u64| {
         if let Err(error) = std::fs::write(run_dir.join(ANSWER_FILE), seconds.to_string()) {
@@ -47,7 +47,7 @@ pub(crate) async fn end_pods(run_dir: &Path, kubelet: Option<&Kubelet>, token: &
     answer(0);
 }
 
-/// Lets the node's program end the pods, and waits until they have ended or their time is over.
+/// Signals the node process to terminate the pods, and waits until they have exited or their grace period is over.
 pub(crate) async fn request_end_of_pods(run_dir: &Path) {
     let answer_file = run_dir.join(ANSWER_FILE);
     let _ = std::fs::remove_file(&answer_file);
@@ -100,7 +100,7 @@ mod tests {
         request_end_of_pods(dir.path()).await;
         assert_eq!(std::fs::read_to_string(&file).expect("answered"), "0");
         program.wait().expect("ended");
-        // Without a program there is nothing to wait for.
+        // Without a node process there is nothing to wait for.
         std::fs::remove_file(dir.path().join(PID_FILE)).expect("removed");
         request_end_of_pods(dir.path()).await;
         assert!(!file.exists());

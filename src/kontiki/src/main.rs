@@ -1,4 +1,4 @@
-//! The program: it parses the command line and composes the components, which are crates of their own.
+//! The `kontiki` program: it parses the command line and composes the components, which are separate crates.
 //!
 //! Entry points: [`commands::run`] dispatches the subcommands, [`master::start`] and [`worker::start`] compose a node.
 

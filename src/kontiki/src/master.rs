@@ -1,4 +1,4 @@
-//! Composes a master: store, API server, scheduler, controllers, scheduled snapshots.
+//! Starts the components of a master: store, API server, scheduler, controllers and scheduled snapshots.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -34,11 +34,11 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 /// A running master.
 pub(crate) struct Master {
     pub(crate) certificates: Arc<MasterCertificates>,
-    /// To be closed last.
+    /// The store, which must be closed last.
     pub(crate) store: Arc<RaftStore>,
     /// The in-process API.
     pub(crate) api: Arc<dyn Api>,
-    /// To be run before the tasks are stopped.
+    /// The graceful shutdown, which must run before the tasks are stopped.
     pub(crate) shutdown: Arc<GracefulShutdown>,
 }
 

@@ -26,7 +26,7 @@ impl NetworkAdmission for PolicyAdmission {
     }
 }
 
-/// Starts to enforce policies. If that is left to an add-on, it removes what an earlier configuration has left, and returns `None`.
+/// Starts to enforce policies. If enforcement is turned off, removes the rules of an earlier run and returns `None`.
 pub(crate) async fn start(
     config: &Config,
     api: &Arc<dyn Api>,

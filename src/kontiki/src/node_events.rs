@@ -1,4 +1,4 @@
-//! Events about the Node of this master.
+//! Records Kubernetes Events about the Node of this master.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! The standard output of commands. If its reader has closed it, as `head` does, the command ends without an error message.
+//! The standard output of commands. If the reader of the pipe closes it, as `head` does, the command exits without an error message.
 
 use std::fmt;
 use std::io::{self, ErrorKind, Write};

@@ -1,4 +1,4 @@
-//! `kontiki recover`: makes a single-master cluster from this master's disk, when the others are lost permanently.
+//! `kontiki recover`: rewrites this master's store as a single-master cluster, when the other masters are permanently lost.
 
 use std::io::Write;
 use std::net::SocketAddr;
@@ -15,7 +15,7 @@ use crate::{args, certificates};
 /// Recovers the cluster. The caller holds the lock of the run directory.
 ///
 /// # Errors
-/// The cluster still has a quorum, or the disk is not that of a master. Nothing is changed then.
+/// The cluster still has a quorum, or the disk does not belong to a master. Nothing is changed then.
 pub(crate) async fn recover(a: &args::RecoverArgs, config: &Config) -> Result<()> {
     let path = cluster::store_path(config);
     let disk = DiskState::read(config)?;
@@ -93,10 +93,10 @@ pub(crate) async fn recover(a: &args::RecoverArgs, config: &Config) -> Result<()
     Ok(())
 }
 
-/// Checks the answers of the other members.
+/// Checks the responses of the other members.
 ///
 /// # Errors
-/// The cluster has a quorum, or the loss of the others is not confirmed.
+/// The cluster has a quorum, or the loss of the other members is not confirmed.
 fn check_no_quorum(answers: &[(Member, PeerVerdict)], others_are_lost: bool) -> Result<()> {
     for (member, answer) in answers {
         match answer {

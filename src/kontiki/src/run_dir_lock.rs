@@ -1,4 +1,4 @@
-//! Exclusive ownership of the run directory: its PID file is locked while the process runs.
+//! Gives one process exclusive ownership of the run directory, by holding an `flock` on the PID file in it.
 
 use std::fs::File;
 use std::io::Write;
@@ -59,7 +59,7 @@ impl RunDirLock {
             bail!("{} does not hold a process id", path.display())
         };
         for signal in [Signal::TERM, Signal::KILL] {
-            // It fails if the process has just stopped; then the lock is free.
+            // `kill` fails if the process has just exited, in which case the lock is free.
             let _ = rustix::process::kill_process(pid, signal);
             let deadline = tokio::time::Instant::now() + STOP_DEADLINE;
             while tokio::time::Instant::now() < deadline {
@@ -111,7 +111,7 @@ impl RunDirLock {
 impl Drop for RunDirLock {
     fn drop(&mut self) {
         if self.is_current_file() {
-            // A file that remains is not locked, and does not prevent a start.
+            // A leftover file is not locked, and does not prevent a start.
             let _ = std::fs::remove_file(&self.path);
         }
     }

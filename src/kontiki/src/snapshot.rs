@@ -1,7 +1,7 @@
 //! `kontiki snapshot`: takes, lists, verifies and restores snapshots of the cluster's state.
 //!
-//! A snapshot has the state at one revision, and the keys and settings that all masters share. These and the Secrets are encrypted
-//! with a key that is not in the snapshot.
+//! A snapshot contains the state at one revision, and the keys and settings that all masters share. The keys, settings and Secrets are
+//! encrypted with a key that is not in the snapshot.
 
 pub(crate) mod restore;
 pub(crate) mod schedule;
@@ -39,10 +39,10 @@ fn name(header: &BackupHeader) -> SnapshotName {
     SnapshotName::new(&header.cluster, time, header.revision.0)
 }
 
-/// `kontiki snapshot save`: a snapshot of the running cluster of this kubeconfig, or with `--offline` from the disk of this master.
+/// `kontiki snapshot save`: saves a snapshot of the running cluster of this kubeconfig, or with `--offline` of this master's disk.
 ///
 /// # Errors
-/// The snapshot cannot be taken or written; nothing is left of it then.
+/// The snapshot cannot be taken or written; no partial snapshot remains.
 pub(crate) async fn save(
     a: &args::SnapshotSaveArgs,
     kubeconfig: &Path,
@@ -69,7 +69,7 @@ pub(crate) async fn save(
         return Err(e);
     }
     upload.finish().await?;
-    // Only a snapshot that can be read back counts.
+    // The snapshot is read back and verified before success is reported.
     let chunks = match &a.output {
         Some(file) => read_file(file).await?,
         None => destination.read(&name.to_string()).await?,
@@ -94,7 +94,7 @@ pub(crate) async fn save(
     Ok(())
 }
 
-/// Verifies a snapshot. Also returns the id of the key that a restore takes.
+/// Verifies a snapshot. Also returns the id of the encryption key that a restore needs.
 async fn verified(chunks: Chunks) -> Result<(BackupSummary, Option<KeyId>)> {
     let (sender, key) = oneshot::channel();
     let summary = transfer::verify(chunks, move |section| {

@@ -1,8 +1,8 @@
-//! The virtual IP of the API server: the master that leads has it on its link.
+//! Assigns the virtual IP of the API server to the link of the master that is the Raft leader.
 //!
-//! Raft has one leader, and a leader that has no contact to a quorum steps down, so one master takes the address. It takes it only when
-//! no neighbour answers for it. A master that hangs, or whose process was killed, cannot remove the address: the kernel does, because
-//! nothing renews it.
+//! Raft has one leader, and a leader without a quorum steps down, so only one master claims the address. It adds the address only when no
+//! other host on the link responds to a probe for it. The address has a short lifetime, so the kernel removes it when a hung or killed
+//! master stops renewing it.
 
 mod health;
 mod plan;
@@ -30,17 +30,17 @@ use plan::{Claim, Step};
 const COMPONENT: &str = "kontiki-virtual-ip";
 /// The kernel removes the address this long after it was last renewed.
 const LIFETIME: Duration = Duration::from_secs(2);
-/// Neighbours answer within milliseconds.
+/// Hosts on the link respond to a probe within milliseconds.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(150);
 
 /// The virtual IP on this master.
 struct VirtualIp {
     address: IpAddr,
-    /// The link with this address gets the virtual IP, too.
+    /// The virtual IP is added to the link that has this address.
     node_ip: IpAddr,
     host: HostNetwork,
     events: NodeEvents,
-    /// 1 while this master has the address.
+    /// 1 while this master holds the address.
     held: Gauge<u64, AtomicU64>,
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn start(
     let Some(address) = config.api_virtual_ip else {
         return Ok(());
     };
-    // Not a part of `tasks`: the address is removed after they were cancelled.
+    // Not part of `tasks`, because the address is removed after those tasks are cancelled.
     let netlink = Tasks::default();
     let host = HostNetwork::system(&netlink).context("the virtual IP cannot be managed")?;
     let virtual_ip = VirtualIp {
@@ -91,13 +91,13 @@ pub(crate) fn start(
 impl VirtualIp {
     /// Holds the address while this master leads. It is removed when this returns.
     async fn run(self, mut leadership: watch::Receiver<Leadership>, token: &CancellationToken) {
-        // The last process may have been killed a moment ago.
+        // A previous process may have been killed a moment ago, leaving the address behind.
         self.release().await;
         self.check_network().await;
         let (mut claim, mut renewed_at) = (Claim::None, Instant::now());
         loop {
             if claim.is_held() && renewed_at.elapsed() >= LIFETIME {
-                // This process hung, and may not know yet that another master leads and has the address.
+                // This process hung, and may not have learned yet that another master leads and holds the address.
                 tracing::warn!(address = %self.address, "the virtual IP was not renewed in time");
                 self.release().await;
                 claim = Claim::None;
@@ -130,7 +130,7 @@ impl VirtualIp {
 
     async fn execute(&self, step: Step, claim: Claim) -> Claim {
         let result = match step {
-            // Answers from before another master led do not count any more.
+            // Probe results from before the leadership change are stale.
             Step::Wait => return Claim::None,
             Step::Release => {
                 self.release().await;
@@ -167,7 +167,7 @@ impl VirtualIp {
         }
     }
 
-    /// Warns if the neighbours cannot ask for the address, which is most likely mistyped then.
+    /// Warns if the address is outside the subnets of the link, which most likely means that it is mistyped.
     async fn check_network(&self) {
         let all = self.host.links.addresses().await.unwrap_or_default();
         let own = all.iter().find(|(_, a)| a.addr() == self.node_ip);
@@ -190,7 +190,7 @@ impl VirtualIp {
         link.with_context(|| format!("the link {name} is gone"))
     }
 
-    /// The neighbour that has the address.
+    /// Returns the MAC address of another host that holds the address, if any.
     async fn probe(&self) -> Result<Option<Mac>> {
         let (link, address) = (self.link().await?, self.address);
         let neighbours = self.host.neighbours.clone();
@@ -271,7 +271,7 @@ mod tests {
         let own = NODE_IP.parse().expect("valid");
         host.links.ensure_address("eth0", own).await.expect("there");
         let address: IpAddr = ADDRESS.parse().expect("valid");
-        // A killed process has left it.
+        // A killed process has left the address on the link.
         let left = host.links.ensure_address("eth0", address.into());
         left.await.expect("there");
         let tasks = Tasks::default();
@@ -301,7 +301,7 @@ mod tests {
         assert_eq!(announced[0], ("eth0".to_owned(), address));
         lead(false);
         until(&host, false).await;
-        // The master that led before has not given it up yet.
+        // The previous leader has not released the address yet.
         let neighbour = Mac([2, 0, 0, 0, 0, 9]);
         host.neighbours.set_owner(address, Some(neighbour));
         lead(true);
@@ -309,7 +309,7 @@ mod tests {
         assert!(!on_link(&host).await);
         host.neighbours.set_owner(address, None);
         until(&host, true).await;
-        // This process hangs, another master takes the address, and the change of the leadership is not known here yet.
+        // This process hangs and another master claims the address, before this master learns of the leadership change.
         host.neighbours.set_owner(address, Some(neighbour));
         tokio::time::advance(Duration::from_secs(10)).await;
         until(&host, false).await;

@@ -1,4 +1,4 @@
-//! Composes a worker: containerd, pod network, service proxy, cluster DNS, kubelet.
+//! Starts the components of a worker: containerd, pod network, service proxy, cluster DNS and kubelet.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ pub(crate) struct KubeletTls {
 }
 
 impl KubeletTls {
-    /// For the kubelet of a master.
+    /// The TLS configuration for the kubelet of a master.
     pub(crate) fn of_master(c: &MasterCertificates) -> KubeletTls {
         KubeletTls {
             certificate: c.kubelet_server.clone(),
@@ -87,7 +87,7 @@ pub(crate) fn pod_network_config(config: &Config) -> NetworkConfig {
     }
 }
 
-/// Starts the pod network; with `--cni none` it removes what an earlier configuration has left.
+/// Starts the pod network. With `--cni none`, removes the network of an earlier run instead.
 async fn start_pod_network(
     config: &Config,
     api: &Arc<dyn Api>,
@@ -106,17 +106,17 @@ async fn start_pod_network(
     Ok(())
 }
 
-/// Makes the kernel kill pods before the components of the node when memory runs out. containerd inherits the value, and gives
-/// containers their own.
+/// Makes the kernel kill pods before the node's components when memory runs out. containerd inherits the score, and sets a separate one for
+/// each container.
 fn protect_from_oom_killer() {
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE) {
         tracing::debug!(%error, "the kernel may end this process when memory runs out");
     }
 }
 
-/// A worker that runs.
+/// A running worker.
 pub(crate) struct Worker {
-    /// The addresses that masters may reach through a tunnel: those of the node and its pods.
+    /// The addresses that masters may reach through a tunnel: the node's and its pods'.
     pub(crate) reach: AddressFilter,
     /// The node's kubelet.
     pub(crate) kubelet: Kubelet,

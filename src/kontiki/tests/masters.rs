@@ -238,7 +238,7 @@ async fn a_master_of_another_cluster_with_the_same_keys_is_not_used() {
         ),
         "{e:?}"
     );
-    // The same after a restart, with the saved cluster ID.
+    // The result is the same after a restart, with the saved cluster ID.
     let kept = RestClient::new(&kontiki_client::Config {
         masters: vec![other.url.clone()],
         ca_pem: pki.ca().cert_pem().to_owned(),
@@ -257,7 +257,7 @@ async fn a_master_of_another_cluster_with_the_same_keys_is_not_used() {
     other.tasks.stop().await;
 }
 
-/// The running pods of the cluster whose leader fails.
+/// The number of running pods in the cluster whose leader fails.
 const PODS: usize = 5000;
 
 fn pod(name: &str, node: Option<&str>) -> Value {
@@ -280,7 +280,7 @@ fn pod(name: &str, node: Option<&str>) -> Value {
     v
 }
 
-/// Starts the leader's loops and returns the time until a pending pod is bound.
+/// Starts the leader's scheduler and controllers, and returns the time until a pending pod is bound.
 async fn lead(master: &Master, term: u64, informers: Option<&SharedInformerFactory>) -> Duration {
     let client = Client::new(master.running.in_process.clone(), "test");
     let name = format!("waits-{term}");

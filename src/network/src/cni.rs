@@ -1,4 +1,5 @@
-//! The CNI configuration, which the container runtime passes to the plugins.
+//! Builds, writes and removes the CNI configuration file, which the container runtime passes to the CNI plugins. Cleanup also removes the
+//! addresses that `host-local` has allocated.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +9,8 @@ use serde_json::{Value, json};
 
 /// The name of the network, and of the directory in which `host-local` keeps allocated addresses.
 pub const NETWORK_NAME: &str = "kontiki";
-/// The name of the configuration file. The runtime uses the first file by name, so it sorts before those of packages.
+/// The name of the configuration file. The runtime uses the first file by name, so this one sorts before the files of distribution
+/// packages.
 pub const FILE_NAME: &str = "05-kontiki.conflist";
 /// The plugins that the configuration names.
 const PLUGINS: [&str; 4] = ["bridge", "host-local", "portmap", "loopback"];
@@ -81,7 +83,7 @@ pub fn conflist(n: &CniConfig) -> Value {
 /// Checks that the plugins are installed.
 ///
 /// # Errors
-/// One is missing.
+/// A plugin is missing.
 pub fn check_plugins(bin_dir: &Path) -> Result<(), CniError> {
     match PLUGINS
         .iter()
@@ -122,7 +124,7 @@ pub fn write(conf_dir: &Path, network: &CniConfig) -> Result<bool, CniError> {
 /// Removes the configuration and the allocated addresses.
 ///
 /// # Errors
-/// They cannot be removed.
+/// A file or directory cannot be removed.
 pub fn remove(conf_dir: &Path, ipam_dir: &Path) -> Result<(), CniError> {
     let path = conf_dir.join(FILE_NAME);
     ignore_missing(std::fs::remove_file(&path), path)?;

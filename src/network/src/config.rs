@@ -1,4 +1,4 @@
-//! The configuration of the pod network.
+//! The configuration types of the pod network: address ranges, CNI directories, mode and MTU. No I/O.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
@@ -41,7 +41,7 @@ impl HasIpFamily for NetworkFamily {
 pub struct NetworkConfig {
     /// The node's name.
     pub node_name: String,
-    /// The families of the cluster. Tunnel packets between the nodes are of the primary one.
+    /// The address families of the cluster. Tunnel packets between the nodes use the primary family.
     pub families: DualStack<NetworkFamily>,
     /// The directory of the CNI configuration.
     pub cni_conf_dir: PathBuf,

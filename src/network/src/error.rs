@@ -27,7 +27,7 @@ pub enum NetworkError {
     RangeInUse {
         /// The destination of the other route.
         route: IpNet,
-        /// Its link.
+        /// The link of the other route.
         link: String,
         /// The pod range of the cluster.
         cluster: IpNet,
@@ -66,10 +66,10 @@ pub enum NetworkError {
     /// The nftables table cannot be written.
     #[error("the masquerade of pods cannot be programmed")]
     Nft(#[from] NftError),
-    /// The CNI plugins and their configuration.
+    /// The CNI plugins are missing, or their configuration cannot be written.
     #[error("the CNI configuration is not in place")]
     Cni(#[from] CniError),
-    /// Links, addresses and routes.
+    /// A link, address or route cannot be read or changed.
     #[error("the links of the pod network cannot be set up or removed")]
     Link(#[from] LinkError),
 }

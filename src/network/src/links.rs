@@ -1,4 +1,4 @@
-//! The bridge and the tunnel link (VXLAN or WireGuard) with their addresses, and the sysctls that forwarding needs.
+//! Creates the pod bridge and the tunnel link (VXLAN or WireGuard), assigns their addresses, and sets the sysctls that forwarding needs.
 
 use ipnet::IpNet;
 use kontiki_base::{DualStack, HasIpFamily, IpFamily};
@@ -62,7 +62,7 @@ pub(crate) async fn set_up(
             IpFamily::V6 => forward_ipv6(sysctls, bridge, tunnel_link, &underlay.link)?,
         }
     }
-    // The source addresses of the node's own packets to remote pods, which answer through the tunnel then.
+    // The source addresses of the node's own packets to remote pods. They make the replies return through the tunnel.
     let sources = pod_cidr.map(|range| IpNet::from(reserved_address(range)));
     if let Some(link) = tunnel_link {
         for source in sources {
@@ -111,7 +111,7 @@ fn forward_ipv6(
     tunnel: Option<&str>,
     underlay: &str,
 ) -> Result<(), SysctlError> {
-    // With the value 1 a host that forwards ignores router advertisements, and loses the default route that it has from them.
+    // With `accept_ra` = 1, a forwarding host ignores router advertisements and loses the default route that it learned from them.
     let accept_ra = format!("net/ipv6/conf/{underlay}/accept_ra");
     if sysctls.get(&accept_ra)? == "1" {
         sysctls.set(&accept_ra, "2")?;

@@ -1,5 +1,5 @@
-//! The nftables table of a family: packets of pods that leave the cluster get the node's address. Tunnel packets are excluded from connection tracking,
-//! because the connections inside of them are tracked.
+//! Generates the commands for the masquerading nftables table of one address family: pod packets that leave the cluster get the node's
+//! address. Tunnel packets are excluded from connection tracking, because the connections inside them are tracked.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

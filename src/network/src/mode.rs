@@ -1,4 +1,4 @@
-//! The modes of the pod network.
+//! The modes of the pod network (VXLAN, direct routes, or both), and the transport that two nodes derive from their modes. No I/O.
 
 use std::fmt;
 use std::str::FromStr;
@@ -24,7 +24,7 @@ const NAMES: [(NetworkMode, &str); 4] = [
     (NetworkMode::WireGuard, "wireguard"),
 ];
 
-/// The name is not that of a mode.
+/// The error for an unknown mode name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not a pod network mode; it takes wireguard, vxlan, vxlan-cross-subnet or host-gw"
@@ -49,8 +49,8 @@ impl fmt::Display for NetworkMode {
     }
 }
 
-/// How packets get from one node to another. It is the same in both directions, because a node expects packets on the link that it would
-/// answer through.
+/// How packets travel between two nodes. The transport is the same in both directions, because reverse path filtering expects packets on
+/// the link that replies leave through.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Transport {
     /// The other node is the next hop.

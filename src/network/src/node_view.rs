@@ -95,17 +95,17 @@ pub(crate) struct NetworkNode {
     pub(crate) name: String,
     /// `metadata.creationTimestamp`; empty if it is missing.
     pub(crate) created: String,
-    /// The range of its pods.
+    /// The node's pod range.
     pub(crate) pod_cidr: IpNet,
-    /// Its internal address; `None` until its kubelet has reported it.
+    /// The node's internal address; `None` until its kubelet has reported it.
     pub(crate) address: Option<IpAddr>,
-    /// Its internal address in the family of tunnel packets.
+    /// The node's internal address in the family of tunnel packets.
     pub(crate) tunnel_address: Option<IpAddr>,
-    /// Its mode; `None` until its agent has written the annotation.
+    /// The node's mode; `None` until its agent has written the annotation.
     pub(crate) mode: Option<NetworkMode>,
-    /// The MTU of its pods; `None` until its agent has written the annotation.
+    /// The MTU of the node's pods; `None` until its agent has written the annotation.
     pub(crate) mtu_bytes: Option<u32>,
-    /// Its public key; `None` unless its agent has written the annotation in mode `wireguard`.
+    /// The node's public key; `None` unless its agent has written the annotation in mode `wireguard`.
     pub(crate) wireguard_key: Option<WireGuardPublicKey>,
 }
 
@@ -115,7 +115,7 @@ impl NodeView {
         &self.spec.pod_cidr
     }
 
-    /// Whether the pod network treats this node as it treats `other`.
+    /// Whether this node and `other` are equal in all fields that the pod network uses.
     pub(crate) fn is_equivalent(&self, other: &NodeView) -> bool {
         let (own, others) = (&self.metadata.annotations, &other.metadata.annotations);
         (&self.spec, &self.status) == (&other.spec, &other.status)
@@ -125,7 +125,7 @@ impl NodeView {
                 .all(|a| own.get(*a) == others.get(*a))
     }
 
-    /// The range of its pods in a family, if it has a valid one.
+    /// The node's pod range in this address family, if it has a valid one.
     pub(crate) fn pod_range(&self, family: IpFamily) -> Option<IpNet> {
         let mut all = self.spec.pod_cidrs.iter().chain([&self.spec.pod_cidr]);
         all.find_map(|r| family.parse::<IpNet>(r))

@@ -1,4 +1,4 @@
-//! Computes the routing state of this node in one family from all nodes of the cluster.
+//! Computes the desired routes, rules and VXLAN entries of this node for one address family, from the list of all nodes. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,17 +23,17 @@ const VNI: u32 = 10_244;
 pub(crate) struct LocalNode<'a> {
     /// The node's name; the list of all nodes contains it.
     pub(crate) name: &'a str,
-    /// The range of its pods.
+    /// The node's pod range.
     pub(crate) pod_cidr: IpNet,
     /// The pod range of the cluster.
     pub(crate) cluster_cidr: IpNet,
     pub(crate) underlay: &'a Underlay,
-    /// The source of its tunnel packets, which can be of the other family.
+    /// The source address of the node's tunnel packets, which can be of the other family.
     pub(crate) tunnel_address: IpAddr,
     /// The addresses of the masters.
     pub(crate) masters: &'a BTreeSet<IpAddr>,
     pub(crate) mode: NetworkMode,
-    /// The MTU of its pods.
+    /// The MTU of the node's pods.
     pub(crate) mtu_bytes: u32,
 }
 
@@ -54,17 +54,17 @@ pub(crate) struct NetworkPlan {
 /// Why the pods of a node cannot be reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ExclusionReason {
-    /// Its range is not in the pod range of the cluster.
+    /// The node's pod range is outside the pod range of the cluster.
     Outside { range: IpNet, cluster: IpNet },
-    /// Its range overlaps with that of an older node.
+    /// The node's pod range overlaps the range of an older node.
     Overlap { range: IpNet, other: String },
-    /// It has no internal address of this family yet.
+    /// The node has no internal address of this family yet.
     NoAddress,
-    /// It has the address of this node.
+    /// The node has the same address as the local node.
     OwnAddress(IpAddr),
-    /// It has not published a valid WireGuard key yet.
+    /// The node has not published a valid WireGuard key yet.
     NoKey,
-    /// It has the WireGuard key of an older node at another address.
+    /// The node has the WireGuard key of an older node at another address.
     DuplicateKey { other: String },
     /// The two nodes have no common transport.
     NoTransport {
@@ -147,7 +147,7 @@ fn next_hop(pods: IpNet, node: Mac) -> IpAddr {
 }
 
 /// Excludes nodes whose pod range is outside of the cluster's, or whose range or WireGuard key belongs to an older node. Returns the others, the
-/// oldest first. All nodes come to the same result.
+/// oldest first. All nodes compute the same result.
 fn exclude_conflicts<'a>(
     cluster: IpNet,
     nodes: &'a [NetworkNode],

@@ -1,4 +1,5 @@
-//! The reconcile loop of the pod network: watches nodes, and updates kernel, nftables and CNI configuration.
+//! The reconcile loop of the pod network. It watches Nodes, updates links, routes, nftables and the CNI configuration, and annotates the
+//! local Node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,9 +32,9 @@ const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 /// Whether the pod network is ready.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NetworkStatus {
-    /// The reason why it is not ready.
+    /// The network is not ready, for this reason.
     NotReady(String),
-    /// The pod ranges of this node.
+    /// The network is ready, with these pod ranges of the node.
     Ready(DualStack<IpNet>),
 }
 
@@ -192,7 +193,7 @@ impl Reconciler {
                     api_version: "v1".into(),
                     kind: "Node",
                     name: self.config.node_name.clone(),
-                    // `kubectl describe node` finds Events by the name as uid.
+                    // `kubectl describe node` finds only Events that have the node's name as their UID.
                     uid: self.config.node_name.clone(),
                     ..ObjectRef::default()
                 };
@@ -225,7 +226,7 @@ impl Reconciler {
         let families = c.families.families();
         let primary = node.pod_range(families.primary());
         let primary = primary.ok_or_else(|| NetworkError::PodCidr(node.pod_cidr().to_owned()))?;
-        // The Node gets the range of an added family when the masters have that family. Until then its pods have one address.
+        // The Node gets a range in an added address family only once the masters have that family. Until then its pods have one address.
         let pod_cidr = DualStack::new(
             primary,
             families.secondary().and_then(|f| node.pod_range(f)),

@@ -1,4 +1,5 @@
-//! The routes, rules, neighbours, VXLAN forwarding entries and WireGuard peers of the pod network in the kernel.
+//! Reads the pod network's routes, rules, neighbours, VXLAN forwarding entries and WireGuard peers from the kernel, compares them with the
+//! desired state, and applies the difference.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,10 +20,10 @@ pub const TUNNEL_PORT: u16 = 8473;
 pub(crate) const PROTOCOL: u8 = 107;
 /// The routing table for packets from pods to the addresses of nodes.
 pub(crate) const NODES_TABLE: u32 = 10_244;
-/// Before the main table, and after rules of other programs.
+/// The priority of the routing rule: before the main table, and after the rules of other programs.
 pub(crate) const RULE_PRIORITY: u32 = 10_244;
 
-/// Desired or current entries.
+/// A set of routing entries, either desired or read from the kernel.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct RoutingState {
     /// Routes by table and destination.

@@ -1,4 +1,5 @@
-//! The link for traffic between nodes, and the MTU that it allows for pods.
+//! Finds the underlay, which is the link that carries traffic between nodes, and computes the MTU that it allows for pods. Only reads
+//! kernel state.
 
 use std::net::IpAddr;
 
@@ -32,7 +33,7 @@ pub(crate) fn mtu_bytes_min(family: IpFamily) -> u32 {
     }
 }
 
-/// For nodes with their address on the loopback link, which is usual with BGP: the MTU of that link is meaningless.
+/// The MTU assumed for a node whose address is on the loopback link, as is usual with BGP. The MTU of that link is meaningless.
 const MTU_BYTES_ETHERNET: u32 = 1500;
 const LOOPBACK: &str = "lo";
 
@@ -49,7 +50,7 @@ impl Underlay {
     /// Finds the link with this address.
     ///
     /// # Errors
-    /// There is none.
+    /// No link has the address.
     pub(crate) async fn find(links: &dyn Links, node_ip: IpAddr) -> Result<Underlay, NetworkError> {
         let addresses = links.addresses().await?;
         let found = addresses.into_iter().find(|(_, net)| net.addr() == node_ip);

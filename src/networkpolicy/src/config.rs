@@ -1,4 +1,4 @@
-//! The configuration of a node.
+//! The configuration of NetworkPolicy enforcement on a node.
 
 use std::time::Duration;
 

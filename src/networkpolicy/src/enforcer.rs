@@ -1,4 +1,5 @@
-//! The loop that follows the objects and writes the differences of the plan to the kernel.
+//! The NetworkPolicy reconcile loop: watches policies, pods, Namespaces and Nodes, and writes the resulting changes to the node's nftables
+//! tables.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -21,7 +22,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
-/// Follows the policies, and enforces them while there are any.
+/// Watches the policies, and enforces them while there are any.
 pub(crate) struct Enforcer {
     pub(crate) config: NetworkPolicyConfig,
     pub(crate) api: Arc<dyn Api>,
@@ -31,21 +32,21 @@ pub(crate) struct Enforcer {
     pub(crate) shared: Arc<Progress>,
 }
 
-/// What the plan depends on, besides policies. It is watched only while there are policies.
+/// The informers for the objects that the plan needs besides policies. They run only while there are policies.
 struct WatchedObjects {
     pods: Informer<PodView>,
     namespaces: Informer<NamespaceView>,
     nodes: Informer<NodeView>,
 }
 
-/// The tables in the kernel.
+/// The state of the tables in the kernel.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum TableState {
-    /// It can be that of an earlier process, or incomplete.
+    /// The tables may be left from an earlier process, or incomplete.
     Unknown,
-    /// There is none.
+    /// The tables do not exist.
     Absent,
-    /// It is that of the plan.
+    /// The tables match the plan.
     Current,
 }
 
@@ -112,7 +113,7 @@ impl Enforcer {
         }
     }
 
-    /// Watches pods, Namespaces and Nodes, and waits until all are known.
+    /// Watches pods, Namespaces and Nodes, and waits for the caches to sync.
     async fn watch(&self, tasks: &Tasks) -> WatchedObjects {
         let (pods, shared) = (Informer::<PodView>::default(), self.shared.clone());
         pods.add_event_handler(move |e| {
@@ -176,7 +177,7 @@ impl Enforcement<'_> {
                     error = chain(&e),
                     "network policies could not be programmed, programming all of them again"
                 );
-                // The next changes can remove the cause.
+                // Later changes may remove the cause of the failure.
                 tokio::time::sleep(backoff.next_delay()).await;
                 continue;
             }
@@ -244,7 +245,7 @@ impl Enforcement<'_> {
         }
     }
 
-    /// The addresses of a new pod that its status does not have yet.
+    /// The addresses of a new pod that are not in its status yet.
     fn assigned(&self, name: &ObjectName, pod: Option<&PodView>) -> Option<Vec<IpAddr>> {
         let mut all = self.enforcer.shared.assigned.lock();
         let set = |ips: &[IpAddr]| ips.iter().copied().collect::<BTreeSet<_>>();
@@ -255,7 +256,7 @@ impl Enforcement<'_> {
         all.get(name).cloned()
     }
 
-    /// Brings the kernel to the state of the plan.
+    /// Programs the plan into the kernel.
     async fn program(&mut self) -> Result<(), NftError> {
         let enforcer = self.enforcer;
         let nft = &enforcer.nft;

@@ -1,4 +1,4 @@
-//! Starts and removes the enforcement of policies, and admits new pods to the network.
+//! Starts NetworkPolicy enforcement on a node, and lets the kubelet wait until the policies of a new pod are enforced.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,15 +15,15 @@ use crate::plan::ObjectName;
 use crate::progress::{Activity, ChangedObject, Progress};
 use crate::views::{PodView, PolicyView};
 
-/// How long a new pod waits for its policies. The kubelet repeats the start of its containers.
+/// How long a new pod waits for its policies. After a timeout the kubelet retries the start of its containers.
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The policies of a new pod are not in force yet, so that its containers must not start.
+/// The policies of a new pod are not enforced yet, so its containers must not start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the network policies of the pod are not in force yet")]
 pub struct NotInForce;
 
-/// The running enforcement. Clones are the same.
+/// A handle to the running enforcement. Clones share the same state.
 #[derive(Clone)]
 pub struct NetworkPolicies(Arc<Progress>);
 
@@ -39,7 +39,7 @@ fn resource() -> &'static Resource {
 }
 
 impl NetworkPolicies {
-    /// Starts to enforce policies in the background. What an earlier process has written stays in force until then.
+    /// Starts enforcing policies in the background. The rules of an earlier process apply until they are replaced.
     pub fn start(
         config: NetworkPolicyConfig,
         api: &Arc<dyn Api>,
@@ -78,10 +78,10 @@ impl NetworkPolicies {
         NetworkPolicies(shared)
     }
 
-    /// Waits until the policies are in force for a pod of this node, whose network was just set up with these addresses.
+    /// Waits until the policies are enforced for a local pod whose network was just set up with these addresses.
     ///
     /// # Errors
-    /// They are not in force within ten seconds.
+    /// The policies are not enforced within ten seconds.
     pub async fn admit_pod(
         &self,
         namespace: &str,
@@ -129,7 +129,7 @@ impl NetworkPolicies {
         }
     }
 
-    /// Waits until the policies that were known at the time of the call are in force.
+    /// Waits until the policies that were known at the time of the call are enforced.
     pub async fn synced(&self) {
         let mut activity = self.0.activity.subscribe();
         let _ = activity

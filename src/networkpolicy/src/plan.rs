@@ -1,7 +1,8 @@
-//! From policies, pods and namespaces to the content of the nftables table, and from each change of them to the difference.
+//! Computes the content of the NetworkPolicy nftables table from policies, pods and Namespaces, and the incremental update for each change
+//! of these objects. No I/O.
 //!
 //! The table has a map for each direction, from the addresses of this node's pods to chains. A chain has the rules of all policies that
-//! select the pod. The pods that a rule allows are a set of addresses. So most changes of pods are elements that come or go.
+//! select the pod. The pods that a rule allows are a set of addresses, so most changes of pods only add or remove elements.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -44,7 +45,7 @@ impl ObjectName {
     }
 }
 
-/// A pod that reports an address. Two can report the same one for a moment: it belongs to the newer pod, which sorts last.
+/// A pod that reports an address. If two pods briefly report the same address, it belongs to the newer pod, which sorts last.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct AddressOwner {
     /// The pod's `creationTimestamp`.
@@ -71,16 +72,16 @@ struct ReportedPod {
 /// A pod of this node, by its address.
 #[derive(Debug, Default)]
 struct LocalPod {
-    /// The names of the policies that select it, in its namespace.
+    /// The names of the policies that select the pod, in its namespace.
     policies: BTreeSet<String>,
-    /// Its chains, by direction; `None` for [`rules::OPEN`].
+    /// The pod's chains, by direction; a missing direction uses [`rules::OPEN`].
     chains: BTreeMap<Direction, Arc<ChainSpec>>,
 }
 
-/// What the table depends on, besides the objects of the API.
+/// The node settings that the table depends on.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableOptions {
-    /// The range of this node's pods. Addresses in it that belong to no known pod are cut off.
+    /// The range of this node's pods. Traffic of addresses in it that belong to no known pod is dropped.
     pub pod_range: Option<IpNet>,
     /// The bridge of the pods.
     pub bridge: String,
@@ -114,7 +115,7 @@ impl PolicyPlan {
         plan
     }
 
-    /// The family of its table.
+    /// The address family of the plan's table.
     pub fn family(&self) -> IpFamily {
         self.table.family
     }
@@ -186,7 +187,7 @@ impl PolicyPlan {
         self.changed_pods.extend(self.local_pods.keys());
     }
 
-    /// Adds or replaces a pod, or removes it with `None`. `assigned` are addresses that are newer than those of its status.
+    /// Adds or replaces a pod, or removes it with `None`. `assigned` are addresses that are newer than the pod's status.
     pub fn set_pod(
         &mut self,
         name: &ObjectName,
@@ -245,7 +246,7 @@ impl PolicyPlan {
         }
     }
 
-    /// The difference to the table after the last call of this or [`PolicyPlan::replacement`].
+    /// Returns the table changes since the last call of this method or of [`PolicyPlan::replacement`].
     pub fn take_changes(&mut self) -> TableChanges {
         self.update_local_pods();
         self.table.take_changes()
@@ -301,7 +302,7 @@ impl PolicyPlan {
             self.table
                 .elements
                 .put(&pairs, pair, is_restricted.then_some(None));
-            // After the new ones, so that what they share stays.
+            // The old chains are released after the new chains are acquired, so that shared chains and sets are kept.
             for spec in old.values() {
                 self.table.release_chain(spec);
             }

@@ -1,4 +1,4 @@
-//! NetworkPolicies in the form that the plan uses: selectors that match, ranges without overlap.
+//! Converts NetworkPolicies into the form that the nftables rules are generated from: parsed selectors, and ranges without overlap. No I/O.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -17,7 +17,7 @@ use crate::views::{IpBlock, PeerView, PodView, PolicySpec, PortOrName, PortView,
 /// The labels of all Namespaces, by name.
 pub(crate) type Namespaces = HashMap<String, BTreeMap<String, String>>;
 
-/// Which connections a policy is about: those to the selected pods, or those from them.
+/// The direction of a policy: ingress to the selected pods, or egress from them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[allow(missing_docs, reason = "the names are upstream's")]
 pub(crate) enum Direction {
@@ -37,16 +37,16 @@ impl Direction {
     }
 }
 
-/// A node, as the pods of other nodes see it in one family.
+/// The source addresses of a node's own packets, in one address family.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct NodeAddresses {
-    /// The addresses in its status.
+    /// The addresses in the Node's status.
     pub(crate) addresses: Vec<IpAddr>,
-    /// The source of its own packets that go through the VXLAN link.
+    /// The source address of the node's packets through the VXLAN link.
     pub(crate) in_pod_network: IpAddr,
 }
 
-/// A policy. A direction without rules is not restricted; one with an empty list allows nothing.
+/// A policy. A direction without a rule list is not restricted; a direction with an empty list allows nothing.
 #[derive(Clone, Debug)]
 pub(crate) struct Policy {
     pub(crate) pods: Selector,
@@ -66,7 +66,7 @@ impl Policy {
                 .collect()
         };
         Policy {
-            // A selector that cannot be evaluated must not open the namespace.
+            // An invalid selector selects all pods, so that the namespace is not left unprotected.
             pods: selector(&spec.pod_selector).unwrap_or_default(),
             egress: has("Egress", !spec.egress.is_empty()).then(|| rules(&spec.egress)),
             ingress: has("Ingress", true).then(|| rules(&spec.ingress)),
@@ -135,11 +135,11 @@ impl Ports {
     }
 }
 
-/// The other sides of connections.
+/// The peers that a rule allows.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Peers {
     pub(crate) pods: BTreeSet<Arc<PodPeer>>,
-    /// Addresses of blocks.
+    /// The addresses of the `ipBlock` peers.
     pub(crate) blocks: Ranges,
 }
 
@@ -163,8 +163,8 @@ impl Peers {
     }
 }
 
-/// The addresses of a block; none if it is of the other family. With an invalid exception it is empty, because it would otherwise allow
-/// what was to be excluded.
+/// The addresses of an `ipBlock`; empty if it is of the other family. An invalid `except` entry also makes it empty, because the block
+/// would otherwise allow addresses that were meant to be excluded.
 fn block(family: IpFamily, b: &IpBlock) -> Ranges {
     let numbers = |text: &String| {
         let net: IpNet = family.parse(text)?;
@@ -184,10 +184,10 @@ enum NamespaceMatch {
     Labels(Selector),
 }
 
-/// Pods that labels select. Two of them are equal if they select by the same text.
+/// A peer that selects pods by labels. Two peers are equal if their selectors have the same text.
 #[derive(Clone, Debug)]
 pub(crate) struct PodPeer {
-    /// What selects the pods, without ambiguity.
+    /// An unambiguous text form of the selectors.
     key: String,
     namespaces: NamespaceMatch,
     pods: Selector,
@@ -252,8 +252,8 @@ impl Ord for PodPeer {
     }
 }
 
-/// The rules of all policies of a pod in one direction: for each list of ports all its peers. So many policies with the same ports are one
-/// rule.
+/// The merged rules of all policies of a pod in one direction: the peers for each list of ports. Many policies with the same ports thus
+/// become one rule.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct MergedRules(pub(crate) BTreeMap<Option<Ports>, Option<Peers>>);
 
@@ -268,7 +268,7 @@ impl MergedRules {
         }
     }
 
-    /// Adds the addresses that the nodes in blocks have in the pod network.
+    /// For each node whose address is in an `ipBlock`, adds the node's address in the pod network.
     pub(crate) fn add_nodes(&mut self, nodes: &BTreeMap<String, NodeAddresses>) {
         for peers in self.0.values_mut().flatten() {
             let has = |address: &IpAddr| peers.blocks.contains(ip::number(*address));

@@ -1,4 +1,4 @@
-//! What the enforcer has done, for callers that wait for it.
+//! The state that the NetworkPolicy reconcile loop (the enforcer) shares with callers that wait for policies to take effect. No I/O.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -19,7 +19,7 @@ pub(crate) enum ChangedObject {
     Node(String),
 }
 
-/// What the enforcer does.
+/// The current phase of the enforcer.
 #[derive(Clone, Default)]
 pub(crate) enum Activity {
     /// It is not known yet whether there are policies, or the table is not written yet.
@@ -27,17 +27,17 @@ pub(crate) enum Activity {
     Starting,
     /// There are no policies.
     Idle,
-    /// The table is in force; the pods that it knows.
+    /// The table is programmed. The informer has the pods that the enforcer has received.
     Enforcing(Informer<PodView>),
 }
 
-/// What the enforcer shares with callers that start it or wait for it.
+/// The state that the enforcer shares with its callers.
 #[derive(Default)]
 pub(crate) struct Progress {
     pub(crate) changes: ChangeTracker<ChangedObject>,
     pub(crate) activity: watch::Sender<Activity>,
-    /// The number of the last change that is in force.
+    /// The number of the last change that has been programmed.
     pub(crate) programmed: watch::Sender<u64>,
-    /// Addresses of new pods that their status does not have yet.
+    /// The addresses of new pods that are not in their status yet.
     pub(crate) assigned: Mutex<HashMap<ObjectName, Vec<IpAddr>>>,
 }

@@ -1,4 +1,4 @@
-//! Sets of numbers as ranges: addresses and ports.
+//! Sets of IP addresses or ports, stored as sorted ranges of numbers. No I/O.
 
 /// Ranges with their first and last number. They are sorted, and neither overlap nor touch, as nftables requires.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

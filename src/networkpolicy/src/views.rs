@@ -1,4 +1,4 @@
-//! The fields of NetworkPolicies, pods, Namespaces and Nodes that the policies depend on.
+//! Partial types ("views") of NetworkPolicies, pods, Namespaces and Nodes, with only the fields that policy enforcement reads.
 
 use std::net::IpAddr;
 
@@ -15,9 +15,9 @@ use serde::Deserialize;
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct PolicyView {
-    /// Its metadata.
+    /// The object's metadata.
     pub metadata: ObjectMeta,
-    /// Its spec.
+    /// The object's spec.
     #[serde(deserialize_with = "null_is_default")]
     pub spec: PolicySpec,
 }
@@ -41,10 +41,10 @@ pub struct PolicySpec {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct RuleView {
-    /// The other sides of the connections: `from` or `to`. Without one all are allowed.
+    /// The peers in `from` or `to`. An empty list allows all peers.
     #[serde(alias = "from", alias = "to", deserialize_with = "null_is_default")]
     pub peers: Vec<PeerView>,
-    /// The destination ports. Without one all are allowed.
+    /// The destination ports. An empty list allows all ports.
     #[serde(deserialize_with = "null_is_default")]
     pub ports: Vec<PortView>,
 }
@@ -98,7 +98,7 @@ impl View for PolicyView {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct NamespaceView {
-    /// Its metadata.
+    /// The object's metadata.
     pub metadata: ObjectMeta,
 }
 
@@ -117,19 +117,19 @@ pub struct NamedPort {
     pub port: u16,
 }
 
-/// A pod. Every node has one of these for each pod of the cluster, so that it has only what policies select pods by.
+/// A pod. Every node caches this view for each pod of the cluster, so it has only the fields that policies need.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(from = "ApiPod")]
 pub struct PodView {
-    /// Its name, labels and creation time.
+    /// The pod's name, labels and creation time.
     pub metadata: ObjectMeta,
-    /// Its node; empty until it is scheduled.
+    /// The pod's node; empty until the pod is scheduled.
     pub node_name: String,
-    /// Whether it has addresses of its own: it uses neither the node's network, nor has it ended.
+    /// Whether the pod has its own addresses: it does not use the host network, and has not terminated.
     pub has_network: bool,
-    /// Its addresses in the status.
+    /// The addresses in the pod's status.
     pub addresses: Vec<IpAddr>,
-    /// The named ports of its containers.
+    /// The named ports of the pod's containers.
     pub ports: Vec<NamedPort>,
 }
 
@@ -140,7 +140,7 @@ impl View for PodView {
 }
 
 impl PodView {
-    /// Whether policies treat this pod as they treat `other`.
+    /// Whether this pod and `other` are equal in all fields that policies use.
     pub fn is_equivalent(&self, other: &PodView) -> bool {
         let key = |p: &PodView| (p.metadata.uid.clone(), p.node_name.clone(), p.has_network);
         key(self) == key(other)
@@ -206,7 +206,7 @@ impl From<ApiPod> for PodView {
             status,
         } = pod;
         let has_ended = ["Succeeded", "Failed"].contains(&status.phase.as_str());
-        // Of the init containers, only sidecars run along with the others.
+        // Sidecars are the only init containers that keep running beside the main containers.
         let is_sidecar = |c: &ApiContainer| c.restart_policy.as_deref() == Some("Always");
         let sidecars = spec.init_containers.into_iter().filter(is_sidecar);
         let ports = spec.containers.into_iter().chain(sidecars);
@@ -241,11 +241,11 @@ impl From<ApiPod> for PodView {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct NodeView {
-    /// Its metadata.
+    /// The object's metadata.
     pub metadata: ObjectMeta,
-    /// Its spec.
+    /// The object's spec.
     pub spec: NodeSpec,
-    /// Its status.
+    /// The object's status.
     pub status: NodeStatus,
 }
 
@@ -253,7 +253,7 @@ pub struct NodeView {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct NodeStatus {
-    /// Its addresses, of all types.
+    /// The node's addresses, of all types.
     #[serde(deserialize_with = "null_is_default")]
     pub addresses: Vec<NodeAddress>,
 }
@@ -270,10 +270,10 @@ pub struct NodeAddress {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct NodeSpec {
-    /// The range of its pods; empty until controllers have allocated it.
+    /// The node's pod range; empty until controllers have allocated it.
     #[serde(rename = "podCIDR")]
     pub pod_cidr: String,
-    /// Its ranges in all families.
+    /// The node's pod ranges in all families.
     #[serde(rename = "podCIDRs", deserialize_with = "null_is_default")]
     pub pod_cidrs: Vec<String>,
 }
@@ -285,19 +285,19 @@ impl View for NodeView {
 }
 
 impl NodeView {
-    /// The range of its pods in a family, if it has one.
+    /// The node's pod range in a family, if it has one.
     pub fn pod_range(&self, family: IpFamily) -> Option<IpNet> {
         let mut all = self.spec.pod_cidrs.iter().chain([&self.spec.pod_cidr]);
         all.find_map(|range| family.parse(range))
     }
 
-    /// Its addresses.
+    /// The node's IP addresses.
     pub fn addresses(&self) -> impl Iterator<Item = IpAddr> + '_ {
         let all = self.status.addresses.iter();
         all.filter_map(|a| a.address.parse().ok())
     }
 
-    /// Whether range and addresses are those of `other`.
+    /// Whether this node has the same pod ranges and addresses as `other`.
     pub fn is_equivalent(&self, other: &NodeView) -> bool {
         (&self.spec, &self.status) == (&other.spec, &other.status)
     }

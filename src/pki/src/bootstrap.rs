@@ -1,6 +1,6 @@
-//! Bootstrap tokens: they authenticate a machine that joins to the cluster, and the cluster to the machine.
+//! Generates, parses and signs with bootstrap tokens, which authenticate a joining machine to the cluster, and the cluster to the machine.
 //!
-//! Names and formats are those of upstream's "Authenticating with Bootstrap Tokens", so that kubeadm can use them.
+//! Names and formats follow upstream's "Authenticating with Bootstrap Tokens", so that kubeadm can use them.
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
@@ -46,7 +46,7 @@ pub struct BootstrapToken {
 }
 
 impl std::fmt::Debug for BootstrapToken {
-    /// The secret is not shown.
+    /// Omits the secret.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("BootstrapToken")
             .field("id", &self.id)
@@ -74,7 +74,7 @@ impl BootstrapToken {
     /// Generates a token.
     ///
     /// # Errors
-    /// The system has no random numbers.
+    /// The system's random number generator fails.
     pub fn random() -> Result<BootstrapToken, Error> {
         let text = random_text(ID_CHARS + SECRET_CHARS)?;
         let (id, secret) = text.split_at(ID_CHARS);
@@ -99,7 +99,7 @@ impl BootstrapToken {
         format!("{}.{}", self.id, self.secret)
     }
 
-    /// Whether this is the token's secret, without leaking by its duration how much of it matches.
+    /// Whether this is the token's secret. The comparison does not leak the secret through timing.
     pub fn has_secret(&self, secret: &[u8]) -> bool {
         // The position of the first difference between digests reveals nothing about the secret.
         Sha256::digest(&self.secret) == Sha256::digest(secret)
@@ -202,7 +202,7 @@ mod tests {
         let signature = t.sign("text");
         assert!(signature.contains("..") && t.verify(&signature, "text"));
         assert!(!t.verify(&signature, "texts") && !t.verify("..", "text"));
-        // A forger has the id, but not the secret.
+        // A forged token has the right id, but the wrong secret.
         let other = BootstrapToken::parse("abcdef.0123456789abcdee").expect("a token");
         assert!(!other.verify(&signature, "text"));
         // Computed with OpenSSL.

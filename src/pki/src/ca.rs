@@ -1,4 +1,4 @@
-//! [`Ca`]: the certificate authority and the certificates that it issues.
+//! [`Ca`]: creates and parses certificate authorities, and issues certificates. No I/O.
 
 use std::net::IpAddr;
 
@@ -15,12 +15,13 @@ use crate::{Error, csr};
 const CA_DAYS: i64 = 3650;
 /// kubeadm's default.
 const CERTIFICATE_DAYS: i64 = 365;
-/// Certificates are valid from this time before their issuance, for machines whose clocks differ.
+/// Certificates are backdated by this time, to tolerate clock skew.
 const BACKDATE_SECONDS: i64 = 300;
 
 /// The DNS name in the peer certificates of all masters.
 pub const PEER_NAME: &str = "peer.kontiki";
-/// The name by which extension servers know the API server, whose statements about the user of a request they trust. No other client gets a certificate with it.
+/// The common name of the API server's client certificate for extension servers, which trust its headers about the user of a request. No
+/// other client gets a certificate with this name.
 pub const FRONT_PROXY: &str = "front-proxy-client";
 /// The DNS name in the certificates of the machine API.
 pub const MACHINE_NAME: &str = "machine.kontiki";
@@ -48,7 +49,7 @@ impl std::fmt::Debug for Ca {
 }
 
 impl std::fmt::Debug for Identity {
-    /// The key is not shown.
+    /// Omits the key.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Identity")
             .field("cert_pem", &self.cert_pem)
@@ -80,10 +81,10 @@ impl Identity {
 /// The validity of a certificate.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Lifetime {
-    /// One year: it is renewed.
+    /// One year, for certificates that are renewed.
     #[default]
     Year,
-    /// As long as that of a new CA: it is not renewed.
+    /// As long as a new CA, for certificates that are not renewed.
     Lasting,
     /// One week, for keys that may leak.
     Week,
@@ -203,7 +204,7 @@ impl Ca {
     /// Reads a CA from PEM.
     ///
     /// # Errors
-    /// They are not a CA certificate and its key.
+    /// The texts are not a CA certificate and its key.
     pub fn from_pem(cert_pem: &str, key_pem: &str) -> Result<Ca, Error> {
         let parse = |e: rcgen::Error| Error::Parse {
             what: "CA",

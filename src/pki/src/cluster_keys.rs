@@ -1,4 +1,5 @@
-//! [`ClusterKeys`]: the keys that all masters of a cluster share, as one document or as files.
+//! [`ClusterKeys`]: generates, loads and stores the keys that all masters of a cluster share, as one JSON document or as PEM files in a
+//! directory.
 
 use std::path::Path;
 
@@ -9,7 +10,7 @@ use crate::{Ca, Error, files};
 
 /// The version of the document.
 const VERSION: u32 = 1;
-/// The document exists while the single files are being written, so that a crash can be recovered from.
+/// The journal file, which exists while the individual files are written, so that the next start can recover from a crash.
 const DOCUMENT_FILE: &str = "cluster-keys.json";
 const CA_NAME: &str = "kubernetes";
 const PEER_CA_NAME: &str = "kontiki peer CA";
@@ -21,18 +22,18 @@ pub struct ClusterKeys {
     version: u32,
     /// The CA of the API and of nodes.
     pub ca_cert_pem: String,
-    /// Its key.
+    /// The private key of the cluster CA.
     pub ca_key_pem: String,
-    /// The CA for connections between masters. Their port accepts no certificates of the other CA.
+    /// The CA for connections between masters. The peer port accepts no certificates of the other CA.
     pub peer_ca_cert_pem: String,
-    /// Its key.
+    /// The private key of the peer CA.
     pub peer_ca_key_pem: String,
     /// The key that signs tokens of service accounts: ECDSA P-256, PKCS #8.
     pub service_account_key_pem: String,
 }
 
 impl std::fmt::Debug for ClusterKeys {
-    /// Keys are not shown.
+    /// Omits the keys.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("ClusterKeys").finish_non_exhaustive()
     }
@@ -45,7 +46,7 @@ struct KeyFile {
     field: fn(&mut ClusterKeys) -> &mut String,
 }
 
-/// Certificates follow their keys: an existing certificate has its key.
+/// Each certificate is written after its key, so that an existing certificate always has its key.
 const KEY_FILES: [KeyFile; 5] = [
     KeyFile {
         name: "ca.key",
@@ -85,7 +86,7 @@ impl ClusterKeys {
         Ok(keys)
     }
 
-    /// The document.
+    /// Serializes the keys as a JSON document.
     ///
     /// # Panics
     /// Never: strings can be written as JSON.
@@ -96,7 +97,7 @@ impl ClusterKeys {
     /// Parses a document.
     ///
     /// # Errors
-    /// Its version is unknown, or a key does not belong to its certificate.
+    /// The document's version is unknown, or a key does not belong to its certificate.
     pub fn from_json(text: &str) -> Result<ClusterKeys, Error> {
         #[derive(Deserialize)]
         struct VersionView {
@@ -340,7 +341,7 @@ mod tests {
             ClusterKeys::create().expect("new"),
         );
         old.install(dir.path()).expect("installed");
-        // A crash after the document and the first file.
+        // Simulates a crash after the document and the first file were written.
         std::fs::write(dir.path().join(DOCUMENT_FILE), new.to_json()).expect("written");
         std::fs::write(dir.path().join("ca.key"), &new.ca_key_pem).expect("written");
         assert_eq!(ClusterKeys::load(dir.path()).expect("finished"), Some(new));

@@ -1,4 +1,4 @@
-//! Certificate signing requests (PKCS #10).
+//! Parses and verifies certificate signing requests (PKCS #10), and validates PEM certificate bundles. No I/O.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
@@ -33,7 +33,7 @@ impl Pkcs10Request {
     /// Parses the first PEM block of a text.
     ///
     /// # Errors
-    /// It is no request, or its signature is invalid.
+    /// The block is not a request, or its signature is invalid.
     pub fn from_pem(text: &[u8]) -> Result<Pkcs10Request, Error> {
         let refuse = |why: String| Error::Parse {
             what: "certificate signing request",

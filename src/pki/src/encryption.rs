@@ -1,7 +1,7 @@
-//! [`EncryptionKey`]: the key of a cluster's data at rest, and the file with a master's copies of such keys.
+//! [`EncryptionKey`]: the key for a cluster's encryption at rest. Also reads and writes the file with a master's copies of such keys.
 //!
-//! Keys encrypt with AES-256-GCM and a random nonce. They encrypt other keys and small documents only, never single
-//! objects: the number of nonces of one key stays far below that at which two could be equal.
+//! Keys encrypt with AES-256-GCM and a random nonce. They encrypt only other keys and small documents, never individual objects, so that
+//! one key uses far too few nonces for a collision.
 
 use std::fmt;
 use std::path::Path;
@@ -16,13 +16,13 @@ use sha2::{Digest, Sha256};
 
 use crate::{Error, files, tls};
 
-/// The file of these keys, beside the CA's.
+/// The name of the key file, which is in the same directory as the CA.
 pub const FILE: &str = "encryption.key";
 /// The length of a key, in bytes.
 pub const KEY_BYTES: usize = 32;
-/// By how much encrypted content is longer, in bytes: nonce and tag.
+/// The size that encryption adds, in bytes: nonce and tag.
 pub const OVERHEAD_BYTES: usize = NONCE_LEN + 16;
-/// The keys that a file may have.
+/// The maximum number of keys in a file.
 const FILE_KEYS_MAX: usize = 1000;
 const FILE_HEAD: &str = "\
 # Keys that encrypt the Secrets of this cluster, and the cluster's own keys in its snapshots. The newest is first.
@@ -60,7 +60,7 @@ impl FromStr for KeyId {
     }
 }
 
-/// Content that a key does not decrypt.
+/// The error for content that a key cannot decrypt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("it is damaged, or was encrypted for another purpose")]
 pub struct DecryptError;
@@ -74,7 +74,7 @@ pub struct EncryptionKey {
 }
 
 impl fmt::Debug for EncryptionKey {
-    /// The key is not shown.
+    /// Omits the key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut shown = f.debug_struct("EncryptionKey");
         shown.field("id", &self.id).finish_non_exhaustive()
@@ -111,10 +111,10 @@ pub fn cipher(key: &[u8; KEY_BYTES]) -> LessSafeKey {
     LessSafeKey::new(UnboundKey::new(&AES_256_GCM, key).expect("the key has 32 bytes"))
 }
 
-/// Random bytes.
+/// Returns random bytes.
 ///
 /// # Errors
-/// The system has none.
+/// The system's random number generator fails.
 pub fn random<const N: usize>() -> Result<[u8; N], Error> {
     let mut bytes = [0; N];
     let filled = SystemRandom::new().fill(&mut bytes);
@@ -125,7 +125,7 @@ impl EncryptionKey {
     /// Generates a key.
     ///
     /// # Errors
-    /// The system has no random numbers.
+    /// The system's random number generator fails.
     pub fn generate() -> Result<EncryptionKey, Error> {
         random().map(EncryptionKey::from)
     }
@@ -158,10 +158,10 @@ impl EncryptionKey {
         &self.bytes
     }
 
-    /// Encrypts. Only the same `purpose` decrypts the result.
+    /// Encrypts the content. Decryption needs the same `purpose`.
     ///
     /// # Errors
-    /// The system has no random numbers.
+    /// The system's random number generator fails.
     ///
     /// # Panics
     /// The content has more than 64 GiB.
@@ -197,10 +197,10 @@ impl EncryptionKey {
     }
 }
 
-/// The keys in a file, the newest first; none if it does not exist.
+/// Reads the keys in a file, newest first; empty if the file does not exist.
 ///
 /// # Errors
-/// It cannot be read, or has a line that is not a key.
+/// The file cannot be read, or has a line that is not a key.
 pub fn read_file(path: &Path) -> Result<Vec<EncryptionKey>, Error> {
     let text = files::read(path)?.unwrap_or_default();
     let lines = text.lines().map(str::trim).enumerate();
@@ -232,10 +232,10 @@ fn parse_line(line: &str) -> Result<EncryptionKey, String> {
     Ok(key)
 }
 
-/// Adds keys to a file that only its owner can read, before those that it has. Returns whether it has changed.
+/// Prepends keys to a file that only its owner can read. Returns whether the file has changed.
 ///
 /// # Errors
-/// The file is not usable, or cannot be written. It is unchanged then.
+/// The file is not usable, or cannot be written. It is left unchanged.
 pub fn add_to_file(path: &Path, keys: &[EncryptionKey]) -> Result<bool, Error> {
     let before = read_file(path)?;
     let mut all = keys.to_vec();

@@ -1,4 +1,4 @@
-//! Files of keys and certificates, written atomically; keys are readable only by their owner.
+//! Reads and atomically writes key and certificate files. Keys are readable only by their owner.
 
 use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
@@ -9,7 +9,7 @@ use crate::Error;
 /// Reads a text file; `None` if it does not exist.
 ///
 /// # Errors
-/// It exists and cannot be read.
+/// The file exists but cannot be read.
 pub fn read(path: &Path) -> Result<Option<String>, Error> {
     match std::fs::read_to_string(path) {
         Ok(s) => Ok(Some(s)),
@@ -24,7 +24,7 @@ pub fn read(path: &Path) -> Result<Option<String>, Error> {
 /// Writes a file atomically. `secret` makes it readable only by its owner.
 ///
 /// # Errors
-/// It cannot be written.
+/// The file cannot be written.
 pub fn write(path: &Path, content: &str, secret: bool) -> Result<(), Error> {
     let temporary = path.with_extension("new");
     let result = (|| {
@@ -32,7 +32,7 @@ pub fn write(path: &Path, content: &str, secret: bool) -> Result<(), Error> {
             std::fs::create_dir_all(parent)?;
         }
         let mode = if secret { 0o600 } else { 0o644 };
-        // A crash may have left one that others can read.
+        // A crash may have left a temporary file that other users can read.
         match std::fs::remove_file(&temporary) {
             Err(e) if e.kind() != std::io::ErrorKind::NotFound => return Err(e),
             _ => {}

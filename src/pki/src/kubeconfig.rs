@@ -1,4 +1,4 @@
-//! Kubeconfig files with embedded credentials.
+//! Generates the text of kubeconfig files with embedded credentials. No I/O.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;

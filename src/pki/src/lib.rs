@@ -64,13 +64,13 @@ pub enum Error {
     IncompletePair {
         /// The file that exists.
         present: String,
-        /// The file that does not.
+        /// The file that is missing.
         missing: String,
     },
     /// A certificate could not be issued.
     #[error("cannot issue a certificate for {subject}")]
     Issue {
-        /// Its common name.
+        /// The certificate's common name.
         subject: String,
         /// The reason.
         #[source]
@@ -84,7 +84,7 @@ pub enum Error {
         /// The reason.
         why: String,
     },
-    /// The system has no random numbers.
+    /// The system's random number generator failed.
     #[error("the system has no random numbers")]
     Random,
     /// TLS could not be configured.

@@ -1,11 +1,11 @@
-//! [`Pki`]: the directory with the keys and certificates of a master, in kubeadm's layout.
+//! [`Pki`]: loads, issues and writes the keys and certificates in a master's PKI directory, which has kubeadm's layout.
 
 use std::path::{Path, PathBuf};
 
 use crate::ca::{Ca, Identity, Profile, not_after_seconds};
 use crate::{ClusterKeys, Error, files};
 
-/// At start a certificate is renewed if it expires earlier than this.
+/// At startup, a certificate is renewed if it expires within this time.
 const RENEW_BEFORE_SECONDS: i64 = 90 * 24 * 3600;
 
 /// The files of a master under `<config>/pki`.
@@ -65,7 +65,7 @@ impl Pki {
         &self.keys.service_account_key_pem
     }
 
-    /// The identity in `<name>.crt` and `<name>.key`. It is issued if it is missing, about to expire, of another CA, or has another
+    /// Loads the identity in `<name>.crt` and `<name>.key`. It is reissued if it is missing, is about to expire, or has another CA or
     /// profile.
     ///
     /// # Errors
@@ -179,7 +179,7 @@ mod tests {
         let moved = pki.peer_identity("peer", &at("192.0.2.2")).expect("issued");
         assert_eq!(first.cert_pem, same.cert_pem);
         assert_ne!(first.cert_pem, moved.cert_pem);
-        // Connections between masters accept their certificates, but not those of nodes.
+        // Connections between masters accept the certificates of masters, but not of nodes.
         let kubelet = pki
             .identity("kubelet", &Profile::client("n", "system:nodes"))
             .expect("issued");

@@ -1,4 +1,4 @@
-//! Renewal of certificates: when, and the request for the new one.
+//! Computes when a certificate is due for renewal, and generates the key and signing request for its replacement. No I/O.
 
 use jiff::{SignedDuration, Timestamp};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
@@ -67,7 +67,7 @@ pub fn renew_at(cert_pem: &str) -> Result<Timestamp, Error> {
     ))
 }
 
-/// The time between the earliest (0) and the latest (1).
+/// The renewal time at `fraction` of the way from the earliest (0) to the latest (1) renewal.
 fn renewal_time(v: Validity, fraction: f64) -> Timestamp {
     let percent = RENEW_PERCENT_MIN + fraction * (RENEW_PERCENT_MAX - RENEW_PERCENT_MIN);
     let seconds = v.not_after.duration_since(v.not_before).as_secs_f64();
@@ -84,7 +84,7 @@ pub struct PendingIdentity {
 }
 
 impl std::fmt::Debug for PendingIdentity {
-    /// The key is not shown.
+    /// Omits the key.
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("PendingIdentity")
             .field("request_pem", &self.request_pem)
@@ -93,10 +93,10 @@ impl std::fmt::Debug for PendingIdentity {
 }
 
 impl PendingIdentity {
-    /// The issued certificate with its key.
+    /// Combines the issued certificate with its key.
     ///
     /// # Errors
-    /// It is no certificate, or that of another key.
+    /// The text is not a certificate, or the certificate is for another key.
     pub fn complete(self, cert_pem: &str) -> Result<Identity, Error> {
         let identity = Identity {
             cert_pem: cert_pem.to_owned(),

@@ -1,4 +1,4 @@
-//! Signing of certificate signing requests.
+//! Issues certificates for certificate signing requests, signed by a CA. No I/O.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -15,12 +15,12 @@ use x509_parser::prelude::FromDer;
 use crate::rotation::Validity;
 use crate::{Ca, Error, csr};
 
-/// RFC 5280 allows 20.
+/// The length of serial numbers. RFC 5280 allows up to 20 bytes.
 const SERIAL_BYTES: usize = 16;
 const PEM_LINE_CHARS: usize = 64;
-/// The object identifier of the extension.
+/// The object identifier of the basic constraints extension.
 const BASIC_CONSTRAINTS: [u64; 4] = [2, 5, 29, 19];
-/// An empty sequence: the certificate is none of a CA.
+/// An empty DER sequence, which means that the certificate is not a CA.
 const NOT_A_CA: [u8; 2] = [0x30, 0];
 
 /// The usages of `certificates.k8s.io` that are supported.
@@ -66,7 +66,7 @@ pub struct SigningPolicy {
     pub usages: Vec<Usage>,
     /// The start of the validity.
     pub not_before: Timestamp,
-    /// The end of the validity; that of the CA if it is earlier.
+    /// The end of the validity. It is capped at the expiry of the CA.
     pub not_after: Timestamp,
 }
 

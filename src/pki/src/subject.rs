@@ -1,4 +1,4 @@
-//! [`Subject`]: the user of a client certificate.
+//! [`Subject`]: reads the Kubernetes user and groups from a client certificate. No I/O.
 
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};

@@ -1,4 +1,4 @@
-//! rustls configurations from PEM.
+//! Builds rustls client and server configurations from PEM certificates and keys.
 
 use std::sync::{Arc, PoisonError, RwLock};
 
@@ -15,10 +15,10 @@ use self_signed::SelfSignedVerifier;
 
 mod self_signed;
 
-/// The certificates of a PEM text.
+/// Parses the certificates of a PEM text.
 ///
 /// # Errors
-/// It has none, or is not PEM.
+/// The text has no certificate, or is not PEM.
 pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
     let parse = |why: String| Error::Parse {
         what: "certificate",
@@ -33,10 +33,10 @@ pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, Error> {
     Ok(certs)
 }
 
-/// The private key of a PEM text.
+/// Parses the private key of a PEM text.
 ///
 /// # Errors
-/// It has none.
+/// The text has no private key.
 pub fn private_key(pem: &str) -> Result<PrivateKeyDer<'static>, Error> {
     PrivateKeyDer::from_pem_slice(pem.as_bytes()).map_err(|e| Error::Parse {
         what: "private key",
@@ -56,10 +56,10 @@ fn provider() -> Arc<rustls::crypto::CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// A certificate and its key for rustls.
+/// Converts a certificate and its key for rustls.
 ///
 /// # Errors
-/// They are not usable, or do not belong together.
+/// The certificate and key are not usable, or do not belong together.
 pub(crate) fn certified_key(identity: &Identity) -> Result<CertifiedKey, Error> {
     CertifiedKey::from_der(
         certificates(&identity.cert_pem)?,
@@ -250,7 +250,7 @@ pub fn client(
 /// A client without a certificate that trusts the CAs of the system.
 ///
 /// # Errors
-/// The system has none.
+/// The system has no trusted CAs.
 pub fn client_with_system_roots(alpn: &[&str]) -> Result<ClientConfig, Error> {
     let found = rustls_native_certs::load_native_certs();
     let mut roots = RootCertStore::empty();
@@ -267,8 +267,8 @@ pub fn client_with_system_roots(alpn: &[&str]) -> Result<ClientConfig, Error> {
     anonymous_client(verifier.map_err(|e| unusable(e.to_string()))?, alpn)
 }
 
-/// A client without a certificate that trusts this CA. The certificate of the server may also be one of the PEM itself, as a self-signed
-/// one is.
+/// A client without a certificate that trusts this CA. It also accepts a server certificate that is itself in the PEM, such as a
+/// self-signed certificate.
 ///
 /// # Errors
 /// The PEM is not usable.

@@ -1,4 +1,4 @@
-//! The interface of backends, which program a plan into the kernel.
+//! The [`Backend`] trait, which programs the service proxy's plan (the routes of all Services) into the kernel, with nftables or IPVS.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -50,8 +50,8 @@ pub trait Backend: Send + Sync + 'static {
     /// The kernel refused.
     async fn prepare(&mut self) -> Result<(), BackendError>;
 
-    /// Replaces the whole kernel state with this plan, and with these addresses as [`Backend::set_load_balancer_ips`]. Services that are in both
-    /// are not interrupted.
+    /// Replaces the whole kernel state with this plan, and sets these addresses as [`Backend::set_load_balancer_ips`] does. Services in
+    /// both the old and the new state are not interrupted.
     ///
     /// # Errors
     /// The kernel refused.
@@ -61,13 +61,13 @@ pub trait Backend: Send + Sync + 'static {
         load_balancer_ips: &BTreeSet<IpAddr>,
     ) -> Result<(), BackendError>;
 
-    /// Programs changes of the last plan.
+    /// Programs the changes since the last plan.
     ///
     /// # Errors
     /// The kernel refused. The next call has to be [`Backend::replace`].
     async fn change(&mut self, changes: &RouteChanges) -> Result<(), BackendError>;
 
-    /// Sets the addresses of load balancers that the node has. Host ports are not reachable on them.
+    /// Sets the load balancer addresses that are assigned to the node. Host ports are not reachable on them.
     ///
     /// # Errors
     /// The kernel refused; the call can be repeated.

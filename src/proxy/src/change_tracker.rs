@@ -1,4 +1,4 @@
-//! Tracks Services that have to be programmed again.
+//! Collects the names of changed Services from the watches, until the sync loop programs them into the kernel. No I/O.
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Watches Services, EndpointSlices and the own Node, and tracks which Services have to be programmed again.
+//! Watches Services, EndpointSlices and the local Node, and tracks which Services have to be programmed again.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ pub(crate) const BY_SERVICE: &str = "service";
 pub(crate) struct ClusterState {
     pub(crate) services: Informer<ServiceView>,
     pub(crate) slices: Informer<EndpointSliceView>,
-    /// Only the own Node.
+    /// Watches only the local Node.
     pub(crate) nodes: Informer<NodeView>,
     pub(crate) changes: Arc<ServiceChangeTracker>,
 }
@@ -36,7 +36,7 @@ struct ChangeRecorder {
 }
 
 impl ChangeRecorder {
-    /// `triggered_at` is the time of the pod change that caused this one, if it is known.
+    /// `triggered_at` is the time of the pod change that caused the Service's change, if it is known.
     fn record(&self, service: ServiceName, triggered_at: Option<Timestamp>) {
         self.health.queued();
         self.metrics.queued_at(Timestamp::now());
@@ -101,7 +101,7 @@ fn slice_changed(recorder: &ChangeRecorder, event: &Event<EndpointSliceView>) {
         Event::Updated { old, new } => (Some(old), Some(new)),
         Event::Deleted(old) => (Some(old), None),
     };
-    // An unchanged trigger time has been measured before.
+    // An unchanged trigger time was already counted in the latency metric.
     let before = old.and_then(|s| trigger_time(s));
     let triggered_at = new.and_then(|s| trigger_time(s));
     let triggered_at = triggered_at.filter(|t| before != Some(*t));

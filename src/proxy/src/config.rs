@@ -21,7 +21,7 @@ pub enum ProxyMode {
     Nftables,
 }
 
-/// The name is not that of a mode.
+/// The error for an unknown mode name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("there is no proxy mode {0:?}; there are auto, ipvs and nftables")]
 pub struct UnknownProxyMode(String);
@@ -75,9 +75,9 @@ pub struct ProxyConfig {
     pub node_name: String,
     /// The families of the cluster.
     pub families: DualStack<ProxyFamily>,
-    /// Service addresses that the node itself listens on, as the cluster's DNS.
+    /// Service addresses that the node itself listens on, such as the cluster DNS address.
     pub local_vips: Vec<LocalVip>,
-    /// TCP ports of the node's own components, as the kubelet. Services cannot use them on addresses of the node.
+    /// TCP ports of the node's own components, such as the kubelet. Services cannot use them on addresses of the node.
     pub host_ports: Vec<u16>,
     /// Whether pods may connect to the cloud's metadata service.
     pub metadata_access: bool,

@@ -12,7 +12,7 @@ pub enum ProxyError {
     /// The backend failed.
     #[error("the service proxy's rules cannot be programmed")]
     Backend(#[from] BackendError),
-    /// The link of the Service addresses cannot be changed.
+    /// The network interface that holds the Service addresses cannot be changed.
     #[error("the link of the service addresses cannot be set up")]
     Link(#[from] LinkError),
     /// The cluster has an IPv6 range, and the kernel has no IPv6.

@@ -1,4 +1,5 @@
-//! The sync loop's state for one IP family: the plan, its backend, and the addresses on the node's links.
+//! The sync loop's state for one IP family: the routes of all Services, and the backend that programs them. Also assigns local Service and
+//! load balancer addresses to the node's links.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -54,10 +55,10 @@ impl FamilyState {
         self.range.cidr.family()
     }
 
-    /// Rejects packets to unknown Services, and gives the node its local Service addresses.
+    /// Programs the rules that reject packets to unknown Services, and assigns the local Service addresses to the node.
     pub(crate) async fn prepare(&mut self) -> Result<(), ProxyError> {
         self.backend.prepare().await?;
-        // Other addresses on the link stay for now: an earlier process can have assigned them for load balancers.
+        // Other addresses on the link are kept for now: an earlier process may have assigned them for load balancers.
         service_interface::ensure(&self.host, self.range, &self.local_vips).await
     }
 
@@ -81,8 +82,8 @@ impl FamilyState {
         result.is_ok()
     }
 
-    /// Assigns the addresses of load balancers that this node announces, and removes all others. Unless `is_synced`, the kernel can have
-    /// other addresses than those that were assigned last.
+    /// Assigns the load balancer addresses that this node announces, and removes all others. Unless `is_synced`, the kernel's addresses may
+    /// differ from the last assigned set.
     pub(crate) async fn update_load_balancer_ips(&mut self, is_synced: bool) {
         let ips = self.load_balancer_ips.desired();
         if *self.load_balancer_ips.assigned() == ips && is_synced {

@@ -15,7 +15,7 @@ use kontiki_base::{CancellationToken, Tasks};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 
-/// Connections of one server; further clients wait.
+/// The maximum number of connections of one server; further clients wait.
 const CONNECTIONS_MAX: usize = 256;
 /// How long a client may take to send the header of a request, and how long an idle connection stays open.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -66,7 +66,7 @@ impl HttpResponse {
     }
 }
 
-/// The address is in use, or not one of this machine.
+/// The address is in use, or does not belong to this machine.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot listen on {address}")]
 pub struct ListenError {

@@ -1,10 +1,11 @@
-//! The IPVS backend: cluster IPs are virtual services of the kernel, everything else is handled by nftables.
+//! The IPVS backend of the service proxy: programs cluster IPs as virtual services of the kernel, and leaves everything else to nftables.
 //!
 //! IPVS handles only packets to local addresses, so a single route makes the whole Service range local. The table of the nftables backend
 //! rejects packets without a Service, masquerades, and forwards node ports and external addresses to their endpoints. Services with a
 //! scheduler annotation are an exception: their external addresses are forwarded to the cluster IP, where IPVS balances them.
 //!
-//! IPVS does not record which program has created a virtual service. The proxy owns those in the Service range, and never changes others.
+//! IPVS does not record which program has created a virtual service. The proxy owns the virtual services in the Service range, and never
+//! changes others.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -28,7 +29,7 @@ use table::{CurrentService, DesiredService, ServiceUpdate};
 const SYSCTLS: [(&str, &str); 4] = [
     // Needed for masquerading.
     ("net/ipv4/vs/conntrack", "1"),
-    // A reused client port gets a new endpoint, instead of that of its last connection.
+    // A reused client port gets a new endpoint, instead of the endpoint of its last connection.
     ("net/ipv4/vs/conn_reuse_mode", "1"),
     // Connections to removed endpoints expire at once, instead of dropping their packets.
     ("net/ipv4/vs/expire_nodest_conn", "1"),
@@ -46,7 +47,7 @@ const CONNTRACK_TIMEOUTS: [&str; 3] = [
 pub struct IpvsBackend {
     ipvs: Ipvs,
     sysctls: Arc<dyn Sysctls>,
-    /// With [`crate::nftables::NftablesConfig::with_ipvs`].
+    /// The nftables part, configured with [`crate::nftables::NftablesConfig::with_ipvs`].
     nftables: NftablesBackend,
     service_cidr: IpNet,
     /// The desired state of virtual services that still have connections to removed endpoints.

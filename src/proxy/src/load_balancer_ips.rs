@@ -1,8 +1,8 @@
-//! The addresses of load balancers that this node announces (layer 2 mode).
+//! Tracks the load balancer addresses that this node announces in layer 2 mode, and sends gratuitous ARP or neighbour advertisements.
 //!
-//! The announcing node has such an address on the link of the Service addresses, so that the kernel answers ARP requests for it on every
-//! link, even while no proxy is running. Gratuitous ARP updates the neighbours when the address moves here. IPv6 answers
-//! only for the addresses of the link that is asked, so there the link of the node has the address, too.
+//! The announcing node assigns such an address to its Service interface, so that the kernel answers ARP requests for it on every link, even
+//! while no proxy is running. Gratuitous ARP updates the neighbours when the address moves to this node. IPv6 answers only for the
+//! addresses of the link that receives the solicitation, so an IPv6 address is also assigned to the node's own link.
 
 use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
@@ -13,10 +13,10 @@ use kontiki_host::{HostNetwork, LinkError};
 use crate::service_interface::link_with;
 use crate::service_name::ServiceName;
 
-/// If it is not 0, the host answers ARP requests only for addresses of the link on which they arrive.
+/// If this sysctl is not 0, the host answers ARP requests only for addresses of the link on which they arrive.
 const ARP_IGNORE: &str = "net/ipv4/conf/all/arp_ignore";
 
-/// The desired addresses by Service, and those that are assigned to the node.
+/// The desired addresses by Service, and the addresses that are currently assigned to the node.
 #[derive(Debug, Default)]
 pub(crate) struct LoadBalancerIps {
     services: HashMap<Arc<ServiceName>, Vec<IpAddr>>,
@@ -41,7 +41,7 @@ impl LoadBalancerIps {
         &self.assigned
     }
 
-    /// Records the addresses that the node has now.
+    /// Records the addresses that are now assigned to the node.
     pub(crate) fn set_assigned(&mut self, ips: BTreeSet<IpAddr>) {
         self.assigned = ips;
     }

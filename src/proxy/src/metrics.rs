@@ -1,4 +1,4 @@
-//! The proxy's metrics, with upstream's names.
+//! The service proxy's Prometheus metrics, with the names that kube-proxy uses.
 
 use std::sync::Arc;
 
@@ -19,11 +19,11 @@ type ByFamily<M> = Family<Labels, M, fn() -> M>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct ProxyMetrics {
-    /// All updates of the kernel.
+    /// The duration of all kernel updates.
     pub(crate) sync_seconds: Histogram,
-    /// Updates of all Services.
+    /// The duration of full updates, which program all Services.
     pub(crate) full_seconds: Histogram,
-    /// Updates of changed Services.
+    /// The duration of partial updates, which program only changed Services.
     pub(crate) partial_seconds: Histogram,
     pub(crate) programming_seconds: Histogram,
     pub(crate) failures: Counter,
@@ -41,7 +41,7 @@ fn sync_histogram() -> Histogram {
     Histogram::new(exponential_buckets(0.001, 2.0, 15))
 }
 
-/// Upstream's buckets, and smaller ones.
+/// A histogram with upstream's buckets, plus smaller ones.
 fn programming_histogram() -> Histogram {
     let seconds = |first: u32, step: usize, last: u32| (first..=last).step_by(step).map(f64::from);
     let first = [0.01, 0.025, 0.05, 0.1, 0.25, 0.5].into_iter();

@@ -1,9 +1,9 @@
-//! The nftables backend, with the table `ip kontiki-proxy` or `ip6 kontiki-proxy`.
+//! The nftables backend of the service proxy, which writes the table `ip kontiki-proxy` or `ip6 kontiki-proxy`.
 //!
-//! NAT hooks look up the address, protocol and port of a packet in a map, which has the chain that chooses an endpoint number; another map
-//! has the endpoint. So Services are elements of sets and maps instead of rules, and the cost of a change does not depend on the number of
-//! Services. Only frontends with session affinity have their own chains. A packet that still has a Service address in the filter hooks was not
-//! translated, and is rejected.
+//! NAT hooks look up the frontend of a packet (its destination address, protocol and port) in a map, which yields the chain that chooses an
+//! endpoint number; another map yields the endpoint. Services are thus elements of sets and maps instead of rules, and the cost of a change
+//! does not depend on the number of Services. Only frontends with session affinity have their own chains. A packet that still has a Service
+//! address in the filter hooks was not translated, and is rejected.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -39,7 +39,7 @@ const NAME: &str = "kontiki-proxy";
 /// The configuration of the rules.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NftablesConfig {
-    /// The Service range of the cluster. Its family is that of the table.
+    /// The Service range of the cluster. It determines the address family of the table.
     pub service_cidr: IpNet,
     /// The pod range of the cluster, if it is known.
     pub cluster_cidr: Option<IpNet>,
@@ -49,7 +49,7 @@ pub struct NftablesConfig {
     pub host_ports: Vec<u16>,
     /// Whether pods may connect to the cloud's metadata service.
     pub metadata_access: bool,
-    /// Whether IPVS balances connections to cluster IPs. The table then only rejects, masquerades, and balances all others.
+    /// Whether IPVS balances connections to cluster IPs. The table then only rejects, masquerades, and balances the other frontends.
     pub with_ipvs: bool,
 }
 
@@ -100,7 +100,7 @@ pub struct NftablesBackend {
     nft: Arc<dyn Nft>,
     /// The number of frontends that use each chain. Unused chains are removed when others are added.
     endpoint_chains: BTreeMap<EndpointChain, usize>,
-    /// Addresses of load balancers that the node has.
+    /// The load balancer addresses that are assigned to the node.
     load_balancer_ips: BTreeSet<IpAddr>,
     /// The number of frontends that use each local endpoint.
     local_endpoints: HashMap<IpAddr, usize>,
@@ -214,7 +214,7 @@ impl NftablesBackend {
         update
     }
 
-    /// Adds missing endpoint chains, and with them removes the unused ones.
+    /// Adds missing endpoint chains, and removes unused chains in the same update.
     fn change_endpoint_chains(
         &mut self,
         existing: &BTreeSet<EndpointChain>,
@@ -297,7 +297,7 @@ impl NftablesBackend {
         for name in old_chains.iter().filter(|n| !names.contains(**n)) {
             out.command("delete", "chain", name);
         }
-        // Sets that are still used keep their elements, which are the affinities of clients.
+        // Sets that are still used keep their elements, which record the session affinity of clients.
         let old_sets = existing.iter().flat_map(|n| &n.sets).filter(is_dynamic);
         for name in old_sets.filter(|n| !affinity.sets.contains_key(*n)) {
             out.command("delete", "set", name);

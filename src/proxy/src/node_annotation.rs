@@ -1,4 +1,4 @@
-//! Publishes the backend of the proxy as an annotation of the Node.
+//! Writes the name of the service proxy's backend (IPVS or nftables) to an annotation of the local Node.
 
 use std::sync::Arc;
 use std::time::Duration;

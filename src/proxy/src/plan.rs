@@ -1,7 +1,7 @@
-//! Plans what the node does with packets for Services in one address family, independently of the backend.
+//! Plans what the node does with packets for Services in one address family, independently of the backend. No I/O.
 //!
 //! [`service`] computes the [`ServiceRoute`]s of a Service: one for each [`Frontend`], the address and port that clients connect to. A
-//! [`ProxyPlan`] has those of all Services, resolves conflicts between them, and reports changes.
+//! [`ProxyPlan`] holds the routes of all Services, resolves conflicts between them, and reports changes.
 
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
@@ -59,7 +59,7 @@ pub struct Endpoint {
     pub ip: IpAddr,
     /// The port of the pod.
     pub port: u16,
-    /// Whether it is on this node.
+    /// Whether the endpoint is on this node.
     pub local: bool,
 }
 
@@ -87,9 +87,9 @@ impl Target {
 /// Which connections get the node's address as source, so that responses return through this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Masquerade {
-    /// Those of clients outside of the pod range.
+    /// Connections from clients outside the pod range.
     External,
-    /// All.
+    /// All connections.
     All,
 }
 
@@ -102,7 +102,7 @@ pub struct ServiceRoute {
     pub internal: bool,
     /// Where packets are sent.
     pub target: Target,
-    /// Whether their source address is replaced by the node's.
+    /// Which packets get the node's address as their source.
     pub masquerade: Masquerade,
     /// With `externalTrafficPolicy: Local` the target for clients outside of the cluster, without masquerading. Pods and the node itself use
     /// `target`.

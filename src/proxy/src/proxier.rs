@@ -1,4 +1,5 @@
-//! The sync loop: plans changed Services, and passes the differences to the backend.
+//! The sync loop of the service proxy: recomputes the routes of changed Services, and passes the differences to the backend (IPVS or
+//! nftables). It also deletes stale UDP flows, updates health check ports, and records Events.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,7 +30,7 @@ use crate::views::{ServiceView, ZONE_LABEL};
 
 /// How often to check that no other program has removed the rules.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// How often to check whether connections to removed endpoints have ended.
+/// How often to check whether connections to removed endpoints have closed.
 const DRAIN_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_DELAY_INITIAL: Duration = Duration::from_millis(200);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
@@ -210,7 +211,7 @@ impl Proxier {
         Ok(())
     }
 
-    /// A failure of one family does not hold up the other.
+    /// Replaces the kernel state of each family. A failure in one family does not block the other.
     async fn replace(&mut self) -> Result<(), BackendError> {
         let mut result = Ok(());
         for f in &mut self.families {

@@ -1,4 +1,4 @@
-//! Starts and removes the service proxy.
+//! Starts the service proxy with its sync loop and its health and metrics servers, and removes its rules and links on cleanup.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -35,7 +35,7 @@ pub struct Proxy {
 
 impl Proxy {
     /// Starts the proxy. When this returns, packets to unknown Services are rejected, Services that an earlier process has programmed still
-    /// work, and the node has its local Service addresses. Everything else is programmed when the API server answers.
+    /// work, and the node has its local Service addresses. Everything else is programmed once the API server responds.
     ///
     /// # Errors
     /// A listen address is in use, and nothing was changed; or rules or links cannot be changed.
@@ -59,7 +59,7 @@ impl Proxy {
                 .prepare()
                 .await?;
             if !selected.is_ipvs() {
-                // An earlier process can have used IPVS.
+                // An earlier process may have used IPVS.
                 ipvs::cleanup(family.service_cidr).await?;
             }
         }
@@ -114,7 +114,7 @@ impl Proxy {
 
     /// Waits until all Services are programmed.
     pub async fn synced(&self) {
-        // An error means that the task group has ended.
+        // An error means that the task group has stopped.
         let _ = self.synced.clone().wait_for(|s| *s).await;
     }
 

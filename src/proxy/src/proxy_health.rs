@@ -1,4 +1,4 @@
-//! The health of the proxy, as upstream's `/healthz` and `/livez` report it.
+//! Tracks the health of the service proxy, and builds the responses of `/healthz` and `/livez` as kube-proxy does. No I/O.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ struct HealthState {
     is_eligible: bool,
 }
 
-/// A shared handle of the health.
+/// A shared handle to the health state.
 #[derive(Clone)]
 pub(crate) struct ProxyHealth {
     families: DualStack<IpFamily>,
@@ -70,7 +70,7 @@ impl ProxyHealth {
             .is_none_or(|since| waits(since) < SYNC_TIMEOUT)
     }
 
-    /// The result and response body of `/livez`, or with `with_node` of `/healthz`.
+    /// Returns the result and response body of `/livez`, or of `/healthz` if `with_node` is set.
     pub(crate) fn report(&self, with_node: bool) -> (bool, Value) {
         let is_healthy = self.is_healthy();
         let now = self.clock.now();

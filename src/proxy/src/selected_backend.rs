@@ -1,4 +1,4 @@
-//! Selects the backend for the configured mode and the kernel.
+//! Selects the service proxy's backend, IPVS or nftables, from the configured mode and what the kernel supports.
 
 use ipvs_rs::Ipvs;
 use kontiki_base::HasIpFamily;

@@ -1,8 +1,9 @@
-//! The link of the Service addresses: a bridge without ports.
+//! Manages the Service interface: a bridge without ports that holds the Service addresses, with its routes.
 //!
-//! The route of the Service range points to it. It gives the node's own connections a source address, so that nftables can translate them,
-//! and a packet that is not translated is dropped there. It is a bridge because every kernel that runs pods supports bridges. IPVS handles only
-//! packets to local addresses: with it there is also a `local` route, which makes the whole range local without any address on the link.
+//! The route of the Service range points to this link. The route gives the node's own connections a source address, so that nftables can
+//! translate them, and the link drops any packet that is not translated. It is a bridge because every kernel that runs pods supports
+//! bridges. IPVS handles only packets to local addresses, so in IPVS mode there is also a `local` route, which makes the whole range local
+//! without any address on the link.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -18,7 +19,7 @@ use crate::plan::Protocol;
 /// The name of the link.
 pub const SERVICE_INTERFACE: &str = "kontiki-svc";
 
-/// A Service address and port that the node itself listens on, as the cluster's DNS.
+/// A Service address and port that the node itself listens on, such as the cluster DNS address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalVip {
     /// The address.
@@ -29,7 +30,7 @@ pub struct LocalVip {
     pub port: u16,
 }
 
-/// The route to the link.
+/// The parameters of the Service range's route to the link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ServiceRange {
     /// The Service range.
@@ -88,8 +89,8 @@ pub(crate) fn link_with(all: &[(String, IpNet)], ip: IpAddr) -> Option<String> {
     found.map(|(link, _)| link.clone())
 }
 
-/// Gives IPv6 addresses of load balancers to the link of the node as well, where neighbours ask for them. They are on the link of the
-/// Service addresses first, by which a later process recognises them.
+/// Also assigns IPv6 load balancer addresses to the node's own link, where neighbour solicitations arrive. They are assigned to the Service
+/// interface first, which is how a later process recognizes them.
 pub(crate) async fn expose(
     links: &dyn Links,
     node_ip: IpAddr,
@@ -110,7 +111,7 @@ pub(crate) async fn expose(
     Ok(())
 }
 
-/// Removes the addresses that are not kept from the link, and what [`expose`] has added for them.
+/// Removes all addresses except the kept ones from the link, together with the copies that [`expose`] has added.
 pub(crate) async fn retain(
     links: &dyn Links,
     keep: impl Fn(IpAddr) -> bool + Send + Sync,

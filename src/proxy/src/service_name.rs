@@ -1,4 +1,4 @@
-//! The identity of a Service.
+//! [`ServiceName`]: the namespace and name that identify a Service.
 
 use std::fmt;
 
@@ -7,9 +7,9 @@ use kontiki_api::ObjectMeta;
 /// Namespace and name of a Service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServiceName {
-    /// Its namespace.
+    /// The namespace of the Service.
     pub namespace: String,
-    /// Its name.
+    /// The name of the Service.
     pub name: String,
 }
 

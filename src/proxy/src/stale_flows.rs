@@ -1,4 +1,5 @@
-//! Finds UDP flows that changes of Services have made stale. The kernel would keep translating them to the old endpoint.
+//! Finds the UDP conntrack flows that changes of Services have made stale, because the kernel would keep translating them to the old
+//! endpoint. No I/O.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -9,7 +10,7 @@ use kontiki_host::UdpFlow;
 
 use crate::plan::{Frontend, Protocol, ProxyPlan, RouteChanges, ServiceRoute};
 
-/// The flows to removed endpoints, and (with `endpoint: None`) those that began while a frontend had no endpoint.
+/// The flows to removed endpoints, and (with `endpoint: None`) the flows that began while a Service address had no endpoint.
 pub(crate) fn of_changes(family: IpFamily, changes: &RouteChanges) -> Vec<UdpFlow> {
     let mut out = Vec::new();
     let udp = changes.iter().filter(|(f, _)| f.protocol == Protocol::Udp);
@@ -24,7 +25,7 @@ pub(crate) fn of_changes(family: IpFamily, changes: &RouteChanges) -> Vec<UdpFlo
             port: frontend.port,
             endpoint,
         };
-        // Flows are deleted by the address of their endpoint, also if only its port has changed.
+        // Flows are deleted by the address of their endpoint, even if only its port has changed.
         let removed: BTreeSet<IpAddr> = before.difference(&after).map(|e| e.0).collect();
         out.extend(removed.into_iter().map(|ip| flow(Some(ip))));
         if before.is_empty() && !after.is_empty() {
@@ -34,8 +35,8 @@ pub(crate) fn of_changes(family: IpFamily, changes: &RouteChanges) -> Vec<UdpFlo
     out
 }
 
-/// The flows on the machine that do not match the plan, because Services changed while no proxy was running. Flows to addresses that are
-/// not those of Services are ignored.
+/// The flows on the machine that do not match the plan, because Services changed while no proxy was running. Flows to other than Service
+/// addresses are ignored.
 pub(crate) fn leftovers(
     flows: BTreeSet<UdpFlow>,
     plan: &ProxyPlan,
@@ -84,7 +85,7 @@ mod tests {
         }))
     }
 
-    /// The changes from these endpoints to others; `None` where there is no service.
+    /// The changes from one list of endpoints to another; `None` means that the Service does not exist.
     fn change(
         protocol: Protocol,
         old: Option<&[[u8; 4]]>,

@@ -1,4 +1,4 @@
-//! The fields of Services, EndpointSlices and Nodes that the proxy reads.
+//! Partial types ("views") of Services, EndpointSlices and Nodes, with only the fields that the service proxy reads.
 
 use std::collections::BTreeMap;
 
@@ -25,11 +25,11 @@ pub const TRIGGER_TIME_ANNOTATION: &str = "endpoints.kubernetes.io/last-change-t
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct ServiceView {
-    /// Its metadata.
+    /// The object's metadata.
     pub metadata: ObjectMeta,
-    /// Its spec.
+    /// The object's spec.
     pub spec: ServiceSpec,
-    /// Its status.
+    /// The object's status.
     pub status: ServiceStatus,
 }
 
@@ -57,7 +57,7 @@ pub struct ServiceSpec {
     pub health_check_node_port: u16,
 }
 
-/// `ServicePortView`.
+/// `ServicePort`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 #[allow(missing_docs, reason = "the fields are the API's")]
@@ -97,7 +97,7 @@ pub struct ServiceStatus {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct LoadBalancerStatus {
-    /// Its addresses.
+    /// The addresses of the load balancer.
     #[serde(deserialize_with = "null_is_default")]
     pub ingress: Vec<Ingress>,
 }
@@ -116,7 +116,7 @@ pub struct Ingress {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct EndpointSliceView {
-    /// Its metadata.
+    /// The object's metadata.
     pub metadata: ObjectMeta,
     /// `IPv4`, `IPv6` or `FQDN`.
     pub address_type: String,
@@ -185,9 +185,9 @@ pub struct EndpointPortView {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct NodeView {
-    /// Its metadata.
+    /// The object's metadata.
     pub metadata: ObjectMeta,
-    /// Its spec.
+    /// The object's spec.
     pub spec: NodeSpec,
 }
 
@@ -195,7 +195,7 @@ pub struct NodeView {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct NodeSpec {
-    /// Its taints.
+    /// The Node's taints.
     #[serde(deserialize_with = "null_is_default")]
     pub taints: Vec<Taint>,
 }

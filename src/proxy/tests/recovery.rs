@@ -1,4 +1,4 @@
-//! Recovery of the proxy from failures, with a fake host.
+//! Tests that the service proxy recovers from failed updates, removed rules and ports in use, on a fake host.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Sends one question to several resolvers until one answers.
+//! Sends one DNS question to upstream resolvers, with staggered attempts, until one answers.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -13,9 +13,9 @@ use crate::upstream::{Upstream, UpstreamError, UpstreamHealth};
 
 /// How long to wait for a resolver before the next one is tried as well. The first answer of any is used.
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(800);
-/// How long to wait for a resolver in all.
+/// The total time to wait for one resolver.
 const ATTEMPT_DEADLINE: Duration = Duration::from_secs(2);
-/// The fewest attempts, repeating resolvers if there are fewer: packets get lost.
+/// The minimum number of attempts, because packets can be lost. If there are fewer resolvers, they are tried repeatedly.
 const ATTEMPTS_MIN: usize = 5;
 
 impl Forwarder {
@@ -49,7 +49,7 @@ impl Forwarder {
                         return Ok(failure(code));
                     }
                 }
-                // The next one is tried at once.
+                // The next resolver is tried at once.
                 Some(Err(_)) => {}
                 None => return Err(ForwardError::NoAnswer),
             }

@@ -1,4 +1,4 @@
-//! The records of a service, its ports and its endpoints.
+//! Computes the DNS records of a Service, its ports and its endpoints from the watch caches. No I/O.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -143,7 +143,7 @@ impl Zone {
 }
 
 impl RecordQuery<'_> {
-    /// The addresses of the family in question, arranged for the answer.
+    /// The addresses of the queried family, rotated and limited for the answer.
     fn addresses(&self, ips: impl Iterator<Item = IpAddr>) -> Vec<RData> {
         let wanted = |ip: &IpAddr| match self.kind {
             RecordType::A => ip.is_ipv4(),
@@ -157,7 +157,7 @@ impl RecordQuery<'_> {
         ips.into_iter().map(RData::from).collect()
     }
 
-    /// Rotates the records and cuts them to the limit.
+    /// Rotates the records and truncates them to the limit.
     fn arrange<T>(&self, all: &mut Vec<T>) {
         if !all.is_empty() {
             let first = self.rotation % all.len();

@@ -16,7 +16,7 @@ use super::{IncomingRequest, Server};
 use crate::message::{self, Parsed, TCP_BYTES_MAX};
 use crate::metrics::Transport;
 
-/// The most connections in all and from one address. Further ones are closed at once.
+/// The maximum number of connections, in total and per client address. Further connections are closed at once.
 const CONNECTIONS_MAX: usize = 512;
 const CONNECTIONS_PER_CLIENT_MAX: usize = 64;
 /// How long a connection may be idle, and how long sending or receiving a message may take.
@@ -57,7 +57,7 @@ impl Drop for Connection {
 }
 
 impl Server {
-    /// Serves a listener until the task group ends.
+    /// Serves a listener until the task group stops.
     pub(crate) async fn serve_tcp(self: Arc<Self>, listener: TcpListener) {
         let token = self.tasks.token().clone();
         while let Some(accepted) = token.run_until_cancelled(listener.accept()).await {
@@ -99,7 +99,7 @@ impl Server {
             };
             let Some(answer) = answer else { return Ok(()) };
             let length = u16::try_from(answer.len()).map_err(std::io::Error::other)?;
-            // In one write, because many clients do not expect the length alone.
+            // Length and message are sent in one write, because many clients cannot handle a length that arrives alone.
             let whole = [&length.to_be_bytes()[..], &answer].concat();
             timeout(TIMEOUT, stream.write_all(&whole)).await??;
         }

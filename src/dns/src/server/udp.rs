@@ -1,4 +1,4 @@
-//! DNS over UDP. Answers that need no waiting are sent from the receiving loop, others from tasks.
+//! Serves DNS over UDP. Answers that are available at once are sent from the receive loop, and the others from separate tasks.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use super::{IncomingRequest, Server};
 use crate::message::{self, DnsRequest, Parsed, UDP_BYTES_MAX};
 use crate::metrics::Transport;
 
-/// The most waiting requests. Past it the answer is SERVFAIL.
+/// The maximum number of waiting requests. Further requests get SERVFAIL.
 pub(super) const WAITING_MAX: usize = 2000;
 /// The largest request that is read whole.
 const REQUEST_BYTES_MAX: usize = 4096;
 
 impl Server {
-    /// Serves a socket until the task group ends.
+    /// Serves a socket until the task group stops.
     pub(crate) async fn serve_udp(self: Arc<Self>, socket: UdpSocket) {
         let (socket, token) = (Arc::new(socket), self.tasks.token().clone());
         let mut buffer = vec![0; REQUEST_BYTES_MAX];

@@ -1,4 +1,4 @@
-//! Forwarding, with resolvers that are slow, broken, old or looping.
+//! Tests DNS forwarding against fake upstream resolvers that are slow, broken, without EDNS, or looping.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -248,7 +248,7 @@ async fn truncated_answers_are_fetched_over_tcp_and_old_resolvers_queried_withou
             let m = Message::from_vec(&buffer[..n]).expect("a request");
             let is_check = m.queries[0].name().to_ascii().contains("check");
             let answer = if m.edns.is_some() && !is_check {
-                // What resolvers without EDNS answer: only the header, without the question.
+                // Resolvers without EDNS answer with only the header, without the question.
                 let id = m.metadata.id;
                 Message::error_msg(id, hickory_proto::op::OpCode::Query, ResponseCode::FormErr)
             } else {

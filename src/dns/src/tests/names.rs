@@ -1,4 +1,4 @@
-//! Records of the cluster's zone beyond the specification, as clients know them from CoreDNS.
+//! Tests the records of the cluster's zone that go beyond the Kubernetes DNS specification, and that clients expect from CoreDNS.
 
 use super::*;
 

@@ -1,4 +1,4 @@
-//! Property tests: every packet gets a valid answer or none.
+//! Property tests of the DNS server: every packet gets a valid answer or none.
 
 use proptest::prelude::*;
 

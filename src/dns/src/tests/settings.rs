@@ -1,4 +1,4 @@
-//! Changes of the ConfigMap `kube-dns` while the server runs.
+//! Tests that the running DNS server applies changes of the ConfigMap `kube-dns`, and reports invalid settings.
 
 use super::forwarding::FakeUpstream;
 use super::*;

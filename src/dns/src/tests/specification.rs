@@ -1,4 +1,4 @@
-//! The examples of the Kubernetes DNS specification, version 1.1.0, section by section.
+//! Tests the examples of the Kubernetes DNS specification, version 1.1.0. Numbers in comments refer to its sections.
 
 use super::*;
 
@@ -46,7 +46,7 @@ fn headless() -> ClusterCache {
     .cluster()
 }
 
-/// A question as the specification writes it, and the data of the answer. Of SRV records, priority and weight are not prescribed.
+/// Returns the record data for a question in the specification's notation. The specification does not prescribe SRV priority and weight.
 fn answers(cluster: &ClusterCache, question: &str) -> Vec<String> {
     let (queried, kind) = question.split_once(" IN ").expect("a question");
     let answer = ask(cluster, queried, kind.parse().expect("a type"));

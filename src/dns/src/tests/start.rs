@@ -1,4 +1,4 @@
-//! Starting before the API can be reached, and without it.
+//! Tests the startup of the DNS server while the API is slow or unreachable, including the use of the saved state.
 
 use async_trait::async_trait;
 use kontiki_api::Resource;

@@ -1,4 +1,4 @@
-//! UDP and TCP: sizes, several requests on a connection, limits, invalid requests.
+//! Tests the DNS server over UDP and TCP: message sizes, pipelining, connection limits, invalid requests and metrics.
 
 use hickory_proto::op::{Edns, MessageType, OpCode};
 use hickory_proto::rr::DNSClass;
@@ -67,7 +67,7 @@ async fn answers_are_truncated_over_udp_and_complete_over_tcp() {
     let mut stream = TcpStream::connect(server.address())
         .await
         .expect("it listens");
-    // Two at once, as pipelining clients do.
+    // Sends two requests at once, as pipelining clients do.
     write(&mut stream, &big).await;
     write(&mut stream, &request("cluster.local.", RecordType::SOA)).await;
     let m = read(&mut stream).await;
@@ -131,7 +131,7 @@ async fn invalid_requests_are_refused_and_responses_ignored() {
         ),
         (newer, ResponseCode::BADVERS),
     ] {
-        // Compared by number, because two codes share that of BADVERS.
+        // The codes are compared by number, because BADVERS shares its number with another code.
         let answered = code(&over_udp(server.address(), &m).await);
         assert_eq!(u16::from(answered), u16::from(expected), "{m:?}");
     }
@@ -174,7 +174,7 @@ async fn connections_of_one_client_are_limited() {
     streams.pop();
     eventually("another connection is accepted", || async {
         let mut stream = connect().await.expect("it listens");
-        // The server may have closed it already.
+        // The server may have closed the connection already.
         let _ = stream.write_all(&[0, 20]).await;
         tokio::time::timeout(Duration::from_millis(100), stream.read(&mut [0]))
             .await

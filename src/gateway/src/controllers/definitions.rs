@@ -1,4 +1,4 @@
-//! Installs the definitions of the Gateway API and the GatewayClass `kontiki`, unless there are others.
+//! Creates the Gateway API CRDs and the GatewayClass `kontiki`, unless the cluster already has others.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use crate::gateway_api::definitions::DEFINITIONS;
 use crate::gateway_api::{CLASS, GROUP, gateway_classes};
 use crate::ingress::class::CONTROLLER;
 
-/// Installs what is missing, with retries until the group ends.
+/// Creates the missing objects, with retries until the task group stops.
 pub(super) fn start(api: &Arc<dyn Api>, tasks: &Tasks) {
     let class = json!({
         "apiVersion": format!("{GROUP}/v1"),

@@ -1,4 +1,4 @@
-//! Writes events about what has no effect in an Ingress.
+//! Records Events on an Ingress for its problems: settings that are invalid or have no effect.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +10,7 @@ use crate::plan::GatewayPlan;
 use crate::problem::Problem;
 use crate::views::ObjectName;
 
-/// Reports each problem once, until it has gone and comes back.
+/// Reports each problem once, and again only if it recurs after being resolved.
 pub(super) struct ProblemEvents {
     recorder: EventRecorder,
     reported: BTreeMap<ObjectName, Vec<Problem>>,

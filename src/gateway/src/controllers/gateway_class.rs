@@ -1,4 +1,4 @@
-//! Accepts the GatewayClasses that name the controller of the gateway.
+//! Sets the `Accepted` condition on the GatewayClasses whose `controllerName` is this gateway's.
 
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ impl Reconciler<String> for ClassController {
         if present.contains(&accepted) {
             return Ok(Action::AwaitChange);
         }
-        // Others may own conditions of other types.
+        // Other controllers may own conditions of other types.
         let others = present.iter().filter(|c| text(c, &["type"]) != "Accepted");
         let conditions: Vec<Value> = others.cloned().chain([accepted]).collect();
         let metadata = json!({"uid": m.uid, "resourceVersion": m.resource_version});

@@ -22,9 +22,9 @@ use crate::plan::GatewayPlan;
 use crate::views::ObjectName;
 use crate::views::gateway_api::{GatewayView, RouteKind, TlsPolicyView};
 
-/// Addresses in the status of a Gateway; its schema allows no more.
+/// The maximum number of addresses that the schema allows in the status of a Gateway.
 const ADDRESSES_MAX: usize = 16;
-/// Gateways in the status of a policy; its schema allows no more.
+/// The maximum number of Gateways that the schema allows in the status of a policy.
 const ANCESTORS_MAX: usize = 16;
 
 pub(super) struct GatewayStatus {
@@ -34,7 +34,7 @@ pub(super) struct GatewayStatus {
 }
 
 impl GatewayStatus {
-    /// Brings all status to what the plan says. What cannot be written is tried again after the next change, and once a minute.
+    /// Updates the status of all objects to match the plan. Failed writes are retried after the next change, and once a minute.
     pub(super) async fn write(&self, plan: &GatewayPlan, objects: &Cluster) {
         let now = self.clock.now();
         let nodes = self.nodes.list();
@@ -58,7 +58,7 @@ impl GatewayStatus {
             for route in objects.routes(kind) {
                 let id = (kind, ObjectName::of(&route.metadata));
                 let attached = plan.gateways().routes().get(&id);
-                // Without a parent of ours, entries of an earlier one are removed.
+                // If the route has no parent that this gateway serves, the entries for earlier parents are removed.
                 let parents = attached.unwrap_or(&unattached).status(&route, now);
                 if parents != route.status.parents {
                     let status = json!({"parents": parents});
@@ -143,7 +143,7 @@ fn policy_status(
     json!({"ancestors": others.chain(own).take(ANCESTORS_MAX).collect::<Vec<_>>()})
 }
 
-/// Why no node has all ports of a Gateway.
+/// The message that explains why no node serves all ports of a Gateway.
 fn unserved(ports: &BTreeSet<u16>, nodes: &[(IpAddr, Vec<u16>)]) -> String {
     let is_unserved = |port: &&u16| !nodes.iter().any(|node| node.1.contains(port));
     let unserved = ports.iter().filter(is_unserved).map(u16::to_string);

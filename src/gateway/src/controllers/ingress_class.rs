@@ -1,4 +1,4 @@
-//! The IngressClass `kontiki`: it exists from the start, and is the default class unless another one is or the gateway is switched off.
+//! Creates the IngressClass `kontiki`, and marks it as the default class unless another class is the default or the gateway is disabled.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub(super) fn start(api: &Arc<dyn Api>, is_served: bool, tasks: &Tasks) {
     let q = queue.clone();
     classes.add_event_handler(move |_| q.add(()));
     classes.run(tasks, api, ingress_classes(), Selection::default());
-    // Without classes there is no event.
+    // An empty list of classes produces no watch event, so the first reconcile is queued here.
     queue.add(());
     let controller = ClassController {
         is_served,
@@ -38,7 +38,7 @@ pub(super) fn start(api: &Arc<dyn Api>, is_served: bool, tasks: &Tasks) {
     run(tasks, &queue, 1, Arc::new(controller));
 }
 
-/// What is to be written.
+/// A write to the IngressClass.
 #[derive(Debug, PartialEq)]
 enum ClassWrite {
     Create(Value),
@@ -46,7 +46,7 @@ enum ClassWrite {
     Patch(Value),
 }
 
-/// The administrator's `false` stays. A missing annotation is that of a class that has given way.
+/// Decides the next write. An administrator's `false` is kept. A missing annotation means that the class deferred to another default.
 fn plan(classes: &[Arc<IngressClassView>], is_served: bool) -> Option<ClassWrite> {
     let mut others = classes.iter().filter(|c| c.metadata.name != CLASS);
     let gives_way = !is_served || others.any(|c| is_default(c));

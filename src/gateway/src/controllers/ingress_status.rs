@@ -19,7 +19,7 @@ use crate::node::NodeView;
 use crate::views::{IngressClassView, IngressView, ObjectName};
 
 const WORKERS: usize = 4;
-/// Addresses in a status. All nodes serve all Ingresses, so that a client needs only a few.
+/// The maximum number of addresses in a status. All nodes serve all Ingresses, so a client needs only a few.
 const ADDRESSES_MAX: usize = 32;
 
 struct StatusController {
@@ -30,7 +30,7 @@ struct StatusController {
     client: Client,
 }
 
-/// Starts the controller. `ports` are those of Ingresses.
+/// Starts the controller. `ports` are the HTTP and HTTPS ports for Ingresses.
 pub(super) fn start(
     api: &Arc<dyn Api>,
     nodes: &Informer<NodeView>,
@@ -111,7 +111,7 @@ impl Reconciler<ObjectName> for StatusController {
             return Ok(Action::AwaitChange);
         };
         let m = &ingress.metadata;
-        // The status of another class is that of its controller.
+        // The status of an Ingress of another class belongs to that class's controller.
         if m.is_deleting() || !ServedClasses::of(&self.classes.list()).serve(&ingress) {
             return Ok(Action::AwaitChange);
         }

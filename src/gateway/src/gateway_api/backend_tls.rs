@@ -1,4 +1,4 @@
-//! BackendTLSPolicies: backends that speak TLS, with the name and the CA to check their certificates with.
+//! Finds the BackendTLSPolicy of a backend, and reads from it the hostname and CA that verify the backend's certificate. No I/O.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ const CA_KEY: &str = "ca.crt";
 /// The TLS settings of a backend; `None` without a policy.
 ///
 /// # Errors
-/// The policy is not valid, so that no request may reach the backend.
+/// The policy is not valid, so no request may reach the backend.
 pub fn settings(
     backend: &BackendRef,
     service: Option<&ServiceView>,
@@ -35,7 +35,7 @@ pub fn settings(
     };
     let found = policies.iter().filter_map(|policy| {
         let mut targets = policy.spec.target_refs.iter().filter(is_of);
-        // One for the port counts more than one for the Service, then the older one.
+        // A policy for the port takes precedence over a policy for the whole Service; then the older policy wins.
         let is_wide = targets.next()?.section_name.is_none();
         let m = &policy.metadata;
         Some(((is_wide, &m.creation_timestamp, &m.name), policy))
@@ -61,7 +61,7 @@ pub fn config_maps(policies: &[Arc<TlsPolicyView>]) -> BTreeSet<ObjectName> {
 /// Reads a policy.
 ///
 /// # Errors
-/// The condition that does not hold.
+/// The policy is not valid; the error is the false condition for its status.
 pub fn read(policy: &TlsPolicyView, objects: &dyn Objects) -> Result<BackendTls, Condition> {
     let validation = &policy.spec.validation;
     let no = |reason, message: String| Err(Condition::no("ResolvedRefs", reason, message));

@@ -1,24 +1,24 @@
-//! Conditions in the status of the Gateway API's objects.
+//! Builds the `status.conditions` of Gateway API objects. No I/O.
 
 use jiff::Timestamp;
 use kontiki_api::object::{text, time_text};
 use serde_json::{Value, json};
 
-/// A condition without its times.
+/// A condition without its timestamp and generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Condition {
-    /// Its type.
+    /// The condition's `type`.
     pub kind: &'static str,
-    /// Whether it holds.
+    /// Whether the condition's `status` is `True`.
     pub holds: bool,
-    /// Its reason.
+    /// The condition's `reason`.
     pub reason: &'static str,
-    /// Its message.
+    /// The condition's `message`.
     pub message: String,
 }
 
 impl Condition {
-    /// A condition that holds.
+    /// A condition with status `True`.
     pub fn yes(kind: &'static str, reason: &'static str) -> Condition {
         Condition {
             kind,
@@ -28,7 +28,7 @@ impl Condition {
         }
     }
 
-    /// A condition that does not hold.
+    /// A condition with status `False`.
     pub fn no(kind: &'static str, reason: &'static str, message: impl Into<String>) -> Condition {
         Condition {
             kind,
@@ -38,7 +38,7 @@ impl Condition {
         }
     }
 
-    /// As it is written. The time of the last transition is that of `old`, the present conditions, if the status stays.
+    /// Returns the condition as JSON. If its status is unchanged, `lastTransitionTime` is kept from `old`, the current conditions.
     pub fn write(&self, old: &[Value], generation: i64, now: Timestamp) -> Value {
         let status = if self.holds { "True" } else { "False" };
         let old = old.iter().find(|c| text(c, &["type"]) == self.kind);
@@ -55,7 +55,7 @@ impl Condition {
     }
 }
 
-/// All conditions as they are written.
+/// Returns all conditions as JSON.
 pub fn write_all(all: &[Condition], old: &[Value], generation: i64, now: Timestamp) -> Vec<Value> {
     let written = all.iter().map(|c| c.write(old, generation, now));
     written.collect()

@@ -1,6 +1,7 @@
-//! The CustomResourceDefinitions of the Gateway API, from the compact description in `definitions.txt`.
+//! The CustomResourceDefinitions of the Gateway API, generated from the compact description in `definitions.txt`.
 //!
-//! They have the fields, defaults and limits of the API. What no schema says, the gateway reports as a condition.
+//! They have the fields, defaults and limits of the API. The gateway checks the rules that the schemas do not express, and reports
+//! violations as conditions.
 
 use kontiki_reconcile::definitions::DefinitionBundle;
 

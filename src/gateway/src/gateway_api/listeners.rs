@@ -1,4 +1,4 @@
-//! The listeners of Gateways: which of them are valid, and which routes they take.
+//! Validates the listeners of Gateways, and determines which routes each listener accepts. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub enum ListenerMode {
     Udp,
 }
 
-/// Which namespaces the routes of a listener are from.
+/// The namespaces from which a listener accepts routes.
 #[derive(Clone, Debug, PartialEq)]
 enum Namespaces {
     All,
@@ -49,26 +49,26 @@ pub struct Listener {
     pub mode: Option<ListenerMode>,
     /// The certificate of an HTTPS listener.
     pub certificate: Option<TlsCertificate>,
-    /// The kinds of routes that it takes.
+    /// The kinds of routes that the listener accepts.
     pub kinds: Vec<RouteKind>,
     namespaces: Namespaces,
     /// `Accepted`, `Conflicted`, `ResolvedRefs` and `Programmed`.
     pub conditions: Vec<Condition>,
 }
 
-/// The listeners of all Gateways of our classes, and the Secrets that they name.
+/// The listeners of all Gateways that this gateway serves, and the Secrets that they refer to.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Listeners {
-    /// The listeners; those of older Gateways come first.
+    /// The listeners, ordered by the age of their Gateway, oldest first.
     pub all: Vec<Listener>,
     /// The names of the Gateways.
     pub gateways: BTreeSet<ObjectName>,
-    /// The Secrets with their certificates.
+    /// The Secrets with the listeners' certificates.
     pub secrets: BTreeSet<ObjectName>,
 }
 
 impl ListenerMode {
-    /// What the port speaks.
+    /// The protocol of the listener's port.
     pub fn protocol(self) -> ListenerProtocol {
         match self {
             ListenerMode::Http => ListenerProtocol::Http,
@@ -89,13 +89,13 @@ impl ListenerMode {
 }
 
 impl Listener {
-    /// Whether it serves routes.
+    /// Whether the listener can serve routes.
     pub fn is_usable(&self) -> bool {
         let mut conditions = self.conditions.iter();
         self.mode.is_some() && conditions.any(|c| c.kind == "Programmed" && c.holds)
     }
 
-    /// Whether it takes routes from this namespace.
+    /// Whether the listener accepts routes from this namespace.
     pub fn allows(&self, namespace: &str, objects: &dyn Objects) -> bool {
         match &self.namespaces {
             Namespaces::All => true,
@@ -109,13 +109,13 @@ impl Listener {
 }
 
 impl Listeners {
-    /// Whether labels of Namespaces decide about routes.
+    /// Whether any listener selects routes by Namespace labels.
     pub fn select_namespaces(&self) -> bool {
         let mut all = self.all.iter();
         all.any(|l| matches!(l.namespaces, Namespaces::Selected(_)))
     }
 
-    /// Judges the listeners of all Gateways. `reserved` are the ports of Ingresses.
+    /// Validates the listeners of all Gateways. `reserved` are the ports of Ingresses.
     pub fn of(
         objects: &dyn Objects,
         reserved: &BTreeMap<u16, ListenerProtocol>,
@@ -134,7 +134,7 @@ impl Listeners {
         };
         gateways.sort_by_cached_key(age);
         let mut out = Listeners::default();
-        // The protocol of each port is that of the first listener.
+        // The first listener on a port determines the port's protocol.
         let mut ports = reserved.clone();
         for gateway in &gateways {
             out.gateways.insert(ObjectName::of(&gateway.metadata));
@@ -227,7 +227,7 @@ impl Listeners {
         });
     }
 
-    /// The first certificate of a listener. The proxy has one for each hostname.
+    /// The first certificate of a listener, because the proxy supports one certificate per hostname.
     fn certificate(
         &mut self,
         gateway: &ObjectName,
@@ -279,7 +279,7 @@ impl Listeners {
     }
 }
 
-/// The kinds of routes that a listener takes, and one that it names and cannot take.
+/// Returns the route kinds that a listener accepts, and a kind that it lists but cannot support, if any.
 fn route_kinds(
     view: &ListenerView,
     mode: Option<ListenerMode>,

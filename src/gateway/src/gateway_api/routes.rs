@@ -1,4 +1,4 @@
-//! Attaches routes to the listeners of Gateways.
+//! Attaches Gateway API routes to the listeners of Gateways, and computes their `status.parents`. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -26,23 +26,23 @@ pub struct Attachment {
     pub port: u16,
     /// The hostname of the listener.
     pub listener: String,
-    /// What listener and route have in common.
+    /// The intersection of the listener's and the route's hostname.
     pub hostname: String,
 }
 
-/// A parent of a route with the conditions of the route there.
+/// A parent of a route, with the route's conditions for that parent.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ParentStatus {
     parent: Value,
     conditions: Vec<Condition>,
 }
 
-/// What a route asks for.
+/// A translated route: its attachments, rules, backends and status.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RoutePlan {
     /// The creation time of the route.
     pub created: String,
-    /// Where it is attached.
+    /// The ports and hostnames that the route is attached to.
     pub attachments: BTreeSet<Attachment>,
     /// The listeners, by Gateway and name.
     pub listeners: BTreeSet<(ObjectName, String)>,
@@ -50,7 +50,7 @@ pub struct RoutePlan {
     pub http: Vec<RankedRoute>,
     /// The backends for TLS, TCP and UDP.
     pub stream: Vec<WeightedBackend>,
-    /// The backends that it refers to.
+    /// The backends that the route refers to.
     pub backends: BTreeSet<BackendRef>,
     /// The status for each parent that the nodes serve.
     pub parents: Vec<ParentStatus>,
@@ -116,7 +116,7 @@ fn gateway_of(
 }
 
 impl RoutePlan {
-    /// Attaches the route to all listeners of a Gateway that the reference means.
+    /// Attaches the route to all listeners of a Gateway that the parent reference selects.
     fn attach_to(
         &mut self,
         kind: RouteKind,
@@ -174,7 +174,7 @@ impl RoutePlan {
         )
     }
 
-    /// `status.parents`: those of this controller, after those of others in the present status.
+    /// Returns `status.parents`: the current entries of other controllers, followed by this controller's entries.
     pub fn status(&self, view: &RouteView, now: Timestamp) -> Vec<Value> {
         let present = &view.status.parents;
         let is_own = |p: &&Value| text(p, &["controllerName"]) == CONTROLLER;
@@ -194,7 +194,8 @@ impl RoutePlan {
     }
 }
 
-/// The hostnames that a route and a listener have in common; the empty one for all, and for listeners without hostnames.
+/// The hostnames that a route and a listener have in common. The empty name stands for all hostnames, and is used for TCP and UDP
+/// listeners.
 fn hostnames(view: &RouteView, listener: &Listener) -> BTreeSet<String> {
     let has_hostnames = !matches!(listener.mode, Some(ListenerMode::Tcp | ListenerMode::Udp));
     if view.spec.hostnames.is_empty() || !has_hostnames {

@@ -1,4 +1,4 @@
-//! The rules of routes: matches, filters and backends.
+//! Translates the rules of Gateway API routes (matches, filters and backends) into the proxy's configuration. No I/O.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,16 +19,16 @@ use crate::views::gateway_api::{
     RouteView, RuleView, ValueView,
 };
 
-/// The cookie of session persistence without a name.
+/// The default cookie name for session persistence.
 const SESSION_COOKIE: &str = "session";
 
-/// The rules of a route for the proxy, and what is wrong with them.
+/// Translates the rules of one route, and collects their errors as conditions.
 pub(super) struct Rules<'a> {
     kind: RouteKind,
     name: ObjectName,
     objects: &'a dyn Objects,
     pub(super) backends: BTreeSet<BackendRef>,
-    /// `ResolvedRefs`.
+    /// The `ResolvedRefs` condition.
     pub(super) resolved: Condition,
     /// Why the route is not accepted.
     pub(super) refused: Option<Condition>,
@@ -110,7 +110,7 @@ impl<'a> Rules<'a> {
             let name = self.backend(&reference.reference, session.as_deref());
             let name = name.unwrap_or_else(|condition| {
                 self.unresolved(condition);
-                // Its share of the requests gets an error.
+                // The requests for this backend get an error response.
                 filters = vec![Filter::Respond(500)];
                 String::new()
             });
@@ -152,7 +152,7 @@ impl<'a> Rules<'a> {
         }
     }
 
-    /// The name of the backend.
+    /// Resolves a backend reference, and returns the backend's name.
     fn backend(
         &mut self,
         reference: &Reference,
@@ -189,7 +189,7 @@ impl<'a> Rules<'a> {
             },
             cookie: cookie.map(Into::into),
         };
-        // Followed even if it is missing, so that the route works as soon as it is there.
+        // The backend is tracked even if its Service is missing, so that the route works as soon as the Service exists.
         self.backends.insert(backend.clone());
         let service = self.objects.service(&backend.service);
         match backend.check(service.as_deref()) {
@@ -227,7 +227,7 @@ impl<'a> Rules<'a> {
                 view.name.clone()
             };
             let value = self.value(view)?;
-            // Of several conditions for the same name, the first counts.
+            // If several conditions have the same name, only the first applies.
             if !out.iter().any(|(known, _)| *known == name) {
                 out.push((name, value));
             }
@@ -235,7 +235,7 @@ impl<'a> Rules<'a> {
         Some(out)
     }
 
-    /// The conditions; `None` if they are not valid.
+    /// Translates the match conditions; `None` if they are not valid.
     fn request_match(&mut self, view: &MatchView) -> Option<RequestMatch> {
         let (path, method) = match &view.method {
             Some(MethodView::Grpc {
@@ -300,7 +300,7 @@ impl<'a> Rules<'a> {
         for view in views {
             match self.filter(view) {
                 Some(filter) => out.push(filter),
-                // A filter that is left out could open what it protects.
+                // Skipping an invalid filter could expose what it protects, so requests fail instead.
                 None => out.push(Filter::Respond(500)),
             }
         }
@@ -348,7 +348,7 @@ impl<'a> Rules<'a> {
                         backend,
                         per_million: u32::try_from(per_million.min(1_000_000)).unwrap_or_default(),
                     }),
-                    // Requests go on without the copy.
+                    // Requests are still served, without mirroring.
                     Err(condition) => {
                         self.unresolved(condition);
                         Some(Filter::RequestHeaders(HeaderChanges::default()))
@@ -381,7 +381,7 @@ fn new_path(path: &PathModifier) -> Option<PathRewrite> {
     full.or_else(|| path.replace_prefix_match.clone().map(PathRewrite::Prefix))
 }
 
-/// A duration such as `1h30m` or `500ms` (GEP-2257).
+/// Parses a duration such as `1h30m` or `500ms` (GEP-2257).
 fn duration(text: &str) -> Option<Duration> {
     let (mut total, mut rest) = (Duration::ZERO, text);
     while !rest.is_empty() {

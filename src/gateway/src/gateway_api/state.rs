@@ -1,4 +1,4 @@
-//! The listeners and routes of the Gateway API, by the hostnames that they serve.
+//! Holds the translated Gateway API listeners and routes, indexed by the hostnames that they serve. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,14 +14,14 @@ use crate::views::gateway_api::RouteKind;
 /// Kind and name of a route.
 pub type RouteId = (RouteKind, ObjectName);
 
-/// What the listeners of a port serve for a hostname.
+/// The TLS mode and routes that the listeners of a port serve for a hostname.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ListenerHost {
     /// How TLS connections are handled.
     pub tls: Option<TlsMode>,
     /// The routes for the hostname itself.
     pub routes: Vec<RankedRoute>,
-    /// Those for wildcards that include it; the most specific first. They get what the others do not take.
+    /// The routes of wildcards that match the hostname, most specific first. They receive the requests that `routes` does not match.
     pub wider: Vec<Vec<RankedRoute>>,
 }
 
@@ -30,7 +30,7 @@ pub struct ListenerHost {
 pub struct GatewayState {
     listeners: Listeners,
     routes: BTreeMap<RouteId, RoutePlan>,
-    /// The routes that are attached with a hostname.
+    /// The attached routes, by hostname.
     by_host: BTreeMap<String, BTreeSet<RouteId>>,
 }
 
@@ -45,7 +45,7 @@ impl GatewayState {
         &self.listeners
     }
 
-    /// The routes that name a Gateway of ours.
+    /// The routes that refer to a Gateway that this gateway serves.
     pub fn routes(&self) -> &BTreeMap<RouteId, RoutePlan> {
         &self.routes
     }
@@ -57,7 +57,7 @@ impl GatewayState {
         found.map(|(id, _)| id.clone()).collect()
     }
 
-    /// Replaces the listeners, and adds the hostnames that they serve or have served. Returns whether they differ.
+    /// Replaces the listeners, and adds their old and new hostnames to `hosts`. Returns whether the listeners changed.
     pub fn set_listeners(&mut self, new: Listeners, hosts: &mut BTreeSet<String>) -> bool {
         if new == self.listeners {
             return false;
@@ -68,7 +68,7 @@ impl GatewayState {
         true
     }
 
-    /// Replaces a route, and adds the hostnames that it serves or has served. Returns the old and the new backends if it differs.
+    /// Replaces a route, and adds its old and new hostnames to `hosts`. Returns the old and new backends if the route changed.
     pub fn set_route(
         &mut self,
         id: &RouteId,
@@ -107,7 +107,7 @@ impl GatewayState {
         listeners.chain(self.by_host.keys())
     }
 
-    /// What each port speaks.
+    /// The protocol of each port.
     pub fn ports(&self) -> BTreeMap<u16, ListenerProtocol> {
         let usable = self.listeners.all.iter().filter(|l| l.is_usable());
         usable
@@ -115,14 +115,14 @@ impl GatewayState {
             .collect()
     }
 
-    /// What a port serves for a hostname; `None` if neither a listener nor a route has exactly this one.
+    /// The TLS mode and routes for a hostname on a port; `None` if no listener or route has exactly this hostname.
     pub fn host(&self, port: u16, hostname: &str) -> Option<ListenerHost> {
         let is_candidate = |l: &&Listener| {
             let is_stream = matches!(l.mode, Some(ListenerMode::Tcp | ListenerMode::Udp));
             l.port == port && !is_stream && l.is_usable() && covers(&l.hostname, hostname)
         };
         let candidates = self.listeners.all.iter().filter(is_candidate);
-        // The most specific listener alone serves the hostname. Of several, the one of the oldest Gateway has the certificate.
+        // Only the most specific listener serves the hostname. In a tie, the listener of the oldest Gateway provides the certificate.
         let listener = candidates.rev().max_by_key(|l| l.hostname.len())?;
         let attached = |name: &str| {
             let ids = self.by_host.get(name).into_iter().flatten();
@@ -159,7 +159,7 @@ impl GatewayState {
         })
     }
 
-    /// Where the streams of TCP and UDP listeners go: to the backends of the oldest route.
+    /// The backends of each TCP and UDP port, which come from the oldest attached route.
     pub fn streams(&self) -> BTreeMap<u16, Vec<WeightedBackend>> {
         let first = (RouteKind::Tcp, ObjectName::default());
         let mut routes: Vec<_> = self.routes.range(first..).collect();
@@ -174,12 +174,12 @@ impl GatewayState {
     }
 }
 
-/// The wildcards that include a hostname, and the empty one; the most specific first.
+/// The wildcards that match a hostname, most specific first, followed by the empty name.
 fn wider_names(hostname: &str) -> Vec<String> {
     let mut out = Vec::new();
     let mut rest = hostname.strip_prefix("*.").unwrap_or(hostname);
     if rest.len() < hostname.len() {
-        // The wildcard itself is not wider than itself.
+        // A wildcard is not listed as wider than itself.
         rest = rest.split_once('.').map_or("", |(_, domain)| domain);
         if !rest.is_empty() {
             out.push(format!("*.{rest}"));

@@ -1,25 +1,26 @@
-//! Canaries: an Ingress that takes a part of the requests of another one with the same hostname and path.
+//! Builds the routes for an ingress-nginx canary: an Ingress that receives a part of the requests of another Ingress with the same hostname
+//! and path. No I/O.
 
 use crate::config::{HttpRoute, ValueMatch, WeightedBackend};
 
-/// Which requests a canary takes. The header counts first, then the cookie, then the weight.
+/// Selects the requests that a canary receives. The header takes precedence, then the cookie, then the weight.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Canary {
-    /// Its share of the requests that neither header nor cookie decides.
+    /// The canary's share of the requests that neither header nor cookie selects.
     pub weight: u32,
-    /// The sum that the weight is a part of.
+    /// The total that `weight` is relative to.
     pub weight_total: u32,
-    /// A header in lower case. Its value `always` selects the canary, `never` the other one.
+    /// A header name in lower case. Its value `always` selects the canary, and `never` the main route.
     pub header: Option<String>,
     /// The only value of the header that selects the canary, instead of `always` and `never`.
     pub header_value: Option<String>,
-    /// The same as a regular expression.
+    /// Like `header_value`, as a regular expression.
     pub header_pattern: Option<String>,
     /// A cookie with the values `always` and `never`.
     pub cookie: Option<String>,
 }
 
-/// A condition on a header, and whether the canary takes the requests that fulfil it.
+/// A header condition, and whether matching requests go to the canary.
 type Selection = ((String, ValueMatch), bool);
 
 impl Canary {
@@ -47,7 +48,8 @@ impl Canary {
         out
     }
 
-    /// The routes for the requests of `main`, in their order, when `backends` are those of the canary. The filters stay those of `main`.
+    /// Splits `main` into ordered routes that send the selected requests to the canary's `backends`. All of them keep the filters of
+    /// `main`.
     pub fn split(&self, main: &HttpRoute, backends: &[WeightedBackend]) -> Vec<HttpRoute> {
         let selected = self.selections().into_iter().map(|(condition, is_canary)| {
             let mut route = main.clone();

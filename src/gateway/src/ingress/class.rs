@@ -1,4 +1,4 @@
-//! Which Ingresses the gateway serves.
+//! Decides from IngressClasses which Ingresses this gateway serves. No I/O.
 
 use std::sync::Arc;
 
@@ -8,10 +8,10 @@ use crate::views::{CLASS_ANNOTATION, IngressClassView, IngressView};
 pub const CLASS: &str = "kontiki";
 /// The controller of IngressClasses and GatewayClasses that the gateway serves.
 pub const CONTROLLER: &str = "kontiki.dev/gateway";
-/// The annotation of the class for Ingresses without one.
+/// The annotation that marks the default IngressClass.
 pub const DEFAULT_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
 
-/// The classes of the gateway.
+/// The IngressClasses that this gateway serves.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServedClasses {
     names: Vec<String>,
@@ -19,7 +19,7 @@ pub struct ServedClasses {
 }
 
 impl ServedClasses {
-    /// Those of all classes that the gateway serves.
+    /// Selects the classes that this gateway serves.
     pub fn of(classes: &[Arc<IngressClassView>]) -> ServedClasses {
         let own = classes.iter().filter(|c| c.spec.controller == CONTROLLER);
         ServedClasses {
@@ -28,7 +28,8 @@ impl ServedClasses {
         }
     }
 
-    /// Whether the gateway serves an Ingress: by its class, by the old annotation, or without either by the default class.
+    /// Whether the gateway serves an Ingress, according to its `ingressClassName`, else its deprecated class annotation, else the default
+    /// class.
     pub fn serve(&self, ingress: &IngressView) -> bool {
         let annotation = ingress.metadata.annotations.get(CLASS_ANNOTATION);
         let class = ingress.spec.ingress_class_name.as_ref().or(annotation);
@@ -37,7 +38,7 @@ impl ServedClasses {
     }
 }
 
-/// Whether Ingresses without a class get this one.
+/// Whether this class is the default for Ingresses without a class.
 pub fn is_default(class: &IngressClassView) -> bool {
     let annotation = class.metadata.annotations.get(DEFAULT_CLASS_ANNOTATION);
     annotation.is_some_and(|v| v == "true")

@@ -1,4 +1,4 @@
-//! Joins the parts that several Ingresses have of one hostname.
+//! Merges the routes and certificates that several Ingresses define for one hostname, and adds the redirects to HTTPS. No I/O.
 
 use super::settings::HttpsRedirect;
 use super::{IngressHost, IngressRoute};
@@ -9,27 +9,27 @@ use crate::precedence::RankedRoute;
 use crate::problem::Problem;
 use crate::views::ObjectName;
 
-/// The prefix of the paths by which certificate authorities check a hostname, over HTTP.
+/// The path prefix of ACME challenges, with which certificate authorities validate a hostname over HTTP.
 const ACME_CHALLENGE: &str = "/.well-known/acme-challenge";
 
-/// The header with which a proxy in front of the nodes says what its client has connected with.
+/// The header in which a proxy in front of the nodes reports the scheme that its client used.
 const FORWARDED_SCHEME_HEADER: &str = "x-forwarded-proto";
 
-/// What a hostname serves on the ports for HTTP and HTTPS.
+/// The routes and certificate of a hostname for the HTTP and HTTPS ports.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HostPorts {
     /// Routes for HTTP.
     pub http: Vec<RankedRoute>,
     /// Routes for HTTPS.
     pub https: Vec<RankedRoute>,
-    /// The certificate, unless the default one is to be used.
+    /// The certificate; `None` selects the default certificate.
     pub certificate: Option<TlsCertificate>,
     has_tls: bool,
-    /// Canaries without a route that they take requests of, by their Ingress.
+    /// The canaries that have no matching main route, with their Ingress.
     pub problems: Vec<(ObjectName, Problem)>,
 }
 
-/// Joins the parts of a hostname; those of older Ingresses come first. `for_all` are those of the Ingresses for all hostnames: their default
+/// Merges the Ingresses' entries for a hostname, which are ordered oldest first. `for_all` are the entries for all hostnames, whose default
 /// backends get the requests that no path matches.
 pub fn virtual_hosts(
     parts: &[(&ObjectName, &IngressHost)],
@@ -72,7 +72,7 @@ pub fn virtual_hosts(
     out
 }
 
-/// The route to the default backend, unless there is one for all paths.
+/// The route to the default backend, unless another route already matches all paths.
 fn fallback<'a>(
     mains: &[&IngressRoute],
     parts: &[(&ObjectName, &'a IngressHost)],
@@ -91,7 +91,7 @@ impl HostPorts {
         let precedence = from.ranked.precedence.with_conditions(&route.matches);
         let is_redirected = match from.https_redirect {
             HttpsRedirect::Never => false,
-            // An expired certificate must not lead to passwords in plain text.
+            // The redirect stays when the certificate expires, so that passwords are never sent in plain text.
             HttpsRedirect::WithCertificate => self.has_tls || self.certificate.is_some(),
             HttpsRedirect::Always => true,
         };
@@ -99,7 +99,7 @@ impl HostPorts {
             &route.matches.path;
         let mut http = route.clone();
         if from.https_redirect == HttpsRedirect::Always {
-            // The client of a proxy that ends TLS uses HTTPS already. A redirect would have no end.
+            // The client of a proxy that terminates TLS already uses HTTPS, so a redirect would loop.
             let mut forwarded = route.clone();
             let scheme = ValueMatch::Exact("https".into());
             let headers = &mut forwarded.matches.headers;

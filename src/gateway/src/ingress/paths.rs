@@ -1,4 +1,4 @@
-//! Paths of Ingresses: how they are compared and rewritten.
+//! Translates the paths of Ingresses into match conditions and rewrites. No I/O.
 
 use regex::RegexBuilder;
 
@@ -8,7 +8,7 @@ use crate::config::{PathMatch, PathRewrite};
 /// The memory that a compiled regular expression may take.
 const PATTERN_BYTES_MAX: usize = 256 << 10;
 
-/// Whether the text is a regular expression of a moderate size.
+/// Whether the text is a valid regular expression within the size limit.
 pub fn is_pattern(text: &str) -> bool {
     let mut builder = RegexBuilder::new(text);
     builder.size_limit(PATTERN_BYTES_MAX).build().is_ok()
@@ -16,7 +16,7 @@ pub fn is_pattern(text: &str) -> bool {
 
 /// The condition for a path of an Ingress; `None` if it is not a valid regular expression.
 ///
-/// As with ingress-nginx, `use-regex` and a `rewrite-target` with groups make regular expressions of the paths, which ignore the case.
+/// As in ingress-nginx, `use-regex` or a `rewrite-target` with groups turns the paths into case-insensitive regular expressions.
 pub(super) fn condition(path: &str, path_type: &str, settings: &Settings) -> Option<PathMatch> {
     let path = if path.is_empty() { "/" } else { path };
     let has_groups = settings.rewrite_target.as_deref();
@@ -34,10 +34,10 @@ pub(super) fn condition(path: &str, path_type: &str, settings: &Settings) -> Opt
     Some(PathMatch::Prefix(whole.to_owned()))
 }
 
-/// The new path of requests for a path.
+/// The rewrite for requests that match this path, if any.
 pub(super) fn rewrite(path: &str, settings: &Settings) -> Option<PathRewrite> {
     let target = settings.rewrite_target.as_ref()?;
-    // ingress-nginx leaves requests as they are in this frequent case.
+    // ingress-nginx leaves requests unchanged in this common case.
     if target == path {
         return None;
     }

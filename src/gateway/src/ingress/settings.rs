@@ -1,4 +1,4 @@
-//! The annotations of ingress-nginx that have an effect here.
+//! Parses the ingress-nginx annotations of an Ingress, and reports the invalid and unsupported ones as problems. No I/O.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::views::NGINX_PREFIX as PREFIX;
 
 /// How long a backend may take to send its response headers, as with nginx.
 const BACKEND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
-/// Ranges and names of one annotation. More are refused.
+/// The maximum number of ranges or names in one annotation. Longer lists are refused.
 const LIST_ITEMS_MAX: usize = 1000;
 
 /// Annotations that tune nginx' buffers, connections and cookies. The proxy needs none of them.
@@ -39,7 +39,7 @@ const WITHOUT_MEANING: [&str; 18] = [
     "ssl-prefer-server-ciphers",
 ];
 
-/// Annotations without support that restrict who may send requests. Without their effect, an application would be open to all.
+/// Unsupported annotations that restrict access. Ignoring them would expose the application, so requests are refused instead.
 const UNSUPPORTED_RESTRICTIONS: [&str; 3] =
     ["auth-tls-secret", "auth-url", "denylist-source-range"];
 
@@ -55,7 +55,7 @@ pub enum HttpsRedirect {
     Always,
 }
 
-/// Which users are allowed.
+/// The settings for HTTP basic authentication.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthSettings {
     /// The name of the Secret in the namespace of the Ingress.
@@ -66,7 +66,7 @@ pub struct AuthSettings {
     pub realm: String,
 }
 
-/// Cross-origin requests.
+/// The CORS settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CorsSettings {
     /// Headers of all responses.
@@ -75,7 +75,7 @@ pub struct CorsSettings {
     pub preflight_headers: Vec<(String, String)>,
 }
 
-/// What the annotations of an Ingress say.
+/// The parsed annotations of an Ingress.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Settings {
     /// `rewrite-target`.
@@ -108,11 +108,11 @@ pub struct Settings {
     pub aliases: Vec<String>,
     /// `upstream-vhost`.
     pub backend_hostname: Option<String>,
-    /// Annotations that would restrict access and cannot be read, or are not supported: all requests are refused.
+    /// Whether all requests are refused, because an annotation that restricts access is invalid or unsupported.
     pub is_denied: bool,
 }
 
-/// Reads annotations and remembers which of them are known.
+/// Reads annotations, and records which of them were recognized.
 struct Reader<'a> {
     left: BTreeMap<&'a str, &'a str>,
     problems: Vec<Problem>,
@@ -144,7 +144,7 @@ impl<'a> Reader<'a> {
 }
 
 impl Settings {
-    /// Reads the annotations of an Ingress. The problems name those that have no effect.
+    /// Parses the annotations of an Ingress. The problems list the annotations that have no effect.
     pub fn read(annotations: &BTreeMap<String, String>) -> (Settings, Vec<Problem>) {
         let own = annotations.iter();
         let own = own.filter_map(|(k, v)| Some((k.strip_prefix(PREFIX)?, v.as_str())));
@@ -187,7 +187,7 @@ impl Settings {
     }
 }
 
-/// The items of a list with commas.
+/// The items of a comma-separated list.
 fn words(text: &str) -> Vec<String> {
     let all = text.split([',', ' ', '\n']).map(str::trim);
     let all = all.filter(|w| !w.is_empty()).take(LIST_ITEMS_MAX);
@@ -319,7 +319,7 @@ fn cors(r: &mut Reader<'_>) -> Option<CorsSettings> {
     }
     let header = |name: &str, value: &str| (name.to_owned(), value.to_owned());
     let mut all = vec![header("access-control-allow-origin", origin)];
-    // Browsers refuse credentials for all origins.
+    // Browsers refuse credentials if the allowed origin is `*`.
     if credentials && origin != "*" {
         all.push(header("access-control-allow-credentials", "true"));
     }
@@ -359,7 +359,7 @@ fn timeout(r: &mut Reader<'_>) -> Duration {
 fn affinity_cookie(r: &mut Reader<'_>) -> Option<String> {
     let affinity = r.take("affinity");
     let name = r.take("session-cookie-name").unwrap_or("INGRESSCOOKIE");
-    // The cookie ends with the browser's session.
+    // The cookie expires with the browser session.
     match affinity {
         Some("cookie") => Some(name.to_owned()),
         Some(other) => {
@@ -389,7 +389,7 @@ fn redirect(r: &mut Reader<'_>) -> Option<Redirect> {
     all.next()
 }
 
-/// A redirect to a URL. With `$request_uri` at its end, the path of the request stays.
+/// Parses a redirect URL. If it ends with `$request_uri`, the path of the request is kept.
 fn url(text: &str) -> Option<Redirect> {
     let keeps_path = text.ends_with("$request_uri");
     let uri: http::Uri = text.trim_end_matches("$request_uri").parse().ok()?;

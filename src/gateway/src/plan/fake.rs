@@ -1,4 +1,4 @@
-//! Objects and requests for tests of the plan.
+//! Test helpers for the gateway's plan: in-memory API objects, and a simulation of how the proxy routes a request.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -26,7 +26,7 @@ use crate::views::{
 pub(crate) struct FakeObjects(pub(crate) BTreeMap<(&'static str, ObjectName), Value>);
 
 impl FakeObjects {
-    /// With the IngressClass of the gateway and these objects.
+    /// Creates a set with the gateway's IngressClass and these objects.
     pub(crate) fn new(objects: impl IntoIterator<Item = (&'static str, Value)>) -> FakeObjects {
         let mut out = FakeObjects::default();
         let annotations = json!({"ingressclass.kubernetes.io/is-default-class": "true"});
@@ -65,7 +65,7 @@ impl FakeObjects {
             .collect()
     }
 
-    /// All changes that lead to these objects.
+    /// The changes that add all these objects to an empty plan.
     pub(crate) fn changes(&self) -> BTreeSet<Change> {
         let change = |(kind, name): &(&'static str, ObjectName)| match *kind {
             "Ingress" => Change::Ingress(name.clone()),
@@ -202,7 +202,7 @@ pub(crate) fn certificate(name: &str, host: &str) -> (&'static str, Value) {
     )
 }
 
-/// A request: `GET http://HOST/PATH [HEADER=VALUE]...`, and what the proxy would do with it.
+/// Describes what the proxy would do with a request of the form `GET http://HOST/PATH [HEADER=VALUE]...`.
 pub(crate) fn outcome(config: &GatewayConfig, request: &str) -> String {
     let mut words = request.split(' ');
     let (method, url) = (
@@ -259,7 +259,7 @@ fn takes(route: &HttpRoute, method: &str, path: &str, headers: &[(&str, &str)]) 
         })
 }
 
-/// Backends with their weights, and filters in a short form.
+/// Formats the weighted backends and the filters of a route in short form.
 fn describe(route: &HttpRoute, path: &str) -> String {
     let mut out = String::new();
     for filter in &route.filters {

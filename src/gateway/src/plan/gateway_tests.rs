@@ -1,3 +1,5 @@
+//! Unit tests of the plan for Gateway API objects: route matching, attachment to listeners, ReferenceGrants, certificates and TLS policies.
+
 use kontiki_api::object::text;
 use serde_json::{Value, json};
 
@@ -7,7 +9,7 @@ use crate::gateway_api::routes::RoutePlan;
 
 const OTHER: &str = "other";
 
-/// A Gateway of our class with these listeners.
+/// A GatewayClass that this gateway serves, and a Gateway with these listeners.
 fn gateway(listeners: &Value) -> [(&'static str, Value); 2] {
     let class = json!({"metadata": {"name": "kontiki"}, "spec": {"controllerName": ingress::class::CONTROLLER}});
     let spec = json!({"gatewayClassName": "kontiki", "listeners": listeners});
@@ -91,7 +93,7 @@ fn http_routes_match_in_the_order_of_the_specification() {
             ("GET http://www.example.com/r7", "shop/b:80"),
             ("GET http://www.example.com/old/x", "302 https://*/new"),
             ("GET http://www.example.com/split", "shop/a:80*9 shop/b:80"),
-            // What the more specific hostname does not take goes to the wildcard.
+            // Requests that the more specific hostname does not match fall through to the wildcard.
             ("GET http://www.example.com/", "shop/b:80"),
             ("GET http://example.com/", "404"),
         ],
@@ -263,7 +265,7 @@ fn policies_protect_the_connections_to_backends() {
     let mut objects = objects(all);
     let mut plan = objects.plan();
     let backend = |plan: &GatewayPlan| plan.config().backends["shop/a:80"].clone();
-    // Without its CA no request may reach the backend.
+    // While the policy's CA is missing, no request may reach the backend.
     assert_eq!(backend(&plan), Backend::default());
     let config_map = json!({"metadata": {"name": "ca"}, "data": {"ca.crt": ca}});
     let name = objects.put("ConfigMap", config_map);

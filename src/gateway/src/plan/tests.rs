@@ -1,10 +1,12 @@
+//! Unit tests of the plan for Ingresses: path and host matching, ingress-nginx annotations, canaries, TLS and incremental updates.
+
 use serde_json::{Value, json};
 
 use super::fake::{FakeObjects, certificate, now, options, outcome, secret, service};
 use super::*;
 use crate::views::NGINX_PREFIX as PREFIX;
 
-/// An Ingress with annotations of ingress-nginx and rules such as `host/path=service`; `!` before the path: an exact one.
+/// An Ingress with ingress-nginx annotations and rules such as `host/path=service`. A `!` before the path makes it an exact match.
 fn ingress(name: &str, annotations: &[(&str, &str)], rules: &[&str]) -> (&'static str, Value) {
     let rules = rules.iter().map(|rule| {
         let (at, service) = rule.split_once('=').expect("host/path=service");
@@ -80,7 +82,7 @@ fn paths_and_hosts_match_as_kubernetes_documents_it() {
     );
 }
 
-/// Annotations, the path of the rule, that of the request, and the outcome.
+/// A test case: annotations, the rule's path, the request's path, and the expected outcome.
 type AnnotationCase<'a> = (&'a [(&'a str, &'a str)], &'a str, &'a str, &'a str);
 
 #[test]
@@ -144,7 +146,7 @@ fn annotations_of_ingress_nginx_have_their_effect() {
             "/",
             "from=[10.0.0.0/8, 192.0.2.1/32] shop/s:80",
         ),
-        // What restricts access never opens it because of a mistake.
+        // An invalid access restriction denies requests instead of allowing them.
         (
             &[("whitelist-source-range", "10.0.0.0/99")],
             "/",
@@ -294,7 +296,7 @@ fn hosts_with_a_certificate_are_redirected_to_https() {
                 "GET http://a.example.com/.well-known/acme-challenge/x",
                 "shop/s:80",
             ),
-            // Its certificate is for another name.
+            // The certificate of this host is for another name.
             ("GET http://b.example.com/", "308 https://*/"),
             ("GET http://c.example.com/", "shop/s:80"),
         ],
@@ -351,7 +353,7 @@ fn mistakes_are_reported_and_the_oldest_ingress_wins() {
     assert_eq!(problems(&objects, "foreign"), [""; 0]);
 }
 
-/// Changes of single objects lead to the same configuration as all objects at once.
+/// Incremental updates produce the same configuration as a plan built from all objects at once.
 #[test]
 fn a_change_recomputes_what_depends_on_it() {
     let mut objects = FakeObjects::new(service("s", "10.244.0.5"));

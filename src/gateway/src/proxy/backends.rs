@@ -1,4 +1,5 @@
-//! Backends with their endpoints. Routes refer to a [`BackendSlot`], so that a change of its endpoints touches no route.
+//! The proxy's backends, and load balancing across their endpoints. Routes refer to a [`BackendSlot`], so that endpoints can change without
+//! touching routes.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -30,19 +31,19 @@ pub(crate) struct BackendSlot {
 pub(crate) struct EndpointSet {
     endpoints: Vec<Arc<Endpoint>>,
     pub(crate) connector: Arc<Connector>,
-    /// The name of the cookie that names the endpoint of a client.
+    /// The name of the session affinity cookie.
     pub(crate) cookie: Option<String>,
 }
 
-/// A socket that serves a backend.
+/// One address of a backend, with its connections and load.
 #[derive(Debug)]
 pub(crate) struct Endpoint {
     pub(crate) address: SocketAddr,
-    /// What an affinity cookie has for this endpoint. It is the same on all nodes.
+    /// The affinity cookie value that identifies this endpoint. It is the same on all nodes.
     pub(crate) cookie_value: String,
     pub(crate) pool: Pool,
     active: AtomicUsize,
-    /// Milliseconds after the start of the process, plus one; 0 if connections do not fail.
+    /// The time of the last connection failure, in milliseconds of process uptime plus one; 0 if connections succeed.
     failed_at: AtomicU64,
 }
 
@@ -66,7 +67,7 @@ impl Backends {
         slots.entry(name.to_owned()).or_default().clone()
     }
 
-    /// Replaces the endpoints of a backend. Those that stay keep their connections.
+    /// Replaces the endpoints of a backend. Endpoints that remain keep their connections.
     pub(crate) fn configure(&self, name: &str, backend: Option<&Backend>) {
         let slot = self.slot(name);
         let old = slot.endpoints();
@@ -76,7 +77,7 @@ impl Backends {
         *slot.current.write() = Arc::new(new);
     }
 
-    /// Forgets backends that no route refers to and that have no endpoints, and closes connections that were not used for a while.
+    /// Removes backends that have neither routes nor endpoints, and closes idle connections.
     pub(crate) fn clean(&self) {
         let mut slots = self.slots.lock();
         slots.retain(|_, slot| {
@@ -125,8 +126,8 @@ impl EndpointSet {
         }
     }
 
-    /// An endpoint for a request that the endpoints `tried` have not served: the less busy of two random ones. Endpoints that refuse
-    /// connections are chosen if there are no others. `None`: there are no more endpoints.
+    /// Chooses the less busy of two random endpoints that are not in `tried`. Endpoints that refuse connections are chosen only if there
+    /// are no others. Returns `None` if no endpoint is left.
     pub(crate) fn choose(&self, tried: &[SocketAddr]) -> Option<ActiveGuard> {
         let mut random = rand::rng();
         let mut candidate = || match self.endpoints.len() {
@@ -156,7 +157,7 @@ impl EndpointSet {
         Some(chosen.activate())
     }
 
-    /// The endpoint that the cookies of a request name.
+    /// The endpoint that the request's affinity cookie identifies.
     pub(crate) fn by_cookie(&self, headers: &http::HeaderMap) -> Option<ActiveGuard> {
         let name = self.cookie.as_ref()?;
         let cookies = headers.get_all(http::header::COOKIE);
@@ -197,7 +198,7 @@ impl Endpoint {
             && u128::from(now_ms.saturating_sub(failed_at)) < FAILED_ENDPOINT_DELAY.as_millis()
     }
 
-    /// Remembers whether the endpoint accepts connections.
+    /// Records whether the endpoint accepts connections.
     pub(crate) fn observe(&self, is_reachable: bool) {
         let failed_at = if is_reachable { 0 } else { uptime_ms() + 1 };
         if self.failed_at.load(Ordering::Relaxed) != failed_at {
@@ -220,7 +221,7 @@ pub(crate) struct Weighted<T> {
 }
 
 impl<T> Weighted<T> {
-    /// Backends of a weight above 0, each made by `make`.
+    /// Keeps the backends with a weight above 0, and converts each with `make`.
     pub(crate) fn new(
         backends: &[WeightedBackend],
         mut make: impl FnMut(&WeightedBackend) -> T,
@@ -234,7 +235,7 @@ impl<T> Weighted<T> {
         Weighted { items, total }
     }
 
-    /// A random item by its weight; `None` if there is none.
+    /// Chooses a random item by weight; `None` if there is none.
     pub(crate) fn choose(&self) -> Option<&T> {
         if let [(_, only)] = &*self.items {
             return Some(only);

@@ -19,7 +19,7 @@ const MD5_ALPHABET: &[u8; 64] = b"./0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefgh
 pub(crate) struct BasicAuth {
     pub(crate) realm: String,
     hashes: HashMap<String, String>,
-    /// Salted hashes of credentials that were found to be right.
+    /// A cache of salted hashes of credentials that have been verified.
     known: Mutex<HashSet<[u8; 32]>>,
     salt: [u8; 32],
 }
@@ -49,7 +49,7 @@ impl BasicAuth {
         }
     }
 
-    /// Whether the value of an `Authorization` header names a user with the right password.
+    /// Whether an `Authorization` header has a valid user and password.
     pub(crate) fn allows(&self, authorization: Option<&http::HeaderValue>) -> bool {
         let header = authorization
             .and_then(|v| v.to_str().ok())

@@ -1,4 +1,4 @@
-//! Bodies of requests and responses on their way through the proxy.
+//! The request and response bodies that the proxy streams between clients and backends, with their size limits and timeouts.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ pub(crate) enum BodyError {
 }
 
 impl BodyError {
-    /// The error of a client's body behind an error of the connection that the body was sent on.
+    /// Finds the client's body error among the causes of a backend connection error.
     pub(crate) fn find<'e>(error: &'e (dyn std::error::Error + 'static)) -> Option<&'e BodyError> {
         let mut causes = std::iter::successors(Some(error), |e| e.source());
         causes.find_map(|e| e.downcast_ref())
@@ -39,7 +39,7 @@ impl BodyError {
 /// The body of a request to a backend.
 #[derive(Debug)]
 pub(crate) enum RequestBody {
-    /// It can be sent again.
+    /// A buffered body, which can be sent again.
     Buffered(Bytes),
     Stream(RequestStream),
 }
@@ -48,12 +48,12 @@ pub(crate) enum RequestBody {
 #[derive(Debug)]
 pub(crate) struct RequestStream {
     incoming: Incoming,
-    /// How many bytes may follow.
+    /// How many more bytes the client may send.
     allowed_bytes: u64,
-    /// HTTP/1.1 clients have to keep sending. HTTP/2 has long streams, and pings.
+    /// HTTP/1.1 clients must keep sending. HTTP/2 allows long-lived streams, and uses pings instead.
     has_idle_timeout: bool,
     idle: Option<Pin<Box<Sleep>>>,
-    /// The uptime of the process at the last part.
+    /// The process uptime when the last chunk arrived.
     last_part_ms: Arc<AtomicU64>,
 }
 
@@ -68,7 +68,7 @@ impl RequestStream {
         }
     }
 
-    /// When the client has last sent a part, in milliseconds of [`uptime_ms`].
+    /// The time when the last chunk arrived, in milliseconds of [`uptime_ms`].
     pub(crate) fn last_part_ms(&self) -> Arc<AtomicU64> {
         self.last_part_ms.clone()
     }
@@ -151,7 +151,7 @@ fn take(bytes: &mut Bytes) -> Option<Frame<Bytes>> {
     (!bytes.is_empty()).then(|| Frame::data(std::mem::take(bytes)))
 }
 
-/// The body of a response to a client. Its end, or its drop, ends the request.
+/// The body of a response to a client. The request is complete when the body finishes or is dropped.
 #[derive(Debug)]
 pub(crate) struct ResponseBody {
     content: Content,
@@ -168,17 +168,17 @@ enum Content {
 #[derive(Debug)]
 pub(crate) struct Forwarded {
     pub(crate) body: Incoming,
-    /// The connection, if it is not shared. It is used again after the end of the body.
+    /// The HTTP/1.1 connection, which returns to the pool after the body is complete.
     pub(crate) connection: Option<Box<Http1Connection>>,
-    /// The request's share of an HTTP/2 connection.
+    /// Counts the request as active on its HTTP/2 connection.
     pub(crate) counted: Option<Arc<()>>,
     pub(crate) active: ActiveGuard,
-    /// When the response has to be complete.
+    /// The deadline for the complete response.
     pub(crate) deadline: Option<Pin<Box<Sleep>>>,
 }
 
 impl Forwarded {
-    /// The next part of the body. Also drives the connection.
+    /// Polls the next frame of the body. Also drives the connection.
     pub(crate) fn poll_frame(
         &mut self,
         cx: &mut Context<'_>,

@@ -1,4 +1,4 @@
-//! What the agent sends to the proxy's process: the difference between two configurations.
+//! Computes the difference between two configurations, as the changes that the node agent sends to the proxy process. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +13,16 @@ use crate::config::{
 pub enum Change {
     /// The endpoints of a backend.
     Backend {
-        /// Its name.
+        /// The name of the backend.
         name: String,
-        /// Its new state.
+        /// The new backend.
         backend: Option<Backend>,
     },
     /// A virtual host.
     Host {
-        /// Its port and name.
+        /// The port and name of the host.
         key: HostKey,
-        /// Its new state.
+        /// The new host.
         host: Option<VirtualHost>,
     },
     /// The backends of a TCP or UDP port.
@@ -32,11 +32,11 @@ pub enum Change {
         /// The new backends.
         backends: Option<Vec<WeightedBackend>>,
     },
-    /// A port to listen on; its socket comes beside the message.
+    /// A port to listen on. Its socket is passed with the message as a file descriptor.
     Listen {
         /// The port that clients connect to.
         port: u16,
-        /// What it speaks.
+        /// The protocol of the port.
         protocol: ListenerProtocol,
     },
     /// A port that is no longer served.
@@ -46,7 +46,7 @@ pub enum Change {
     },
 }
 
-/// The changes that lead from one configuration to another, without listeners. What routes need comes before them.
+/// The changes from one configuration to another, except for listeners. Backends are added before the routes that use them.
 pub fn difference(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Change> {
     let mut changes = Vec::new();
     let mut removed_backends = Vec::new();

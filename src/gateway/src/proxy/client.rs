@@ -1,4 +1,4 @@
-//! A connection of a client.
+//! The per-connection state of a client of the proxy.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -8,11 +8,11 @@ use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 use super::headers::{ClientHeaders, client_address};
 
-/// What requests of a connection have in common. It counts as open as long as this lives.
+/// The state that the requests of one connection share. The connection counts as open as long as this value lives.
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) address: IpAddr,
-    /// The port that it is connected to.
+    /// The listener port that the client connected to.
     pub(crate) port: u16,
     pub(crate) is_tls: bool,
     pub(crate) headers: ClientHeaders,

@@ -1,4 +1,4 @@
-//! TLS to backends.
+//! Opens TLS connections from the proxy to backends, and verifies their certificates.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::transport::Rewound;
 pub(crate) struct ClientTls {
     http1: Arc<ClientConfig>,
     http2: Arc<ClientConfig>,
-    /// `None`: the address of the endpoint.
+    /// The server name; `None` uses the address of the endpoint.
     hostname: Option<ServerName<'static>>,
 }
 

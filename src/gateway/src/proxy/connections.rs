@@ -1,7 +1,7 @@
-//! Connections to endpoints.
+//! Opens and pools the proxy's connections to backend endpoints.
 //!
-//! The request that uses an HTTP/1.1 connection also drives it, so that no other task has to be woken. HTTP/2 connections are shared, and have a
-//! task.
+//! The request that uses an HTTP/1.1 connection also polls it, so that no other task has to be woken. HTTP/2 connections are shared, and
+//! each has its own task.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -43,11 +43,11 @@ pub(crate) enum ConnectError {
     InvalidCa,
 }
 
-/// How endpoints of a backend are connected to.
+/// Opens connections to the endpoints of a backend.
 #[derive(Debug, Default)]
 pub(crate) struct Connector {
     pub(crate) protocol: BackendProtocol,
-    /// `None`: the endpoints speak no TLS, or its configuration is invalid.
+    /// `None` if the endpoints do not use TLS, or the TLS configuration is invalid.
     tls: Option<ClientTls>,
 }
 
@@ -100,7 +100,7 @@ impl Connector {
     }
 }
 
-/// Connects without a time limit. The kernel notices peers that are gone.
+/// Connects without a timeout, and enables TCP keepalive to detect dead peers.
 pub(crate) async fn connect_tcp(address: SocketAddr) -> std::io::Result<TcpStream> {
     let stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
@@ -111,7 +111,7 @@ pub(crate) async fn connect_tcp(address: SocketAddr) -> std::io::Result<TcpStrea
 /// An HTTP/1.1 connection to an endpoint.
 pub(crate) struct Http1Connection {
     sender: http1::SendRequest<RequestBody>,
-    /// `None` after its end.
+    /// `None` once the connection is closed.
     connection: Option<http1::Connection<TokioIo<Transport>, RequestBody>>,
     has_ended: bool,
     idle_since: Instant,
@@ -145,7 +145,7 @@ impl Http1Connection {
         }))
     }
 
-    /// Reads and writes what is possible. It has to be called for everything that happens on the connection.
+    /// Performs pending reads and writes. The connection makes progress only while this is called.
     pub(crate) fn drive(&mut self, cx: &mut Context<'_>) {
         if let Some(connection) = self.connection.as_mut().filter(|_| !self.has_ended) {
             // Requests and bodies on the connection get the error.
@@ -153,7 +153,7 @@ impl Http1Connection {
         }
     }
 
-    /// Whether an unused connection can send a request.
+    /// Whether an idle connection can send a request.
     async fn is_usable(&mut self) -> bool {
         poll_fn(|cx| {
             for _ in 0..2 {
@@ -182,7 +182,7 @@ impl Http1Connection {
             if result.is_ready() || !self.has_ended {
                 return result;
             }
-            // Dropping it answers requests that it has not read.
+            // Dropping the connection fails the requests that it has not picked up yet.
             self.connection = None;
             response.as_mut().poll(cx)
         })
@@ -204,7 +204,7 @@ struct Http2Connection {
     requests: Arc<()>,
 }
 
-/// A request's share of an HTTP/2 connection.
+/// A request's stream on a shared HTTP/2 connection.
 #[derive(Debug)]
 pub(crate) struct Http2Stream {
     pub(crate) sender: http2::SendRequest<RequestBody>,
@@ -222,14 +222,14 @@ pub(crate) struct Pool {
 }
 
 impl Pool {
-    /// An HTTP/1.1 connection for one request. The flag says whether it was used before: the endpoint may close it at any moment.
+    /// Returns an HTTP/1.1 connection for one request, and whether it is reused. The endpoint may close a reused connection at any moment.
     pub(crate) async fn http1(
         &self,
         connector: &Connector,
         address: SocketAddr,
     ) -> Result<(Box<Http1Connection>, bool), ConnectError> {
         loop {
-            // Not in the condition of a loop, where the lock would be held for the whole turn.
+            // This is not in the loop condition, where the lock would be held for the whole iteration.
             let unused = self.http1.lock().pop();
             let Some(mut connection) = unused else {
                 return Ok((Http1Connection::open(connector, address).await?, false));
@@ -240,8 +240,8 @@ impl Pool {
         }
     }
 
-    /// Keeps a connection whose response was read to its end. If the endpoint has answered before it had the whole request, the connection is
-    /// closed.
+    /// Returns a connection to the pool after its response was read completely. If the endpoint responded before it had the whole request,
+    /// the connection is closed instead.
     pub(crate) fn put_back(&self, mut connection: Box<Http1Connection>) {
         if connection.has_ended || !connection.sender.is_ready() {
             return;
@@ -253,12 +253,12 @@ impl Pool {
         }
     }
 
-    /// Closes all unused HTTP/1.1 connections: after one was found to be closed, the others probably are, too.
+    /// Closes all idle HTTP/1.1 connections: if the endpoint has closed one, it has probably closed the others too.
     pub(crate) fn close_unused(&self) {
         self.http1.lock().clear();
     }
 
-    /// A share of an HTTP/2 connection.
+    /// Returns a stream on a shared HTTP/2 connection.
     pub(crate) async fn http2(
         &self,
         connector: &Connector,
@@ -311,7 +311,7 @@ impl Pool {
         })
     }
 
-    /// Closes connections that were not used for a while.
+    /// Closes connections that have been idle for too long.
     pub(crate) fn close_idle(&self) {
         self.http1
             .lock()

@@ -1,4 +1,5 @@
-//! The connection between the agent and the proxy's process: lines of JSON, and the sockets of listeners beside them.
+//! The control connection from the node agent to the proxy process: JSON lines over a Unix socket, with listener sockets passed as file
+//! descriptors.
 
 use std::collections::VecDeque;
 use std::io::{Error, ErrorKind, IoSlice, IoSliceMut, Result, Write};
@@ -18,17 +19,17 @@ use super::changes::Change;
 /// The longest line: a virtual host with some 100,000 routes.
 pub(crate) const LINE_BYTES_MAX: usize = 64 << 20;
 const READ_BYTES: usize = 64 << 10;
-/// Sockets that one read can bring.
+/// The maximum number of file descriptors in one read.
 const SOCKETS_MAX: usize = 16;
 
-/// What the agent sends.
+/// A message from the agent.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Message {
-    /// A change; that of a listener comes with its socket.
+    /// A configuration change. A new listener is accompanied by its socket.
     Change(Change),
-    /// Brings all changes in force. The process answers with a line feed.
+    /// Activates all changes. The process confirms with a newline.
     Commit,
-    /// Serves metrics on the socket that comes with this.
+    /// Serves metrics on the accompanying socket.
     ServeMetrics,
 }
 
@@ -68,7 +69,7 @@ pub(crate) fn send(
 pub(crate) struct Receiver {
     connection: UnixStream,
     read: BytesMut,
-    /// How much of `read` has no line feed.
+    /// The length of the prefix of `read` that is known to contain no newline.
     searched: usize,
     sockets: VecDeque<OwnedFd>,
 }
@@ -83,7 +84,7 @@ impl Receiver {
         }
     }
 
-    /// The next message; `None` after the end of the agent.
+    /// The next message; `None` after the agent has closed the connection.
     pub(crate) fn next(&mut self) -> Result<Option<Message>> {
         loop {
             let end = self.read[self.searched..].iter().position(|b| *b == b'\n');
@@ -136,7 +137,7 @@ impl Receiver {
         Ok(count)
     }
 
-    /// Confirms that the changes are in force.
+    /// Confirms that the changes are active.
     pub(crate) fn confirm(&mut self) -> Result<()> {
         self.connection.write_all(b"\n")
     }

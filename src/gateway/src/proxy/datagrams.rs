@@ -1,4 +1,4 @@
-//! UDP: each client has a socket of its own to an endpoint, which stays the same as long as datagrams come.
+//! Proxies UDP. Each client gets its own socket to one endpoint, and keeps that endpoint as long as it sends datagrams.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ const DATAGRAM_BYTES_MAX: usize = 65_535;
 struct Session {
     socket: Arc<UdpSocket>,
     last_used: Instant,
-    /// Ends the task that passes answers back.
+    /// Stops the task that forwards replies.
     end: CancellationToken,
 }
 
@@ -27,7 +27,7 @@ impl Drop for Session {
     }
 }
 
-/// Passes the datagrams of a port on until it is closed.
+/// Forwards the datagrams of a port until the port is closed.
 pub(crate) async fn serve(
     shared: Arc<Shared>,
     socket: UdpSocket,
@@ -48,7 +48,7 @@ pub(crate) async fn serve(
             }
             () = closed.cancelled() => return,
         };
-        // Errors are about earlier datagrams, which a client has not accepted.
+        // An error refers to an earlier datagram that a client rejected.
         let Ok((length, client)) = received else {
             continue;
         };
@@ -64,7 +64,7 @@ pub(crate) async fn serve(
         if let Some(session) = sessions.get_mut(&client) {
             session.last_used = Instant::now();
             if session.socket.send(&buffer[..length]).await.is_err() {
-                // The endpoint is gone: the next datagram goes to another one.
+                // The endpoint is unreachable, so the next datagram goes to another endpoint.
                 sessions.remove(&client);
             }
         }
@@ -101,9 +101,9 @@ async fn open(
                 received = socket.recv(&mut buffer) => received,
                 () = end.cancelled() => return,
             };
-            // An error is about a datagram that the endpoint has not accepted.
+            // An error refers to a datagram that the endpoint rejected.
             if let Ok(length) = received {
-                // The client may be gone.
+                // The client may be unreachable.
                 let _ = listener.send_to(&buffer[..length], client).await;
             }
         }

@@ -1,4 +1,4 @@
-//! The filters of routes and backends, checked once and applied to each request.
+//! Compiles the filters of routes and backends, such as redirects, rewrites and access checks, and applies them to each request.
 
 use std::sync::Arc;
 
@@ -42,7 +42,7 @@ enum Filter {
     Respond(StatusCode),
 }
 
-/// A response that no backend gives.
+/// A response that the proxy generates itself.
 #[derive(Debug, PartialEq)]
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
@@ -62,18 +62,18 @@ impl From<StatusCode> for Answer {
     }
 }
 
-/// A request on its way through the filters.
+/// A request while the filters are applied to it.
 #[derive(Debug)]
 pub(crate) struct FilteredRequest<'r> {
     pub(crate) head: Parts,
     pub(crate) client: &'r Client,
     /// The URI as the client has sent it.
     pub(crate) uri: &'r Uri,
-    /// Its normalized path.
+    /// The normalized path of the request.
     pub(crate) path: &'r str,
     /// The `Host` for the backend.
     pub(crate) host: HeaderValue,
-    /// The longest body.
+    /// The maximum body size.
     pub(crate) body_bytes_max: u64,
     /// Backends that get a copy.
     pub(crate) mirrors: Vec<Arc<BackendSlot>>,
@@ -126,10 +126,10 @@ impl Filters {
         compiled
     }
 
-    /// Applies them to a request that matched `pattern`.
+    /// Applies the filters to a request that matched `pattern`.
     ///
     /// # Errors
-    /// The answer of a filter; the request goes to no backend.
+    /// A filter has generated a response, so the request is not forwarded.
     pub(crate) fn apply(
         &self,
         request: &mut FilteredRequest<'_>,

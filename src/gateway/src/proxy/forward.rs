@@ -1,4 +1,4 @@
-//! Answers HTTP requests: finds the route, applies its filters, and forwards to a backend.
+//! Handles an HTTP request: finds the route, applies its filters, and forwards the request to a backend.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -33,23 +33,23 @@ use super::stats::RequestRecord;
 /// The text of a 404 without a route, as ingress-nginx has it.
 const NO_ROUTE_TEXT: &str = "default backend - 404";
 
-/// A change of the protocol that a client asks for.
+/// A protocol upgrade that a client requests.
 struct Upgrade {
     protocol: HeaderValue,
     connection: OnUpgrade,
 }
 
-/// A request that a route takes.
+/// A request that has matched a route.
 struct Routed<'r> {
     shared: &'r Arc<Shared>,
     client: &'r Arc<Client>,
     route: &'r Route,
-    /// The host that the client has asked for.
+    /// The host that the client requested.
     host: HeaderValue,
     upgrade: Option<Upgrade>,
 }
 
-/// Answers a request of a client.
+/// Handles a client's request.
 pub(crate) async fn respond(
     shared: Arc<Shared>,
     client: Arc<Client>,
@@ -103,7 +103,7 @@ pub(crate) async fn respond(
     Ok(Response::from_parts(head, body))
 }
 
-/// The host that a request is for, and the route that takes it.
+/// Returns the host of a request, and the route that matches it.
 fn find_route(
     shared: &Shared,
     client: &Client,
@@ -123,7 +123,7 @@ fn find_route(
         .find(client.port, &name)
         .ok_or(StatusCode::NOT_FOUND)?;
     if matches!(virtual_host.tls, Some(HostTls::Passthrough(_))) {
-        // A browser uses the connection for another host of the same certificate.
+        // A browser is reusing the connection for another host that the same certificate covers.
         return Err(StatusCode::MISDIRECTED_REQUEST);
     }
     let route = virtual_host
@@ -132,7 +132,7 @@ fn find_route(
     Ok((host, route.clone()))
 }
 
-/// A response of the proxy itself.
+/// Builds a response that the proxy generates itself.
 fn answer(
     answer: Answer,
     filters: Option<&Filters>,
@@ -165,7 +165,7 @@ fn answer(
 }
 
 impl Routed<'_> {
-    /// Sends the request to a backend. The response has no body after a change of the protocol.
+    /// Sends the request to a backend. After a protocol upgrade the response has no body.
     async fn forward(
         self,
         mut head: Parts,
@@ -180,7 +180,7 @@ impl Routed<'_> {
         let pattern = &self.route.pattern.path;
         let mut path = normalize(uri.path());
         if path.contains("%2F") && !pattern.matches(&path) {
-            // The part that the route names has an escaped slash.
+            // The part of the path that the route matched contains an escaped slash.
             path = normalize_for_match(uri.path());
         }
         let mut request = FilteredRequest {
@@ -260,7 +260,7 @@ impl Routed<'_> {
         self.shared
             .tasks
             .spawn_transient("upgraded connection", async move {
-                // Both count as open until the end.
+                // The client connection and the request count as active until the tunnel closes.
                 let _open = (client, active);
                 let Ok(connection) = upgrade.connection.await else {
                     return;
@@ -273,7 +273,7 @@ impl Routed<'_> {
         Ok(Response::from_parts(head, None))
     }
 
-    /// Sends a copy of a request, and reads the response without looking at it.
+    /// Sends a copy of a request, and discards the response.
     fn mirror(&self, backend: Arc<BackendSlot>, head: Parts, body: Bytes, host: HeaderValue) {
         let Ok(slot) = self.shared.mirrored.clone().try_acquire_owned() else {
             return;
@@ -304,17 +304,17 @@ impl Routed<'_> {
                     };
                     while let Some(Ok(_)) = poll_fn(|cx| response.poll_frame(cx)).await {}
                 };
-                // A mirror has the same time as a backend.
+                // A mirror has the same timeout as a backend.
                 let _ = timeout(RESPONSE_TIMEOUT, copy).await;
             });
     }
 }
 
-/// Passes bytes in both directions. After the end of one, the other one has a limited time: some backends never close their side.
+/// Copies bytes in both directions. After one direction closes, the other has a timeout, because some backends never close their side.
 async fn tunnel(client: impl AsyncRead + AsyncWrite, backend: impl AsyncRead + AsyncWrite) {
     let (mut from_client, mut to_client) = split(client);
     let (mut from_backend, mut to_backend) = split(backend);
-    // Each side may end in any way.
+    // Errors are ignored, because either side may close abruptly.
     let mut sent = pin!(async {
         let _ = copy(&mut from_client, &mut to_backend).await;
         let _ = to_backend.shutdown().await;
@@ -329,7 +329,7 @@ async fn tunnel(client: impl AsyncRead + AsyncWrite, backend: impl AsyncRead + A
     };
 }
 
-/// The body of a request for a backend. Short bodies are read here if they may be sent more than once.
+/// Prepares the request body for a backend. Short bodies are buffered if they may be sent more than once.
 async fn read_body(
     body: Incoming,
     bytes_max: u64,

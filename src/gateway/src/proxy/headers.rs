@@ -1,4 +1,4 @@
-//! Headers that the proxy sets, changes and removes.
+//! Edits HTTP headers in the proxy: `X-Forwarded-*`, hop-by-hop and upgrade headers, cookies, and header filters. No I/O.
 
 use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
@@ -20,7 +20,7 @@ pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id"
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
 const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
 
-/// What backends are told about the connection of a client.
+/// The header values that describe a client's connection to backends.
 #[derive(Debug)]
 pub(crate) struct ClientHeaders {
     address: HeaderValue,
@@ -41,8 +41,8 @@ impl ClientHeaders {
         }
     }
 
-    /// Sets the headers that backends know the client by. Those that the client sends itself are replaced, as anyone can write them; only its
-    /// request id is kept.
+    /// Sets the headers that identify the client to backends. Values that the client sent are replaced, because they can be forged; only
+    /// its request id is kept.
     pub(crate) fn add_to(&self, headers: &mut HeaderMap, host: &HeaderValue) -> HeaderValue {
         headers.insert(FORWARDED_FOR, self.address.clone());
         headers.insert(REAL_IP, self.address.clone());
@@ -56,7 +56,7 @@ impl ClientHeaders {
     }
 }
 
-/// Removes the headers that are about a connection and not about a message.
+/// Removes the hop-by-hop headers.
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     if headers.contains_key(header::CONNECTION) {
         let named: Vec<HeaderName> = headers
@@ -65,7 +65,7 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
             .filter_map(|v| v.to_str().ok())
             .flat_map(|v| v.split(','))
             .filter_map(|name| HeaderName::from_bytes(name.trim().as_bytes()).ok())
-            // A client must not remove what backends rely on.
+            // A client must not be able to remove headers that backends rely on.
             .filter(|name| {
                 !name.as_str().starts_with("x-forwarded-")
                     && *name != REAL_IP
@@ -85,13 +85,13 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     ] {
         headers.remove(name);
     }
-    // Everything else is about the encoding of the connection.
+    // Other `TE` values concern only the transfer encoding of this connection.
     if headers.get(header::TE).is_some_and(|v| v != "trailers") {
         headers.remove(header::TE);
     }
 }
 
-/// The protocol that an HTTP/1.1 message changes to. HTTP/2 is left out: the proxy speaks it without an upgrade.
+/// The protocol that an HTTP/1.1 message upgrades to. Upgrades to HTTP/2 are ignored, because the proxy supports it without an upgrade.
 pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     let protocol = headers
         .get(header::UPGRADE)
@@ -106,13 +106,13 @@ pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
         .then(|| protocol.clone())
 }
 
-/// Asks for a change of the protocol, or confirms it.
+/// Sets the headers that request or confirm a protocol upgrade.
 pub(crate) fn set_upgrade(headers: &mut HeaderMap, protocol: HeaderValue) {
     headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
     headers.insert(header::UPGRADE, protocol);
 }
 
-/// The host that a request is for, with its port: that of the URI, or else the only `Host` header.
+/// The host and port of a request: from the URI, or else from its single `Host` header.
 pub(crate) fn host_of(request: &Parts) -> Option<HeaderValue> {
     if let Some(authority) = request.uri.authority() {
         let host = authority.as_str().rsplit('@').next().unwrap_or_default();
@@ -139,7 +139,7 @@ pub(crate) fn hostname(host: &str) -> Cow<'_, str> {
     }
 }
 
-/// Changes of headers, checked once.
+/// Header changes that have been validated in advance.
 #[derive(Debug, Default)]
 pub(crate) struct HeaderEdits {
     set: Vec<(HeaderName, HeaderValue)>,
@@ -148,7 +148,7 @@ pub(crate) struct HeaderEdits {
 }
 
 impl HeaderEdits {
-    /// Headers with an invalid name or value are left out.
+    /// Headers with an invalid name or value are skipped.
     pub(crate) fn new(source: &str, changes: &HeaderChanges) -> HeaderEdits {
         let parse = |(name, value): &(String, String)| {
             let parsed = HeaderName::from_bytes(name.as_bytes())
@@ -203,12 +203,12 @@ pub(crate) fn join_cookies(headers: &mut HeaderMap) {
     }
 }
 
-/// The cookie that names the endpoint of a client.
+/// The `Set-Cookie` value for session affinity.
 pub(crate) fn affinity_cookie(name: &str, value: &str) -> Option<HeaderValue> {
     HeaderValue::from_str(&format!("{name}={value}; Path=/; HttpOnly")).ok()
 }
 
-/// The address of a client, also where it came through a socket of both address families.
+/// The address of a client. IPv4-mapped addresses from dual-stack sockets are converted to IPv4.
 pub(crate) fn client_address(peer: SocketAddr) -> IpAddr {
     peer.ip().to_canonical()
 }

@@ -1,4 +1,4 @@
-//! Virtual hosts with their routes, as requests need them.
+//! The proxy's lookup tables: virtual hosts by port and hostname, and the compiled routes of each host. No I/O.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -23,13 +23,13 @@ pub(crate) struct HostTable {
 #[derive(Debug, Default)]
 struct PortHosts {
     exact: HashMap<String, Arc<Host>>,
-    /// By what follows `*.`.
+    /// Wildcard hosts, by the domain after `*.`.
     wildcard: HashMap<String, Arc<Host>>,
     any: Option<Arc<Host>>,
 }
 
 impl HostTable {
-    /// Replaces a host, or removes it. Returns the earlier one.
+    /// Replaces or removes a host. Returns the previous host.
     pub(crate) fn set(&mut self, key: &HostKey, host: Option<Arc<Host>>) -> Option<Arc<Host>> {
         let port = self.ports.entry(key.port).or_default();
         let (hosts, name) = match key.hostname.strip_prefix("*.") {
@@ -59,7 +59,7 @@ impl HostTable {
         port.any.as_ref()
     }
 
-    /// How TLS connections to a name are handled. Hosts without a certificate have that of the port's host for all names.
+    /// How TLS connections to a name are handled. Hosts without a certificate use the certificate of the port's catch-all host.
     pub(crate) fn tls(&self, port: u16, hostname: &str) -> Option<HostTls> {
         let host = self.find(port, hostname)?;
         let any = || self.ports.get(&port)?.any.as_ref()?.tls.clone();

@@ -1,10 +1,10 @@
-//! What clients, backends and configurations can use at most.
+//! The proxy's limits and timeouts for clients, backends and configurations.
 
 use std::time::Duration;
 
-/// Open connections of clients. More wait in the kernel's queue until others end.
+/// The maximum number of open client connections. Further connections wait in the kernel's accept queue.
 pub(crate) const CONNECTIONS_MAX: usize = 16_384;
-/// Bytes of the headers of a request, or of a response; requests with more are answered 431.
+/// The maximum size of the headers of a request or response. Larger requests get status 431.
 pub(crate) const HEAD_BYTES_MAX: usize = 32 << 10;
 /// Bytes that an HTTP/1.1 connection buffers in each direction.
 pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 10;
@@ -12,47 +12,48 @@ pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 10;
 pub(crate) const STREAMS_MAX: u32 = 128;
 /// Bytes that the stream of an HTTP/2 connection buffers in each direction.
 pub(crate) const STREAM_BYTES_MAX: u32 = 256 << 10;
-/// The time for the first bytes of a connection with its TLS handshake, and for the headers of a request. A connection without requests is
+/// The timeout for the first bytes of a connection including its TLS handshake, and for the headers of a request. An idle connection is
 /// closed after the same time.
 pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// The time between two parts of a request's body (HTTP/1.1).
+/// The timeout between two chunks of an HTTP/1.1 request body.
 pub(crate) const BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long HTTP/2 connections may be silent before they are checked with a ping, and the time for its answer.
+/// How long HTTP/2 connections may be idle before they are pinged, and the timeout for the reply.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The time to connect to an endpoint, with its TLS handshake.
+/// The timeout for connecting to an endpoint, including the TLS handshake.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time until an endpoint has sent the headers of its response, where the route says nothing. HTTP/2 backends have no such limit: servers of
-/// gRPC send the headers of a stream with its first message.
+/// The timeout for an endpoint's response headers, unless the route sets one. It does not apply to HTTP/2 backends, because gRPC servers
+/// send the headers of a stream only with its first message.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The endpoints that are tried when connections fail, or where the request can be repeated.
+/// The maximum number of endpoints to try when connections fail, or when the request can be repeated.
 pub(crate) const ENDPOINTS_TRIED_MAX: u32 = 3;
-/// How often a route can have a request sent again.
+/// The maximum number of retries that a route can configure.
 pub(crate) const RETRIES_MAX: u32 = 10;
 /// How long an upgraded connection stays open after one side has closed it.
 pub(crate) const HALF_CLOSED_TIMEOUT: Duration = Duration::from_secs(60);
-/// Longer bodies are neither sent again nor mirrored.
+/// The maximum size of a body that is retried or mirrored.
 pub(crate) const REPLAY_BYTES_MAX: u64 = 64 << 10;
-/// Unused connections that are kept for each endpoint, and how long.
+/// The maximum number of idle connections per endpoint, and how long they are kept.
 pub(crate) const IDLE_CONNECTIONS_MAX: usize = 64;
 pub(crate) const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Requests on one HTTP/2 connection to an endpoint before another one is opened, and the number of these connections.
+/// The number of requests on one HTTP/2 connection to an endpoint before another connection is opened, and the maximum number of
+/// connections.
 pub(crate) const BACKEND_STREAMS: usize = 100;
 pub(crate) const BACKEND_HTTP2_CONNECTIONS_MAX: usize = 16;
 /// How long an endpoint that refused a connection is avoided.
 pub(crate) const FAILED_ENDPOINT_DELAY: Duration = Duration::from_secs(10);
-/// Copies of requests that are on the way to mirrors. More are left out.
+/// The maximum number of mirrored requests in flight. Further requests are not mirrored.
 pub(crate) const MIRRORED_MAX: usize = 256;
 
-/// The clients of a UDP port that are served at the same time, and how long one is remembered after its last datagram.
+/// The maximum number of concurrent clients of a UDP port, and how long a client's session is kept after its last datagram.
 pub(crate) const UDP_CLIENTS_MAX: usize = 4096;
 pub(crate) const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The memory of a compiled regular expression.
+/// The maximum memory of a compiled regular expression.
 pub(crate) const REGEX_BYTES_MAX: usize = 1 << 20;
-/// Passwords that were found to be right, for each filter: bcrypt takes milliseconds.
+/// The size of each filter's cache of verified passwords, which exists because bcrypt takes milliseconds.
 pub(crate) const KNOWN_PASSWORDS_MAX: usize = 1024;
-/// Lines of the access log that wait to be written. More are left out.
+/// The maximum number of queued access log lines. Further lines are dropped.
 pub(crate) const ACCESS_LOG_LINES_MAX: usize = 4096;
-/// How long a process that was replaced finishes its requests.
+/// How long a replaced proxy process may take to finish its requests.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(240);

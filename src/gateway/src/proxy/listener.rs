@@ -1,4 +1,4 @@
-//! Accepts connections, and finds out what they speak.
+//! Accepts TCP connections, detects their protocol (HTTP/1.1, HTTP/2 or TLS), and serves or tunnels them.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -36,19 +36,19 @@ use super::server_tls::{Alert, HostTls, read_client_hello};
 use super::transport::{Rewound, Transport};
 use crate::config::ListenerProtocol;
 
-/// What a client of HTTP/2 sends first.
+/// The first bytes that an HTTP/2 client sends.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Enough for the headers of most requests.
 const FIRST_READ_BYTES: usize = 2048;
-/// How long a connection may be idle while the process ends. Its client may be about to send a request, which would be lost.
+/// How long an idle connection stays open while the process drains. Its client may be about to send a request, which would be lost.
 const LAST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Connections that are still accepted after a port was closed. The kernel has them in its queue.
+/// The maximum number of connections that are accepted from the kernel's queue after a port was closed.
 const ACCEPTED_LATE_MAX: usize = 4096;
-/// The delays after a connection could not be accepted: the process has no descriptors left.
+/// The backoff after `accept` fails, which happens when the process runs out of file descriptors.
 const ACCEPT_DELAY_INITIAL: Duration = Duration::from_millis(5);
 const ACCEPT_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// Accepts connections of a port until it is closed, and then those that the kernel has already.
+/// Accepts connections on a port until it is closed, and then the connections that the kernel has already queued.
 pub(crate) async fn accept(
     shared: Arc<Shared>,
     listener: TcpListener,
@@ -66,7 +66,7 @@ pub(crate) async fn accept(
         };
         let Ok(slot) = slot else { return };
         let accepted = tokio::select! {
-            // The queue of the kernel comes first.
+            // Queued connections take priority.
             biased;
             accepted = listener.accept() => accepted,
             () = closed.cancelled() => return,
@@ -163,7 +163,7 @@ async fn serve_tls(shared: Arc<Shared>, client: Arc<Client>, mut stream: TcpStre
         Some(HostTls::Broken) => Alert::InternalError,
         None => Alert::UnrecognizedName,
     };
-    // The client may be gone.
+    // The client may have disconnected.
     let _ = stream.write_all(&alert.record()).await;
 }
 
@@ -223,7 +223,7 @@ async fn serve_http(
     }
 }
 
-/// Runs a connection to its end. When the process ends, it does so after the next request.
+/// Runs a connection until it closes. While the process drains, the connection closes after its next request.
 async fn run<C: Future>(
     mut connection: Pin<&mut C>,
     shared: &Shared,
@@ -232,11 +232,11 @@ async fn run<C: Future>(
 ) {
     let mut is_drained = pin!(async {
         shared.draining.cancelled().await;
-        // Earlier requests do not count. The response to the next one announces the end of the connection.
+        // Clears the notification of earlier requests. The response to the next request announces that the connection closes.
         let _ = client.has_request.notified().now_or_never();
         let _ = timeout(LAST_REQUEST_TIMEOUT, client.has_request.notified()).await;
     });
-    // All connections share the lock of the token, so that it is asked once, and again when the process ends.
+    // All connections share the token's lock, so the token is polled only once, and again when the process drains.
     let mut is_registered = false;
     let has_ended = poll_fn(|cx| {
         if connection.as_mut().poll(cx).is_ready() {
@@ -248,14 +248,14 @@ async fn run<C: Future>(
         is_registered = true;
         is_drained.as_mut().poll(cx).map(|()| false)
     });
-    // Errors are those of the client: it sends garbage, is too slow, or is gone.
+    // Errors are caused by the client: it sends invalid data, is too slow, or has disconnected.
     if !has_ended.await {
         shut_down(connection.as_mut());
         let _ = connection.await;
     }
 }
 
-/// Passes bytes in both directions. `read` are those that the client has sent already.
+/// Copies bytes in both directions. `read` holds the bytes that were already read from the client.
 async fn tunnel(mut client: TcpStream, read: Bytes, backend: &BackendSlot) {
     let endpoints = backend.endpoints();
     let mut tried = Vec::new();
@@ -272,7 +272,7 @@ async fn tunnel(mut client: TcpStream, read: Bytes, backend: &BackendSlot) {
             continue;
         };
         if stream.write_all(&read).await.is_ok() {
-            // It may end in any way.
+            // Errors are ignored, because either side may close abruptly.
             let _ = tokio::io::copy_bidirectional(&mut client, &mut stream).await;
         }
         return;

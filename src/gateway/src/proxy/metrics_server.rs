@@ -21,10 +21,10 @@ use super::limits::HEAD_TIMEOUT;
 
 /// The delay after a connection could not be accepted.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The most connections at a time; further ones are closed.
+/// The maximum number of concurrent connections; further connections are closed.
 const CONNECTIONS_MAX: usize = 64;
 
-/// Answers `GET /metrics` until the tasks end.
+/// Serves `GET /metrics` until the task group stops.
 pub(crate) async fn serve(listener: TcpListener, metrics: Metrics, tasks: Tasks) {
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     while let Some(accepted) = tasks.token().run_until_cancelled(listener.accept()).await {

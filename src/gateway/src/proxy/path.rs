@@ -1,4 +1,4 @@
-//! Paths of requests: one spelling for comparison, and their rewriting.
+//! Normalizes request paths for matching, and applies path rewrites. No I/O.
 
 use std::borrow::Cow;
 use std::fmt::Write;
@@ -7,8 +7,8 @@ use regex::Captures;
 
 use crate::config::PathRewrite;
 
-/// The path in the spelling that routes are compared with: without `.` and `..`, with single slashes, and with escapes (`%61`) only where they are
-/// needed. Otherwise `/public/../admin` would pass by the filters of `/admin`. An escaped slash stays, because rewritten paths need it.
+/// Normalizes a path: resolves `.` and `..`, merges slashes, and decodes unnecessary escapes (`%61`). Otherwise `/public/../admin` would
+/// bypass the filters of `/admin`. An escaped slash is kept, because rewritten paths need it.
 pub(crate) fn normalize(path: &str) -> Cow<'_, str> {
     let bytes = path.as_bytes();
     let is_plain = bytes.iter().enumerate().all(|(i, b)| match b {
@@ -40,8 +40,8 @@ pub(crate) fn normalize(path: &str) -> Cow<'_, str> {
     Cow::Owned(clean)
 }
 
-/// The normalized path that chooses the route. An escaped slash is a slash here, as with nginx: many backends take it for one, and otherwise
-/// `/admin%2Fusers` would pass by the filters of `/admin`.
+/// The normalized path that selects the route. As in nginx, an escaped slash counts as a slash: many backends decode it, so
+/// `/admin%2Fusers` would otherwise bypass the filters of `/admin`.
 pub(crate) fn normalize_for_match(path: &str) -> Cow<'_, str> {
     if !path.contains("%2") {
         return normalize(path);
@@ -50,7 +50,7 @@ pub(crate) fn normalize_for_match(path: &str) -> Cow<'_, str> {
     Cow::Owned(normalize(&decoded).into_owned())
 }
 
-/// Whether a path has this byte as it is.
+/// Whether this byte may appear unescaped in a path.
 fn is_literal(byte: u8) -> bool {
     byte.is_ascii_graphic() && !b"%?#\"<>\\^`{|}".contains(&byte)
 }
@@ -82,7 +82,7 @@ fn normalize_escapes(bytes: &[u8]) -> String {
     text
 }
 
-/// Applies a rewrite to a path. `prefix` is the path of the route, if it is one; `groups` are those of its regular expression.
+/// Applies a rewrite to a path. `prefix` is the route's path if it is a prefix match; `groups` are the captures of its regular expression.
 pub(crate) fn rewrite(
     rewrite: &PathRewrite,
     path: &str,

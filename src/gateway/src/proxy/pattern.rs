@@ -1,4 +1,5 @@
-//! What routes compare requests with, and an index over paths: the number of routes does not change the cost of a request.
+//! The compiled match conditions of routes, and a prefix index over their paths, which keeps the cost of a request independent of the
+//! number of routes. No I/O.
 
 use std::sync::OnceLock;
 
@@ -10,7 +11,7 @@ use super::limits::REGEX_BYTES_MAX;
 use super::path::normalize_for_match;
 use crate::config::{PathMatch, RequestMatch, ValueMatch};
 
-/// A regular expression that is compiled when a request needs it: thousands of them would take seconds and hundreds of megabytes.
+/// A regular expression that is compiled on first use, because compiling thousands would take seconds and hundreds of megabytes.
 #[derive(Debug)]
 pub(crate) struct LazyRegex {
     pattern: String,
@@ -25,7 +26,7 @@ impl LazyRegex {
         }
     }
 
-    /// `None`: the expression is invalid, and matches nothing.
+    /// Returns `None` if the expression is invalid; it then matches nothing.
     fn get(&self) -> Option<&Regex> {
         let compile = || {
             let regex = RegexBuilder::new(&self.pattern)
@@ -42,7 +43,7 @@ impl LazyRegex {
 #[derive(Debug)]
 pub(crate) enum PathPattern {
     Exact(String),
-    /// Without a slash at the end.
+    /// A prefix without a trailing slash.
     Prefix(String),
     Regex(LazyRegex),
 }
@@ -58,7 +59,7 @@ impl PathPattern {
         }
     }
 
-    /// Whether it matches a normalized path.
+    /// Whether the pattern matches a normalized path.
     pub(crate) fn matches(&self, path: &str) -> bool {
         match self {
             PathPattern::Exact(p) => p == path,
@@ -134,7 +135,7 @@ impl RequestPattern {
         }
     }
 
-    /// Whether it matches a request with this normalized path.
+    /// Whether the pattern matches a request with this normalized path.
     pub(crate) fn matches(&self, path: &str, request: &http::request::Parts) -> bool {
         self.path.matches(path)
             && self
@@ -151,7 +152,7 @@ impl RequestPattern {
 
     fn query_matches(&self, query: &str) -> bool {
         self.query.iter().all(|(name, pattern)| {
-            // The first value counts.
+            // Only the first value of a parameter is compared.
             let value = form_urlencoded::parse(query.as_bytes()).find(|(n, _)| n == name);
             value.is_some_and(|(_, value)| pattern.matches(&value))
         })
@@ -165,7 +166,7 @@ fn header_matches(headers: &HeaderMap, name: &HeaderName, pattern: &ValuePattern
     };
     match values.next() {
         None => pattern.matches(first),
-        // Several headers of a name are the same as one with all values.
+        // Repeated headers are equivalent to one header with all their values.
         Some(second) => {
             let all: Vec<&str> = [first, second].into_iter().chain(values).collect();
             pattern.matches(&all.join(","))
@@ -173,18 +174,18 @@ fn header_matches(headers: &HeaderMap, name: &HeaderName, pattern: &ValuePattern
     }
 }
 
-/// Finds the first of many patterns that matches a path, by the text that all its paths begin with.
+/// Finds the first of many patterns that matches a path, using the literal prefix of each pattern.
 #[derive(Debug, Default)]
 pub(crate) struct PathIndex {
-    /// Sorted by their text.
+    /// The prefixes, sorted by text.
     nodes: Vec<PrefixNode>,
 }
 
 #[derive(Debug)]
 struct PrefixNode {
-    /// In lower case, as regular expressions may ignore the case.
+    /// The prefix in lower case, because regular expressions may be case-insensitive.
     text: String,
-    /// The node with the longest text that this text begins with.
+    /// The node whose text is the longest prefix of this node's text.
     parent: Option<usize>,
     /// The patterns, in their order of precedence.
     patterns: Vec<usize>,
@@ -222,7 +223,7 @@ impl PathIndex {
         PathIndex { nodes }
     }
 
-    /// The first pattern for which `matches` is true, among those that can match a normalized path.
+    /// The first pattern for which `matches` is true, among the patterns whose prefix fits this normalized path.
     pub(crate) fn find(&self, path: &str, matches: impl Fn(usize) -> bool) -> Option<usize> {
         let lower;
         let path = if path.bytes().any(|b| b.is_ascii_uppercase()) {
@@ -232,7 +233,7 @@ impl PathIndex {
             path
         };
         let mut first = None;
-        // All texts that the path begins with are the last one that is not greater than the path, or above it.
+        // Every prefix of the path is either the last node that does not sort after the path, or an ancestor of that node.
         let mut at = self
             .nodes
             .partition_point(|n| n.text.as_str() <= path)
@@ -253,7 +254,7 @@ impl PathIndex {
     }
 }
 
-/// What all paths of a pattern begin with, in lower case.
+/// The literal prefix of all paths that a pattern matches, in lower case.
 fn common_text(path: &PathMatch) -> String {
     let mut text = match path {
         PathMatch::Exact(p) => normalize_for_match(p).into_owned(),
@@ -274,20 +275,20 @@ fn literal_prefix(pattern: &str) -> &str {
         return "";
     }
     match pattern.as_bytes().get(end) {
-        // The last character can be missing.
+        // The quantifier makes the last character optional.
         Some(b'?' | b'*' | b'{') => &pattern[..end.saturating_sub(1)],
         _ => &pattern[..end],
     }
 }
 
-/// Whether there is a `|` outside of groups; it may be wrong in the safe direction.
+/// Whether there is a `|` outside of groups. False positives are possible, and harmless.
 fn has_alternatives(pattern: &str) -> bool {
     let mut depth = 0_usize;
     let mut bytes = pattern.bytes();
     while let Some(byte) = bytes.next() {
         match byte {
             b'\\' => drop(bytes.next()),
-            // Inside of a class, parentheses mean nothing.
+            // Parentheses are literal inside a character class.
             b'[' => return pattern.contains('|'),
             b'(' => depth += 1,
             b')' => depth = depth.saturating_sub(1),

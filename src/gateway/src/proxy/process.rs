@@ -1,4 +1,5 @@
-//! The process of the proxy. It gives up its rights before it reads the first byte of a client.
+//! The main function of the proxy process. It changes its root directory and drops its privileges before it reads from any client, and then
+//! applies the configuration that the node agent sends.
 
 use std::fs::File;
 use std::os::fd::AsFd;
@@ -15,10 +16,10 @@ use super::changes::Change;
 use super::control::{Message, Receiver};
 use super::metrics_server;
 
-/// The user and the group of the process. No account has them.
+/// The UID and GID of the process, which no account uses.
 const USER: u32 = 65_533;
 const WORKER_THREADS_MAX: usize = 8;
-/// Two descriptors for each connection, and some more.
+/// The file descriptor limit: two per connection, plus a reserve.
 const DESCRIPTORS: u64 = 2 * super::limits::CONNECTIONS_MAX as u64 + 8192;
 
 /// The options of the process.
@@ -46,15 +47,15 @@ fn cannot<E: Into<std::io::Error>>(action: &'static str) -> impl FnOnce(E) -> St
     }
 }
 
-/// Runs the proxy until SIGTERM, and then until its requests are answered. Its standard input is the connection to the agent; it goes on serving
-/// when the agent ends.
+/// Runs the proxy until SIGTERM, and then until its requests have finished. Standard input is the control connection from the agent; the
+/// proxy keeps serving when the agent exits.
 ///
-/// The process must have a single thread, because rights belong to threads.
+/// The process must be single-threaded, because Linux credentials are per thread.
 ///
 /// # Errors
-/// The process cannot give up its rights, or start its async runtime.
+/// The process cannot drop its privileges, or start its async runtime.
 pub fn run(options: &ProcessOptions) -> Result<(), StartError> {
-    // These read files.
+    // These calls read files, so they run before the root directory changes.
     let threads = std::thread::available_parallelism()
         .map_or(1, usize::from)
         .min(WORKER_THREADS_MAX);
@@ -102,7 +103,7 @@ fn give_up_rights(root: &Path) -> Result<(), StartError> {
         rustix::thread::set_thread_groups(&[]).map_err(cannot("leave the groups of root"))?;
         rustix::thread::set_thread_res_gid(group, group, group)
             .map_err(cannot("change the group"))?;
-        // The capabilities of root end with this.
+        // This call drops root's capabilities.
         rustix::thread::set_thread_res_uid(user, user, user).map_err(cannot("change the user"))?;
     }
     rustix::thread::set_no_new_privs(true).map_err(cannot("renounce new rights"))
@@ -115,7 +116,7 @@ async fn serve(receiver: Receiver, access_log: bool) -> Result<(), StartError> {
     let proxy = std::sync::Arc::new(Proxy::new(log, &tasks));
     let metrics = tasks.child();
     let (configured, runtime, group) = (proxy.clone(), Handle::current(), metrics.clone());
-    // Large changes take milliseconds, in which no request waits.
+    // Changes are applied on a separate thread, so that large changes do not block requests.
     std::thread::Builder::new()
         .name("configuration".into())
         .spawn(move || {
@@ -133,7 +134,7 @@ async fn serve(receiver: Receiver, access_log: bool) -> Result<(), StartError> {
         })
         .map_err(cannot("start a thread"))?;
     terminated.recv().await;
-    // The next process serves its own at the same address.
+    // The replacement process serves its own metrics at the same address.
     metrics.token().cancel();
     proxy.drain().await;
     tasks.token().cancel();

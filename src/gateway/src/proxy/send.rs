@@ -1,4 +1,4 @@
-//! Sends a request to an endpoint of a backend, and to another one when that is possible.
+//! Sends a request to an endpoint of a backend, and retries on another endpoint when that is safe.
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -22,24 +22,24 @@ use super::limits::{ENDPOINTS_TRIED_MAX, RESPONSE_TIMEOUT};
 use super::uptime::uptime_ms;
 use crate::config::BackendProtocol;
 
-/// The headers of a response, and the connection that its body comes on.
+/// The headers of a response, and the connection that carries its body.
 #[derive(Debug)]
 pub(crate) struct Received {
     pub(crate) response: Response<Incoming>,
     pub(crate) connection: Option<Box<Http1Connection>>,
     pub(crate) counted: Option<Arc<()>>,
     pub(crate) active: ActiveGuard,
-    /// Names the endpoint to the client, if its requests shall go there.
+    /// The `Set-Cookie` value that binds the client to this endpoint, if one is needed.
     pub(crate) cookie: Option<HeaderValue>,
 }
 
-/// When a request is sent again.
+/// The conditions for retrying a request.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RetryPolicy<'r> {
     pub(crate) retries: u32,
     /// The status codes that lead to a retry.
     pub(crate) statuses: &'r [u16],
-    /// The time for the headers of a response.
+    /// The timeout for the response headers.
     pub(crate) timeout: Option<Duration>,
 }
 
@@ -50,7 +50,7 @@ enum Failure {
     #[error("the endpoint gave no valid response: {}", kontiki_base::chain(.error))]
     Lost {
         error: hyper::Error,
-        /// The connection has not read the request, or had been unused before it.
+        /// Whether the request was never sent, or was sent on a reused idle connection.
         is_unused: bool,
     },
     #[error("the endpoint gave no response in time")]
@@ -58,7 +58,7 @@ enum Failure {
 }
 
 impl Failure {
-    /// What the client gets.
+    /// The status code for the client.
     fn status(&self) -> StatusCode {
         match self {
             Failure::Connect(ConnectError::Timeout) | Failure::Timeout => {
@@ -76,11 +76,11 @@ impl Failure {
 
 /// A request that may be sent several times.
 struct Outgoing {
-    /// `None` while it is on the way.
+    /// `None` while the request is in flight.
     request: Option<Request<RequestBody>>,
-    /// To send it again after a connection has accepted it.
+    /// A copy for retrying after a connection has consumed the request.
     copy: Option<(Parts, Bytes)>,
-    /// Of a body that the client is still sending.
+    /// The arrival time of the last chunk, if the client is still sending the body.
     last_part_ms: Option<Arc<AtomicU64>>,
 }
 
@@ -125,7 +125,7 @@ impl Outgoing {
         })
     }
 
-    /// Whether the request can be sent again; makes it ready for that.
+    /// Prepares the request for a retry. Returns false if it cannot be sent again.
     fn restore(&mut self) -> bool {
         if self.request.is_none() {
             let copy = self.copy.clone();
@@ -139,7 +139,7 @@ impl Outgoing {
 /// Sends a request to an endpoint.
 ///
 /// # Errors
-/// The status for the client: no endpoint has given a response.
+/// No endpoint has responded; the error is the status code for the client.
 pub(crate) async fn send(
     endpoints: &EndpointSet,
     head: Parts,
@@ -162,7 +162,7 @@ pub(crate) async fn send(
     let mut next = endpoints.by_cookie(&head.headers);
     let named = next.as_ref().map(|active| active.0.address);
     next = next.or_else(|| endpoints.choose(&[]));
-    // It is unknown what the endpoint has done with a request that it does not answer.
+    // An endpoint that does not respond may still have processed the request.
     let is_idempotent = head.method.is_idempotent();
     let outgoing = Outgoing::new(head, body, host, with_http2, is_tls);
     let mut outgoing = outgoing.ok_or(StatusCode::BAD_REQUEST)?;
@@ -197,7 +197,7 @@ pub(crate) async fn send(
         }
         tracing::debug!(%address, error = %failure, "an endpoint does not answer a request");
         let can_repeat = match &failure {
-            // The endpoint has not seen the request, or has closed an unused connection at the moment of its use.
+            // The endpoint never received the request, or closed an idle connection just as it was reused.
             Failure::Connect(_)
             | Failure::Lost {
                 is_unused: true, ..
@@ -304,7 +304,7 @@ async fn send_once(
     })
 }
 
-/// Waits for a response. The time begins when the client has sent its body.
+/// Waits for a response. The timeout starts when the client has finished sending its body.
 async fn within<T>(
     timeout: Option<Duration>,
     last_part_ms: Option<&AtomicU64>,

@@ -1,4 +1,5 @@
-//! TLS connections of clients: the hostname in their first message decides what happens to them.
+//! The server side of TLS: reads the SNI hostname from a client's ClientHello, and holds the per-host configuration that terminates or
+//! passes through the connection.
 
 use std::sync::Arc;
 
@@ -15,9 +16,9 @@ use tokio::net::TcpStream;
 use super::backends::{BackendSlot, Backends, Weighted};
 use crate::config::{HostKey, TlsCertificate, TlsMode};
 
-/// The first message of a client is refused if it is longer.
+/// The maximum size of a ClientHello.
 const CLIENT_HELLO_BYTES_MAX: usize = 32 << 10;
-/// A fatal alert, up to its code.
+/// A fatal TLS alert record, without the final byte for the alert code.
 const ALERT: [u8; 6] = [0x15, 3, 3, 0, 2, 2];
 
 /// Why a TLS connection is refused. The values are the codes of alerts.
@@ -44,7 +45,7 @@ pub(crate) enum HostTls {
     Broken,
 }
 
-/// What the TLS configurations of all hosts have in common.
+/// The TLS configuration that all hosts share.
 #[derive(Debug)]
 pub(crate) struct ServerTls {
     provider: Arc<CryptoProvider>,
@@ -61,7 +62,7 @@ impl ResolvesServerCert for OneCertificate {
     }
 }
 
-/// Has no certificate. [`ServerTls::host`] replaces it.
+/// A placeholder resolver without a certificate. [`ServerTls::host`] replaces it.
 #[derive(Debug)]
 struct NoCertificate;
 
@@ -72,6 +73,8 @@ impl ResolvesServerCert for NoCertificate {
 }
 
 impl ServerTls {
+    /// Creates the shared configuration.
+    ///
     /// # Panics
     /// The cryptography library is not usable.
     pub(crate) fn new() -> ServerTls {
@@ -83,7 +86,7 @@ impl ServerTls {
             .with_no_client_auth()
             .with_cert_resolver(Arc::new(NoCertificate));
         base.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        // Sessions are with the client. A ticket is only valid for the hostname that it was made for.
+        // Session state is kept by the client, in tickets. A ticket is only valid for the hostname that it was issued for.
         base.ticketer =
             rustls::crypto::ring::Ticketer::new().expect("the kernel gives random bytes");
         base.send_tls13_tickets = 1;
@@ -127,7 +130,7 @@ impl ServerTls {
     }
 }
 
-/// Reads the first message of a client. Returns the hostname in lower case, empty if there is none, and the bytes that were read.
+/// Reads a client's ClientHello. Returns the SNI hostname in lower case, empty if there is none, and the bytes that were read.
 pub(crate) async fn read_client_hello(stream: &mut TcpStream) -> std::io::Result<(String, Bytes)> {
     let mut read = BytesMut::with_capacity(2048);
     let mut acceptor = Acceptor::default();

@@ -1,4 +1,4 @@
-//! Metrics and the access log.
+//! Records the proxy's request metrics per source (an Ingress or a Gateway API route), and writes the access log.
 
 use std::collections::HashMap;
 use std::io::{BufWriter, Write};
@@ -20,9 +20,9 @@ use serde::Serialize;
 
 use super::limits::ACCESS_LOG_LINES_MAX;
 
-/// The status that is recorded when a client leaves before it has an answer, as nginx does.
+/// The status that is recorded when a client disconnects before the response, as in nginx.
 const CLIENT_CLOSED_REQUEST: u16 = 499;
-/// The source of requests that no route takes.
+/// The source label of requests that match no route.
 const NO_ROUTE: &str = "none";
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -184,7 +184,7 @@ struct LogLine {
     referer: Option<String>,
 }
 
-/// A request from its headers to the end of its response. It is counted and logged when this is dropped.
+/// Tracks a request from its headers to the end of its response. The request is counted and logged on drop.
 #[derive(Debug)]
 pub(crate) struct RequestRecord {
     stats: Arc<Stats>,

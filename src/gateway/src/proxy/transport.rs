@@ -1,4 +1,4 @@
-//! A connection to a client or a backend, with or without TLS.
+//! The byte stream types for connections to clients and backends, with or without TLS.
 
 use std::io::{IoSlice, Result};
 use std::pin::Pin;
@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 
-/// A TCP connection of which some bytes have been read already.
+/// A TCP connection that first replays the bytes that were already read from it.
 #[derive(Debug)]
 pub(crate) struct Rewound {
     read: Bytes,

@@ -1,4 +1,5 @@
-//! The process of the proxy, as the agent sees it.
+//! The node agent's handles for proxy processes: starts, configures and signals its own child, and finds the process of an earlier agent
+//! through the PID file.
 
 use std::collections::HashMap;
 use std::fs;
@@ -23,9 +24,9 @@ use super::{GatewayProxyOptions, THIS_PROGRAM};
 use crate::proxy::changes::Change;
 use crate::proxy::control::{self, Message};
 
-/// How long the process may take for a configuration.
+/// How long the process may take to confirm a configuration.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(30);
-/// The field of `/proc/PID/stat` after the name that has the start time of a process.
+/// The index of the start time among the fields of `/proc/PID/stat` that follow the name.
 const START_TIME_FIELD: usize = 19;
 
 /// A running proxy.
@@ -45,13 +46,13 @@ impl Process {
         connection.set_write_timeout(Some(CONFIRMATION_TIMEOUT))?;
         let mut command = Command::new(program);
         if program == THIS_PROGRAM {
-            // What `ps` shows.
+            // The name that `ps` shows.
             command.arg0("kontiki");
         }
         let child = command
             .args(arguments)
             .stdin(Stdio::from(OwnedFd::from(theirs)))
-            // Signals to the agent's group do not reach it.
+            // A separate process group, so that signals to the agent's group do not reach the proxy.
             .process_group(0)
             .kill_on_drop(false)
             .spawn()?;
@@ -77,7 +78,7 @@ impl Process {
         Ok(process)
     }
 
-    /// Sends changes, and waits until they are in force.
+    /// Sends changes, and waits until they are active.
     pub(super) fn send(
         &mut self,
         changes: Vec<Change>,
@@ -108,7 +109,7 @@ impl Process {
         self.connection.read_exact(&mut [0])
     }
 
-    /// Waits for its end. Returns the status as text.
+    /// Waits for the process to exit. Returns the exit status as text.
     pub(super) async fn wait(&mut self) -> String {
         match self.child.wait().await {
             Ok(status) => status.to_string(),
@@ -116,26 +117,26 @@ impl Process {
         }
     }
 
-    /// Lets it finish its requests.
+    /// Sends SIGTERM, so that the process finishes its requests and exits.
     pub(super) fn terminate(self) {
         if let Some(pid) = self
             .child
             .id()
             .and_then(|id| Pid::from_raw(id.cast_signed()))
         {
-            // It has not been waited for, so that the id is still its own.
+            // The child has not been reaped, so its PID cannot have been reused.
             let _ = rustix::process::kill_process(pid, Signal::TERM);
         }
     }
 
-    /// Ends it at once.
+    /// Kills the process.
     pub(super) fn kill(&mut self) {
-        // It may have ended.
+        // The process may have exited already.
         let _ = self.child.start_kill();
     }
 }
 
-/// The file with the id and the start time of the process.
+/// The file with the PID and the start time of the process.
 pub(super) struct PidFile(PathBuf);
 
 /// A process that an earlier agent has started.
@@ -160,17 +161,17 @@ impl PidFile {
         let (pid, started) = text.trim().split_once(' ')?;
         let pid: u32 = pid.parse().ok()?;
         let handle = pidfd_open(Pid::from_raw(pid.cast_signed())?, PidfdFlags::empty()).ok()?;
-        // Ids are used again. This one cannot be while the handle is open.
+        // PIDs are reused, so the start time is compared. After that, the pidfd keeps referring to the same process.
         (start_time(pid)? == started).then_some(Predecessor { pid, handle })
     }
 }
 
-/// The port of a socket on all addresses that clients use, and whether it is for UDP.
+/// Returns the port of a wildcard listener socket, and whether it is UDP; `None` for other sockets.
 fn served_port(socket: &OwnedFd) -> Option<(u16, bool)> {
     let address = SocketAddr::try_from(rustix::net::getsockname(socket).ok()?).ok()?;
     let is_udp = sockopt::socket_type(socket).ok()? == SocketType::DGRAM;
     let is_open = if is_udp {
-        // Those to backends are connected.
+        // Sockets to backends are connected, and listeners are not.
         rustix::net::getpeername(socket).is_err()
     } else {
         sockopt::socket_acceptconn(socket).ok()?
@@ -178,7 +179,7 @@ fn served_port(socket: &OwnedFd) -> Option<(u16, bool)> {
     (is_open && address.ip().is_unspecified()).then_some((address.port(), is_udp))
 }
 
-/// In ticks since the start of the machine.
+/// The start time of a process, in clock ticks since boot.
 fn start_time(pid: u32) -> Option<String> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The name of the program can have spaces and parentheses.
@@ -187,7 +188,8 @@ fn start_time(pid: u32) -> Option<String> {
 }
 
 impl Predecessor {
-    /// The sockets that it serves ports with, by port and whether they are for UDP. With them no connection in the queue of a port is lost.
+    /// Duplicates the listener sockets of the process, by port and whether they are UDP. Reusing them preserves the connections in their
+    /// accept queues.
     pub(super) fn listeners(&self) -> HashMap<(u16, bool), OwnedFd> {
         let Ok(descriptors) = fs::read_dir(format!("/proc/{}/fd", self.pid)) else {
             return HashMap::new();
@@ -201,12 +203,12 @@ impl Predecessor {
         sockets.collect()
     }
 
-    /// Lets it finish its requests.
+    /// Sends SIGTERM, so that the process finishes its requests and exits.
     pub(super) fn terminate(&self) {
         let _ = pidfd_send_signal(&self.handle, Signal::TERM);
     }
 
-    /// Ends it at once.
+    /// Kills the process.
     pub(super) fn kill(&self) {
         let _ = pidfd_send_signal(&self.handle, Signal::KILL);
     }

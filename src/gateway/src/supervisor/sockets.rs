@@ -1,4 +1,4 @@
-//! The sockets of listeners. The agent keeps them, so that connections wait while the process restarts.
+//! Binds the proxy's listener sockets. The node agent keeps them open, so that connections queue up while the proxy process restarts.
 
 use std::io::Result;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -10,17 +10,18 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 
 use crate::config::ListenerProtocol;
 
-/// Connections that wait to be accepted.
+/// The length of the accept queue.
 const BACKLOG: i32 = 4096;
-/// A client that is silent this long is asked whether it is still there.
+/// The idle time before TCP keepalive probes start.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
-/// How long a client may take no data. The kernel closes the connection then: a slow reader needs no timer of the proxy.
+/// `TCP_USER_TIMEOUT`: the kernel closes a connection whose client accepts no data for this long, so the proxy needs no timer for slow
+/// readers.
 const USER_TIMEOUT_MS: u32 = 60_000;
 
-/// A socket of a port on all addresses.
+/// Binds a port on all addresses.
 ///
 /// # Errors
-/// Another program has the port.
+/// Another program uses the port.
 pub(super) fn bind(port: u16, protocol: ListenerProtocol) -> Result<OwnedFd> {
     let is_udp = protocol == ListenerProtocol::Udp;
     match bind_address((Ipv6Addr::UNSPECIFIED, port).into(), is_udp) {
@@ -32,10 +33,10 @@ pub(super) fn bind(port: u16, protocol: ListenerProtocol) -> Result<OwnedFd> {
     }
 }
 
-/// A TCP socket for metrics.
+/// Binds the TCP socket for metrics.
 ///
 /// # Errors
-/// The address is taken.
+/// The address is in use.
 pub(super) fn bind_metrics(address: SocketAddr) -> Result<OwnedFd> {
     Ok(bind_address(address, false)?)
 }
@@ -60,11 +61,11 @@ fn bind_address(address: SocketAddr, is_udp: bool) -> std::result::Result<OwnedF
     if address.is_ipv6() {
         sockopt::set_ipv6_v6only(&socket, false)?;
     }
-    // The process of an earlier agent serves its ports until this one does. Programs of other users cannot share them.
+    // The process of an earlier agent serves the port until the new process takes over. Programs of other users cannot share the port.
     sockopt::set_socket_reuseport(&socket, true)?;
     if !is_udp {
         sockopt::set_socket_reuseaddr(&socket, true)?;
-        // Accepted connections inherit these.
+        // Accepted connections inherit these options.
         sockopt::set_tcp_nodelay(&socket, true)?;
         sockopt::set_socket_keepalive(&socket, true)?;
         sockopt::set_tcp_keepidle(&socket, KEEPALIVE_IDLE)?;

@@ -1,4 +1,5 @@
-//! The fields of the Gateway API's resources that the gateway reads.
+//! Partial types ("views") of the Gateway API resources, with only the fields that the gateway reads. A doc comment in backticks names the
+//! upstream type.
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::labels::LabelSelector;
@@ -160,7 +161,7 @@ pub struct RouteView {
 #[serde(default, rename_all = "camelCase")]
 #[allow(missing_docs, reason = "the fields are the API's")]
 pub struct RouteSpec {
-    /// As they are written, because the status repeats them.
+    /// The parent references as raw JSON, because the status repeats them verbatim.
     #[serde(deserialize_with = "null_is_default")]
     pub parent_refs: Vec<Value>,
     #[serde(deserialize_with = "null_is_default")]

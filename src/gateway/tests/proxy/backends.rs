@@ -1,4 +1,4 @@
-//! Backends that reset, hang or answer garbage.
+//! Tests the proxy's retries, error statuses and cookie affinity, with backends that reset, hang or send invalid responses.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,7 +13,7 @@ const GET: &str = "GET / HTTP/1.1\r\nhost: shop\r\nconnection: close\r\n\r\n";
 const POST: &str =
     "POST / HTTP/1.1\r\nhost: shop\r\nconnection: close\r\ncontent-length: 2\r\n\r\nhi";
 
-/// A server that reads a request, and answers every one with these bytes; with `None` it does not answer.
+/// Starts a server that responds to every request with these bytes; with `None` it never responds.
 async fn server(answer: Option<&'static str>) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
     let address = listener.local_addr().expect("an address");
@@ -21,7 +21,7 @@ async fn server(answer: Option<&'static str>) -> SocketAddr {
         let mut open = Vec::new();
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut buffer = [0; 1024];
-            // It may be a client that leaves.
+            // The client may disconnect early.
             let _ = stream.read(&mut buffer).await;
             match answer {
                 Some(answer) => drop(stream.write_all(answer.as_bytes()).await),
@@ -73,7 +73,7 @@ async fn requests_are_sent_again_only_where_that_is_safe() {
             assert_eq!(status(&response), "200", "{name}: {response}");
         }
     }
-    // The endpoint may have done what the request asks for.
+    // The endpoint may already have processed the request.
     gateway.serve(vec![retried], endpoints(&[resets]));
     assert_eq!(status(&gateway.exchange(POST).await), "502");
 }

@@ -1,4 +1,4 @@
-//! Clients that send what they must not.
+//! Tests that the proxy handles malformed HTTP requests safely, and prevents request smuggling.
 
 use std::sync::atomic::Ordering;
 
@@ -24,7 +24,7 @@ async fn no_request_is_smuggled_in_another_one() {
         "x: y\r\n".repeat(200)
     );
     for (name, request, expected, count) in [
-        // The length is ignored, and the connection ends: the second request is not read.
+        // The length is ignored and the connection is closed, so the second request is not read.
         (
             "length and chunks",
             "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 4\r\ntransfer-encoding: chunked\r\n\r\n0\r\n\r\nGET /admin HTTP/1.1\r\nhost: a\r\n\r\n",

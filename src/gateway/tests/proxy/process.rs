@@ -1,4 +1,4 @@
-//! The proxy in a process of its own.
+//! Tests the proxy as a supervised child process: it is replaced and restarted without failed requests.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -13,7 +13,7 @@ use tokio::net::TcpStream;
 use crate::{echo_server, endpoints, exchange, status, to_web};
 
 const GET: &str = "GET / HTTP/1.1\r\nhost: shop\r\nconnection: close\r\n\r\n";
-/// Makes this program run the proxy: its value is the root directory.
+/// The environment variable that makes the test binary run the proxy. Its value is the root directory.
 const ROOT_VARIABLE: &str = "KONTIKI_TEST_GATEWAY_ROOT";
 const DEADLINE: Duration = Duration::from_secs(30);
 
@@ -83,7 +83,7 @@ async fn the_process_is_replaced_without_a_failed_request() {
     idle.write_all(request.as_bytes()).await.expect("sent");
     assert_ne!(idle.read(&mut [0; 4096]).await.expect("a response"), 0);
 
-    // The next agent starts a process of its own. The one before serves until then.
+    // The next agent starts its own process. The previous process serves until then.
     tasks.stop().await;
     assert_eq!(status(&exchange(address, GET).await), "200");
     let first = pid();
@@ -98,7 +98,7 @@ async fn the_process_is_replaced_without_a_failed_request() {
     let (refused, ()) = tokio::join!(proxy.apply(config), load);
     assert!(refused.is_empty(), "{refused:?}");
     assert_ne!(pid(), first);
-    // An idle connection to the earlier process takes one more request.
+    // An idle connection to the previous process serves one more request.
     idle.write_all(request.as_bytes()).await.expect("sent");
     let mut last = String::new();
     idle.read_to_string(&mut last).await.expect("a response");

@@ -1,4 +1,4 @@
-//! HTTP/2, upgrades, TCP and UDP.
+//! Tests that the proxy forwards gRPC over HTTP/2, WebSocket upgrades, TCP streams and UDP datagrams.
 
 use std::convert::Infallible;
 

@@ -1,4 +1,4 @@
-//! Which route takes a request, and what its filters do.
+//! Tests which route the proxy selects for a request, and the effect of route filters.
 
 use kontiki_gateway::config::{
     Filter, HeaderChanges, HttpRoute, ListenerProtocol, PathMatch, PathRewrite, Redirect,
@@ -7,7 +7,7 @@ use kontiki_gateway::config::{
 
 use crate::{Gateway, echo_server, endpoints, status, to_web};
 
-/// A route that names itself to the backend.
+/// A route that adds its name to each request, so that the test can identify it.
 fn route(name: &str, path: PathMatch) -> HttpRoute {
     let name = Filter::RequestHeaders(HeaderChanges {
         set: vec![("x-route".into(), name.into())],

@@ -1,4 +1,4 @@
-//! Certificates by hostname, their change, and connections that are passed through.
+//! Tests TLS in the proxy: certificate selection by hostname, certificate replacement, and passthrough.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -42,7 +42,7 @@ fn host(tls: TlsMode) -> VirtualHost {
     }
 }
 
-/// Connects with trust in these certificates.
+/// Connects with these certificates as trust roots.
 async fn connect(
     port: u16,
     hostname: &str,

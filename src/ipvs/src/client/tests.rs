@@ -1,3 +1,5 @@
+//! Unit tests of the IPVS client against the in-memory kernel: a missing module, concurrent changes, lost replies and dropped futures.
+
 use std::future::Future;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::task::{Context, Waker};
@@ -31,7 +33,7 @@ async fn a_kernel_without_ipvs_is_reported_as_unavailable() {
 async fn a_list_that_changes_while_it_is_read_is_read_again() {
     let (kernel, ipvs) = connected().await;
     ipvs.run_all(&creations(0..300)).await.expect("new ones");
-    // A deletion from the first part shifts the others, and the one between the first and the second part is skipped.
+    // Deleting a service from the first part of the dump shifts the rest, so the dump skips the service at the boundary between the parts.
     kernel.faults(|f| {
         f.changes_between_parts = [
             Command::DeleteService(service(5).key),
@@ -53,7 +55,7 @@ async fn a_list_that_changes_while_it_is_read_is_read_again() {
         expected
     );
 
-    // A new first service shifts all others, so that one is repeated; its deletion omits one.
+    // Inserting a first service shifts all others, so the dump repeats a service; deleting it again makes the dump omit one.
     let first = Service::new(
         (Protocol::Tcp, SocketAddr::from(([10, 95, 0, 1], 80))),
         Scheduler::RR,

@@ -1,4 +1,4 @@
-//! The kernel's side of a netlink socket.
+//! A fake netlink socket for tests: decodes IPVS requests, executes them on the in-memory kernel, and queues the replies.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,7 +18,7 @@ const CTRL_ATTR_FAMILY_ID: u16 = 1;
 /// 1.2.1, the version of every kernel since 2008.
 const VERSION: u32 = 0x01_02_01;
 const CONNECTION_TABLE_SIZE: u32 = 4096;
-/// About as many as fit into the 32 KiB of a datagram.
+/// The number of elements per part of a dump: about as many as fit into a 32 KiB datagram.
 const ELEMENTS_PER_PART: usize = 90;
 
 /// A socket that is connected to an in-memory kernel.
@@ -39,7 +39,7 @@ struct Inbox {
 #[derive(Clone, Copy, Debug)]
 struct Dump {
     sequence: u32,
-    /// The destinations of this service; otherwise all services.
+    /// The service whose destinations are listed; `None` lists all services.
     of: Option<ServiceKey>,
     next: usize,
 }

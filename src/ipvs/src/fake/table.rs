@@ -1,4 +1,4 @@
-//! The table of services, with the validation of Linux.
+//! The IPVS table of the in-memory kernel for tests. It validates services and destinations as Linux does.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;

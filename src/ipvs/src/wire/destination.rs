@@ -1,4 +1,4 @@
-//! Encoding and decoding of destinations.
+//! Encodes and decodes IPVS destinations as netlink attributes. No I/O.
 
 use std::net::SocketAddr;
 

@@ -1,4 +1,4 @@
-//! Decoding of entries with their counters, and encoding and decoding of settings.
+//! Decodes IPVS services and destinations with their counters from netlink attributes, and encodes and decodes the global settings. No I/O.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Encoding and decoding of services.
+//! Encodes and decodes IPVS virtual services as netlink attributes. No I/O.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::num::NonZeroU32;

@@ -1,3 +1,5 @@
+//! Tests of the netlink encoding of IPVS: exact bytes, round trips, and damaged replies.
+
 use std::net::{IpAddr, SocketAddr};
 use std::num::NonZeroU32;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! An isolated test network of namespaces: a director between a client and two servers.
+//! Test helpers that build an isolated network of namespaces: a director (the host that runs IPVS) between a client and two servers.
 
 use std::fs::File;
 use std::io::{Read, Write};

@@ -1,4 +1,4 @@
-//! Tests that run on Linux and on the in-memory kernel. Each function begins and ends with an empty table.
+//! Tests of IPVS commands that run both on Linux and on the in-memory kernel. Each function starts and finishes with an empty table.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::num::NonZeroU32;
@@ -9,13 +9,13 @@ use ipvs_rs::{
     Service, ServiceFlags, ServiceKey, Timeouts, Tunnel, TunnelChecksum,
 };
 
-/// One of many services.
+/// The test service with number `n`.
 pub(crate) fn service(n: u32) -> Service {
     let ip = Ipv4Addr::from_bits(0x0a60_0000 + n);
     Service::new((Protocol::Tcp, SocketAddr::from((ip, 80))), Scheduler::RR)
 }
 
-/// One of a few destinations.
+/// The test destination with number `n`.
 pub(crate) fn server(n: u8) -> Destination {
     Destination::new(SocketAddr::from(([10, 244, 0, n], 8080)))
 }

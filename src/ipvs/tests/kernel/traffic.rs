@@ -1,4 +1,4 @@
-//! Tests with connections and datagrams.
+//! Tests that send real TCP connections and UDP datagrams through the kernel's IPVS, in network namespaces.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -57,7 +57,7 @@ async fn connections_are_balanced_by_weight_and_counted() {
     })
     .await;
     let stats = network.stats(&key).await;
-    // Of each connection at least SYN, ACK and FIN, and the answers to them.
+    // Each connection has at least a SYN, an ACK and a FIN, and the replies to them.
     assert!(
         stats.packets_in >= 29 && stats.packets_out >= 19,
         "{stats:?}"
@@ -162,7 +162,7 @@ async fn a_rate_appears_while_there_is_traffic() {
     let key = network
         .balance(service(Protocol::Tcp, Scheduler::RR), [1, 1])
         .await;
-    // The kernel estimates every two seconds.
+    // The kernel updates its rate estimates every two seconds.
     eventually("connections per second are reported", async || {
         network.answers(80, 20);
         let stats = network.stats(&key).await;

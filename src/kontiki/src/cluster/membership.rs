@@ -22,24 +22,24 @@ fn path(data_dir: &Path) -> PathBuf {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) enum Stage {
-    /// It creates a new cluster; the store may not exist yet.
+    /// The node is creating a new cluster; the store may not exist yet.
     New,
-    /// It has the cluster's keys, and is not yet a Raft member.
+    /// The node has the cluster's keys, but is not yet a Raft member.
     Joining {
         /// The id of the cluster.
         cluster: String,
-        /// The peer addresses of its masters.
+        /// The peer addresses of the cluster's masters.
         seeds: Vec<String>,
     },
-    /// It is a master, and has had a store.
+    /// The node is a master whose store has been created.
     Member,
-    /// It is a worker, and has a client certificate.
+    /// The node is a worker with a client certificate.
     Worker {
-        /// The name of its Node, which is also in the certificate.
+        /// The name of the Node object, which is also in the certificate.
         node: String,
-        /// The masters that it joined with.
+        /// The masters that the worker joined through.
         masters: Vec<String>,
-        /// The masters that the cluster published last.
+        /// The most recent list of masters that the cluster published.
         known: Vec<String>,
         /// The id of the cluster for API clients.
         #[serde(default)]
@@ -47,7 +47,7 @@ pub(crate) enum Stage {
     },
 }
 
-/// The record.
+/// The content of `cluster.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct MembershipRecord {
@@ -68,7 +68,7 @@ impl MembershipRecord {
     /// Reads the record of a data directory; `None` if there is none.
     ///
     /// # Errors
-    /// It cannot be read, or has another format version.
+    /// The file cannot be read, or has another format version.
     pub(crate) fn read(data_dir: &Path) -> Result<Option<MembershipRecord>> {
         #[derive(Deserialize)]
         struct Versioned {
@@ -97,14 +97,14 @@ impl MembershipRecord {
     /// Replaces the record atomically.
     ///
     /// # Errors
-    /// It cannot be written.
+    /// The file cannot be written.
     pub(crate) fn write(&self, data_dir: &Path) -> Result<()> {
         let text = serde_json::to_string_pretty(self)?;
         files::write(&path(data_dir), &format!("{text}\n"), false)?;
         Ok(())
     }
 
-    /// Records a second address family that the options have added, so that later starts have it without them.
+    /// Records a second address family that the options have added, so that later starts keep it without those options.
     ///
     /// # Errors
     /// The record cannot be read or written.
@@ -129,15 +129,15 @@ impl MembershipRecord {
         }
     }
 
-    /// The settings of the cluster. Those of a cluster that may not exist yet are not binding.
+    /// The cluster settings that the node's options must match; `None` while the cluster may not exist yet.
     pub(crate) fn binding_settings(&self) -> Option<&ClusterSettings> {
         (self.stage != Stage::New).then_some(&self.settings)
     }
 
-    /// Compares the options with the binding settings.
+    /// Compares the options with the cluster settings that they must match.
     ///
     /// # Errors
-    /// They differ; the message lists the differences.
+    /// Options and settings differ; the message lists the differences.
     pub(crate) fn check_options(&self, options: &Options, config: &Config) -> Result<()> {
         let Some(settings) = self.binding_settings() else {
             return Ok(());

@@ -24,7 +24,7 @@ pub(crate) struct ClusterSettings {
     /// A default that nodes can override, so that a cluster can change its pod network node by node.
     #[serde(default)]
     pod_network: PodNetworkOptions,
-    /// A default, too, so that masters that join know it.
+    /// Also only a default; it is stored so that joining masters inherit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     api_virtual_ip: Option<IpAddr>,
 }
@@ -38,7 +38,7 @@ impl From<ClusterConfiguration> for ClusterSettings {
             cluster_dns: c.cluster_dns,
             cluster_domain: c.domain,
             pod_network: c.pod_network,
-            // Only masters have it.
+            // Only masters have a virtual IP.
             api_virtual_ip: None,
         }
     }
@@ -98,7 +98,8 @@ impl ClusterSettings {
         settings
     }
 
-    /// The settings for a snapshot: a restored cluster must not take the address of the one that still runs.
+    /// The settings to store in a snapshot. They omit the virtual IP, which a restored cluster must not take from the original, running
+    /// one.
     pub(crate) fn for_snapshot(&self) -> ClusterSettings {
         ClusterSettings {
             api_virtual_ip: None,

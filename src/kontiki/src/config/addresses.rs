@@ -1,4 +1,4 @@
-//! The address families of the cluster, its ranges, and the node's addresses.
+//! Resolves and validates the cluster's address families, its Service and pod ranges, and the node's addresses. No I/O.
 
 use std::net::IpAddr;
 
@@ -13,7 +13,7 @@ use crate::host_facts::HostFacts;
 const SERVICE_FLAG: &str = "--service-cluster-ip-range";
 const POD_FLAG: &str = "--cluster-cidr";
 
-/// The validated addresses. Both kinds of ranges have the same families in the same order, and the node has an address in each.
+/// The validated addresses. The Service and pod ranges have the same families in the same order, and the node has an address in each.
 pub(super) struct Addresses {
     pub(super) service_cidr: DualStack<IpNet>,
     pub(super) cluster_cidr: DualStack<IpNet>,
@@ -21,7 +21,7 @@ pub(super) struct Addresses {
 }
 
 impl Addresses {
-    /// The families are those of the ranges, else those of `--node-ip`, else IPv4, unless the host has only IPv6.
+    /// The address families come from the ranges, else from `--node-ip`. The default is IPv4, unless the host has only IPv6.
     pub(super) fn resolve(o: &Options, host: &HostFacts) -> Result<Addresses> {
         let of_ranges = o
             .service_cluster_ip_range
@@ -93,7 +93,7 @@ fn check_ranges(services: IpNet, pods: IpNet) -> Result<()> {
         if range.prefix_len() < shortest {
             bail!("{flag} {range} is too large; it takes a prefix of at least /{shortest}");
         }
-        // The first /8 has the loopback address and those that stand for IPv4 addresses.
+        // The first IPv6 /8 contains the loopback address and the IPv4-mapped addresses.
         let reserved = [
             IpNet::new_assert(family.unspecified(), 8),
             family.link_local(),
@@ -108,7 +108,7 @@ fn check_ranges(services: IpNet, pods: IpNet) -> Result<()> {
     Ok(())
 }
 
-/// An address in each family of the cluster, beginning with the primary one. A given one of another family is kept as the second.
+/// Returns a node address for each family of the cluster, primary first. A configured address of another family is kept as the second.
 fn node_ips(
     families: DualStack<IpFamily>,
     given: Option<DualStack<IpAddr>>,
@@ -158,10 +158,10 @@ impl Config {
         })
     }
 
-    /// Checks the ranges of families that the cluster did not have so far. Later they cannot be changed, and are not refused.
+    /// Checks the ranges of address families that are new to the cluster. Existing ranges cannot be changed, so they are not checked.
     ///
     /// # Errors
-    /// A range overlaps the network of the node, in which it would hide hosts.
+    /// A range overlaps the node's subnet, and would make hosts in it unreachable.
     pub(crate) fn check_new_ranges(&self, existing: Option<DualStack<IpFamily>>) -> Result<()> {
         for (flag, ranges) in [
             (SERVICE_FLAG, self.service_cidr),

@@ -1,4 +1,4 @@
-//! The options of the audit log.
+//! Resolves the options of the audit log, and reads the audit policy file.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -13,7 +13,7 @@ const AGE_DEFAULT_DAYS: u32 = 30;
 const BACKUPS_DEFAULT: usize = 10;
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Where the audit log is, and what decides about its content.
+/// The location of the audit log, and the policy file that selects its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AuditOptions {
     policy_file: PathBuf,
@@ -21,7 +21,7 @@ pub(crate) struct AuditOptions {
 }
 
 impl AuditOptions {
-    /// `None` without a policy.
+    /// Resolves the audit options; `None` without a policy.
     pub(super) fn resolve(o: &Options) -> Result<Option<AuditOptions>> {
         let Some(policy_file) = o.audit_policy_file.clone() else {
             if o.audit_log_path.is_some()
@@ -61,7 +61,7 @@ impl AuditOptions {
     /// Reads the policy.
     ///
     /// # Errors
-    /// It cannot be read, or is not valid.
+    /// The policy file cannot be read, or is not valid.
     pub(crate) fn read(&self) -> Result<AuditConfig> {
         let file = self.policy_file.display();
         let text = std::fs::read_to_string(&self.policy_file);

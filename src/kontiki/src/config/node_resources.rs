@@ -1,4 +1,4 @@
-//! The options that protect the node from its pods, and pods from a stopping machine.
+//! Resolves the kubelet's resource options: reservations, eviction thresholds, image garbage collection and graceful node shutdown. No I/O.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const CRITICAL_PRIORITY: i64 = 2_000_000_000;
 pub(crate) struct NodeResources {
     pub(crate) pod_pids_max: Option<u64>,
     pub(crate) memory: MemoryConfig,
-    /// User and group IDs of a pod with a user namespace.
+    /// The number of user and group IDs of a pod with a user namespace.
     pub(crate) ids_per_pod: u32,
     pub(crate) sysctls: SysctlAllowlist,
     pub(crate) reserved: ReservedResources,
@@ -35,12 +35,12 @@ pub(crate) struct NodeResources {
     pub(crate) image_gc: ImageGcConfig,
     pub(crate) has_static_cpus: bool,
     pub(crate) topology: TopologyConfig,
-    /// Images that are pulled at the same time.
+    /// The maximum number of concurrent image pulls.
     pub(crate) image_pulls_max: u32,
     pub(crate) shutdown_groups: ShutdownGroups,
 }
 
-/// `NAME=VALUE`, or `NAME<VALUE` as upstream writes thresholds.
+/// Parses `NAME=VALUE`, or `NAME<VALUE` as upstream writes thresholds.
 fn pair(text: &str) -> Option<(String, String)> {
     let (name, value) = text.split_once(['=', '<'])?;
     Some((name.trim().to_owned(), value.trim().to_owned()))
@@ -204,13 +204,15 @@ fn ids_per_pod(o: &Options) -> Result<u32> {
     Ok(ids)
 }
 
-/// The memory that pods cannot request, unless a percentage makes it depend on the machine.
+/// The memory that is not allocatable to pods; `None` if a percentage makes it depend on the machine.
 fn kept_memory_bytes(reserved: &ReservedResources, eviction: &EvictionConfig) -> Option<i64> {
     let threshold = |capacity| eviction.hard_threshold(Signal::MemoryAvailable, capacity);
     (threshold(0) == threshold(1 << 40)).then(|| reserved.memory_bytes.saturating_add(threshold(0)))
 }
 
 impl NodeResources {
+    /// Resolves the resource options.
+    ///
     /// # Errors
     /// An option is invalid; the message names it.
     pub(super) fn resolve(o: &Options) -> Result<NodeResources> {

@@ -1,4 +1,4 @@
-//! The options for scheduled snapshots.
+//! Resolves the options for scheduled snapshots, and opens their destination: a directory or an S3 bucket.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -58,7 +58,7 @@ impl SnapshotConfig {
         })
     }
 
-    /// The destination.
+    /// Opens the destination.
     ///
     /// # Errors
     /// The directory or bucket cannot be opened.

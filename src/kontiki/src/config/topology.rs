@@ -1,4 +1,4 @@
-//! The options that place the resources of containers on NUMA nodes.
+//! Resolves the options that place the CPUs and memory of containers on NUMA nodes. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use kontiki_machine::Options;
 
 use super::parse::parse_list;
 
-/// The choice that an option names, or the default.
+/// Returns the value that an option selects by name, or the default.
 fn choice<T: Copy + Default>(
     flag: &str,
     text: Option<&str>,
@@ -29,14 +29,15 @@ fn choice<T: Copy + Default>(
     })
 }
 
-/// `NODE:memory=QUANTITY`.
+/// Parses `NODE:memory=QUANTITY`.
 fn reservation(text: &str) -> Option<(u32, i64)> {
     let (node, amount) = text.split_once(":memory=")?;
     let amount: Quantity = amount.parse().ok()?;
     (!amount.is_negative()).then_some((node.parse().ok()?, amount.units()))
 }
 
-/// `kept_bytes` is the memory that is not allocatable: reservations and the hard threshold of evictions. `None` if it depends on the machine.
+/// Resolves the topology options. `kept_bytes` is the memory that is not allocatable: reservations plus the hard eviction threshold, or
+/// `None` if that depends on the machine.
 ///
 /// # Errors
 /// An option is invalid; the message names it.

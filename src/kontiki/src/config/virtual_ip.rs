@@ -1,4 +1,4 @@
-//! Validates `--api-virtual-ip`.
+//! Validates `--api-virtual-ip`, the API server address that moves between masters, against the rest of the configuration. No I/O.
 
 use std::net::Ipv4Addr;
 
@@ -6,10 +6,10 @@ use anyhow::{Result, bail};
 
 use super::Config;
 
-/// Checks that a master with this configuration can have its virtual IP.
+/// Checks that a master with this configuration can hold the virtual IP.
 ///
 /// # Errors
-/// The address belongs to something else, or the API server does not listen on it.
+/// The address is in use for another purpose, or the API server does not listen on it.
 pub(super) fn check(c: &Config) -> Result<()> {
     let Some(ip) = c.api_virtual_ip else {
         return Ok(());

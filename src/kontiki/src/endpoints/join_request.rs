@@ -1,4 +1,4 @@
-//! A machine requests to join as a master, and gets the cluster's keys.
+//! The request with which a machine joins as a master, the response with the cluster's keys, and the checks of the request. No I/O.
 
 use std::net::SocketAddr;
 
@@ -10,38 +10,38 @@ use serde_json::{Map, Value};
 use super::hex;
 use crate::cluster::ClusterSettings;
 
-/// How many minor versions masters may be apart.
+/// The maximum skew between masters, in minor versions.
 const SKEW_MINORS_MAX: u64 = 1;
-/// The `Retry-After` for a machine that replaces a master which has just stopped: the cluster detects that soon.
+/// The `Retry-After` for a machine that replaces a master which has just stopped but is still considered healthy.
 const REPLACE_RETRY_SECONDS: u32 = 1;
 
-/// The request.
+/// The body of a request to join as a master.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct JoinRequest {
     /// The node name of the machine.
     pub(crate) name: String,
-    /// Its version, as `kontiki version` prints it.
+    /// The machine's version, as `kontiki version` prints it.
     pub(crate) version: String,
-    /// Its address for Raft peers, as `IP:PORT`.
+    /// The machine's address for Raft peers, as `IP:PORT`.
     pub(crate) peer_address: String,
-    /// Its member id, if an interrupted join has left one on its disk.
+    /// The machine's member id, if an interrupted join has left one on its disk.
     #[serde(default)]
     pub(crate) node_id: Option<String>,
-    /// The cluster settings that its options set explicitly.
+    /// The cluster settings that the machine's options set explicitly.
     #[serde(default)]
     pub(crate) settings: Map<String, Value>,
-    /// What the machine supports, as [`Feature::name`]. Earlier versions do not send it.
+    /// The features that the machine supports, as [`Feature::name`]. Earlier versions do not send this field.
     #[serde(default)]
     pub(crate) features: Vec<String>,
 }
 
-/// What a master has to support once the state of the cluster uses it.
+/// A feature that every master must support once the cluster's state uses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Feature {
     /// Secrets that are encrypted in the store.
     EncryptedSecrets,
-    /// Tokens of service accounts with another key than the first one of the cluster.
+    /// Service account tokens that are signed with a key other than the cluster's first.
     ServiceAccountKeys,
     /// Tokens of service accounts that an RSA key has signed.
     RsaServiceAccountKeys,
@@ -66,7 +66,7 @@ impl Feature {
         }
     }
 
-    /// What a master without it could not do.
+    /// The ability that a master without this feature lacks, for error messages.
     fn needed_to(self) -> &'static str {
         match self {
             Feature::EncryptedSecrets => "read the encrypted Secrets of this cluster",
@@ -80,7 +80,7 @@ impl Feature {
     }
 }
 
-/// The response.
+/// The response to an accepted join request.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct JoinResponse {
@@ -94,10 +94,10 @@ pub(crate) struct JoinResponse {
     pub(crate) settings: ClusterSettings,
 }
 
-/// Checks that the machine supports what the cluster uses.
+/// Checks that the machine supports the features that the cluster uses.
 ///
 /// # Errors
-/// It runs an earlier version, which could not serve the cluster's state.
+/// The machine runs an earlier version, which could not serve the cluster's state.
 pub(super) fn check_features(r: &JoinRequest, required: &[Feature]) -> Result<(), ApiError> {
     let is_missing = |f: &&Feature| r.features.iter().all(|name| name != f.name());
     let Some(missing) = required.iter().find(is_missing) else {

@@ -1,4 +1,4 @@
-//! The encryption of Secrets: its state, a new key, and Secrets that cannot be decrypted.
+//! The HTTP endpoints for the encryption of Secrets: report its status, rotate the key, and delete a Secret that cannot be decrypted.
 
 use kontiki_api::{ApiError, Reason};
 use kontiki_apiserver::encryption::EncryptedStore;

@@ -1,4 +1,4 @@
-//! The keys that sign tokens of service accounts: their state, and a new key.
+//! The HTTP endpoints that list and rotate the keys which sign service account tokens.
 
 use kontiki_api::object::time_text;
 use kontiki_api::{ApiError, Reason};

@@ -1,4 +1,4 @@
-//! Shows the readiness of the node on the console.
+//! Polls the API server for the readiness of the node, and shows the result on the console of the node image.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -39,7 +39,7 @@ struct Condition {
     message: String,
 }
 
-/// Updates the console until the process ends.
+/// Updates the console until the process exits.
 pub(super) async fn follow(role: Role, console: &Console) -> Infallible {
     let mut remote = None;
     loop {

@@ -1,4 +1,5 @@
-//! The machine API for administrators: status, machine config, upgrades, power.
+//! Runs and implements the machine API of the node image, through which administrators read the status, apply a machine config, upgrade,
+//! reboot and shut down.
 
 use std::sync::Arc;
 
@@ -24,7 +25,8 @@ pub(super) struct MachineApi {
     config: Mutex<Option<MachineConfig>>,
     actions: mpsc::UnboundedSender<MachineAction>,
     config_changed: Notify,
-    /// CA and tokens of a new cluster that `kontiki machine bootstrap` has created here. From the next boot on they are in the store.
+    /// The CA and tokens of a new cluster that `kontiki machine bootstrap` has created on this machine. From the next boot on they are in
+    /// the store.
     bootstrap: Mutex<Option<InitConfig>>,
     /// The TLS configuration of the running server, and its tasks.
     server: Mutex<Option<(ServerTls, Tasks)>>,
@@ -59,12 +61,12 @@ impl MachineApi {
         (Arc::new(api), received)
     }
 
-    /// Waits for a new machine config that requires a restart of the node's program.
+    /// Waits for a new machine config that requires a restart of the node process.
     pub(super) async fn config_changed(&self) {
         self.config_changed.notified().await;
     }
 
-    /// Arguments and environment of the node's program.
+    /// The arguments and environment of the node process.
     pub(super) fn launch(&self, config: &MachineConfig) -> LaunchSpec {
         match &*self.bootstrap.lock() {
             Some(init) => config.bootstrap_launch_spec(init),
@@ -99,7 +101,7 @@ impl MachineApi {
         let group = tasks.child();
         match api::serve(&tls.identity, &tls.ca_pem, self.clone(), &group).await {
             Ok(_) => *self.server.lock() = Some((tls, group)),
-            // The node runs without it.
+            // The node can run without the machine API.
             Err(e) => tracing::error!(error = chain(&e), "the machine API is not served"),
         }
     }
@@ -150,7 +152,7 @@ impl api::MachineControl for MachineApi {
         let arguments = new.kernel.arguments.clone();
         *current = Some(new);
         match action {
-            // A machine that has not joined can be waiting for the change, for instance for another token.
+            // A machine that has not joined may be waiting for this change, for instance for a new token.
             diff::RequiredAction::None if self.console.status().health != console::READY => {
                 self.config_changed.notify_one();
             }
@@ -159,7 +161,7 @@ impl api::MachineControl for MachineApi {
             | diff::RequiredAction::NewCluster => {}
             diff::RequiredAction::Restart => self.config_changed.notify_one(),
             diff::RequiredAction::Reboot => {
-                // The next start sets them then, and reboots once more.
+                // On failure, the next start sets the kernel arguments and reboots once more.
                 if let Err(e) = bootloader::set_kernel_arguments(&arguments) {
                     tracing::warn!(error = %e, "the kernel's arguments are not set yet");
                 }

@@ -1,7 +1,7 @@
-//! The serving certificate of the machine API.
+//! Selects the serving certificate of the machine API.
 //!
-//! Until the machine has joined, it is the one in the machine config, which expires soon on clouds. After that it is the kubelet's serving
-//! certificate, which the cluster issues and renews.
+//! Until the machine has joined, it uses the certificate in the machine config, which is short-lived on clouds. After that it reads the
+//! kubelet's serving certificate, which the cluster issues and renews.
 
 use std::path::Path;
 
@@ -12,16 +12,16 @@ use kontiki_pki::{Identity, MACHINE_NAME, ca, files};
 
 use crate::machine;
 
-/// The certificates of the node's program on the node image.
+/// The directory of the node's certificates on the node image.
 pub(super) const PKI_DIR: &str = "/etc/kontiki/pki";
 
-/// The kubelet's certificate, if the CA of the machine config has issued it, else that of the machine config.
+/// Returns the kubelet's certificate if the CA of the machine config issued it, else the certificate in the machine config.
 pub(super) fn load(pki_dir: &Path, api: &ApiConfig) -> Identity {
     of_kubelet(pki_dir, &api.ca).unwrap_or_else(|| machine::identity(api))
 }
 
 fn of_kubelet(pki_dir: &Path, ca_pem: &str) -> Option<Identity> {
-    // The node's program reports files that it cannot read.
+    // Read errors are ignored here, because the node process reports them.
     let read = |name: &str| files::read(&pki_dir.join(name)).ok().flatten();
     let of_worker = || Identity::from_pem(&read("kubelet-server.pem")?);
     let of_master = || {

@@ -22,10 +22,10 @@ use crate::version::VERSION;
 /// How long the cluster may take to detect that the replaced master has stopped.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Joins the cluster, and returns the configuration with its settings. A master that has joined already is not changed.
+/// Joins the cluster, and returns the configuration with the cluster's settings. A master that has already joined is not changed.
 ///
 /// # Errors
-/// The cluster refuses, or has another CA; the disk is not changed then.
+/// The cluster refuses, or has another CA; the disk is left unchanged.
 pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) -> Result<Config> {
     let disk = DiskState::read(&config)?;
     if let Some(node) = disk.record.as_ref().and_then(MembershipRecord::worker) {

@@ -21,7 +21,7 @@ use crate::config::Config;
 
 const RETRY_DELAY_INITIAL: Duration = Duration::from_secs(1);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(15);
-/// Further clients wait until one of these connections has ended.
+/// The maximum number of forwarded connections. Further clients wait until a connection closes.
 const CONNECTIONS_MAX: usize = 16;
 
 /// Waits for a master, and returns the cluster's CA as PEM.
@@ -74,7 +74,7 @@ async fn forward(listener: &TcpListener, to: SocketAddr) -> Infallible {
                     let mut server = TcpStream::connect(to).await?;
                     let (mut from_client, mut to_client) = client.split();
                     let (mut from_server, mut to_server) = server.split();
-                    // A lost client does not close its half; the machine API times out and closes the other.
+                    // A client that has vanished never closes its side; the machine API times out and closes the other side.
                     tokio::select! {
                         copied = copy(&mut from_client, &mut to_server) => copied,
                         copied = copy(&mut from_server, &mut to_client) => copied,

@@ -24,11 +24,11 @@ use crate::version::VERSION;
 /// How long an administrator may take to approve the certificate, if the cluster does not approve nodes automatically.
 const APPROVAL_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Joins the cluster, and returns the configuration with its settings. A worker that has joined already is not changed, unless its
-/// certificate has expired.
+/// Joins the cluster, and returns the configuration with the cluster's settings. A worker that has already joined is not changed, unless
+/// its certificate has expired.
 ///
 /// # Errors
-/// The cluster refuses, or has another CA; the disk is not changed then.
+/// The cluster refuses, or has another CA; the disk is left unchanged.
 pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) -> Result<Config> {
     if let Some(joined) = JoinedWorker::read(&config)? {
         check_cluster(target, &joined.ca_pem, &config)?;
@@ -103,14 +103,14 @@ fn check_disk(target: &JoinTarget, config: &Config) -> Result<()> {
             config.config_dir.display()
         );
     }
-    // An interrupted join or the administrator can have written a CA.
+    // An interrupted join or the administrator may have written a CA.
     if let Some(ca_pem) = files::read(&agent::ca_path(config))? {
         check_cluster(target, &ca_pem, config)?;
     }
     Ok(())
 }
 
-/// Writes the certificates, and last the membership record.
+/// Writes the certificates, and then the membership record.
 fn write(
     config: &Config,
     ca_pem: &str,

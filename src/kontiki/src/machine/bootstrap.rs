@@ -1,4 +1,5 @@
-//! `kontiki machine bootstrap`: creates a cluster on one of its masters. All other machines wait until it answers, and join it.
+//! `kontiki machine bootstrap`: creates a cluster on one of its masters, through the machine API. All other machines wait until that master
+//! responds, and then join.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -21,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Options of `machine bootstrap`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Bootstrap {
-    /// The master, by address or name [default: the server of the kubeconfig, which may be a load balancer before them]
+    /// The master, by address or name [default: the server of the kubeconfig, which may be a load balancer in front of the masters]
     #[arg(long, value_name = "HOST")]
     node: Option<String>,
     /// The CA and tokens of the cluster, from `kontiki machine init`
@@ -48,7 +49,7 @@ pub(super) async fn run(b: &Bootstrap, out: &mut impl Write) -> Result<()> {
             access.server
         );
     }
-    // While a master waits for its cluster, the port of the API server leads to its machine API.
+    // While a master waits for its cluster, it forwards the API server's port to its machine API.
     let server = access.server.trim_start_matches("https://");
     let node = b.node.as_deref().unwrap_or(server.trim_end_matches('/'));
     let identity = super::remote::client_identity(&access, &path)?;
@@ -70,7 +71,7 @@ pub(super) async fn run(b: &Bootstrap, out: &mut impl Write) -> Result<()> {
     Ok(())
 }
 
-/// Whether a master answers, ready or not.
+/// Whether a master responds, ready or not.
 async fn answers(remote: &RestClient) -> bool {
     let answer = remote
         .raw(http::Method::GET, "/readyz", "", Bytes::new())

@@ -1,7 +1,7 @@
-//! `kontiki machine init`: creates the secrets and machine configs of a new cluster.
+//! `kontiki machine init`: generates the secrets of a new cluster, and writes its machine configs and admin kubeconfig to a directory.
 //!
-//! Only the file for `kontiki machine bootstrap` has the key of the CA. It stays with the administrator: machine configs and clouds never have
-//! it.
+//! Only the file for `kontiki machine bootstrap` contains the CA key. That file stays with the administrator: the key is never in machine
+//! configs or cloud user data.
 
 use std::fmt::Write as _;
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ pub(super) const TERRAFORM: &str = "kontiki.auto.tfvars.json";
 /// Options of `machine init`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct MachineInit {
-    /// The address of the masters: of the first, of all of them, or of a load balancer in front of them
+    /// The address of the first master, of each master, or of a load balancer in front of the masters
     #[arg(long, value_name = "HOST:PORT", required_unless_present = "terraform")]
     endpoint: Vec<String>,
     /// Runs pods on masters too
@@ -44,7 +44,8 @@ struct Secrets {
 }
 
 impl Secrets {
-    /// `api_lifetime` is that of the certificate in the machine configs. Machines that have joined get certificates from the cluster.
+    /// `api_lifetime` is the lifetime of the certificate in the machine configs. Machines that have joined get certificates from the
+    /// cluster.
     fn create(api_lifetime: Lifetime) -> Result<Secrets> {
         let ca = Ca::create("kubernetes")?;
         Ok(Secrets {
@@ -130,7 +131,7 @@ impl Secrets {
 }
 
 pub(super) fn run(i: &MachineInit) -> Result<String> {
-    // Clouds give user data to every process on a machine.
+    // On clouds, every process on a machine can read its user data.
     let secrets = Secrets::create(if i.terraform {
         Lifetime::Week
     } else {

@@ -1,4 +1,5 @@
-//! The subcommands of `kontiki machine` that use the machine API.
+//! The subcommands of `kontiki machine` that call the machine API of remote machines: status, logs, config, apply, upgrade, reboot,
+//! shutdown and reset.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -47,7 +48,7 @@ pub(crate) enum RemoteCommand {
     Config(MachineTargets),
     /// Applies another machine config; a later change at its original source overrides it
     Apply(ApplyArgs),
-    /// Upgrades machines to another version of the image, one after the other; the next one starts when the last is ready
+    /// Upgrades machines to another version of the image, one at a time; each waits until the previous machine is ready
     Upgrade(UpgradeArgs),
     /// Reboots machines
     Reboot(MachineTargets),
@@ -76,7 +77,7 @@ pub(crate) struct LogsArgs {
 /// The programs with a log.
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum LogProgram {
-    /// The node's program
+    /// The Kontiki node process
     Node,
     /// The kernel and process 1
     Kernel,
@@ -107,10 +108,10 @@ pub(crate) struct UpgradeArgs {
     image: PathBuf,
 }
 
-/// Runs a subcommand on all machines, one after the other.
+/// Runs a subcommand on each machine in turn.
 ///
 /// # Errors
-/// It failed on some machines; it ran on the others all the same, except for upgrades.
+/// The subcommand failed on some machines. It still ran on the others, unless it is an upgrade.
 pub(crate) async fn run(command: &RemoteCommand, out: &mut impl Write) -> Result<()> {
     let machines = match command {
         RemoteCommand::Status(m)
@@ -147,7 +148,7 @@ pub(crate) async fn run(command: &RemoteCommand, out: &mut impl Write) -> Result
 /// The client certificate for the machine API.
 ///
 /// # Errors
-/// The kubeconfig has none.
+/// The kubeconfig has no client certificate.
 pub(super) fn client_identity(access: &Kubeconfig, path: &Path) -> Result<Identity> {
     access.identity.clone().with_context(|| {
         format!(
@@ -205,7 +206,7 @@ async fn run_on(
     Ok(())
 }
 
-/// Waits until the machine runs from the other slot and its node is ready.
+/// Waits until the machine has booted from the other A/B image slot and its node is ready.
 async fn until_ready(
     before: &StatusResponse,
     status: impl AsyncFn() -> Result<StatusResponse, ClientError>,
@@ -213,7 +214,7 @@ async fn until_ready(
     let start = Instant::now();
     while start.elapsed() < UPGRADE_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
-        // It does not answer while it boots.
+        // The machine does not respond while it boots.
         let Ok(now) = status().await else { continue };
         if now.boot_id == before.boot_id {
             continue;

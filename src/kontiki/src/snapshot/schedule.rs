@@ -1,7 +1,7 @@
-//! Scheduled snapshots.
+//! Takes snapshots periodically, writes them to the snapshot destination, and deletes old ones.
 //!
-//! With a local destination every master takes its own, so that they survive the loss of a machine. With a bucket only the leader takes
-//! them.
+//! With a local destination every master takes its own snapshots, so that they survive the loss of a machine. With a bucket only the leader
+//! takes them.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -23,7 +23,7 @@ use crate::node_events::NodeEvents;
 
 /// The source component of the Events.
 pub(crate) const COMPONENT: &str = "kontiki-snapshots";
-/// Snapshots do not compete with the startup of a master.
+/// Delays the first snapshot, so that it does not slow down the startup of a master.
 const START_DELAY: Duration = Duration::from_secs(5 * 60);
 /// The delay after a failure, unless the interval is shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10 * 60);
@@ -186,7 +186,7 @@ impl SnapshotSchedule {
         self.remove_old(&name).await
     }
 
-    /// `verified` is never removed.
+    /// Removes the snapshots beyond the retention count, but never `verified`.
     async fn remove_old(&self, verified: &SnapshotName) -> Result<()> {
         let names = self.names().await?;
         let cluster = self.source.cluster_id();

@@ -1,4 +1,5 @@
-//! The keys and settings of the cluster in a snapshot, encrypted with the key of its Secrets.
+//! Encodes and decodes the section of a snapshot that holds the cluster's keys and settings. It is encrypted with the same key as the
+//! Secrets.
 
 use std::path::Path;
 
@@ -14,7 +15,7 @@ use crate::cluster::ClusterSettings;
 const VERSION: u32 = 1;
 /// The format version of an encrypted section.
 const VERSION_ENCRYPTED: u32 = 2;
-/// What the section is encrypted for.
+/// The purpose label that the encryption is bound to.
 const PURPOSE: &[u8] = b"snapshot";
 
 /// The keys and settings in a snapshot. With them, workers and clients accept the restored cluster.
@@ -34,7 +35,7 @@ struct EncryptedSection {
     version: u32,
     /// The id of the key.
     encryption_key: String,
-    /// In hex.
+    /// The encrypted section, in hex.
     content: String,
 }
 
@@ -42,7 +43,7 @@ impl ClusterSection {
     /// Serializes the section, encrypted with this key.
     ///
     /// # Errors
-    /// The system has no random numbers.
+    /// The system's random number generator fails.
     pub(crate) fn encode(
         keys: &ClusterKeys,
         settings: &ClusterSettings,

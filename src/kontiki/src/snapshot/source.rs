@@ -16,7 +16,7 @@ use crate::version::VERSION;
 
 /// The endpoint for snapshots.
 pub(super) const PATH: &str = "/kontiki/v1/snapshot";
-/// Concurrent snapshots; further requests are refused with 429.
+/// The maximum number of concurrent snapshots; further requests are refused with 429.
 const CONCURRENT_MAX: usize = 2;
 /// The nice value of the thread that reads the store.
 const NICE: i32 = 10;
@@ -30,7 +30,7 @@ pub(crate) struct SnapshotSource {
 
 /// A snapshot that is being taken.
 pub(super) struct SnapshotStream {
-    /// Available when the store has been opened for reading.
+    /// Receives the header once the store has been opened for reading.
     pub(super) header: oneshot::Receiver<BackupHeader>,
     /// The data. It ends with an error if the snapshot fails.
     pub(super) chunks: ChunkStream,

@@ -29,7 +29,7 @@ pub(super) async fn copy(
     Ok(())
 }
 
-/// Verifies a whole snapshot. `inspect_section` gets its section before that.
+/// Verifies a whole snapshot. `inspect_section` is called first, with the section that holds the cluster's keys and settings.
 pub(crate) async fn verify<S>(
     chunks: S,
     inspect_section: impl FnOnce(Option<&[u8]>) -> Result<()> + Send + 'static,

@@ -1,4 +1,4 @@
-//! Transfers the leadership, and with it the virtual IP, when the API server of this master does not answer.
+//! Probes this master's API server, and transfers the Raft leadership, and with it the virtual IP, when the server stops responding.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use kontiki_reconcile::CallError;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
-/// A busy master can miss one or two.
+/// The number of failed checks before the transfer. A busy master can miss one or two.
 const MISSED_ANSWERS_MAX: u32 = 4;
 
 /// Checks the API server while this master leads. Does not return.

@@ -1,55 +1,57 @@
-//! Decides what a master does next with the virtual IP. Plain data.
+//! The state machine that decides when a master probes for, adds, renews and releases the API server's virtual IP. A probe checks whether
+//! another host on the link holds the address. No I/O.
 
 use std::time::Duration;
 
 use kontiki_host::Mac;
 
-/// So many probes without an answer, as a packet can be lost.
+/// The number of unanswered probes before the address counts as free. More than one, because a packet can be lost.
 const UNANSWERED_PROBES: u32 = 2;
-/// How often the master that led before is asked. It gives the address up at once, or its kernel does within three seconds.
+/// The probe interval while the previous leader holds the address. That master releases it at once, or its kernel does within three
+/// seconds.
 const HANDOVER_INTERVAL: Duration = Duration::from_millis(250);
-/// After so many answers the neighbour is no master that led before, but another machine.
+/// After this many answered probes, the holder is assumed to be an unrelated machine rather than the previous leader.
 const HANDOVER_PROBES_MAX: u32 = 20;
-/// How often another machine is asked, and how often failures are retried.
+/// The probe interval while an unrelated machine holds the address, and the retry interval after failures.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// Several are missed before the kernel removes the address.
+/// The renewal interval. Several renewals can be missed before the kernel removes the address.
 const RENEWAL_INTERVAL: Duration = Duration::from_millis(500);
 /// The first renewals announce the address again, because announcements can be lost.
 const ANNOUNCED_RENEWALS: u32 = 5;
-/// Later ones of this number do, too, for switches that have forgotten it. The one before searches for duplicates.
+/// The number of renewals between later announcements, which refresh the tables of switches. A duplicate check precedes each.
 const RENEWALS_PER_ANNOUNCEMENT: u32 = 60;
 
 /// The claim of this master to the address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Claim {
-    /// It has none.
+    /// The master has no claim.
     None,
-    /// So many probes had no answer.
+    /// This many probes were not answered.
     Unanswered { probes: u32 },
-    /// A neighbour has answered so many probes.
+    /// Another host has answered this many probes.
     Answered { owner: Mac, probes: u32 },
-    /// It has the address, and has renewed it so many times.
+    /// The master holds the address, and has renewed it this many times.
     Held { renewals: u32 },
 }
 
-/// What is done next.
+/// The next action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// Nothing.
+    /// Do nothing.
     Wait,
-    /// The address is removed.
+    /// Remove the address.
     Release,
-    /// The neighbours are asked for the address.
+    /// Probe whether another host holds the address.
     Probe,
-    /// The address is added and announced.
+    /// Add and announce the address.
     Take,
-    /// Its lifetime is renewed.
+    /// Renew the lifetime of the address.
     Renew { announce: bool },
-    /// The neighbours are asked whether one has the address, too.
+    /// Probe for a duplicate of the address that this master holds.
     Check,
 }
 
-/// The next step of a master that leads or does not.
+/// Returns the next step, given whether this master is the leader.
 pub(super) fn next_step(leads: bool, claim: Claim) -> Step {
     match claim {
         Claim::Held { .. } if !leads => Step::Release,
@@ -65,7 +67,7 @@ pub(super) fn next_step(leads: bool, claim: Claim) -> Step {
     }
 }
 
-/// The time until the next step; `None` if only a change of the leadership leads to one.
+/// The time until the next step; `None` if there is no step until the leadership changes.
 pub(super) fn delay(leads: bool, claim: Claim) -> Option<Duration> {
     leads.then_some(match claim {
         Claim::Unanswered { .. } => Duration::ZERO,
@@ -76,7 +78,7 @@ pub(super) fn delay(leads: bool, claim: Claim) -> Option<Duration> {
 }
 
 impl Claim {
-    /// Whether this master has the address.
+    /// Whether this master holds the address.
     pub(super) fn is_held(self) -> bool {
         matches!(self, Claim::Held { .. })
     }
@@ -104,7 +106,7 @@ impl Claim {
         }
     }
 
-    /// The machine that has the address and is no master, once, when that is certain.
+    /// Returns the MAC address of an unrelated machine that holds the address, only at the probe that confirms the conflict.
     pub(super) fn conflict(self) -> Option<Mac> {
         match self {
             Claim::Answered { owner, probes } if probes == HANDOVER_PROBES_MAX => Some(owner),
@@ -158,10 +160,10 @@ mod tests {
             reported.extend(claim.conflict().map(|_| waited));
             waited += delay(true, claim).expect("it is asked again");
         }
-        // A master that hangs has lost the address before.
+        // A hung master would have lost the address by this time.
         assert_eq!(reported.len(), 1);
         assert!(reported[0] > Duration::from_secs(4), "{reported:?}");
-        // One answer more, and it begins again.
+        // An unanswered probe restarts the count.
         let claim = claim.probed(None);
         assert_eq!(claim, Claim::Unanswered { probes: 1 });
         let again = claim.probed(Some(OWNER));

@@ -1,6 +1,8 @@
+//! Unit tests of the routing plan: transports, MTUs, and conflicts between the pod ranges and addresses of nodes.
+
 use super::*;
 
-/// Nodes `n1`, `n2`, … with ranges 10.244.1.0/24, …; those with odd numbers are on the link of the first.
+/// Nodes `n1`, `n2`, … with ranges 10.244.1.0/24, …; the odd-numbered nodes share a link with `n1`.
 pub(crate) fn cluster(count: u8) -> Vec<NetworkNode> {
     let address = |n: u8| {
         IpAddr::from(if n % 2 == 1 {
@@ -181,7 +183,7 @@ fn ipv6_addresses_of_nodes_have_different_mac_addresses() {
         (0..250).map(move |host| IpAddr::from([0x2001, 0xdb8, 0, net, 0, 0, 0, host]))
     });
     assert_eq!(addresses.map(mac).collect::<BTreeSet<_>>().len(), 10_000);
-    // Nodes of different versions have to agree.
+    // Nodes that run different versions must compute the same MAC address.
     assert_eq!(
         mac("2001:db8::1".parse().expect("valid")).to_string(),
         "0e:b7:a3:47:6d:75"

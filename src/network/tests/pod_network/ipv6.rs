@@ -1,4 +1,4 @@
-//! Two nodes on one link with IPv6, alone and beside IPv4.
+//! Tests the pod network of two nodes on one link with IPv6 only and with dual stack, in network namespaces.
 
 use std::net::IpAddr;
 
@@ -31,7 +31,7 @@ fn pod_range(family: IpFamily, node: u8) -> ipnet::IpNet {
     text.parse().expect("valid")
 }
 
-/// Runs the agents with each of these configurations in turn. With the last one they get pods, which reach each other and the nodes.
+/// Runs the agents with each configuration in turn. After the last, creates pods and checks that they reach each other and the nodes.
 pub(crate) fn check(configurations: &[(&str, NetworkMode)]) {
     let (dir, api) = (
         tempfile::tempdir().expect("a directory"),

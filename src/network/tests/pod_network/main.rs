@@ -1,4 +1,4 @@
-//! The pod network with a fake API: on a fake host, and with real CNI plugins in network namespaces.
+//! Integration tests of the pod network against a fake API: on a fake host, and with real CNI plugins in network namespaces.
 
 mod ipv6;
 mod nodes;

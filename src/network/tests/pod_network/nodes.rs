@@ -1,4 +1,4 @@
-//! Several nodes: two on one link, the third behind a router without routes to pods.
+//! Tests the pod network of three nodes in network namespaces: two share a link, and the third is behind a router without routes to pods.
 
 mod wireguard;
 
@@ -137,7 +137,7 @@ impl TestCluster {
 
     fn pod_ip(n: usize) -> Ipv4Addr {
         let range: ipnet::Ipv4Net = NODES[n].1.parse().expect("a range");
-        // The first address is the bridge's.
+        // The first address of the range belongs to the bridge.
         Ipv4Addr::from_bits(range.network().to_bits() + 2)
     }
 }
@@ -248,7 +248,8 @@ fn host_gw_mode_does_not_reduce_the_mtu() {
     assert!(!c.nodes[0].ns.ip("link").contains(VXLAN_LINK));
 }
 
-/// Sends at least [`TRANSFER_BYTES`] over one connection, and continues while `on` is set. The returned function waits for the end.
+/// Sends at least [`TRANSFER_BYTES`] over one connection, and continues while `on` is set. The returned function waits for the transfer to
+/// finish.
 fn transfer(
     from: &NetworkNamespace,
     to: &NetworkNamespace,
@@ -269,7 +270,7 @@ fn transfer(
         while on.load(Ordering::Relaxed) || sent < TRANSFER_BYTES {
             stream.write_all(&piece).expect("the connection holds");
             sent += piece.len();
-            // Slowly, so that the transfer lasts while the network is restarted.
+            // Sends slowly, so that the transfer is still running while the network restarts.
             std::thread::park_timeout(Duration::from_millis(1));
         }
     });

@@ -1,4 +1,4 @@
-//! A single node: readiness, masquerading, cleanup.
+//! Tests the pod network of a single node, on a fake host and in network namespaces: readiness, masquerading and cleanup.
 
 use std::net::TcpStream;
 

@@ -1,4 +1,4 @@
-//! Nodes and pods in network namespaces.
+//! Test helpers that run the pod network and the CNI plugins for nodes and pods in network namespaces.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};

@@ -1,4 +1,4 @@
-//! The elements of the table's sets and maps, and what has changed since the last transaction.
+//! Tracks the elements of the sets and maps in the NetworkPolicy nftables table, and their changes since the last transaction. No I/O.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -19,7 +19,7 @@ pub(crate) enum ElementKey {
 }
 
 impl ElementKey {
-    /// The fields in nft.
+    /// The key as nft fields.
     fn fields(self) -> Vec<Field> {
         match self {
             ElementKey::Address(ip) => vec![Field::Ip(ip)],
@@ -58,7 +58,7 @@ impl ElementStore {
         self.changed.entry((set.clone(), key)).or_insert(old);
     }
 
-    /// Forgets a set that is deleted as a whole.
+    /// Discards the elements of a set that is deleted as a whole.
     pub(crate) fn drop_set(&mut self, set: &Arc<str>) {
         self.sets.remove(set);
         self.changed.retain(|(s, _), _| s != set);

@@ -1,4 +1,4 @@
-//! The rules of the table in the syntax of nft.
+//! Generates the rules of the NetworkPolicy table in nft syntax. No I/O.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,11 +12,11 @@ use super::table::{ChainSpec, NAME};
 
 use crate::policy::{Direction, PodPeer, Ports};
 
-/// The most rules of a chain. What further rules would allow is dropped.
+/// The maximum number of rules in a chain. Traffic that further rules would allow is dropped.
 pub(crate) const RULES_MAX: usize = 2000;
-/// The most bytes of a comment.
+/// The maximum length of a comment.
 const COMMENT_BYTES_MAX: usize = 120;
-/// The most dropped connections of each direction that are listed.
+/// The maximum number of dropped connections that are listed per direction.
 const DROPPED_MAX: usize = 1024;
 
 /// The hook. Packets have the addresses of pods here: after the translation of Service addresses, and before masquerading at 100. Packets
@@ -49,7 +49,7 @@ pub(super) fn comment(text: &str) -> String {
     format!("comment \"{short}\"; ")
 }
 
-/// The side of the packet that is this node's pod, and the other one.
+/// Returns the packet's address field for the local pod, and the field for the peer.
 fn sides(direction: Direction) -> (&'static str, &'static str) {
     match direction {
         Direction::Egress => ("saddr", "daddr"),
@@ -57,8 +57,8 @@ fn sides(direction: Direction) -> (&'static str, &'static str) {
     }
 }
 
-/// The commands that replace the table of a family that the cluster does not have. Pods have only the addresses of their links there,
-/// which no policy is about: they could bypass all policies with them.
+/// The commands that replace the table of an address family that the cluster does not use. Pods still have link-local addresses in that
+/// family, which no policy covers, and could use them to bypass all policies.
 pub(crate) fn unused_family(family: IpFamily, bridge: &str) -> String {
     let (table, rule) = (
         nft::table(family, NAME),
@@ -145,7 +145,7 @@ pub(super) fn hooks(family: IpFamily, options: &TableOptions) -> String {
     if family == IpFamily::V6 {
         out += &format!("add rule {table} {HOOK_CHAIN} {NEIGHBOUR_DISCOVERY} accept\n");
         out += &format!("add chain {table} forward {{ {FORWARD_HOOK} }}\n");
-        // No policy is about link-local and multicast addresses, so that pods could bypass all policies with them.
+        // No policy covers link-local and multicast addresses, so pods could use them to bypass all policies.
         let (bridge, local, multicast) = (&options.bridge, family.link_local(), family.multicast());
         for rule in [
             format!("{NEIGHBOUR_DISCOVERY} accept"),
@@ -155,7 +155,7 @@ pub(super) fn hooks(family: IpFamily, options: &TableOptions) -> String {
             out += &format!("add rule {table} forward {rule}\n");
         }
     }
-    // The packets of the client are checked for as long as the connection lasts, so that a new policy cuts it.
+    // The client's packets are checked for the whole life of a connection, so that a new policy also blocks existing connections.
     for rule in [
         "ct direction reply ct state established accept",
         "jump check-egress",
@@ -166,7 +166,7 @@ pub(super) fn hooks(family: IpFamily, options: &TableOptions) -> String {
     out
 }
 
-/// The rules of a chain. `return` goes on with the check of the other direction.
+/// The rules of a chain. `return` continues with the check of the other direction.
 pub(super) fn of_chain(
     family: IpFamily,
     spec: &ChainSpec,
@@ -218,7 +218,8 @@ fn port_matches(
         let ranges = ranges.text(|n| n.to_string());
         numbers.extend(ranges.iter().map(|r| format!("{} . {r}", protocol.name())));
     }
-    // Not `meta l4proto`: in the key of a set with intervals, nft 1.0.6 swaps the bytes of that one byte, which newer kernels refuse.
+    // Avoids `meta l4proto`: in an interval set's key, nft 1.0.6 emits a byte-order conversion for that single byte, which newer kernels
+    // refuse.
     let numbers = (!numbers.is_empty())
         .then(|| format!("ct protocol . th dport {{ {} }} ", numbers.join(", ")));
     let names = ports.names.iter().map(|port| {

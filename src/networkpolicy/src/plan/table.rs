@@ -1,4 +1,5 @@
-//! The chains and sets of the table. Pods with the same policies share a chain, and rules with the same peers share a set.
+//! Tracks the reference-counted chains and sets of the NetworkPolicy nftables table, and generates their updates. Pods with the same
+//! policies share a chain, and rules with the same peers share a set. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -32,7 +33,7 @@ impl ClusterPods {
     }
 }
 
-/// What a chain does. Two pods share a chain if these are equal.
+/// The content of a chain. Two pods share a chain if their specs are equal.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ChainSpec {
     pub(crate) direction: Direction,
@@ -41,25 +42,25 @@ pub(crate) struct ChainSpec {
     pub(crate) rules: MergedRules,
 }
 
-/// An object of the table with the number of its users.
+/// A chain or set with its reference count.
 #[derive(Debug)]
 struct SharedTableObject {
     name: Arc<str>,
     users: usize,
 }
 
-/// An update of the table as one transaction: first the commands, then the elements, then the other commands.
+/// An update of the table as one transaction: first `before`, then the elements, then `after`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TableChanges {
     /// The family of the table.
     pub family: IpFamily,
-    /// Adds sets and chains.
+    /// The commands that add sets and chains.
     pub before: String,
     /// The elements to delete.
     pub delete: Vec<Element>,
     /// The elements to add.
     pub add: Vec<Element>,
-    /// Deletes chains and sets.
+    /// The commands that delete chains and sets.
     pub after: String,
 }
 
@@ -93,7 +94,7 @@ pub(crate) struct PolicyTable {
     next_number: u64,
     /// Names of sets and chains that are not in the kernel yet.
     new: BTreeSet<Arc<str>>,
-    /// Those that are still there.
+    /// The names of released chains that are still in the kernel.
     old_chains: Vec<Arc<str>>,
     old_sets: Vec<Arc<str>>,
 }
@@ -106,7 +107,7 @@ impl PolicyTable {
         name
     }
 
-    /// Adds a user of a chain, which is created for the first one, and returns its name.
+    /// Increments the reference count of a chain, creating the chain if necessary, and returns its name.
     pub(crate) fn acquire_chain(&mut self, spec: &Arc<ChainSpec>, pods: &ClusterPods) -> Arc<str> {
         if let Some(chain) = self.chains.get_mut(spec) {
             chain.users += 1;
@@ -129,7 +130,7 @@ impl PolicyTable {
         name
     }
 
-    /// Removes a user of a chain.
+    /// Decrements the reference count of a chain.
     pub(crate) fn release_chain(&mut self, spec: &ChainSpec) {
         let Some(name) = release(&mut self.chains, spec) else {
             return;
@@ -185,7 +186,7 @@ impl PolicyTable {
             .insert(port.clone(), SharedTableObject { name, users: 1 });
     }
 
-    /// Updates the sets that select this pod, or do not any more.
+    /// Updates the sets that select this pod, or no longer select it.
     pub(crate) fn update_address(
         &mut self,
         ip: IpAddr,
@@ -255,7 +256,7 @@ impl PolicyTable {
         out
     }
 
-    /// The difference to the last call.
+    /// Returns the changes since the last call.
     pub(crate) fn take_changes(&mut self) -> TableChanges {
         let new = std::mem::take(&mut self.new);
         let before = if new.is_empty() {
@@ -291,7 +292,7 @@ impl PolicyTable {
     }
 }
 
-/// Removes a user, and with the last one the object. Returns the name then.
+/// Decrements a reference count. At zero, removes the object and returns its name.
 fn release<K: Ord + std::borrow::Borrow<Q>, Q: Ord + ?Sized>(
     all: &mut BTreeMap<K, SharedTableObject>,
     key: &Q,

@@ -1,4 +1,4 @@
-//! The plan against a slow model that evaluates the objects themselves, for random changes and all packets.
+//! Property tests that compare the generated NetworkPolicy table with a simple reference model, for random changes and all packets.
 
 mod interpreter;
 mod model;
@@ -91,7 +91,7 @@ fn policy() -> impl Strategy<Value = Value> {
     })
 }
 
-/// A pod with its name, namespace, and sometimes the address of another one.
+/// A pod with its name and namespace, and sometimes with the address of another pod.
 fn pod() -> impl Strategy<Value = (ObjectName, Value)> {
     let address = prop_oneof![5 => Just(None), 1 => (0..PODS).prop_map(Some)];
     let place = (0..PODS, 0..2u8, address);
@@ -120,7 +120,7 @@ fn change() -> impl Strategy<Value = Change> {
     let policy_name = (0..2u8, 0..3u8)
         .prop_map(|(ns, i)| ObjectName::new(format!("ns{ns}"), format!("policy{i}")));
     let namespace = labels().prop_map(|l| json!({"metadata": {"labels": l}}));
-    // Its own packets have the first address of its range.
+    // The node's own packets use the first address of its pod range.
     let node = json!({"metadata": {"name": "n3"}, "spec": {"podCIDR": "10.244.3.0/24"},
         "status": {"addresses": [{"type": "Hostname", "address": "n3"}, {"type": "InternalIP", "address": "192.0.2.7"}]}});
     prop_oneof![
@@ -181,7 +181,7 @@ fn packets() -> Vec<Packet> {
     let pairs = addresses
         .iter()
         .flat_map(|s| addresses.iter().map(move |d| (*s, *d)));
-    // The node does not see packets between two others.
+    // Packets between two remote hosts never pass through this node.
     let range: IpNet = POD_RANGE.parse().expect("a range");
     let is_local = |ip: IpAddr| range.contains(&ip);
     let pairs = pairs.filter(|(s, d)| is_local(*s) || is_local(*d));
@@ -222,7 +222,7 @@ proptest! {
             for packet in packets() {
                 prop_assert_eq!(interpreter::passes(&table, &packet), cluster.allows(&packet), "{:?}\n{:#?}\n{:#?}", packet, cluster, table);
             }
-            // Nothing is left behind, and a new process comes to the same table.
+            // Incremental updates leave no garbage: a new process builds the same table.
             run(&replaced, plan.replacement(&options)).expect("a valid script");
             prop_assert_eq!(replaced.table("ip", NAME).expect("it exists"), table);
             prop_assert!(plan.take_changes().is_empty());

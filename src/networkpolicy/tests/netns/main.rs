@@ -1,4 +1,4 @@
-//! Real packets between pods in network namespaces.
+//! Integration tests of NetworkPolicy enforcement, with real packets between pods in network namespaces.
 
 mod node;
 mod policies;

@@ -1,4 +1,4 @@
-//! A node with three pods on a bridge and a host outside of the cluster, and the enforcement of policies from a fake API.
+//! Test helpers: network namespaces for a node with three pods and an external host, and NetworkPolicy enforcement against a fake API.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 
 /// The time for expected answers and changes. It is long enough for a busy machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
-/// The time after which a dropped packet counts as dropped.
+/// How long to wait for a response before a packet counts as dropped.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
 pub(crate) const PODS: [&str; 3] = ["a", "b", "c"];
 
@@ -109,7 +109,7 @@ impl TestNode {
     }
 }
 
-/// Answers each byte with the same one, by TCP and UDP, until the test ends.
+/// Runs TCP and UDP echo servers until the test exits.
 fn serve(at: &NetworkNamespace, any: IpAddr, port: u16) {
     let (listener, socket) = at.inside(|| {
         let listener = TcpListener::bind((any, port)).expect("a free port");
@@ -133,7 +133,7 @@ fn serve(at: &NetworkNamespace, any: IpAddr, port: u16) {
     });
 }
 
-/// A connection, if the first packet passes.
+/// Opens a connection; `None` if the first packet is dropped.
 pub(crate) fn connect(from: &NetworkNamespace, to: &str) -> Option<TcpStream> {
     let to: SocketAddr = to.parse().expect("an address");
     match from.inside(|| TcpStream::connect_timeout(&to, SHORT_TIMEOUT)) {
@@ -189,7 +189,7 @@ pub(crate) struct Enforcement {
 }
 
 impl Enforcement {
-    /// Starts it, and waits until the policies are in force.
+    /// Starts the enforcement, and waits until the policies are programmed.
     pub(crate) fn start(m: &TestNode) -> Enforcement {
         let (admissions, requests) = mpsc::channel::<Admission>();
         let (ready, is_ready) = mpsc::channel();

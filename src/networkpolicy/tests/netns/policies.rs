@@ -1,4 +1,4 @@
-//! What policies allow, for packets that really pass the kernel.
+//! Tests which connections NetworkPolicies allow, with real packets in network namespaces.
 
 use std::net::UdpSocket;
 
@@ -27,7 +27,7 @@ fn ingress_is_limited_to_peers_and_ports() {
     assert!(udp_reaches(a, "10.244.0.7:80") && !udp_reaches(a, "10.244.0.7:8080"));
     assert!(!udp_reaches(b, "10.244.0.7:80"));
     assert!(!reaches(&m.external, "10.244.0.7:8080"));
-    // The kubelet's probes, the answers to the pod's own connections, and other pods.
+    // Still allowed: the kubelet's probes, replies to the pod's own connections, and traffic to other pods.
     assert!(reaches(&m.node, "10.244.0.7:80"));
     assert!(reaches(c, "10.244.0.6:80") && udp_reaches(c, "192.0.2.2:80"));
     assert!(reaches(a, "10.244.0.6:80"));
@@ -63,7 +63,7 @@ fn egress_is_limited_to_blocks() {
     );
 }
 
-/// The node may reach all its pods, so that no pod may send with its address.
+/// The node may reach all its pods, so no pod may spoof the node's address.
 #[test]
 fn a_pod_cannot_send_as_the_node() {
     let m = TestNode::new();
@@ -87,7 +87,7 @@ fn a_pod_cannot_send_as_the_node() {
     assert!(reaches(&m.node, "10.244.0.7:80"));
 }
 
-/// The policies see the addresses of pods: the destination is translated before, and the source after them.
+/// Policies apply to pod addresses: the destination is translated before the check, and the source after it.
 #[test]
 fn services_are_checked_by_their_endpoints() {
     let m = TestNode::new();
@@ -132,7 +132,7 @@ fn a_new_pod_has_no_network_without_its_policies() {
     );
     assert_eq!(enforcement.admit("a", pod_ip(0)), Ok(()));
     assert!(reaches(a, "10.244.0.6:80") && !reaches(a, "10.244.0.7:80"));
-    // Also when its status has the address.
+    // The result is the same once the pod's status has the address.
     m.pod(0, &[pod_ip(0)]);
     assert!(reaches(a, "10.244.0.6:80") && !reaches(a, "10.244.0.7:80"));
 }
@@ -162,7 +162,7 @@ fn policies_hold_in_both_families_and_for_link_local_addresses() {
     m.eventually(&m.node, "[fd00:10:244::7]:80", true);
     assert!(!reaches(a, "[fd00:10:244::7]:80") && !reaches(b, &link_local));
     assert!(reaches(a, "10.244.0.7:8080") && !reaches(&m.external, "10.244.0.7:8080"));
-    // A change of elements alone.
+    // This change affects only set and map elements.
     m.pod(0, &[pod_ip(0)]);
     m.eventually(a, "[fd00:10:244::7]:8080", false);
 }

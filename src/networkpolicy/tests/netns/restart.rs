@@ -1,4 +1,4 @@
-//! Policies stay in force while no process enforces them.
+//! Tests that NetworkPolicies stay enforced while the process is stopped, and are updated after a restart. Runs in network namespaces.
 
 use serde_json::json;
 
@@ -16,7 +16,7 @@ fn policies_outlive_the_process() {
     let enforcement = Enforcement::start(&m);
     assert!(is_in_force());
     drop(enforcement);
-    // Deleted in the meantime.
+    // This policy is deleted while the process is stopped.
     m.api.remove(policies(), "ns", "c");
     let _enforcement = Enforcement::start(&m);
     assert!(reaches(&m.pods[1], "10.244.0.7:80"));

@@ -1,4 +1,4 @@
-//! Many policies and pods: how long a change takes, and that it disturbs no other connection.
+//! Tests with many NetworkPolicies and pods, in network namespaces: a change takes effect quickly, and disturbs no other connection.
 
 use std::net::{Ipv4Addr, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,11 +11,11 @@ use crate::node::{Enforcement, TestNode, eventually, policies, reaches, udp_reac
 
 const POLICIES: usize = 1000;
 const PODS: usize = 1000;
-/// As many as a node runs by default.
+/// The default maximum number of pods on a node.
 const LOCAL_PODS: usize = 110;
 const CHANGES: usize = 11;
 
-/// The time until a UDP request is answered that was dropped before.
+/// Measures the time until a previously blocked UDP request is answered.
 fn time_to_answer(socket: &UdpSocket) -> Duration {
     let start = Instant::now();
     eventually("the request is answered", || {
@@ -60,7 +60,7 @@ fn changes_are_fast_and_disturb_no_connection() {
         let client = s.spawn(|| {
             let mut count = 0;
             while !is_done.load(Ordering::Relaxed) {
-                // A lost first packet would be sent again after a second only.
+                // A lost SYN would only be retransmitted after a second.
                 assert!(reaches(b, "10.244.0.7:80"), "a packet was lost");
                 count += 1;
             }

@@ -1,4 +1,5 @@
-//! Computes the desired virtual service of a frontend, and the commands that update the current one.
+//! Computes the desired IPVS virtual service for a frontend (an address and port of a Service), and the commands that update the current
+//! virtual service to it. No I/O.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -72,8 +73,8 @@ pub(super) struct ServiceUpdate {
     pub(super) is_draining: bool,
 }
 
-/// Computes the update. Removed destinations get weight 0 until their connections have ended, and the virtual service is removed after them. UDP
-/// destinations are removed at once.
+/// Computes the update. Removed destinations get weight 0 until their connections have closed, and the virtual service is removed after
+/// them. UDP destinations are removed at once.
 pub(super) fn update(
     key: ServiceKey,
     desired: Option<&DesiredService>,

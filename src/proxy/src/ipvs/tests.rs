@@ -1,4 +1,4 @@
-//! Tests of the backend with a fake kernel.
+//! Unit tests of the service proxy's IPVS backend, against an in-memory kernel.
 
 use ipvs_rs::fake::Kernel;
 use ipvs_rs::{Destination, Service};
@@ -133,7 +133,7 @@ async fn a_restart_does_not_change_current_services() {
     }
 }
 
-/// kubernetes#73382: every change read and wrote all endpoints.
+/// Regression test for kubernetes#73382, where every change read and wrote all endpoints.
 #[tokio::test]
 async fn a_changed_endpoint_is_a_single_message() {
     let (kernel, nft) = (Kernel::default(), Arc::new(FakeNft::default()));

@@ -1,4 +1,5 @@
-//! Session affinity: for each endpoint of a frontend a chain, and a set of its clients.
+//! Generates the nftables rules for session affinity. Each endpoint of a frontend (an address and port of a Service) gets a chain, and a
+//! set of its clients. No I/O.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -75,7 +76,7 @@ fn choose_endpoint(
     let mut list = Vec::new();
     for (i, e) in endpoints.iter().enumerate() {
         let chain = identifier(&format!("ep-{frontend}/{}/{}", e.ip, e.port));
-        // The name has the timeout, because that of an existing set cannot be changed.
+        // The name includes the timeout, because the timeout of an existing set cannot be changed.
         let set = identifier(&format!("aff-{seconds}-{frontend}/{}/{}", e.ip, e.port));
         let dnat = format!(
             "meta l4proto {protocol} dnat to {}",

@@ -1,5 +1,5 @@
-//! The static part of the table: hooks, rejection of packets that no Service accepts, masquerading, and the declarations of the sets and maps
-//! for Services.
+//! Generates the static part of the service proxy's nftables table: hooks, rejection of packets that no Service accepts, masquerading, and
+//! the declarations of the sets and maps for Services. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -20,18 +20,18 @@ pub(super) const MARK_CHAIN: &str = "mark-masquerade";
 
 /// The map of Service addresses to the chain that chooses an endpoint.
 pub(super) const SERVICE_IPS: &str = "service-ips";
-/// The same for node ports.
+/// Like [`SERVICE_IPS`], for node ports.
 pub(super) const NODE_PORTS: &str = "node-ports";
 /// The map for clients outside of the cluster with `externalTrafficPolicy: Local`.
 pub(super) const OUTSIDE_IPS: &str = "outside-ips";
-/// The same for node ports.
+/// Like [`OUTSIDE_IPS`], for node ports.
 pub(super) const OUTSIDE_NODE_PORTS: &str = "outside-node-ports";
 /// Addresses outside of the Service range without endpoints. Packets to unknown addresses in the range are always rejected.
 pub(super) const REFUSED_IPS: &str = "refused-ips";
-/// The same for node ports.
+/// Like [`REFUSED_IPS`], for node ports.
 pub(super) const REFUSED_NODE_PORTS: &str = "refused-node-ports";
-/// The map of Service address, port and endpoint number to an endpoint. There is one for each protocol, because nft 1.0 cannot parse the
-/// declaration of a common one.
+/// The map from Service address, port and endpoint number to an endpoint. Each protocol has its own map, because nft 1.0 cannot parse the
+/// declaration of a shared map.
 pub(super) fn endpoints(protocol: Protocol) -> &'static str {
     match protocol {
         Protocol::Tcp => "tcp-endpoints",
@@ -40,7 +40,7 @@ pub(super) fn endpoints(protocol: Protocol) -> &'static str {
     }
 }
 
-/// The same for node ports.
+/// Like [`endpoints`], for node ports.
 pub(super) fn node_port_endpoints(protocol: Protocol) -> &'static str {
     match protocol {
         Protocol::Tcp => "tcp-node-port-endpoints",
@@ -51,9 +51,9 @@ pub(super) fn node_port_endpoints(protocol: Protocol) -> &'static str {
 
 /// Service addresses with `loadBalancerSourceRanges`.
 pub(super) const LIMITED_IPS: &str = "limited-ips";
-/// Their allowed source ranges.
+/// The allowed source ranges of the addresses in [`LIMITED_IPS`].
 pub(super) const SOURCES: &str = "sources";
-/// Addresses of load balancers that the node has. Host ports are not reachable on them.
+/// The load balancer addresses that are assigned to the node. Host ports are not reachable on them.
 pub(super) const HELD_IPS: &str = "held-ips";
 /// Service addresses that IPVS balances.
 pub(super) const IPVS_SERVICES: &str = "ipvs-services";
@@ -147,7 +147,7 @@ fn chain(name: &'static str, hook: &'static str, rules: &[&str]) -> Chain {
     }
 }
 
-/// Matches packets to addresses with node ports: those of the node, without loopback and Service addresses.
+/// Matches packets to the addresses that serve node ports: the node's addresses, except loopback and Service addresses.
 fn node_port_address(config: &NftablesConfig) -> String {
     let (ip, cidr) = (config.ip(), config.service_cidr);
     let loopback = config.family().loopback();
@@ -157,7 +157,8 @@ fn node_port_address(config: &NftablesConfig) -> String {
 fn chains(config: &NftablesConfig) -> Vec<Chain> {
     let (ip, cidr, by_address) = (config.ip(), config.service_cidr, by_address(config));
     let node_port_address = node_port_address(config);
-    // With `meta l4proto` in the key of a set with intervals, nft 1.0.6 swaps the bytes of that one byte, which newer kernels refuse.
+    // With `meta l4proto` in the key of an interval set, nft 1.0.6 emits a byte-order conversion for a single byte, which newer kernels
+    // refuse.
     let by_address_and_source = format!("{ip} daddr . ct protocol . th dport . {ip} saddr");
     // Host ports and local Service addresses precede all Services.
     let exceptions = [
@@ -252,7 +253,7 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
             "filter-output",
             "filter hook output priority -10",
             &[
-                // While the DNS server restarts: clients retry without a response, but give up after a rejection.
+                // Applies while the DNS server restarts: clients retry if there is no response, but give up after a rejection.
                 &format!(
                     "{icmp} type destination-unreachable {icmp} code port-unreachable {original_destination} @{LOCAL_VIPS} drop"
                 ),
@@ -267,7 +268,7 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
             hook: "",
             rules: mark.collect(),
         });
-        // IPVS handles its packets at priority 99, and does not know those that are left.
+        // IPVS consumes its packets at priority 99, so the packets that remain belong to no virtual service.
         let unknown = format!(
             "ct direction original {ip} daddr {cidr} {by_address} != @{LOCAL_VIPS} goto refuse"
         );
@@ -280,7 +281,7 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
     all
 }
 
-/// The rules that reject packets without a Service. Others have the address of their endpoint at this point, or are handled by IPVS.
+/// The rules that reject packets without a Service. At this point, all other packets have been translated, or are handled by IPVS.
 fn unserved(config: &NftablesConfig, node_port_address: &str) -> Vec<String> {
     let (ip, cidr, by_address) = (config.ip(), config.service_cidr, by_address(config));
     let mut rules = vec![
@@ -291,7 +292,7 @@ fn unserved(config: &NftablesConfig, node_port_address: &str) -> Vec<String> {
         format!("{ip} daddr @{HELD_IPS} goto refuse"),
     ];
     if config.family() == IpFamily::V6 {
-        // Neighbours check whether the addresses of load balancers are still here.
+        // Neighbours must be able to check that load balancer addresses are still reachable.
         rules.insert(0, format!("{NEIGHBOUR_DISCOVERY} return"));
     }
     let mut unknown = format!("{ip} daddr {cidr} {by_address} != @{LOCAL_VIPS}");
@@ -347,7 +348,7 @@ pub(super) fn write(config: &NftablesConfig, is_new: bool, out: &mut NftScript) 
             out.line(&command);
         }
     }
-    // IPv6 answers only for the addresses of the link that is asked.
+    // IPv6 needs no such table: it answers only for the addresses of the link that receives the solicitation.
     if config.family() == IpFamily::V4 {
         write_arp(config, out);
     }

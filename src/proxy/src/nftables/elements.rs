@@ -1,4 +1,4 @@
-//! The set and map elements of a frontend.
+//! Computes the nftables set and map elements that implement one frontend (an address and port of a Service). No I/O.
 
 use std::collections::BTreeSet;
 

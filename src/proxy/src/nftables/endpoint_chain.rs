@@ -1,5 +1,5 @@
-//! The chains that choose an endpoint. All frontends with the same number of endpoints and the same options share a chain. The endpoints are
-//! elements of a map, so that changes of a Service do not change rules.
+//! Generates the nftables chains that choose an endpoint. All frontends (addresses and ports of Services) with the same number of endpoints
+//! and the same options share a chain. The endpoints are elements of a map, so that changes of a Service do not change rules. No I/O.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use super::NftablesConfig;
 use super::base::{MARK_CHAIN, endpoints, node_port_endpoints};
 use crate::plan::{Masquerade, Protocol, Scheduler};
 
-/// The first number of the endpoints for [`ClientScope::Outside`]. Those for other clients begin at 0.
+/// The first endpoint number for [`ClientScope::Outside`]. The numbers for other clients begin at 0.
 pub(super) const OUTSIDE_OFFSET: u32 = 1 << 16;
 /// A constant seed, so that all nodes choose the same endpoint, also after a restart.
 const HASH_SEED: &str = "0x1";
@@ -15,7 +15,7 @@ const HASH_SEED: &str = "0x1";
 /// The clients of a chain, and whether they are masqueraded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum ClientScope {
-    /// All clients; those outside of the pod range are masqueraded.
+    /// All clients; clients outside the pod range are masqueraded.
     Cluster,
     /// All clients; all are masqueraded.
     External,
@@ -92,7 +92,7 @@ impl EndpointChain {
         let mut rules: Vec<String> = self.clients.mark(config).into_iter().collect();
         rules.push(dnat(number));
         if self.count > 1 {
-            // While the number of endpoints is reduced, a packet can get the number of a removed one.
+            // A fallback: while the number of endpoints shrinks, a packet can get the number of a removed endpoint.
             rules.push(dnat("numgen random mod 1".to_owned()));
         }
         rules

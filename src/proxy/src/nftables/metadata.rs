@@ -1,6 +1,6 @@
-//! Blocks the metadata services of clouds for pods, because they return secrets of the machine.
+//! Generates the nftables rules that block pods from cloud metadata services, which return secrets of the machine.
 //!
-//! This is a separate table, because it also covers IPv6, which other CNI plugins can assign to pods.
+//! The rules are in a separate table, because they also cover IPv6, which other CNI plugins can assign to pods.
 
 use std::fmt::Display;
 

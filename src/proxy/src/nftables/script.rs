@@ -1,4 +1,4 @@
-//! Transactions for the table of a family.
+//! Builds nft scripts: the text of one transaction on the service proxy's table. No I/O.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! Tests of the backend with fake nftables.
+//! Unit and property tests of the service proxy's nftables backend, against an in-memory nftables.
 
 use kontiki_host::FakeNft;
 use kontiki_host::nft::FakeTable;
@@ -160,7 +160,7 @@ proptest! {
         })?;
     }
 
-    /// The same with a restart of the proxy in between.
+    /// The table also depends only on the last plan if the proxy restarts in between.
     #[test]
     fn a_restart_leads_to_the_same_table(before in some_routes(), after in some_routes()) {
         block_on(async {

@@ -1,4 +1,5 @@
-//! The plan for all Services. Each frontend belongs to one of them.
+//! Holds the routes of all Services, and resolves conflicts: when several Services claim the same frontend (address, protocol and port),
+//! one of them gets it. No I/O.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -54,7 +55,7 @@ impl ProxyPlan {
         Some(&self.claims.get(frontend)?.first()?.route)
     }
 
-    /// The frontends that a Service claims and another one has, with the name of the other.
+    /// The frontends that a Service claims but another Service owns, with the name of the owner.
     pub fn conflicts(
         &self,
         service: &ServiceName,
@@ -99,7 +100,7 @@ impl ProxyPlan {
         }
         let mut claimed = Vec::with_capacity(routes.len());
         for (frontend, route) in routes {
-            // A Service can have the same address as external IP and as that of its load balancer.
+            // A Service can have the same address both as an external IP and as its load balancer address.
             if !claimed.contains(&frontend) {
                 claimed.push(frontend);
                 self.claim(frontend, service, created_seconds, route);

@@ -9,7 +9,7 @@ use kontiki_base::HasIpFamily;
 use super::{Endpoint, NodeTopology, Protocol, Target};
 use crate::views::{EndpointSliceView, EndpointView, HEADLESS_LABEL, ServicePortView};
 
-/// Upstream supports 250 endpoints for each port. More than this are ignored, in the order of their addresses.
+/// The maximum number of endpoints per port; upstream supports 250. Further endpoints, in address order, are ignored.
 const ENDPOINTS_MAX: usize = 10_000;
 
 /// An endpoint of a slice, before traffic policies are applied.
@@ -71,7 +71,7 @@ fn non_empty(endpoints: Vec<Endpoint>) -> Option<Arc<[Endpoint]>> {
     (!endpoints.is_empty()).then(|| endpoints.into())
 }
 
-/// The ready endpoints, or if there are none, those that are terminating and still serving.
+/// The ready endpoints; if there are none, the terminating endpoints that are still serving.
 fn ready_or_terminating(candidates: &[Candidate]) -> Vec<Endpoint> {
     let select = |condition: fn(&Candidate) -> bool| -> Vec<Endpoint> {
         let selected = candidates.iter().filter(|c| condition(c));
@@ -85,9 +85,8 @@ fn ready_or_terminating(candidates: &[Candidate]) -> Vec<Endpoint> {
     }
 }
 
-/// Selects the endpoints with a hint for this node, else those for its zone. Hints are ignored unless all ready endpoints have them, and one
-/// matches.
-/// (<https://kubernetes.io/docs/reference/networking/virtual-ips/#traffic-distribution>)
+/// Selects the endpoints with a hint for this node, else the endpoints with a hint for its zone. Hints are ignored unless all ready
+/// endpoints have them, and one matches. (<https://kubernetes.io/docs/reference/networking/virtual-ips/#traffic-distribution>)
 fn apply_hints(all: &[Candidate]) -> Vec<Candidate> {
     let ready = || all.iter().filter(|c| c.ready);
     let select = |has_hint: fn(&TopologyHints) -> bool, matches: fn(&TopologyHints) -> bool| {

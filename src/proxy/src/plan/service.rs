@@ -1,4 +1,5 @@
-//! Plans a single Service.
+//! Computes the routes of one Service from its spec and EndpointSlices: one route per frontend, which is an address and port that clients
+//! connect to. No I/O.
 
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
@@ -45,13 +46,13 @@ pub struct ServicePlan {
     pub created_seconds: i64,
     /// The route of each frontend.
     pub routes: Vec<(Frontend, Arc<ServiceRoute>)>,
-    /// The addresses of its load balancer that this node announces.
+    /// The load balancer addresses of the Service that this node announces.
     pub announced_ips: Vec<IpAddr>,
     /// The health check for load balancers, if any.
     pub health_check: Option<HealthCheck>,
 }
 
-/// Plans a Service. The plan is empty for Services of other proxies, and those without a cluster IP in the family.
+/// Plans a Service. The plan is empty if the Service belongs to another proxy, or has no cluster IP in the family.
 pub fn service(
     service: &ServiceView,
     slices: &[Arc<EndpointSliceView>],
@@ -91,7 +92,8 @@ pub fn service(
             protocol,
             endpoints: &endpoints,
         };
-        // Only the addresses of the first range are local on all nodes, as IPVS needs them. Those of other ServiceCIDRs are like external ones.
+        // Only the first Service range is local on all nodes, as IPVS requires. Cluster IPs of other ServiceCIDRs are treated like external
+        // IPs.
         let (of_range, others): (Vec<_>, Vec<_>) = cluster_ips
             .iter()
             .copied()

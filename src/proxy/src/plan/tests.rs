@@ -1,4 +1,4 @@
-//! Tests of the plan.
+//! Unit tests of the service proxy's plan: endpoint selection, the routes of a Service, and conflicts between Services.
 #![allow(
     clippy::needless_pass_by_value,
     reason = "literals are passed by value"

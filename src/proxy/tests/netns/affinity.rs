@@ -1,4 +1,4 @@
-//! Session affinity.
+//! Tests `ClientIP` session affinity of the service proxy, in network namespaces.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ fn session_affinity_keeps_a_client_on_its_endpoint() {
     let (outside, _) = answers(|| tcp(&m.external, "192.0.2.1:30080", TIMEOUT));
     assert_eq!(outside.len(), 1, "{outside:?}");
     let other: usize = if first.contains("a") { 1 } else { 0 };
-    // The endpoint is removed and added again: the client keeps the other one.
+    // The endpoint is removed and added again: the client stays on the endpoint that it moved to.
     slice(&api, "s", &[other]);
     eventually("the other answers", || {
         ask().is_ok_and(|l| !first.contains(&l[..1]))

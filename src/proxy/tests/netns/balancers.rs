@@ -1,4 +1,4 @@
-//! Addresses of load balancers that a node announces.
+//! Tests that a node assigns and announces load balancer addresses in layer 2 mode, in network namespaces.
 
 use std::net::Ipv4Addr;
 

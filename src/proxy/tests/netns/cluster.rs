@@ -1,4 +1,4 @@
-//! A fake API with Services and endpoints, and a proxy that uses it.
+//! Test helpers: a fake API with Services and EndpointSlices, and a service proxy that runs against it in a network namespace.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::mpsc;
@@ -88,7 +88,7 @@ impl TestProxy {
 
 impl Drop for TestProxy {
     fn drop(&mut self) {
-        // An error means that it has ended; `join` has the result.
+        // An error means that the thread has already exited; `join` returns its result.
         let _ = self.stop.send(());
         let ended = self.thread.take().map(JoinHandle::join);
         if !std::thread::panicking() {
@@ -161,7 +161,7 @@ pub(crate) fn node_with_pods() -> (TestNode, FakeApi) {
     (m, FakeApi::default())
 }
 
-/// The port of the service that [`node_with_service`] makes.
+/// The address and port of the Service that [`node_with_service`] creates.
 pub(crate) const SERVICE: &str = "10.96.0.20:80";
 
 /// A node with a proxy, and a Service `s` with these fields and endpoints.

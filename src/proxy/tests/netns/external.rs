@@ -1,4 +1,4 @@
-//! Access from outside of the cluster: node ports, external IPs, load balancers.
+//! Tests access to Services from outside the cluster, in network namespaces: node ports, external IPs and load balancers.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpStream};

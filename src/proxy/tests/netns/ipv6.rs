@@ -1,4 +1,4 @@
-//! IPv6 beside IPv4.
+//! Tests the service proxy on a dual-stack node, in network namespaces.
 
 use std::io::ErrorKind;
 use std::net::Ipv6Addr;

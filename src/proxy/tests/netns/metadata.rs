@@ -1,4 +1,4 @@
-//! Access to the metadata service of a cloud.
+//! Tests that the service proxy blocks pods from the cloud's metadata service, in network namespaces.
 
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;

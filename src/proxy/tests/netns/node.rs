@@ -1,4 +1,4 @@
-//! A node with pods on a bridge, servers in them, and an external host behind its default route.
+//! Test helpers that build network namespaces for a node, its pods and an external host, and run TCP and UDP clients and servers in them.
 
 use std::collections::BTreeSet;
 use std::io::{ErrorKind, Read, Write};
@@ -15,7 +15,7 @@ use rustix::net::{self, AddressFamily, SocketType};
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(5);
 /// The timeout for changes to take effect. It is long enough for an emulated processor on a busy machine.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(180);
-/// The timeout for responses that are not expected, and for each try where a lost one is repeated.
+/// The timeout for responses that are not expected, and for each attempt of a request that is retried.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The response of a TCP server at this address.
@@ -43,8 +43,8 @@ pub(crate) fn connect(from: &NetworkNamespace, to: &str) -> TcpStream {
     from.inside(|| TcpStream::connect_timeout(&to, TIMEOUT).expect("connects"))
 }
 
-/// A UDP socket, to send several requests from the same port. No other client has had that port: the node would forward the
-/// packets as those of the earlier flow.
+/// A UDP socket, to send several requests from the same port. The port is one that no earlier client has used, because conntrack would
+/// treat the packets as part of the earlier flow.
 pub(crate) fn udp_client(at: &NetworkNamespace) -> UdpSocket {
     udp_client_at(at, Ipv4Addr::UNSPECIFIED.into())
 }
@@ -80,7 +80,7 @@ pub(crate) fn udp_from(socket: &UdpSocket, to: &str, timeout: Duration) -> std::
     Ok(String::from_utf8_lossy(&buffer[..n]).trim().to_owned())
 }
 
-/// Serves TCP and UDP with responses of this name and the client's address, until the test ends.
+/// Serves TCP and UDP until the test exits. Each response contains this name and the client's address.
 pub(crate) fn serve(at: &NetworkNamespace, name: &'static str, ip: impl Into<IpAddr>, port: u16) {
     let ip: IpAddr = ip.into();
     let (listener, socket) = at.inside(|| {
@@ -214,9 +214,8 @@ fn retransmitted_syns(at: &NetworkNamespace) -> u64 {
     count.parse().expect("a number")
 }
 
-/// Repeats [`while_running`] a TCP request from `client` to this address. Every request is answered, and none of its first
-/// packets is lost. The time of a response does not show that: the kernel sends a lost SYN again after a second, and a busy
-/// machine can take as long.
+/// Repeats a TCP request from `client` to this address while `act` runs ([`while_running`]), and asserts that every request succeeds
+/// without a retransmitted SYN. Latency cannot show a lost SYN: the kernel retransmits after a second, and a busy machine can be as slow.
 pub(crate) fn no_connection_fails(client: &NetworkNamespace, to: &str, act: impl FnOnce() + Send) {
     let before = retransmitted_syns(client);
     while_running(act, || drop(tcp(client, to, TIMEOUT).expect("an answer")));
@@ -276,7 +275,7 @@ pub(crate) fn names(names: &[&str]) -> BTreeSet<String> {
     names.iter().map(|&n| n.to_owned()).collect()
 }
 
-/// Connects from this port, even if its last connection has just ended.
+/// Connects from this port, even if its last connection has just closed.
 pub(crate) fn tcp_from(port: u16, to: &str) -> std::io::Result<TcpStream> {
     let to: SocketAddr = to.parse().expect("an address");
     let socket = net::socket(AddressFamily::INET, SocketType::STREAM, None)?;

@@ -1,4 +1,4 @@
-//! The selection of endpoints: traffic policies, terminating pods, topology hints.
+//! Tests how the service proxy selects endpoints, in network namespaces: traffic policies, terminating pods and topology hints.
 
 use std::io::ErrorKind;
 use std::net::TcpStream;

@@ -1,4 +1,4 @@
-//! Restart and removal of the proxy.
+//! Tests that connections survive a restart of the service proxy, and that cleanup removes only its own state. Runs in network namespaces.
 
 use kontiki_base::Tasks;
 use kontiki_host::HostNetwork;
@@ -74,7 +74,7 @@ fn cleanup_is_idempotent_and_keeps_rules_of_other_programs() {
     m.node.nft("add table ip other");
     m.node
         .nft("add chain ip other seen { type filter hook forward priority 0; }");
-    // Without link states, which the kernel updates with a delay.
+    // Lists the links without their state, which the kernel updates with a delay.
     let links = || {
         let all = m.node.ip("-br link");
         let links = all

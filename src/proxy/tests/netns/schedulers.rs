@@ -1,4 +1,4 @@
-//! Scheduler annotations.
+//! Tests the Service annotation that selects an IPVS scheduler, in network namespaces.
 
 use kontiki_api::catalogue::known;
 use serde_json::json;

@@ -1,4 +1,5 @@
-//! SCTP. The kernel may not support SCTP sockets, so the test builds the first packet of a connection.
+//! Tests that the service proxy forwards SCTP. The kernel may not support SCTP sockets, so the test builds the first packet of an
+//! association.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::OwnedFd;
@@ -31,7 +32,7 @@ fn init(from: u16, to: u16) -> Vec<u8> {
     packet.extend(to.to_be_bytes());
     packet.extend([0; 8]);
     packet.extend([1, 0, 0, 20]);
-    // Tag, window, streams out and in, first number.
+    // Initiate tag, receiver window, outbound and inbound streams, initial sequence number.
     packet.extend([0, 0, 0, 7, 0, 1, 0, 0, 0, 1, 0, 1, 0, 0, 0, 1]);
     let checksum = crc32c(&packet);
     packet[8..12].copy_from_slice(&checksum.to_le_bytes());

@@ -1,4 +1,4 @@
-//! Cluster IPs.
+//! Tests the cluster IPs of Services in network namespaces: forwarding, rejection, and changes of endpoints.
 
 use std::io::ErrorKind;
 use std::net::Ipv4Addr;

@@ -1,5 +1,5 @@
-//! Regression tests for bugs of upstream's proxy, mainly in IPVS mode. Each has the number of the issue of kubernetes/kubernetes.
-//! #66062 (policy Local and remote endpoints) is in `external`, #89358 in `affinity`, those of size are in `scale`.
+//! Regression tests for bugs of kube-proxy, mainly in IPVS mode. Each test names its issue in kubernetes/kubernetes. The test for #66062
+//! (policy Local and remote endpoints) is in `external`, for #89358 in `affinity`, and the tests for scalability bugs are in `scale`.
 
 use std::net::Ipv4Addr;
 use std::time::Duration;

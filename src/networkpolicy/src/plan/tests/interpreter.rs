@@ -1,4 +1,4 @@
-//! Evaluates the rules of the table for a packet that is not from or to the node itself.
+//! A test interpreter that evaluates the generated nftables rules for a packet that is neither from nor to the node itself.
 
 use std::net::{IpAddr, Ipv4Addr};
 
@@ -29,7 +29,7 @@ fn chain(table: &FakeTable, name: &str, packet: &Packet) -> Verdict {
                     Verdict::Return => break,
                     verdict => return verdict,
                 },
-                // A chain that was entered by goto ends its caller, too.
+                // When a chain that was entered by `goto` returns, its caller returns too.
                 Statement::Goto(target) => return chain(table, &target, packet),
                 Statement::Verdict(verdict) => return verdict,
             }
@@ -49,7 +49,7 @@ enum Statement {
     Verdict(Verdict),
 }
 
-/// Matches that depend on more than the packet, with their result for the first packet of a connection between others.
+/// Matches that depend on kernel state, with their fixed result for the first packet of a forwarded connection.
 const FIXED: [(&str, bool); 4] = [
     ("ct direction reply ct state established", false),
     ("ct state related", false),
@@ -80,7 +80,7 @@ fn statement(table: &FakeTable, rest: &mut &str, packet: &Packet) -> Statement {
             return matched(result);
         }
     }
-    // They are never local here.
+    // The addresses in these tests are never local to the node.
     for text in ["fib saddr type != local", "fib daddr type != local"] {
         if take(text) {
             return Statement::Matches;

@@ -1,4 +1,4 @@
-//! What upstream documents about NetworkPolicies, evaluated for one packet from the objects themselves.
+//! A reference model for tests: evaluates the documented NetworkPolicy semantics for one packet, directly from the API objects.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
