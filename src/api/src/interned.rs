@@ -20,9 +20,9 @@ pub fn text(text: &str) -> &'static str {
     if let Some(known) = all.get(text) {
         return known;
     }
-    let kept: &'static str = Box::leak(text.into());
-    all.insert(kept);
-    kept
+    let interned: &'static str = Box::leak(text.into());
+    all.insert(interned);
+    interned
 }
 
 /// The texts with a static lifetime.
@@ -32,9 +32,9 @@ pub fn list<'a>(texts: impl IntoIterator<Item = &'a str>) -> &'static [&'static 
     if let Some(known) = all.get(texts.as_slice()) {
         return known;
     }
-    let kept: &'static [&'static str] = texts.leak();
-    all.insert(kept);
-    kept
+    let interned: &'static [&'static str] = texts.leak();
+    all.insert(interned);
+    interned
 }
 
 /// The resource with a static lifetime. Equal resources have the same address.
@@ -43,9 +43,9 @@ pub fn resource(resource: Resource) -> &'static Resource {
     if let Some(known) = all.iter().find(|r| ***r == resource) {
         return known;
     }
-    let kept: &'static Resource = Box::leak(Box::new(resource));
-    all.push(kept);
-    kept
+    let interned: &'static Resource = Box::leak(Box::new(resource));
+    all.push(interned);
+    interned
 }
 
 #[cfg(test)]

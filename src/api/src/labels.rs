@@ -509,7 +509,7 @@ mod tests {
         let text = |n| vec!["!k"; n].join(",");
         assert!(Selector::parse(&text(REQUIREMENTS_MAX)).is_ok());
         assert!(Selector::parse(&text(REQUIREMENTS_MAX + 1)).is_err());
-        let of_object = LabelSelector {
+        let label_selector = LabelSelector {
             match_expressions: vec![
                 LabelSelectorRequirement {
                     key: "k".into(),
@@ -520,7 +520,7 @@ mod tests {
             ],
             ..LabelSelector::default()
         };
-        assert!(of_object.to_selector().is_err());
+        assert!(label_selector.to_selector().is_err());
     }
 
     #[test]

@@ -7,7 +7,7 @@ const RESTRICTED: &str = "node-restriction.kubernetes.io";
 /// The domains of Kubernetes.
 const KUBERNETES: [&str; 2] = ["kubernetes.io", "k8s.io"];
 /// Subdomains whose labels kubelets may set.
-const OF_NODES: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
+const KUBELET_SUBDOMAINS: [&str; 2] = ["kubelet.kubernetes.io", "node.kubernetes.io"];
 /// Labels that describe the machine.
 const MACHINE: [&str; 12] = [
     "beta.kubernetes.io/arch",
@@ -27,9 +27,9 @@ const MACHINE: [&str; 12] = [
 /// Whether a kubelet may set this label on its own Node.
 pub fn may_set(label: &str) -> bool {
     let domain = label.split_once('/').map_or("", |(domain, _)| domain);
-    let is_in = |of: &str| {
+    let is_in = |parent: &str| {
         domain
-            .strip_suffix(of)
+            .strip_suffix(parent)
             .is_some_and(|sub| sub.is_empty() || sub.ends_with('.'))
     };
     if is_in(RESTRICTED) {
@@ -37,7 +37,7 @@ pub fn may_set(label: &str) -> bool {
     }
     !KUBERNETES.iter().any(|d| is_in(d))
         || MACHINE.contains(&label)
-        || OF_NODES.iter().any(|d| is_in(d))
+        || KUBELET_SUBDOMAINS.iter().any(|d| is_in(d))
 }
 
 #[cfg(test)]

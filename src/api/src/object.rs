@@ -34,11 +34,11 @@ pub fn map_mut<'a>(v: &'a mut Value, path: &[&str]) -> &'a mut Map<String, Value
     let mut at = v;
     for k in path {
         // Avoids `entry`, which would allocate the key even if it exists.
-        let members = object_of(at);
-        if !members.contains_key(*k) {
-            members.insert((*k).to_owned(), Value::Object(Map::new()));
+        let fields = object_of(at);
+        if !fields.contains_key(*k) {
+            fields.insert((*k).to_owned(), Value::Object(Map::new()));
         }
-        at = members.get_mut(*k).expect("it exists now");
+        at = fields.get_mut(*k).expect("it exists now");
     }
     object_of(at)
 }

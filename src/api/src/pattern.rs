@@ -91,12 +91,12 @@ impl<'a> Translation<'a> {
             }
             '{' => {
                 if let Some((min, max)) = self.counts() {
-                    let most = max.unwrap_or(min);
-                    if min > REPEAT_MAX || most > REPEAT_MAX || min > most {
+                    let count_max = max.unwrap_or(min);
+                    if min > REPEAT_MAX || count_max > REPEAT_MAX || min > count_max {
                         return Err(error("invalid repeat count", self.since(before)));
                     }
                     self.out.push_str(self.since(before));
-                    return self.repeat(before, repeat, most);
+                    return self.repeat(before, repeat, count_max);
                 }
                 self.push_literal('{');
             }
@@ -216,7 +216,7 @@ impl<'a> Translation<'a> {
         &mut self,
         before: &'a str,
         previous: Option<&'a str>,
-        most: usize,
+        count_max: usize,
     ) -> Result<(), String> {
         if self.take_if("?") {
             self.out.push('?');
@@ -230,8 +230,8 @@ impl<'a> Translation<'a> {
             return Err(error("missing argument to repetition operator", operator));
         };
         let size = Size {
-            units: last.units.saturating_mul(most.max(1)),
-            repeats: last.repeats.max(1).saturating_mul(most.max(1)),
+            units: last.units.saturating_mul(count_max.max(1)),
+            repeats: last.repeats.max(1).saturating_mul(count_max.max(1)),
         };
         if size.repeats > REPEAT_MAX {
             return Err(error("invalid repeat count", operator));

@@ -61,9 +61,9 @@ pub fn referenced_objects(pod: &Value) -> Vec<String> {
     for claim in list(spec, &["resourceClaims"]) {
         references.add("resourceclaims", text(claim, &["resourceClaimName"]));
     }
-    let made = list(pod, &["status", "resourceClaimStatuses"]).iter();
+    let generated_claims = list(pod, &["status", "resourceClaimStatuses"]).iter();
     let extended = pod.pointer("/status/extendedResourceClaimStatus");
-    for claim in made.chain(extended) {
+    for claim in generated_claims.chain(extended) {
         references.add("resourceclaims", text(claim, &["resourceClaimName"]));
     }
     references.all
@@ -107,10 +107,10 @@ impl ReferenceSet {
     }
 
     fn volume(&mut self, pod: &str, v: &Value) {
-        for (kind, member) in VOLUME_SECRETS {
+        for (kind, field) in VOLUME_SECRETS {
             // The field is either the name itself or a reference with a `name`.
-            self.add("secrets", text(v, &[kind, member]));
-            self.add("secrets", text(v, &[kind, member, "name"]));
+            self.add("secrets", text(v, &[kind, field]));
+            self.add("secrets", text(v, &[kind, field, "name"]));
         }
         for kind in SECRET_REF_VOLUMES {
             self.add("secrets", text(v, &[kind, "secretRef", "name"]));

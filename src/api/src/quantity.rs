@@ -87,8 +87,8 @@ impl Quantity {
         clippy::cast_precision_loss,
         reason = "a ratio is compared and shown with few digits"
     )]
-    pub fn ratio(self, of: Quantity) -> f64 {
-        self.nano as f64 / of.nano as f64
+    pub fn ratio(self, divisor: Quantity) -> f64 {
+        self.nano as f64 / divisor.nano as f64
     }
 
     /// Whether it is zero.

@@ -129,9 +129,9 @@ fn uses_cross_namespace_affinity(pod: &Value) -> bool {
             || term.get("namespaceSelector").is_some_and(|s| !s.is_null())
     };
     ["podAffinity", "podAntiAffinity"].iter().any(|kind| {
-        let of = |rule: &str| list(pod, &["spec", "affinity", kind, rule]).iter();
-        of("requiredDuringSchedulingIgnoredDuringExecution").any(crosses)
-            || of("preferredDuringSchedulingIgnoredDuringExecution")
+        let terms_of = |rule: &str| list(pod, &["spec", "affinity", kind, rule]).iter();
+        terms_of("requiredDuringSchedulingIgnoredDuringExecution").any(crosses)
+            || terms_of("preferredDuringSchedulingIgnoredDuringExecution")
                 .filter_map(|t| t.get("podAffinityTerm"))
                 .any(crosses)
     })
@@ -324,14 +324,14 @@ fn devices(claim: &Value) -> ResourceList {
     };
     let mut out = ResourceList::new();
     for request in list(claim, &["spec", "devices", "requests"]) {
-        let mut most = ResourceList::new();
+        let mut largest = ResourceList::new();
         for alternative in list(request, &["firstAvailable"]) {
-            resource_list::raise(&mut most, &one(alternative));
+            resource_list::raise(&mut largest, &one(alternative));
         }
         if let Some(exact) = request.get("exactly").filter(|e| e.is_object()) {
-            most = one(exact);
+            largest = one(exact);
         }
-        resource_list::add(&mut out, &most);
+        resource_list::add(&mut out, &largest);
     }
     out
 }

@@ -38,7 +38,8 @@ pub trait ObjectReader: Send + Sync {
         n
     }
     /// Whether `fits` returns true for any pod that is bound to this node.
-    fn any_pod_on(&self, node: &str, fits: &mut dyn FnMut(&PodReferences<'_>) -> bool) -> bool;
+    fn any_pod_on(&self, node: &str, predicate: &mut dyn FnMut(&PodReferences<'_>) -> bool)
+    -> bool;
     /// The range of node ports for Services.
     fn node_ports(&self) -> RangeInclusive<i64> {
         30000..=32767
@@ -64,11 +65,15 @@ impl ObjectReader for FakeObjectReader {
             .for_each(|(_, _, o)| visit(o));
     }
 
-    fn any_pod_on(&self, node: &str, fits: &mut dyn FnMut(&PodReferences<'_>) -> bool) -> bool {
+    fn any_pod_on(
+        &self,
+        node: &str,
+        predicate: &mut dyn FnMut(&PodReferences<'_>) -> bool,
+    ) -> bool {
         let pods = self.0.iter().filter(|(_, plural, _)| *plural == "pods");
         let mut bound = pods.filter(|(_, _, o)| object::text(o, &["spec", "nodeName"]) == node);
         bound.any(|(_, _, o)| {
-            fits(&PodReferences {
+            predicate(&PodReferences {
                 namespace: object::namespace(o),
                 name: object::name(o),
                 uses: &referenced_objects(o).join("\n"),

@@ -95,7 +95,7 @@ pub fn of_spec(pod: &Value, side: ResourceField) -> ResourceList {
 
 /// [`of_spec`] without pod-level resources.
 pub fn of_containers_alone(pod: &Value, side: ResourceField) -> ResourceList {
-    of_containers(pod, &|c| read(get(c, &["resources", side.key()])))
+    sum_containers(pod, &|c| read(get(c, &["resources", side.key()])))
 }
 
 /// The resources that a pod occupies on its node: [`of_spec`] with the pod overhead; during a resize, the larger of the
@@ -109,7 +109,7 @@ pub fn of_pod(pod: &Value, side: ResourceField) -> ResourceList {
     let infeasible = list(pod, &["status", "conditions"])
         .iter()
         .any(|c| text(c, &["type"]) == "PodResizePending" && text(c, &["reason"]) == "Infeasible");
-    let mut total = of_containers(pod, &|c| {
+    let mut total = sum_containers(pod, &|c| {
         let spec = read(get(c, &["resources", side.key()]));
         let status = status_of(text(c, &["name"])).filter(|s| s.get("resources").is_some());
         let Some(status) = status else { return spec };
@@ -139,14 +139,14 @@ fn pod_level(pod: &Value, side: ResourceField, total: &mut ResourceList) {
     total.extend(stated.into_iter().filter(|(name, _)| is_pod_level(name)));
 }
 
-fn of_containers(pod: &Value, of: &dyn Fn(&Value) -> ResourceList) -> ResourceList {
+fn sum_containers(pod: &Value, resources_of: &dyn Fn(&Value) -> ResourceList) -> ResourceList {
     let mut running = ResourceList::new();
     for c in list(pod, &["spec", "containers"]) {
-        add(&mut running, &of(c));
+        add(&mut running, &resources_of(c));
     }
     let (mut sidecars, mut starting) = (ResourceList::new(), ResourceList::new());
     for c in list(pod, &["spec", "initContainers"]) {
-        let mut now = of(c);
+        let mut now = resources_of(c);
         if text(c, &["restartPolicy"]) == "Always" {
             add(&mut running, &now);
             add(&mut sidecars, &now);
@@ -206,7 +206,7 @@ mod tests {
 
     #[test]
     fn a_resize_counts_the_larger_resources() {
-        let of = |conditions: Value| {
+        let with_conditions = |conditions: Value| {
             let status = json!([{"name": "1", "resources": {"requests": {"cpu": "300m"}}, "allocatedResources": {"cpu": "400m"}}]);
             let pod = json!({
                 "spec": {"containers": [container("1", &json!({}))]},
@@ -214,8 +214,8 @@ mod tests {
             });
             cpu(&of_pod(&pod, ResourceField::Requests))
         };
-        assert_eq!(of(json!([])), "1");
+        assert_eq!(with_conditions(json!([])), "1");
         let never = json!([{"type": "PodResizePending", "reason": "Infeasible"}]);
-        assert_eq!(of(never), "400m");
+        assert_eq!(with_conditions(never), "400m");
     }
 }

@@ -224,7 +224,7 @@ pub(crate) struct AdmissionEffects {
 
 impl AdmissionEffects {
     /// Makes the write depend on an object that a plugin has read; `resource` is its group and plural.
-    pub(crate) fn rest_on(&mut self, resource: (&'static str, &'static str), object: &Value) {
+    pub(crate) fn depend_on(&mut self, resource: (&'static str, &'static str), object: &Value) {
         let revision = text(object, &["metadata", "resourceVersion"]).parse();
         self.unchanged.push(ObjectRevision {
             resource,

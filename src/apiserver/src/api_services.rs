@@ -91,8 +91,11 @@ pub(crate) struct ServerReference {
 
 impl ApiService {
     fn parse(object: &Value) -> ApiService {
-        let of = |key: &str| text(object, &["spec", key]);
-        let (group, version) = (interned::text(of("group")), interned::text(of("version")));
+        let spec_field = |key: &str| text(object, &["spec", key]);
+        let (group, version) = (
+            interned::text(spec_field("group")),
+            interned::text(spec_field("version")),
+        );
         // An APIService cannot take over a built-in group version, because repairing the cluster needs those resources.
         let mut built_in = catalogue::all().iter();
         let is_built_in = built_in.any(|r| (r.group, r.version) == (group, version));
@@ -101,7 +104,7 @@ impl ApiService {
             namespace: text(s, &["namespace"]).to_owned(),
             name: text(s, &["name"]).to_owned(),
             port: int(s, &["port"]).unwrap_or(443),
-            ca_bundle: of("caBundle").to_owned(),
+            ca_bundle: spec_field("caBundle").to_owned(),
             skips_verification: is_true(object, &["spec", "insecureSkipTLSVerify"]),
         });
         let mut conditions = list(object, &["status", "conditions"]).iter();
@@ -224,15 +227,22 @@ impl ApiServices {
     }
 
     /// Stores the documents fetched from an extension server, unless its APIService was deleted or changed in the meantime.
-    pub(crate) fn set_documents(&self, of: &Arc<ApiService>, documents: ExtensionDocuments) {
+    pub(crate) fn set_documents(
+        &self,
+        fetched_for: &Arc<ApiService>,
+        documents: ExtensionDocuments,
+    ) {
         let mut inner = self.inner.write();
-        let current = inner.all.get(&of.name);
-        let known = inner.documents.get(&of.name);
-        if current.is_none_or(|s| s.server != of.server) || known.is_some_and(|k| **k == documents)
+        let current = inner.all.get(&fetched_for.name);
+        let known = inner.documents.get(&fetched_for.name);
+        if current.is_none_or(|s| s.server != fetched_for.server)
+            || known.is_some_and(|k| **k == documents)
         {
             return;
         }
-        inner.documents.insert(of.name.clone(), Arc::new(documents));
+        inner
+            .documents
+            .insert(fetched_for.name.clone(), Arc::new(documents));
         drop(inner);
         self.generation.fetch_add(1, Ordering::Release);
     }
@@ -307,13 +317,13 @@ struct ApiServiceFollower(Arc<ApiServices>);
 
 impl Follower for ApiServiceFollower {
     fn replaced(&self, all: &mut dyn Iterator<Item = &Entry>) {
-        let mut gone: Vec<Box<str>> = self.0.inner.read().all.keys().cloned().collect();
+        let mut removed: Vec<Box<str>> = self.0.inner.read().all.keys().cloned().collect();
         for entry in all {
-            gone.retain(|name| **name != *entry.name);
+            removed.retain(|name| **name != *entry.name);
             let service = ApiService::parse(&entry.decode());
             self.0.set(&entry.name, Some(service));
         }
-        for name in gone {
+        for name in removed {
             self.0.set(&name, None);
         }
     }
@@ -337,8 +347,8 @@ impl Follower for ServiceFollower {
         }
         let (namespace, name) = keys::names(place);
         let mut labels = new.into_iter().flat_map(|entry| entry.labels.iter());
-        let of_slice = labels.find(|(key, _)| **key == *SERVICE_NAME);
-        match (of_slice, new) {
+        let service_label = labels.find(|(key, _)| **key == *SERVICE_NAME);
+        match (service_label, new) {
             (Some((_, service)), _) => self.0.check_service(namespace, Some(service)),
             (None, Some(_)) => self.0.check_service(namespace, Some(name)),
             // A deleted slice does not name its Service any more.

@@ -290,13 +290,13 @@ async fn endpoints(engine: &Engine, own: SocketAddr) -> Result<(), ApiError> {
             masters::slice_of(&[own]),
         ),
     ];
-    let made = both.map(|(group, plural, object)| BootstrapObject {
+    let bootstrap_objects = both.map(|(group, plural, object)| BootstrapObject {
         group,
         plural,
         namespace: "default",
         object,
     });
-    ensure_all(engine, made.into()).await
+    ensure_all(engine, bootstrap_objects.into()).await
 }
 
 fn call<'a>(user: &'a UserInfo, manager: &str) -> RequestContext<'a> {
@@ -343,13 +343,13 @@ async fn reconcile(
 }
 
 /// Creates the object unless it exists.
-async fn ensure(engine: &Engine, made: BootstrapObject) -> Result<(), ApiError> {
+async fn ensure(engine: &Engine, wanted: BootstrapObject) -> Result<(), ApiError> {
     let BootstrapObject {
         group,
         plural,
         namespace,
         object: mut v,
-    } = made;
+    } = wanted;
     let kind = engine
         .kinds()
         .stored(group, plural)

@@ -175,7 +175,7 @@ impl Cache {
     /// revision are answered with 410, so that their clients list again.
     pub(crate) fn load(&self, entries: BTreeMap<Box<str>, Arc<Entry>>, revision: u64) {
         let newest = entries.values().map(|e| e.revision).max().unwrap_or(0);
-        let by_node = ByNode::of(entries.values());
+        let by_node = ByNode::new(entries.values());
         if let Some(f) = &self.follower {
             f.replaced(&mut entries.values().map(|e| &**e));
         }
@@ -236,15 +236,15 @@ impl Cache {
                 let shape = self.shape.read();
                 let form = shape.form.map(|_| FormId::STORED);
                 let shape = (&*shape.strategy, form);
-                Event::of_write(kind, place, stored, revision, old, shape).ok()?
+                Event::for_write(kind, place, stored, revision, old, shape).ok()?
             }
-            None => Event::of_deletion(old?, revision),
+            None => Event::for_deletion(old?, revision),
         };
         Some(Arc::new(event))
     }
 
     /// The revision after which this cache has all events.
-    pub(crate) fn remembers_after(&self) -> u64 {
+    pub(crate) fn history_starts_after(&self) -> u64 {
         self.inner.read().ring_after
     }
 
@@ -261,7 +261,7 @@ impl Cache {
                 };
                 let shape = self.shape.read();
                 let shape = (&*shape.strategy, shape.form);
-                match Event::of_write(kind, place, stored, revision, old, shape) {
+                match Event::for_write(kind, place, stored, revision, old, shape) {
                     Ok(e) => e,
                     Err(e) => {
                         tracing::error!(prefix = self.prefix, place, error = %e, "an object in the store cannot be read");
@@ -270,7 +270,7 @@ impl Cache {
                 }
             }
             None => match old {
-                Some(old) => Event::of_deletion(old, revision),
+                Some(old) => Event::for_deletion(old, revision),
                 None => return,
             },
         };
@@ -286,7 +286,7 @@ impl Cache {
         }
         inner.revision = revision;
         inner.watchers.dispatch(&event);
-        inner.remember(event);
+        inner.push_event(event);
     }
 
     /// The object of this name.
@@ -341,7 +341,7 @@ impl Cache {
             WatchStart::State => inner
                 .matching(&filter)
                 .into_iter()
-                .map(Delivery::of_state)
+                .map(Delivery::for_state)
                 .collect(),
             WatchStart::After(after) if after < inner.ring_after => {
                 let have = inner.ring_after;
@@ -409,15 +409,15 @@ impl Inner {
             .collect()
     }
 
-    fn remember(&mut self, event: Arc<Event>) {
+    fn push_event(&mut self, event: Arc<Event>) {
         self.ring_bytes += event.weight();
         self.ring.push_back(event);
         while self.ring.len() > RING_EVENTS_MAX
             || (self.ring_bytes > RING_BYTES_MAX && self.ring.len() > 1)
         {
-            let gone = self.ring.pop_front().expect("the ring holds events");
-            self.ring_bytes -= gone.weight();
-            self.ring_after = gone.revision;
+            let evicted = self.ring.pop_front().expect("the ring holds events");
+            self.ring_bytes -= evicted.weight();
+            self.ring_after = evicted.revision;
         }
     }
 }

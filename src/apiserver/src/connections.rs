@@ -60,7 +60,7 @@ impl Default for ConnectionLimits {
 
 impl ConnectionLimits {
     /// The default limits, reduced to leave some of the process's file descriptors for other uses.
-    pub(crate) fn of_process() -> ConnectionLimits {
+    pub(crate) fn for_this_process() -> ConnectionLimits {
         let mut limits = ConnectionLimits::default();
         if let Some(files) = open_files_max() {
             limits.total = limits.total.min(files / 2);
@@ -132,11 +132,11 @@ impl Connections {
     ) -> Option<OpenConnection> {
         let address = client_of(address);
         let mut all = self.by_address.lock();
-        let Ok(gives_way) = self.gives_way(&all, address) else {
+        let Ok(connection_to_evict) = self.connection_to_evict(&all, address) else {
             self.over_limit.inc();
             return None;
         };
-        if let Some(closed) = gives_way {
+        if let Some(closed) = connection_to_evict {
             self.over_limit.inc();
             closed.closed.cancel();
             remove(&mut all, &closed);
@@ -159,7 +159,7 @@ impl Connections {
     }
 
     /// Returns the connection to evict before this client gets a new one, or `None` if no limit is reached.
-    fn gives_way(
+    fn connection_to_evict(
         &self,
         all: &HashMap<IpAddr, Vec<Arc<Connection>>>,
         address: IpAddr,
@@ -173,11 +173,11 @@ impl Connections {
             let slow = slow.filter(|c| !c.is_authenticated() && c.active_ms() <= before);
             slow.min_by_key(|c| c.active_ms())
         } else if own.len() >= self.limits.by_address {
-            least_useful(own).filter(|c| !c.is_in_use())
+            best_to_evict(own).filter(|c| !c.is_in_use())
         } else if total >= self.limits.total {
             let largest = all.values().max_by_key(|c| c.len());
             let largest = largest.filter(|l| l.len() > own.len() + 1);
-            largest.and_then(|l| least_useful(l))
+            largest.and_then(|l| best_to_evict(l))
         } else {
             return Ok(None);
         };
@@ -213,7 +213,7 @@ fn client_of(address: IpAddr) -> IpAddr {
 }
 
 /// Returns the best candidate for eviction.
-fn least_useful(connections: &[Arc<Connection>]) -> Option<&Arc<Connection>> {
+fn best_to_evict(connections: &[Arc<Connection>]) -> Option<&Arc<Connection>> {
     let use_of = |c: &&Arc<Connection>| {
         let has_requests = c.requests.load(Ordering::Relaxed) > 0;
         (c.is_authenticated(), has_requests, c.active_ms())

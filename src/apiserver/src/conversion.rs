@@ -69,7 +69,7 @@ impl Converter {
         let Some((custom, form)) = kind.custom_form() else {
             return Ok(entries);
         };
-        let id = form.of_version(kind.resource.version);
+        let id = form.form_id(kind.resource.version);
         if entries.iter().all(|e| e.has_form(id)) {
             return Ok(entries);
         }
@@ -182,7 +182,7 @@ impl Converter {
         let Some((custom, form)) = kind.custom_form() else {
             return entry.decode();
         };
-        let id = form.of_version(kind.resource.version);
+        let id = form.form_id(kind.resource.version);
         if let Some(entry) = entry.in_form(id) {
             return entry.decode();
         }

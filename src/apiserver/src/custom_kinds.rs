@@ -89,7 +89,7 @@ struct DefinitionSource {
 
 impl DefinitionSource {
     /// `None` if the definition is not established.
-    fn of(definition: &Value) -> Option<DefinitionSource> {
+    fn from_definition(definition: &Value) -> Option<DefinitionSource> {
         let accepted_names = object::get(definition, &["status", "acceptedNames"]);
         let deleted = object::get(definition, &["metadata", "deletionTimestamp"]);
         let is_established = names::is_condition_true(definition, "Established");
@@ -109,8 +109,8 @@ impl DefinitionSource {
 /// Hashes a schema without its descriptions. A property may have the name `description`, too.
 fn hash_form(value: &Value, hasher: &mut DefaultHasher) {
     match value {
-        Value::Object(members) => {
-            for (name, value) in members {
+        Value::Object(fields) => {
+            for (name, value) in fields {
                 if name != "description" || !value.is_string() {
                     name.hash(hasher);
                     hash_form(value, hasher);
@@ -194,7 +194,7 @@ impl CustomKinds {
 
     /// Computes the effect of a definition's new state on the kinds; `None` means that it was deleted.
     fn change(&self, name: &str, definition: Option<&Value>, revision: u64) -> Change {
-        let source = definition.and_then(DefinitionSource::of);
+        let source = definition.and_then(DefinitionSource::from_definition);
         let (before, form) = {
             let inner = self.inner.read();
             let served = inner.definitions.get(name);
@@ -280,7 +280,7 @@ impl CustomKinds {
         let form = form.unwrap_or_else(|| {
             let form = ObjectForm::new(name, &definition.conversion, revision);
             let strategy = SharedStrategy::Custom(strategy.clone());
-            cache.set_form(strategy, form.of_version(storage.version));
+            cache.set_form(strategy, form.form_id(storage.version));
             Arc::new(form)
         });
         let served = all.iter().filter(|(version, ..)| version.served);
@@ -331,7 +331,7 @@ pub(crate) struct DefinitionFollower(pub(crate) Arc<CustomKinds>);
 
 impl Follower for DefinitionFollower {
     fn replaced(&self, all: &mut dyn Iterator<Item = &Entry>) {
-        let mut gone: Vec<Box<str>> = {
+        let mut removed: Vec<Box<str>> = {
             let inner = self.0.inner.read();
             inner.definitions.keys().cloned().collect()
         };
@@ -349,8 +349,8 @@ impl Follower for DefinitionFollower {
             }
         });
         let present: HashSet<&str> = all.iter().map(|entry| &*entry.name).collect();
-        gone.retain(|name| !present.contains(&**name));
-        for name in gone {
+        removed.retain(|name| !present.contains(&**name));
+        for name in removed {
             self.changed(&name, None);
         }
     }

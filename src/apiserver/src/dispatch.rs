@@ -224,7 +224,8 @@ impl Dispatcher {
         response
             .warnings
             .extend(kind.options.deprecation_warning.map(str::to_owned));
-        let is_stored = path.subresource.is_empty() || Part::of(&path.subresource).is_some();
+        let is_stored =
+            path.subresource.is_empty() || Part::from_subresource(&path.subresource).is_some();
         response.accepted = negotiate::negotiate(
             request.accept,
             query,
@@ -325,7 +326,7 @@ fn check_verb(
     verb: &str,
 ) -> Result<(), ApiError> {
     let is_collection = path.name.is_empty();
-    let fits = match *method {
+    let method_fits_path = match *method {
         Method::GET => true,
         Method::POST => is_collection == path.subresource.is_empty(),
         Method::PUT | Method::PATCH => !is_collection,
@@ -338,7 +339,7 @@ fn check_verb(
         Some(s) => s.verbs.contains(&verb),
         None => kind.resource.has_verb(verb),
     };
-    if !(fits && has_verb && (is_read || !all_namespaces)) {
+    if !(method_fits_path && has_verb && (is_read || !all_namespaces)) {
         return Err(method_not_allowed());
     }
     if verb == "create" && kind.custom().is_some_and(|c| c.definition().is_terminating) {
@@ -379,7 +380,7 @@ impl Operation<'_> {
         method: &Method,
         body: RequestBody<'_>,
     ) -> Result<Reply, ApiError> {
-        let Some(part) = Part::of(&self.path.subresource) else {
+        let Some(part) = Part::from_subresource(&self.path.subresource) else {
             return Box::pin(self.run_subresource(method, body)).await;
         };
         match verb {

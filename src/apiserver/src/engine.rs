@@ -436,10 +436,14 @@ impl ObjectReader for Engine {
         entries.len()
     }
 
-    fn any_pod_on(&self, node: &str, fits: &mut dyn FnMut(&PodReferences<'_>) -> bool) -> bool {
+    fn any_pod_on(
+        &self,
+        node: &str,
+        predicate: &mut dyn FnMut(&PodReferences<'_>) -> bool,
+    ) -> bool {
         let pods = self.kinds.stored("", "pods").expect("pods are served");
         pods.cache.on_node(node).iter().any(|e| {
-            fits(&PodReferences {
+            predicate(&PodReferences {
                 namespace: &e.namespace,
                 name: &e.name,
                 uses: &e.uses,

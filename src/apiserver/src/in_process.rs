@@ -116,7 +116,7 @@ impl InProcessApi {
 }
 
 fn collection(resource: &Resource, namespace: String) -> ResourcePath {
-    ResourcePath::of(resource, namespace, String::new(), "")
+    ResourcePath::new(resource, namespace, String::new(), "")
 }
 
 /// Converts an API error. An unavailable store becomes a transient error, which components retry.
@@ -168,7 +168,7 @@ impl Api for InProcessApi {
         // No component reads warnings.
         query.push(("fieldValidation", "Ignore".into()));
         let query = Query::from_pairs(query);
-        let path = ResourcePath::of(r.resource, r.namespace, r.name, r.subresource);
+        let path = ResourcePath::new(r.resource, r.namespace, r.name, r.subresource);
         if let Some(service) = self.extension(r.resource) {
             let uri = path.uri(&query);
             let answer = self.send_to_extension(&service, (method, &uri), content_type, r.body);

@@ -57,7 +57,7 @@ impl Kind {
     /// The schema of the version that is served.
     pub(crate) fn schema(&self) -> &Schema {
         match self.custom() {
-            None => schemas::of(self.resource),
+            None => schemas::for_resource(self.resource),
             Some(custom) => custom.version().schema.typed(),
         }
     }
@@ -102,7 +102,7 @@ impl Kind {
 
     /// Sets the defaults of schema and strategy on a stored object of a built-in kind.
     pub(crate) fn set_defaults(&self, object: &mut Value) {
-        kontiki_schema::default(schemas::of(self.storage), object);
+        kontiki_schema::default(schemas::for_resource(self.storage), object);
         self.strategy.default(object);
     }
 

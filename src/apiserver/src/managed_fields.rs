@@ -62,7 +62,7 @@ pub(crate) fn on_write(
         managed::on_write(kind.schema(), old, new, &ctx);
     }
     if kind.custom().is_none() {
-        drop_empty_lists(schemas::of(kind.storage), new);
+        drop_empty_lists(schemas::for_resource(kind.storage), new);
     }
 }
 

@@ -103,7 +103,7 @@ struct MasterInformers {
 }
 
 impl MasterInformers {
-    fn of(informers: &SharedInformerFactory, during: &CancellationToken) -> MasterInformers {
+    fn new(informers: &SharedInformerFactory, during: &CancellationToken) -> MasterInformers {
         let leases = Selection {
             namespace: LEASES.into(),
             label_selector: format!("{}={}", IDENTITY.0, IDENTITY.1),
@@ -124,7 +124,7 @@ impl MasterInformers {
 
 /// Starts the informers of [`publish`], so that they are filled when this master becomes the leader.
 pub fn warm(informers: &SharedInformerFactory) {
-    MasterInformers::of(informers, &CancellationToken::new());
+    MasterInformers::new(informers, &CancellationToken::new());
 }
 
 /// Reconciles the endpoints of the Service `kubernetes` with the reachable masters. Runs on the leader until the tasks are stopped.
@@ -134,7 +134,7 @@ pub fn publish(
     members: Arc<dyn Members>,
     tasks: &Tasks,
 ) {
-    let read = MasterInformers::of(informers, tasks.token());
+    let read = MasterInformers::new(informers, tasks.token());
     let changed = Arc::new(Notify::new());
     let wake = changed.clone();
     read.leases.add_event_handler(move |_| wake.notify_one());
@@ -205,8 +205,8 @@ async fn reconcile(
     let addresses: Vec<SocketAddr> = plan.reachable.iter().filter(alike).copied().collect();
     if addresses.iter().copied().collect::<BTreeSet<_>>() != listed {
         // Done before the slice is written, because the old slice shows which addresses were masters.
-        let gone = listed.iter().filter(|a| !addresses.contains(a));
-        update_cluster_info(client, gone, first).await?;
+        let removed = listed.iter().filter(|a| !addresses.contains(a));
+        update_cluster_info(client, removed, first).await?;
         let at = slice.as_deref().map(|s| &s.metadata);
         let answer = write(client, known::endpointslices(), at, slice_of(&addresses)).await?;
         read.slices.observe_write(&answer);
@@ -235,7 +235,7 @@ async fn reconcile(
 /// administrator has set are kept.
 async fn update_cluster_info(
     client: &Client,
-    mut gone: impl Iterator<Item = &SocketAddr>,
+    mut removed: impl Iterator<Item = &SocketAddr>,
     reachable: SocketAddr,
 ) -> Result<(), CallError> {
     let r = known::configmaps();
@@ -250,13 +250,12 @@ async fn update_cluster_info(
         .as_str()
         .unwrap_or_default();
     let server = |a: &SocketAddr| format!("\"https://{a}\"");
-    let Some(old) = gone.find(|a| text.contains(&server(a))) else {
+    let Some(old) = removed.find(|a| text.contains(&server(a))) else {
         return Ok(());
     };
     let text = text.replace(&server(old), &server(&reachable));
-    let seen = &info["metadata"]["resourceVersion"];
-    let patch =
-        json!({"metadata": {"resourceVersion": seen}, "data": {CLUSTER_INFO_KUBECONFIG: text}});
+    let resource_version = &info["metadata"]["resourceVersion"];
+    let patch = json!({"metadata": {"resourceVersion": resource_version}, "data": {CLUSTER_INFO_KUBECONFIG: text}});
     let at = (CLUSTER_INFO_NAMESPACE, CLUSTER_INFO_NAME);
     client
         .patch(r, at, "", PatchKind::Merge, &patch)
@@ -266,13 +265,13 @@ async fn update_cluster_info(
 
 /// The master of a Lease; `None` if it has no address.
 fn registered(lease: &Lease) -> Option<RegisteredMaster> {
-    let said = &lease.metadata.annotations;
+    let annotations = &lease.metadata.annotations;
     Some(RegisteredMaster {
         lease: lease.metadata.name.clone(),
-        member: said
+        member: annotations
             .get(MEMBER)
             .and_then(|id| u64::from_str_radix(id, 16).ok()),
-        address: said.get(ADDRESS)?.parse().ok()?,
+        address: annotations.get(ADDRESS)?.parse().ok()?,
     })
 }
 
@@ -313,12 +312,12 @@ pub(crate) fn subsets(addresses: &[SocketAddr]) -> Value {
 async fn write(
     client: &Client,
     r: &'static Resource,
-    seen: Option<&ObjectMeta>,
+    existing: Option<&ObjectMeta>,
     mut body: Value,
 ) -> Result<Value, CallError> {
     body["apiVersion"] = r.api_version().into();
     body["kind"] = r.kind.into();
-    match seen {
+    match existing {
         None => client.create(r, NAMESPACE, &body).await,
         Some(m) => {
             body["metadata"]["resourceVersion"] = m.resource_version.as_str().into();

@@ -42,7 +42,7 @@ impl ObjectForm {
     }
 
     /// The form of a version.
-    pub(crate) fn of_version(&self, version: &'static str) -> FormId {
+    pub(crate) fn form_id(&self, version: &'static str) -> FormId {
         FormId {
             since: self.since,
             version,

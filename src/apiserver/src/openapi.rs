@@ -58,7 +58,7 @@ struct Documents {
     /// The ETag of all documents, if it can be computed without generating them.
     etag: Option<String>,
     /// Only existing names are cached, so that clients cannot fill the map.
-    made: Mutex<BTreeMap<String, Document>>,
+    generated: Mutex<BTreeMap<String, Document>>,
 }
 
 impl Documents {
@@ -67,7 +67,7 @@ impl Documents {
             resources: kinds.iter().map(|k| k.resource).collect(),
             custom: definitions.iter().flat_map(definitions_of).collect(),
             etag,
-            made: Mutex::default(),
+            generated: Mutex::default(),
         }
     }
 
@@ -83,15 +83,17 @@ impl Documents {
     }
 
     fn get(&self, name: &str) -> Option<Document> {
-        if let Some(d) = self.made.lock().get(name) {
+        if let Some(d) = self.generated.lock().get(name) {
             return Some(d.clone());
         }
-        let mut made = Document::new(self.api().v3(name)?);
+        let mut generated = Document::new(self.api().v3(name)?);
         if let Some(etag) = &self.etag {
-            made.etag.clone_from(etag);
+            generated.etag.clone_from(etag);
         }
-        self.made.lock().insert(name.to_owned(), made.clone());
-        Some(made)
+        self.generated
+            .lock()
+            .insert(name.to_owned(), generated.clone());
+        Some(generated)
     }
 }
 

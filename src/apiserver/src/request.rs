@@ -78,7 +78,7 @@ impl ResourcePath {
     }
 
     /// The path of an object or subresource, or with an empty name of a collection.
-    pub(crate) fn of(
+    pub(crate) fn new(
         resource: &Resource,
         namespace: String,
         name: String,
@@ -280,10 +280,10 @@ mod tests {
     fn uris_have_the_parameters_with_a_value() {
         let pods = kontiki_api::catalogue::known::pods();
         let query = vec![("limit", String::new()), ("labelSelector", "a=b".into())];
-        let all = ResourcePath::of(pods, "n".into(), String::new(), "");
+        let all = ResourcePath::new(pods, "n".into(), String::new(), "");
         let uri = all.uri(&Query::from_pairs(query));
         assert_eq!(uri, "/api/v1/namespaces/n/pods?labelSelector=a%3Db");
-        let status = ResourcePath::of(pods, "n".into(), "p".into(), "status");
+        let status = ResourcePath::new(pods, "n".into(), "p".into(), "status");
         let uri = status.uri(&Query::from_pairs(vec![]));
         assert_eq!(uri, "/api/v1/namespaces/n/pods/p/status");
     }

@@ -41,18 +41,18 @@ pub(crate) struct ResourceMetrics {
     kubelets: Arc<KubeletConnections>,
     tasks: Tasks,
     /// Requests that arrive during a measurement wait for it.
-    measured: Arc<Mutex<Measured>>,
+    measured: Arc<Mutex<LastMeasurement>>,
 }
 
 /// The last measurement.
 #[derive(Default)]
-struct Measured {
+struct LastMeasurement {
     at: Option<Instant>,
     requested_at: Option<Instant>,
     samples: Samples,
     usage: Arc<Usage>,
     /// Whether the task that drops unused samples is running.
-    is_followed: bool,
+    has_cleanup_task: bool,
 }
 
 impl ResourceMetrics {
@@ -88,7 +88,7 @@ impl ResourceMetrics {
         measured.usage = Arc::new(Usage::between(&measured.samples, &samples));
         measured.samples = samples;
         measured.at = Some(Instant::now());
-        if !std::mem::replace(&mut measured.is_followed, true) {
+        if !std::mem::replace(&mut measured.has_cleanup_task, true) {
             self.drop_when_unused();
         }
         measured.usage.clone()
@@ -124,7 +124,7 @@ impl ResourceMetrics {
                 let mut measured = measured.lock().await;
                 let is_used = |at: Instant| at.elapsed() < WINDOW_MAX;
                 if !measured.requested_at.is_some_and(is_used) {
-                    *measured = Measured::default();
+                    *measured = LastMeasurement::default();
                     kubelets.close();
                     return;
                 }

@@ -7,12 +7,12 @@ use serde_json::Value;
 use crate::options::FieldValidation;
 
 /// The schema of a resource's kind.
-pub(crate) fn of(r: &Resource) -> &'static Schema {
-    of_kind(r.group, r.version, r.kind)
+pub(crate) fn for_resource(r: &Resource) -> &'static Schema {
+    for_kind(r.group, r.version, r.kind)
 }
 
 /// The schema of a built-in kind.
-pub(crate) fn of_kind(group: &str, version: &str, kind: &str) -> &'static Schema {
+pub(crate) fn for_kind(group: &str, version: &str, kind: &str) -> &'static Schema {
     Schemas::builtin()
         .get(group, version, kind)
         .unwrap_or_else(|| panic!("there is no schema of {group}/{version} {kind}"))

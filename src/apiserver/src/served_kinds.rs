@@ -145,7 +145,7 @@ impl ServedKinds {
     }
 
     /// The served resource for an entry of the catalogue.
-    pub(crate) fn of(&self, r: &Resource) -> Option<Arc<Kind>> {
+    pub(crate) fn for_resource(&self, r: &Resource) -> Option<Arc<Kind>> {
         self.get(r.group, r.version, r.plural)
     }
 

@@ -309,7 +309,7 @@ impl ApiServer {
             metrics: server_metrics,
             acceptor: TlsAcceptor::from(Arc::new(tls_config)),
             client_certificates,
-            connections: Connections::new(ConnectionLimits::of_process(), metrics),
+            connections: Connections::new(ConnectionLimits::for_this_process(), metrics),
         };
         let closing = Server::close_unused(server.connections.clone(), tasks.token().clone());
         tasks.spawn("unused connections", closing);

@@ -47,7 +47,7 @@ pub(crate) fn encode_with(object: &Value, defaults: &[EncodedDefault<'_>]) -> By
     out.push(b'{');
     for key in ["apiVersion", "kind"] {
         if let Some(v) = map.get(key) {
-            member(&mut out, key, v);
+            write_field(&mut out, key, v);
             out.push(b',');
         }
     }
@@ -67,18 +67,18 @@ pub(crate) fn encode_with(object: &Value, defaults: &[EncodedDefault<'_>]) -> By
         if !std::mem::take(&mut first) {
             out.push(b',');
         }
-        member(&mut out, key, v);
+        write_field(&mut out, key, v);
     }
     assert!(!first, "an object has a name and a uid");
     out.push(b'}');
     if defaults.is_empty() {
         for (key, v) in map.iter().filter(|(key, _)| !is_first(key)) {
             out.push(b',');
-            member(&mut out, key, v);
+            write_field(&mut out, key, v);
         }
     } else {
         let defaults: Vec<&EncodedDefault<'_>> = defaults.iter().collect();
-        members_with(&mut out, map, &defaults, 0);
+        write_fields_with(&mut out, map, &defaults, 0);
     }
     out.push(b'}');
     Bytes::from(out)
@@ -90,7 +90,7 @@ fn is_first(key: &str) -> bool {
 }
 
 /// Writes the fields of a JSON object at this depth, sorted by name and merged with the defaults that it lacks.
-fn members_with(
+fn write_fields_with(
     out: &mut Vec<u8>,
     map: &Map<String, Value>,
     defaults: &[&EncodedDefault<'_>],
@@ -112,10 +112,10 @@ fn members_with(
             (Some(Value::Object(below)), [_, ..]) => {
                 key(out, name);
                 out.push(b'{');
-                members_with(out, below, &defaults, depth + 1);
+                write_fields_with(out, below, &defaults, depth + 1);
                 out.push(b'}');
             }
-            (Some(v), _) => member(out, name, v),
+            (Some(v), _) => write_field(out, name, v),
             (None, defaults) => {
                 key(out, name);
                 defaults
@@ -131,7 +131,7 @@ fn key(out: &mut Vec<u8>, key: &str) {
     out.push(b':');
 }
 
-fn member(out: &mut Vec<u8>, name: &str, v: &Value) {
+fn write_field(out: &mut Vec<u8>, name: &str, v: &Value) {
     key(out, name);
     serde_json::to_writer(&mut *out, v).expect("a value is written to memory");
 }

@@ -148,7 +148,7 @@ async fn answer_from(
             if let Some(redirect) = pages::to_root(&path.rest, &req) {
                 return Ok(redirect);
             }
-            let links = pages::Links::of(&path.rest, &up, &mut req);
+            let links = pages::Links::new(&path.rest, &up, &mut req);
             let answer = forward(proxy, up, req).await.map_err(unavailable)?;
             Ok(links.answer(answer))
         }

@@ -33,18 +33,18 @@ pub(crate) fn table(
         "metadata": meta,
         "columnDefinitions": if with_columns { columns(strategy) } else { Value::Null },
     });
-    with_member(table, "rows", rows.collect())
+    with_field(table, "rows", rows.collect())
 }
 
 /// Moves a value into an object. `json!` would copy it.
-fn with_member(mut object: Value, name: &str, value: Value) -> Value {
+fn with_field(mut object: Value, name: &str, value: Value) -> Value {
     object[name] = value;
     object
 }
 
 fn row(strategy: &dyn Strategy, o: Value, a: &Accepted, now: jiff::Timestamp) -> Value {
     let cells = strategy.row(&o, now);
-    let mut row = with_member(json!({}), "cells", cells.into());
+    let mut row = with_field(json!({}), "cells", cells.into());
     let conditions = strategy.row_conditions(&o);
     if !conditions.is_empty() {
         row["conditions"] = conditions.into();
@@ -65,7 +65,7 @@ fn partial_metadata(strategy: &dyn Strategy, mut o: Value, a: &Accepted) -> Valu
         remove_annotation(&mut meta, annotation);
     }
     let partial = json!({"kind": "PartialObjectMetadata", "apiVersion": format!("meta.k8s.io/{}", a.version)});
-    with_member(partial, "metadata", meta)
+    with_field(partial, "metadata", meta)
 }
 
 fn remove_annotation(meta: &mut Value, key: &str) {
@@ -123,7 +123,7 @@ pub(crate) fn transformed_list(
                 Value::Array(items)
             };
             let list = json!({"kind": "PartialObjectMetadataList", "apiVersion": format!("meta.k8s.io/{}", a.version), "metadata": meta});
-            with_member(list, "items", items)
+            with_field(list, "items", items)
         }
         Transform::None => {
             let items: Vec<Value> = objects
@@ -137,7 +137,7 @@ pub(crate) fn transformed_list(
                 })
                 .collect();
             let list = json!({"kind": format!("{}List", kind.resource.kind), "apiVersion": kind.resource.api_version(), "metadata": meta});
-            with_member(list, "items", items.into())
+            with_field(list, "items", items.into())
         }
     }
 }

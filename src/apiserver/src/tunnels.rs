@@ -60,7 +60,7 @@ impl Tunnel {
 
 impl Tunnels {
     /// The newest open tunnel of a node.
-    pub(crate) fn of(&self, node: &str) -> Option<Arc<Tunnel>> {
+    pub(crate) fn newest_for(&self, node: &str) -> Option<Arc<Tunnel>> {
         let all = self.0.lock();
         let open = all.get(node)?.iter().rfind(|t| !t.dialer.is_closed());
         open.cloned()
@@ -68,20 +68,20 @@ impl Tunnels {
 
     fn add(&self, node: &str, tunnel: Arc<Tunnel>) -> Result<(), ApiError> {
         let mut all = self.0.lock();
-        let of_node = all.entry(node.to_owned()).or_default();
-        of_node.retain(|t| !t.dialer.is_closed());
-        if of_node.len() >= TUNNELS_PER_NODE_MAX {
+        let node_tunnels = all.entry(node.to_owned()).or_default();
+        node_tunnels.retain(|t| !t.dialer.is_closed());
+        if node_tunnels.len() >= TUNNELS_PER_NODE_MAX {
             return Err(ApiError::too_many_requests("too many tunnels", 1));
         }
-        of_node.push(tunnel);
+        node_tunnels.push(tunnel);
         Ok(())
     }
 
     fn remove(&self, node: &str, tunnel: &Arc<Tunnel>) {
         let mut all = self.0.lock();
-        if let Some(of_node) = all.get_mut(node) {
-            of_node.retain(|t| !Arc::ptr_eq(t, tunnel));
-            if of_node.is_empty() {
+        if let Some(node_tunnels) = all.get_mut(node) {
+            node_tunnels.retain(|t| !Arc::ptr_eq(t, tunnel));
+            if node_tunnels.is_empty() {
                 all.remove(node);
             }
         }
@@ -175,12 +175,15 @@ mod tests {
             groups: vec![group.into()],
             ..UserInfo::default()
         };
-        let of = |u: &UserInfo| node_of(u).map(str::to_owned).map_err(|e| e.code());
-        assert_eq!(of(&user("system:node:n1", NODES)), Ok("n1".into()));
+        let node_name = |u: &UserInfo| node_of(u).map(str::to_owned).map_err(|e| e.code());
+        assert_eq!(node_name(&user("system:node:n1", NODES)), Ok("n1".into()));
         assert_eq!(
-            of(&user("system:node:n1", "system:authenticated")),
+            node_name(&user("system:node:n1", "system:authenticated")),
             Err(403)
         );
-        assert_eq!(of(&user("kubernetes-admin", "system:masters")), Err(403));
+        assert_eq!(
+            node_name(&user("kubernetes-admin", "system:masters")),
+            Err(403)
+        );
     }
 }

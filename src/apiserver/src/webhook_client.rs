@@ -234,7 +234,7 @@ impl Endpoint {
                 self.authority
             ))
         })?;
-        match error_text::of_status(answer.status, answer.is_text, &answer.body) {
+        match error_text::status_error(answer.status, answer.is_text, &answer.body) {
             Some(why) => Err(PostError::Failed(why)),
             None => Ok(answer.body),
         }
@@ -258,7 +258,7 @@ impl Endpoint {
         }
         let mut connection = self.connect(client, objects, tls).await?;
         let response = connection.send(self.request(target, &post.body)?).await;
-        let response = response.map_err(|e| error_text::of_exchange(&e))?;
+        let response = response.map_err(|e| error_text::exchange_error(&e))?;
         self.read(connection, response, post).await
     }
 
@@ -337,7 +337,7 @@ impl Endpoint {
             Address::Url { host, port } => {
                 let stream = TcpStream::connect((host.as_str(), *port)).await;
                 let stream = stream.and_then(|s| s.set_nodelay(true).map(|()| s));
-                let stream = stream.map_err(|e| error_text::of_connect(host, *port, &e))?;
+                let stream = stream.map_err(|e| error_text::connect_error(host, *port, &e))?;
                 (Box::new(stream), host.clone())
             }
             Address::Service {
@@ -360,9 +360,9 @@ impl Endpoint {
         };
         let server_name = ServerName::try_from(server_name).map_err(|e| e.to_string())?;
         let stream = tls.0.connect(server_name, stream).await;
-        let stream = stream.map_err(|e| error_text::of_tls(&e))?;
+        let stream = stream.map_err(|e| error_text::tls_error(&e))?;
         let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-        let (io, failed) = (TokioIo::new(stream), |e| error_text::of_exchange(&e));
+        let (io, failed) = (TokioIo::new(stream), |e| error_text::exchange_error(&e));
         Ok(if is_http2 {
             let (sender, connection) = http2::handshake(client.connections(), io)
                 .await

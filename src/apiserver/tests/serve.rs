@@ -240,7 +240,7 @@ impl Cluster {
         }
     }
 
-    async fn ask(&self, method: Method, path: &str, body: Value) -> Answer {
+    async fn request(&self, method: Method, path: &str, body: Value) -> Answer {
         let body = if body.is_null() {
             String::new()
         } else {
@@ -259,42 +259,44 @@ fn configmap(name: &str) -> Value {
 #[tokio::test]
 async fn watches_see_each_write_of_an_object() {
     let c = start().await;
-    let list = c.ask(Method::GET, CONFIGMAPS, Value::Null).await;
+    let list = c.request(Method::GET, CONFIGMAPS, Value::Null).await;
     let revision = list.json()["metadata"]["resourceVersion"].clone();
     let revision = revision.as_str().expect("a revision");
 
-    let created = c.ask(Method::POST, CONFIGMAPS, configmap("a")).await;
+    let created = c.request(Method::POST, CONFIGMAPS, configmap("a")).await;
     assert_eq!(created.status, 201, "{:?}", created.body);
     let a = created.json();
     assert_eq!(a["metadata"]["managedFields"][0]["manager"], "test");
     let path = format!("{CONFIGMAPS}/a");
-    assert_eq!(c.ask(Method::GET, &path, Value::Null).await.json(), a);
+    assert_eq!(c.request(Method::GET, &path, Value::Null).await.json(), a);
     assert_eq!(
-        c.ask(Method::POST, CONFIGMAPS, configmap("a")).await.status,
+        c.request(Method::POST, CONFIGMAPS, configmap("a"))
+            .await
+            .status,
         409
     );
 
-    let same = c.ask(Method::PUT, &path, a.clone()).await;
+    let same = c.request(Method::PUT, &path, a.clone()).await;
     assert_eq!(
         same.json(),
         a,
         "an update that changes nothing writes nothing"
     );
     let patched = c
-        .ask(Method::PATCH, &path, json!({"data": {"y": "2"}}))
+        .request(Method::PATCH, &path, json!({"data": {"y": "2"}}))
         .await;
     assert_eq!(patched.json()["data"], json!({"x": "1", "y": "2"}));
-    let stale = c.ask(Method::PUT, &path, a).await;
+    let stale = c.request(Method::PUT, &path, a).await;
     assert_eq!(stale.json()["reason"], "Conflict");
     assert_eq!(
-        c.ask(Method::DELETE, &path, Value::Null).await.json()["status"],
+        c.request(Method::DELETE, &path, Value::Null).await.json()["status"],
         "Success"
     );
-    assert_eq!(c.ask(Method::GET, &path, Value::Null).await.status, 404);
+    assert_eq!(c.request(Method::GET, &path, Value::Null).await.status, 404);
 
     let watch = format!("{CONFIGMAPS}?watch=1&timeoutSeconds=1&resourceVersion={revision}");
-    let seen = c.ask(Method::GET, &watch, Value::Null).await;
-    let events: Vec<Value> = seen
+    let observed = c.request(Method::GET, &watch, Value::Null).await;
+    let events: Vec<Value> = observed
         .body
         .split(|b| *b == b'\n')
         .filter(|l| !l.is_empty())
@@ -303,18 +305,21 @@ async fn watches_see_each_write_of_an_object() {
     let types: Vec<&str> = events.iter().filter_map(|e| e["type"].as_str()).collect();
     assert_eq!(types, ["ADDED", "MODIFIED", "DELETED"]);
     let expired = format!("{CONFIGMAPS}?watch=1&resourceVersion=1&resourceVersionMatch=Exact");
-    assert_eq!(c.ask(Method::GET, &expired, Value::Null).await.status, 422);
+    assert_eq!(
+        c.request(Method::GET, &expired, Value::Null).await.status,
+        422
+    );
     c.tasks.stop().await;
 }
 
 #[tokio::test]
 async fn warnings_and_errors_are_bounded() {
     let c = start().await;
-    c.ask(Method::POST, CONFIGMAPS, configmap("a")).await;
+    c.request(Method::POST, CONFIGMAPS, configmap("a")).await;
     let mut operation = json!({"op": "add", "path": "/data/y", "value": "1"});
     let unknown = |i: usize| (format!("unknown{i}"), json!(1));
-    let members = operation.as_object_mut().expect("an object");
-    members.extend((0..50_000).map(unknown));
+    let fields = operation.as_object_mut().expect("an object");
+    fields.extend((0..50_000).map(unknown));
     let request = Request::patch(format!("{CONFIGMAPS}/a"))
         .header("host", "localhost")
         .header("content-type", "application/json-patch+json")
@@ -327,10 +332,10 @@ async fn warnings_and_errors_are_bounded() {
     let bytes: usize = warnings.map(http::HeaderValue::len).sum();
     assert!(bytes < 16 << 10, "{bytes}");
 
-    let mut wrong = configmap("b");
+    let mut invalid = configmap("b");
     let labels = (0..50_000).map(|i| (format!("/{i}"), json!("")));
-    wrong["metadata"]["labels"] = Value::Object(labels.collect());
-    let refused = c.ask(Method::POST, CONFIGMAPS, wrong);
+    invalid["metadata"]["labels"] = Value::Object(labels.collect());
+    let refused = c.request(Method::POST, CONFIGMAPS, invalid);
     let refused = tokio::time::timeout(DEADLINE, refused).await;
     let refused = refused.expect("in time");
     assert_eq!(refused.status, 422);
@@ -342,18 +347,18 @@ async fn warnings_and_errors_are_bounded() {
 async fn subresources_are_validated() {
     let c = start().await;
     let path = "/api/v1/namespaces/default";
-    let mut namespace = c.ask(Method::GET, path, Value::Null).await.json();
+    let mut namespace = c.request(Method::GET, path, Value::Null).await.json();
     namespace["spec"]["finalizers"] = json!(["??bad"]);
     let finalize = format!("{path}/finalize");
-    let finalized = c.ask(Method::PUT, &finalize, namespace).await;
+    let finalized = c.request(Method::PUT, &finalize, namespace).await;
     assert_eq!(finalized.status, 422);
 
     let deployments = "/apis/apps/v1/namespaces/default/deployments";
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     let deployment = json!({"metadata": {"name": "d"},
         "spec": {"selector": {"matchLabels": {"a": "b"}}, "template": template}});
-    let made = c.ask(Method::POST, deployments, deployment).await;
-    assert_eq!(made.status, 201, "{:?}", made.body);
+    let created = c.request(Method::POST, deployments, deployment).await;
+    assert_eq!(created.status, 201, "{:?}", created.body);
     let path = format!("{deployments}/d/scale");
     for (name, namespace, want) in [
         ("other", "default", 400),
@@ -362,7 +367,7 @@ async fn subresources_are_validated() {
     ] {
         let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale",
             "metadata": {"name": name, "namespace": namespace}, "spec": {"replicas": 2}});
-        let scaled = c.ask(Method::PUT, &path, scale).await;
+        let scaled = c.request(Method::PUT, &path, scale).await;
         assert_eq!(scaled.status, want, "{name} {namespace}: {:?}", scaled.body);
     }
     c.tasks.stop().await;
@@ -373,10 +378,10 @@ async fn pages_of_a_list_show_one_snapshot() {
     let c = start().await;
     let names = ["a", "b", "c", "d", "e"];
     for name in names {
-        c.ask(Method::POST, CONFIGMAPS, configmap(name)).await;
+        c.request(Method::POST, CONFIGMAPS, configmap(name)).await;
     }
     let page = c
-        .ask(Method::GET, &format!("{CONFIGMAPS}?limit=2"), Value::Null)
+        .request(Method::GET, &format!("{CONFIGMAPS}?limit=2"), Value::Null)
         .await
         .json();
     assert_eq!(page["metadata"]["remainingItemCount"], 3);
@@ -385,11 +390,11 @@ async fn pages_of_a_list_show_one_snapshot() {
         None,
         "items of a list name no kind"
     );
-    c.ask(Method::DELETE, &format!("{CONFIGMAPS}/d"), Value::Null)
+    c.request(Method::DELETE, &format!("{CONFIGMAPS}/d"), Value::Null)
         .await;
     let token = page["metadata"]["continue"].as_str().expect("a token");
     let rest = c
-        .ask(
+        .request(
             Method::GET,
             &format!("{CONFIGMAPS}?continue={token}"),
             Value::Null,
@@ -453,12 +458,12 @@ async fn invalid_input_is_refused_with_upstreams_messages() {
     let strict = format!("{CONFIGMAPS}?fieldValidation=Strict");
     let mut unknown = configmap("a");
     unknown["nope"] = 1.into();
-    let e = c.ask(Method::POST, &strict, unknown).await.json();
+    let e = c.request(Method::POST, &strict, unknown).await.json();
     assert_eq!(
         (e["code"].clone(), e["reason"].clone()),
         (json!(400), json!("BadRequest"))
     );
-    let warned = c.ask(Method::POST, CONFIGMAPS, {
+    let warned = c.request(Method::POST, CONFIGMAPS, {
         let mut v = configmap("warned");
         v["nope"] = 1.into();
         v
@@ -469,12 +474,12 @@ async fn invalid_input_is_refused_with_upstreams_messages() {
     );
     // The error of a patch does not contain the object.
     let patch = format!("{CONFIGMAPS}/warned?fieldValidation=Strict");
-    let e = c.ask(Method::PATCH, &patch, json!({"nope": 1})).await;
+    let e = c.request(Method::PATCH, &patch, json!({"nope": 1})).await;
     let message = e.json()["message"].as_str().unwrap_or_default().to_owned();
     let want = "patch: Invalid value: strict decoding error: unknown field \"nope\"";
     assert!(e.status == 422 && message.ends_with(want), "{message}");
     assert_eq!(
-        c.ask(Method::POST, CONFIGMAPS, configmap("Bad_Name"))
+        c.request(Method::POST, CONFIGMAPS, configmap("Bad_Name"))
             .await
             .status,
         422
@@ -487,7 +492,7 @@ async fn invalid_input_is_refused_with_upstreams_messages() {
     );
     let mut large = configmap("large");
     large["data"]["x"] = "x".repeat(1_100_000).into();
-    let e = c.ask(Method::POST, CONFIGMAPS, large.clone()).await;
+    let e = c.request(Method::POST, CONFIGMAPS, large.clone()).await;
     assert_eq!(e.status, 422, "a config map holds 1 MiB");
     let huge = c
         .send(
@@ -499,7 +504,7 @@ async fn invalid_input_is_refused_with_upstreams_messages() {
         .await;
     assert_eq!(huge.json()["reason"], "RequestEntityTooLarge");
     assert_eq!(
-        c.ask(
+        c.request(
             Method::POST,
             "/api/v1/namespaces/none/configmaps",
             configmap("a")
@@ -509,13 +514,13 @@ async fn invalid_input_is_refused_with_upstreams_messages() {
         404
     );
     assert_eq!(
-        c.ask(Method::GET, "/api/v1/nothing", Value::Null)
+        c.request(Method::GET, "/api/v1/nothing", Value::Null)
             .await
             .status,
         404
     );
     assert_eq!(
-        c.ask(Method::PATCH, CONFIGMAPS, json!({})).await.status,
+        c.request(Method::PATCH, CONFIGMAPS, json!({})).await.status,
         405
     );
     c.tasks.stop().await;
@@ -600,18 +605,18 @@ async fn in_process_watches_see_writes() {
 async fn expired_continue_tokens_come_with_a_new_one() {
     let c = start().await;
     for name in ["a", "b", "c"] {
-        c.ask(Method::POST, CONFIGMAPS, configmap(name)).await;
+        c.request(Method::POST, CONFIGMAPS, configmap(name)).await;
     }
     let page = c
-        .ask(Method::GET, &format!("{CONFIGMAPS}?limit=1"), Value::Null)
+        .request(Method::GET, &format!("{CONFIGMAPS}?limit=1"), Value::Null)
         .await
         .json();
     let token = page["metadata"]["continue"].as_str().expect("a token");
-    c.ask(Method::POST, CONFIGMAPS, configmap("d")).await;
+    c.request(Method::POST, CONFIGMAPS, configmap("d")).await;
     let now = c.store.applied_revision();
     c.store.compact(now).await.expect("compacted");
-    let gone = c
-        .ask(
+    let deleted = c
+        .request(
             Method::GET,
             &format!("{CONFIGMAPS}?continue={token}"),
             Value::Null,
@@ -619,14 +624,14 @@ async fn expired_continue_tokens_come_with_a_new_one() {
         .await
         .json();
     assert_eq!(
-        (gone["code"].clone(), gone["reason"].clone()),
+        (deleted["code"].clone(), deleted["reason"].clone()),
         (json!(410), json!("Expired"))
     );
-    let token = gone["metadata"]["continue"]
+    let token = deleted["metadata"]["continue"]
         .as_str()
         .expect("another token");
     let rest = c
-        .ask(
+        .request(
             Method::GET,
             &format!("{CONFIGMAPS}?continue={token}"),
             Value::Null,
@@ -648,18 +653,18 @@ async fn tokens_are_valid_while_their_service_account_exists() {
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     let account =
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "bot"}});
-    assert_eq!(c.ask(Method::POST, accounts, account).await.status, 201);
+    assert_eq!(c.request(Method::POST, accounts, account).await.status, 201);
     let request =
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
     let answer = c
-        .ask(Method::POST, &format!("{accounts}/bot/token"), request)
+        .request(Method::POST, &format!("{accounts}/bot/token"), request)
         .await
         .json();
     let token = answer["status"]["token"]
         .as_str()
         .expect("a token")
         .to_owned();
-    let ask = async |token: String| {
+    let request_with = async |token: String| {
         let request = Request::get("/api/v1/pods")
             .header("host", "localhost")
             .header("authorization", format!("Bearer {token}"))
@@ -682,7 +687,7 @@ async fn tokens_are_valid_while_their_service_account_exists() {
                 .to_bytes(),
         )
     };
-    let (status, body) = ask(token.clone()).await;
+    let (status, body) = request_with(token.clone()).await;
     assert_eq!(status, 403);
     assert!(String::from_utf8_lossy(&body).contains("system:serviceaccount:default:bot"));
     let (mut forged, last) = (token.clone(), token.len() - 10);
@@ -690,10 +695,10 @@ async fn tokens_are_valid_while_their_service_account_exists() {
         last..=last,
         if &token[last..=last] == "A" { "B" } else { "A" },
     );
-    assert_eq!(ask(forged).await.0, 401);
-    c.ask(Method::DELETE, &format!("{accounts}/bot"), Value::Null)
+    assert_eq!(request_with(forged).await.0, 401);
+    c.request(Method::DELETE, &format!("{accounts}/bot"), Value::Null)
         .await;
-    assert_eq!(ask(token).await.0, 401);
+    assert_eq!(request_with(token).await.0, 401);
     c.tasks.stop().await;
 }
 
@@ -702,28 +707,29 @@ async fn finalizers_delay_the_deletion_of_objects_and_namespaces() {
     let c = start().await;
     let mut held = configmap("held");
     held["metadata"]["finalizers"] = json!(["example.com/f"]);
-    c.ask(Method::POST, CONFIGMAPS, held).await;
+    c.request(Method::POST, CONFIGMAPS, held).await;
     let path = format!("{CONFIGMAPS}/held");
-    let marked = c.ask(Method::DELETE, &path, Value::Null).await.json();
+    let marked = c.request(Method::DELETE, &path, Value::Null).await.json();
     assert!(marked["metadata"]["deletionTimestamp"].is_string());
-    assert_eq!(c.ask(Method::GET, &path, Value::Null).await.status, 200);
-    c.ask(
+    assert_eq!(c.request(Method::GET, &path, Value::Null).await.status, 200);
+    c.request(
         Method::PATCH,
         &path,
         json!({"metadata": {"finalizers": null}}),
     )
     .await;
-    assert_eq!(c.ask(Method::GET, &path, Value::Null).await.status, 404);
+    assert_eq!(c.request(Method::GET, &path, Value::Null).await.status, 404);
 
     let namespace = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "n"}});
-    c.ask(Method::POST, "/api/v1/namespaces", namespace).await;
+    c.request(Method::POST, "/api/v1/namespaces", namespace)
+        .await;
     let going = c
-        .ask(Method::DELETE, "/api/v1/namespaces/n", Value::Null)
+        .request(Method::DELETE, "/api/v1/namespaces/n", Value::Null)
         .await
         .json();
     assert_eq!(going["status"]["phase"], "Terminating");
     let late = c
-        .ask(
+        .request(
             Method::POST,
             "/api/v1/namespaces/n/configmaps",
             configmap("a"),
@@ -737,19 +743,19 @@ async fn finalizers_delay_the_deletion_of_objects_and_namespaces() {
     let mut empty = going;
     empty["spec"] = json!({});
     assert_eq!(
-        c.ask(Method::PUT, "/api/v1/namespaces/n/finalize", empty)
+        c.request(Method::PUT, "/api/v1/namespaces/n/finalize", empty)
             .await
             .status,
         200
     );
     assert_eq!(
-        c.ask(Method::GET, "/api/v1/namespaces/n", Value::Null)
+        c.request(Method::GET, "/api/v1/namespaces/n", Value::Null)
             .await
             .status,
         404
     );
     assert_eq!(
-        c.ask(Method::DELETE, "/api/v1/namespaces/default", Value::Null)
+        c.request(Method::DELETE, "/api/v1/namespaces/default", Value::Null)
             .await
             .status,
         403
@@ -760,20 +766,22 @@ async fn finalizers_delay_the_deletion_of_objects_and_namespaces() {
 #[tokio::test]
 async fn watches_resume_after_a_restart() {
     let c = start().await;
-    let list = c.ask(Method::GET, CONFIGMAPS, Value::Null).await.json();
+    let list = c.request(Method::GET, CONFIGMAPS, Value::Null).await.json();
     let revision = list["metadata"]["resourceVersion"]
         .as_str()
         .expect("a revision")
         .to_owned();
-    c.ask(Method::POST, CONFIGMAPS, configmap("a")).await;
-    c.ask(Method::DELETE, &format!("{CONFIGMAPS}/a"), Value::Null)
+    c.request(Method::POST, CONFIGMAPS, configmap("a")).await;
+    c.request(Method::DELETE, &format!("{CONFIGMAPS}/a"), Value::Null)
         .await;
     c.tasks.stop().await;
     let again = start_on(c.store.clone()).await;
-    again.ask(Method::POST, CONFIGMAPS, configmap("b")).await;
+    again
+        .request(Method::POST, CONFIGMAPS, configmap("b"))
+        .await;
     let path = format!("{CONFIGMAPS}?watch=1&timeoutSeconds=1&resourceVersion={revision}");
-    let seen = again.ask(Method::GET, &path, Value::Null).await.body;
-    let lines = seen.split(|b| *b == b'\n').filter(|l| !l.is_empty());
+    let observed = again.request(Method::GET, &path, Value::Null).await.body;
+    let lines = observed.split(|b| *b == b'\n').filter(|l| !l.is_empty());
     let events: Vec<(String, String)> = lines
         .map(|l| serde_json::from_slice::<Value>(l).expect("an event"))
         .map(|e| {

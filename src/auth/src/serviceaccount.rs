@@ -198,11 +198,11 @@ impl ServiceAccountTokens {
         };
         let matching = self.matching_audiences(&claims, requested);
         if matching.is_empty() {
-            let of_token = object::list(&claims, &["aud"]).iter();
-            let of_token: Vec<&str> = of_token.filter_map(Value::as_str).collect();
+            let token_audiences = object::list(&claims, &["aud"]).iter();
+            let token_audiences: Vec<&str> = token_audiences.filter_map(Value::as_str).collect();
             return Err(format!(
                 "[{INVALID}, token audiences {} is invalid for the target audiences {}]",
-                quoted(&of_token),
+                quoted(&token_audiences),
                 quoted(requested)
             ));
         }

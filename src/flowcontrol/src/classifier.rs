@@ -94,37 +94,43 @@ mod tests {
         let schemas = defaults::objects().filter(|o| o.plural == FLOW_SCHEMAS);
         let schemas: Vec<FlowSchema> = schemas.map(|o| FlowSchema::new(&o.object)).collect();
         let classifier = Classifier::new(schemas, &defaults::levels());
-        let of = |user: &UserInfo, verb, target| found(&classifier, user, verb, target);
+        let schema_for = |user: &UserInfo, verb, target| found(&classifier, user, verb, target);
         let node = user("system:node:n", "system:nodes");
         let lease = resource("coordination.k8s.io", "leases", "kube-node-lease");
-        assert_eq!(of(&node, "update", lease), "system-node-high");
+        assert_eq!(schema_for(&node, "update", lease), "system-node-high");
         assert_eq!(
-            of(&node, "patch", resource("", "nodes/status", "")),
+            schema_for(&node, "patch", resource("", "nodes/status", "")),
             "system-node-high"
         );
         assert_eq!(
-            of(&node, "patch", resource("", "pods/status", "a")),
+            schema_for(&node, "patch", resource("", "pods/status", "a")),
             "system-nodes"
         );
         let own = user(
             "system:serviceaccount:kube-system:x",
             "system:serviceaccounts",
         );
-        assert_eq!(of(&own, "get", lease), "system-leader-election");
-        assert_eq!(of(&own, "delete", lease), "kube-system-service-accounts");
+        assert_eq!(schema_for(&own, "get", lease), "system-leader-election");
+        assert_eq!(
+            schema_for(&own, "delete", lease),
+            "kube-system-service-accounts"
+        );
         let operator = user(
             "system:serviceaccount:kube-system2:x",
             "system:serviceaccounts",
         );
-        assert_eq!(of(&operator, "get", lease), "service-accounts");
-        assert_eq!(of(&user("root", "system:masters"), "list", lease), "exempt");
+        assert_eq!(schema_for(&operator, "get", lease), "service-accounts");
+        assert_eq!(
+            schema_for(&user("root", "system:masters"), "list", lease),
+            "exempt"
+        );
         let anonymous = UserInfo::anonymous();
         assert_eq!(
-            of(&anonymous, "get", RequestTarget::Path("/livez/ping")),
+            schema_for(&anonymous, "get", RequestTarget::Path("/livez/ping")),
             "probes"
         );
         assert_eq!(
-            of(&anonymous, "get", RequestTarget::Path("/version")),
+            schema_for(&anonymous, "get", RequestTarget::Path("/version")),
             "global-default"
         );
     }
@@ -141,7 +147,7 @@ mod tests {
             schema("c", 7, &everything()),
             schema("b", 7, &everything()),
         ];
-        let of = |schemas: &[FlowSchema], r, namespace| {
+        let schema_for = |schemas: &[FlowSchema], r, namespace| {
             let classifier = Classifier::new(schemas.to_vec(), &defaults::levels());
             found(
                 &classifier,
@@ -150,11 +156,11 @@ mod tests {
                 resource("", r, namespace),
             )
         };
-        assert_eq!(of(&schemas, "pods", "a"), "z");
-        assert_eq!(of(&schemas[1..], "pods/log", "a"), "b");
-        assert_eq!(of(&schemas, "pods/status", "a"), CATCH_ALL);
+        assert_eq!(schema_for(&schemas, "pods", "a"), "z");
+        assert_eq!(schema_for(&schemas[1..], "pods/log", "a"), "b");
+        assert_eq!(schema_for(&schemas, "pods/status", "a"), CATCH_ALL);
         assert_eq!(
-            of(&schemas, "pods", ""),
+            schema_for(&schemas, "pods", ""),
             CATCH_ALL,
             "it has no cluster scope"
         );

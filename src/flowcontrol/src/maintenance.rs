@@ -148,13 +148,15 @@ mod tests {
     }
 
     fn planned(all: &[DefaultObject]) -> Vec<Change> {
-        let of = |plural| {
+        let objects_of = |plural| {
             all.iter()
                 .filter(move |o| o.plural == plural)
                 .map(|o| &o.object)
         };
-        let (schemas, levels): (Vec<_>, Vec<_>) =
-            (of(FLOW_SCHEMAS).collect(), of(PRIORITY_LEVELS).collect());
+        let (schemas, levels): (Vec<_>, Vec<_>) = (
+            objects_of(FLOW_SCHEMAS).collect(),
+            objects_of(PRIORITY_LEVELS).collect(),
+        );
         plan(&schemas, &levels, NOW)
     }
 

@@ -64,12 +64,12 @@ fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value)
     let all = ("", "limitranges", namespace.to_owned());
     effects.complete.push(all);
     objects.each_in("", "limitranges", namespace, &mut |range| {
-        effects.rest_on(("", "limitranges"), range);
+        effects.depend_on(("", "limitranges"), range);
         let (mut requests, mut limits) = (ResourceList::new(), ResourceList::new());
-        let of_containers = |l: &&Value| text(l, &["type"]) == "Container";
+        let is_for_containers = |l: &&Value| text(l, &["type"]) == "Container";
         for limit in list(range, &["spec", "limits"])
             .iter()
-            .filter(of_containers)
+            .filter(is_for_containers)
         {
             requests.extend(resource_list::read(limit.get("defaultRequest")));
             limits.extend(resource_list::read(limit.get("default")));
@@ -129,7 +129,7 @@ fn check(
         effects.complete.push(all);
     }
     let visit = &mut |range: &Value| {
-        effects.rest_on(("", "limitranges"), range);
+        effects.depend_on(("", "limitranges"), range);
         let limits = list(range, &["spec", "limits"]).iter();
         let violations: BTreeSet<String> = limits
             .flat_map(|limit| violations(request.resource.plural, limit, object))
@@ -150,13 +150,13 @@ fn check(
 /// Returns a message for each bound of a LimitRange item that the object violates.
 fn violations(plural: &str, limit: &Value, object: &Value) -> Vec<String> {
     let kind = text(limit, &["type"]);
-    let of = |key: &str| resource_list::read(limit.get(key)).into_iter();
+    let bounds = |key: &str| resource_list::read(limit.get(key)).into_iter();
     let within = |requests: &ResourceList, limits: &ResourceList| -> Vec<String> {
-        let min =
-            of("min").filter_map(|(n, q)| check_min(kind, &n, q, requests.get(&n), limits.get(&n)));
-        let max =
-            of("max").filter_map(|(n, q)| check_max(kind, &n, q, requests.get(&n), limits.get(&n)));
-        let ratio = of("maxLimitRequestRatio")
+        let min = bounds("min")
+            .filter_map(|(n, q)| check_min(kind, &n, q, requests.get(&n), limits.get(&n)));
+        let max = bounds("max")
+            .filter_map(|(n, q)| check_max(kind, &n, q, requests.get(&n), limits.get(&n)));
+        let ratio = bounds("maxLimitRequestRatio")
             .filter_map(|(n, q)| check_ratio(kind, &n, q, requests.get(&n), limits.get(&n)));
         min.chain(max).chain(ratio).collect()
     };
@@ -164,9 +164,10 @@ fn violations(plural: &str, limit: &Value, object: &Value) -> Vec<String> {
         ("Container", "pods") => {
             let containers = ["containers", "initContainers"].iter();
             let containers = containers.flat_map(|key| list(object, &["spec", key]));
-            let of = |c: &Value, side: &str| resource_list::read(get(c, &["resources", side]));
+            let specified =
+                |c: &Value, side: &str| resource_list::read(get(c, &["resources", side]));
             containers
-                .flat_map(|c| within(&of(c, "requests"), &of(c, "limits")))
+                .flat_map(|c| within(&specified(c, "requests"), &specified(c, "limits")))
                 .collect()
         }
         ("Pod", "pods") => within(
@@ -175,9 +176,10 @@ fn violations(plural: &str, limit: &Value, object: &Value) -> Vec<String> {
         ),
         ("PersistentVolumeClaim", "persistentvolumeclaims") => {
             let requests = resource_list::read(get(object, &["spec", "resources", "requests"]));
-            let min = of("min").filter_map(|(n, q)| check_min(kind, &n, q, requests.get(&n), None));
+            let min =
+                bounds("min").filter_map(|(n, q)| check_min(kind, &n, q, requests.get(&n), None));
             // A claim has requests only, and the maximum applies to them.
-            let max = of("max").filter_map(|(n, q)| {
+            let max = bounds("max").filter_map(|(n, q)| {
                 let start = format!("maximum {n} usage per {kind} is {q}");
                 match requests.get(&n) {
                     None => Some(format!("{start}.  No request is specified")),
@@ -300,26 +302,26 @@ mod tests {
 
     #[test]
     fn amounts_stay_between_their_limits() {
-        let pod = |cpu: &str, most: &str| json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}, "limits": {"cpu": most}}}]}});
+        let pod = |cpu: &str, cpu_limit: &str| json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": cpu}, "limits": {"cpu": cpu_limit}}}]}});
         let limit = |kind: &str| json!({"type": kind, "min": {"cpu": "500m"}, "max": {"cpu": "1"}, "maxLimitRequestRatio": {"cpu": "1500m"}});
         for kind in ["Container", "Pod"] {
-            let of = |pod: &Value| refusal(limit(kind), "pods", pod);
-            assert_eq!(of(&pod("0.8", "1")), None);
+            let error_for = |pod: &Value| refusal(limit(kind), "pods", pod);
+            assert_eq!(error_for(&pod("0.8", "1")), None);
             let start = "pods \"p\" is forbidden: ";
             assert_eq!(
-                of(&pod("0.4", "0.5")),
+                error_for(&pod("0.4", "0.5")),
                 Some(format!(
                     "{start}minimum cpu usage per {kind} is 500m, but request is 400m"
                 ))
             );
             assert_eq!(
-                of(&pod("500m", "1")),
+                error_for(&pod("500m", "1")),
                 Some(format!(
                     "{start}cpu max limit to request ratio per {kind} is 1500m, but provided ratio is 2.000000"
                 ))
             );
             let bare = json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c"}]}});
-            let why = of(&bare).expect("refused");
+            let why = error_for(&bare).expect("refused");
             assert!(why.starts_with(&format!("{start}[")), "{why}");
             assert!(why.contains("No limit is specified"), "{why}");
         }
@@ -329,11 +331,11 @@ mod tests {
     fn claims_are_limited_by_their_size() {
         let claim = |size: &str| json!({"metadata": {"name": "c"}, "spec": {"resources": {"requests": {"storage": size}}}});
         let limit = || json!({"type": "PersistentVolumeClaim", "min": {"storage": "1Gi"}, "max": {"storage": "2Gi"}});
-        let of = |size: &str| refusal(limit(), "persistentvolumeclaims", &claim(size));
-        assert_eq!(of("2Gi"), None);
+        let error_for = |size: &str| refusal(limit(), "persistentvolumeclaims", &claim(size));
+        assert_eq!(error_for("2Gi"), None);
         let start = "persistentvolumeclaims \"c\" is forbidden: ";
         assert_eq!(
-            of("3Gi"),
+            error_for("3Gi"),
             Some(format!(
                 "{start}maximum storage usage per PersistentVolumeClaim is 2Gi, but request is 3Gi"
             ))

@@ -63,13 +63,13 @@ async fn apply(
 ) -> Result<(), ApiError> {
     let this = Mutators::Policies;
     cx.reinvocation.begin(this, request.object.as_ref());
-    let (mut wrong, mut refused) = (Vec::new(), Vec::new());
+    let (mut misconfigured, mut refused) = (Vec::new(), Vec::new());
     for found in found {
         let invocation = match found {
             Ok(invocation) => invocation,
             Err(e) => {
                 let binding = e.binding.as_ref().map(|b| b.name.as_str());
-                wrong.push(message(&e.policy.name, binding, &e.message));
+                misconfigured.push(message(&e.policy.name, binding, &e.message));
                 continue;
             }
         };
@@ -117,7 +117,7 @@ async fn apply(
             .called(this, &id, policy.is_reinvoked, has_changed);
     }
     cx.reinvocation.end(this, request.object.as_ref());
-    refusal(request, wrong, refused)
+    refusal(request, misconfigured, refused)
 }
 
 /// Identifies an invocation across the first pass and the reinvocation pass.
@@ -208,18 +208,18 @@ fn message(policy: &str, binding: Option<&str>, why: &str) -> String {
 /// The error for policies that are misconfigured (`wrong`) or could not be evaluated for this request.
 fn refusal(
     request: &AdmissionRequest<'_>,
-    wrong: Vec<String>,
+    misconfigured: Vec<String>,
     refused: Vec<String>,
 ) -> Result<(), ApiError> {
-    let is_wrong = !wrong.is_empty();
-    let messages: Vec<String> = wrong.into_iter().chain(refused).collect();
+    let is_misconfigured = !misconfigured.is_empty();
+    let messages: Vec<String> = misconfigured.into_iter().chain(refused).collect();
     let Some(first) = messages.first() else {
         return Ok(());
     };
     let mut error = request.forbidden("");
     let status = &mut error.0;
     status.message.clone_from(first);
-    if !is_wrong {
+    if !is_misconfigured {
         // The HTTP code remains 403, as in upstream.
         status.reason = Reason::Invalid;
     }

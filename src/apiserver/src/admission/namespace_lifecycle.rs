@@ -44,7 +44,7 @@ impl AdmissionPlugin for NamespaceLifecycle {
         };
         if text(&namespace, &["status", "phase"]) != "Terminating" {
             // Otherwise an object could be stored after the namespace controller has emptied the namespace.
-            cx.effects.rest_on(("", "namespaces"), &namespace);
+            cx.effects.depend_on(("", "namespaces"), &namespace);
             return Ok(());
         }
         let mut refusal = request.forbidden(format!(

@@ -41,7 +41,7 @@ impl AdmissionPlugin for NodeDeclaredFeatureValidator {
         let Some(node) = cx.objects.get("", "nodes", "", node) else {
             return Err(request.forbidden(format!("node {node:?} not found")));
         };
-        cx.effects.rest_on(("", "nodes"), &node);
+        cx.effects.depend_on(("", "nodes"), &node);
         let declared = list(&node, &["status", "declaredFeatures"]);
         let missing = required
             .into_iter()
@@ -69,7 +69,7 @@ pub(super) fn changed_spec<'a>(
 }
 
 fn required_features(new: &Value, old: &Value) -> Vec<&'static str> {
-    let of_pod = |pod| {
+    let pod_resources = |pod| {
         get(pod, &["spec", "resources"])
             .cloned()
             .unwrap_or_default()
@@ -79,7 +79,7 @@ fn required_features(new: &Value, old: &Value) -> Vec<&'static str> {
     let mut pairs = init(old).zip(init(new));
     let resizes_init =
         pairs.any(|(a, b)| !is_sidecar(a) && a.get("resources") != b.get("resources"));
-    let resizes_pod = of_pod(new) != of_pod(old);
+    let resizes_pod = pod_resources(new) != pod_resources(old);
     let all = [
         (resizes_pod, POD_LEVEL_RESIZE),
         (resizes_init, INIT_CONTAINER_RESIZE),

@@ -43,7 +43,7 @@ impl AdmissionPlugin for PersistentVolumeClaimResize {
         if let Some(class) = class.filter(allows)
             && self::class(new) == self::class(old)
         {
-            cx.effects.rest_on((group, plural), &class);
+            cx.effects.depend_on((group, plural), &class);
             return Ok(());
         }
         Err(request.forbidden(

@@ -37,7 +37,7 @@ impl AdmissionPlugin for PodResizeValidator {
         let Some(node) = cx.objects.get("", "nodes", "", node_name) else {
             return Err(request.forbidden(format!("node {node_name:?} not found")));
         };
-        cx.effects.rest_on(("", "nodes"), &node);
+        cx.effects.depend_on(("", "nodes"), &node);
         let refuse = |cause: &str, why: String| {
             let mut e = request.forbidden(why);
             e.0.causes.push(Cause {
@@ -78,8 +78,8 @@ fn excess(pod: &Value, node: &Value) -> Vec<String> {
             "cpu" => q.millis(),
             _ => q.units(),
         };
-        let of = |all: &ResourceList| all.get(name).copied().unwrap_or(Quantity::ZERO);
-        let (requested, available) = (of(&requests), of(&allocatable));
+        let quantity_in = |all: &ResourceList| all.get(name).copied().unwrap_or(Quantity::ZERO);
+        let (requested, available) = (quantity_in(&requests), quantity_in(&allocatable));
         if requested > available {
             let (requested, available) = (shown(requested), shown(available));
             out.push(format!(

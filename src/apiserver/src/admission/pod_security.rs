@@ -138,20 +138,20 @@ impl PodSecurity {
         policy: LevelVersion,
         is_allowed: bool,
     ) {
-        let of_policy = match policy.version {
+        let policy_version = match policy.version {
             _ if policy.level == Level::Privileged => "latest".to_owned(),
             Version::Latest => "latest".to_owned(),
             Version::Minor(minor) if version::is_newer(minor) => "future".to_owned(),
             Version::Minor(minor) => format!("v1.{minor}"),
         };
-        let policy = (policy.level.as_str(), &*of_policy);
+        let policy = (policy.level.as_str(), &*policy_version);
         let request = labels_of(request);
         self.metrics.evaluated(is_allowed, policy, mode, request);
     }
 
     /// The policy that the labels of a namespace select, and the errors in them.
     fn policy(&self, namespace: &Value) -> (NamespacePolicy, Vec<field::Error>) {
-        NamespacePolicy::of_labels(namespace, &self.configuration.defaults)
+        NamespacePolicy::from_labels(namespace, &self.configuration.defaults)
     }
 
     fn check_pod(
@@ -172,7 +172,7 @@ impl PodSecurity {
         let is_significant = old.is_none_or(|old| is_significant_update(pod, old));
         if is_significant && old.is_some() {
             // Otherwise another master could store a stricter level before this update. `NamespaceLifecycle` does the same for creations.
-            cx.effects.rest_on(("", "namespaces"), &namespace);
+            cx.effects.depend_on(("", "namespaces"), &namespace);
         }
         if errors.is_empty() && policy.is_privileged() {
             self.count(request, "enforce", policy.enforce, true);

@@ -77,7 +77,7 @@ fn resource_of(kind: Option<&Value>, cx: &AdmissionContext<'_>) -> (String, Stri
     };
     let (api_version, kind) = (text(kind, &["apiVersion"]), text(kind, &["kind"]));
     let group = api_version.split_once('/').map_or("", |(group, _)| group);
-    let resource = cx.kinds.of_kind(api_version, kind);
+    let resource = cx.kinds.resource_for_kind(api_version, kind);
     (group.into(), resource.map_or("*", |r| r.plural).into())
 }
 

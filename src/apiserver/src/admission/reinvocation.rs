@@ -46,7 +46,7 @@ impl Reinvocation {
         self.is_second_round.into()
     }
 
-    fn of(&mut self, mutators: Mutators) -> &mut Calls {
+    fn calls_of(&mut self, mutators: Mutators) -> &mut Calls {
         match mutators {
             Mutators::Policies => &mut self.policies,
             Mutators::Webhooks => &mut self.webhooks,
@@ -56,7 +56,7 @@ impl Reinvocation {
     /// Records that these mutators are about to be called.
     pub(super) fn begin(&mut self, mutators: Mutators, object: Option<&Value>) {
         let is_second_round = self.is_second_round;
-        let calls = self.of(mutators);
+        let calls = self.calls_of(mutators);
         if is_second_round && calls.output.as_ref() != object {
             // Another plugin has changed the object.
             calls.outdate();
@@ -65,7 +65,7 @@ impl Reinvocation {
 
     /// Whether the mutator `id` may be called in this round. The second round only repeats calls of the first.
     pub(super) fn allows(&mut self, mutators: Mutators, id: &str) -> bool {
-        !self.is_second_round || self.of(mutators).outdated.iter().any(|o| **o == *id)
+        !self.is_second_round || self.calls_of(mutators).outdated.iter().any(|o| **o == *id)
     }
 
     /// Records the call of one mutator. `is_reinvoked` is whether it has `reinvocationPolicy: IfNeeded`.
@@ -77,7 +77,7 @@ impl Reinvocation {
         has_changed_object: bool,
     ) {
         self.is_changed |= has_changed_object;
-        let calls = self.of(mutators);
+        let calls = self.calls_of(mutators);
         if has_changed_object {
             calls.outdate();
         }
@@ -89,7 +89,7 @@ impl Reinvocation {
     /// Records that all of these mutators have been called.
     pub(super) fn end(&mut self, mutators: Mutators, object: Option<&Value>) {
         let (is_second_round, is_changed) = (self.is_second_round, self.is_changed);
-        let calls = self.of(mutators);
+        let calls = self.calls_of(mutators);
         if matches!(mutators, Mutators::Policies) && is_changed {
             // Upstream evaluates policies again after their own changes, too.
             calls.outdate();

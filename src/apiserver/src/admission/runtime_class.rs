@@ -49,7 +49,7 @@ fn apply(pod: &mut Value, cx: &mut AdmissionContext<'_>) -> Result<(), String> {
         return Err(format!("pod rejected: RuntimeClass {name:?} not found"));
     };
     cx.effects
-        .rest_on(("node.k8s.io", "runtimeclasses"), &class);
+        .depend_on(("node.k8s.io", "runtimeclasses"), &class);
     let overhead = get(&class, &["overhead", "podFixed"]);
     if stated.is_some() && non_empty(stated) != non_empty(overhead) {
         return Err(

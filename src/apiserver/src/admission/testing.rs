@@ -33,7 +33,7 @@ impl KindVersions for Versions {
         events.into_iter().collect()
     }
 
-    fn of_kind(&self, api_version: &str, kind: &str) -> Option<&'static Resource> {
+    fn resource_for_kind(&self, api_version: &str, kind: &str) -> Option<&'static Resource> {
         let mut resources = catalogue::all().iter();
         resources.find(|r| r.kind == kind && r.api_version() == api_version)
     }
@@ -191,11 +191,11 @@ pub(super) fn validate(
 
 /// A pod with one container and these fields in its spec.
 pub(super) fn pod(spec: Value) -> Value {
-    let Value::Object(members) = spec else {
+    let Value::Object(fields) = spec else {
         panic!("the spec is no object: {spec}");
     };
     let mut pod = json!({"metadata": {"name": "x"}, "spec": {"containers": [{"name": "c"}]}});
     let spec = pod["spec"].as_object_mut().expect("an object");
-    spec.extend(members);
+    spec.extend(fields);
     pod
 }

@@ -56,8 +56,8 @@ pub(crate) fn aggregated_resources(resources: &[Value]) -> Result<Vec<Value>, St
         }
     };
     let response_kind = |r: &Value| {
-        let of = |key: &str| text(r, &[key]);
-        json!({"group": of("group"), "version": of("version"), "kind": of("kind")})
+        let field = |key: &str| text(r, &[key]);
+        json!({"group": field("group"), "version": field("version"), "kind": field("kind")})
     };
     let no_kind = || json!({"group": "", "version": "", "kind": ""});
     let name = |r| text(r, &["name"]);

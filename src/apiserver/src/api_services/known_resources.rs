@@ -69,8 +69,8 @@ impl KnownResources {
             verbs,
             subresources: Vec::new(),
         });
-        let of_name = self.by_plural.entry(resource.plural);
-        of_name.or_default().push(resource);
+        let same_plural = self.by_plural.entry(resource.plural);
+        same_plural.or_default().push(resource);
         Some(resource)
     }
 }

@@ -128,7 +128,7 @@ impl LogFile {
             }
         }
         old.sort_unstable_by(|a, b| b.cmp(a));
-        let kept = match self.config.backups_max {
+        let keep_count = match self.config.backups_max {
             0 => old.len(),
             n => n,
         };
@@ -139,7 +139,7 @@ impl LogFile {
                 .map_or_else(|_| String::new(), backup_time),
         };
         for (i, (time, name)) in old.iter().enumerate() {
-            if i >= kept || *time < oldest {
+            if i >= keep_count || *time < oldest {
                 fs::remove_file(self.directory().join(name))?;
             }
         }
@@ -154,11 +154,11 @@ fn backup_time(at: Timestamp) -> String {
 
 fn is_backup_time(text: &str) -> bool {
     let form = b"0000-00-00T00-00-00.000";
-    let fits = |(b, form): (u8, &u8)| match form {
+    let matches_pattern = |(b, form): (u8, &u8)| match form {
         b'0' => b.is_ascii_digit(),
         _ => b == *form,
     };
-    text.len() == form.len() && text.bytes().zip(form).all(fits)
+    text.len() == form.len() && text.bytes().zip(form).all(matches_pattern)
 }
 
 #[cfg(test)]

@@ -44,9 +44,9 @@ pub(super) async fn complete(engine: &Engine, config: &Config) -> Result<(), Api
     };
     let mut missing = data(config);
     let present = entry.decode();
-    let members = missing.as_object_mut().expect("it is an object");
-    members.retain(|key, _| object::get(&present, &["data", key]).is_none());
-    if members.is_empty() {
+    let entries = missing.as_object_mut().expect("it is an object");
+    entries.retain(|key, _| object::get(&present, &["data", key]).is_none());
+    if entries.is_empty() {
         return Ok(());
     }
     let target = Target {

@@ -12,7 +12,7 @@ const FIELD: &str = "spec.nodeName";
 pub(super) struct ByNode(HashMap<Box<str>, Vec<Arc<Entry>>>);
 
 impl ByNode {
-    pub(super) fn of<'a>(all: impl Iterator<Item = &'a Arc<Entry>>) -> ByNode {
+    pub(super) fn new<'a>(all: impl Iterator<Item = &'a Arc<Entry>>) -> ByNode {
         let mut index = ByNode::default();
         all.for_each(|e| index.change(None, Some(e)));
         index

@@ -59,7 +59,7 @@ pub(crate) struct Event {
 }
 
 impl Event {
-    pub(super) fn of_write(
+    pub(super) fn for_write(
         kind: EventKind,
         place: &str,
         stored: &[u8],
@@ -83,7 +83,7 @@ impl Event {
         })
     }
 
-    pub(super) fn of_deletion(old: Arc<Entry>, revision: u64) -> Event {
+    pub(super) fn for_deletion(old: Arc<Entry>, revision: u64) -> Event {
         let object = old.served.at_revision(revision);
         let frame = framed(EventKind::Deleted, &object);
         let as_deleted = OnceLock::from((object, frame.clone()));
@@ -143,11 +143,11 @@ pub(crate) fn framed(kind: EventKind, object: &[u8]) -> Bytes {
 pub(crate) struct Delivery {
     /// The event type, adjusted for the selectors of the watcher.
     pub(crate) kind: EventKind,
-    what: What,
+    source: DeliverySource,
 }
 
 #[derive(Clone)]
-enum What {
+enum DeliverySource {
     Change(Arc<Event>),
     State(Arc<Entry>),
     /// A change of a custom resource that was converted to the watcher's version.
@@ -155,79 +155,83 @@ enum What {
 }
 
 impl Delivery {
-    pub(crate) fn of_change(kind: EventKind, event: Arc<Event>) -> Delivery {
+    pub(crate) fn for_change(kind: EventKind, event: Arc<Event>) -> Delivery {
         Delivery {
             kind,
-            what: What::Change(event),
+            source: DeliverySource::Change(event),
         }
     }
 
     /// The `ADDED` event for an object of the watch's initial state.
-    pub(crate) fn of_state(entry: Arc<Entry>) -> Delivery {
+    pub(crate) fn for_state(entry: Arc<Entry>) -> Delivery {
         Delivery {
             kind: EventKind::Added,
-            what: What::State(entry),
+            source: DeliverySource::State(entry),
         }
     }
 
     /// The event for an object that was converted to the watcher's version.
-    pub(crate) fn of_converted(kind: EventKind, object: Arc<Entry>, revision: u64) -> Delivery {
+    pub(crate) fn for_converted(kind: EventKind, object: Arc<Entry>, revision: u64) -> Delivery {
         Delivery {
             kind,
-            what: What::Converted(object, revision),
+            source: DeliverySource::Converted(object, revision),
         }
     }
 
     /// The event, unless this is an object of the initial state.
     pub(crate) fn event(&self) -> Option<&Arc<Event>> {
-        match &self.what {
-            What::Change(event) => Some(event),
-            What::State(_) | What::Converted(..) => None,
+        match &self.source {
+            DeliverySource::Change(event) => Some(event),
+            DeliverySource::State(_) | DeliverySource::Converted(..) => None,
         }
     }
 
     /// The object of the initial state.
     pub(crate) fn into_state(self) -> Option<Arc<Entry>> {
-        match self.what {
-            What::State(entry) => Some(entry),
-            What::Change(_) | What::Converted(..) => None,
+        match self.source {
+            DeliverySource::State(entry) => Some(entry),
+            DeliverySource::Change(_) | DeliverySource::Converted(..) => None,
         }
     }
 
     /// The revision of the change.
     pub(crate) fn revision(&self) -> u64 {
-        match &self.what {
-            What::Converted(_, revision) => *revision,
-            What::Change(e) => e.revision,
-            What::State(e) => e.revision,
+        match &self.source {
+            DeliverySource::Converted(_, revision) => *revision,
+            DeliverySource::Change(e) => e.revision,
+            DeliverySource::State(e) => e.revision,
         }
     }
 
     /// The object.
     pub(crate) fn object(&self) -> Bytes {
-        match &self.what {
-            What::Converted(e, revision) if e.revision == *revision => e.bytes().clone(),
-            What::Converted(e, revision) => e.served.at_revision(*revision),
-            What::Change(e) => e.shown(self.kind).0,
-            What::State(e) => e.bytes().clone(),
+        match &self.source {
+            DeliverySource::Converted(e, revision) if e.revision == *revision => e.bytes().clone(),
+            DeliverySource::Converted(e, revision) => e.served.at_revision(*revision),
+            DeliverySource::Change(e) => e.shown(self.kind).0,
+            DeliverySource::State(e) => e.bytes().clone(),
         }
     }
 
     /// The event as protobuf. Watchers that get a change with the same type share the result of one call of `encode`.
     pub(crate) fn protobuf_frame(&self, encode: impl FnOnce() -> Bytes) -> Bytes {
-        match &self.what {
-            What::Change(e) if e.kind == self.kind => e.as_protobuf.get_or_init(encode).clone(),
-            What::Change(_) | What::State(_) | What::Converted(..) => encode(),
+        match &self.source {
+            DeliverySource::Change(e) if e.kind == self.kind => {
+                e.as_protobuf.get_or_init(encode).clone()
+            }
+            DeliverySource::Change(_)
+            | DeliverySource::State(_)
+            | DeliverySource::Converted(..) => encode(),
         }
     }
 
     /// The event as a line of JSON.
     pub(crate) fn frame(&self) -> Bytes {
-        match &self.what {
-            What::Converted(..) => framed(self.kind, &self.object()),
-            What::Change(e) if e.kind == self.kind => e.frame.clone(),
-            What::Change(e) => e.shown(self.kind).1,
-            What::State(e) => framed(self.kind, e.bytes()),
+        match &self.source {
+            DeliverySource::Converted(..) => framed(self.kind, &self.object()),
+            DeliverySource::Change(e) if e.kind == self.kind => e.frame.clone(),
+            DeliverySource::Change(e) => e.shown(self.kind).1,
+            DeliverySource::State(e) => framed(self.kind, e.bytes()),
         }
     }
 }

@@ -106,7 +106,7 @@ impl Filter {
     /// The event as a watcher with this filter gets it, or `None`.
     pub(crate) fn delivery(&self, event: &Arc<Event>) -> Option<Delivery> {
         let kind = self.event_kind(event.old.as_deref(), event.new.as_deref())?;
-        Some(Delivery::of_change(kind, event.clone()))
+        Some(Delivery::for_change(kind, event.clone()))
     }
 
     /// The type of a change for a watcher with this filter; `None` if the change does not concern it.

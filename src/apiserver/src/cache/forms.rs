@@ -97,8 +97,8 @@ impl Entry {
             return FormClaim::Ready(self.clone());
         };
         let mut others = forms.others.lock();
-        let of_form = others.iter().find(|(other, _)| *other == form);
-        match of_form.map(|(_, other)| other) {
+        let existing = others.iter().find(|(other, _)| *other == form);
+        match existing.map(|(_, other)| other) {
             Some(OtherForm::Ready(entry)) => return FormClaim::Ready(entry.clone()),
             Some(OtherForm::InProgress(other)) if !other.is_cancelled() => {
                 return FormClaim::InProgress(other.clone());

@@ -33,7 +33,7 @@ impl Opened {
 }
 
 #[tokio::test(start_paused = true)]
-async fn clients_without_credentials_give_way_to_others_of_their_address() {
+async fn unauthenticated_connections_are_evicted_for_others_of_their_address() {
     let all = Opened::new();
     let first = all.open("10.0.0.1").expect("there is room");
     let _others: Vec<_> = (0..2).map(|_| all.open("10.0.0.1")).collect();

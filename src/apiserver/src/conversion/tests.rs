@@ -135,7 +135,7 @@ async fn large_defaults_take_a_limited_amount_of_memory() {
 
     let kind = caches.kind();
     let (custom, form) = kind.custom_form().expect("it is a custom resource");
-    let id = form.of_version("v1");
+    let id = form.form_id("v1");
     let (mut entries, all) = (caches.stored(), [0, 1, 2]);
     let batch = caches
         .converter

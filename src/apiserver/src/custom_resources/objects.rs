@@ -39,9 +39,9 @@ impl CustomObjects for ServedObjects {
     async fn delete_all(&self, resource: &CustomResource) -> Result<usize, ApiError> {
         let all = self.list(resource).await?;
         let is_deleted = |object: &Value| get(object, &["metadata", "deletionTimestamp"]).is_some();
-        let due = all.iter().filter(|entry| !is_deleted(&entry.decode()));
+        let to_delete = all.iter().filter(|entry| !is_deleted(&entry.decode()));
         // Cluster-scoped objects have an empty namespace.
-        let namespaces: BTreeSet<&str> = due.map(|entry| &*entry.namespace).collect();
+        let namespaces: BTreeSet<&str> = to_delete.map(|entry| &*entry.namespace).collect();
         if namespaces.is_empty() {
             return Ok(all.len());
         }

@@ -79,15 +79,15 @@ mod tests {
             let path = ResourcePath::parse(p).expect("a clear path");
             path.expect("a resource")
         };
-        let of = |kind, p, query| options(kind, &path(p), &Query::parse(Some(query)));
-        let exec = of(
+        let options_for = |kind, p, query| options(kind, &path(p), &Query::parse(Some(query)));
+        let exec = options_for(
             "PodExecOptions",
             "/api/v1/namespaces/a/pods/p/exec",
             "command=sh&command=-c&stdout=true&tty=false&container=c",
         );
         let expected = json!({"kind": "PodExecOptions", "apiVersion": "v1", "stdout": true, "container": "c", "command": ["sh", "-c"]});
         assert_eq!(exec, expected);
-        let proxy = of("NodeProxyOptions", "/api/v1/nodes/n/proxy/metrics", "tty=1");
+        let proxy = options_for("NodeProxyOptions", "/api/v1/nodes/n/proxy/metrics", "tty=1");
         let expected = json!({"kind": "NodeProxyOptions", "apiVersion": "v1", "path": "/metrics"});
         assert_eq!(proxy, expected);
     }

@@ -105,7 +105,7 @@ impl Operation<'_> {
         kind: Expected<'_>,
         expected: Expected<'_>,
     ) -> Result<Value, ApiError> {
-        let schema = schemas::of_kind(kind.group, kind.version, kind.kind);
+        let schema = schemas::for_kind(kind.group, kind.version, kind.kind);
         let validation = self.call.options.field_validation;
         let (mut object, warnings) =
             decode::decode(self.content_type, bytes, schema, expected, validation)?;
@@ -122,14 +122,14 @@ impl Operation<'_> {
         if patch_type != PatchType::Apply {
             return decode::patch(patch_type, bytes, validation).map(|(patch, _)| patch);
         }
-        let schema = schemas::of_kind(SCALE.group, SCALE.version, SCALE.kind);
+        let schema = schemas::for_kind(SCALE.group, SCALE.version, SCALE.kind);
         let (scale, _) = decode::decode("application/yaml", &bytes, schema, SCALE, validation)?;
         Ok(Patch::Apply(scale))
     }
 
     /// Binds a pod to a node.
     pub(super) async fn bind(&self, pod: &str, binding: &Value) -> Result<Reply, ApiError> {
-        let pods = self.engine.kinds().of(catalogue::known::pods());
+        let pods = self.engine.kinds().for_resource(catalogue::known::pods());
         let target = Target {
             kind: &pods.expect("pods are served"),
             namespace: &self.path.namespace,
@@ -162,8 +162,8 @@ impl Operation<'_> {
             ignored: None,
             versions: &[],
         };
-        let of = TOKEN_REQUEST;
-        let schema = schemas::of_kind(of.group, of.version, of.kind);
+        let request_kind = TOKEN_REQUEST;
+        let schema = schemas::for_kind(request_kind.group, request_kind.version, request_kind.kind);
         managed::on_write(schema, None, &mut request, &context);
         let issued = self.tokens.issue(&account, &request)?;
         self.call.warn(Vec::from_iter(issued.warning));

@@ -26,10 +26,10 @@ impl Engine {
         call: &RequestContext<'_>,
     ) -> Result<TxnExtras, ApiError> {
         let is_authorized = |a: &Attributes<'_>| self.allows(call.user, a);
-        let seen = self.store.applied_revision();
+        let read_revision = self.store.applied_revision();
         let mut cx = self.admission_context(&is_authorized, call);
         let admitted = self.admission.admit(request, &mut cx).await;
-        let extras = self.transaction(admitted, cx.effects, seen, call)?;
+        let extras = self.transaction(admitted, cx.effects, read_revision, call)?;
         // A webhook may have changed the object in the version of its rules.
         if let (true, Some(object)) = (extras.is_patched, &request.object)
             && object::text(object, &["kind"]) == request.resource.kind
@@ -50,10 +50,10 @@ impl Engine {
         call: &RequestContext<'_>,
     ) -> Result<TxnExtras, ApiError> {
         let is_authorized = |a: &Attributes<'_>| self.allows(call.user, a);
-        let seen = self.store.applied_revision();
+        let read_revision = self.store.applied_revision();
         let mut cx = self.admission_context(&is_authorized, call);
         let validated = self.admission.validate(request, &mut cx).await;
-        self.transaction(validated, cx.effects, seen, call)
+        self.transaction(validated, cx.effects, read_revision, call)
     }
 
     fn admission_context<'a>(
@@ -127,7 +127,7 @@ impl Engine {
         &self,
         result: Result<(), ApiError>,
         effects: AdmissionEffects,
-        seen: Revision,
+        read_revision: Revision,
         call: &RequestContext<'_>,
     ) -> Result<TxnExtras, ApiError> {
         call.warn(effects.warnings);
@@ -153,7 +153,7 @@ impl Engine {
         }
         for (group, plural, namespace) in effects.complete {
             let key = keys::additions((group, plural), &namespace);
-            let last = self.store.get(&key, Some(seen));
+            let last = self.store.get(&key, Some(read_revision));
             let last = last.map_err(|e| unavailable(&e))?;
             extras.preconditions.push(Precondition::ModRevision {
                 key,
@@ -174,7 +174,7 @@ impl Engine {
 
     /// Makes the server the manager of the fields that it has changed in the status of an object.
     fn own_status(&self, resource: &'static Resource, object: &mut Value) {
-        let kind = self.kinds.of(resource).expect("it is served");
+        let kind = self.kinds.for_resource(resource).expect("it is served");
         let place = (object::namespace(object), object::name(object));
         if let Some(old) = kind.cache.get(place.0, place.1) {
             let now = object::time_text(self.now());

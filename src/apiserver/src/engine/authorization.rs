@@ -44,7 +44,7 @@ impl SecretPatcher for Engine {
             field_manager: "kube-apiserver".into(),
             ..WriteOptions::default()
         };
-        let kind = self.kinds.of(known::secrets());
+        let kind = self.kinds.for_resource(known::secrets());
         let target = Target {
             kind: &kind.expect("secrets are served"),
             namespace,

@@ -127,7 +127,7 @@ impl Engine {
         let cx = self.context(namespace, "", call, now);
         let generate = object::text(&v, &["metadata", "generateName"]).to_owned();
         if object::name(&v).is_empty() && !generate.is_empty() {
-            metadata::of(&mut v).insert("name".into(), names::generate(&generate).into());
+            metadata::get_mut(&mut v).insert("name".into(), names::generate(&generate).into());
         }
         let name = object::name(&v).to_owned();
         let mut request = AdmissionRequest {
@@ -163,7 +163,7 @@ impl Engine {
                 "resourceVersion should not be set on objects to be created",
             ));
         }
-        metadata::of(&mut v).remove("resourceVersion");
+        metadata::get_mut(&mut v).remove("resourceVersion");
         let exists = || ApiError::already_exists(kind.resource, &name);
         if call.options.dry_run {
             if kind.cache.get(namespace, &name).is_some() {
@@ -210,7 +210,7 @@ fn is_from_cache(e: &ApiError) -> bool {
 
 /// Sets the namespace of the request in the object, which may leave it out but not name another.
 pub(super) fn match_namespace(v: &mut Value, kind: &Kind, namespace: &str) -> Result<(), ApiError> {
-    let meta = metadata::of(v);
+    let meta = metadata::get_mut(v);
     let own = meta
         .get("namespace")
         .and_then(Value::as_str)

@@ -148,17 +148,19 @@ impl Engine {
         &self,
         kind: &Arc<Kind>,
         namespace: &str,
-        mut what: ListOptions,
+        mut list_options: ListOptions,
         options: &DeleteOptions,
         call: &RequestContext<'_>,
     ) -> Result<List, ApiError> {
         // Upstream ignores the limit, and pages of a given revision are exact.
-        what.limit = 0;
-        if what.matching == ResourceVersionMatch::Unset && what.revision.is_some_and(|r| r > 0) {
-            what.matching = ResourceVersionMatch::Exact;
+        list_options.limit = 0;
+        if list_options.matching == ResourceVersionMatch::Unset
+            && list_options.revision.is_some_and(|r| r > 0)
+        {
+            list_options.matching = ResourceVersionMatch::Exact;
         }
         warn_of_default_propagation(kind, options, call);
-        let all = self.list(kind, namespace, &what).await?;
+        let all = self.list(kind, namespace, &list_options).await?;
         for entry in &all.entries {
             self.delete_one_of_many(kind, entry, options, call).await?;
         }
@@ -231,8 +233,9 @@ pub(super) fn check_preconditions(
             "Operation cannot be fulfilled on {shown} {:?}: {why}",
             object::name(old)
         );
-        let of_kind = &kind.options;
-        e.0.kind = if of_kind.has_spec_finalizers || of_kind.deletion_finalizer.is_some() {
+        let kind_options = &kind.options;
+        e.0.kind = if kind_options.has_spec_finalizers || kind_options.deletion_finalizer.is_some()
+        {
             r.plural
         } else {
             r.kind
@@ -281,7 +284,7 @@ fn plan(kind: &Kind, old: &Value, options: &DeleteOptions, now: jiff::Timestamp)
         let current = object::int(old, &["metadata", "deletionGracePeriodSeconds"]).unwrap_or(0);
         if options
             .grace_period_seconds
-            .is_none_or(|asked| asked >= current || grace >= current)
+            .is_none_or(|requested| requested >= current || grace >= current)
             && current > 0
         {
             return DeletePlan::Unchanged;
@@ -295,7 +298,7 @@ fn plan(kind: &Kind, old: &Value, options: &DeleteOptions, now: jiff::Timestamp)
         }
     };
     let held = !finalizers.is_empty();
-    let meta = metadata::of(&mut v);
+    let meta = metadata::get_mut(&mut v);
     if held {
         meta.insert("finalizers".into(), json!(finalizers));
     } else {
@@ -323,7 +326,7 @@ fn mark_definition(mut definition: Value, finalizer: &str, now: jiff::Timestamp)
         finalizers.push(finalizer.to_owned());
     }
     set_deletion_timestamp(&mut definition, 0, now, false);
-    let meta = metadata::of(&mut definition);
+    let meta = metadata::get_mut(&mut definition);
     meta.insert("finalizers".into(), json!(finalizers));
     meta.remove("deletionGracePeriodSeconds");
     definition
@@ -336,9 +339,9 @@ pub(super) fn set_deletion_timestamp(
     now: jiff::Timestamp,
     again: bool,
 ) {
-    let meta = metadata::of(v);
+    let meta = metadata::get_mut(v);
     // A time that overflows is capped.
-    let due = now
+    let deletion_time = now
         .checked_add(jiff::SignedDuration::from_secs(grace_seconds))
         .unwrap_or(jiff::Timestamp::MAX);
     if !again
@@ -347,7 +350,10 @@ pub(super) fn set_deletion_timestamp(
             .and_then(Value::as_i64)
             .is_some_and(|g| g > grace_seconds)
     {
-        meta.insert("deletionTimestamp".into(), object::time_text(due).into());
+        meta.insert(
+            "deletionTimestamp".into(),
+            object::time_text(deletion_time).into(),
+        );
         if let Some(g) = meta
             .get("generation")
             .and_then(Value::as_i64)
@@ -374,7 +380,7 @@ fn finalizers(old: &Value, options: &DeleteOptions, orphans: bool) -> Vec<String
         .iter()
         .filter_map(Value::as_str)
         .collect();
-    let asked = match (options.propagation, options.orphan_dependents) {
+    let requested = match (options.propagation, options.orphan_dependents) {
         (Some(p), _) => Some(p),
         (None, Some(true)) => Some(Propagation::Orphan),
         (None, Some(false)) => Some(Propagation::Background),
@@ -383,10 +389,10 @@ fn finalizers(old: &Value, options: &DeleteOptions, orphans: bool) -> Vec<String
     };
     let mut out: Vec<String> = present
         .iter()
-        .filter(|f| asked.is_none() || (**f != ORPHAN && **f != FOREGROUND))
+        .filter(|f| requested.is_none() || (**f != ORPHAN && **f != FOREGROUND))
         .map(|f| (*f).to_owned())
         .collect();
-    match asked {
+    match requested {
         Some(Propagation::Orphan) => out.push(ORPHAN.into()),
         Some(Propagation::Foreground) => out.push(FOREGROUND.into()),
         Some(Propagation::Background) | None => {}
@@ -423,8 +429,11 @@ mod tests {
     fn a_huge_grace_period_is_capped() {
         let mut v = json!({"metadata": {}});
         set_deletion_timestamp(&mut v, i64::MAX, jiff::Timestamp::UNIX_EPOCH, false);
-        let due = v["metadata"]["deletionTimestamp"].as_str();
-        assert!(due.is_some_and(|t| t.starts_with("9999-12-30")), "{v}");
+        let deletion_time = v["metadata"]["deletionTimestamp"].as_str();
+        assert!(
+            deletion_time.is_some_and(|t| t.starts_with("9999-12-30")),
+            "{v}"
+        );
     }
 
     #[test]

@@ -11,13 +11,13 @@ use crate::kind::Kind;
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 
 /// Returns the metadata of an object, creating it if it is missing.
-pub(crate) fn of(v: &mut Value) -> &mut Map<String, Value> {
+pub(crate) fn get_mut(v: &mut Value) -> &mut Map<String, Value> {
     object::map_mut(v, &["metadata"])
 }
 
 /// Sets the system fields of a new object.
 pub(super) fn set_system_fields(v: &mut Value, kind: &Kind, now: &str) {
-    let meta = of(v);
+    let meta = get_mut(v);
     for key in [
         "deletionTimestamp",
         "deletionGracePeriodSeconds",
@@ -37,7 +37,7 @@ pub(super) fn keep_system_fields(new: &mut Value, old: &Value) {
     let Some(old) = old.get("metadata").and_then(Value::as_object) else {
         return;
     };
-    let meta = of(new);
+    let meta = get_mut(new);
     meta.remove("selfLink");
     for key in ["generation", "creationTimestamp", "deletionTimestamp"] {
         match old.get(key) {
@@ -63,13 +63,13 @@ pub(super) fn update_generation(new: &mut Value, old: &Value, kind: &Kind) {
     let generation = object::int(old, &["metadata", "generation"]).unwrap_or(0);
     let counts = kind.strategy.metadata_changes_generation(new, old);
     let changed = i64::from(counts || desired_state(new).ne(desired_state(old)));
-    of(new).insert("generation".into(), (generation + changed).into());
+    get_mut(new).insert("generation".into(), (generation + changed).into());
 }
 
 /// The top-level fields whose changes increment the generation, sorted by name.
 fn desired_state(v: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    let members = v.as_object().into_iter().flatten();
-    members.filter(|(k, _)| !matches!(k.as_str(), "metadata" | "status" | "kind" | "apiVersion"))
+    let fields = v.as_object().into_iter().flatten();
+    fields.filter(|(k, _)| !matches!(k.as_str(), "metadata" | "status" | "kind" | "apiVersion"))
 }
 
 /// Validates the metadata of a new object.

@@ -48,10 +48,10 @@ pub(super) fn plan_deletion(
     now: jiff::Timestamp,
 ) -> Option<(Value, bool)> {
     let before = v.clone();
-    let meta = metadata::of(&mut v);
+    let meta = metadata::get_mut(&mut v);
     meta.entry("deletionTimestamp")
         .or_insert_with(|| object::time_text(now).into());
     object::map_mut(&mut v, &["status"]).insert("phase".into(), "Terminating".into());
-    let gone = is_gone(&v);
-    (gone || v != before).then_some((v, gone))
+    let is_removable = is_gone(&v);
+    (is_removable || v != before).then_some((v, is_removable))
 }

@@ -30,7 +30,7 @@ const ITEMS: &str = "*";
 
 impl Part {
     /// The part that a subresource writes; `None` for subresources with a kind of their own.
-    pub(crate) fn of(subresource: &str) -> Option<Part> {
+    pub(crate) fn from_subresource(subresource: &str) -> Option<Part> {
         Some(match subresource {
             "" => Part::Object,
             "status" => Part::Status,
@@ -104,21 +104,21 @@ fn copy_path(into: &mut Value, from: &Value, path: &[&str]) {
             }
         }
         [name, rest @ ..] => {
-            let Some(members) = into.as_object_mut() else {
+            let Some(fields) = into.as_object_mut() else {
                 return;
             };
             match from.get(name) {
-                None if rest.is_empty() => drop(members.remove(*name)),
+                None if rest.is_empty() => drop(fields.remove(*name)),
                 None => {
                     let missing = Value::Object(Map::new());
-                    if let Some(member) = members.get_mut(*name) {
-                        copy_path(member, &missing, rest);
+                    if let Some(field) = fields.get_mut(*name) {
+                        copy_path(field, &missing, rest);
                     }
                 }
                 Some(from) => {
                     let missing = || Value::Object(Map::new());
-                    let member = members.entry(*name).or_insert_with(missing);
-                    copy_path(member, from, rest);
+                    let field = fields.entry(*name).or_insert_with(missing);
+                    copy_path(field, from, rest);
                 }
             }
         }
@@ -141,7 +141,7 @@ mod tests {
             &std::sync::Arc::default(),
             &std::sync::Arc::default(),
         );
-        let pods = kinds.of(known::pods()).expect("pods are served");
+        let pods = kinds.for_resource(known::pods()).expect("pods are served");
         let pod = |text: &str| {
             json!({
                 "metadata": {"name": "p", "finalizers": [text], "annotations": {"a": text}, "ownerReferences": [text]},

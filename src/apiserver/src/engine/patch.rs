@@ -47,7 +47,7 @@ impl Engine {
             )));
         }
         let mut config = config.clone();
-        metadata::of(&mut config).insert("name".into(), t.name.into());
+        metadata::get_mut(&mut config).insert("name".into(), t.name.into());
         super::create::match_namespace(&mut config, t.kind, t.namespace)?;
         let manager = (
             call.options.field_manager.as_str(),

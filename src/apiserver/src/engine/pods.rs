@@ -108,12 +108,12 @@ impl Engine {
     ) -> Result<(), ApiError> {
         for _ in 0..super::CONFLICT_RETRIES_MAX {
             let entry = self.current(t).await?;
-            let made = make(&entry.decode());
-            if (made.is_err() || call.options.dry_run) && !self.is_latest(t, &entry).await? {
+            let modified = make(&entry.decode());
+            if (modified.is_err() || call.options.dry_run) && !self.is_latest(t, &entry).await? {
                 continue;
             }
-            let mut new = made?;
-            metadata::of(&mut new).remove("resourceVersion");
+            let mut new = modified?;
+            metadata::get_mut(&mut new).remove("resourceVersion");
             let (place, before) = ((t.namespace, t.name), entry.revision);
             if call.options.dry_run
                 || self

@@ -49,7 +49,7 @@ impl Engine {
         patch: &Patch,
         call: &RequestContext<'_>,
     ) -> Result<Value, ApiError> {
-        let schema = schemas::of_kind("autoscaling", "v1", "Scale");
+        let schema = schemas::for_kind("autoscaling", "v1", "Scale");
         let mut make = |old: &Value| {
             patches::apply_to_unstored(schema, SCALE, old, patch, call.options.field_validation)
         };
@@ -80,11 +80,11 @@ impl Engine {
             let mut new = old.clone();
             let revision = object::text(&scale, &["metadata", "resourceVersion"]);
             if !revision.is_empty() {
-                metadata::of(&mut new).insert("resourceVersion".into(), revision.into());
+                metadata::get_mut(&mut new).insert("resourceVersion".into(), revision.into());
             }
             let uid = object::uid(&scale);
             if !uid.is_empty() {
-                metadata::of(&mut new).insert("uid".into(), uid.into());
+                metadata::get_mut(&mut new).insert("uid".into(), uid.into());
             }
             set_replicas(t.kind, &mut new, replicas);
             Ok(new)
@@ -143,7 +143,7 @@ fn set_replicas(kind: &Kind, workload: &mut Value, replicas: i64) {
 /// conflict.
 pub(super) fn disown_zero(kind: &Kind, workload: &mut Value) {
     let is_zero = replicas_of(&scale_of(kind, workload)) == Some(0);
-    let managers = metadata::of(workload).get_mut("managedFields");
+    let managers = metadata::get_mut(workload).get_mut("managedFields");
     if let (true, Some(managers)) = (is_zero, managers.and_then(Value::as_array_mut)) {
         managers.retain(|m| object::text(m, &["subresource"]) != "scale");
     }

@@ -49,7 +49,7 @@ impl Engine {
                 Err(e) if e.is_not_found() => {
                     self.authorize_creation(t, call).await?;
                     let mut first = new.clone();
-                    metadata::of(&mut first).remove("resourceVersion");
+                    metadata::get_mut(&mut first).remove("resourceVersion");
                     match self.create(t.kind, t.namespace, first, call).await {
                         // Another client has created it meanwhile.
                         Err(e) if e.reason() == Reason::AlreadyExists => {}
@@ -219,7 +219,7 @@ impl Engine {
         }
         // Validators and the comparison below ignore the revision.
         let revision = object::text(old, &["metadata", "resourceVersion"]);
-        metadata::of(&mut new).insert("resourceVersion".into(), revision.into());
+        metadata::get_mut(&mut new).insert("resourceVersion".into(), revision.into());
         managed_fields::keep_times_if_unchanged(old, &mut new);
         request.object = Some(new);
         let validated = match source {
@@ -249,13 +249,13 @@ pub(super) fn is_gone(v: &Value) -> bool {
 
 pub(super) fn without_revision(v: &Value) -> Value {
     let mut v = v.clone();
-    metadata::of(&mut v).remove("resourceVersion");
+    metadata::get_mut(&mut v).remove("resourceVersion");
     v
 }
 
 /// The served form of an object that is not stored.
 pub(super) fn encode_unstored(mut v: Value, revision: u64) -> bytes::Bytes {
-    metadata::of(&mut v).insert("resourceVersion".into(), revision.to_string().into());
+    metadata::get_mut(&mut v).insert("resourceVersion".into(), revision.to_string().into());
     serde_json::to_vec(&v)
         .expect("a value is written to memory")
         .into()

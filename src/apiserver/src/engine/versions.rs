@@ -18,7 +18,7 @@ use crate::{managed_fields, schemas};
 #[async_trait]
 impl KindVersions for Engine {
     fn equivalents(&self, resource: &Resource) -> Vec<&'static Resource> {
-        let Some(kind) = self.kinds.of(resource) else {
+        let Some(kind) = self.kinds.for_resource(resource) else {
             return Vec::new();
         };
         let others = self.kinds.all().into_iter().filter(|other| {
@@ -27,13 +27,13 @@ impl KindVersions for Engine {
         others.map(|other| other.resource).collect()
     }
 
-    fn of_kind(&self, api_version: &str, kind: &str) -> Option<&'static Resource> {
+    fn resource_for_kind(&self, api_version: &str, kind: &str) -> Option<&'static Resource> {
         let mut resources = self.kinds.all().into_iter().map(|k| k.resource);
         resources.find(|r| r.kind == kind && r.api_version() == api_version)
     }
 
     fn to_served<'a>(&self, stored: &'a Value, resource: &Resource) -> Cow<'a, Value> {
-        match self.kinds.of(resource) {
+        match self.kinds.for_resource(resource) {
             Some(kind) if kind.is_converted_when_served() => {
                 Cow::Owned(kind.to_served_version(stored))
             }
@@ -50,7 +50,7 @@ impl KindVersions for Engine {
         object: &Value,
         resource: &Resource,
     ) -> Result<Option<Value>, ApiError> {
-        let kind = self.kinds.of(resource);
+        let kind = self.kinds.for_resource(resource);
         let Some(kind) = kind.filter(|k| !has_version(k, object)) else {
             return Ok(None);
         };
@@ -64,7 +64,10 @@ impl KindVersions for Engine {
         resource: &Resource,
         strictness: Strictness,
     ) -> Result<Value, String> {
-        let kind = self.kinds.of(resource).ok_or("the resource is gone")?;
+        let kind = self
+            .kinds
+            .for_resource(resource)
+            .ok_or("the resource is gone")?;
         let expected = schemas::expected(kind.resource);
         let mut object = served;
         match kind.custom() {
@@ -89,7 +92,10 @@ impl KindVersions for Engine {
         if let Some(schema) = Schemas::builtin().get(group, version, kind) {
             return merge_configuration(schema, object, configuration);
         }
-        let kind = self.kinds.of(resource).ok_or("the resource is gone")?;
+        let kind = self
+            .kinds
+            .for_resource(resource)
+            .ok_or("the resource is gone")?;
         merge_configuration(kind.schema(), object, configuration)
     }
 

@@ -187,7 +187,7 @@ impl Engine {
     /// Starts a watch with events from the store's history, which goes back further than the cache and survives restarts.
     /// `None` if the history does not reach back, or has too many events.
     fn replay(&self, kind: &Kind, filter: &Filter, after: u64, now: u64) -> Option<Subscription> {
-        let until = kind.cache.remembers_after();
+        let until = kind.cache.history_starts_after();
         let range = Range::prefix(kind.cache.prefix().to_owned());
         let first = Revision(after + 1);
         let mut page = self.store.changes(&range, first, Revision(until)).ok()?;

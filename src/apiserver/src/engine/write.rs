@@ -150,7 +150,7 @@ impl Engine {
             return Ok(false);
         };
         let entry = kind.cache.get(place.0, place.1);
-        let form = form.of_version(kind.storage.version);
+        let form = form.form_id(kind.storage.version);
         let Some(entry) = entry.filter(|e| !e.has_form(form)) else {
             return Ok(false);
         };
@@ -242,23 +242,23 @@ impl Engine {
             _ => return Ok(false),
         };
         let has = new.map(claims).unwrap_or_default();
-        let of_other = kind.strategy.claims_with();
-        let of_other = of_other.map(|(group, plural)| keys::resource(group, plural));
-        let prefix = of_other.as_deref().unwrap_or(kind.cache.prefix());
-        let of = |claim: &String| keys::claim(prefix, claim);
+        let shared_prefix = kind.strategy.claims_with();
+        let shared_prefix = shared_prefix.map(|(group, plural)| keys::resource(group, plural));
+        let prefix = shared_prefix.as_deref().unwrap_or(kind.cache.prefix());
+        let claim_key = |claim: &String| keys::claim(prefix, claim);
         let own = Bytes::from(keys::place(place.0, place.1));
-        for key in had.difference(&has).map(of) {
+        for key in had.difference(&has).map(claim_key) {
             // The claim on the address of an IPAddress object may be held by a Service.
             if self.holder_of(&key)?.as_ref() == Some(&own) {
                 txn.ops.push(Op::Delete { key });
             }
         }
         for claim in &has {
-            let (key, is_new) = (of(claim), !had.contains(claim));
+            let (key, is_new) = (claim_key(claim), !had.contains(claim));
             // Earlier releases could lose claims, which are restored here. An IPAddress that is no longer managed by the controller leaves
             // the claim to the Service.
-            let can_be_of_other = !is_new || (before > 0 && of_other.is_some());
-            if can_be_of_other && self.holder_of(&key)?.is_some() {
+            let can_be_held_by_other = !is_new || (before > 0 && shared_prefix.is_some());
+            if can_be_held_by_other && self.holder_of(&key)?.is_some() {
                 continue;
             }
             let absent = Precondition::Absent { key: key.clone() };
@@ -290,7 +290,9 @@ fn additions(
         return vec![Op::Put { key, value, ttl }];
     }
     if new.is_none() && resource == ("", "namespaces") {
-        let keys = COUNTED.iter().map(|of| keys::additions(*of, name));
+        let keys = COUNTED
+            .iter()
+            .map(|claim_key| keys::additions(*claim_key, name));
         return keys.map(|key| Op::Delete { key }).collect();
     }
     Vec::new()

@@ -77,12 +77,12 @@ mod tests {
     }
 
     fn masters(ids: &[u8]) -> Vec<RegisteredMaster> {
-        let of = |n: &u8| RegisteredMaster {
+        let master = |n: &u8| RegisteredMaster {
             lease: format!("apiserver-{n}"),
             member: Some(u64::from(*n)),
             address: address(*n),
         };
-        ids.iter().map(of).collect()
+        ids.iter().map(master).collect()
     }
 
     fn set(ids: &[u8]) -> BTreeSet<SocketAddr> {
@@ -90,9 +90,9 @@ mod tests {
     }
 
     fn view(contacts: &[(u64, Option<u64>)], leading_s: u64) -> LeaderView {
-        let of = |(id, ago): &(u64, Option<u64>)| (*id, ago.map(Duration::from_millis));
+        let contact = |(id, ago): &(u64, Option<u64>)| (*id, ago.map(Duration::from_millis));
         LeaderView {
-            contacts: Some(contacts.iter().map(of).collect()),
+            contacts: Some(contacts.iter().map(contact).collect()),
             leading_for: Duration::from_secs(leading_s),
         }
     }
@@ -100,17 +100,17 @@ mod tests {
     #[test]
     fn silent_masters_are_removed_and_paused_ones_stay() {
         let all = masters(&[1, 2, 3]);
-        let heard = |ms| view(&[(1, Some(0)), (2, Some(100)), (3, Some(ms))], 60);
+        let last_contact = |ms| view(&[(1, Some(0)), (2, Some(100)), (3, Some(ms))], 60);
         assert_eq!(
-            plan_masters(&all, &heard(4_900), &set(&[1, 2, 3])).reachable,
+            plan_masters(&all, &last_contact(4_900), &set(&[1, 2, 3])).reachable,
             set(&[1, 2, 3])
         );
         assert_eq!(
-            plan_masters(&all, &heard(5_100), &set(&[1, 2, 3])).reachable,
+            plan_masters(&all, &last_contact(5_100), &set(&[1, 2, 3])).reachable,
             set(&[1, 2])
         );
         assert_eq!(
-            plan_masters(&all, &heard(10), &set(&[1, 2])).reachable,
+            plan_masters(&all, &last_contact(10), &set(&[1, 2])).reachable,
             set(&[1, 2, 3]),
             "it is back"
         );

@@ -44,7 +44,7 @@ pub struct Registration {
     /// The uid of the Lease, once it is written.
     written: Arc<Mutex<Option<String>>>,
     /// The task that renews the Lease.
-    kept: Tasks,
+    renewal: Tasks,
 }
 
 impl std::fmt::Debug for Registration {
@@ -64,11 +64,11 @@ impl Registration {
         tasks: &Tasks,
     ) -> Registration {
         let client = Client::new(api.clone(), MANAGER);
-        let (lease, kept) = (name_of(&master.name), tasks.child());
+        let (lease, renewal) = (name_of(&master.name), tasks.child());
         let written: Arc<Mutex<Option<String>>> = Arc::default();
         let holder = format!("{lease}_{}", Uuid::new_v4());
         let (c, w, master) = (client.clone(), written.clone(), master.clone());
-        let token = kept.token().clone();
+        let token = renewal.token().clone();
         let name = lease.clone();
         // The parent task group waits for the task, and the child group cancels it.
         tasks.spawn_transient("master-lease", async move {
@@ -103,21 +103,21 @@ impl Registration {
             client,
             lease,
             written,
-            kept,
+            renewal,
         }
     }
 
     /// Stops the renewal and deletes the Lease, before this master stops.
     pub async fn withdraw(&self) {
-        self.kept.token().cancel();
+        self.renewal.token().cancel();
         let Some(uid) = self.written.lock().take() else {
             return;
         };
         let options = kontiki_reconcile::DeleteOptions::of_uid(&uid);
-        let gone = self
+        let deleted = self
             .client
             .delete(known::leases(), LEASES, &self.lease, &options);
-        match tokio::time::timeout(WITHDRAW_TIME_MAX, gone).await {
+        match tokio::time::timeout(WITHDRAW_TIME_MAX, deleted).await {
             Ok(Ok(())) => {}
             Ok(Err(e)) => {
                 tracing::debug!(error = chain(&e), "the identity Lease cannot be deleted");
@@ -200,7 +200,7 @@ mod tests {
 
     #[test]
     fn a_loopback_address_is_not_published() {
-        let of = |ip: [u8; 4]| {
+        let lease_for = |ip: [u8; 4]| {
             let master = Master {
                 name: "m".into(),
                 member: Some(0xab),
@@ -209,9 +209,12 @@ mod tests {
             lease_of("n", "h", &master, "now")["metadata"]["annotations"].clone()
         };
         assert_eq!(
-            of([10, 0, 0, 1]),
+            lease_for([10, 0, 0, 1]),
             json!({ADDRESS: "10.0.0.1:6443", MEMBER: "00000000000000ab"})
         );
-        assert_eq!(of([127, 0, 0, 1]), json!({MEMBER: "00000000000000ab"}));
+        assert_eq!(
+            lease_for([127, 0, 0, 1]),
+            json!({MEMBER: "00000000000000ab"})
+        );
     }
 }

@@ -126,12 +126,12 @@ pub(super) fn accept(
         let why = "invalid kind";
         return Err(format!("{why} (expected {expected}, received {kind})"));
     }
-    for (what, of) in [
+    for (what, entries_in) in [
         ("name", name as fn(&Value) -> &str),
         ("namespace", namespace),
         ("UID", uid),
     ] {
-        let (had, has) = (of(original), of(&converted));
+        let (had, has) = (entries_in(original), entries_in(&converted));
         if had != has {
             return Err(format!("must have the same {what}: {had} != {has}"));
         }

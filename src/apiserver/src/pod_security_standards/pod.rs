@@ -39,8 +39,8 @@ impl<'a> PodParts<'a> {
 }
 
 /// A field of the `securityContext` of a pod's spec or of a container, if it is set.
-pub(super) fn security<'a>(of: &'a Value, path: &[&str]) -> Option<&'a Value> {
-    let context = of.get("securityContext")?;
+pub(super) fn security<'a>(holder: &'a Value, path: &[&str]) -> Option<&'a Value> {
+    let context = holder.get("securityContext")?;
     object::get(context, path).filter(|v| !v.is_null())
 }
 

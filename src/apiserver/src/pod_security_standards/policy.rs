@@ -113,12 +113,12 @@ impl Default for NamespacePolicy {
 impl NamespacePolicy {
     /// The policy of a namespace with these labels, and the errors in them. A malformed label counts as `restricted` or `latest` for
     /// `enforce`, and as `privileged` for the other modes.
-    pub(crate) fn of_labels(
+    pub(crate) fn from_labels(
         namespace: &Value,
         defaults: &NamespacePolicy,
     ) -> (NamespacePolicy, Vec<Error>) {
         let labels = get(namespace, &["metadata", "labels"]).unwrap_or(&Value::Null);
-        let of = |mode: &str| labels.get(label(mode)).and_then(Value::as_str);
+        let label_value = |mode: &str| labels.get(label(mode)).and_then(Value::as_str);
         let mut errors = Vec::new();
         let mut policy = *defaults;
         let mut is_enforced = false;
@@ -131,7 +131,7 @@ impl NamespacePolicy {
                 let path = Path::new("metadata").child("labels").key(&label(key));
                 errors.push(Error::invalid(&path, value, why));
             };
-            if let Some(text) = of(mode) {
+            if let Some(text) = label_value(mode) {
                 let parsed = Level::parse(text);
                 is_enforced |= mode == "enforce" && parsed.is_ok();
                 setting.level = parsed.unwrap_or_else(|why| {
@@ -144,7 +144,7 @@ impl NamespacePolicy {
                 });
             }
             let key = format!("{mode}-version");
-            if let Some(text) = of(&key) {
+            if let Some(text) = label_value(&key) {
                 setting.version = Version::parse(text).unwrap_or_else(|why| {
                     refuse(&key, text, why);
                     Version::Latest
@@ -152,9 +152,10 @@ impl NamespacePolicy {
             }
         }
         // With an enforced level, workloads whose pods would violate it get a warning.
-        if of("warn").is_none() && is_enforced && policy.enforce.level > policy.warn.level {
+        if label_value("warn").is_none() && is_enforced && policy.enforce.level > policy.warn.level
+        {
             policy.warn.level = policy.enforce.level;
-            if of("warn-version").is_none() {
+            if label_value("warn-version").is_none() {
                 policy.warn.version = policy.enforce.version;
             }
         }
@@ -194,7 +195,7 @@ mod tests {
             .map(|(mode, value)| (label(mode), Value::from(*value)))
             .collect();
         let namespace = json!({"metadata": {"labels": labels}});
-        let (p, errors) = NamespacePolicy::of_labels(&namespace, &NamespacePolicy::default());
+        let (p, errors) = NamespacePolicy::from_labels(&namespace, &NamespacePolicy::default());
         let shown = format!("{} {} {}", p.enforce, p.audit, p.warn);
         (shown, errors.iter().map(ToString::to_string).collect())
     }

@@ -20,7 +20,7 @@ use crate::table;
 
 /// The resources that have metrics.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Measured {
+enum MeasuredResource {
     Nodes,
     Pods,
 }
@@ -93,13 +93,18 @@ fn usage_of(m: &Measurement) -> Value {
 }
 
 /// The metrics of the node or pod of this entry; `None` if it is not measured.
-fn metrics_of(of: Measured, usage: &Usage, entry: &Entry, now: Timestamp) -> Option<Value> {
-    let (measured, key, value) = match of {
-        Measured::Nodes => {
+fn metrics_of(
+    measured_resource: MeasuredResource,
+    usage: &Usage,
+    entry: &Entry,
+    now: Timestamp,
+) -> Option<Value> {
+    let (measured, key, value) = match measured_resource {
+        MeasuredResource::Nodes => {
             let node = usage.nodes.get(&entry.name)?;
             (*node, "usage", usage_of(node))
         }
-        Measured::Pods => {
+        MeasuredResource::Pods => {
             let pod = (entry.namespace.as_ref().into(), entry.name.as_ref().into());
             let containers = usage.pods.get(&pod)?;
             let (_, oldest) = containers.iter().min_by_key(|(_, m)| m.measured_ms)?;
@@ -127,17 +132,21 @@ fn metrics_of(of: Measured, usage: &Usage, entry: &Entry, now: Timestamp) -> Opt
 
 /// The 404 of upstream for this resource.
 fn not_found(group: &str, resource: &str, name: &str) -> ApiError {
-    let of = match group {
+    let qualified = match group {
         "" => resource.to_owned(),
         group => format!("{resource}.{group}"),
     };
-    let mut e = ApiError::new(Reason::NotFound, format!("{of} {name:?} not found"));
+    let mut e = ApiError::new(Reason::NotFound, format!("{qualified} {name:?} not found"));
     (e.0.group, e.0.kind, e.0.name) = (group.into(), resource.into(), name.into());
     e
 }
 
 /// The selectors of a list. Fields other than name and namespace select nothing, as no metrics have them.
-fn filter(of: Measured, path: &ResourcePath, query: &Query) -> Result<Filter, ApiError> {
+fn filter(
+    measured: MeasuredResource,
+    path: &ResourcePath,
+    query: &Query,
+) -> Result<Filter, ApiError> {
     let labels = labels::Selector::parse(query.get("labelSelector"));
     let labels = labels.map_err(ApiError::bad_request)?;
     let fields = fields::Selector::parse(query.get("fieldSelector"));
@@ -146,7 +155,7 @@ fn filter(of: Measured, path: &ResourcePath, query: &Query) -> Result<Filter, Ap
         &path.namespace,
         labels,
         fields,
-        of == Measured::Nodes,
+        measured == MeasuredResource::Nodes,
     ))
 }
 
@@ -162,9 +171,9 @@ impl ResourceMetrics {
         query: &Query,
         accept: &str,
     ) -> Result<Option<(Value, Accepted)>, ApiError> {
-        let of = match &*path.resource {
-            "nodes" if path.namespace.is_empty() => Measured::Nodes,
-            "pods" if path.name.is_empty() || !path.namespace.is_empty() => Measured::Pods,
+        let measured = match &*path.resource {
+            "nodes" if path.namespace.is_empty() => MeasuredResource::Nodes,
+            "pods" if path.name.is_empty() || !path.namespace.is_empty() => MeasuredResource::Pods,
             _ => return Ok(None),
         };
         if !path.subresource.is_empty() {
@@ -174,17 +183,17 @@ impl ResourceMetrics {
         let now = self.engine.now();
         let answer = match verb {
             "get" => {
-                let object = self.get(of, path, now).await?;
+                let object = self.get(measured, path, now).await?;
                 table::transformed(&MetricsTable, object, &accepted, now)
             }
             "list" => {
-                let filter = filter(of, path, query)?;
+                let filter = filter(measured, path, query)?;
                 let usage = self.usage().await;
                 let kind = self.engine.kinds().stored("", &path.resource);
                 let entries = kind.map(|k| k.cache.snapshot(&filter).entries);
                 let entries = entries.iter().flatten();
-                let objects = entries.filter_map(|e| metrics_of(of, &usage, e, now));
-                list_of(of, objects.collect(), &accepted, now)
+                let objects = entries.filter_map(|e| metrics_of(measured, &usage, e, now));
+                list_of(measured, objects.collect(), &accepted, now)
             }
             _ => return Err(not_watched(&path.resource)),
         };
@@ -193,15 +202,15 @@ impl ResourceMetrics {
 
     async fn get(
         &self,
-        of: Measured,
+        measured: MeasuredResource,
         path: &ResourcePath,
         now: Timestamp,
     ) -> Result<Value, ApiError> {
         let kind = self.engine.kinds().stored("", &path.resource);
         let entry = kind.and_then(|k| k.cache.get(&path.namespace, &path.name));
-        let (entry, missing, name) = match of {
-            Measured::Nodes => (entry, "nodemetrics", path.name.clone()),
-            Measured::Pods => {
+        let (entry, missing, name) = match measured {
+            MeasuredResource::Nodes => (entry, "nodemetrics", path.name.clone()),
+            MeasuredResource::Pods => {
                 // Like metrics-server, report only running pods.
                 let runs = |e: &_| text(&Entry::decode(e), &["status", "phase"]) == "Running";
                 let name = format!("{}/{}", path.namespace, path.name);
@@ -209,18 +218,18 @@ impl ResourceMetrics {
             }
         };
         let entry = entry.ok_or_else(|| not_found("", &path.resource, &path.name))?;
-        let metrics = metrics_of(of, &*self.usage().await, &entry, now);
+        let metrics = metrics_of(measured, &*self.usage().await, &entry, now);
         let mut object = metrics.ok_or_else(|| not_found(METRICS.0, missing, &name))?;
-        object["kind"] = kind_of(of).into();
+        object["kind"] = kind_of(measured).into();
         object["apiVersion"] = api_version().into();
         Ok(object)
     }
 }
 
-fn kind_of(of: Measured) -> &'static str {
-    match of {
-        Measured::Nodes => "NodeMetrics",
-        Measured::Pods => "PodMetrics",
+fn kind_of(measured: MeasuredResource) -> &'static str {
+    match measured {
+        MeasuredResource::Nodes => "NodeMetrics",
+        MeasuredResource::Pods => "PodMetrics",
     }
 }
 
@@ -229,10 +238,15 @@ fn api_version() -> String {
 }
 
 /// A list in the form that the client accepts. Tables without rows have no columns, as those of metrics-server.
-fn list_of(of: Measured, objects: Vec<Value>, accepted: &Accepted, now: Timestamp) -> Value {
+fn list_of(
+    measured: MeasuredResource,
+    objects: Vec<Value>,
+    accepted: &Accepted,
+    now: Timestamp,
+) -> Value {
     match accepted.transform {
         Transform::None => json!({
-            "kind": format!("{}List", kind_of(of)), "apiVersion": api_version(), "metadata": {}, "items": objects,
+            "kind": format!("{}List", kind_of(measured)), "apiVersion": api_version(), "metadata": {}, "items": objects,
         }),
         Transform::Table => {
             let has_columns = !objects.is_empty();

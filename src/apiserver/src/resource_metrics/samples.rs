@@ -81,10 +81,12 @@ impl NodeSample {
             let (sample, metric) = if let Some(metric) = line.name.strip_prefix("node_") {
                 (&mut node, metric)
             } else if let Some(metric) = line.name.strip_prefix("container_") {
-                let of = |name| label(line.labels, name).map(Arc::<str>::from);
-                let (Some(namespace), Some(pod), Some(container)) =
-                    (of("namespace"), of("pod"), of("container"))
-                else {
+                let label_value = |name| label(line.labels, name).map(Arc::<str>::from);
+                let (Some(namespace), Some(pod), Some(container)) = (
+                    label_value("namespace"),
+                    label_value("pod"),
+                    label_value("container"),
+                ) else {
                     continue;
                 };
                 let containers = pods.entry((namespace, pod)).or_default();

@@ -48,7 +48,7 @@ fn between(first: &Sample, last: &Sample) -> Option<Measurement> {
 }
 
 /// The usage of a container, since its start if the first sample is older.
-fn of_container(first: Option<&Sample>, last: &Sample) -> Option<Measurement> {
+fn container_usage(first: Option<&Sample>, last: &Sample) -> Option<Measurement> {
     if let Some(usage) = first.and_then(|first| between(first, last)) {
         return Some(usage);
     }
@@ -79,7 +79,7 @@ impl Usage {
                 let before = first.pods.get(pod).map_or(&[][..], Vec::as_slice);
                 let containers = containers.iter().map(|(name, last)| {
                     let first = before.iter().find(|(n, _)| n == name).map(|(_, s)| s);
-                    Some((name.clone(), of_container(first, last)?))
+                    Some((name.clone(), container_usage(first, last)?))
                 });
                 if let Some(containers) = containers.collect() {
                     usage.pods.insert(pod.clone(), containers);
@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn new_containers_are_measured_from_their_start() {
         let first = sample(0, 100, 50.0);
-        let cpu = |first, last: Sample| of_container(first, &last).map(|u| (u.window_ms, u.cpu));
+        let cpu = |first, last: Sample| container_usage(first, &last).map(|u| (u.window_ms, u.cpu));
         assert_eq!(
             cpu(Some(&first), sample(105, 125, 10.0)),
             Some((20_000, 0.5))

@@ -87,7 +87,7 @@ impl EndpointDialer for PodDialer {
 }
 
 async fn reach(tunnels: &Tunnels, tunnels_only: bool, up: &Upstream) -> ConnectResult {
-    let Some(tunnel) = tunnels.of(&up.node) else {
+    let Some(tunnel) = tunnels.newest_for(&up.node) else {
         return directly(up).await;
     };
     // A master may have no route to pods, and its default route would lead elsewhere.

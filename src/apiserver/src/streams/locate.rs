@@ -79,7 +79,7 @@ pub(crate) async fn locate(
             }
             let port = match port_asked {
                 "" => first_port(&v).unwrap_or(80),
-                asked => port_number(kind, &path.name, asked)?,
+                requested => port_number(kind, &path.name, requested)?,
             };
             Ok(Upstream {
                 node: object::text(&v, &["spec", "nodeName"]).to_owned(),
@@ -145,7 +145,7 @@ fn first_port(pod: &Value) -> Option<u16> {
 /// Address and port of a node's kubelet.
 pub(crate) fn kubelet(node: &Value) -> Result<(String, u16), ApiError> {
     let addresses = object::list(node, &["status", "addresses"]);
-    let of_type = |t: &&str| {
+    let address_of_type = |t: &&str| {
         addresses
             .iter()
             .find(|a| object::text(a, &["type"]) == *t)
@@ -153,7 +153,7 @@ pub(crate) fn kubelet(node: &Value) -> Result<(String, u16), ApiError> {
     };
     let host = ADDRESS_ORDER
         .iter()
-        .find_map(of_type)
+        .find_map(address_of_type)
         .filter(|h| !h.is_empty());
     let Some(host) = host else {
         let why = format!(
@@ -268,17 +268,17 @@ fn container(pod: &Value, q: &Query, subresource: &str) -> Result<String, ApiErr
         names("initContainers"),
         names("ephemeralContainers"),
     );
-    let asked = q.get("container");
-    if !asked.is_empty() {
+    let requested = q.get("container");
+    if !requested.is_empty() {
         if [&regular, &init, &ephemeral]
             .iter()
-            .any(|l| l.iter().any(|c| c == asked))
+            .any(|l| l.iter().any(|c| c == requested))
         {
-            return Ok(asked.to_owned());
+            return Ok(requested.to_owned());
         }
         return Err(ApiError::bad_request(match subresource {
-            "log" => format!("container {asked} is not valid for pod {name}"),
-            _ => format!("container not found (\"{asked}\")"),
+            "log" => format!("container {requested} is not valid for pod {name}"),
+            _ => format!("container not found (\"{requested}\")"),
         }));
     }
     match &regular[..] {

@@ -142,7 +142,7 @@ where
                 Some(Err(e)) => return Err(std::io::Error::other(e).into()),
                 None => break,
             },
-            said = from.next() => match said {
+            received = from.next() => match received {
                 Some(Ok(_)) => {}
                 Some(Err(e)) => return Err(e),
                 None => return Ok(()),

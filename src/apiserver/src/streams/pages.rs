@@ -48,11 +48,11 @@ pub(super) struct Links {
 
 impl Links {
     /// Prepares the request, whose path ends with `rest`.
-    pub(super) fn of<B>(rest: &str, up: &Upstream, req: &mut Request<B>) -> Links {
+    pub(super) fn new<B>(rest: &str, up: &Upstream, req: &mut Request<B>) -> Links {
         let path = req.uri().path().to_owned();
-        let asked = req.headers().get(HOST).and_then(|h| h.to_str().ok());
-        let asked = asked.or_else(|| req.uri().authority().map(Authority::as_str));
-        let hosts = [up.authority(), asked.unwrap_or_default().to_owned()];
+        let request_host = req.headers().get(HOST).and_then(|h| h.to_str().ok());
+        let request_host = request_host.or_else(|| req.uri().authority().map(Authority::as_str));
+        let hosts = [up.authority(), request_host.unwrap_or_default().to_owned()];
         let headers = req.headers_mut();
         // Links in compressed pages cannot be rewritten.
         headers.remove(ACCEPT_ENCODING);
@@ -200,7 +200,7 @@ mod tests {
             .header(HOST, "localhost:8001")
             .body(())
             .expect("a request");
-        let links = Links::of("/a/", &up, &mut req);
+        let links = Links::new("/a/", &up, &mut req);
         assert_eq!(
             req.headers()[FORWARDED_URI].to_str().expect("text"),
             format!("{prefix}/a/")

@@ -12,7 +12,7 @@ use rustls::CertificateError;
 const QUOTED_BYTES_MAX: usize = 2048;
 
 /// The message for a failed TCP connect.
-pub(super) fn of_connect(host: &str, port: u16, e: &io::Error) -> String {
+pub(super) fn connect_error(host: &str, port: u16, e: &io::Error) -> String {
     let text = e.to_string();
     let is_lookup = e.raw_os_error().is_none() && text.contains("lookup");
     if is_lookup {
@@ -28,13 +28,13 @@ pub(super) fn of_connect(host: &str, port: u16, e: &io::Error) -> String {
 }
 
 /// The message for a failed TLS handshake.
-pub(super) fn of_tls(e: &io::Error) -> String {
+pub(super) fn tls_error(e: &io::Error) -> String {
     let inner = e.get_ref().and_then(|e| e.downcast_ref::<rustls::Error>());
     match inner {
         Some(rustls::Error::InvalidCertificate(e)) => {
             format!(
                 "tls: failed to verify certificate: x509: {}",
-                of_certificate(e)
+                certificate_error(e)
             )
         }
         Some(e) => format!("tls: {e}"),
@@ -43,7 +43,7 @@ pub(super) fn of_tls(e: &io::Error) -> String {
     }
 }
 
-fn of_certificate(e: &CertificateError) -> String {
+fn certificate_error(e: &CertificateError) -> String {
     match e {
         CertificateError::UnknownIssuer => "certificate signed by unknown authority".into(),
         CertificateError::Expired
@@ -67,7 +67,7 @@ fn of_certificate(e: &CertificateError) -> String {
 }
 
 /// The message for a connection that broke before the response arrived.
-pub(super) fn of_exchange(e: &hyper::Error) -> String {
+pub(super) fn exchange_error(e: &hyper::Error) -> String {
     let source = e.source();
     let is_eof = source
         .and_then(|e| e.downcast_ref::<io::Error>())
@@ -82,7 +82,7 @@ pub(super) fn of_exchange(e: &hyper::Error) -> String {
 }
 
 /// The message for an unsuccessful response: its `Status`, or a text for the status code.
-pub(super) fn of_status(status: StatusCode, is_text: bool, body: &[u8]) -> Option<String> {
+pub(super) fn status_error(status: StatusCode, is_text: bool, body: &[u8]) -> Option<String> {
     if status.is_success() {
         return None;
     }
@@ -124,24 +124,24 @@ mod tests {
     fn texts_are_those_of_upstreams_client() {
         let refused = io::Error::from_raw_os_error(111);
         assert_eq!(
-            of_connect("127.0.0.1", 9, &refused),
+            connect_error("127.0.0.1", 9, &refused),
             "dial tcp 127.0.0.1:9: connect: connection refused"
         );
-        let of = |code, body: &str| {
+        let message_for = |code, body: &str| {
             let status = StatusCode::from_u16(code).expect("a code");
-            of_status(status, true, body.as_bytes())
+            status_error(status, true, body.as_bytes())
         };
-        assert_eq!(of(200, ""), None);
+        assert_eq!(message_for(200, ""), None);
         assert_eq!(
-            of(500, "broken\n").as_deref(),
+            message_for(500, "broken\n").as_deref(),
             Some("an error on the server (\"broken\") has prevented the request from succeeding")
         );
         assert_eq!(
-            of(404, "").as_deref(),
+            message_for(404, "").as_deref(),
             Some("the server could not find the requested resource")
         );
         let status = r#"{"kind":"Status","status":"Failure","message":"no such path"}"#;
-        assert_eq!(of(404, status).as_deref(), Some("no such path"));
-        assert!(of(307, "").is_some_and(|t| t.contains("redirect")));
+        assert_eq!(message_for(404, status).as_deref(), Some("no such path"));
+        assert!(message_for(307, "").is_some_and(|t| t.contains("redirect")));
     }
 }

@@ -31,10 +31,10 @@ async fn an_ipaddress_reserves_its_address_and_servicecidrs_extend_the_range() {
     let c = start().await;
     let gateway = json!({"group": "example.com", "resource": "gateways", "name": "g"});
     let reserved = json!({"metadata": {"name": "10.96.7.7"}, "spec": {"parentRef": gateway}});
-    let made = c.ask(Method::POST, ADDRESSES, reserved.clone()).await;
-    assert_eq!(made.status, 201, "{:?}", made.body);
+    let created = c.request(Method::POST, ADDRESSES, reserved.clone()).await;
+    assert_eq!(created.status, 201, "{:?}", created.body);
     let refused = c
-        .ask(Method::POST, SERVICES, service("a", "10.96.7.7"))
+        .request(Method::POST, SERVICES, service("a", "10.96.7.7"))
         .await;
     assert_eq!(refused.status, 422);
     let message = refused.json()["message"].to_string();
@@ -44,42 +44,48 @@ async fn an_ipaddress_reserves_its_address_and_servicecidrs_extend_the_range() {
     );
 
     let path = format!("{ADDRESSES}/10.96.7.7");
-    assert_eq!(c.ask(Method::DELETE, &path, Value::Null).await.status, 200);
-    let made = c
-        .ask(Method::POST, SERVICES, service("a", "10.96.7.7"))
+    assert_eq!(
+        c.request(Method::DELETE, &path, Value::Null).await.status,
+        200
+    );
+    let created = c
+        .request(Method::POST, SERVICES, service("a", "10.96.7.7"))
         .await;
-    assert_eq!(made.status, 201, "{:?}", made.body);
-    let refused = c.ask(Method::POST, ADDRESSES, reserved).await;
+    assert_eq!(created.status, 201, "{:?}", created.body);
+    let refused = c.request(Method::POST, ADDRESSES, reserved).await;
     assert_eq!(refused.status, 409, "a Service has it");
 
     let outside = service("b", "203.0.113.10");
-    let refused = c.ask(Method::POST, SERVICES, outside.clone()).await;
+    let refused = c.request(Method::POST, SERVICES, outside.clone()).await;
     assert_eq!(refused.status, 422);
     let range = json!({"metadata": {"name": "more"}, "spec": {"cidrs": ["203.0.113.0/24"]}});
-    assert_eq!(c.ask(Method::POST, RANGES, range).await.status, 201);
-    let made = c.ask(Method::POST, SERVICES, outside).await;
-    assert_eq!(made.status, 201, "{:?}", made.body);
+    assert_eq!(c.request(Method::POST, RANGES, range).await.status, 201);
+    let created = c.request(Method::POST, SERVICES, outside).await;
+    assert_eq!(created.status, 201, "{:?}", created.body);
     c.tasks.stop().await;
 }
 
 #[tokio::test]
 async fn a_service_keeps_its_address_when_the_ipaddress_is_deleted() {
     let c = start().await;
-    let made = c.ask(Method::POST, SERVICES, service("a", "10.96.7.7"));
-    assert_eq!(made.await.status, 201);
+    let created = c.request(Method::POST, SERVICES, service("a", "10.96.7.7"));
+    assert_eq!(created.await.status, 201);
     // An IPAddress with the label that the controller sets.
     let managed_by = json!({"ipaddress.kubernetes.io/managed-by": "ipallocator.k8s.io"});
     let parent = json!({"resource": "services", "namespace": "default", "name": "a"});
     let mut address = json!({"metadata": {"name": "10.96.7.7", "labels": managed_by}, "spec": {"parentRef": parent}});
-    let made = c.ask(Method::POST, ADDRESSES, address.clone()).await;
-    assert_eq!(made.status, 201, "{:?}", made.body);
+    let created = c.request(Method::POST, ADDRESSES, address.clone()).await;
+    assert_eq!(created.status, 201, "{:?}", created.body);
 
     address["metadata"]["labels"] = json!({});
     let path = format!("{ADDRESSES}/10.96.7.7");
-    let changed = c.ask(Method::PUT, &path, address.clone()).await;
+    let changed = c.request(Method::PUT, &path, address.clone()).await;
     assert_eq!(changed.status, 200, "{:?}", changed.body);
-    assert_eq!(c.ask(Method::DELETE, &path, Value::Null).await.status, 200);
-    let refused = c.ask(Method::POST, ADDRESSES, address.clone()).await;
+    assert_eq!(
+        c.request(Method::DELETE, &path, Value::Null).await.status,
+        200
+    );
+    let refused = c.request(Method::POST, ADDRESSES, address.clone()).await;
     assert_eq!(refused.status, 409, "the Service still has the address");
 
     // Earlier releases lost the store key that reserves the address here. The next update of the Service restores it.
@@ -91,8 +97,8 @@ async fn a_service_keeps_its_address_when_the_ipaddress_is_deleted() {
     c.store.txn(lost).await.expect("deleted");
     let labels = json!({"metadata": {"labels": {"a": "b"}}});
     let path = format!("{SERVICES}/a");
-    assert_eq!(c.ask(Method::PATCH, &path, labels).await.status, 200);
-    let refused = c.ask(Method::POST, ADDRESSES, address).await;
+    assert_eq!(c.request(Method::PATCH, &path, labels).await.status, 200);
+    let refused = c.request(Method::POST, ADDRESSES, address).await;
     assert_eq!(refused.status, 409, "the Service has the address again");
     c.tasks.stop().await;
 }
@@ -101,9 +107,12 @@ async fn a_service_keeps_its_address_when_the_ipaddress_is_deleted() {
 async fn a_server_starts_although_another_service_has_the_address_of_the_api() {
     let c = start().await;
     let path = format!("{SERVICES}/kubernetes");
-    assert_eq!(c.ask(Method::DELETE, &path, Value::Null).await.status, 200);
-    let made = c.ask(Method::POST, SERVICES, service("a", "10.96.0.1"));
-    assert_eq!(made.await.status, 201);
+    assert_eq!(
+        c.request(Method::DELETE, &path, Value::Null).await.status,
+        200
+    );
+    let created = c.request(Method::POST, SERVICES, service("a", "10.96.0.1"));
+    assert_eq!(created.await.status, 201);
     let other = start_in(c.store.clone(), ("10.96.0.0/16", (30000, 32767))).await;
     other.tasks.stop().await;
     c.tasks.stop().await;

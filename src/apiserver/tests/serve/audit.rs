@@ -50,10 +50,10 @@ impl Log {
     }
 
     /// Waits for an event.
-    async fn event(&self, what: &str, fits: impl Fn(&Value) -> bool) -> Value {
+    async fn event(&self, what: &str, predicate: impl Fn(&Value) -> bool) -> Value {
         let deadline = tokio::time::Instant::now() + DEADLINE;
         loop {
-            if let Some(event) = self.events().into_iter().find(&fits) {
+            if let Some(event) = self.events().into_iter().find(&predicate) {
                 return event;
             }
             assert!(
@@ -93,7 +93,7 @@ rules:
     .await;
     let c = &log.cluster;
     let secret = json!({"metadata": {"name": "s"}, "stringData": {"password": "hidden"}});
-    assert_eq!(c.ask(Method::POST, SECRETS, secret).await.status, 201);
+    assert_eq!(c.request(Method::POST, SECRETS, secret).await.status, 201);
     let event = log.end_of("create", SECRETS).await;
     assert_eq!(event["level"], "Metadata");
     assert_eq!(event["user"]["username"], "kubernetes-admin");
@@ -118,7 +118,7 @@ rules:
     assert_eq!(event["requestObject"], configmap("a"));
     let stored = &event["responseObject"]["metadata"];
     assert!(stored["uid"].is_string() && stored["managedFields"].is_null());
-    c.ask(Method::GET, CONFIGMAPS, Value::Null).await;
+    c.request(Method::GET, CONFIGMAPS, Value::Null).await;
     let event = log.end_of("list", CONFIGMAPS).await;
     assert_eq!(event["responseObject"]["items"][0]["metadata"], *stored);
 
@@ -163,9 +163,12 @@ async fn events_have_the_id_of_the_client_and_the_impersonated_user() {
         status
     };
     assert_eq!(send(SECRETS, "one", "jane").await, 403);
-    let of = |id, stage| move |e: &Value| e["auditID"] == id && e["stage"] == stage;
-    log.event("first event", of("one", "RequestReceived")).await;
-    let event = log.event("last event", of("one", "ResponseComplete")).await;
+    let is_event = |id, stage| move |e: &Value| e["auditID"] == id && e["stage"] == stage;
+    log.event("first event", is_event("one", "RequestReceived"))
+        .await;
+    let event = log
+        .event("last event", is_event("one", "ResponseComplete"))
+        .await;
     assert_eq!(event["user"]["username"], "kubernetes-admin");
     assert_eq!(event["impersonatedUser"]["username"], "jane");
     assert_eq!(event["sourceIPs"], json!(["192.0.2.1", "127.0.0.1"]));
@@ -174,8 +177,8 @@ async fn events_have_the_id_of_the_client_and_the_impersonated_user() {
     assert_eq!(annotations["authorization.k8s.io/decision"], "forbid");
 
     assert_eq!(send(&watch, "two", "").await, 200);
-    let started = log.event("start", of("two", "ResponseStarted")).await;
-    let ended = log.event("end", of("two", "ResponseComplete")).await;
+    let started = log.event("start", is_event("two", "ResponseStarted")).await;
+    let ended = log.event("end", is_event("two", "ResponseComplete")).await;
     let time = |e: &Value| -> jiff::Timestamp {
         let text = e["stageTimestamp"].as_str().expect("a time");
         text.parse().expect("a time")
@@ -193,14 +196,14 @@ async fn events_have_the_annotations_of_webhooks() {
         Webhooks::start(&["http/1.1"]).await,
     );
     let c = &log.cluster;
-    let hook = |path, members| hooks.webhook(path, "configmaps", members);
+    let hook = |path, fields| hooks.webhook(path, "configmaps", fields);
     c.configure_mutating("m", vec![hook("once", json!({}))])
         .await;
     let ignored = hook("garbage", json!({"failurePolicy": "Ignore"}));
     c.configure_validating("v", vec![hook("warn", json!({})), ignored])
         .await;
-    let made = c.ask(Method::POST, CONFIGMAPS, configmap("a")).await;
-    assert_eq!(made.status, 201, "{:?}", made.body);
+    let created = c.request(Method::POST, CONFIGMAPS, configmap("a")).await;
+    assert_eq!(created.status, 201, "{:?}", created.body);
     let event = log.end_of("create", CONFIGMAPS).await;
     let annotations = event["annotations"].as_object().expect("annotations");
     let annotations = annotations.iter().map(|(k, v)| (k.as_str(), v.as_str()));
@@ -230,11 +233,11 @@ async fn events_have_the_annotations_of_webhooks() {
 #[tokio::test]
 async fn requests_are_counted_under_upstreams_names() {
     let c = start().await;
-    c.ask(Method::POST, CONFIGMAPS, configmap("a")).await;
-    c.ask(Method::GET, CONFIGMAPS, Value::Null).await;
-    c.ask(Method::GET, "/apis/made.up/v1/things", Value::Null)
+    c.request(Method::POST, CONFIGMAPS, configmap("a")).await;
+    c.request(Method::GET, CONFIGMAPS, Value::Null).await;
+    c.request(Method::GET, "/apis/made.up/v1/things", Value::Null)
         .await;
-    let answer = c.ask(Method::GET, "/metrics", Value::Null).await;
+    let answer = c.request(Method::GET, "/metrics", Value::Null).await;
     let text = String::from_utf8(answer.body.to_vec()).expect("text");
     let resource = r#"group="",version="v1",resource="configmaps",subresource="""#;
     for line in [

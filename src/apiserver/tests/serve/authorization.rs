@@ -19,8 +19,8 @@ impl Cluster {
         self.pki.ca().issue(&profile).expect("a certificate")
     }
 
-    async fn made(&self, path: &str, object: Value) -> Value {
-        let a = self.ask(Method::POST, path, object).await;
+    async fn create_ok(&self, path: &str, object: Value) -> Value {
+        let a = self.request(Method::POST, path, object).await;
         assert_eq!(a.status, 201, "{path}: {:?}", a.body);
         a.json()
     }
@@ -30,7 +30,7 @@ impl Cluster {
             json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": role});
         let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
             "metadata": {"generateName": "test-"}, "roleRef": role, "subjects": [subject]});
-        self.made(&format!("{RBAC}/clusterrolebindings"), binding)
+        self.create_ok(&format!("{RBAC}/clusterrolebindings"), binding)
             .await;
     }
 }
@@ -55,7 +55,7 @@ async fn permissions_follow_their_bindings() {
     let rules = json!([
         {"apiGroups": [""], "resources": ["pods"], "verbs": ["get", "list"]},
         {"apiGroups": [""], "resources": ["secrets"], "resourceNames": ["mine"], "verbs": ["get", "list"]}]);
-    c.made(
+    c.create_ok(
         &format!("{RBAC}/clusterroles"),
         cluster_role("reader", rules),
     )
@@ -64,7 +64,7 @@ async fn permissions_follow_their_bindings() {
     let bindings = format!("{RBAC}/namespaces/default/rolebindings");
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "RoleBinding", "metadata": {"name": "jane"},
         "roleRef": {"kind": "ClusterRole", "name": "reader"}, "subjects": [user("jane")]});
-    c.made(&bindings, binding).await;
+    c.create_ok(&bindings, binding).await;
     assert_eq!(get(PODS).await, 200);
     assert_eq!(get("/api/v1/namespaces/kube-system/pods").await, 403);
     assert_eq!(get("/api/v1/pods").await, 403);
@@ -76,8 +76,8 @@ async fn permissions_follow_their_bindings() {
     assert_eq!(get(&format!("{SECRETS}/other")).await, 403);
 
     let review = |resource: &str| {
-        let asked = json!({"verb": "list", "resource": resource, "namespace": "default"});
-        json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview", "spec": {"resourceAttributes": asked}})
+        let review_input = json!({"verb": "list", "resource": resource, "namespace": "default"});
+        json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview", "spec": {"resourceAttributes": review_input}})
     };
     let may = async |resource: &str| {
         let path = format!("{REVIEWS}/selfsubjectaccessreviews");
@@ -96,10 +96,10 @@ async fn permissions_follow_their_bindings() {
         json!({"allowed": true, "reason": "RBAC: allowed by RoleBinding \"jane/default\" of ClusterRole \"reader\" to User \"jane\""})
     );
     assert_eq!(may("services").await, json!({"allowed": false}));
-    let asked = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectRulesReview", "spec": {"namespace": "default"}});
+    let review_input = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectRulesReview", "spec": {"namespace": "default"}});
     let path = format!("{REVIEWS}/selfsubjectrulesreviews");
     let all = c
-        .send(Some(&jane), Method::POST, &path, asked.to_string())
+        .send(Some(&jane), Method::POST, &path, review_input.to_string())
         .await
         .json();
     let rules = all["status"]["resourceRules"]
@@ -113,7 +113,7 @@ async fn permissions_follow_their_bindings() {
     );
     assert_eq!(all["status"]["incomplete"], false);
 
-    c.ask(Method::DELETE, &format!("{bindings}/jane"), Value::Null)
+    c.request(Method::DELETE, &format!("{bindings}/jane"), Value::Null)
         .await;
     assert_eq!(get(PODS).await, 403);
     c.tasks.stop().await;
@@ -125,9 +125,9 @@ async fn updating_a_missing_object_takes_the_verb_create() {
     let jane = c.certificate("jane", "people");
     let rule = |verbs: &[&str]| json!([{"apiGroups": ["", "coordination.k8s.io"], "resources": ["leases", "configmaps"], "verbs": verbs}]);
     let roles = format!("{RBAC}/clusterroles");
-    c.made(&roles, cluster_role("changes", rule(&["update", "patch"])))
+    c.create_ok(&roles, cluster_role("changes", rule(&["update", "patch"])))
         .await;
-    c.made(&roles, cluster_role("creates", rule(&["create"])))
+    c.create_ok(&roles, cluster_role("creates", rule(&["create"])))
         .await;
     c.bind("changes", user("jane")).await;
 
@@ -166,7 +166,7 @@ async fn exec_takes_the_verb_create() {
     let run = async || c.send(Some(&jane), Method::GET, &path, "").await;
     for (name, verb) in [("reads", "get"), ("runs", "create")] {
         let rule = json!([{"apiGroups": [""], "resources": ["pods/exec"], "verbs": [verb]}]);
-        c.made(&format!("{RBAC}/clusterroles"), cluster_role(name, rule))
+        c.create_ok(&format!("{RBAC}/clusterroles"), cluster_role(name, rule))
             .await;
     }
     c.bind("reads", user("jane")).await;
@@ -190,7 +190,7 @@ async fn users_cannot_grant_permissions_that_they_lack() {
             .await
     };
     let rules = json!([{"apiGroups": ["rbac.authorization.k8s.io"], "resources": ["clusterroles", "clusterrolebindings"], "verbs": ["create"]}]);
-    c.made(
+    c.create_ok(
         &format!("{RBAC}/clusterroles"),
         cluster_role("writer", rules),
     )
@@ -219,7 +219,7 @@ async fn users_cannot_grant_permissions_that_they_lack() {
         201
     );
     let more = json!([{"apiGroups": ["rbac.authorization.k8s.io"], "resources": ["clusterroles"], "verbs": ["escalate", "bind"]}]);
-    c.made(&format!("{RBAC}/clusterroles"), cluster_role("giver", more))
+    c.create_ok(&format!("{RBAC}/clusterroles"), cluster_role("giver", more))
         .await;
     c.bind("giver", user("joe")).await;
     assert_eq!(
@@ -262,9 +262,9 @@ async fn impersonation_takes_permissions() {
         serde_json::from_slice::<Value>(&body).expect("JSON")
     };
     let as_jane = [("impersonate-user", "jane"), ("impersonate-group", "ops")];
-    let seen = reviewed_user(&c.admin(), &as_jane).await;
+    let reviewed = reviewed_user(&c.admin(), &as_jane).await;
     assert_eq!(
-        seen["status"]["userInfo"],
+        reviewed["status"]["userInfo"],
         json!({"username": "jane", "groups": ["ops", "system:authenticated"]})
     );
     let helper = c.certificate("helper", "people");
@@ -274,7 +274,7 @@ async fn impersonation_takes_permissions() {
         "selfsubjectreviews.authentication.k8s.io is forbidden: User \"helper\" cannot impersonate-on:user-info:create resource \"selfsubjectreviews\" in API group \"authentication.k8s.io\" at the cluster scope"
     );
     let rules = json!([{"apiGroups": [""], "resources": ["users"], "resourceNames": ["jane"], "verbs": ["impersonate"]}]);
-    c.made(
+    c.create_ok(
         &format!("{RBAC}/clusterroles"),
         cluster_role("helper", rules),
     )
@@ -293,11 +293,14 @@ async fn impersonation_takes_permissions() {
         {"apiGroups": ["authentication.k8s.io"], "resources": ["users"], "resourceNames": ["joe"], "verbs": ["impersonate:user-info"]},
     ]);
     let role = cluster_role("reviewer", rules);
-    c.made(&format!("{RBAC}/clusterroles"), role).await;
+    c.create_ok(&format!("{RBAC}/clusterroles"), role).await;
     c.bind("reviewer", user("helper")).await;
     let as_joe = [("impersonate-user", "joe")];
-    let seen = reviewed_user(&helper, &as_joe).await;
-    assert_eq!(seen["status"]["userInfo"]["username"], "joe", "{seen}");
+    let reviewed = reviewed_user(&helper, &as_joe).await;
+    assert_eq!(
+        reviewed["status"]["userInfo"]["username"], "joe",
+        "{reviewed}"
+    );
     c.tasks.stop().await;
 }
 
@@ -312,7 +315,7 @@ fn pod(name: &str, node: &str) -> Value {
 async fn kubelets_access_the_objects_of_their_node() {
     let c = start().await;
     let n1 = c.certificate("system:node:n1", "system:nodes");
-    let ask = async |method: Method, path: &str, body: Value| {
+    let send_request = async |method: Method, path: &str, body: Value| {
         let body = if body.is_null() {
             String::new()
         } else {
@@ -322,28 +325,30 @@ async fn kubelets_access_the_objects_of_their_node() {
     };
     let account =
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
-    c.made(ACCOUNTS, account).await;
+    c.create_ok(ACCOUNTS, account).await;
     let node = |name: &str, label: &str| json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": name, "labels": {label: "x"}}});
     let nodes = "/api/v1/nodes";
     assert_eq!(
-        ask(Method::POST, nodes, node("n1", "kubernetes.io/hostname"))
+        send_request(Method::POST, nodes, node("n1", "kubernetes.io/hostname"))
             .await
             .status,
         201
     );
-    let refused = ask(Method::POST, nodes, node("n2", "a")).await;
+    let refused = send_request(Method::POST, nodes, node("n2", "a")).await;
     assert_eq!(
         message(&refused),
         "nodes \"n2\" is forbidden: node \"n1\" is not allowed to modify node \"n2\""
     );
     let label = json!({"metadata": {"labels": {"node-restriction.kubernetes.io/safe": "1"}}});
     assert_eq!(
-        ask(Method::PATCH, "/api/v1/nodes/n1", label).await.status,
+        send_request(Method::PATCH, "/api/v1/nodes/n1", label)
+            .await
+            .status,
         403
     );
     let status = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     assert_eq!(
-        ask(Method::PATCH, "/api/v1/nodes/n1/status", status)
+        send_request(Method::PATCH, "/api/v1/nodes/n1/status", status)
             .await
             .status,
         200
@@ -351,26 +356,31 @@ async fn kubelets_access_the_objects_of_their_node() {
 
     for name in ["of-a", "of-b"] {
         let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}});
-        c.made(SECRETS, secret).await;
+        c.create_ok(SECRETS, secret).await;
     }
     let secret = async |name: &str| {
-        ask(Method::GET, &format!("{SECRETS}/{name}"), Value::Null)
+        send_request(Method::GET, &format!("{SECRETS}/{name}"), Value::Null)
             .await
             .status
     };
     assert_eq!(secret("of-a").await, 403);
-    let a = c.made(PODS, pod("a", "n1")).await;
-    let b = c.made(PODS, pod("b", "n2")).await;
+    let a = c.create_ok(PODS, pod("a", "n1")).await;
+    let b = c.create_ok(PODS, pod("b", "n2")).await;
     assert_eq!((secret("of-a").await, secret("of-b").await), (200, 403));
-    assert_eq!(ask(Method::GET, PODS, Value::Null).await.status, 403);
+    assert_eq!(
+        send_request(Method::GET, PODS, Value::Null).await.status,
+        403
+    );
     let own = "/api/v1/pods?fieldSelector=spec.nodeName%3Dn1";
-    let list = ask(Method::GET, own, Value::Null).await.json();
+    let list = send_request(Method::GET, own, Value::Null).await.json();
     assert_eq!(list["items"].as_array().map(Vec::len), Some(1));
     let running = json!({"status": {"phase": "Running"}});
     for (name, want) in [("a", 200), ("b", 403)] {
         let path = format!("{PODS}/{name}/status");
         assert_eq!(
-            ask(Method::PATCH, &path, running.clone()).await.status,
+            send_request(Method::PATCH, &path, running.clone())
+                .await
+                .status,
             want,
             "{name}"
         );
@@ -381,13 +391,13 @@ async fn kubelets_access_the_objects_of_their_node() {
         let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"boundObjectRef": bound}});
         let path = format!("{ACCOUNTS}/default/token");
         assert_eq!(
-            ask(Method::POST, &path, request).await.status,
+            send_request(Method::POST, &path, request).await.status,
             want,
             "{}",
             m["name"]
         );
     }
-    c.ask(
+    c.request(
         Method::DELETE,
         &format!("{PODS}/a?gracePeriodSeconds=0"),
         Value::Null,
@@ -403,15 +413,17 @@ async fn bound_tokens_are_valid_while_their_pod_exists() {
     for name in ["default", "robot"] {
         let account =
             json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}});
-        c.made(ACCOUNTS, account).await;
+        c.create_ok(ACCOUNTS, account).await;
     }
     let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}});
-    let node = c.made("/api/v1/nodes", node).await;
+    let node = c.create_ok("/api/v1/nodes", node).await;
     let request = async |kind: &str, object: &Value| {
         let m = &object["metadata"];
         let bound = json!({"apiVersion": "v1", "kind": kind, "name": m["name"], "uid": m["uid"]});
         let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"boundObjectRef": bound}});
-        let answer = c.made(&format!("{ACCOUNTS}/robot/token"), request).await;
+        let answer = c
+            .create_ok(&format!("{ACCOUNTS}/robot/token"), request)
+            .await;
         answer["status"]["token"]
             .as_str()
             .expect("a token")
@@ -419,7 +431,7 @@ async fn bound_tokens_are_valid_while_their_pod_exists() {
     };
     let mut own = pod("a", "n1");
     own["spec"]["serviceAccountName"] = "robot".into();
-    let own = c.made(PODS, own).await;
+    let own = c.create_ok(PODS, own).await;
     let (of_pod, of_node) = (request("Pod", &own).await, request("Node", &node).await);
     let get = async |token: &str, path: &str| {
         c.send_as(None, Some(token), Method::GET, path, "")
@@ -427,7 +439,7 @@ async fn bound_tokens_are_valid_while_their_pod_exists() {
             .status
     };
     assert_eq!(get(&of_pod, PODS).await, 403);
-    c.made(
+    c.create_ok(
         &format!("{RBAC}/clusterroles"),
         cluster_role(
             "reader",
@@ -448,14 +460,14 @@ async fn bound_tokens_are_valid_while_their_pod_exists() {
     let reviewed_user =
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"}).to_string();
     let path = "/apis/authentication.k8s.io/v1/selfsubjectreviews";
-    let seen = c
+    let reviewed = c
         .send_as(None, Some(&of_pod), Method::POST, path, reviewed_user)
         .await
         .json();
-    let seen = &seen["status"]["userInfo"];
-    assert_eq!(seen["username"], "system:serviceaccount:default:robot");
+    let reviewed = &reviewed["status"]["userInfo"];
+    assert_eq!(reviewed["username"], "system:serviceaccount:default:robot");
     assert_eq!(
-        seen["groups"],
+        reviewed["groups"],
         json!([
             "system:serviceaccounts",
             "system:serviceaccounts:default",
@@ -469,19 +481,19 @@ async fn bound_tokens_are_valid_while_their_pod_exists() {
         ("node-uid", node["metadata"]["uid"].clone()),
     ] {
         assert_eq!(
-            seen["extra"][format!("authentication.kubernetes.io/{key}")],
+            reviewed["extra"][format!("authentication.kubernetes.io/{key}")],
             json!([value]),
-            "{seen}"
+            "{reviewed}"
         );
     }
     assert!(
-        seen["extra"]["authentication.kubernetes.io/credential-id"][0]
+        reviewed["extra"]["authentication.kubernetes.io/credential-id"][0]
             .as_str()
             .is_some_and(|id| id.starts_with("JTI=")),
-        "{seen}"
+        "{reviewed}"
     );
 
-    c.ask(
+    c.request(
         Method::DELETE,
         &format!("{PODS}/a?gracePeriodSeconds=0"),
         Value::Null,
@@ -491,7 +503,8 @@ async fn bound_tokens_are_valid_while_their_pod_exists() {
         (get(&of_pod, PODS).await, get(&of_node, PODS).await),
         (401, 200)
     );
-    c.ask(Method::DELETE, "/api/v1/nodes/n1", Value::Null).await;
+    c.request(Method::DELETE, "/api/v1/nodes/n1", Value::Null)
+        .await;
     assert_eq!(get(&of_node, PODS).await, 401);
     c.tasks.stop().await;
 }
@@ -511,7 +524,7 @@ async fn certificate_requests_record_the_user_and_need_an_approver() {
     let csr = json!({"apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest", "metadata": {"name": "jane"},
         "spec": {"request": pem, "signerName": "example.com/people", "usages": ["client auth"], "username": "boss"}});
     let rule = |resource: &str, verb: &str| json!({"apiGroups": ["certificates.k8s.io"], "resources": [resource], "verbs": [verb]});
-    c.made(
+    c.create_ok(
         &format!("{RBAC}/clusterroles"),
         cluster_role(
             "asks",
@@ -520,13 +533,13 @@ async fn certificate_requests_record_the_user_and_need_an_approver() {
     )
     .await;
     c.bind("asks", user("jane")).await;
-    let made = c
+    let created = c
         .send(Some(&jane), Method::POST, csrs, csr.to_string())
         .await
         .json();
-    assert_eq!(made["spec"]["username"], "jane", "{made}");
+    assert_eq!(created["spec"]["username"], "jane", "{created}");
     assert_eq!(
-        made["spec"]["groups"],
+        created["spec"]["groups"],
         json!(["people", "system:authenticated"])
     );
 
@@ -536,7 +549,7 @@ async fn certificate_requests_record_the_user_and_need_an_approver() {
         c.send(Some(&boss), Method::PATCH, &approval, approved.clone())
             .await
     };
-    c.made(
+    c.create_ok(
         &format!("{RBAC}/clusterroles"),
         cluster_role(
             "approves",
@@ -548,7 +561,7 @@ async fn certificate_requests_record_the_user_and_need_an_approver() {
     assert!(message(&approve().await).ends_with(
         "user not permitted to approve requests with signerName \"example.com/people\""
     ));
-    c.made(&format!("{RBAC}/clusterroles"), cluster_role("people", json!([
+    c.create_ok(&format!("{RBAC}/clusterroles"), cluster_role("people", json!([
         {"apiGroups": ["certificates.k8s.io"], "resources": ["signers"], "resourceNames": ["example.com/*"], "verbs": ["approve"]}]))).await;
     c.bind("people", user("boss")).await;
     let done = approve().await.json();
@@ -566,14 +579,17 @@ async fn default_roles_are_reconciled_at_the_start() {
     let rules = json!([{"apiGroups": ["x.y"], "resources": ["z"], "verbs": ["get"]}]);
     for (name, update) in [("system:basic-user", "true"), ("system:discovery", "false")] {
         let patch = json!({"metadata": {"annotations": {"rbac.authorization.kubernetes.io/autoupdate": update}}, "rules": rules});
-        assert_eq!(c.ask(Method::PATCH, &role(name), patch).await.status, 200);
+        assert_eq!(
+            c.request(Method::PATCH, &role(name), patch).await.status,
+            200
+        );
     }
-    c.ask(Method::DELETE, &role("view"), Value::Null).await;
+    c.request(Method::DELETE, &role("view"), Value::Null).await;
     c.tasks.stop().await;
     let again = start_on(c.store.clone()).await;
     let rules_of = async |name: &str| {
         again
-            .ask(Method::GET, &role(name), Value::Null)
+            .request(Method::GET, &role(name), Value::Null)
             .await
             .json()["rules"]
             .clone()
@@ -588,7 +604,7 @@ async fn default_roles_are_reconciled_at_the_start() {
     assert_eq!(rules_of("system:discovery").await, rules);
     assert_eq!(
         again
-            .ask(Method::GET, &role("view"), Value::Null)
+            .request(Method::GET, &role("view"), Value::Null)
             .await
             .status,
         200

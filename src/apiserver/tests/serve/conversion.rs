@@ -26,17 +26,17 @@ pub(super) async fn answer(path: &str, review: &Value) -> Value {
         let mut object = object.clone();
         assert_ne!(object["apiVersion"], desired);
         object["apiVersion"] = desired.into();
-        let members = object.as_object_mut().expect("an object");
+        let fields = object.as_object_mut().expect("an object");
         if desired.ends_with("v2") {
-            let joined = members.remove("hostPort").unwrap_or_default();
+            let joined = fields.remove("hostPort").unwrap_or_default();
             if let Some((host, port)) = joined.as_str().and_then(|t| t.split_once(':')) {
-                members.insert("host".into(), host.into());
-                members.insert("port".into(), port.into());
+                fields.insert("host".into(), host.into());
+                fields.insert("port".into(), port.into());
             }
         } else if let (Some(Value::String(host)), Some(Value::String(port))) =
-            (members.remove("host"), members.remove("port"))
+            (fields.remove("host"), fields.remove("port"))
         {
-            members.insert("hostPort".into(), format!("{host}:{port}").into());
+            fields.insert("hostPort".into(), format!("{host}:{port}").into());
         }
         object["metadata"]["labels"]["converted"] = "true".into();
         object
@@ -84,19 +84,19 @@ fn definition(hooks: &Webhooks, path: &str, storage: usize) -> Value {
 
 async fn define(c: &Cluster, definition: Value) {
     let definitions = DEFINITION.rsplit_once('/').expect("a path").0;
-    let made = c.ask(Method::POST, definitions, definition).await;
-    assert_eq!(made.status, 201, "{:?}", made.body);
-    assert!(made.headers.get("warning").is_none());
-    let served = async { while c.ask(Method::GET, V1, Value::Null).await.status != 200 {} };
+    let created = c.request(Method::POST, definitions, definition).await;
+    assert_eq!(created.status, 201, "{:?}", created.body);
+    assert!(created.headers.get("warning").is_none());
+    let served = async { while c.request(Method::GET, V1, Value::Null).await.status != 200 {} };
     let served = tokio::time::timeout(DEADLINE, served).await;
     served.expect("the definition is established");
 }
 
 /// Changes the spec of the definition.
 async fn redefine(c: &Cluster, change: impl Fn(&mut Value)) {
-    let mut definition = c.ask(Method::GET, DEFINITION, Value::Null).await.json();
+    let mut definition = c.request(Method::GET, DEFINITION, Value::Null).await.json();
     change(&mut definition["spec"]);
-    let changed = c.ask(Method::PUT, DEFINITION, definition).await;
+    let changed = c.request(Method::PUT, DEFINITION, definition).await;
     assert_eq!(changed.status, 200, "{:?}", changed.body);
 }
 
@@ -105,9 +105,9 @@ fn host(name: &str, host_port: &str) -> Value {
 }
 
 async fn create(c: &Cluster, object: Value) -> Value {
-    let made = c.ask(Method::POST, V1, object).await;
-    assert_eq!(made.status, 201, "{:?}", made.body);
-    made.json()
+    let created = c.request(Method::POST, V1, object).await;
+    assert_eq!(created.status, 201, "{:?}", created.body);
+    created.json()
 }
 
 /// The names in a list.
@@ -120,8 +120,11 @@ fn names(list: &Value) -> Vec<&str> {
 
 /// The events of a watch that ends after a second.
 async fn events(c: &Cluster, path: &str) -> Vec<Value> {
-    let seen = c.ask(Method::GET, path, Value::Null).await;
-    let lines = seen.body.split(|b| *b == b'\n').filter(|l| !l.is_empty());
+    let observed = c.request(Method::GET, path, Value::Null).await;
+    let lines = observed
+        .body
+        .split(|b| *b == b'\n')
+        .filter(|l| !l.is_empty());
     let events = lines.map(|l| serde_json::from_slice(l).expect("an event"));
     events.collect()
 }
@@ -131,7 +134,7 @@ async fn every_request_gets_objects_in_its_version() {
     let (c, hooks) = (start().await, Webhooks::start(&["http/1.1"]).await);
     let second = start_on(c.store.clone()).await;
     define(&c, definition(&hooks, "/convert", 0)).await;
-    let made = create(&c, host("a", "x:1")).await;
+    let created = create(&c, host("a", "x:1")).await;
     create(&c, host("b", "y:2")).await;
     assert_eq!(
         hooks.calls("/convert"),
@@ -139,11 +142,11 @@ async fn every_request_gets_objects_in_its_version() {
         "the storage version needs no webhook"
     );
 
-    let list = c.ask(Method::GET, V2, Value::Null).await.json();
+    let list = c.request(Method::GET, V2, Value::Null).await.json();
     assert_eq!(hooks.calls("/convert"), 1, "a list is converted at once");
     assert_eq!(names(&list), ["a", "b"]);
     let a = c
-        .ask(Method::GET, &format!("{V2}/a"), Value::Null)
+        .request(Method::GET, &format!("{V2}/a"), Value::Null)
         .await
         .json();
     assert_eq!(a, list["items"][0]);
@@ -151,7 +154,7 @@ async fn every_request_gets_objects_in_its_version() {
         (&a["host"], &a["port"], &a["hostPort"]),
         (&"x".into(), &"1".into(), &Value::Null)
     );
-    assert_eq!(a["metadata"]["uid"], made["metadata"]["uid"]);
+    assert_eq!(a["metadata"]["uid"], created["metadata"]["uid"]);
     for (path, selected) in [
         (format!("{V2}?fieldSelector=host%3Dy"), vec!["b"]),
         (
@@ -161,24 +164,24 @@ async fn every_request_gets_objects_in_its_version() {
         (format!("{V1}?labelSelector=converted%3Dtrue"), vec![]),
         (format!("{V1}?fieldSelector=hostPort%3Dx:1"), vec!["a"]),
     ] {
-        let list = c.ask(Method::GET, &path, Value::Null).await.json();
+        let list = c.request(Method::GET, &path, Value::Null).await.json();
         assert_eq!(names(&list), selected, "{path}");
     }
     assert_eq!(hooks.calls("/convert"), 1, "objects are converted once");
     let path = format!("{V2}/a");
-    let elsewhere = second.ask(Method::GET, &path, Value::Null).await;
+    let elsewhere = second.request(Method::GET, &path, Value::Null).await;
     assert_eq!(elsewhere.json(), a);
 
     // Validated in the version of the request, and stored in the other one.
     let refused =
         json!({"apiVersion": "example.com/v2", "kind": "Host", "metadata": {"name": "c"}});
-    assert_eq!(c.ask(Method::POST, V2, refused).await.status, 422);
+    assert_eq!(c.request(Method::POST, V2, refused).await.status, 422);
     let patched = c
-        .ask(Method::PATCH, &format!("{V2}/a"), json!({"port": "3"}))
+        .request(Method::PATCH, &format!("{V2}/a"), json!({"port": "3"}))
         .await;
     assert_eq!(patched.json()["port"], "3", "{:?}", patched.body);
     let a = c
-        .ask(Method::GET, &format!("{V1}/a"), Value::Null)
+        .request(Method::GET, &format!("{V1}/a"), Value::Null)
         .await
         .json();
     assert_eq!(a["hostPort"], "x:3");
@@ -204,7 +207,7 @@ async fn every_request_gets_objects_in_its_version() {
     );
 
     assert_eq!(
-        c.ask(Method::DELETE, &format!("{V2}/b"), Value::Null)
+        c.request(Method::DELETE, &format!("{V2}/b"), Value::Null)
             .await
             .status,
         200
@@ -213,15 +216,15 @@ async fn every_request_gets_objects_in_its_version() {
         .as_str()
         .expect("a revision");
     let watch = format!("{V2}?watch=1&timeoutSeconds=1&resourceVersion={revision}&fieldSelector=");
-    let seen = events(&c, &format!("{watch}host%3Dx")).await;
-    let types: Vec<&Value> = seen.iter().map(|e| &e["type"]).collect();
+    let observed = events(&c, &format!("{watch}host%3Dx")).await;
+    let types: Vec<&Value> = observed.iter().map(|e| &e["type"]).collect();
     // The object no longer matches the selector after its host changes.
     assert_eq!(types, ["MODIFIED", "DELETED"]);
-    assert_eq!(seen[0]["object"]["port"], "3");
-    let seen = events(&second, &format!("{watch}host%3Dy")).await;
-    assert_eq!(seen.len(), 1);
+    assert_eq!(observed[0]["object"]["port"], "3");
+    let observed = events(&second, &format!("{watch}host%3Dy")).await;
+    assert_eq!(observed.len(), 1);
     assert_eq!(
-        (&seen[0]["type"], &seen[0]["object"]["host"]),
+        (&observed[0]["type"], &observed[0]["object"]["host"]),
         (&"DELETED".into(), &"y".into())
     );
     for c in [c, second] {
@@ -245,26 +248,26 @@ async fn a_bad_webhook_costs_only_its_requests() {
     ] {
         let client = definition(&hooks, path, 0)["spec"]["conversion"].take();
         redefine(&c, |spec| spec["conversion"] = client.clone()).await;
-        let refused = c.ask(Method::GET, &a, Value::Null).await;
+        let refused = c.request(Method::GET, &a, Value::Null).await;
         assert_eq!(refused.status, 500);
         let message = format!("conversion webhook for example.com/v1, Kind=Host{why}");
         assert_eq!(refused.json()["message"], message);
-        let seen = events(
+        let observed = events(
             &c,
             &format!("{V2}?watch=1&timeoutSeconds=1&resourceVersion=1"),
         )
         .await;
-        assert_eq!(seen[0]["type"], "ERROR");
+        assert_eq!(observed[0]["type"], "ERROR");
     }
     let client = definition(&hooks, "/hang", 0)["spec"]["conversion"].take();
     redefine(&c, |spec| spec["conversion"] = client.clone()).await;
-    let hanging = c.ask(Method::GET, &a, Value::Null);
+    let hanging = c.request(Method::GET, &a, Value::Null);
     let others = async {
         while hooks.calls("/hang") == 0 {
             tokio::task::yield_now().await;
         }
         create(&c, host("b", "y:2")).await;
-        let list = c.ask(Method::GET, V1, Value::Null).await.json();
+        let list = c.request(Method::GET, V1, Value::Null).await.json();
         assert_eq!(names(&list), ["a", "b"]);
     };
     tokio::select! {
@@ -283,7 +286,7 @@ async fn objects_are_migrated_by_updates_that_change_nothing() {
     redefine(&c, |spec| spec["versions"] = versions.clone()).await;
     create(&c, host("b", "y:2")).await;
     for (path, field) in [(V1, "hostPort"), (V2, "host")] {
-        let list = c.ask(Method::GET, path, Value::Null).await.json();
+        let list = c.request(Method::GET, path, Value::Null).await.json();
         assert_eq!(names(&list), ["a", "b"]);
         let items = list["items"].as_array().expect("a list");
         assert!(items.iter().all(|o| o[field].is_string()), "{list}");
@@ -299,7 +302,9 @@ async fn objects_are_migrated_by_updates_that_change_nothing() {
     };
     assert!(!stored().await.0, "nothing has written it yet");
     // An empty patch, as storage version migrators send.
-    let migrated = c.ask(Method::PATCH, &format!("{V1}/a"), json!({})).await;
+    let migrated = c
+        .request(Method::PATCH, &format!("{V1}/a"), json!({}))
+        .await;
     assert_eq!(migrated.status, 200, "{:?}", migrated.body);
     assert_ne!(
         migrated.json()["metadata"]["resourceVersion"],
@@ -309,7 +314,8 @@ async fn objects_are_migrated_by_updates_that_change_nothing() {
     assert!(is_migrated);
     let restarted = start_on(c.store.clone()).await;
     for c in [&c, &restarted] {
-        c.ask(Method::PATCH, &format!("{V1}/a"), json!({})).await;
+        c.request(Method::PATCH, &format!("{V1}/a"), json!({}))
+            .await;
     }
     assert_eq!(
         stored().await,
@@ -321,17 +327,23 @@ async fn objects_are_migrated_by_updates_that_change_nothing() {
         let versions = definition["spec"]["versions"].as_array_mut();
         versions.expect("a list").remove(0);
     };
-    let mut definition = c.ask(Method::GET, DEFINITION, Value::Null).await.json();
+    let mut definition = c.request(Method::GET, DEFINITION, Value::Null).await.json();
     assert_eq!(definition["status"]["storedVersions"], json!(["v1", "v2"]));
     without_v1(&mut definition);
-    assert_eq!(c.ask(Method::PUT, DEFINITION, definition).await.status, 422);
+    assert_eq!(
+        c.request(Method::PUT, DEFINITION, definition).await.status,
+        422
+    );
     let status = json!({"status": {"storedVersions": ["v2"]}});
     let patched = c
-        .ask(Method::PATCH, &format!("{DEFINITION}/status"), status)
+        .request(Method::PATCH, &format!("{DEFINITION}/status"), status)
         .await;
     let mut definition = patched.json();
     without_v1(&mut definition);
-    assert_eq!(c.ask(Method::PUT, DEFINITION, definition).await.status, 200);
+    assert_eq!(
+        c.request(Method::PUT, DEFINITION, definition).await.status,
+        200
+    );
     for c in [c, restarted] {
         c.tasks.stop().await;
     }
@@ -367,7 +379,10 @@ async fn thousands_of_objects_get_a_new_default() {
         store.txn(txn).await.expect("written");
     }
     let first_page = format!("{V1}?limit=1000");
-    let before = c.ask(Method::GET, &first_page, Value::Null).await.json();
+    let before = c
+        .request(Method::GET, &first_page, Value::Null)
+        .await
+        .json();
     redefine(&c, |spec| {
         for version in spec["versions"].as_array_mut().expect("a list") {
             let schema = &mut version["schema"]["openAPIV3Schema"]["properties"];
@@ -386,7 +401,7 @@ async fn thousands_of_objects_get_a_new_default() {
         V1.to_owned(),
         V2.to_owned(),
     ] {
-        let list = c.ask(Method::GET, &path, Value::Null).await.json();
+        let list = c.request(Method::GET, &path, Value::Null).await.json();
         assert!(is_red(&list), "{path}");
         let expected = if path.contains("limit") {
             1000
@@ -399,9 +414,9 @@ async fn thousands_of_objects_get_a_new_default() {
     let revision = &template["metadata"]["resourceVersion"];
     let revision = revision.as_str().expect("a revision");
     let watch = format!("{V1}?watch=1&timeoutSeconds=1&resourceVersion={revision}");
-    let seen = events(&c, &watch).await;
-    assert_eq!(seen.len(), OBJECTS);
-    assert!(seen.iter().all(|e| e["object"]["color"] == "red"));
+    let observed = events(&c, &watch).await;
+    assert_eq!(observed.len(), OBJECTS);
+    assert!(observed.iter().all(|e| e["object"]["color"] == "red"));
     c.tasks.stop().await;
 }
 
@@ -409,11 +424,11 @@ async fn thousands_of_objects_get_a_new_default() {
 async fn owners_and_policies_see_fields_under_the_names_of_their_version() {
     let (c, hooks) = (start().await, Webhooks::start(&["http/1.1"]).await);
     define(&c, definition(&hooks, "/convert", 0)).await;
-    let made = create(&c, host("a", "x:1")).await;
-    let owned = made["metadata"]["managedFields"][0]["fieldsV1"].to_string();
+    let created = create(&c, host("a", "x:1")).await;
+    let owned = created["metadata"]["managedFields"][0]["fieldsV1"].to_string();
     assert!(owned.contains("f:hostPort"), "{owned}");
     let path = format!("{V2}/a");
-    let patched = c.ask(Method::PATCH, &path, json!({"port": "2"})).await;
+    let patched = c.request(Method::PATCH, &path, json!({"port": "2"})).await;
     let owners = patched.json()["metadata"]["managedFields"].to_string();
     assert!(
         owners.contains("f:port") && !owners.contains("f:hostPort"),
@@ -428,10 +443,10 @@ async fn owners_and_policies_see_fields_under_the_names_of_their_version() {
     let binding = json!({"metadata": {"name": "p"}, "spec": {"policyName": "p", "validationActions": ["Deny"]}});
     for (plural, object) in [("policies", policy), ("policybindings", binding)] {
         let path = format!("{group}/validatingadmission{plural}");
-        let made = c.ask(Method::POST, &path, object).await;
-        assert_eq!(made.status, 201, "{:?}", made.body);
+        let created = c.request(Method::POST, &path, object).await;
+        assert_eq!(created.status, 201, "{:?}", created.body);
     }
-    let refused = c.ask(Method::POST, V1, host("b", "x:9")).await;
+    let refused = c.request(Method::POST, V1, host("b", "x:9")).await;
     assert_eq!(refused.status, 422, "{:?}", refused.body);
     create(&c, host("c", "x:8")).await;
     c.tasks.stop().await;

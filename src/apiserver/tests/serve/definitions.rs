@@ -27,14 +27,14 @@ fn reasons(definition: &Value) -> Value {
 /// Waits until the definition has these reasons.
 async fn wait_for(c: &Cluster, plural: &str, expected: Value) {
     let path = format!("{DEFINITIONS}/{plural}.example.com");
-    let mut seen = Value::Null;
+    let mut observed = Value::Null;
     let reached = async {
         while seen != expected {
-            seen = reasons(&c.ask(Method::GET, &path, Value::Null).await.json());
+            observed = reasons(&c.request(Method::GET, &path, Value::Null).await.json());
         }
     };
     let reached = tokio::time::timeout(DEADLINE, reached).await;
-    assert!(reached.is_ok(), "{plural} has {seen}, not {expected}");
+    assert!(reached.is_ok(), "{plural} has {observed}, not {expected}");
 }
 
 #[tokio::test]
@@ -50,13 +50,16 @@ async fn names_are_given_to_the_next_when_a_definition_is_deleted() {
         ),
     ] {
         let created = c
-            .ask(Method::POST, DEFINITIONS, definition(plural, "A"))
+            .request(Method::POST, DEFINITIONS, definition(plural, "A"))
             .await;
         assert_eq!(created.status, 201, "{:?}", created.body);
         wait_for(&c, plural, expected).await;
     }
     let first = format!("{DEFINITIONS}/as.example.com");
-    assert_eq!(c.ask(Method::DELETE, &first, Value::Null).await.status, 200);
+    assert_eq!(
+        c.request(Method::DELETE, &first, Value::Null).await.status,
+        200
+    );
     wait_for(&c, "bs", established).await;
     c.tasks.stop().await;
 }
@@ -64,7 +67,7 @@ async fn names_are_given_to_the_next_when_a_definition_is_deleted() {
 #[tokio::test]
 async fn a_deleted_definition_waits_for_the_finalizers_of_its_objects() {
     let c = start().await;
-    c.ask(Method::POST, DEFINITIONS, definition("as", "A"))
+    c.request(Method::POST, DEFINITIONS, definition("as", "A"))
         .await;
     let established =
         json!({"Established": "InitialNamesAccepted", "NamesAccepted": "NoConflicts"});
@@ -72,11 +75,11 @@ async fn a_deleted_definition_waits_for_the_finalizers_of_its_objects() {
     let objects = "/apis/example.com/v1/as";
     let held = json!({"apiVersion": "example.com/v1", "kind": "A",
         "metadata": {"name": "a", "finalizers": ["example.com/held"]}});
-    let created = c.ask(Method::POST, objects, held).await;
+    let created = c.request(Method::POST, objects, held).await;
     assert_eq!(created.status, 201, "{:?}", created.body);
 
     let path = format!("{DEFINITIONS}/as.example.com");
-    let deleted = c.ask(Method::DELETE, &path, Value::Null).await;
+    let deleted = c.request(Method::DELETE, &path, Value::Null).await;
     assert_eq!(deleted.status, 200);
     let deleting = json!({"Established": "InitialNamesAccepted", "NamesAccepted": "NoConflicts",
         "Terminating": "InstanceDeletionInProgress"});
@@ -85,8 +88,8 @@ async fn a_deleted_definition_waits_for_the_finalizers_of_its_objects() {
     let release = json!({"metadata": {"finalizers": null}});
     let released = async {
         // The object is deleted only after the definition's status has changed, so wait for it.
-        while c.ask(Method::GET, &path, Value::Null).await.status != 404 {
-            c.ask(Method::PATCH, &object, release.clone()).await;
+        while c.request(Method::GET, &path, Value::Null).await.status != 404 {
+            c.request(Method::PATCH, &object, release.clone()).await;
         }
     };
     let released = tokio::time::timeout(DEADLINE, released).await;
@@ -101,25 +104,28 @@ async fn objects_of_versions_that_are_not_served_are_deleted() {
         json!({"Established": "InitialNamesAccepted", "NamesAccepted": "NoConflicts"});
     let path = format!("{DEFINITIONS}/as.example.com");
     let objects = "/apis/example.com/v1/as";
-    c.ask(Method::POST, DEFINITIONS, definition("as", "A"))
+    c.request(Method::POST, DEFINITIONS, definition("as", "A"))
         .await;
     wait_for(&c, "as", established.clone()).await;
     let object = json!({"apiVersion": "example.com/v1", "kind": "A", "metadata": {"name": "a"}});
-    assert_eq!(c.ask(Method::POST, objects, object).await.status, 201);
+    assert_eq!(c.request(Method::POST, objects, object).await.status, 201);
 
-    let mut hidden = c.ask(Method::GET, &path, Value::Null).await.json();
+    let mut hidden = c.request(Method::GET, &path, Value::Null).await.json();
     hidden["spec"]["versions"][0]["served"] = false.into();
-    assert_eq!(c.ask(Method::PUT, &path, hidden).await.status, 200);
-    assert_eq!(c.ask(Method::GET, objects, Value::Null).await.status, 404);
-    c.ask(Method::DELETE, &path, Value::Null).await;
-    let gone = async { while c.ask(Method::GET, &path, Value::Null).await.status != 404 {} };
-    let gone = tokio::time::timeout(DEADLINE, gone).await;
-    gone.expect("the definition is gone");
+    assert_eq!(c.request(Method::PUT, &path, hidden).await.status, 200);
+    assert_eq!(
+        c.request(Method::GET, objects, Value::Null).await.status,
+        404
+    );
+    c.request(Method::DELETE, &path, Value::Null).await;
+    let deleted = async { while c.request(Method::GET, &path, Value::Null).await.status != 404 {} };
+    let deleted = tokio::time::timeout(DEADLINE, deleted).await;
+    deleted.expect("the definition is gone");
 
-    c.ask(Method::POST, DEFINITIONS, definition("as", "A"))
+    c.request(Method::POST, DEFINITIONS, definition("as", "A"))
         .await;
     wait_for(&c, "as", established).await;
-    let list = c.ask(Method::GET, objects, Value::Null).await.json();
+    let list = c.request(Method::GET, objects, Value::Null).await.json();
     assert_eq!(list["items"], json!([]));
     c.tasks.stop().await;
 }
@@ -127,7 +133,7 @@ async fn objects_of_versions_that_are_not_served_are_deleted() {
 #[tokio::test]
 async fn the_group_of_a_definition_has_an_apiservice() {
     let c = start().await;
-    c.ask(Method::POST, DEFINITIONS, definition("as", "A"))
+    c.request(Method::POST, DEFINITIONS, definition("as", "A"))
         .await;
     let services = "/apis/apiregistration.k8s.io/v1/apiservices";
     let (service, definition) = (
@@ -135,18 +141,19 @@ async fn the_group_of_a_definition_has_an_apiservice() {
         format!("{DEFINITIONS}/as.example.com"),
     );
     let wait_for = async |expected: u16| {
-        let reached =
-            async { while c.ask(Method::GET, &service, Value::Null).await.status != expected {} };
+        let reached = async {
+            while c.request(Method::GET, &service, Value::Null).await.status != expected {}
+        };
         let reached = tokio::time::timeout(DEADLINE, reached).await;
         reached.unwrap_or_else(|_| panic!("{service} does not answer {expected}"));
     };
     wait_for(200).await;
-    let created = c.ask(Method::GET, &service, Value::Null).await.json();
+    let created = c.request(Method::GET, &service, Value::Null).await.json();
     assert_eq!(created["status"]["conditions"][0]["reason"], "Local");
     // The APIService is recreated after a user deletes it.
-    c.ask(Method::DELETE, &service, Value::Null).await;
+    c.request(Method::DELETE, &service, Value::Null).await;
     wait_for(200).await;
-    let deleted = c.ask(Method::DELETE, &definition, Value::Null).await;
+    let deleted = c.request(Method::DELETE, &definition, Value::Null).await;
     assert_eq!(deleted.status, 200);
     wait_for(404).await;
     c.tasks.stop().await;

@@ -42,7 +42,7 @@ async fn clients_get_secrets_and_errors_for_damaged_ones() {
     let c = start_on(open()).await;
     for name in ["a", "b", "c"] {
         let secret = json!({"metadata": {"name": name}, "data": {"x": "MTIzNA=="}});
-        let created = c.ask(Method::POST, SECRETS, secret).await;
+        let created = c.request(Method::POST, SECRETS, secret).await;
         assert_eq!(created.status, 201, "{:?}", created.body);
     }
     let stored = |name: &str| {
@@ -62,11 +62,13 @@ async fn clients_get_secrets_and_errors_for_damaged_ones() {
 
     let c = start_on(open()).await;
     let a = c
-        .ask(Method::GET, &format!("{SECRETS}/a"), Value::Null)
+        .request(Method::GET, &format!("{SECRETS}/a"), Value::Null)
         .await;
     assert_eq!(a.json()["data"]["x"], "MTIzNA==");
     for method in [Method::GET, Method::DELETE] {
-        let b = c.ask(method, &format!("{SECRETS}/b"), Value::Null).await;
+        let b = c
+            .request(method, &format!("{SECRETS}/b"), Value::Null)
+            .await;
         assert_eq!(b.status, 500, "{:?}", b.body);
         assert_eq!(
             b.json()["message"],
@@ -75,7 +77,7 @@ async fn clients_get_secrets_and_errors_for_damaged_ones() {
         );
     }
     let missing = c
-        .ask(Method::GET, &format!("{SECRETS}/d"), Value::Null)
+        .request(Method::GET, &format!("{SECRETS}/d"), Value::Null)
         .await;
     assert_eq!(missing.status, 404);
     // Read from the watch cache, then from the store's history.
@@ -83,7 +85,7 @@ async fn clients_get_secrets_and_errors_for_damaged_ones() {
     let exact = format!("&resourceVersion={revision}&resourceVersionMatch=Exact");
     for query in ["", &exact] {
         let path = format!("{SECRETS}?limit=9{query}");
-        let list = c.ask(Method::GET, &path, Value::Null).await.json();
+        let list = c.request(Method::GET, &path, Value::Null).await.json();
         let items = list["items"].as_array().expect("a list").iter();
         let names: Vec<&Value> = items.map(|i| &i["metadata"]["name"]).collect();
         assert_eq!(names, ["a", "c"], "{query}");

@@ -45,7 +45,7 @@ struct Wardle {
     port: u16,
     ca: Ca,
     /// The path and headers of all requests.
-    seen: Mutex<Vec<(String, HeaderMap)>>,
+    requests: Mutex<Vec<(String, HeaderMap)>>,
     is_broken: AtomicBool,
     tasks: Tasks,
 }
@@ -62,7 +62,7 @@ impl Wardle {
         let wardle = Arc::new(Wardle {
             port: listener.local_addr().expect("bound").port(),
             ca,
-            seen: Mutex::default(),
+            requests: Mutex::default(),
             is_broken: AtomicBool::new(false),
             tasks: Tasks::default(),
         });
@@ -93,7 +93,7 @@ impl Wardle {
     fn answer(&self, mut request: Request<Incoming>) -> Answer {
         let (method, uri) = (request.method().clone(), request.uri().clone());
         let sent = (uri.to_string(), request.headers().clone());
-        self.seen.lock().push(sent);
+        self.requests.lock().push(sent);
         let answer = |status: u16, body: Value| {
             let body = Full::new(Bytes::from(body.to_string())).boxed();
             let answer = Response::builder().status(status);
@@ -164,9 +164,9 @@ impl Wardle {
         c.put_pod(0).await;
         c.open_tunnel(tasks).await;
         let create = async |path: &str, object: Value| {
-            let made = c.ask(Method::POST, path, object).await;
-            assert_eq!(made.status, 201, "{:?}", made.body);
-            assert!(made.headers.get("warning").is_none());
+            let created = c.request(Method::POST, path, object).await;
+            assert_eq!(created.status, 201, "{:?}", created.body);
+            assert!(created.headers.get("warning").is_none());
         };
         let service = json!({"metadata": {"name": "wardle"}, "spec": {"ports": [{"port": 443}]}});
         create("/api/v1/namespaces/default/services", service).await;
@@ -208,8 +208,11 @@ impl Wardle {
 
     /// The headers of the last request for a path.
     fn headers(&self, path: &str) -> HeaderMap {
-        let seen = self.seen.lock();
-        let (_, headers) = seen.iter().rfind(|(p, _)| p == path).expect("a request");
+        let requests = self.requests.lock();
+        let (_, headers) = requests
+            .iter()
+            .rfind(|(p, _)| p == path)
+            .expect("a request");
         headers.clone()
     }
 }
@@ -256,7 +259,7 @@ impl Cluster {
 
     async fn available(&self) -> Value {
         let path = format!("{API_SERVICES}/v1alpha1.wardle.example.com");
-        let service = self.ask(Method::GET, &path, Value::Null).await.json();
+        let service = self.request(Method::GET, &path, Value::Null).await.json();
         service["status"]["conditions"][0].clone()
     }
 }
@@ -293,9 +296,15 @@ async fn requests_reach_the_extension_server_with_the_identity_of_the_user() {
     let secret = format!("{FLUNDERS}/secret");
     let refused = c.send(Some(&user), Method::GET, &secret, "").await;
     assert_eq!(refused.status, 403);
-    assert!(!wardle.seen.lock().iter().any(|(path, _)| *path == secret));
+    assert!(
+        !wardle
+            .requests
+            .lock()
+            .iter()
+            .any(|(path, _)| *path == secret)
+    );
     let climbing = format!("{FLUNDERS}/f/status/..%2f../secrets");
-    let refused = c.ask(Method::GET, &climbing, Value::Null).await;
+    let refused = c.request(Method::GET, &climbing, Value::Null).await;
     assert_eq!(refused.status, 400);
 
     // In-process components reach the extension server, too.
@@ -364,31 +373,37 @@ async fn discovery_shows_extension_servers_and_does_not_wait_for_them() {
     let version = c.wait_for_freshness("Current").await;
     assert_eq!(version["resources"][0]["resource"], "flunders");
     let (_, at) = c.discovered().await;
-    let groups = c.ask(Method::GET, "/apis", Value::Null).await.json();
+    let groups = c.request(Method::GET, "/apis", Value::Null).await.json();
     assert_eq!(groups["groups"][at]["name"], "wardle.example.com");
     assert_eq!(
         groups["groups"][at + 1]["name"],
         "storage.k8s.io",
         "by priority"
     );
-    let group = c.ask(Method::GET, "/apis/wardle.example.com", Value::Null);
+    let group = c.request(Method::GET, "/apis/wardle.example.com", Value::Null);
     assert_eq!(
         group.await.json()["preferredVersion"]["version"],
         "v1alpha1"
     );
-    let resources = c.ask(Method::GET, GROUP_VERSION, Value::Null).await.json();
+    let resources = c
+        .request(Method::GET, GROUP_VERSION, Value::Null)
+        .await
+        .json();
     assert_eq!(resources["resources"][0]["kind"], "Flunder");
-    let index = c.ask(Method::GET, "/openapi/v3", Value::Null).await.json();
+    let index = c
+        .request(Method::GET, "/openapi/v3", Value::Null)
+        .await
+        .json();
     let document = &index["paths"]["apis/wardle.example.com/v1alpha1"]["serverRelativeURL"];
     let document = document.as_str().expect("a path");
-    let document = c.ask(Method::GET, document, Value::Null).await.json();
+    let document = c.request(Method::GET, document, Value::Null).await.json();
     assert_eq!(document["openapi"], "3.0.0");
 
     wardle.is_broken.store(true, Ordering::SeqCst);
     let path = format!("{API_SERVICES}/v1alpha1.wardle.example.com");
     // Any change of the APIService triggers an availability check.
     let touched = json!({"metadata": {"labels": {"a": "b"}}});
-    c.ask(Method::PATCH, &path, touched).await;
+    c.request(Method::PATCH, &path, touched).await;
     wait_for(&c, FLUNDERS, 503).await;
     let condition = c.available().await;
     assert_eq!(condition["reason"], "FailedDiscoveryCheck");
@@ -408,7 +423,10 @@ async fn discovery_shows_extension_servers_and_does_not_wait_for_them() {
     wardle.is_broken.store(false, Ordering::SeqCst);
     wait_for(&c, FLUNDERS, 200).await;
     c.wait_for_freshness("Current").await;
-    assert_eq!(c.ask(Method::DELETE, &path, Value::Null).await.status, 200);
+    assert_eq!(
+        c.request(Method::DELETE, &path, Value::Null).await.status,
+        200
+    );
     wait_for(&c, GROUP_VERSION, 404).await;
     c.tasks.stop().await;
 }

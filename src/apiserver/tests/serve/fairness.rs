@@ -29,7 +29,7 @@ fn identity(c: &Cluster, user: &str, group: &str) -> Identity {
 async fn poll(c: &Cluster, what: &str, path: &str, is_met: impl Fn(&Value) -> bool) -> Value {
     let deadline = tokio::time::Instant::now() + DEADLINE;
     loop {
-        let v = c.ask(Method::GET, path, Value::Null).await.json();
+        let v = c.request(Method::GET, path, Value::Null).await.json();
         if is_met(&v) {
             return v;
         }
@@ -58,11 +58,11 @@ async fn requests_are_classified_by_new_flow_schemas() {
     });
     let schemas = format!("{FLOW_CONTROL}/flowschemas");
     let levels = format!("{FLOW_CONTROL}/prioritylevelconfigurations");
-    let made = c.ask(Method::POST, &schemas, schema).await;
-    assert!(made.status == 201 && !made.headers.contains_key("warning"));
+    let created = c.request(Method::POST, &schemas, schema).await;
+    assert!(created.status == 201 && !created.headers.contains_key("warning"));
     let path = format!("{schemas}/own");
     poll(&c, "the level is missing", &path, |s| dangling(s) == "True").await;
-    let level = c.ask(Method::POST, &levels, level).await.json();
+    let level = c.request(Method::POST, &levels, level).await.json();
     let schema = poll(&c, "the level exists", &path, |s| dangling(s) == "False").await;
 
     let noxu = identity(&c, "noxu", "");
@@ -78,8 +78,8 @@ async fn requests_are_classified_by_new_flow_schemas() {
     );
     let other = identity(&c, "foo", "");
     let answer = c.send(Some(&other), Method::GET, "/version", "").await;
-    let of_other = &answer.headers["x-kubernetes-pf-flowschema-uid"];
-    assert!(!of_other.is_empty() && *of_other != uid(&schema));
+    let other_schema_uid = &answer.headers["x-kubernetes-pf-flowschema-uid"];
+    assert!(!other_schema_uid.is_empty() && *of_other != uid(&schema));
     let nominal = "apiserver_flowcontrol_nominal_limit_seats{priority_level=\"own\"} 3\n";
     assert!(
         c.metrics.encode().contains(nominal),
@@ -87,7 +87,7 @@ async fn requests_are_classified_by_new_flow_schemas() {
         c.metrics.encode()
     );
     let dump = "/debug/api_priority_and_fairness/dump_priority_levels";
-    let dump = c.ask(Method::GET, dump, Value::Null).await;
+    let dump = c.request(Method::GET, dump, Value::Null).await;
     let dump = String::from_utf8_lossy(&dump.body).into_owned();
     assert!(dump.lines().any(|l| l.starts_with("own, ")), "{dump}");
     c.tasks.stop().await;
@@ -99,24 +99,24 @@ async fn default_levels_follow_the_server_unless_the_operator_says_otherwise() {
     let path = format!("{FLOW_CONTROL}/prioritylevelconfigurations/workload-low");
     let shares = |v: &Value| v["spec"]["limited"]["nominalConcurrencyShares"].clone();
     let change = json!({"spec": {"limited": {"nominalConcurrencyShares": 7}}});
-    c.ask(Method::PATCH, &path, change.clone()).await;
+    c.request(Method::PATCH, &path, change.clone()).await;
     poll(&c, "it is reset", &path, |v| shares(v) == 100).await;
-    c.ask(Method::DELETE, &path, Value::Null).await;
+    c.request(Method::DELETE, &path, Value::Null).await;
     poll(&c, "it is created again", &path, |v| shares(v) == 100).await;
     let mut own = change;
     own["metadata"] = json!({"annotations": {"apf.kubernetes.io/autoupdate-spec": "false"}});
-    c.ask(Method::PATCH, &path, own).await;
+    c.request(Method::PATCH, &path, own).await;
     // A new FlowSchema gets its condition after all writes that the earlier change caused, so it serves as a barrier.
     let schema = json!({
         "apiVersion": "flowcontrol.apiserver.k8s.io/v1", "kind": "FlowSchema", "metadata": {"name": "later"},
         "spec": {"priorityLevelConfiguration": {"name": "workload-low"}},
     });
     let schemas = format!("{FLOW_CONTROL}/flowschemas");
-    c.ask(Method::POST, &schemas, schema).await;
+    c.request(Method::POST, &schemas, schema).await;
     let later = format!("{schemas}/later");
     poll(&c, "the level exists", &later, |s| dangling(s) == "False").await;
     assert_eq!(
-        shares(&c.ask(Method::GET, &path, Value::Null).await.json()),
+        shares(&c.request(Method::GET, &path, Value::Null).await.json()),
         7
     );
     c.tasks.stop().await;
@@ -131,7 +131,7 @@ async fn unfinished_bodies_do_not_keep_others_from_writing() {
         "subjects": [{"kind": "Group", "apiGroup": "rbac.authorization.k8s.io", "name": "writers"}],
     });
     let bindings = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
-    assert_eq!(c.ask(Method::POST, bindings, binding).await.status, 201);
+    assert_eq!(c.request(Method::POST, bindings, binding).await.status, 201);
     let slow = identity(&c, "slow", "writers");
     let config = kontiki_pki::tls::client(c.pki.ca().cert_pem(), Some(&slow), &["h2"]);
     let connector = TlsConnector::from(std::sync::Arc::new(config.expect("a configuration")));

@@ -40,15 +40,15 @@ async fn start_issuer() -> (Cluster, String) {
     let binding = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRoleBinding",
         "metadata": {"name": "public"}, "roleRef": role, "subjects": [{"kind": "Group", "name": "system:unauthenticated"}]});
     let bindings = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
-    let bound = issuer.ask(Method::POST, bindings, binding).await;
+    let bound = issuer.request(Method::POST, bindings, binding).await;
     assert_eq!(bound.status, 201, "{:?}", bound.body);
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
     let account =
         json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "jane"}});
-    issuer.ask(Method::POST, accounts, account).await;
+    issuer.request(Method::POST, accounts, account).await;
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"audiences": ["kontiki"]}});
     let path = format!("{accounts}/jane/token");
-    let issued = issuer.ask(Method::POST, &path, request).await.json();
+    let issued = issuer.request(Method::POST, &path, request).await.json();
     let token = issued["status"]["token"].as_str().expect("a token");
     let token = token.to_owned();
     (issuer, token)
@@ -68,9 +68,9 @@ async fn users_log_in_with_tokens_of_another_issuer() {
     let name = async || {
         let path = format!("{REVIEWS}/selfsubjectreviews");
         let body = review.to_string();
-        let seen = c.send_as(None, Some(&token), Method::POST, &path, body);
-        let seen = seen.await.json();
-        seen["status"]["userInfo"]["username"]
+        let response = c.send_as(None, Some(&token), Method::POST, &path, body);
+        let response = response.await.json();
+        response["status"]["userInfo"]["username"]
             .as_str()
             .map(str::to_owned)
     };
@@ -88,7 +88,9 @@ async fn users_log_in_with_tokens_of_another_issuer() {
     // Kubelets and other servers review the same tokens.
     let token_review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {"token": token}});
     let path_of_reviews = format!("{REVIEWS}/tokenreviews");
-    let reviewed = c.ask(Method::POST, &path_of_reviews, token_review).await;
+    let reviewed = c
+        .request(Method::POST, &path_of_reviews, token_review)
+        .await;
     let status = &reviewed.json()["status"];
     assert_eq!(status["authenticated"], true, "{status}");
     let anonymous = async |path| c.send(None, Method::GET, path, "").await.status;

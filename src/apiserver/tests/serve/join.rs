@@ -65,7 +65,7 @@ async fn token(c: &Cluster, token: &str, more: &[(&str, &str)]) {
         "apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
         "metadata": {"name": format!("bootstrap-token-{id}")}, "data": data,
     });
-    let a = c.ask(Method::POST, SECRETS, body).await;
+    let a = c.request(Method::POST, SECRETS, body).await;
     assert_eq!(a.status, 201, "{:?}", a.body);
 }
 
@@ -87,14 +87,14 @@ async fn bootstrap_tokens_allow_only_what_joining_needs() {
     };
     let taken = post(server).await;
     assert_eq!(taken.status, 200, "{:?}", taken.body);
-    let seen = taken.json();
-    assert_eq!(seen["user"], "system:bootstrap:bbbbbb");
-    assert_eq!(seen["body"], r#"{"name":"m2"}"#);
+    let observed = taken.json();
+    assert_eq!(observed["user"], "system:bootstrap:bbbbbb");
+    assert_eq!(observed["body"], r#"{"name":"m2"}"#);
     assert!(
-        seen["groups"]
+        observed["groups"]
             .as_array()
             .is_some_and(|g| g.contains(&SERVER_GROUP.into())),
-        "{seen}"
+        "{observed}"
     );
     let refused = post(worker).await;
     assert_eq!(refused.status, 403);
@@ -141,7 +141,7 @@ async fn wrong_expired_and_deleted_bootstrap_tokens_are_refused() {
     let wrong = post("aaaaaa.0123456789abcdee").await;
     assert_eq!(wrong, (401, "Unauthorized".into()));
     let path = format!("{SECRETS}/bootstrap-token-bbbbbb");
-    c.ask(Method::DELETE, &path, Value::Null).await;
+    c.request(Method::DELETE, &path, Value::Null).await;
     assert_eq!(post(deleted).await, (401, "Unauthorized".into()));
     assert_eq!(post("cccccc.0123456789abcdef").await, wrong);
     c.tasks.stop().await;
@@ -160,7 +160,7 @@ async fn anonymous_access_to_cluster_info_depends_on_its_role() {
         "roleRef": {"kind": "Role", "name": "info"}, "subjects": [{"kind": "User", "name": "system:anonymous"}]});
     for (plural, object) in [("roles", role), ("rolebindings", binding)] {
         let path = format!("{rbac}/{plural}");
-        assert_eq!(c.ask(Method::POST, &path, object).await.status, 201);
+        assert_eq!(c.request(Method::POST, &path, object).await.status, 201);
     }
     let a = c.send(None, Method::GET, INFO, "").await;
     assert_eq!(a.status, 200, "{:?}", a.body);
@@ -200,31 +200,35 @@ async fn anonymous_access_to_cluster_info_depends_on_its_role() {
 async fn kontikis_endpoints_are_for_administrators() {
     let c = start().await;
     let a = c
-        .ask(
+        .request(
             Method::DELETE,
             "/kontiki/v1/members/m%201?force=a%26b",
             Value::Null,
         )
         .await;
-    let seen = a.json();
+    let observed = a.json();
     assert_eq!(
-        (&seen["method"], &seen["path"], &seen["query"]),
+        (&observed["method"], &observed["path"], &observed["query"]),
         (
             &json!("DELETE"),
             &json!("members/m 1"),
             &json!([["force", "a&b"]])
         )
     );
-    let streamed = c.ask(Method::GET, "/kontiki/v1/stream", Value::Null).await;
+    let streamed = c
+        .request(Method::GET, "/kontiki/v1/stream", Value::Null)
+        .await;
     assert_eq!(&streamed.body[..], b"one two");
     assert_eq!(streamed.headers["content-type"], "application/octet-stream");
-    let refused = c.ask(Method::GET, "/kontiki/v1/refused", Value::Null).await;
+    let refused = c
+        .request(Method::GET, "/kontiki/v1/refused", Value::Null)
+        .await;
     assert_eq!(
         (refused.status, message(&refused).as_str()),
         (400, "not now")
     );
     let long = c
-        .ask(Method::POST, "/kontiki/v1/long", json!("x".repeat(2 << 20)))
+        .request(Method::POST, "/kontiki/v1/long", json!("x".repeat(2 << 20)))
         .await;
     assert_eq!(long.status, 413);
     // Other spellings of the path are refused as well, and so are nodes.

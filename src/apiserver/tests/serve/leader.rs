@@ -39,22 +39,28 @@ async fn a_leader_without_controllers_is_not_ready() {
     let path = "/readyz/scheduler-and-controllers";
     a.running
         .set_controllers_failure(Some("the disk is full".into()));
-    let ready = a.ask(Method::GET, "/readyz", Value::Null).await;
+    let ready = a.request(Method::GET, "/readyz", Value::Null).await;
     let text = String::from_utf8_lossy(&ready.body).into_owned();
     assert_eq!(ready.status, 500);
     assert!(
         text.contains("[-]scheduler-and-controllers failed"),
         "{text}"
     );
-    let why = a.ask(Method::GET, path, Value::Null).await;
+    let why = a.request(Method::GET, path, Value::Null).await;
     assert!(String::from_utf8_lossy(&why.body).contains("the disk is full"));
     // The leader is still live, and the other masters are ready.
     for alive in ["/livez", "/livez/etcd"] {
-        assert_eq!(a.ask(Method::GET, alive, Value::Null).await.status, 200);
+        assert_eq!(a.request(Method::GET, alive, Value::Null).await.status, 200);
     }
-    assert_eq!(b.ask(Method::GET, "/readyz", Value::Null).await.status, 200);
+    assert_eq!(
+        b.request(Method::GET, "/readyz", Value::Null).await.status,
+        200
+    );
     a.running.set_controllers_failure(None);
-    assert_eq!(a.ask(Method::GET, "/readyz", Value::Null).await.status, 200);
+    assert_eq!(
+        a.request(Method::GET, "/readyz", Value::Null).await.status,
+        200
+    );
     a.tasks.stop().await;
     b.tasks.stop().await;
 }
@@ -64,7 +70,7 @@ async fn controllers_of_a_former_leader_cannot_write() {
     let (a, b, _) = two().await;
     let old = a.running.lead(&leader("c", 1)).await.expect("it leads");
     let old = Client::new(old, "loop");
-    let made = old
+    let created = old
         .create(known::configmaps(), "default", &configmap("mine"))
         .await
         .expect("it leads");
@@ -74,9 +80,9 @@ async fn controllers_of_a_former_leader_cannot_write() {
         .create(known::configmaps(), "default", &configmap("late"))
         .await;
     let update = old
-        .update(known::configmaps(), ("default", "mine"), "", &made)
+        .update(known::configmaps(), ("default", "mine"), "", &created)
         .await;
-    let mut changed = made.clone();
+    let mut changed = created.clone();
     changed["data"]["x"] = "9".into();
     let change = old
         .update(known::configmaps(), ("default", "mine"), "", &changed)
@@ -86,7 +92,7 @@ async fn controllers_of_a_former_leader_cannot_write() {
             known::configmaps(),
             "default",
             "mine",
-            &DeleteOptions::of_uid(object::uid(&made)),
+            &DeleteOptions::of_uid(object::uid(&created)),
         )
         .await;
     for refused in [create.map(drop), change.map(drop), delete] {

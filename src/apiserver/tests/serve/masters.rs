@@ -29,7 +29,7 @@ use super::{CONFIGMAPS, Cluster, DEADLINE, configmap, start_on};
 /// A wrapper of the shared store for one master. It can delay changes or simulate the loss of the quorum.
 pub(super) struct View {
     store: Arc<MemoryStore>,
-    seen: Arc<ViewState>,
+    shared: Arc<ViewState>,
 }
 
 /// The delayed changes and the injected fault of one master.
@@ -37,7 +37,7 @@ pub(super) struct View {
 struct ViewState {
     /// Whether changes are delayed until a read needs them.
     held: AtomicBool,
-    trouble: AtomicU8,
+    fault: AtomicU8,
     state: Mutex<AppliedChanges>,
 }
 
@@ -89,26 +89,26 @@ impl Observer for HoldingObserver {
 }
 
 impl View {
-    fn of(store: &Arc<MemoryStore>) -> Arc<View> {
+    fn new(store: &Arc<MemoryStore>) -> Arc<View> {
         Arc::new(View {
             store: store.clone(),
-            seen: Arc::default(),
+            shared: Arc::default(),
         })
     }
 
     fn hold(&self, on: bool) {
-        self.seen.held.store(on, Ordering::SeqCst);
+        self.shared.held.store(on, Ordering::SeqCst);
         if !on {
-            self.seen.flush();
+            self.shared.flush();
         }
     }
 
-    fn trouble(&self, what: u8) {
-        self.seen.trouble.store(what, Ordering::SeqCst);
+    fn inject_fault(&self, fault: u8) {
+        self.shared.fault.store(fault, Ordering::SeqCst);
     }
 
-    fn troubled(&self) -> u8 {
-        self.seen.trouble.load(Ordering::SeqCst)
+    fn current_fault(&self) -> u8 {
+        self.shared.fault.load(Ordering::SeqCst)
     }
 }
 
@@ -121,12 +121,12 @@ fn cut_off() -> StoreError {
 #[async_trait]
 impl Store for View {
     async fn txn(&self, txn: Txn) -> Result<TxnOutcome, StoreError> {
-        if self.troubled() == CUT_OFF {
+        if self.current_fault() == CUT_OFF {
             return Err(cut_off());
         }
         let outcome = self.store.txn(txn).await;
-        self.seen.flush();
-        if self.troubled() == ANSWERS_LOST {
+        self.shared.flush();
+        if self.current_fault() == ANSWERS_LOST {
             let reason = "the answer was lost, on purpose".into();
             return Err(StoreError::OutcomeUnknown { reason });
         }
@@ -134,18 +134,18 @@ impl Store for View {
     }
 
     async fn read_index(&self) -> Result<Revision, StoreError> {
-        match self.troubled() {
+        match self.current_fault() {
             CUT_OFF => return Err(cut_off()),
             SILENT => std::future::pending().await,
             _ => {}
         }
         let revision = self.store.read_index().await?;
-        self.seen.flush();
+        self.shared.flush();
         Ok(revision)
     }
 
     fn applied_revision(&self) -> Revision {
-        self.seen.state.lock().applied
+        self.shared.state.lock().applied
     }
 
     fn compacted_revision(&self) -> Revision {
@@ -171,9 +171,9 @@ impl Store for View {
         range: Range,
         observer: Arc<dyn Observer>,
     ) -> Result<ObserverRegistration, StoreError> {
-        self.seen.state.lock().observer = Some(observer);
+        self.shared.state.lock().observer = Some(observer);
         self.store
-            .observe(range, Arc::new(HoldingObserver(self.seen.clone())))
+            .observe(range, Arc::new(HoldingObserver(self.shared.clone())))
     }
 
     fn changes(
@@ -205,7 +205,7 @@ impl Store for View {
 /// Two masters over one store. The second one uses the view.
 pub(super) async fn two() -> (Cluster, Cluster, Arc<View>) {
     let store = Arc::new(kontiki_raft::memory());
-    let view = View::of(&store);
+    let view = View::new(&store);
     let first = start_on(store).await;
     let second = start_on(view.clone()).await;
     (first, second, view)
@@ -248,22 +248,22 @@ async fn masters_allocate_each_address_and_port_once() {
                 let (client, name) = (client.clone(), format!("s-{m}-{n}"));
                 async move {
                     let body = service(&name, json!({}));
-                    let made = client.create(known::services(), "default", &body).await;
-                    made.expect("there is room for it")
+                    let created = client.create(known::services(), "default", &body).await;
+                    created.expect("there is room for it")
                 }
             })
         });
-    let made = join_all(all).await;
-    let ips: BTreeSet<_> = made
+    let created = join_all(all).await;
+    let ips: BTreeSet<_> = created
         .iter()
         .map(|s| s["spec"]["clusterIP"].to_string())
         .collect();
-    let ports: BTreeSet<_> = made.iter().map(node_port).collect();
+    let ports: BTreeSet<_> = created.iter().map(node_port).collect();
     assert_eq!((ips.len(), ports.len()), (3 * EACH, 3 * EACH));
 
     // Of several Services with the same address, one is created and the others are refused.
-    let free = made[0]["spec"]["clusterIP"].clone();
-    let name = object::name(&made[0]).to_owned();
+    let free = created[0]["spec"]["clusterIP"].clone();
+    let name = object::name(&created[0]).to_owned();
     client(&b)
         .delete(
             known::services(),
@@ -274,12 +274,12 @@ async fn masters_allocate_each_address_and_port_once() {
         .await
         .expect("deleted");
     let spec = json!({"type": "ClusterIP", "clusterIP": free});
-    let asks = [(&a, "wants-a"), (&b, "wants-b"), (&c, "wants-c")].map(|(master, name)| {
+    let wants_port = [(&a, "wants-a"), (&b, "wants-b"), (&c, "wants-c")].map(|(master, name)| {
         let client = client(master);
         let body = service(name, spec.clone());
         async move { client.create(known::services(), "default", &body).await }
     });
-    let answers = join_all(asks).await;
+    let answers = join_all(wants_port).await;
     assert_eq!(answers.iter().filter(|r| r.is_ok()).count(), 1);
     for refused in answers.into_iter().filter_map(Result::err) {
         assert!(
@@ -289,12 +289,12 @@ async fn masters_allocate_each_address_and_port_once() {
     }
 
     // A port that an update releases at one master can be allocated at another.
-    let giver = &made[1];
-    let port = node_port(giver);
+    let releasing = &created[1];
+    let port = node_port(releasing);
     let patch = json!({"spec": {
         "type": "ClusterIP", "ports": [{"port": 80}], "externalTrafficPolicy": null,
     }});
-    let at = ("default", object::name(giver));
+    let at = ("default", object::name(releasing));
     client(&a)
         .patch(known::services(), at, "", PatchKind::Merge, &patch)
         .await
@@ -303,14 +303,14 @@ async fn masters_allocate_each_address_and_port_once() {
         .delete(
             known::services(),
             "default",
-            object::name(&made[2]),
+            object::name(&created[2]),
             &DeleteOptions::default(),
         )
         .await
         .expect("deleted, for its address");
-    let asks = service("taker", json!({"ports": [{"port": 80, "nodePort": port}]}));
+    let wants_port = service("taker", json!({"ports": [{"port": 80, "nodePort": port}]}));
     let taken = client(&b)
-        .create(known::services(), "default", &asks)
+        .create(known::services(), "default", &wants_port)
         .await
         .expect("the port is free");
     assert_eq!(node_port(&taken), port);
@@ -348,9 +348,9 @@ async fn pods_have_the_limits_of_a_limitrange_that_another_master_has_just_creat
     let (a, b, view) = two().await;
     let create = async |c: &Cluster, plural: &str, object: Value| {
         let path = format!("/api/v1/namespaces/default/{plural}");
-        let made = c.ask(Method::POST, &path, object).await;
-        assert_eq!(made.status, 201, "{:?}", made.body);
-        made.json()
+        let created = c.request(Method::POST, &path, object).await;
+        assert_eq!(created.status, 201, "{:?}", created.body);
+        created.json()
     };
     let account = json!({"metadata": {"name": "default"}});
     create(&a, "serviceaccounts", account).await;
@@ -369,25 +369,28 @@ async fn pods_have_the_limits_of_a_limitrange_that_another_master_has_just_creat
 }
 
 #[tokio::test]
-async fn decisions_do_not_rest_on_a_stale_cache() {
+async fn decisions_do_not_depend_on_a_stale_cache() {
     let (a, b, view) = two().await;
-    let made = a.ask(Method::POST, CONFIGMAPS, configmap("a")).await.json();
+    let created = a
+        .request(Method::POST, CONFIGMAPS, configmap("a"))
+        .await
+        .json();
     view.hold(true);
     let path = format!("{CONFIGMAPS}/a");
     let two = json!({"data": {"x": "2"}});
-    let changed = a.ask(Method::PATCH, &path, two).await.json();
+    let changed = a.request(Method::PATCH, &path, two).await.json();
     // A resourceVersion from the first master is no conflict at the second.
     let mut put = changed.clone();
     put["data"]["x"] = "3".into();
-    let put = b.ask(Method::PUT, &path, put).await;
+    let put = b.request(Method::PUT, &path, put).await;
     assert_eq!(put.status, 200, "{:?}", put.body);
     // An update that equals the stale entry is still written.
     let four = a
-        .ask(Method::PATCH, &path, json!({"data": {"x": "4"}}))
+        .request(Method::PATCH, &path, json!({"data": {"x": "4"}}))
         .await;
     assert_eq!(four.status, 200);
     let three = b
-        .ask(Method::PATCH, &path, json!({"data": {"x": "3"}}))
+        .request(Method::PATCH, &path, json!({"data": {"x": "3"}}))
         .await;
     assert_eq!(three.json()["data"]["x"], "3");
     assert_ne!(
@@ -395,24 +398,29 @@ async fn decisions_do_not_rest_on_a_stale_cache() {
         put.json()["metadata"]["resourceVersion"]
     );
     assert_eq!(
-        a.ask(Method::GET, &path, Value::Null).await.json()["data"]["x"],
+        a.request(Method::GET, &path, Value::Null).await.json()["data"]["x"],
         "3"
     );
     // A deletion by uid, while the cache has an older object of the name.
-    a.ask(Method::DELETE, &path, Value::Null).await;
-    let again = a.ask(Method::POST, CONFIGMAPS, configmap("a")).await.json();
-    assert_ne!(object::uid(&again), object::uid(&made));
+    a.request(Method::DELETE, &path, Value::Null).await;
+    let again = a
+        .request(Method::POST, CONFIGMAPS, configmap("a"))
+        .await
+        .json();
+    assert_ne!(object::uid(&again), object::uid(&created));
     let precise = json!({"preconditions": {"uid": object::uid(&again)}});
-    let deleted = b.ask(Method::DELETE, &path, precise).await;
+    let deleted = b.request(Method::DELETE, &path, precise).await;
     assert_eq!(deleted.status, 200, "{:?}", deleted.body);
     // An object that admission needs was created at the other master.
     let ns = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "new"}});
     assert_eq!(
-        a.ask(Method::POST, "/api/v1/namespaces", ns).await.status,
+        a.request(Method::POST, "/api/v1/namespaces", ns)
+            .await
+            .status,
         201
     );
     let into = b
-        .ask(
+        .request(
             Method::POST,
             "/api/v1/namespaces/new/configmaps",
             configmap("a"),
@@ -426,9 +434,15 @@ async fn decisions_do_not_rest_on_a_stale_cache() {
 #[tokio::test]
 async fn reads_wait_for_revisions_of_other_masters() {
     let (a, b, view) = two().await;
-    let first = a.ask(Method::POST, CONFIGMAPS, configmap("a")).await.json();
+    let first = a
+        .request(Method::POST, CONFIGMAPS, configmap("a"))
+        .await
+        .json();
     view.hold(true);
-    let second = a.ask(Method::POST, CONFIGMAPS, configmap("b")).await.json();
+    let second = a
+        .request(Method::POST, CONFIGMAPS, configmap("b"))
+        .await
+        .json();
     let revision = second["metadata"]["resourceVersion"]
         .as_str()
         .expect("a revision");
@@ -436,7 +450,7 @@ async fn reads_wait_for_revisions_of_other_masters() {
 
     // resourceVersion 0 is served at once from the cache.
     let old = b
-        .ask(Method::GET, &path("?resourceVersion=0"), Value::Null)
+        .request(Method::GET, &path("?resourceVersion=0"), Value::Null)
         .await;
     let names = |v: &Value| {
         let all = object::list(v, &["items"]).iter();
@@ -447,7 +461,7 @@ async fn reads_wait_for_revisions_of_other_masters() {
     assert_eq!(names(&old.json()), ["a"]);
     // A revision that does not arrive in time is refused with a retry.
     let wanted = path(&format!("?resourceVersion={revision}"));
-    let late = b.ask(Method::GET, &wanted, Value::Null).await;
+    let late = b.request(Method::GET, &wanted, Value::Null).await;
     assert_eq!(late.status, 504);
     assert_eq!(late.headers["retry-after"], "1");
     assert_eq!(
@@ -466,10 +480,10 @@ async fn reads_wait_for_revisions_of_other_masters() {
         view.hold(false);
     };
     let (list, one, exact, watched, ()) = tokio::join!(
-        b.ask(Method::GET, &wanted, Value::Null),
-        b.ask(Method::GET, &one, Value::Null),
-        b.ask(Method::GET, &exact, Value::Null),
-        b.ask(Method::GET, &watch, Value::Null),
+        b.request(Method::GET, &wanted, Value::Null),
+        b.request(Method::GET, &one, Value::Null),
+        b.request(Method::GET, &exact, Value::Null),
+        b.request(Method::GET, &watch, Value::Null),
         comes
     );
     assert_eq!(names(&list.json()), ["a", "b"]);
@@ -479,13 +493,13 @@ async fn reads_wait_for_revisions_of_other_masters() {
     assert_eq!(text.matches("\"ADDED\"").count(), 1, "{text}");
     // Without a resourceVersion the newest state is read.
     view.hold(true);
-    a.ask(Method::POST, CONFIGMAPS, configmap("c")).await;
-    let newest = b.ask(Method::GET, CONFIGMAPS, Value::Null).await;
+    a.request(Method::POST, CONFIGMAPS, configmap("c")).await;
+    let newest = b.request(Method::GET, CONFIGMAPS, Value::Null).await;
     assert_eq!(names(&newest.json()), ["a", "b", "c"]);
     // A list continues at another master.
-    a.ask(Method::POST, CONFIGMAPS, configmap("d")).await;
+    a.request(Method::POST, CONFIGMAPS, configmap("d")).await;
     let page = a
-        .ask(Method::GET, &path("?limit=2"), Value::Null)
+        .request(Method::GET, &path("?limit=2"), Value::Null)
         .await
         .json();
     let token = page["metadata"]["continue"]
@@ -493,7 +507,7 @@ async fn reads_wait_for_revisions_of_other_masters() {
         .expect("there is more");
     view.hold(false);
     let rest = b
-        .ask(
+        .request(
             Method::GET,
             &path(&format!("?limit=10&continue={token}")),
             Value::Null,
@@ -509,8 +523,8 @@ async fn reads_wait_for_revisions_of_other_masters() {
 #[tokio::test]
 async fn a_master_without_a_quorum_is_unavailable() {
     let (a, b, view) = two().await;
-    a.ask(Method::POST, CONFIGMAPS, configmap("a")).await;
-    view.trouble(CUT_OFF);
+    a.request(Method::POST, CONFIGMAPS, configmap("a")).await;
+    view.inject_fault(CUT_OFF);
     for (method, path, body) in [
         (Method::GET, CONFIGMAPS.to_owned(), Value::Null),
         (Method::POST, CONFIGMAPS.to_owned(), configmap("b")),
@@ -521,7 +535,7 @@ async fn a_master_without_a_quorum_is_unavailable() {
         ),
         (Method::DELETE, format!("{CONFIGMAPS}/a"), Value::Null),
     ] {
-        let r = b.ask(method.clone(), &path, body).await;
+        let r = b.request(method.clone(), &path, body).await;
         assert_eq!(r.status, 503, "{method} {path}: {:?}", r.body);
         assert!(
             !r.headers.contains_key("retry-after"),
@@ -531,15 +545,18 @@ async fn a_master_without_a_quorum_is_unavailable() {
     }
     // resourceVersion 0 needs no quorum.
     let any = b
-        .ask(
+        .request(
             Method::GET,
             &format!("{CONFIGMAPS}?resourceVersion=0"),
             Value::Null,
         )
         .await;
     assert_eq!(any.status, 200);
-    assert_eq!(b.ask(Method::GET, "/livez", Value::Null).await.status, 200);
-    let ready = b.ask(Method::GET, "/readyz", Value::Null).await;
+    assert_eq!(
+        b.request(Method::GET, "/livez", Value::Null).await.status,
+        200
+    );
+    let ready = b.request(Method::GET, "/readyz", Value::Null).await;
     assert_eq!(ready.status, 500);
     assert!(String::from_utf8_lossy(&ready.body).contains("[-]etcd-readiness failed"));
     let e = client(&b)
@@ -558,15 +575,21 @@ async fn a_master_without_a_quorum_is_unavailable() {
     );
 
     // Requests do not wait forever for a store that does not answer.
-    view.trouble(SILENT);
-    let asked = std::time::Instant::now();
-    assert_eq!(b.ask(Method::GET, "/readyz", Value::Null).await.status, 500);
-    assert!(asked.elapsed() < Duration::from_secs(5));
-    assert_eq!(b.ask(Method::GET, "/livez", Value::Null).await.status, 200);
+    view.inject_fault(SILENT);
+    let started = std::time::Instant::now();
+    assert_eq!(
+        b.request(Method::GET, "/readyz", Value::Null).await.status,
+        500
+    );
+    assert!(started.elapsed() < Duration::from_secs(5));
+    assert_eq!(
+        b.request(Method::GET, "/livez", Value::Null).await.status,
+        200
+    );
 
     // The outcome of the write is unknown: it is reported as neither a success nor a rejection.
-    view.trouble(ANSWERS_LOST);
-    let lost = b.ask(Method::POST, CONFIGMAPS, configmap("lost")).await;
+    view.inject_fault(ANSWERS_LOST);
+    let lost = b.request(Method::POST, CONFIGMAPS, configmap("lost")).await;
     assert_eq!(
         (lost.status, &lost.json()["reason"]),
         (504, &json!("Timeout"))
@@ -589,20 +612,26 @@ async fn a_master_without_a_quorum_is_unavailable() {
         ),
         "{e:?}"
     );
-    view.trouble(0);
-    assert_eq!(b.ask(Method::GET, "/readyz", Value::Null).await.status, 200);
+    view.inject_fault(0);
+    assert_eq!(
+        b.request(Method::GET, "/readyz", Value::Null).await.status,
+        200
+    );
     b.running.set_shutting_down();
-    let stopping = b.ask(Method::GET, "/readyz", Value::Null).await;
+    let stopping = b.request(Method::GET, "/readyz", Value::Null).await;
     assert!(String::from_utf8_lossy(&stopping.body).contains("[-]shutdown failed"));
-    assert_eq!(b.ask(Method::GET, "/livez", Value::Null).await.status, 200);
+    assert_eq!(
+        b.request(Method::GET, "/livez", Value::Null).await.status,
+        200
+    );
     a.tasks.stop().await;
     b.tasks.stop().await;
 }
 
-struct Heard(Mutex<BTreeMap<u64, Option<Duration>>>);
+struct FakeMembers(Mutex<BTreeMap<u64, Option<Duration>>>);
 
 #[async_trait]
-impl Members for Heard {
+impl Members for FakeMembers {
     async fn last_contacts(&self) -> Option<BTreeMap<u64, Option<Duration>>> {
         Some(self.0.lock().clone())
     }
@@ -640,7 +669,7 @@ async fn until_listed(c: &Client, want: &[&str]) {
 }
 
 /// Writes the server into the ConfigMap `cluster-info`.
-async fn introduce(c: &Client, server: &str) {
+async fn set_cluster_info(c: &Client, server: &str) {
     let text = kontiki_pki::kubeconfig::without_user(server, "a CA");
     let patch = json!({"data": {"kubeconfig": text}});
     let at = ("kube-public", "cluster-info");
@@ -650,7 +679,7 @@ async fn introduce(c: &Client, server: &str) {
 }
 
 /// Whether the ConfigMap `cluster-info` names the server.
-async fn introduces(c: &Client, server: &str) -> bool {
+async fn cluster_info_has(c: &Client, server: &str) -> bool {
     let info: Value = c
         .get(known::configmaps(), "kube-public", "cluster-info")
         .await
@@ -668,7 +697,7 @@ async fn the_service_kubernetes_has_the_reachable_masters() {
         address: format!("10.0.0.{n}:6443").parse().expect("an address"),
     };
     let c = client(&a);
-    let heard = Arc::new(Heard(Mutex::new(
+    let contacts = Arc::new(FakeMembers(Mutex::new(
         [
             (1, Some(Duration::ZERO)),
             (2, Some(Duration::ZERO)),
@@ -679,7 +708,7 @@ async fn the_service_kubernetes_has_the_reachable_masters() {
     let informers = SharedInformerFactory::new(a.running.in_process.clone(), a.tasks.clone());
     let leads: Tasks = a.tasks.child();
     let api = a.running.lead(&leader("c", 1)).await.expect("it leads");
-    masters::publish(&informers, &api, heard.clone(), &leads);
+    masters::publish(&informers, &api, contacts.clone(), &leads);
     let register = |on: &Cluster, n| {
         Registration::start(
             &master(n),
@@ -705,17 +734,17 @@ async fn the_service_kubernetes_has_the_reachable_masters() {
         .expect("listed");
     assert_eq!(leases.len(), 3);
     // A master that stops is removed at once, one that pauses stays, and one that fails is removed.
-    heard.0.lock().insert(3, Some(SILENCE_MAX / 2));
+    contacts.0.lock().insert(3, Some(SILENCE_MAX / 2));
     two.withdraw().await;
     until_listed(&c, &["10.0.0.1", "10.0.0.3"]).await;
-    introduce(&c, "https://10.0.0.3:6443").await;
-    heard.0.lock().insert(3, Some(SILENCE_MAX));
+    set_cluster_info(&c, "https://10.0.0.3:6443").await;
+    contacts.0.lock().insert(3, Some(SILENCE_MAX));
     until_listed(&c, &["10.0.0.1"]).await;
-    assert!(introduces(&c, "https://10.0.0.1:6443").await);
+    assert!(cluster_info_has(&c, "https://10.0.0.1:6443").await);
     // An address that an administrator has set is kept.
     let balancer = "https://api.example.test:6443";
-    introduce(&c, balancer).await;
-    heard.0.lock().insert(3, Some(Duration::ZERO));
+    set_cluster_info(&c, balancer).await;
+    contacts.0.lock().insert(3, Some(Duration::ZERO));
     until_listed(&c, &["10.0.0.1", "10.0.0.3"]).await;
     // A new leader without contacts keeps the endpoints and writes nothing.
     leads.stop().await;
@@ -723,19 +752,19 @@ async fn the_service_kubernetes_has_the_reachable_masters() {
         .get(known::endpointslices(), "default", "kubernetes")
         .await
         .expect("there");
-    heard.0.lock().insert(3, None);
+    contacts.0.lock().insert(3, None);
     let leads = b.tasks.child();
     let api = b.running.lead(&leader("c", 2)).await.expect("it leads");
     let informers = SharedInformerFactory::new(b.running.in_process.clone(), b.tasks.clone());
-    masters::publish(&informers, &api, heard.clone(), &leads);
+    masters::publish(&informers, &api, contacts.clone(), &leads);
     // The Lease of a removed member is deleted.
-    heard.0.lock().insert(3, Some(Duration::ZERO));
+    contacts.0.lock().insert(3, Some(Duration::ZERO));
     let after: Value = c
         .get(known::endpointslices(), "default", "kubernetes")
         .await
         .expect("there");
     assert_eq!(after, before);
-    heard.0.lock().remove(&3);
+    contacts.0.lock().remove(&3);
     until_listed(&c, &["10.0.0.1"]).await;
     let waited = tokio::time::timeout(DEADLINE, async {
         loop {
@@ -755,7 +784,7 @@ async fn the_service_kubernetes_has_the_reachable_masters() {
         }
     });
     waited.await.expect("the Lease of the removed member goes");
-    assert!(introduces(&c, balancer).await);
+    assert!(cluster_info_has(&c, balancer).await);
     a.tasks.stop().await;
     b.tasks.stop().await;
 }

@@ -12,7 +12,7 @@ use super::{CONFIGMAPS, Cluster, configmap, start};
 const NAMESPACE: &str = "/api/v1/namespaces/default";
 
 async fn create(c: &Cluster, path: &str, body: Value) -> Value {
-    let answer = c.ask(Method::POST, path, body).await;
+    let answer = c.request(Method::POST, path, body).await;
     assert_eq!(answer.status, 201, "{:?}", answer.body);
     answer.json()
 }
@@ -40,20 +40,20 @@ async fn quotas_are_charged_for_created_objects_only() {
     create(&c, &quotas, quota).await;
     let path = format!("{quotas}/q");
     let status = json!({"status": {"hard": hard, "used": {"configmaps": "1"}}});
-    c.ask(Method::PATCH, &format!("{path}/status"), status)
+    c.request(Method::PATCH, &format!("{path}/status"), status)
         .await;
 
     let (a, b) = tokio::join!(
-        c.ask(Method::POST, CONFIGMAPS, configmap("a")),
-        c.ask(Method::POST, CONFIGMAPS, configmap("b")),
+        c.request(Method::POST, CONFIGMAPS, configmap("a")),
+        c.request(Method::POST, CONFIGMAPS, configmap("b")),
     );
     assert_eq!((a.status, b.status), (201, 201));
     let used = async || {
-        let q = c.ask(Method::GET, &path, Value::Null).await.json();
+        let q = c.request(Method::GET, &path, Value::Null).await.json();
         q["status"]["used"]["configmaps"].clone()
     };
     assert_eq!(used().await, "3");
-    let refused = c.ask(Method::POST, CONFIGMAPS, configmap("c")).await;
+    let refused = c.request(Method::POST, CONFIGMAPS, configmap("c")).await;
     assert_eq!(refused.status, 403);
     assert_eq!(
         refused.json()["message"],
@@ -61,12 +61,17 @@ async fn quotas_are_charged_for_created_objects_only() {
     );
 
     let status = json!({"status": {"used": {"configmaps": "2"}}});
-    c.ask(Method::PATCH, &format!("{path}/status"), status)
+    c.request(Method::PATCH, &format!("{path}/status"), status)
         .await;
     let dry = format!("{CONFIGMAPS}?dryRun=All");
-    assert_eq!(c.ask(Method::POST, &dry, configmap("c")).await.status, 201);
     assert_eq!(
-        c.ask(Method::POST, CONFIGMAPS, configmap("a")).await.status,
+        c.request(Method::POST, &dry, configmap("c")).await.status,
+        201
+    );
+    assert_eq!(
+        c.request(Method::POST, CONFIGMAPS, configmap("a"))
+            .await
+            .status,
         409
     );
     assert_eq!(used().await, "2", "nothing was created");
@@ -82,14 +87,14 @@ async fn pods_comply_with_the_level_of_their_namespace() {
     create(&c, &pods, bad.clone()).await;
     let labels = json!({"pod-security.kubernetes.io/enforce": "baseline"});
     let labelled = json!({"metadata": {"labels": labels}});
-    let relabelled = c.ask(Method::PATCH, NAMESPACE, labelled).await;
+    let relabelled = c.request(Method::PATCH, NAMESPACE, labelled).await;
     let warnings = relabelled.headers.get_all("warning").iter();
     let warnings: Vec<&str> = warnings.filter_map(|w| w.to_str().ok()).collect();
     assert_eq!(warnings.len(), 2, "{warnings:?}");
     assert_eq!(warnings[1], "299 - \"bad: host namespaces\"");
 
     bad["metadata"]["name"] = "worse".into();
-    let refused = c.ask(Method::POST, &pods, bad.clone()).await;
+    let refused = c.request(Method::POST, &pods, bad.clone()).await;
     assert_eq!(refused.status, 403);
     assert_eq!(
         refused.json()["message"],
@@ -99,7 +104,7 @@ async fn pods_comply_with_the_level_of_their_namespace() {
     let spec = json!({"selector": {"matchLabels": {"a": "b"}}, "template": bad});
     let deployment = json!({"metadata": {"name": "d"}, "spec": spec});
     let path = "/apis/apps/v1/namespaces/default/deployments";
-    let advised = c.ask(Method::POST, path, deployment).await;
+    let advised = c.request(Method::POST, path, deployment).await;
     assert_eq!(advised.status, 201, "{:?}", advised.body);
     let mut warnings = advised.headers.get_all("warning").iter();
     let is_advised = warnings.any(|w| {
@@ -118,15 +123,15 @@ async fn limit_ranges_set_defaults_and_refuse_pods() {
     let range = json!({"apiVersion": "v1", "kind": "LimitRange", "metadata": {"name": "l"}, "spec": {"limits": [limit]}});
     create(&c, &format!("{NAMESPACE}/limitranges"), range).await;
     let pods = format!("{NAMESPACE}/pods");
-    let made = create(&c, &pods, pod("a")).await;
+    let created = create(&c, &pods, pod("a")).await;
     assert_eq!(
-        made["spec"]["containers"][0]["resources"],
+        created["spec"]["containers"][0]["resources"],
         json!({"limits": {"cpu": "1"}, "requests": {"cpu": "100m"}})
     );
-    assert_eq!(made["status"]["qosClass"], "Burstable");
+    assert_eq!(created["status"]["qosClass"], "Burstable");
     let mut large = pod("b");
     large["spec"]["containers"][0]["resources"] = json!({"limits": {"cpu": "2"}});
-    let refused = c.ask(Method::POST, &pods, large).await;
+    let refused = c.request(Method::POST, &pods, large).await;
     assert_eq!(refused.status, 403);
     let message = refused.json()["message"].to_string();
     assert!(
@@ -149,17 +154,17 @@ async fn evictions_need_an_allowed_disruption_or_an_unhealthy_pod() {
         let ready = json!([{"type": "Ready", "status": ready}]);
         let status = json!({"status": {"phase": "Running", "conditions": ready}});
         let path = format!("{pods}/{name}/status");
-        assert_eq!(c.ask(Method::PATCH, &path, status).await.status, 200);
+        assert_eq!(c.request(Method::PATCH, &path, status).await.status, 200);
     };
     let evict = async |name: &str| {
         let metadata = json!({"name": name, "annotations": {"formerly": "policy/v1beta1"}});
         let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": metadata});
         let path = format!("{pods}/{name}/eviction");
-        c.ask(Method::POST, &path, eviction).await
+        c.request(Method::POST, &path, eviction).await
     };
     let there = async |name: &str| {
         let pod = c
-            .ask(Method::GET, &format!("{pods}/{name}"), Value::Null)
+            .request(Method::GET, &format!("{pods}/{name}"), Value::Null)
             .await;
         pod.status == 200
     };
@@ -167,7 +172,7 @@ async fn evictions_need_an_allowed_disruption_or_an_unhealthy_pod() {
         let status = json!({"status": {"observedGeneration": 1, "disruptionsAllowed": allowed, "desiredHealthy": 1,
             "currentHealthy": 0, "expectedPods": 2}});
         let path = format!("{budgets}/b/status");
-        assert_eq!(c.ask(Method::PATCH, &path, status).await.status, 200);
+        assert_eq!(c.request(Method::PATCH, &path, status).await.status, 200);
     };
     run("ready", "True").await;
     run("broken", "False").await;
@@ -187,18 +192,19 @@ async fn evictions_need_an_allowed_disruption_or_an_unhealthy_pod() {
         );
     }
     let always = json!({"spec": {"unhealthyPodEvictionPolicy": "AlwaysAllow"}});
-    c.ask(Method::PATCH, &format!("{budgets}/b"), always).await;
+    c.request(Method::PATCH, &format!("{budgets}/b"), always)
+        .await;
     let done = evict("broken").await;
     assert_eq!(done.status, 201, "{:?}", done.body);
     assert!(!there("broken").await);
 
     let status = json!({"status": {"observedGeneration": 2, "disruptionsAllowed": 1}});
-    c.ask(Method::PATCH, &format!("{budgets}/b/status"), status)
+    c.request(Method::PATCH, &format!("{budgets}/b/status"), status)
         .await;
     assert_eq!(evict("ready").await.status, 201);
     assert!(!there("ready").await);
     let budget = c
-        .ask(Method::GET, &format!("{budgets}/b"), Value::Null)
+        .request(Method::GET, &format!("{budgets}/b"), Value::Null)
         .await;
     let status = budget.json()["status"].clone();
     assert_eq!(status["disruptionsAllowed"], 0);
@@ -207,7 +213,7 @@ async fn evictions_need_an_allowed_disruption_or_an_unhealthy_pod() {
     let beta =
         json!({"apiVersion": "policy/v1beta1", "kind": "Eviction", "metadata": {"name": "ready"}});
     let path = format!("{pods}/ready/eviction");
-    let answer = c.ask(Method::POST, &path, beta).await;
+    let answer = c.request(Method::POST, &path, beta).await;
     assert_eq!(answer.status, 404, "{:?}", answer.body);
     c.tasks.stop().await;
 }
@@ -216,27 +222,27 @@ async fn evictions_need_an_allowed_disruption_or_an_unhealthy_pod() {
 async fn a_token_is_valid_while_its_secret_contains_it() {
     let c = start_with_account().await;
     let path = format!("{NAMESPACE}/serviceaccounts/default");
-    let account = c.ask(Method::GET, &path, Value::Null).await.json();
+    let account = c.request(Method::GET, &path, Value::Null).await.json();
     let uid = account["metadata"]["uid"].as_str().expect("a uid");
     let signed = c.running.token_for_secret(("default", "s"), "default", uid);
     let token = signed.expect("a token");
-    let ask = async || {
+    let send_request = async || {
         let path = format!("{NAMESPACE}/pods");
         let answer = c.send_as(None, Some(&token), Method::GET, &path, "").await;
         answer.status
     };
-    assert_eq!(ask().await, 401, "no Secret has it");
+    assert_eq!(send_request().await, 401, "no Secret has it");
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",
         "metadata": {"name": "s", "annotations": {"kubernetes.io/service-account.name": "default"}},
         "data": {"token": STANDARD.encode(&token)}});
     let secrets = format!("{NAMESPACE}/secrets");
     create(&c, &secrets, secret).await;
-    assert_eq!(ask().await, 403, "it is known, and may do nothing");
+    assert_eq!(send_request().await, 403, "it is known, and may do nothing");
     let path = format!("{secrets}/s");
-    let used = c.ask(Method::GET, &path, Value::Null).await.json();
+    let used = c.request(Method::GET, &path, Value::Null).await.json();
     assert!(used["metadata"]["labels"]["kubernetes.io/legacy-token-last-used"].is_string());
-    c.ask(Method::DELETE, &path, Value::Null).await;
-    assert_eq!(ask().await, 401);
+    c.request(Method::DELETE, &path, Value::Null).await;
+    assert_eq!(send_request().await, 401);
     c.tasks.stop().await;
 }
 
@@ -266,27 +272,30 @@ async fn admission_policies_hold_as_soon_as_they_are_bound() {
     let policy = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicy", "metadata": {"name": "p"}, "spec": {
         "matchConstraints": {"resourceRules": [rule]},
         "variables": [{"name": "name", "expression": "'b'"}], "validations": [validation]}});
-    let mut wrong = policy.clone();
-    wrong["spec"]["validations"][0]["expression"] = "object.metadata.name".into();
+    let mut invalid = policy.clone();
+    invalid["spec"]["validations"][0]["expression"] = "object.metadata.name".into();
     let policies = format!("{GROUP}/validatingadmissionpolicies");
-    assert_eq!(c.ask(Method::POST, &policies, wrong).await.status, 422);
+    assert_eq!(
+        c.request(Method::POST, &policies, invalid).await.status,
+        422
+    );
     create(&c, &policies, policy).await;
     create(&c, CONFIGMAPS, configmap("b")).await;
-    c.ask(Method::DELETE, &format!("{CONFIGMAPS}/b"), Value::Null)
+    c.request(Method::DELETE, &format!("{CONFIGMAPS}/b"), Value::Null)
         .await;
 
     let binding = json!({"apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicyBinding", "metadata": {"name": "b"},
         "spec": {"policyName": "p", "validationActions": ["Deny"]}});
     let bindings = format!("{GROUP}/validatingadmissionpolicybindings");
     create(&c, &bindings, binding).await;
-    let refused = c.ask(Method::POST, CONFIGMAPS, configmap("b")).await;
+    let refused = c.request(Method::POST, CONFIGMAPS, configmap("b")).await;
     assert_eq!(refused.status, 422, "{:?}", refused.body);
     assert_eq!(
         refused.json()["message"],
         "configmaps \"b\" is forbidden: ValidatingAdmissionPolicy 'p' with binding 'b' denied request: not b"
     );
     create(&c, CONFIGMAPS, configmap("a")).await;
-    c.ask(Method::DELETE, &format!("{bindings}/b"), Value::Null)
+    c.request(Method::DELETE, &format!("{bindings}/b"), Value::Null)
         .await;
     create(&c, CONFIGMAPS, configmap("b")).await;
 }
@@ -317,14 +326,14 @@ async fn mutating_policies_change_built_in_and_custom_kinds() {
     )
     .await;
     let labels = json!({"namespace": "default"});
-    let made = create(&c, CONFIGMAPS, configmap("a")).await;
-    assert_eq!(made["metadata"]["labels"]["namespace"], "default");
-    let made = create(&c, WIDGETS, widget("w", json!({"replicas": 1}))).await;
-    assert_eq!(made["metadata"]["labels"], labels);
-    assert_eq!(made["spec"], json!({"replicas": 1, "size": "large"}));
+    let created = create(&c, CONFIGMAPS, configmap("a")).await;
+    assert_eq!(created["metadata"]["labels"]["namespace"], "default");
+    let created = create(&c, WIDGETS, widget("w", json!({"replicas": 1}))).await;
+    assert_eq!(created["metadata"]["labels"], labels);
+    assert_eq!(created["spec"], json!({"replicas": 1, "size": "large"}));
     let path = format!("{WIDGETS}/w");
     let patch = json!({"metadata": {"labels": null}, "spec": {"size": "small"}});
-    let changed = c.ask(Method::PATCH, &path, patch).await.json();
+    let changed = c.request(Method::PATCH, &path, patch).await.json();
     assert_eq!(changed["spec"]["size"], "large");
     assert_eq!(changed["metadata"]["labels"], labels);
     assert_eq!(changed["metadata"]["generation"], 1, "nothing has changed");

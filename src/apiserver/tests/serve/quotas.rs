@@ -27,18 +27,18 @@ async fn many_clients_at_several_masters_never_exceed_a_quota() {
     }
     let hard = json!({"count/widgets.example.com": ALLOWED.to_string()});
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": hard}});
-    let created = masters[0].ask(Method::POST, QUOTAS, quota).await;
+    let created = masters[0].request(Method::POST, QUOTAS, quota).await;
     assert_eq!(created.status, 201, "{:?}", created.body);
     let status = json!({"status": {"hard": hard, "used": {"count/widgets.example.com": "0"}}});
     let path = format!("{QUOTAS}/q/status");
-    masters[0].ask(Method::PATCH, &path, status).await;
+    masters[0].request(Method::PATCH, &path, status).await;
 
     let asks = (0..CLIENTS).map(|i| {
         let master = &masters[i % masters.len()];
         async move {
             loop {
                 let widget = widget(&format!("w{i}"), json!({}));
-                let answer = master.ask(Method::POST, WIDGETS, widget).await;
+                let answer = master.request(Method::POST, WIDGETS, widget).await;
                 // A conflict means that too many other clients wrote the quota in between; the request is retried.
                 if answer.json()["reason"] != "Conflict" {
                     return answer.status;
@@ -53,7 +53,10 @@ async fn many_clients_at_several_masters_never_exceed_a_quota() {
         (ALLOWED, CLIENTS - ALLOWED),
         "{answers:?}"
     );
-    let quota = masters[2].ask(Method::GET, &path, Value::Null).await.json();
+    let quota = masters[2]
+        .request(Method::GET, &path, Value::Null)
+        .await
+        .json();
     let used = &quota["status"]["used"]["count/widgets.example.com"];
     assert_eq!(used, &Value::from(ALLOWED.to_string()));
     let managers = quota["metadata"]["managedFields"].as_array();

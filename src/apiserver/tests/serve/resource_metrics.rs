@@ -61,7 +61,7 @@ async fn metrics_are_those_of_the_kubelets() {
     c.put_pod(port).await;
     let get = async |path: &str| {
         let answer = c
-            .ask(Method::GET, &format!("{METRICS}{path}"), Value::Null)
+            .request(Method::GET, &format!("{METRICS}{path}"), Value::Null)
             .await;
         (answer.status, answer.json())
     };
@@ -96,7 +96,7 @@ async fn metrics_are_those_of_the_kubelets() {
     // An APIService with an external server replaces the built-in metrics until it is deleted.
     let services = "/apis/apiregistration.k8s.io/v1/apiservices";
     let path = &format!("{services}/v1beta1.metrics.k8s.io");
-    let own = c.ask(Method::GET, path, Value::Null).await;
+    let own = c.request(Method::GET, path, Value::Null).await;
     assert_eq!(own.status, 404, "a chart can create it");
     let server = json!({"namespace": "kube-system", "name": "metrics-server", "port": 443});
     let service = json!({
@@ -104,13 +104,16 @@ async fn metrics_are_those_of_the_kubelets() {
         "spec": {"group": "metrics.k8s.io", "version": "v1beta1", "groupPriorityMinimum": 100, "versionPriority": 100,
             "service": server, "insecureSkipTLSVerify": true},
     });
-    let answer = c.ask(Method::POST, services, service).await;
+    let answer = c.request(Method::POST, services, service).await;
     assert_eq!(answer.status, 201, "{:?}", answer.body);
     let taken = c
-        .ask(Method::GET, &format!("{METRICS}/nodes"), Value::Null)
+        .request(Method::GET, &format!("{METRICS}/nodes"), Value::Null)
         .await;
     assert_eq!(taken.status, 503);
-    assert_eq!(c.ask(Method::DELETE, path, Value::Null).await.status, 200);
+    assert_eq!(
+        c.request(Method::DELETE, path, Value::Null).await.status,
+        200
+    );
     assert_eq!(get("/nodes").await.0, 200);
     c.tasks.stop().await;
 }

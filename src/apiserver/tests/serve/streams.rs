@@ -100,16 +100,18 @@ async fn links_of_proxied_pages_are_rewritten() {
     c.open_tunnel(&tasks).await;
     let proxy = format!("/api/v1/namespaces/default/pods/web:{port}/proxy");
     let redirect = c
-        .ask(Method::GET, &format!("{proxy}?a=b"), Value::Null)
+        .request(Method::GET, &format!("{proxy}?a=b"), Value::Null)
         .await;
     assert_eq!(redirect.status, 301);
     assert_eq!(redirect.headers[LOCATION], format!("{proxy}/?a=b"));
-    let seen = c.ask(Method::GET, &format!("{proxy}/"), Value::Null).await;
-    let text = String::from_utf8_lossy(&seen.body);
+    let response = c
+        .request(Method::GET, &format!("{proxy}/"), Value::Null)
+        .await;
+    let text = String::from_utf8_lossy(&response.body);
     assert_eq!(text, format!("<a href=\"{proxy}/next\">x</a>"));
     // Nothing listens on the port yet: clients try again.
     let early = "/api/v1/namespaces/default/pods/web:1/proxy/";
-    let early = c.ask(Method::GET, early, Value::Null).await;
+    let early = c.request(Method::GET, early, Value::Null).await;
     assert_eq!(early.status, 503, "{:?}", early.body);
     let why = early.json()["message"].to_string();
     assert!(

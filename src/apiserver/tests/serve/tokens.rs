@@ -30,15 +30,15 @@ impl Cluster {
     /// A token of the account `robot`.
     async fn robot_token(&self) -> String {
         let path = format!("{ACCOUNTS}/robot/token");
-        let made = self.ask(Method::POST, &path, json!({})).await.json();
-        let token = made["status"]["token"].as_str().expect("a token");
+        let created = self.request(Method::POST, &path, json!({})).await.json();
+        let token = created["status"]["token"].as_str().expect("a token");
         token.to_owned()
     }
 
     async fn account(&self, name: &str) -> Value {
         let account =
             json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": name}});
-        self.ask(Method::POST, ACCOUNTS, account).await.json()
+        self.request(Method::POST, ACCOUNTS, account).await.json()
     }
 }
 
@@ -53,27 +53,27 @@ async fn tokens_in_secrets_are_valid_and_their_use_is_recorded() {
     let annotations = json!({"kubernetes.io/service-account.name": "robot"});
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",
         "metadata": {"name": "s", "annotations": annotations}, "data": {"token": STANDARD.encode(&token)}});
-    let made = c.ask(Method::POST, SECRETS, secret).await;
-    assert_eq!(made.status, 201, "{:?}", made.body);
+    let created = c.request(Method::POST, SECRETS, secret).await;
+    assert_eq!(created.status, 201, "{:?}", created.body);
     assert_eq!(c.code(&token).await, 403);
     let path = format!("{SECRETS}/s");
-    let labels = c.ask(Method::GET, &path, Value::Null).await.json();
+    let labels = c.request(Method::GET, &path, Value::Null).await.json();
     let last_used = &labels["metadata"]["labels"]["kubernetes.io/legacy-token-last-used"];
     assert!(
         last_used.as_str().is_some_and(|d| d.len() == 10),
         "{labels}"
     );
     let tracking = "/api/v1/namespaces/kube-system/configmaps/kube-apiserver-legacy-service-account-token-tracking";
-    let tracking = c.ask(Method::GET, tracking, Value::Null).await.json();
+    let tracking = c.request(Method::GET, tracking, Value::Null).await.json();
     assert_eq!(tracking["data"]["since"], *last_used);
 
     let label = |date: Value| json!({"metadata": {"labels": {"kubernetes.io/legacy-token-invalid-since": date}}});
-    c.ask(Method::PATCH, &path, label("2030-01-01".into()))
+    c.request(Method::PATCH, &path, label("2030-01-01".into()))
         .await;
     assert_eq!(c.code(&token).await, 401);
-    c.ask(Method::PATCH, &path, label(Value::Null)).await;
+    c.request(Method::PATCH, &path, label(Value::Null)).await;
     assert_eq!(c.code(&token).await, 403);
-    c.ask(Method::DELETE, &path, Value::Null).await;
+    c.request(Method::DELETE, &path, Value::Null).await;
     assert_eq!(c.code(&token).await, 401);
     c.tasks.stop().await;
 }
@@ -140,7 +140,7 @@ async fn a_new_key_signs_at_all_masters_and_earlier_tokens_stay_valid() {
     let (restarted, _) = masters.start(1).await;
     for c in [&a, &b, &restarted] {
         assert_eq!((c.code(&old).await, c.code(&new).await), (403, 403));
-        let published = c.ask(Method::GET, "/openid/v1/jwks", Value::Null).await;
+        let published = c.request(Method::GET, "/openid/v1/jwks", Value::Null).await;
         let published = published.json();
         assert_eq!(published["keys"].as_array().map(Vec::len), Some(2));
     }
@@ -198,10 +198,10 @@ async fn an_imported_rsa_key_signs_with_rs256_once_all_masters_read_it() {
     let other_token = b.robot_token().await;
     let (_, other_signature) = other_token.rsplit_once('.').expect("a JWT");
     assert_eq!(a.code(&format!("{message}.{other_signature}")).await, 401);
-    let discovery = a.ask(Method::GET, DISCOVERY, Value::Null).await.json();
+    let discovery = a.request(Method::GET, DISCOVERY, Value::Null).await.json();
     let algorithms = &discovery["id_token_signing_alg_values_supported"];
     assert_eq!(*algorithms, json!(["ES256", "RS256"]));
-    let published = a.ask(Method::GET, "/openid/v1/jwks", Value::Null).await;
+    let published = a.request(Method::GET, "/openid/v1/jwks", Value::Null).await;
     let published = &published.json()["keys"][1];
     assert_eq!(published["kid"], part(&new, 0)["kid"]);
     assert_eq!(published["e"], "AQAB");
@@ -240,9 +240,12 @@ async fn tokens_of_an_earlier_issuer_are_valid_while_its_url_is_listed() {
     assert_eq!(before.code(&new).await, 401);
     let reviews = "/apis/authentication.k8s.io/v1/tokenreviews";
     let review = json!({"spec": {"token": old}});
-    let review = after.ask(Method::POST, reviews, review).await.json();
+    let review = after.request(Method::POST, reviews, review).await.json();
     assert_eq!(review["status"]["audiences"], json!(["https://old"]));
-    let discovery = after.ask(Method::GET, DISCOVERY, Value::Null).await.json();
+    let discovery = after
+        .request(Method::GET, DISCOVERY, Value::Null)
+        .await
+        .json();
     assert_eq!(discovery["issuer"], "https://new");
     assert_eq!(discovery["jwks_uri"], "https://new/keys");
     for c in [before, after] {

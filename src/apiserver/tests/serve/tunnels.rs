@@ -25,13 +25,13 @@ pub(super) const POD: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 3));
 impl Cluster {
     pub(super) async fn put(&self, path: &str, name: &str, mut object: Value) {
         let status = object["status"].take();
-        let made = self.ask(Method::POST, path, object).await;
-        assert_eq!(made.status, 201, "{path}: {:?}", made.body);
+        let created = self.request(Method::POST, path, object).await;
+        assert_eq!(created.status, 201, "{path}: {:?}", created.body);
         let path = format!("{path}/{name}/status");
-        let told = self
-            .ask(Method::PATCH, &path, json!({"status": status}))
+        let patched = self
+            .request(Method::PATCH, &path, json!({"status": status}))
             .await;
-        assert_eq!(told.status, 200, "{path}: {:?}", told.body);
+        assert_eq!(patched.status, 200, "{path}: {:?}", patched.body);
     }
 
     /// Creates a Node whose kubelet has this port, and the pod `web` on it.
@@ -43,7 +43,10 @@ impl Cluster {
         let account =
             json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "default"}});
         let accounts = "/api/v1/namespaces/default/serviceaccounts";
-        assert_eq!(self.ask(Method::POST, accounts, account).await.status, 201);
+        assert_eq!(
+            self.request(Method::POST, accounts, account).await.status,
+            201
+        );
         let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "web"},
             "spec": {"nodeName": "n1", "automountServiceAccountToken": false, "containers": [{"name": "web", "image": "web"}]},
             "status": {"phase": "Running", "podIP": POD, "podIPs": [{"ip": POD}]}});
@@ -53,7 +56,7 @@ impl Cluster {
 
     /// Opens the tunnel of the node `n1`, which connects to the pod only, and returns the requested addresses.
     pub(super) async fn open_tunnel(&self, tasks: &Tasks) -> Arc<Mutex<Vec<IpAddr>>> {
-        let asked = Arc::new(Mutex::new(Vec::new()));
+        let requested = Arc::new(Mutex::new(Vec::new()));
         let node = Profile::client("system:node:n1", "system:nodes");
         let config = Config {
             masters: vec![format!("https://{}", self.running.local_addresses[0])],
@@ -61,9 +64,9 @@ impl Cluster {
             identity: Some(self.pki.ca().issue(&node).expect("a certificate")),
             ..Config::default()
         };
-        let told = asked.clone();
+        let recorded = requested.clone();
         let reach = Arc::new(move |ip| {
-            told.lock().push(ip);
+            recorded.lock().push(ip);
             ip == POD
         });
         let remote = RestClient::new(&config).expect("a configuration");
@@ -73,7 +76,7 @@ impl Cluster {
         let opened = async {
             // Without a tunnel the server refuses local addresses.
             loop {
-                let answer = self.ask(Method::GET, closed, Value::Null).await;
+                let answer = self.request(Method::GET, closed, Value::Null).await;
                 let message = answer.json()["message"].to_string();
                 if !message.contains("address not allowed") {
                     return;
@@ -82,7 +85,7 @@ impl Cluster {
         };
         let in_time = tokio::time::timeout(DEADLINE, opened).await;
         in_time.expect("the node opens a tunnel");
-        asked
+        requested
     }
 }
 
@@ -154,20 +157,22 @@ async fn pods_are_reached_through_the_tunnel_of_their_node() {
     let tls_port = tls_server(&tasks, Arc::new(tls).into()).await;
     c.put_pod(0).await;
 
-    let asked = c.open_tunnel(&tasks).await;
+    let requested = c.open_tunnel(&tasks).await;
     let path = format!("/api/v1/namespaces/default/pods/web:{port}/proxy/");
-    let answer = c.ask(Method::GET, &path, Value::Null).await;
+    let answer = c.request(Method::GET, &path, Value::Null).await;
     assert_eq!((answer.status, &*answer.body), (200, &b"hello"[..]));
-    assert_eq!(asked.lock()[0], POD);
+    assert_eq!(requested.lock()[0], POD);
 
     let path = format!("/api/v1/namespaces/default/pods/https:web:{tls_port}/proxy/");
-    let answer = c.ask(Method::GET, &path, Value::Null).await;
+    let answer = c.request(Method::GET, &path, Value::Null).await;
     assert_eq!(
         (answer.status, &*answer.body),
         (200, &b"no certificate"[..])
     );
 
-    let admin = c.ask(Method::GET, kontiki_tunnel::PATH, Value::Null).await;
+    let admin = c
+        .request(Method::GET, kontiki_tunnel::PATH, Value::Null)
+        .await;
     assert_eq!(admin.status, 403, "{:?}", admin.body);
 }
 
@@ -188,16 +193,16 @@ async fn forwarded_requests_have_a_body_and_no_credentials() {
     let mut sender = c.connect(Some(&c.admin())).await;
     let answer = sender.send_request(request).await.expect("an answer");
     let body = answer.into_body().collect().await.expect("a body");
-    let seen = String::from_utf8(body.to_bytes().to_vec()).expect("text");
-    assert!(seen.starts_with("GET /search HTTP/1.1\r\n"), "{seen}");
-    assert!(seen.ends_with("\r\n\r\n{\"q\":1}"), "{seen}");
+    let echoed = String::from_utf8(body.to_bytes().to_vec()).expect("text");
+    assert!(echoed.starts_with("GET /search HTTP/1.1\r\n"), "{echoed}");
+    assert!(echoed.ends_with("\r\n\r\n{\"q\":1}"), "{echoed}");
     assert!(
-        seen.contains("sec-websocket-protocol: x, y\r\n") && !seen.contains("bearer"),
-        "{seen}"
+        echoed.contains("sec-websocket-protocol: x, y\r\n") && !echoed.contains("bearer"),
+        "{echoed}"
     );
     for wrong in ["web:abc", "web:99999", "ftp:web:80", "a:b:c:d"] {
         let path = format!("/api/v1/namespaces/default/pods/{wrong}/proxy/");
-        let refused = c.ask(Method::GET, &path, Value::Null).await;
+        let refused = c.request(Method::GET, &path, Value::Null).await;
         assert_eq!(refused.status, 400, "{wrong}: {:?}", refused.body);
     }
     c.tasks.stop().await;

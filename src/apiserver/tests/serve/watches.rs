@@ -27,18 +27,18 @@ async fn a_bookmark_does_not_overtake_queued_events() {
     }
     let upto = api.progress().await.expect("the store answers");
     // The budget is for one poll, so nothing may wait in between.
-    let mut seen = 0;
+    let mut received = 0;
     let bookmark = tokio::time::timeout(DEADLINE, async {
         loop {
             match watch.next().await.expect("the watch goes on") {
-                WatchEvent::Added(_) => seen += 1,
+                WatchEvent::Added(_) => received += 1,
                 WatchEvent::Bookmark(revision) => break revision,
                 other => panic!("{other:?}"),
             }
         }
     });
     let bookmark = bookmark.await.expect("in time");
-    assert_eq!(seen, EVENTS, "the bookmark {bookmark} came too early");
+    assert_eq!(received, EVENTS, "the bookmark {bookmark} came too early");
     assert!(bookmark.parse::<u64>().expect("a revision") >= upto);
     c.tasks.stop().await;
 }

@@ -34,7 +34,7 @@ pub(super) struct Webhooks {
     pub(super) ca: Ca,
     connections: AtomicUsize,
     /// The paths and the requests that were sent to them.
-    pub(super) seen: Mutex<Vec<(String, Value)>>,
+    pub(super) requests: Mutex<Vec<(String, Value)>>,
     tasks: Tasks,
 }
 
@@ -51,7 +51,7 @@ impl Webhooks {
             url: format!("https://{}", listener.local_addr().expect("bound")),
             ca,
             connections: AtomicUsize::new(0),
-            seen: Mutex::default(),
+            requests: Mutex::default(),
             tasks: Tasks::default(),
         });
         let server = webhooks.clone();
@@ -90,7 +90,7 @@ impl Webhooks {
         let body = body.map_err(std::io::Error::other)?.to_bytes();
         let review: Value = serde_json::from_slice(&body).expect("a review");
         let request = review["request"].clone();
-        self.seen.lock().push((path.clone(), request.clone()));
+        self.requests.lock().push((path.clone(), request.clone()));
         if review["kind"] == "ConversionReview" {
             let answer = super::conversion::answer(&path, &review).await;
             return Ok(Response::new(Full::new(answer.to_string().into())));
@@ -174,22 +174,26 @@ impl Webhooks {
     }
 
     /// A webhook of a configuration.
-    pub(super) fn webhook(&self, path: &str, resource: &str, members: Value) -> Value {
+    pub(super) fn webhook(&self, path: &str, resource: &str, fields: Value) -> Value {
         let mut webhook = json!({
             "name": format!("{path}.example.com"), "sideEffects": "None", "admissionReviewVersions": ["v1"], "timeoutSeconds": 5,
             "rules": [{"apiGroups": ["*"], "apiVersions": ["*"], "operations": ["*"], "resources": [resource]}],
             "clientConfig": {"url": format!("{}/{path}", self.url), "caBundle": STANDARD.encode(self.ca.cert_pem())},
         });
-        let Value::Object(members) = members else {
+        let Value::Object(fields) = fields else {
             panic!("no object");
         };
-        webhook.as_object_mut().expect("an object").extend(members);
+        webhook.as_object_mut().expect("an object").extend(fields);
         webhook
     }
 
     /// How often a path was called.
     pub(super) fn calls(&self, path: &str) -> usize {
-        self.seen.lock().iter().filter(|(p, _)| p == path).count()
+        self.requests
+            .lock()
+            .iter()
+            .filter(|(p, _)| p == path)
+            .count()
     }
 }
 
@@ -197,9 +201,9 @@ impl Cluster {
     async fn configure(&self, kind: &str, name: &str, webhooks: Vec<Value>) {
         let path = format!("{REGISTRATION}/{}s", kind.to_lowercase());
         let configuration = json!({"kind": kind, "apiVersion": "admissionregistration.k8s.io/v1", "metadata": {"name": name}, "webhooks": webhooks});
-        let made = self.ask(Method::POST, &path, configuration).await;
-        assert_eq!(made.status, 201, "{:?}", made.body);
-        assert!(made.headers.get("warning").is_none());
+        let created = self.request(Method::POST, &path, configuration).await;
+        assert_eq!(created.status, 201, "{:?}", created.body);
+        assert!(created.headers.get("warning").is_none());
     }
 
     pub(super) async fn configure_mutating(&self, name: &str, webhooks: Vec<Value>) {
@@ -216,17 +220,17 @@ impl Cluster {
 #[tokio::test]
 async fn mutating_webhooks_change_objects_in_order() {
     let (c, hooks) = (start().await, Webhooks::start(&["http/1.1"]).await);
-    let hook = |path, members| hooks.webhook(path, "configmaps", members);
+    let hook = |path, fields| hooks.webhook(path, "configmaps", fields);
     let again = json!({"reinvocationPolicy": "IfNeeded"});
     // Webhooks are called in the order of their configurations' names, then in their order within a configuration.
     c.configure_mutating("z", vec![hook("once", json!({}))])
         .await;
     c.configure_mutating("y", vec![hook("b", again), hook("a", json!({}))])
         .await;
-    let made = c.ask(Method::POST, CONFIGMAPS, configmap("x")).await;
-    assert_eq!(made.status, 201, "{:?}", made.body);
+    let created = c.request(Method::POST, CONFIGMAPS, configmap("x")).await;
+    assert_eq!(created.status, 201, "{:?}", created.body);
     assert_eq!(
-        made.json()["data"],
+        created.json()["data"],
         json!({"x": "1", "order": "bab", "once": "1"})
     );
     assert_eq!(
@@ -238,11 +242,11 @@ async fn mutating_webhooks_change_objects_in_order() {
     c.configure_mutating("pods", vec![pods]).await;
     let account = json!({"metadata": {"name": "default"}});
     let accounts = "/api/v1/namespaces/default/serviceaccounts";
-    c.ask(Method::POST, accounts, account).await;
+    c.request(Method::POST, accounts, account).await;
     let pod =
         json!({"metadata": {"name": "p"}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
     let pod = c
-        .ask(Method::POST, "/api/v1/namespaces/default/pods", pod)
+        .request(Method::POST, "/api/v1/namespaces/default/pods", pod)
         .await;
     assert_eq!(pod.status, 201, "{:?}", pod.body);
     let added = &pod.json()["spec"]["initContainers"][0];
@@ -254,10 +258,10 @@ async fn mutating_webhooks_change_objects_in_order() {
     let binding = json!({"metadata": {"name": "p"}, "target": {"kind": "Node", "name": "n"}});
     let pod = "/api/v1/namespaces/default/pods/p";
     let bound = c
-        .ask(Method::POST, &format!("{pod}/binding"), binding)
+        .request(Method::POST, &format!("{pod}/binding"), binding)
         .await;
     assert_eq!(bound.status, 201, "{:?}", bound.body);
-    let pod = c.ask(Method::GET, pod, Value::Null).await.json();
+    let pod = c.request(Method::GET, pod, Value::Null).await.json();
     assert_eq!(pod["metadata"]["annotations"]["zone"], "a");
     c.tasks.stop().await;
 }
@@ -269,16 +273,16 @@ async fn custom_resources_are_patched_in_the_version_of_the_rule() {
     let rules = json!([{"apiGroups": ["example.com"], "apiVersions": ["v2"], "operations": ["CREATE"], "resources": ["widgets"]}]);
     let hook = hooks.webhook("widget", "", json!({"rules": rules}));
     c.configure_mutating("widgets", vec![hook]).await;
-    let made = c.ask(Method::POST, WIDGETS, widget("w", json!({"size": "S"})));
-    let made = made.await;
-    assert_eq!(made.status, 201, "{:?}", made.body);
-    let made = made.json();
+    let created = c.request(Method::POST, WIDGETS, widget("w", json!({"size": "S"})));
+    let created = created.await;
+    assert_eq!(created.status, 201, "{:?}", created.body);
+    let created = created.json();
     assert_eq!(
-        (&made["apiVersion"], &made["spec"]["size"]),
+        (&created["apiVersion"], &created["spec"]["size"]),
         (&json!("example.com/v1"), &json!("L"))
     );
-    assert_eq!(made["spec"]["unknown"], Value::Null, "it is pruned");
-    let sent = hooks.seen.lock()[0].1.clone();
+    assert_eq!(created["spec"]["unknown"], Value::Null, "it is pruned");
+    let sent = hooks.requests.lock()[0].1.clone();
     assert_eq!(sent["object"]["apiVersion"], "example.com/v2");
     assert_eq!(
         (
@@ -300,19 +304,19 @@ async fn validating_webhooks_refuse_requests() {
     let warn = hooks.webhook("warn", "configmaps", json!({}));
     c.configure_validating("v", vec![deny, warn, attach]).await;
 
-    let made = c.ask(Method::POST, CONFIGMAPS, configmap("x")).await;
-    assert_eq!(made.status, 201, "{:?}", made.body);
-    let warning = made.headers.get("warning").expect("a warning");
+    let created = c.request(Method::POST, CONFIGMAPS, configmap("x")).await;
+    assert_eq!(created.status, 201, "{:?}", created.body);
+    let warning = created.headers.get("warning").expect("a warning");
     assert_eq!(warning, "299 - \"mind the gap\"");
 
     let path = format!("{CONFIGMAPS}/x?gracePeriodSeconds=3&dryRun=All");
-    let refused = c.ask(Method::DELETE, &path, Value::Null).await;
+    let refused = c.request(Method::DELETE, &path, Value::Null).await;
     let status = refused.json();
     let message = "admission webhook \"deny.example.com\" denied the request: no tea";
     assert_eq!((refused.status, &status["reason"]), (418, &json!("Coffee")));
     assert_eq!(status["message"], message);
     let review = hooks
-        .seen
+        .requests
         .lock()
         .iter()
         .find(|(p, _)| p == "/deny")
@@ -327,13 +331,13 @@ async fn validating_webhooks_refuse_requests() {
     );
 
     let attach = "/api/v1/namespaces/default/pods/p/attach?stdin=1";
-    let refused = c.ask(Method::POST, attach, Value::Null).await;
+    let refused = c.request(Method::POST, attach, Value::Null).await;
     assert_eq!(refused.status, 418, "{:?}", refused.body);
 
     // All calls went over a few connections.
     for _ in 0..10 {
-        c.ask(Method::GET, CONFIGMAPS, Value::Null).await;
-        c.ask(
+        c.request(Method::GET, CONFIGMAPS, Value::Null).await;
+        c.request(
             Method::PATCH,
             &format!("{CONFIGMAPS}/x"),
             json!({"data": {"y": "2"}}),
@@ -365,7 +369,7 @@ async fn bad_webhooks_cost_only_their_requests() {
     ] {
         let fail = hooks.webhook(path, "configmaps", json!({}));
         c.configure_mutating(path, vec![fail]).await;
-        let refused = c.ask(Method::POST, CONFIGMAPS, configmap(path)).await;
+        let refused = c.request(Method::POST, CONFIGMAPS, configmap(path)).await;
         let status = refused.json();
         let message = status["message"].as_str().expect("a message");
         let start = format!("Internal error occurred: failed calling webhook \"{path}.example.com\": {expected}");
@@ -375,21 +379,21 @@ async fn bad_webhooks_cost_only_their_requests() {
 
         let configuration = format!("{REGISTRATION}/mutatingwebhookconfigurations/{path}");
         let ignore = hooks.webhook(path, "configmaps", json!({"failurePolicy": "Ignore"}));
-        let changed = c.ask(Method::PATCH, &configuration, json!({"webhooks": [ignore]})).await;
+        let changed = c.request(Method::PATCH, &configuration, json!({"webhooks": [ignore]})).await;
         assert_eq!(changed.status, 200, "{:?}", changed.body);
-        let made = c.ask(Method::POST, CONFIGMAPS, configmap(path)).await;
-        assert_eq!(made.status, 201, "{path}: {:?}", made.body);
-        let gone = c.ask(Method::DELETE, &configuration, Value::Null).await;
-        assert_eq!(gone.status, 200, "no webhook keeps its configuration");
+        let created = c.request(Method::POST, CONFIGMAPS, configmap(path)).await;
+        assert_eq!(created.status, 201, "{path}: {:?}", created.body);
+        let deleted = c.request(Method::DELETE, &configuration, Value::Null).await;
+        assert_eq!(deleted.status, 200, "no webhook keeps its configuration");
     }
     // A patch that cannot be applied is an error, whatever the `failurePolicy` is.
     for path in ["impossible", "type"] {
         let ignore = hooks.webhook(path, "configmaps", json!({"failurePolicy": "Ignore"}));
         c.configure_mutating(path, vec![ignore]).await;
-        let refused = c.ask(Method::POST, CONFIGMAPS, configmap(path)).await;
+        let refused = c.request(Method::POST, CONFIGMAPS, configmap(path)).await;
         assert_eq!(refused.status, 500, "{path}: {:?}", refused.body);
         let configuration = format!("{REGISTRATION}/mutatingwebhookconfigurations/{path}");
-        c.ask(Method::DELETE, &configuration, Value::Null).await;
+        c.request(Method::DELETE, &configuration, Value::Null).await;
     }
     c.tasks.stop().await;
 }
@@ -400,9 +404,9 @@ async fn a_webhook_that_hangs_delays_no_other_request() {
     // Writes that are charged to a quota, and writes of Services, are serialized; webhooks must be called before the lock is taken.
     let quota = json!({"metadata": {"name": "q"}, "spec": {"hard": {"secrets": "9"}}});
     let quotas = "/api/v1/namespaces/default/resourcequotas";
-    c.ask(Method::POST, quotas, quota).await;
+    c.request(Method::POST, quotas, quota).await;
     let status = json!({"status": {"hard": {"secrets": "9"}, "used": {"secrets": "0"}}});
-    c.ask(Method::PATCH, &format!("{quotas}/q/status"), status)
+    c.request(Method::PATCH, &format!("{quotas}/q/status"), status)
         .await;
     let slow = json!({"objectSelector": {"matchLabels": {"slow": "yes"}}, "timeoutSeconds": 2});
     let services = "/api/v1/namespaces/default/services";
@@ -423,20 +427,24 @@ async fn a_webhook_that_hangs_delays_no_other_request() {
     };
     let started = Instant::now();
     let slow = async |path| {
-        let refused = c.ask(Method::POST, path, object(path, "slow", "yes")).await;
+        let refused = c
+            .request(Method::POST, path, object(path, "slow", "yes"))
+            .await;
         (refused.status, refused.json()["message"].to_string())
     };
     let fast = async |path| {
         let called = async {
-            while hooks.seen.lock().len() < 2 {
+            while hooks.requests.lock().len() < 2 {
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
         tokio::time::timeout(DEADLINE, called)
             .await
             .expect("both webhooks are called");
-        let made = c.ask(Method::POST, path, object(path, "fast", "no")).await;
-        assert_eq!(made.status, 201, "{:?}", made.body);
+        let created = c
+            .request(Method::POST, path, object(path, "fast", "no"))
+            .await;
+        assert_eq!(created.status, 201, "{:?}", created.body);
         started.elapsed()
     };
     let (a, b, c_, d) = tokio::join!(slow(SECRETS), slow(services), fast(SECRETS), fast(services));

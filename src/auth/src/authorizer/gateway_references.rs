@@ -81,8 +81,8 @@ fn is_of_gateway(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -
         let listeners = list(gateway, &["spec", "listeners"]).iter();
         let mut references = listeners.flat_map(|l| list(l, &["tls", "certificateRefs"]));
         let names = references.any(|r| {
-            let of = get(r, &["namespace"]).and_then(Value::as_str);
-            text(r, &["name"]) == secret && of.unwrap_or(own) == in_namespace
+            let ref_namespace = get(r, &["namespace"]).and_then(Value::as_str);
+            text(r, &["name"]) == secret && ref_namespace.unwrap_or(own) == in_namespace
         });
         is_named = is_named
             || names

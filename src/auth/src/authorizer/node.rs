@@ -145,8 +145,8 @@ fn references_secret(volume: &Value, claim_namespace: &str, namespace: &str, nam
     kinds.filter(|k| k.is_object()).any(|kind| {
         let reference = |key| {
             let own = text(kind, &[key, "namespace"]);
-            let of = if own.is_empty() { claim_namespace } else { own };
-            text(kind, &[key, "name"]) == name && of == namespace
+            let secret_namespace = if own.is_empty() { claim_namespace } else { own };
+            text(kind, &[key, "name"]) == name && secret_namespace == namespace
         };
         [
             "secretRef",

@@ -84,7 +84,7 @@ fn required_permissions<'a>(
 ) -> Vec<(String, Attributes<'a>)> {
     let verb = format!("impersonate:{mode}");
     let on_request = format!("impersonate-on:{mode}:{}", request.verb);
-    let of = |resource, name| Attributes {
+    let attributes_for = |resource, name| Attributes {
         group: GROUP,
         resource,
         name,
@@ -95,25 +95,25 @@ fn required_permissions<'a>(
         serviceaccount::split_username(&impersonated.name),
     ) {
         // The permission has to be for all nodes.
-        (Some(_), _) if mode == "associated-node" => of("nodes", "*"),
-        (Some(node), _) => of("nodes", node),
+        (Some(_), _) if mode == "associated-node" => attributes_for("nodes", "*"),
+        (Some(node), _) => attributes_for("nodes", node),
         (None, Some((namespace, name))) => Attributes {
             namespace,
-            ..of("serviceaccounts", name)
+            ..attributes_for("serviceaccounts", name)
         },
-        (None, None) => of("users", &impersonated.name),
+        (None, None) => attributes_for("users", &impersonated.name),
     };
     let mut all = vec![(on_request, request.clone()), (verb.clone(), target)];
     if !impersonated.uid.is_empty() {
-        all.push((verb.clone(), of("uids", &impersonated.uid)));
+        all.push((verb.clone(), attributes_for("uids", &impersonated.uid)));
     }
     let groups = impersonated.groups.iter();
-    all.extend(groups.map(|g| (verb.clone(), of("groups", g))));
+    all.extend(groups.map(|g| (verb.clone(), attributes_for("groups", g))));
     for (key, values) in &impersonated.extra {
         all.extend(values.iter().map(|value| {
             let extra = Attributes {
                 subresource: key,
-                ..of("userextras", value)
+                ..attributes_for("userextras", value)
             };
             (verb.clone(), extra)
         }));
@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mode_depends_on_whom_the_user_acts_as() {
+    fn the_mode_depends_on_the_impersonated_user() {
         let named = |name: &str| UserInfo {
             name: name.into(),
             ..UserInfo::default()

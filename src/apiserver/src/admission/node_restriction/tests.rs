@@ -125,8 +125,8 @@ fn a_kubelet_changes_its_node_but_neither_taints_nor_restricted_labels() {
 
 #[test]
 fn a_kubelet_updates_the_status_of_its_pods() {
-    let of = |node: &str| json!({"spec": {"nodeName": node}, "status": {}});
-    let (own, other) = (of("n1"), of("n2"));
+    let pod_on = |node: &str| json!({"spec": {"nodeName": node}, "status": {}});
+    let (own, other) = (pod_on("n1"), pod_on("n2"));
     let mut running = own.clone();
     running["status"]["phase"] = "Running".into();
     assert_eq!(
@@ -225,24 +225,37 @@ fn mirror_pods_refer_to_no_objects() {
 
 #[test]
 fn tokens_are_bound_to_pods_of_the_node() {
-    let ask = |pod: &str, uid: &str, audiences: &[&str]| {
+    let request_token = |pod: &str, uid: &str, audiences: &[&str]| {
         let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": pod, "uid": uid});
         let request = json!({"spec": {"audiences": audiences, "boundObjectRef": bound}});
         write("serviceaccounts/token a/robot", Some(&request), None)
     };
     for audiences in [&[][..], &["vault"], &["store"]] {
-        assert_eq!(ask("p1", "p1", audiences), Ok(()), "{audiences:?}");
+        assert_eq!(
+            request_token("p1", "p1", audiences),
+            Ok(()),
+            "{audiences:?}"
+        );
     }
     for (asked, why) in [
-        (ask("p2", "p2", &[]), "scheduled on a different node"),
-        (ask("p1", "other", &[]), "does not match the UID in record"),
-        (ask("p1", "", &[]), "without a uid"),
-        (ask("p3", "p3", &[]), "pods \"p3\" not found"),
         (
-            ask("p1", "p1", &["bank"]),
+            request_token("p2", "p2", &[]),
+            "scheduled on a different node",
+        ),
+        (
+            request_token("p1", "other", &[]),
+            "does not match the UID in record",
+        ),
+        (request_token("p1", "", &[]), "without a uid"),
+        (request_token("p3", "p3", &[]), "pods \"p3\" not found"),
+        (
+            request_token("p1", "p1", &["bank"]),
             "not authorized to request tokens for audience \"bank\"",
         ),
-        (ask("p1", "p1", &["vault", "store"]), "0 or 1 audiences"),
+        (
+            request_token("p1", "p1", &["vault", "store"]),
+            "0 or 1 audiences",
+        ),
     ] {
         let e = asked.expect_err(why);
         assert!(e.contains(why), "{e}");
@@ -310,7 +323,7 @@ fn a_kubelet_writes_objects_of_its_own_name() {
 #[test]
 fn a_kubelet_requests_certificates_for_itself() {
     use base64::Engine;
-    let asked = |name: &str, signer: &str| {
+    let request_certificate = |name: &str, signer: &str| {
         let profile = kontiki_pki::Profile::client(name, "system:nodes");
         let pem = kontiki_pki::rotation::request(&profile)
             .expect("asked")
@@ -323,8 +336,11 @@ fn a_kubelet_requests_certificates_for_itself() {
             None,
         )
     };
-    assert_eq!(asked("system:node:n1", NODE_SIGNERS[0]), Ok(()));
-    assert!(asked("system:node:n2", NODE_SIGNERS[0]).is_err());
-    assert!(asked("system:node:n2", NODE_SIGNERS[1]).is_err());
-    assert_eq!(asked("anybody", "a.b/c"), Ok(()));
+    assert_eq!(
+        request_certificate("system:node:n1", NODE_SIGNERS[0]),
+        Ok(())
+    );
+    assert!(request_certificate("system:node:n2", NODE_SIGNERS[0]).is_err());
+    assert!(request_certificate("system:node:n2", NODE_SIGNERS[1]).is_err());
+    assert_eq!(request_certificate("anybody", "a.b/c"), Ok(()));
 }

@@ -134,11 +134,11 @@ impl PodSecurityConfiguration {
             ("audit", policy.audit),
             ("warn", policy.warn),
         ];
-        let asked = modes
+        let requested = modes
             .into_iter()
             .filter(|(mode, m)| m.level != Level::Privileged && is_set(mode));
         Some(
-            asked
+            requested
                 .map(|(mode, m)| format!("{mode}={m}"))
                 .collect::<Vec<_>>()
                 .join(", "),

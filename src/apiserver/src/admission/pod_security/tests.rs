@@ -127,7 +127,7 @@ fn updates_count_if_they_change_images_or_containers() {
 
 /// The level of the namespace may change on another master at the same time.
 #[test]
-fn updates_that_are_checked_rest_on_the_namespace_as_it_is() {
+fn updates_that_are_checked_depend_on_the_revision_of_the_namespace() {
     let objects = testing::objects(vec![("", "namespaces", "", namespace(&json!({})))]);
     let (options, user) = (WriteOptions::default(), UserInfo::default());
     let configuration = PodSecurityConfiguration::default();

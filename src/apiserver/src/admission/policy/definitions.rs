@@ -36,7 +36,7 @@ impl Policy {
         let param_kind = get(spec, &["paramKind"]).filter(|p| p.is_object());
         Policy {
             name: name(&definition).to_owned(),
-            criteria: MatchCriteria::of_policy(
+            criteria: MatchCriteria::from_policy(
                 spec.get("matchConstraints").unwrap_or(&Value::Null),
             ),
             ignores_failures: text(spec, &["failurePolicy"]) == "Ignore",
@@ -88,7 +88,7 @@ impl Binding {
         Binding {
             name: name(object).to_owned(),
             policy: text(spec, &["policyName"]).to_owned(),
-            criteria: (spec.get("matchResources").filter(is_set)).map(MatchCriteria::of_policy),
+            criteria: (spec.get("matchResources").filter(is_set)).map(MatchCriteria::from_policy),
             params: spec
                 .get("paramRef")
                 .filter(is_set)
@@ -171,7 +171,7 @@ impl PolicyList {
     }
 
     #[cfg(test)]
-    fn of(policies: Vec<Value>, bindings: &[Value]) -> PolicyList {
+    fn new(policies: Vec<Value>, bindings: &[Value]) -> PolicyList {
         let mut state = BoundPolicies::default();
         for policy in policies {
             let place = name(&policy).into();
@@ -227,7 +227,7 @@ impl AdmissionPolicies {
     #[cfg(test)]
     pub(in crate::admission) fn mutating(policies: Vec<Value>, bindings: &[Value]) -> Arc<Self> {
         Arc::new(AdmissionPolicies {
-            mutating: PolicyList::of(policies, bindings),
+            mutating: PolicyList::new(policies, bindings),
             ..AdmissionPolicies::default()
         })
     }
@@ -235,7 +235,7 @@ impl AdmissionPolicies {
     #[cfg(test)]
     pub(in crate::admission) fn validating(policies: Vec<Value>, bindings: &[Value]) -> Arc<Self> {
         Arc::new(AdmissionPolicies {
-            validating: PolicyList::of(policies, bindings),
+            validating: PolicyList::new(policies, bindings),
             ..AdmissionPolicies::default()
         })
     }

@@ -35,7 +35,7 @@ pub(in crate::admission) fn invocations(
     let mut found = Vec::new();
     for (policy, bindings) in &*policies.in_force() {
         let error = |binding: Option<&Arc<Binding>>, why: String| {
-            let what = if binding.is_some() {
+            let subject = if binding.is_some() {
                 "binding"
             } else {
                 "policy"
@@ -43,7 +43,7 @@ pub(in crate::admission) fn invocations(
             let error = ConfigurationError {
                 policy: policy.clone(),
                 binding: binding.cloned(),
-                message: format!("failed to configure {what}: {why}"),
+                message: format!("failed to configure {subject}: {why}"),
             };
             (!policy.ignores_failures).then_some(Err(error))
         };
@@ -65,7 +65,7 @@ pub(in crate::admission) fn invocations(
                     continue;
                 }
             }
-            match params::of_binding(policy, binding, request, cx) {
+            match params::resolve(policy, binding, request, cx) {
                 Ok(all) => found.extend(all.into_iter().map(|params| {
                     Ok(Invocation {
                         policy: policy.clone(),

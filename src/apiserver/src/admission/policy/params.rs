@@ -13,7 +13,7 @@ const PARAMS_MAX: usize = 100;
 ///
 /// # Errors
 /// There are none, or too many, or the reference cannot be followed.
-pub(super) fn of_binding(
+pub(super) fn resolve(
     policy: &Policy,
     binding: &Binding,
     request: &AdmissionRequest<'_>,
@@ -22,7 +22,7 @@ pub(super) fn of_binding(
     let (Some((api_version, kind)), Some(reference)) = (&policy.param_kind, &binding.params) else {
         return Ok(vec![None]);
     };
-    let Some(resource) = cx.kinds.of_kind(api_version, kind) else {
+    let Some(resource) = cx.kinds.resource_for_kind(api_version, kind) else {
         return Err(format!(
             "paramKind kind `{api_version}, Kind={kind}` not known"
         ));

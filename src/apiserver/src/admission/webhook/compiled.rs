@@ -51,7 +51,7 @@ impl Webhook {
         Webhook {
             id,
             name: name_of(webhook).to_owned(),
-            criteria: MatchCriteria::of_webhook(webhook),
+            criteria: MatchCriteria::from_webhook(webhook),
             match_conditions: MatchConditions::new(webhook),
             ignores_failures: text(webhook, &["failurePolicy"]) == "Ignore",
             supports_dry_run: matches!(text(webhook, &["sideEffects"]), "None" | "NoneOnDryRun"),

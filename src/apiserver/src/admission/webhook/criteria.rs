@@ -26,12 +26,12 @@ pub(in crate::admission) struct MatchCriteria {
 
 impl MatchCriteria {
     /// Parses the criteria of a webhook.
-    pub(super) fn of_webhook(webhook: &Value) -> MatchCriteria {
+    pub(super) fn from_webhook(webhook: &Value) -> MatchCriteria {
         MatchCriteria::new(webhook, Some(rules(webhook, "rules")), Vec::new())
     }
 
     /// Parses the criteria of a policy or a binding; a binding may have no rules.
-    pub(in crate::admission) fn of_policy(resources: &Value) -> MatchCriteria {
+    pub(in crate::admission) fn from_policy(resources: &Value) -> MatchCriteria {
         let included = Some(rules(resources, "resourceRules")).filter(|rules| !rules.is_empty());
         MatchCriteria::new(
             resources,

@@ -17,7 +17,7 @@ pub(crate) trait KindVersions: Send + Sync {
     fn equivalents(&self, resource: &Resource) -> Vec<&'static Resource>;
 
     /// The served resource of a kind.
-    fn of_kind(&self, api_version: &str, kind: &str) -> Option<&'static Resource>;
+    fn resource_for_kind(&self, api_version: &str, kind: &str) -> Option<&'static Resource>;
 
     /// Converts a stored object to the version of this resource. Custom resources that need a conversion webhook are returned unchanged.
     fn to_served<'a>(&self, stored: &'a Value, resource: &Resource) -> Cow<'a, Value>;

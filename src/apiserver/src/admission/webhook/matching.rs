@@ -107,11 +107,11 @@ mod tests {
     use crate::admission::{Operation, testing};
     use crate::options::WriteOptions;
 
-    fn webhook(mut members: Value) -> std::sync::Arc<Webhook> {
-        if members["rules"].is_null() {
-            members["rules"] = json!([{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["*"]}]);
+    fn webhook(mut fields: Value) -> std::sync::Arc<Webhook> {
+        if fields["rules"].is_null() {
+            fields["rules"] = json!([{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["*"]}]);
         }
-        let configuration = json!({"metadata": {"name": "c"}, "webhooks": [members]});
+        let configuration = json!({"metadata": {"name": "c"}, "webhooks": [fields]});
         Webhook::all_of(&configuration).remove(0)
     }
 

@@ -171,8 +171,8 @@ impl<'a> ReviewRequest<'a> {
             ..self.body("")
         };
         let mut body = serde_json::to_value(body).expect("it is plain data");
-        if let Some(members) = body.as_object_mut() {
-            members.retain(|key, _| !matches!(key.as_str(), "object" | "oldObject"));
+        if let Some(fields) = body.as_object_mut() {
+            fields.retain(|key, _| !matches!(key.as_str(), "object" | "oldObject"));
         }
         body
     }

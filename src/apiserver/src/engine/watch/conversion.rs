@@ -31,7 +31,7 @@ impl WatchConversion {
         kind: &Arc<Kind>,
         filter: Filter,
     ) -> Option<WatchConversion> {
-        let form = kind.form.as_ref()?.of_version(kind.resource.version);
+        let form = kind.form.as_ref()?.form_id(kind.resource.version);
         Some(WatchConversion {
             converter: converter.clone(),
             kind: kind.clone(),
@@ -49,7 +49,7 @@ impl WatchConversion {
         let entries = state.into_iter().filter_map(Delivery::into_state).collect();
         let entries = self.converter.convert(&self.kind, entries).await?;
         let selected = entries.into_iter().filter(|e| self.filter.matches(e));
-        Ok(selected.map(Delivery::of_state).collect())
+        Ok(selected.map(Delivery::for_state).collect())
     }
 
     /// Whether an event waits for its conversion.
@@ -117,8 +117,8 @@ fn select(
     let is_stored_so = stored.as_ref().is_some_and(|s| Arc::ptr_eq(s, &shown));
     Some(if is_stored_so {
         // All watchers share the encoded event.
-        Delivery::of_change(kind, event.clone())
+        Delivery::for_change(kind, event.clone())
     } else {
-        Delivery::of_converted(kind, shown, event.revision)
+        Delivery::for_converted(kind, shown, event.revision)
     })
 }

@@ -86,8 +86,9 @@ pub(super) fn probes_and_lifecycle(pod: PodParts<'_>) -> Option<Violation> {
 }
 
 pub(super) fn windows_process(pod: PodParts<'_>) -> Option<Violation> {
-    let is_set =
-        |of: &Value| security(of, &["windowsOptions", "hostProcess"]) == Some(&Value::Bool(true));
+    let is_set = |holder: &Value| {
+        security(holder, &["windowsOptions", "hostProcess"]) == Some(&Value::Bool(true))
+    };
     let violators = setters(is_set(pod.spec), &pod.containers_where(is_set))?;
     Some(Violation {
         reason: "hostProcess",

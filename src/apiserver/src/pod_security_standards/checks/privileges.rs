@@ -82,12 +82,12 @@ pub(super) fn kept_capabilities(pod: PodParts<'_>) -> Option<Violation> {
             .is_some_and(|all| list(all, &["drop"]).iter().any(|name| name == "ALL"))
     };
     let names = pod.containers_where(|c| !drops_all(c));
-    let kept = (!names.is_empty()).then(|| {
+    let not_dropped = (!names.is_empty()).then(|| {
         let names = named("container", &names);
         format!("{names} must set securityContext.capabilities.drop=[\"ALL\"]")
     });
     let added = forbidden_additions(pod, &[NET_BIND_SERVICE]);
-    let details: Vec<String> = kept.into_iter().chain(added).collect();
+    let details: Vec<String> = not_dropped.into_iter().chain(added).collect();
     (!details.is_empty()).then(|| Violation {
         reason: "unrestricted capabilities",
         detail: details.join("; "),

@@ -27,8 +27,8 @@ fn annotations(pod: PodParts<'_>) -> Option<&Map<String, Value>> {
 }
 
 /// The type of a profile, if the profile is set.
-fn profile<'a>(of: &'a Value, key: &str) -> Option<&'a str> {
-    security(of, &[key]).map(|p| text(p, &["type"]))
+fn profile<'a>(holder: &'a Value, key: &str) -> Option<&'a str> {
+    security(holder, &[key]).map(|p| text(p, &["type"]))
 }
 
 /// Whether a profile of this type confines the container.
@@ -38,12 +38,12 @@ fn is_confined(kind: &str) -> bool {
 
 pub(super) fn app_armor(pod: PodParts<'_>) -> Option<Violation> {
     let mut values = Values::new();
-    let mut is_bad = |of| {
-        let kind = profile(of, "appArmorProfile").filter(|kind| !is_confined(kind));
+    let mut is_bad = |holder| {
+        let kind = profile(holder, "appArmorProfile").filter(|kind| !is_confined(kind));
         values.extend(kind);
         kind.is_some()
     };
-    let of_pod = is_bad(pod.spec);
+    let is_pod_bad = is_bad(pod.spec);
     let containers = pod.containers_where(is_bad);
     let is_allowed =
         |v: &str| v.is_empty() || v == "runtime/default" || v.starts_with("localhost/");
@@ -55,7 +55,7 @@ pub(super) fn app_armor(pod: PodParts<'_>) -> Option<Violation> {
         annotated.filter_map(|(key, v)| Some((key, v.as_str().filter(|v| !is_allowed(v))?)));
     let annotated: BTreeSet<String> = annotated.map(|(key, v)| format!("{key}={v:?}")).collect();
     let noted = (!annotated.is_empty()).then(|| plural("annotation", annotated.len()));
-    let violators: Vec<String> = setters(of_pod, &containers)
+    let violators: Vec<String> = setters(is_pod_bad, &containers)
         .into_iter()
         .chain(noted)
         .collect();
@@ -78,8 +78,8 @@ pub(super) fn app_armor(pod: PodParts<'_>) -> Option<Violation> {
 
 pub(super) fn selinux(pod: PodParts<'_>, types: &[&str]) -> Option<Violation> {
     let (mut forbidden, mut sets_user, mut sets_role) = (Values::new(), false, false);
-    let mut is_bad = |of| {
-        let Some(options) = security(of, &["seLinuxOptions"]) else {
+    let mut is_bad = |holder| {
+        let Some(options) = security(holder, &["seLinuxOptions"]) else {
             return false;
         };
         let [kind, user, role] = ["type", "user", "role"].map(|key| text(options, &[key]));
@@ -89,19 +89,19 @@ pub(super) fn selinux(pod: PodParts<'_>, types: &[&str]) -> Option<Violation> {
         sets_role |= !role.is_empty();
         has_bad_type || !user.is_empty() || !role.is_empty()
     };
-    let of_pod = is_bad(pod.spec);
+    let is_pod_bad = is_bad(pod.spec);
     let containers = pod.containers_where(is_bad);
-    let violators = setters(of_pod, &containers)?;
+    let violators = setters(is_pod_bad, &containers)?;
     let forbidden: Vec<&str> = forbidden.into_iter().collect();
     let kinds = (!forbidden.is_empty()).then(|| named("type", &forbidden));
     let user = sets_user.then(|| "user may not be set".to_owned());
     let role = sets_role.then(|| "role may not be set".to_owned());
-    let what: Vec<String> = kinds.into_iter().chain(user).chain(role).collect();
+    let forbidden_values: Vec<String> = kinds.into_iter().chain(user).chain(role).collect();
     Some(Violation {
         reason: "seLinuxOptions",
         detail: format!(
             "{violators} set forbidden securityContext.seLinuxOptions: {}",
-            what.join("; ")
+            forbidden_values.join("; ")
         ),
     })
 }
@@ -134,14 +134,14 @@ const SECCOMP: &str = "seccompProfile";
 
 pub(super) fn seccomp(pod: PodParts<'_>) -> Option<Violation> {
     let mut values = Values::new();
-    let mut is_bad = |of| {
-        let kind = profile(of, SECCOMP).filter(|kind| !is_confined(kind));
+    let mut is_bad = |holder| {
+        let kind = profile(holder, SECCOMP).filter(|kind| !is_confined(kind));
         values.extend(kind);
         kind.is_some()
     };
-    let of_pod = is_bad(pod.spec);
+    let is_pod_bad = is_bad(pod.spec);
     let containers = pod.containers_where(is_bad);
-    let violators = setters(of_pod, &containers)?;
+    let violators = setters(is_pod_bad, &containers)?;
     Some(Violation {
         reason: SECCOMP,
         detail: format!(
@@ -156,7 +156,7 @@ pub(super) fn required_seccomp(pod: PodParts<'_>) -> Option<Violation> {
     if let Some(violation) = seccomp(pod) {
         return Some(violation);
     }
-    let is_missing = |of: &Value| profile(of, SECCOMP).is_none();
+    let is_missing = |holder: &Value| profile(holder, SECCOMP).is_none();
     let names = pod.containers_where(|c| is_missing(c) && is_missing(pod.spec));
     (!names.is_empty()).then(|| Violation {
         reason: SECCOMP,

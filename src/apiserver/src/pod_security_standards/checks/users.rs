@@ -15,21 +15,21 @@ pub(super) fn unless_in_user_namespace(pod: PodParts<'_>, check: CheckFn) -> Opt
 }
 
 pub(super) fn non_root(pod: PodParts<'_>) -> Option<Violation> {
-    let setting = |of: &Value| security(of, &["runAsNonRoot"]).and_then(Value::as_bool);
+    let setting = |holder: &Value| security(holder, &["runAsNonRoot"]).and_then(Value::as_bool);
     let violation = |detail| {
         Some(Violation {
             reason: "runAsNonRoot != true",
             detail,
         })
     };
-    let of_pod = setting(pod.spec);
+    let pod_setting = setting(pod.spec);
     let allowing = pod.containers_where(|c| setting(c) == Some(false));
-    if let Some(violators) = setters(of_pod == Some(false), &allowing) {
+    if let Some(violators) = setters(pod_setting == Some(false), &allowing) {
         return violation(format!(
             "{violators} must not set securityContext.runAsNonRoot=false"
         ));
     }
-    let silent = pod.containers_where(|c| setting(c).is_none() && of_pod.is_none());
+    let silent = pod.containers_where(|c| setting(c).is_none() && pod_setting.is_none());
     if silent.is_empty() {
         return None;
     }
@@ -40,7 +40,8 @@ pub(super) fn non_root(pod: PodParts<'_>) -> Option<Violation> {
 }
 
 pub(super) fn root(pod: PodParts<'_>) -> Option<Violation> {
-    let is_root = |of: &Value| security(of, &["runAsUser"]).and_then(Value::as_i64) == Some(0);
+    let is_root =
+        |holder: &Value| security(holder, &["runAsUser"]).and_then(Value::as_i64) == Some(0);
     let violators = setters(is_root(pod.spec), &pod.containers_where(is_root))?;
     Some(Violation {
         reason: "runAsUser=0",

@@ -22,8 +22,8 @@ const ALLOWED: [&str; 9] = [
 
 /// The type of a volume: its only field other than `name`.
 fn type_of(volume: &Value) -> &str {
-    let members = volume.as_object().into_iter().flatten();
-    let mut types = members.filter(|(key, v)| *key != "name" && !v.is_null());
+    let fields = volume.as_object().into_iter().flatten();
+    let mut types = fields.filter(|(key, v)| *key != "name" && !v.is_null());
     types.next().map_or("unknown", |(key, _)| key)
 }
 

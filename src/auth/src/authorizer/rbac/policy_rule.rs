@@ -54,7 +54,7 @@ impl PolicyRule {
     }
 
     /// The non-empty fields, with their names in the API.
-    fn members(&self) -> impl Iterator<Item = (&'static str, &Vec<String>)> {
+    fn fields(&self) -> impl Iterator<Item = (&'static str, &Vec<String>)> {
         [
             ("apiGroups", &self.api_groups),
             ("resources", &self.resources),
@@ -68,9 +68,9 @@ impl PolicyRule {
 
     /// The rule as the API shows it.
     pub fn to_value(&self) -> Value {
-        let members = self.members();
-        let members = members.map(|(key, list)| (key.to_owned(), Value::from(list.clone())));
-        Value::Object(members.collect::<Map<_, _>>())
+        let fields = self.fields();
+        let fields = fields.map(|(key, list)| (key.to_owned(), Value::from(list.clone())));
+        Value::Object(fields.collect::<Map<_, _>>())
     }
 
     /// Whether the rule allows the request.
@@ -145,7 +145,7 @@ impl PolicyRule {
 impl fmt::Display for PolicyRule {
     /// As upstream's messages show it: `{APIGroups:[""], Resources:["pods"], Verbs:["get" "list"]}`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let members = self.members().map(|(key, list)| {
+        let fields = self.fields().map(|(key, list)| {
             let key = match key {
                 "apiGroups" => "APIGroups".to_owned(),
                 "nonResourceURLs" => "NonResourceURLs".to_owned(),
@@ -153,7 +153,7 @@ impl fmt::Display for PolicyRule {
             };
             format!("{key}:{}", quoted(list))
         });
-        write!(f, "{{{}}}", members.collect::<Vec<_>>().join(", "))
+        write!(f, "{{{}}}", fields.collect::<Vec<_>>().join(", "))
     }
 }
 
