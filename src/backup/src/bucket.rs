@@ -18,7 +18,7 @@ use crate::{BucketOptions, Entry, Error, SnapshotName, credentials};
 const PART_BYTES: usize = 16 * 1024 * 1024;
 /// Retries of a request, and how long they may take together.
 const RETRIES_MAX: usize = 5;
-const RETRY_TTL: Duration = Duration::from_secs(120);
+const RETRY_TIMEOUT: Duration = Duration::from_secs(120);
 /// The default region. Most services other than Amazon's accept it.
 const REGION: &str = "us-east-1";
 
@@ -50,7 +50,7 @@ impl Bucket {
             .with_disable_bulk_delete(true)
             .with_retry(RetryConfig {
                 max_retries: RETRIES_MAX,
-                retry_timeout: RETRY_TTL,
+                retry_timeout: RETRY_TIMEOUT,
                 ..RetryConfig::default()
             })
             .with_http_connector(HyperConnector);

@@ -15,9 +15,9 @@ use object_store::client::{
 };
 
 /// How long connecting may take.
-const CONNECT_TTL: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long the response may take to begin. The request may contain a part of an upload.
-const ANSWER_TTL: Duration = Duration::from_secs(120);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Creates [`HyperClient`]s.
 #[derive(Debug)]
@@ -39,7 +39,7 @@ impl HttpConnector for HyperConnector {
         let mut tcp = TcpConnector::new();
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
-        tcp.set_connect_timeout(Some(CONNECT_TTL));
+        tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
         let connector = tls.https_or_http().enable_http1().wrap_connector(tcp);
         let client = Client::builder(TokioExecutor::new())
             .timer(TokioTimer::new())
@@ -52,7 +52,7 @@ impl HttpConnector for HyperConnector {
 #[async_trait]
 impl HttpService for HyperClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let sent = tokio::time::timeout(ANSWER_TTL, self.0.request(request)).await;
+        let sent = tokio::time::timeout(RESPONSE_TIMEOUT, self.0.request(request)).await;
         let response = match sent {
             Ok(Ok(response)) => response,
             Ok(Err(e)) => {

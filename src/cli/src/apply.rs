@@ -106,12 +106,12 @@ mod tests {
         let text = "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: web}\n---\n---\n\
                     apiVersion: v1\nkind: Node\nmetadata: {name: n, namespace: x}\n";
         let m = parse(text).expect("valid");
-        let seen: Vec<_> = m
+        let parsed: Vec<_> = m
             .iter()
             .map(|m| (m.resource.plural, m.namespace.as_str(), m.name.as_str()))
             .collect();
         assert_eq!(
-            seen,
+            parsed,
             [("deployments", "default", "web"), ("nodes", "", "n")]
         );
     }

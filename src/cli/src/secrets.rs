@@ -112,12 +112,12 @@ async fn read(client: &RestClient) -> Result<Bytes> {
     endpoint::request(client, http::Method::GET, PATH, failure).await
 }
 
-fn describe(s: &EncryptionStatus) -> String {
-    let rows = s.keys.iter().enumerate().map(|(i, k)| {
+fn describe(status: &EncryptionStatus) -> String {
+    let rows = status.keys.iter().enumerate().map(|(i, k)| {
         let state = match i {
-            0 if s.is_rewriting => "new, Secrets are being encrypted with it",
+            0 if status.is_rewriting => "new, Secrets are being encrypted with it",
             0 => "in use",
-            _ if s.is_rewriting => "being replaced",
+            _ if status.is_rewriting => "being replaced",
             _ => "needed by the history of the last minutes",
         };
         [
@@ -128,34 +128,34 @@ fn describe(s: &EncryptionStatus) -> String {
         ]
     });
     let mut text = crate::table(["KEY", "CREATED", "SECRETS", "STATE"], rows);
-    if s.keys.is_empty() {
+    if status.keys.is_empty() {
         text = "there is no key yet: a master runs a version that does not support encryption\n"
             .to_owned();
     } else {
-        let without: Vec<&str> = s
+        let without: Vec<&str> = status
             .masters
             .iter()
             .filter(|m| !m.has_all_keys)
             .map(|m| &*m.name)
             .collect();
         text += &match without.as_slice() {
-            [] => format!("all {} masters have the keys\n", s.masters.len()),
+            [] => format!("all {} masters have the keys\n", status.masters.len()),
             names => format!(
                 "{} of {} masters do not have all keys yet: {}\n",
                 names.len(),
-                s.masters.len(),
+                status.masters.len(),
                 names.join(", ")
             ),
         };
     }
-    if s.unencrypted > 0 {
-        text += &format!("{} Secrets are not encrypted\n", s.unencrypted);
+    if status.unencrypted > 0 {
+        text += &format!("{} Secrets are not encrypted\n", status.unencrypted);
     }
-    if s.unreadable > 0 {
+    if status.unreadable > 0 {
         text += &format!(
             "{} Secrets cannot be decrypted (`kontiki secrets discard` deletes them): {}\n",
-            s.unreadable,
-            s.unreadable_names.join(", ")
+            status.unreadable,
+            status.unreadable_names.join(", ")
         );
     }
     text

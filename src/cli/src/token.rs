@@ -143,8 +143,8 @@ pub fn secret(token: &BootstrapToken, spec: &TokenSpec, now: Timestamp) -> Value
 }
 
 /// RFC 3339 with seconds, as in `metav1.Time`.
-fn rfc3339(t: Timestamp) -> String {
-    t.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+fn rfc3339(time: Timestamp) -> String {
+    time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
 #[derive(Deserialize)]
@@ -285,10 +285,10 @@ mod tests {
             ttl: Some(Duration::from_secs(3600)),
             description: "for m2".into(),
         };
-        let s = secret(&token(), &spec, now());
-        assert_eq!(s["metadata"]["name"], "bootstrap-token-abcdef");
-        assert_eq!(s["type"], "bootstrap.kubernetes.io/token");
-        let data = &s["stringData"];
+        let secret_object = secret(&token(), &spec, now());
+        assert_eq!(secret_object["metadata"]["name"], "bootstrap-token-abcdef");
+        assert_eq!(secret_object["type"], "bootstrap.kubernetes.io/token");
+        let data = &secret_object["stringData"];
         assert_eq!(data["expiration"], "2030-01-01T01:00:00Z");
         assert_eq!(data["auth-extra-groups"], SERVER_GROUP);
         assert_eq!(data["description"], "for m2");
@@ -297,9 +297,12 @@ mod tests {
             ttl: None,
             description: String::new(),
         };
-        let s = secret(&token(), &unlimited, now());
-        assert_eq!(s["stringData"].get("expiration"), None);
-        assert_ne!(s["stringData"]["auth-extra-groups"], SERVER_GROUP);
+        let secret_object = secret(&token(), &unlimited, now());
+        assert_eq!(secret_object["stringData"].get("expiration"), None);
+        assert_ne!(
+            secret_object["stringData"]["auth-extra-groups"],
+            SERVER_GROUP
+        );
     }
 
     #[test]

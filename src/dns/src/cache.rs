@@ -22,7 +22,7 @@ const STALE_MAX: Duration = Duration::from_secs(24 * 3600);
 /// An answer that was used more often than this is refreshed before it expires.
 const POPULAR_USES: u32 = 3;
 /// The refresh starts when the remaining lifetime falls to the full lifetime divided by this number.
-const REFRESH_PART: u32 = 10;
+const REFRESH_LIFETIME_DIVISOR: u32 = 10;
 
 /// The key of the cache: the name in lower case, the type, and whether DNSSEC signatures are wanted.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -82,8 +82,8 @@ pub(crate) struct AnswerCache(Mutex<CacheState>);
 impl AnswerCache {
     /// The cached answer, expired or not.
     pub(crate) fn get(&self, question: &Question) -> Option<CachedAnswer> {
-        let mut s = self.0.lock();
-        let entry = s.entries.get_mut(question)?;
+        let mut state = self.0.lock();
+        let entry = state.entries.get_mut(question)?;
         let now = Instant::now();
         let (age, lifetime) = (now - entry.stored, entry.expiry.0 - entry.stored);
         let is_stale = age >= lifetime;
@@ -93,7 +93,7 @@ impl AnswerCache {
         entry.uses = entry.uses.saturating_add(1);
         let needs_refresh = !is_stale
             && entry.uses > POPULAR_USES
-            && lifetime.saturating_sub(age) <= lifetime / REFRESH_PART;
+            && lifetime.saturating_sub(age) <= lifetime / REFRESH_LIFETIME_DIVISOR;
         if needs_refresh {
             entry.uses = 0;
         }
@@ -110,30 +110,33 @@ impl AnswerCache {
         let Some(ttl_seconds) = lifetime_seconds(message) else {
             return 0;
         };
-        let mut s = self.0.lock();
-        if is_failure(message) && s.entries.contains_key(&question) {
+        let mut state = self.0.lock();
+        if is_failure(message) && state.entries.contains_key(&question) {
             return 0;
         }
-        s.serial += 1;
+        state.serial += 1;
         let stored = Instant::now();
-        let expiry = (stored + Duration::from_secs(ttl_seconds.into()), s.serial);
+        let expiry = (
+            stored + Duration::from_secs(ttl_seconds.into()),
+            state.serial,
+        );
         let entry = Entry {
             message: message.clone(),
             stored,
             expiry,
             uses: 0,
         };
-        s.remove(&question);
-        s.records += weight(message);
-        s.denials += usize::from(is_denial(message));
-        s.by_expiry.insert(expiry, question.clone());
-        s.entries.insert(question, entry);
+        state.remove(&question);
+        state.records += weight(message);
+        state.denials += usize::from(is_denial(message));
+        state.by_expiry.insert(expiry, question.clone());
+        state.entries.insert(question, entry);
         let mut evicted = 0;
-        while s.records > RECORDS_MAX || s.is_oldest_unusable(stored) {
-            let Some((_, first)) = s.by_expiry.pop_first() else {
+        while state.records > RECORDS_MAX || state.is_oldest_unusable(stored) {
+            let Some((_, first)) = state.by_expiry.pop_first() else {
                 break;
             };
-            s.remove(&first);
+            state.remove(&first);
             evicted += 1;
         }
         evicted
@@ -146,8 +149,8 @@ impl AnswerCache {
 
     /// The number of answers, and how many of them are negative.
     pub(crate) fn counts(&self) -> (usize, usize) {
-        let s = self.0.lock();
-        (s.entries.len(), s.denials)
+        let state = self.0.lock();
+        (state.entries.len(), state.denials)
     }
 }
 
@@ -167,32 +170,34 @@ impl CacheState {
 }
 
 /// Whether the answer is an error other than NXDOMAIN.
-pub(crate) fn is_failure(m: &Message) -> bool {
+pub(crate) fn is_failure(message: &Message) -> bool {
     !matches!(
-        m.metadata.response_code,
+        message.metadata.response_code,
         ResponseCode::NoError | ResponseCode::NXDomain
     )
 }
 
 /// Whether the answer is negative (NXDOMAIN or no data).
-pub(crate) fn is_denial(m: &Message) -> bool {
-    m.answers.is_empty()
+pub(crate) fn is_denial(message: &Message) -> bool {
+    message.answers.is_empty()
 }
 
-fn weight(m: &Message) -> usize {
-    m.all_sections().count().max(1)
+fn weight(message: &Message) -> usize {
+    message.all_sections().count().max(1)
 }
 
 /// The lifetime of an answer; `None` if it is not to be cached.
-fn lifetime_seconds(m: &Message) -> Option<u32> {
-    if m.metadata.truncation || weight(m) > ANSWER_RECORDS_MAX {
+fn lifetime_seconds(message: &Message) -> Option<u32> {
+    if message.metadata.truncation || weight(message) > ANSWER_RECORDS_MAX {
         return None;
     }
-    let ttl = match m.metadata.response_code {
-        ResponseCode::NoError if !m.answers.is_empty() => m.answers.iter().map(|r| r.ttl).min(),
+    let ttl = match message.metadata.response_code {
+        ResponseCode::NoError if !message.answers.is_empty() => {
+            message.answers.iter().map(|r| r.ttl).min()
+        }
         // Negative answers have the lifetime in the SOA record (RFC 2308), and are not cached without one.
         ResponseCode::NoError | ResponseCode::NXDomain => {
-            m.authorities.iter().find_map(|r| match &r.data {
+            message.authorities.iter().find_map(|r| match &r.data {
                 RData::SOA(soa) => Some(soa.minimum.min(r.ttl)),
                 _ => None,
             })
@@ -219,15 +224,15 @@ mod tests {
     }
 
     fn answer(name: &str, ttl: u32) -> Arc<Message> {
-        let mut m = Message::response(1, OpCode::Query);
+        let mut message = Message::response(1, OpCode::Query);
         let ip = std::net::Ipv4Addr::new(192, 0, 2, 1);
         let name = Name::from_ascii(name).expect("valid");
-        m.add_answer(Record::from_rdata(name, ttl, RData::from(ip)));
-        m.into()
+        message.add_answer(Record::from_rdata(name, ttl, RData::from(ip)));
+        message.into()
     }
 
-    fn put(c: &AnswerCache, name: &str, ttl: u32) {
-        c.put(question(name), &answer(name, ttl));
+    fn put(cache: &AnswerCache, name: &str, ttl: u32) {
+        cache.put(question(name), &answer(name, ttl));
     }
 
     async fn pass(seconds: u64) {
@@ -236,11 +241,15 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn answers_age_and_expire_and_stay_available_as_stale() {
-        let c = AnswerCache::default();
-        put(&c, "a.", 20);
-        put(&c, "b.", 3600);
-        put(&c, "c.", 0);
-        let cached = |name: &str| c.get(&question(name)).map(|k| (k.age_seconds, k.is_stale));
+        let cache = AnswerCache::default();
+        put(&cache, "a.", 20);
+        put(&cache, "b.", 3600);
+        put(&cache, "c.", 0);
+        let cached = |name: &str| {
+            cache
+                .get(&question(name))
+                .map(|k| (k.age_seconds, k.is_stale))
+        };
         assert_eq!(cached("c."), None, "a TTL of zero is not cached");
         pass(15).await;
         assert_eq!(cached("a."), Some((15, false)));
@@ -257,9 +266,9 @@ mod tests {
         );
         pass(24 * 3600).await;
         assert_eq!(cached("b."), None);
-        put(&c, "d.", 20);
+        put(&cache, "d.", 20);
         assert_eq!(
-            c.counts(),
+            cache.counts(),
             (1, 0),
             "answers past the stale limit are evicted"
         );
@@ -267,10 +276,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_popular_answer_is_refreshed_once_before_it_expires() {
-        let c = AnswerCache::default();
-        put(&c, "often.", 20);
-        put(&c, "seldom.", 20);
-        let needs_refresh = |name: &str| c.get(&question(name)).expect("cached").needs_refresh;
+        let cache = AnswerCache::default();
+        put(&cache, "often.", 20);
+        put(&cache, "seldom.", 20);
+        let needs_refresh = |name: &str| cache.get(&question(name)).expect("cached").needs_refresh;
         assert!((0..POPULAR_USES).all(|_| !needs_refresh("often.")));
         pass(19).await;
         assert_eq!(
@@ -285,30 +294,32 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_failure_is_cached_briefly_and_replaces_no_answer() {
-        let c = AnswerCache::default();
+        let cache = AnswerCache::default();
         let mut failure = Message::response(1, OpCode::Query);
         failure.metadata.response_code = ResponseCode::ServFail;
         let failure = Arc::new(failure);
-        put(&c, "a.", 20);
+        put(&cache, "a.", 20);
         pass(25).await;
         for name in ["a.", "b."] {
-            c.put(question(name), &failure);
+            cache.put(question(name), &failure);
         }
-        assert!(c.get(&question("a.")).expect("cached").is_stale);
-        assert!(is_failure(&c.get(&question("b.")).expect("cached").message));
+        assert!(cache.get(&question("a.")).expect("cached").is_stale);
+        assert!(is_failure(
+            &cache.get(&question("b.")).expect("cached").message
+        ));
         pass(5).await;
-        assert!(c.get(&question("b.")).is_none());
+        assert!(cache.get(&question("b.")).is_none());
     }
 
     #[tokio::test(start_paused = true)]
     async fn the_cache_does_not_grow_past_its_limit() {
-        let c = AnswerCache::default();
+        let cache = AnswerCache::default();
         for i in 0..RECORDS_MAX + 50 {
-            put(&c, &format!("n{i}."), 20);
+            put(&cache, &format!("n{i}."), 20);
         }
-        let s = c.0.lock();
+        let state = cache.0.lock();
         assert_eq!(
-            (s.entries.len(), s.by_expiry.len(), s.records),
+            (state.entries.len(), state.by_expiry.len(), state.records),
             (RECORDS_MAX, RECORDS_MAX, RECORDS_MAX)
         );
     }

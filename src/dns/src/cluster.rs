@@ -178,17 +178,17 @@ fn endpoint_hosts(service: &ServiceView, slices: &[Arc<EndpointSliceView>]) -> V
 }
 
 /// Whether the endpoint has a DNS record: it is ready, or the service sets `publishNotReadyAddresses`.
-fn is_published(service: &ServiceView, e: &EndpointView) -> bool {
-    service.spec.publish_not_ready_addresses || e.conditions.ready.unwrap_or(true)
+fn is_published(service: &ServiceView, endpoint: &EndpointView) -> bool {
+    service.spec.publish_not_ready_addresses || endpoint.conditions.ready.unwrap_or(true)
 }
 
 /// The first address; the API defines that the others are ignored.
-fn address(e: &EndpointView) -> Option<IpAddr> {
-    e.addresses.first()?.parse().ok()
+fn address(endpoint: &EndpointView) -> Option<IpAddr> {
+    endpoint.addresses.first()?.parse().ok()
 }
 
-fn label(e: &EndpointView, ip: IpAddr) -> String {
-    match e.hostname.as_deref() {
+fn label(endpoint: &EndpointView, ip: IpAddr) -> String {
+    match endpoint.hostname.as_deref() {
         Some(name) if !name.is_empty() => name.to_ascii_lowercase(),
         _ => ip_label(ip),
     }

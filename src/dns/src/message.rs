@@ -100,19 +100,19 @@ pub(crate) fn parse(bytes: &[u8]) -> Parsed {
 
 /// An answer without records.
 pub(crate) fn reply(request: &Message, code: ResponseCode) -> Message {
-    let mut m = Message::response(request.metadata.id, request.metadata.op_code);
-    m.metadata.recursion_desired = request.metadata.recursion_desired;
-    m.metadata.checking_disabled = request.metadata.checking_disabled;
-    m.metadata.recursion_available = true;
-    m.metadata.response_code = code;
-    m.queries.clone_from(&request.queries);
+    let mut message = Message::response(request.metadata.id, request.metadata.op_code);
+    message.metadata.recursion_desired = request.metadata.recursion_desired;
+    message.metadata.checking_disabled = request.metadata.checking_disabled;
+    message.metadata.recursion_available = true;
+    message.metadata.response_code = code;
+    message.queries.clone_from(&request.queries);
     if let Some(request_edns) = &request.edns {
         let mut edns = Edns::new();
         edns.set_max_payload(UDP_BYTES_MAX);
         edns.set_dnssec_ok(request_edns.flags().dnssec_ok);
-        m.set_edns(edns);
+        message.set_edns(edns);
     }
-    m
+    message
 }
 
 /// An authoritative answer from the cluster's zone.
@@ -183,25 +183,25 @@ pub(crate) fn records_max(limit_bytes: u16) -> usize {
 
 /// Encodes the message within the limit. Additional records are dropped first, without setting the TC flag; if other records do not fit
 /// either, the message is marked as truncated. It still has the records that fit, because some clients never retry over TCP.
-pub(crate) fn encode(m: &Message, limit_bytes: u16) -> Result<Vec<u8>, ProtoError> {
+pub(crate) fn encode(message: &Message, limit_bytes: u16) -> Result<Vec<u8>, ProtoError> {
     let mut bytes = Vec::with_capacity(usize::from(UDP_BYTES_CLASSIC));
     let mut encoder = BinEncoder::new(&mut bytes);
-    let reserved = if m.edns.is_some() { OPT_BYTES } else { 0 };
+    let reserved = if message.edns.is_some() { OPT_BYTES } else { 0 };
     encoder.set_max_size(limit_bytes - reserved);
     let header = encoder.place::<Header>()?;
-    encoder.emit_all(m.queries.iter())?;
-    let question = m.queries.first().map(Query::name);
-    let (answers, mut whole) = emit(&mut encoder, &m.answers, question)?;
+    encoder.emit_all(message.queries.iter())?;
+    let question = message.queries.first().map(Query::name);
+    let (answers, mut whole) = emit(&mut encoder, &message.answers, question)?;
     let (mut authorities, mut additionals) = (0, 0);
     if whole {
-        (authorities, whole) = emit(&mut encoder, &m.authorities, question)?;
+        (authorities, whole) = emit(&mut encoder, &message.authorities, question)?;
     }
     if whole {
-        (additionals, _) = emit(&mut encoder, &m.additionals, question)?;
+        (additionals, _) = emit(&mut encoder, &message.additionals, question)?;
     }
-    let mut metadata = m.metadata;
+    let mut metadata = message.metadata;
     metadata.truncation |= !whole;
-    if let Some(edns) = &m.edns {
+    if let Some(edns) = &message.edns {
         encoder.set_max_size(limit_bytes);
         let mut edns = edns.clone();
         edns.set_rcode_high(metadata.response_code.high());
@@ -209,7 +209,7 @@ pub(crate) fn encode(m: &Message, limit_bytes: u16) -> Result<Vec<u8>, ProtoErro
         additionals += 1;
     }
     let counts = HeaderCounts {
-        queries: u16::try_from(m.queries.len()).unwrap_or(u16::MAX),
+        queries: u16::try_from(message.queries.len()).unwrap_or(u16::MAX),
         answers,
         authorities,
         additionals,

@@ -136,47 +136,47 @@ fn histograms<L: Clone + std::hash::Hash + Eq>(make: fn() -> Histogram) -> Histo
 }
 
 impl DnsMetrics {
-    pub(crate) fn new(m: &Metrics) -> DnsMetrics {
+    pub(crate) fn new(registry: &Metrics) -> DnsMetrics {
         let cache = |name: &str, help: &str| {
-            m.register(&format!("coredns_cache_{name}"), help, Family::default())
+            registry.register(&format!("coredns_cache_{name}"), help, Family::default())
         };
         DnsMetrics {
-            requests: m.register(
+            requests: registry.register(
                 "coredns_dns_requests",
                 "Requests by zone, protocol, address family and type.",
                 Family::default(),
             ),
-            do_requests: m.register(
+            do_requests: registry.register(
                 "coredns_dns_do_requests",
                 "Requests for DNSSEC signatures.",
                 Family::default(),
             ),
-            durations: m.register(
+            durations: registry.register(
                 "coredns_dns_request_duration_seconds",
                 "Time from a request to its answer.",
                 histograms(durations),
             ),
-            request_sizes: m.register(
+            request_sizes: registry.register(
                 "coredns_dns_request_size_bytes",
                 "Size of requests.",
                 histograms(sizes),
             ),
-            response_sizes: m.register(
+            response_sizes: registry.register(
                 "coredns_dns_response_size_bytes",
                 "Size of answers.",
                 histograms(sizes),
             ),
-            responses: m.register(
+            responses: registry.register(
                 "coredns_dns_responses",
                 "Answers by zone and code.",
                 Family::default(),
             ),
-            cache_entries: m.register(
+            cache_entries: registry.register(
                 "coredns_cache_entries",
                 "Cached answers of other resolvers.",
                 Family::default(),
             ),
-            cache_hits: m.register(
+            cache_hits: registry.register(
                 "coredns_cache_hits",
                 "Lookups that found an answer in the cache.",
                 Family::default(),
@@ -186,22 +186,22 @@ impl DnsMetrics {
             cache_prefetch: cache("prefetch", "Answers refreshed before they expired."),
             cache_served_stale: cache("served_stale", "Requests answered with expired answers."),
             cache_evictions: cache("evictions", "Answers evicted for lack of space."),
-            proxy_durations: m.register(
+            proxy_durations: registry.register(
                 "coredns_proxy_request_duration_seconds",
                 "Response time of other resolvers, by resolver and code.",
                 histograms(durations),
             ),
-            health_failures: m.register(
+            health_failures: registry.register(
                 "coredns_proxy_healthcheck_failures",
                 "Failed health checks of other resolvers.",
                 Family::default(),
             ),
-            health_broken: m.register(
+            health_broken: registry.register(
                 "coredns_forward_healthcheck_broken",
                 "Queries while no resolver was healthy.",
                 Counter::default(),
             ),
-            rejects: m.register(
+            rejects: registry.register(
                 "coredns_forward_max_concurrent_rejects",
                 "Queries refused because too many were in flight.",
                 Counter::default(),
@@ -210,44 +210,44 @@ impl DnsMetrics {
     }
 
     /// Counts a request and its answer.
-    pub(crate) fn answered(&self, a: &RequestStats) {
+    pub(crate) fn answered(&self, stats: &RequestStats) {
         let server = SERVER;
-        let zone = a.zone.clone().unwrap_or_else(|| DROPPED.into());
-        let proto = match a.transport {
+        let zone = stats.zone.clone().unwrap_or_else(|| DROPPED.into());
+        let proto = match stats.transport {
             Transport::Udp => "udp",
             Transport::Tcp => "tcp",
         };
-        let of_zone = ZoneLabels {
+        let zone_labels = ZoneLabels {
             server,
             zone: zone.clone(),
         };
-        if a.wants_signatures {
-            self.do_requests.get_or_create(&of_zone).inc();
+        if stats.wants_signatures {
+            self.do_requests.get_or_create(&zone_labels).inc();
         }
-        let took = a.started.elapsed().as_secs_f64();
-        self.durations.get_or_create(&of_zone).observe(took);
-        let of_size = SizeLabels {
+        let took = stats.started.elapsed().as_secs_f64();
+        self.durations.get_or_create(&zone_labels).observe(took);
+        let size_labels = SizeLabels {
             server,
             zone: zone.clone(),
             proto,
         };
         let sizes = [
-            (&self.request_sizes, a.request_bytes),
-            (&self.response_sizes, a.response_bytes),
+            (&self.request_sizes, stats.request_bytes),
+            (&self.response_sizes, stats.response_bytes),
         ];
         for (histogram, bytes) in sizes {
             let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-            histogram.get_or_create(&of_size).observe(bytes.into());
+            histogram.get_or_create(&size_labels).observe(bytes.into());
         }
         let labels = RequestLabels {
             server,
             zone: zone.clone(),
             proto,
-            family: if a.is_ipv4 { "1" } else { "2" },
-            r#type: a.kind.map_or("other", type_name),
+            family: if stats.is_ipv4 { "1" } else { "2" },
+            r#type: stats.kind.map_or("other", type_name),
         };
         self.requests.get_or_create(&labels).inc();
-        let rcode = code_name(a.code);
+        let rcode = code_name(stats.code);
         let labels = ResponseLabels {
             server,
             zone,

@@ -20,9 +20,9 @@ pub fn resolv_conf() -> PathBuf {
     choose(&resolvers(RESOLV_CONF), &resolvers(RESOLV_CONF_OF_RESOLVED)).into()
 }
 
-fn choose(usual: &[SocketAddr], of_resolved: &[SocketAddr]) -> &'static str {
+fn choose(etc_resolvers: &[SocketAddr], systemd_resolvers: &[SocketAddr]) -> &'static str {
     let is_local = |all: &[SocketAddr]| all.iter().all(|a| a.ip().is_loopback());
-    if is_local(usual) && !is_local(of_resolved) {
+    if is_local(etc_resolvers) && !is_local(systemd_resolvers) {
         RESOLV_CONF_OF_RESOLVED
     } else {
         RESOLV_CONF
@@ -108,13 +108,13 @@ mod tests {
     fn a_loopback_stub_is_skipped_if_there_are_other_resolvers() {
         let stub = [SocketAddr::from(([127, 0, 0, 53], 53))];
         let real = [SocketAddr::from(([192, 0, 2, 1], 53))];
-        for (usual, of_resolved, expected) in [
+        for (etc_resolvers, systemd_resolvers, expected) in [
             (&stub[..], &real[..], RESOLV_CONF_OF_RESOLVED),
             (&[], &real, RESOLV_CONF_OF_RESOLVED),
             (&stub, &[], RESOLV_CONF),
             (&real, &real, RESOLV_CONF),
         ] {
-            assert_eq!(choose(usual, of_resolved), expected);
+            assert_eq!(choose(etc_resolvers, systemd_resolvers), expected);
         }
     }
 

@@ -60,7 +60,7 @@ impl Resolver {
         }
     }
 
-    fn readiness_of(&self, name: &Name) -> &watch::Receiver<bool> {
+    fn readiness_for(&self, name: &Name) -> &watch::Receiver<bool> {
         if self.zone.covers(name) {
             &self.readiness.is_synced
         } else {
@@ -74,7 +74,7 @@ impl Resolver {
         if upstream::is_check_name(name) && self.forwarder.routes().detect_loop(name) {
             return Some(message::reply(&request.message, ResponseCode::Refused));
         }
-        if !*self.readiness_of(name).borrow() {
+        if !*self.readiness_for(name).borrow() {
             return None;
         }
         match self
@@ -96,7 +96,7 @@ impl Resolver {
     /// The answer, waiting for the caches and other resolvers if necessary.
     pub(crate) async fn answer(&self, request: &DnsRequest, limit_bytes: u16) -> Message {
         let name = request.query().name();
-        let mut ready = self.readiness_of(name).clone();
+        let mut ready = self.readiness_for(name).clone();
         let waiting = async { ready.wait_for(|r| *r).await.is_ok() };
         if !matches!(tokio::time::timeout(READY_TIMEOUT, waiting).await, Ok(true)) {
             return message::reply(&request.message, ResponseCode::ServFail);

@@ -143,10 +143,10 @@ fn data(records: &[Record]) -> Vec<String> {
 }
 
 fn request(text: &str, kind: RecordType) -> Message {
-    let mut m = Message::query();
-    m.metadata.recursion_desired = true;
-    m.add_query(Query::query(name(text), kind));
-    m
+    let mut message = Message::query();
+    message.metadata.recursion_desired = true;
+    message.add_query(Query::query(name(text), kind));
+    message
 }
 
 /// A server on loopback, and its fake API.
@@ -212,9 +212,9 @@ async fn send(server: SocketAddr, bytes: &[u8]) -> Message {
     Message::from_vec(&buffer[..n]).expect("an answer")
 }
 
-async fn over_udp(server: SocketAddr, m: &Message) -> Message {
-    let answer = send(server, &m.to_vec().expect("encodes")).await;
-    assert_eq!(answer.metadata.id, m.metadata.id);
+async fn over_udp(server: SocketAddr, message: &Message) -> Message {
+    let answer = send(server, &message.to_vec().expect("encodes")).await;
+    assert_eq!(answer.metadata.id, message.metadata.id);
     answer
 }
 
@@ -229,6 +229,6 @@ async fn eventually<F: Future<Output = bool>>(what: &str, mut holds: impl FnMut(
     assert!(result.is_ok(), "{what}: not in time");
 }
 
-fn code(m: &Message) -> ResponseCode {
-    m.metadata.response_code
+fn code(message: &Message) -> ResponseCode {
+    message.metadata.response_code
 }

@@ -110,14 +110,14 @@ impl Upstream {
     }
 
     /// Checks the resolver until it is healthy or no longer in use. Returns at once if another task is checking it.
-    pub(crate) async fn monitor(of: Weak<Upstream>, on_failure: impl Fn(SocketAddr)) {
+    pub(crate) async fn monitor(weak: Weak<Upstream>, on_failure: impl Fn(SocketAddr)) {
         let start_check = |u: Arc<Upstream>| !u.is_checked.swap(true, Ordering::Relaxed);
-        if !of.upgrade().is_some_and(start_check) {
+        if !weak.upgrade().is_some_and(start_check) {
             return;
         }
         let mut backoff = Backoff::new(CHECK_INTERVAL_INITIAL, CHECK_INTERVAL_MAX);
         let mut failures = 0;
-        while let Some(upstream) = of.upgrade() {
+        while let Some(upstream) = weak.upgrade() {
             let before = upstream.health();
             match upstream.check().await {
                 UpstreamHealth::Up => {
@@ -232,14 +232,14 @@ pub(crate) fn is_check_name(name: &Name) -> bool {
 }
 
 fn request(question: &Question) -> Message {
-    let mut m = Message::query();
-    m.metadata.recursion_desired = true;
-    m.add_query(Query::query(question.name.clone(), question.kind));
+    let mut message = Message::query();
+    message.metadata.recursion_desired = true;
+    message.add_query(Query::query(question.name.clone(), question.kind));
     let mut edns = Edns::new();
     edns.set_max_payload(UDP_BYTES_MAX);
     edns.set_dnssec_ok(question.signatures);
-    m.set_edns(edns);
-    m
+    message.set_edns(edns);
+    message
 }
 
 fn matches(request: &Message, answer: &Message) -> bool {
@@ -266,9 +266,9 @@ fn lacks_edns(answer: &Message) -> bool {
 }
 
 /// Turns error codes into errors, so that another resolver is tried.
-fn usable(m: Message) -> Result<Message, UpstreamError> {
-    match m.metadata.response_code {
-        ResponseCode::NoError | ResponseCode::NXDomain => Ok(m),
+fn usable(message: Message) -> Result<Message, UpstreamError> {
+    match message.metadata.response_code {
+        ResponseCode::NoError | ResponseCode::NXDomain => Ok(message),
         code => Err(UpstreamError::Refused(code)),
     }
 }

@@ -102,15 +102,15 @@ pub(crate) struct ConfigMapView {
 }
 
 /// Reads only the identifying fields of the metadata, to save memory: annotations alone can be larger than a Service.
-fn identity<'de, D: Deserializer<'de>>(d: D) -> Result<ObjectMeta, D::Error> {
-    let mut m = ObjectMeta::deserialize(d)?;
-    m.labels.retain(|k, _| k == SERVICE_NAME_LABEL);
+fn identity<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ObjectMeta, D::Error> {
+    let mut metadata = ObjectMeta::deserialize(deserializer)?;
+    metadata.labels.retain(|k, _| k == SERVICE_NAME_LABEL);
     Ok(ObjectMeta {
-        name: m.name,
-        namespace: m.namespace,
-        uid: m.uid,
-        resource_version: m.resource_version,
-        labels: m.labels,
+        name: metadata.name,
+        namespace: metadata.namespace,
+        uid: metadata.uid,
+        resource_version: metadata.resource_version,
+        labels: metadata.labels,
         ..ObjectMeta::default()
     })
 }
@@ -173,7 +173,7 @@ impl EndpointSliceView {
 
 impl PortView {
     /// Whether the port uses the protocol of an SRV name (`tcp` for `_tcp`); the API's default is TCP.
-    pub(crate) fn is_over(&self, protocol: &str) -> bool {
+    pub(crate) fn has_protocol(&self, protocol: &str) -> bool {
         let own = if self.protocol.is_empty() {
             "TCP"
         } else {

@@ -27,7 +27,7 @@ pub enum PortRef {
 pub enum ProtocolChoice {
     /// The `appProtocol` of the Service port, else HTTP/1.1.
     #[default]
-    OfService,
+    FromAppProtocol,
     /// HTTP/2 without TLS.
     H2c,
     /// HTTP over TLS, without certificate verification.
@@ -65,7 +65,7 @@ impl BackendRef {
             service,
             port,
             is_udp: false,
-            protocol: ProtocolChoice::OfService,
+            protocol: ProtocolChoice::FromAppProtocol,
             cookie: None,
         }
     }
@@ -79,7 +79,7 @@ impl BackendRef {
         let mut out = format!("{}:{port}", self.service);
         out.push_str(if self.is_udp { "/udp" } else { "" });
         out.push_str(match self.protocol {
-            ProtocolChoice::OfService => "",
+            ProtocolChoice::FromAppProtocol => "",
             ProtocolChoice::H2c => "+h2c",
             ProtocolChoice::Https => "+https",
         });

@@ -61,8 +61,8 @@ impl NamedCertificate {
         let parent = |name: &str| name.split_once('.').map(|(_, rest)| rest.to_owned());
         self.names.iter().any(|name| {
             let name = name.to_lowercase();
-            let of_wildcard = name.strip_prefix("*.").map(str::to_owned);
-            name == hostname || (of_wildcard.is_some() && of_wildcard == parent(hostname))
+            let wildcard_domain = name.strip_prefix("*.").map(str::to_owned);
+            name == hostname || (wildcard_domain.is_some() && wildcard_domain == parent(hostname))
         })
     }
 

@@ -53,7 +53,7 @@ pub(crate) fn endpoint_slices() -> &'static Resource {
 /// The plan after it has been updated for changed objects.
 pub(crate) struct PlanUpdate<'a> {
     pub(crate) plan: &'a GatewayPlan,
-    pub(crate) objects: &'a Cluster,
+    pub(crate) objects: &'a CachedObjects,
     pub(crate) changes: &'a BTreeSet<Change>,
     /// Whether the proxy configuration may have changed.
     pub(crate) is_changed: bool,
@@ -67,14 +67,14 @@ pub(crate) trait PlanObserver: Send + 'static {
 
 /// The informers that determine whether there is anything to serve. They always run.
 #[derive(Clone, Default)]
-struct Demand {
+struct RootInformers {
     classes: Informer<IngressClassView>,
     ingresses: Informer<IngressView>,
     gateway_classes: Informer<GatewayClassView>,
     gateways: Informer<GatewayView>,
 }
 
-impl Demand {
+impl RootInformers {
     fn exists(&self) -> bool {
         let classes = ServedClasses::of(&self.classes.list());
         let is_own = |g: &GatewayView| {
@@ -87,8 +87,8 @@ impl Demand {
 }
 
 /// The current state of the objects.
-pub(crate) struct Cluster {
-    demand: Demand,
+pub(crate) struct CachedObjects {
+    roots: RootInformers,
     services: Informer<ServiceView>,
     slices: Informer<EndpointSliceView>,
     namespaces: Informer<NamespaceView>,
@@ -99,13 +99,13 @@ pub(crate) struct Cluster {
     config_maps: DataObjects,
 }
 
-impl Objects for Cluster {
+impl Objects for CachedObjects {
     fn gateway_classes(&self) -> Vec<Arc<GatewayClassView>> {
-        self.demand.gateway_classes.list()
+        self.roots.gateway_classes.list()
     }
 
     fn gateways(&self) -> Vec<Arc<GatewayView>> {
-        self.demand.gateways.list()
+        self.roots.gateways.list()
     }
 
     fn routes(&self, kind: RouteKind) -> Vec<Arc<RouteView>> {
@@ -136,15 +136,15 @@ impl Objects for Cluster {
     }
 
     fn ingress(&self, name: &ObjectName) -> Option<Arc<IngressView>> {
-        self.demand.ingresses.get(&name.namespace, &name.name)
+        self.roots.ingresses.get(&name.namespace, &name.name)
     }
 
     fn ingresses(&self) -> Vec<Arc<IngressView>> {
-        self.demand.ingresses.list()
+        self.roots.ingresses.list()
     }
 
     fn ingress_classes(&self) -> Vec<Arc<IngressClassView>> {
-        self.demand.classes.list()
+        self.roots.classes.list()
     }
 
     fn service(&self, name: &ObjectName) -> Option<Arc<ServiceView>> {
@@ -161,7 +161,7 @@ impl Objects for Cluster {
 }
 
 /// Watches the objects, and keeps the plan up to date.
-pub(crate) struct Follower {
+pub(crate) struct PlanUpdater {
     pub(crate) api: Arc<dyn Api>,
     pub(crate) tasks: Tasks,
     pub(crate) clock: Arc<dyn Clock>,
@@ -188,50 +188,50 @@ async fn wait_briefly<V: View>(informer: &Informer<V>) {
     let _ = tokio::time::timeout(DEFINITIONS_TIMEOUT, informer.wait_for_sync()).await;
 }
 
-impl Follower {
+impl PlanUpdater {
     /// Runs until the task group stops. While there is nothing to serve, only Ingresses, Gateways and their classes are watched.
     pub(crate) async fn run(self, mut observer: impl PlanObserver) {
         let changes = &self.changes;
-        let demand = Demand::default();
-        track(&demand.classes, changes, |_| Some(Change::IngressClasses));
-        track(&demand.ingresses, changes, |e| {
+        let roots = RootInformers::default();
+        track(&roots.classes, changes, |_| Some(Change::IngressClasses));
+        track(&roots.ingresses, changes, |e| {
             let is_same = |old: &IngressView, new: &IngressView| {
                 (&old.spec, &old.metadata.annotations) == (&new.spec, &new.metadata.annotations)
                     && old.metadata.uid == new.metadata.uid
             };
-            let is_known = matches!(e, Event::Updated { old, new } if is_same(old, new));
+            let is_unchanged = matches!(e, Event::Updated { old, new } if is_same(old, new));
             let name = ObjectName::of(&e.object().metadata);
-            (!is_known).then_some(Change::Ingress(name))
+            (!is_unchanged).then_some(Change::Ingress(name))
         });
-        track(&demand.gateway_classes, changes, |_| Some(Change::Gateways));
+        track(&roots.gateway_classes, changes, |_| Some(Change::Gateways));
         // Status-only changes count too, because the leader compares the status with the one that it computes.
-        track(&demand.gateways, changes, |_| Some(Change::Gateways));
+        track(&roots.gateways, changes, |_| Some(Change::Gateways));
         let all = Selection::default;
         let (api, tasks) = (&self.api, &self.tasks);
-        let classes = &demand.gateway_classes;
+        let classes = &roots.gateway_classes;
         classes.run(tasks, api, gateway_api::gateway_classes(), all());
-        demand
+        roots
             .gateways
             .run(tasks, api, gateway_api::gateways(), all());
-        demand.classes.run(tasks, api, ingress_classes(), all());
-        demand.ingresses.run(tasks, api, ingresses(), all());
+        roots.classes.run(tasks, api, ingress_classes(), all());
+        roots.ingresses.run(tasks, api, ingresses(), all());
         tokio::join!(
-            demand.classes.wait_for_sync(),
-            demand.ingresses.wait_for_sync(),
-            wait_briefly(&demand.gateway_classes),
-            wait_briefly(&demand.gateways)
+            roots.classes.wait_for_sync(),
+            roots.ingresses.wait_for_sync(),
+            wait_briefly(&roots.gateway_classes),
+            wait_briefly(&roots.gateways)
         );
         loop {
             loop {
                 // Cleared before the check, so that no later change is lost.
                 changes.take();
-                if demand.exists() {
+                if roots.exists() {
                     break;
                 }
                 changes.changed().await;
             }
             let watches = self.tasks.child();
-            let cluster = self.watch(&demand, changes, &watches).await;
+            let cluster = self.watch(&roots, changes, &watches).await;
             self.follow(cluster, &mut observer).await;
             watches.stop().await;
         }
@@ -240,10 +240,10 @@ impl Follower {
     /// Starts watching the objects that routes refer to, and waits for the caches to sync.
     async fn watch(
         &self,
-        demand: &Demand,
+        roots: &RootInformers,
         changes: &Arc<ChangeTracker<Change>>,
         tasks: &Tasks,
-    ) -> Cluster {
+    ) -> CachedObjects {
         let services = Informer::<ServiceView>::default();
         track(&services, changes, |e| {
             let is_same = matches!(e, Event::Updated { old, new } if old.spec == new.spec);
@@ -259,8 +259,8 @@ impl Follower {
             let is_same = |old: &EndpointSliceView, new: &EndpointSliceView| {
                 (&old.endpoints, &old.ports) == (&new.endpoints, &new.ports)
             };
-            let is_known = matches!(e, Event::Updated { old, new } if is_same(old, new));
-            let service = e.object().service().filter(|_| !is_known);
+            let is_unchanged = matches!(e, Event::Updated { old, new } if is_same(old, new));
+            let service = e.object().service().filter(|_| !is_unchanged);
             service.map(Change::Endpoints)
         });
         let all = Selection::default;
@@ -271,8 +271,8 @@ impl Follower {
             let is_same = |old: &NamespaceView, new: &NamespaceView| {
                 old.metadata.labels == new.metadata.labels
             };
-            let is_known = matches!(e, Event::Updated { old, new } if is_same(old, new));
-            (!is_known).then_some(Change::Namespaces)
+            let is_unchanged = matches!(e, Event::Updated { old, new } if is_same(old, new));
+            (!is_unchanged).then_some(Change::Namespaces)
         });
         namespaces.run(tasks, &self.api, known::namespaces(), all());
         let grants = Informer::<GrantView>::default();
@@ -299,8 +299,8 @@ impl Follower {
             wait_briefly(&tls_policies),
             join_all(routes.iter().map(|(_, informer)| wait_briefly(informer)))
         );
-        Cluster {
-            demand: demand.clone(),
+        CachedObjects {
+            roots: roots.clone(),
             services,
             slices,
             namespaces,
@@ -323,7 +323,7 @@ impl Follower {
     }
 
     /// Keeps the plan current until there is nothing to serve.
-    async fn follow(&self, mut cluster: Cluster, observer: &mut impl PlanObserver) {
+    async fn follow(&self, mut cluster: CachedObjects, observer: &mut impl PlanObserver) {
         let changes = &self.changes;
         let mut plan = GatewayPlan::new(self.options.clone());
         // Changes from before the plan was created are already reflected in the caches that it is built from.

@@ -16,7 +16,7 @@ use kontiki_base::{Clock, Tasks};
 use kontiki_reconcile::{Api, ChangeTracker, Client, Event, EventRecorder, Informer, Selection};
 
 use crate::certificates;
-use crate::cluster::{Follower, PlanObserver, PlanUpdate};
+use crate::cluster::{PlanObserver, PlanUpdate, PlanUpdater};
 use crate::node::NodeView;
 use crate::plan::{Change, PlanOptions};
 
@@ -64,7 +64,7 @@ impl GatewayControllers {
         let (api, group, clock) = (api.clone(), tasks.clone(), clock.clone());
         tasks.spawn_restarting("gateway-status", move || {
             let watches = group.child();
-            let follower = Follower {
+            let updater = PlanUpdater {
                 api: api.clone(),
                 tasks: watches.clone(),
                 clock: clock.clone(),
@@ -83,7 +83,7 @@ impl GatewayControllers {
                 let _ends = watches.token().clone().drop_guard();
                 tokio::select! {
                     () = watches.token().cancelled() => {}
-                    () = follower.run(observer) => {}
+                    () = updater.run(observer) => {}
                 }
             }
         });

@@ -10,7 +10,7 @@ use kontiki_reconcile::{Api, Client, EventRecorder, ObjectRef};
 
 use crate::announcement::Announcement;
 use crate::certificates;
-use crate::cluster::{Follower, PlanObserver, PlanUpdate};
+use crate::cluster::{PlanObserver, PlanUpdate, PlanUpdater};
 use crate::config::GatewayConfig;
 use crate::plan::PlanOptions;
 
@@ -67,7 +67,7 @@ impl Gateway {
         tasks.spawn_restarting("gateway", move || {
             // The informers of a run stop with that run.
             let watches = group.child();
-            let follower = Follower {
+            let updater = PlanUpdater {
                 api: api.clone(),
                 tasks: watches.clone(),
                 clock: clock.clone(),
@@ -83,7 +83,7 @@ impl Gateway {
                 let _ends = watches.token().clone().drop_guard();
                 tokio::select! {
                     () = watches.token().cancelled() => {}
-                    () = follower.run(observer) => {}
+                    () = updater.run(observer) => {}
                 }
             }
         });

@@ -111,8 +111,8 @@ impl GatewayPlan {
     /// The Secrets that the objects refer to.
     pub fn secrets(&self) -> BTreeSet<ObjectName> {
         let all = self.ingresses.values().flat_map(|i| &i.secrets);
-        let of_gateways = &self.gateways.listeners().secrets;
-        all.chain(of_gateways).cloned().collect()
+        let listener_secrets = &self.gateways.listeners().secrets;
+        all.chain(listener_secrets).cloned().collect()
     }
 
     /// The ConfigMaps that the objects refer to.
@@ -145,8 +145,10 @@ impl GatewayPlan {
             let service = objects.service(&backend.service);
             out.extend(backend.check(service.as_deref()).err());
         }
-        let of_hosts = plan.hosts.keys().filter_map(|h| self.host_problems.get(h));
-        let own = of_hosts.flatten().filter(|(object, _)| object == name);
+        let host_conflicts = plan.hosts.keys().filter_map(|h| self.host_problems.get(h));
+        let own = host_conflicts
+            .flatten()
+            .filter(|(object, _)| object == name);
         out.extend(own.map(|(_, problem)| problem.clone()));
         out.sort();
         out.dedup();
@@ -378,7 +380,7 @@ impl GatewayPlan {
             service: service.clone(),
             port: PortRef::Number(0),
             is_udp: false,
-            protocol: ProtocolChoice::OfService,
+            protocol: ProtocolChoice::FromAppProtocol,
             cookie: None,
         };
         let from = self.backends.range(first..).map(|(backend, _)| backend);
@@ -408,22 +410,22 @@ impl GatewayPlan {
         } else {
             self.parts("")
         };
-        let of_ingresses = ingress::virtual_hosts(&parts, &for_all, self.options.https_port);
+        let ingress_hosts = ingress::virtual_hosts(&parts, &for_all, self.options.https_port);
         let has_parts = !parts.is_empty();
         let is_of_ingresses = has_parts || (host.is_empty() && !self.ingresses.is_empty());
-        let mut problems = of_ingresses.problems;
-        let has_certificate = of_ingresses.certificate.is_some();
+        let mut problems = ingress_hosts.problems;
+        let has_certificate = ingress_hosts.certificate.is_some();
         let mut ports: BTreeMap<u16, VirtualHostParts> = BTreeMap::new();
         if is_of_ingresses {
-            let certificate = of_ingresses.certificate;
+            let certificate = ingress_hosts.certificate;
             let default = || self.options.default_certificate.clone();
             let certificate = certificate.or_else(|| host.is_empty().then(default));
-            let http = (None, of_ingresses.http, Vec::new());
+            let http = (None, ingress_hosts.http, Vec::new());
             let tls = certificate.map(TlsMode::Terminate);
             ports.insert(self.options.http_port, http);
             ports.insert(
                 self.options.https_port,
-                (tls, of_ingresses.https, Vec::new()),
+                (tls, ingress_hosts.https, Vec::new()),
             );
         }
         for port in self.gateways.ports().into_keys() {

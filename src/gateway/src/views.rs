@@ -37,8 +37,8 @@ impl ObjectName {
     }
 
     /// The name of the object with this metadata.
-    pub fn of(m: &ObjectMeta) -> ObjectName {
-        ObjectName::new(&m.namespace, &m.name)
+    pub fn of(metadata: &ObjectMeta) -> ObjectName {
+        ObjectName::new(&metadata.namespace, &metadata.name)
     }
 }
 
@@ -303,19 +303,20 @@ pub struct NamespaceView {
     pub metadata: ObjectMeta,
 }
 
-fn ingress_metadata<'de, D: Deserializer<'de>>(d: D) -> Result<ObjectMeta, D::Error> {
-    let mut m = ObjectMeta::deserialize(d)?;
-    m.annotations
+fn ingress_metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ObjectMeta, D::Error> {
+    let mut metadata = ObjectMeta::deserialize(deserializer)?;
+    metadata
+        .annotations
         .retain(|key, _| key.starts_with(NGINX_PREFIX) || key == CLASS_ANNOTATION);
-    Ok(m)
+    Ok(metadata)
 }
 
 /// The metadata without annotations, which can be as large as the object.
-fn lean_metadata<'de, D: Deserializer<'de>>(d: D) -> Result<ObjectMeta, D::Error> {
-    let mut m = ObjectMeta::deserialize(d)?;
-    m.annotations.clear();
-    m.labels.retain(|key, _| key == SERVICE_NAME_LABEL);
-    Ok(m)
+fn lean_metadata<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ObjectMeta, D::Error> {
+    let mut metadata = ObjectMeta::deserialize(deserializer)?;
+    metadata.annotations.clear();
+    metadata.labels.retain(|key, _| key == SERVICE_NAME_LABEL);
+    Ok(metadata)
 }
 
 macro_rules! views {

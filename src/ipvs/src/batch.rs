@@ -47,41 +47,47 @@ impl Batch {
         };
         match command {
             Command::CreateService(s) => {
-                push(ids::NEW_SERVICE, is_last, NONE, &|w| write_service(w, s));
+                push(ids::NEW_SERVICE, is_last, NONE, &|writer| {
+                    write_service(writer, s)
+                });
             }
             Command::UpdateService(s) => {
-                push(ids::SET_SERVICE, is_last, NONE, &|w| write_service(w, s));
+                push(ids::SET_SERVICE, is_last, NONE, &|writer| {
+                    write_service(writer, s)
+                });
             }
             Command::SetService(s) => {
-                push(ids::NEW_SERVICE, false, &[Errno::EXIST], &|w| {
-                    write_service(w, s);
+                push(ids::NEW_SERVICE, false, &[Errno::EXIST], &|writer| {
+                    write_service(writer, s);
                 });
-                push(ids::SET_SERVICE, is_last, NONE, &|w| write_service(w, s));
+                push(ids::SET_SERVICE, is_last, NONE, &|writer| {
+                    write_service(writer, s)
+                });
             }
-            Command::DeleteService(k) => push(ids::DEL_SERVICE, is_last, NONE, &|w| {
-                write_service_key(w, k);
+            Command::DeleteService(k) => push(ids::DEL_SERVICE, is_last, NONE, &|writer| {
+                write_service_key(writer, k);
             }),
             Command::RemoveService(k) => {
-                push(ids::DEL_SERVICE, is_last, &[Errno::SRCH], &|w| {
-                    write_service_key(w, k);
+                push(ids::DEL_SERVICE, is_last, &[Errno::SRCH], &|writer| {
+                    write_service_key(writer, k);
                 });
             }
             Command::CreateDestination(k, d) => {
-                push(ids::NEW_DEST, is_last, NONE, &|w| {
-                    write_destination(w, k, d);
+                push(ids::NEW_DEST, is_last, NONE, &|writer| {
+                    write_destination(writer, k, d);
                 });
             }
             Command::UpdateDestination(k, d) => {
-                push(ids::SET_DEST, is_last, NONE, &|w| {
-                    write_destination(w, k, d);
+                push(ids::SET_DEST, is_last, NONE, &|writer| {
+                    write_destination(writer, k, d);
                 });
             }
             Command::SetDestination(k, d) => {
-                push(ids::NEW_DEST, false, &[Errno::EXIST], &|w| {
-                    write_destination(w, k, d);
+                push(ids::NEW_DEST, false, &[Errno::EXIST], &|writer| {
+                    write_destination(writer, k, d);
                 });
-                push(ids::SET_DEST, is_last, NONE, &|w| {
-                    write_destination(w, k, d);
+                push(ids::SET_DEST, is_last, NONE, &|writer| {
+                    write_destination(writer, k, d);
                 });
             }
             Command::DeleteDestination(k, d) | Command::RemoveDestination(k, d) => {
@@ -89,33 +95,43 @@ impl Batch {
                     Command::RemoveDestination(..) => &[Errno::SRCH, Errno::NOENT],
                     _ => NONE,
                 };
-                push(ids::DEL_DEST, is_last, ignored_errors, &|w| {
-                    write_service_key(w, k);
-                    w.nested(command_attr::DEST, |w| destination::write_key(w, d));
+                push(ids::DEL_DEST, is_last, ignored_errors, &|writer| {
+                    write_service_key(writer, k);
+                    writer.nested(command_attr::DEST, |writer| {
+                        destination::write_key(writer, d)
+                    });
                 });
             }
-            Command::Zero(Some(k)) => push(ids::ZERO, is_last, NONE, &|w| write_service_key(w, k)),
+            Command::Zero(Some(k)) => push(ids::ZERO, is_last, NONE, &|writer| {
+                write_service_key(writer, k)
+            }),
             Command::Zero(None) => push(ids::ZERO, is_last, NONE, &|_| {}),
             Command::Flush => push(ids::FLUSH, is_last, NONE, &|_| {}),
             Command::SetTimeouts(t) => {
-                push(ids::SET_CONFIG, is_last, NONE, &|w| {
-                    observed::write_timeouts(w, t);
+                push(ids::SET_CONFIG, is_last, NONE, &|writer| {
+                    observed::write_timeouts(writer, t);
                 });
             }
         }
     }
 }
 
-fn write_service(w: &mut Writer, s: &Service) {
-    w.nested(command_attr::SERVICE, |w| service::write(w, s));
+fn write_service(writer: &mut Writer, service: &Service) {
+    writer.nested(command_attr::SERVICE, |writer| {
+        service::write(writer, service)
+    });
 }
 
 /// Writes the attribute that identifies a service.
-pub(crate) fn write_service_key(w: &mut Writer, k: &ServiceKey) {
-    w.nested(command_attr::SERVICE, |w| service::write_key(w, k));
+pub(crate) fn write_service_key(writer: &mut Writer, key: &ServiceKey) {
+    writer.nested(command_attr::SERVICE, |writer| {
+        service::write_key(writer, key)
+    });
 }
 
-fn write_destination(w: &mut Writer, k: &ServiceKey, d: &Destination) {
-    write_service_key(w, k);
-    w.nested(command_attr::DEST, |w| destination::write(w, d));
+fn write_destination(writer: &mut Writer, key: &ServiceKey, destination: &Destination) {
+    write_service_key(writer, key);
+    writer.nested(command_attr::DEST, |writer| {
+        destination::write(writer, destination)
+    });
 }

@@ -158,8 +158,8 @@ impl Ipvs {
                     .ignored_errors
                     .contains(&Errno::from_raw_os_error(errno));
                 // The second message of a command may fail because the first one did.
-                let is_known = failures.last().is_some_and(|f| f.index == info.command);
-                if !is_ignored && !is_known {
+                let is_reported = failures.last().is_some_and(|f| f.index == info.command);
+                if !is_ignored && !is_reported {
                     let command = &commands[info.command - offset];
                     failures.push(Failure {
                         index: info.command,
@@ -242,12 +242,16 @@ impl Ipvs {
     ///
     /// # Errors
     /// The kernel refused, or its answer was lost.
-    pub async fn service(&self, key_of: &ServiceKey) -> Result<Option<ServiceEntry>, Error> {
+    pub async fn service(&self, service_key: &ServiceKey) -> Result<Option<ServiceEntry>, Error> {
         let read = |answer: Value<'_>| {
             observed::read_service(nested_object(answer, command_attr::SERVICE)?)
         };
         match self
-            .request(ids::GET_SERVICE, |w| write_service_key(w, key_of), read)
+            .request(
+                ids::GET_SERVICE,
+                |w| write_service_key(w, service_key),
+                read,
+            )
             .await
         {
             Ok(entry) => Ok(Some(entry)),
@@ -256,7 +260,7 @@ impl Ipvs {
             }
             Err(other) => Err(to_error(
                 other,
-                &format_args!("read service {key_of}"),
+                &format_args!("read service {service_key}"),
                 None,
             )),
         }
@@ -266,27 +270,36 @@ impl Ipvs {
     ///
     /// # Errors
     /// [`Reason::NoSuchService`]; the kernel's answer was lost; [`Error::ConcurrentChanges`].
-    pub async fn destinations(&self, of: &ServiceKey) -> Result<Vec<DestinationEntry>, Error> {
-        let all = self.destinations_if_any(of).await?;
+    pub async fn destinations(
+        &self,
+        service_key: &ServiceKey,
+    ) -> Result<Vec<DestinationEntry>, Error> {
+        let all = self.destinations_if_any(service_key).await?;
         // The kernel returns the same answer for a service without destinations and for one that does not exist.
-        if all.is_empty() && self.service(of).await?.is_none() {
+        if all.is_empty() && self.service(service_key).await?.is_none() {
             return Err(Error::Refused {
-                operation: format!("list the destinations of service {of}"),
+                operation: format!("list the destinations of service {service_key}"),
                 reason: Reason::NoSuchService,
             });
         }
         Ok(all)
     }
 
-    async fn destinations_if_any(&self, of: &ServiceKey) -> Result<Vec<DestinationEntry>, Error> {
+    async fn destinations_if_any(
+        &self,
+        service_key: &ServiceKey,
+    ) -> Result<Vec<DestinationEntry>, Error> {
         let read = |answer: Value<'_>| {
-            observed::read_destination(nested_object(answer, command_attr::DEST)?, of.family())
+            observed::read_destination(
+                nested_object(answer, command_attr::DEST)?,
+                service_key.family(),
+            )
         };
-        let what = format!("list the destinations of service {of}");
+        let what = format!("list the destinations of service {service_key}");
         self.list(
             &what,
             ids::GET_DEST,
-            |w| write_service_key(w, of),
+            |w| write_service_key(w, service_key),
             read,
             |entry| entry.destination.address,
         )

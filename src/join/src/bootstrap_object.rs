@@ -104,18 +104,21 @@ async fn is_initialized(
     }
 }
 
-async fn apply_one(client: &Client, o: &BootstrapObject) -> Result<(), CallError> {
-    match client.create(o.resource, o.namespace, &o.object).await {
+async fn apply_one(client: &Client, object: &BootstrapObject) -> Result<(), CallError> {
+    match client
+        .create(object.resource, object.namespace, &object.object)
+        .await
+    {
         Err(e) if e.is_already_exists() => {}
         other => return other.map(drop),
     }
-    let ApplyMode::Reconcile(field) = o.mode else {
+    let ApplyMode::Reconcile(field) = object.mode else {
         return Ok(());
     };
-    let at = (o.namespace, kontiki_api::object::name(&o.object));
-    let patch = json!({ field: o.object[field] });
+    let at = (object.namespace, kontiki_api::object::name(&object.object));
+    let patch = json!({ field: object.object[field] });
     client
-        .patch(o.resource, at, "", PatchKind::Merge, &patch)
+        .patch(object.resource, at, "", PatchKind::Merge, &patch)
         .await
         .map(drop)
 }

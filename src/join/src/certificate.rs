@@ -85,15 +85,17 @@ pub async fn request(
     timeout: Option<Duration>,
 ) -> Result<Identity, CertificateError> {
     let asked = rotation::request(profile)?;
-    let r = known::certificatesigningrequests();
-    let made = client.create(r, "", &object(purpose, &asked)).await?;
+    let resource = known::certificatesigningrequests();
+    let made = client
+        .create(resource, "", &object(purpose, &asked))
+        .await?;
     let name = kontiki_api::object::name(&made).to_owned();
     let start = tokio::time::Instant::now();
     let mut is_logged = false;
     loop {
         let interval = start.elapsed() / POLL_INTERVAL_DIVISOR;
         tokio::time::sleep(interval.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
-        let csr: CsrView = client.get(r, "", &name).await?;
+        let csr: CsrView = client.get(resource, "", &name).await?;
         if let Some(pem) = csr.certificate()? {
             return Ok(asked.complete(&pem)?);
         }
@@ -110,9 +112,9 @@ pub async fn request(
 }
 
 fn object(purpose: Purpose, asked: &PendingIdentity) -> Value {
-    let r = known::certificatesigningrequests();
+    let resource = known::certificatesigningrequests();
     json!({
-        "apiVersion": r.api_version(), "kind": r.kind,
+        "apiVersion": resource.api_version(), "kind": resource.kind,
         "metadata": {"generateName": "csr-"},
         "spec": {
             "request": STANDARD.encode(&asked.request_pem),
@@ -145,16 +147,16 @@ struct Condition {
 impl CsrView {
     /// The certificate as PEM; `None` while the request is pending.
     fn certificate(&self) -> Result<Option<String>, CertificateError> {
-        let s = &self.status;
+        let status = &self.status;
         let is_final = |c: &&Condition| matches!(c.r#type.as_str(), "Denied" | "Failed");
-        if let Some(c) = s.conditions.iter().find(is_final) {
+        if let Some(c) = status.conditions.iter().find(is_final) {
             let reason = c.message.clone();
             return Err(CertificateError::Denied { reason });
         }
-        if s.certificate.is_empty() {
+        if status.certificate.is_empty() {
             return Ok(None);
         }
-        let bytes = STANDARD.decode(&s.certificate).unwrap_or_default();
+        let bytes = STANDARD.decode(&status.certificate).unwrap_or_default();
         Ok(Some(String::from_utf8(bytes).unwrap_or_default()))
     }
 }
@@ -177,15 +179,15 @@ mod tests {
 
     /// Sets the status of the next request.
     async fn set_status(api: &FakeApi, status: impl Fn(&Value) -> Value) {
-        let r = known::certificatesigningrequests();
+        let resource = known::certificatesigningrequests();
         let mut made = loop {
-            match api.objects(r).pop() {
+            match api.objects(resource).pop() {
                 Some(made) => break made,
                 None => tokio::time::sleep(Duration::from_millis(1)).await,
             }
         };
         made["status"] = status(&made);
-        api.put(r, made);
+        api.put(resource, made);
     }
 
     #[tokio::test]

@@ -75,13 +75,13 @@ enum DrainFilter {
 }
 
 fn filter(pod: &PodView) -> DrainFilter {
-    let m = &pod.metadata;
-    let controller = m
+    let metadata = &pod.metadata;
+    let controller = metadata
         .owner_references
         .iter()
         .find(|o| o.controller == Some(true));
     match controller {
-        _ if m.annotations.contains_key(MIRROR_ANNOTATION) => DrainFilter::Skip,
+        _ if metadata.annotations.contains_key(MIRROR_ANNOTATION) => DrainFilter::Skip,
         Some(o) if o.kind == "DaemonSet" => DrainFilter::Skip,
         Some(_) => DrainFilter::Evict,
         None if matches!(pod.status.phase.as_str(), "Succeeded" | "Failed") => DrainFilter::Evict,
@@ -153,13 +153,13 @@ async fn pods_of(client: &Client, node: &str) -> Result<Vec<PodView>, CallError>
 }
 
 async fn evict(client: &Client, pod: &PodView) -> Result<(), CallError> {
-    let m = &pod.metadata;
+    let metadata = &pod.metadata;
     let eviction = json!({
         "apiVersion": "policy/v1", "kind": "Eviction",
-        "metadata": {"name": m.name, "namespace": m.namespace},
-        "deleteOptions": {"preconditions": {"uid": m.uid}},
+        "metadata": {"name": metadata.name, "namespace": metadata.namespace},
+        "deleteOptions": {"preconditions": {"uid": metadata.uid}},
     });
-    let at = (m.namespace.as_str(), m.name.as_str());
+    let at = (metadata.namespace.as_str(), metadata.name.as_str());
     let evicted = client.create_subresource(known::pods(), at, "eviction", &eviction);
     match evicted.await {
         Err(e) if e.is_not_found() || e.is_conflict() => Ok(()),
@@ -224,16 +224,16 @@ mod tests {
 
     #[test]
     fn pods_are_filtered_as_kubectl_drain_does() {
-        let of = |v: Value| filter(&serde_json::from_value(v).expect("a pod"));
-        assert_eq!(of(pod("a", Some("ReplicaSet"))), DrainFilter::Evict);
-        assert_eq!(of(pod("a", Some("DaemonSet"))), DrainFilter::Skip);
-        assert_eq!(of(pod("a", None)), DrainFilter::Unmanaged);
+        let filter_pod = |v: Value| filter(&serde_json::from_value(v).expect("a pod"));
+        assert_eq!(filter_pod(pod("a", Some("ReplicaSet"))), DrainFilter::Evict);
+        assert_eq!(filter_pod(pod("a", Some("DaemonSet"))), DrainFilter::Skip);
+        assert_eq!(filter_pod(pod("a", None)), DrainFilter::Unmanaged);
         let mut mirror = pod("a", Some("Node"));
         mirror["metadata"]["annotations"][MIRROR_ANNOTATION] = "x".into();
-        assert_eq!(of(mirror), DrainFilter::Skip);
+        assert_eq!(filter_pod(mirror), DrainFilter::Skip);
         let mut done = pod("a", None);
         done["status"]["phase"] = "Succeeded".into();
-        assert_eq!(of(done), DrainFilter::Evict);
+        assert_eq!(filter_pod(done), DrainFilter::Evict);
     }
 
     #[tokio::test]

@@ -81,24 +81,24 @@ fn config_map(name: &str, key: &str, content: &Value) -> BootstrapObject {
     }
 }
 
-fn cluster_configuration(c: &ClusterConfiguration, version: &str) -> Value {
+fn cluster_configuration(configuration: &ClusterConfiguration, version: &str) -> Value {
     let mut config = json!({
         "apiVersion": "kubeadm.k8s.io/v1beta4", "kind": "ClusterConfiguration",
         "clusterName": "kubernetes",
         "kubernetesVersion": version.split('+').next(),
         "networking": {
-            "dnsDomain": c.domain,
-            "podSubnet": c.pod_subnet,
-            "serviceSubnet": c.service_subnet,
+            "dnsDomain": configuration.domain,
+            "podSubnet": configuration.pod_subnet,
+            "serviceSubnet": configuration.service_subnet,
         },
     });
-    if let Some(range) = &c.node_ports {
+    if let Some(range) = &configuration.node_ports {
         config["apiServer"] = json!({"extraArgs": [{"name": NODE_PORTS_FLAG, "value": range}]});
     }
     config
 }
 
-fn kubelet_configuration(c: &ClusterConfiguration) -> Value {
+fn kubelet_configuration(config: &ClusterConfiguration) -> Value {
     json!({
         "apiVersion": "kubelet.config.k8s.io/v1beta1", "kind": "KubeletConfiguration",
         "authentication": {
@@ -107,8 +107,8 @@ fn kubelet_configuration(c: &ClusterConfiguration) -> Value {
             "x509": {"clientCAFile": "/etc/kubernetes/pki/ca.crt"},
         },
         "authorization": {"mode": "Webhook"},
-        "clusterDNS": [c.cluster_dns],
-        "clusterDomain": c.domain,
+        "clusterDNS": [config.cluster_dns],
+        "clusterDomain": config.domain,
         "rotateCertificates": true,
         "serverTLSBootstrap": true,
     })

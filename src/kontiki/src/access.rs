@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_master_uses_itself_while_nobody_has_the_virtual_ip() {
+    async fn a_master_uses_its_own_address_while_the_virtual_ip_is_unassigned() {
         let dir = tempfile::tempdir().expect("a directory");
         let ca = kontiki_pki::Ca::create("kubernetes").expect("a CA");
         let write = |file: &str, url: &str| {

@@ -152,9 +152,9 @@ async fn teardown_config(node: args::NodeArgs) -> Result<Config> {
     let record = MembershipRecord::read(&config::data_dir(&options))
         .ok()
         .flatten();
-    let of_member =
+    let member_options =
         record.and_then(|r| Config::resolve(r.settings.add_to(options.clone()), &host).ok());
-    of_member.map_or_else(|| Config::resolve(options, &host), Ok)
+    member_options.map_or_else(|| Config::resolve(options, &host), Ok)
 }
 
 /// Like [`node_config`], with the settings of this node's cluster as defaults. Also returns the explicit options.
@@ -199,31 +199,33 @@ fn absolute(path: &Path) -> Result<PathBuf> {
     std::path::absolute(path).with_context(|| format!("{} is not a path", path.display()))
 }
 
-async fn status(s: &args::StatusArgs) -> Result<()> {
+async fn status(args: &args::StatusArgs) -> Result<()> {
     let mut stdout = crate::output::stdout();
     let mut sink = std::io::sink();
-    let out: &mut dyn Write = if s.quiet { &mut sink } else { &mut stdout };
+    let out: &mut dyn Write = if args.quiet { &mut sink } else { &mut stdout };
     kontiki_cli::status::wait(
-        || s.access.connect(),
-        s.server_only,
-        Duration::from_secs(s.wait),
+        || args.access.connect(),
+        args.server_only,
+        Duration::from_secs(args.wait),
         out,
     )
     .await
 }
 
-async fn members(m: &args::MembersArgs) -> Result<()> {
+async fn members(args: &args::MembersArgs) -> Result<()> {
     let out = &mut crate::output::stdout();
-    match &m.change {
-        None => kontiki_cli::members::list(&m.access.connect()?, m.output.is_some(), out).await,
+    match &args.change {
+        None => {
+            kontiki_cli::members::list(&args.access.connect()?, args.output.is_some(), out).await
+        }
         Some(args::MembersCommand::Remove(r)) => {
             kontiki_cli::members::remove(&r.access.connect()?, &r.member, out).await
         }
     }
 }
 
-async fn snapshots(s: args::SnapshotCommand) -> Result<()> {
-    match s {
+async fn snapshots(command: args::SnapshotCommand) -> Result<()> {
+    match command {
         args::SnapshotCommand::Save(mut save) => {
             let config_dir = save.node.options.config_dir.clone();
             let kubeconfig = access::kubeconfig(save.kubeconfig.as_deref(), config_dir.as_deref());
@@ -271,10 +273,10 @@ async fn service_accounts(s: &args::ServiceAccountsCommand) -> Result<()> {
     }
 }
 
-async fn token(t: &args::TokenCommand) -> Result<()> {
+async fn token(command: &args::TokenCommand) -> Result<()> {
     use kontiki_cli::token::{self, Role, TokenSpec};
     let out = &mut crate::output::stdout();
-    match t {
+    match command {
         args::TokenCommand::Create(c) => {
             let spec = TokenSpec {
                 role: if c.role == "server" {
@@ -316,9 +318,9 @@ async fn images(i: args::ImageCommand) -> Result<()> {
     Ok(())
 }
 
-async fn apply(a: &args::ApplyArgs) -> Result<()> {
-    let client = a.access.connect()?;
-    for file in &a.filename {
+async fn apply(args: &args::ApplyArgs) -> Result<()> {
+    let client = args.access.connect()?;
+    for file in &args.filename {
         let text = if file.as_os_str() == "-" {
             std::io::read_to_string(std::io::stdin())
         } else {

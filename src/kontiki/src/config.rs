@@ -162,8 +162,9 @@ pub(crate) fn with_file(flags: Options, file: Option<&Path>) -> Result<Options> 
 }
 
 /// The data directory, which is needed before the other options are resolved.
-pub(crate) fn data_dir(o: &Options) -> PathBuf {
-    o.data_dir
+pub(crate) fn data_dir(options: &Options) -> PathBuf {
+    options
+        .data_dir
         .clone()
         .unwrap_or_else(|| DEFAULT_DATA_DIR.into())
 }
@@ -173,18 +174,18 @@ impl Config {
     ///
     /// # Errors
     /// An option is invalid, or two conflict; the message names them.
-    pub(crate) fn resolve(o: Options, host: &HostFacts) -> Result<Config> {
-        let data_dir = data_dir(&o);
-        let snapshots = SnapshotConfig::resolve(&o, &data_dir)?;
-        let audit = AuditOptions::resolve(&o)?;
-        let resources = NodeResources::resolve(&o)?;
+    pub(crate) fn resolve(options: Options, host: &HostFacts) -> Result<Config> {
+        let data_dir = data_dir(&options);
+        let snapshots = SnapshotConfig::resolve(&options, &data_dir)?;
+        let audit = AuditOptions::resolve(&options)?;
+        let resources = NodeResources::resolve(&options)?;
         let Addresses {
             service_cidr,
             cluster_cidr,
             node_ips,
-        } = Addresses::resolve(&o, host)?;
+        } = Addresses::resolve(&options, host)?;
         let (node_ip, services) = (node_ips.primary(), service_cidr.primary());
-        let cluster_dns = o.cluster_dns.unwrap_or_else(|| ip::nth(services, 10));
+        let cluster_dns = options.cluster_dns.unwrap_or_else(|| ip::nth(services, 10));
         if !services.contains(&cluster_dns) {
             bail!("--cluster-dns {cluster_dns} is not in the Service range {services}");
         }
@@ -195,19 +196,21 @@ impl Config {
             .get(IpFamily::V6)
             .unwrap_or_default()
             .unspecified();
-        let node_name = o.node_name.or_else(|| host.name.clone());
+        let node_name = options.node_name.or_else(|| host.name.clone());
         let node_name = node_name
             .context("the host's name is not text; pass one with --node-name")?
             .to_lowercase();
         if let Some(e) = names::dns1123_subdomain(&node_name).first() {
             bail!("--node-name {node_name:?} is not valid: {e}");
         }
-        let cluster_domain = o.cluster_domain.unwrap_or_else(|| "cluster.local".into());
+        let cluster_domain = options
+            .cluster_domain
+            .unwrap_or_else(|| "cluster.local".into());
         let cluster_domain = cluster_domain.trim_end_matches('.').to_owned();
         if let Some(e) = names::dns1123_subdomain(&cluster_domain).first() {
             bail!("--cluster-domain {cluster_domain:?} is not valid: {e}");
         }
-        let pod_bridge = o.pod_bridge.unwrap_or_else(|| "kontiki0".into());
+        let pod_bridge = options.pod_bridge.unwrap_or_else(|| "kontiki0".into());
         if pod_bridge.is_empty()
             || pod_bridge.len() > LINK_NAME_BYTES_MAX
             || pod_bridge.contains(['/', ' '])
@@ -217,28 +220,28 @@ impl Config {
             );
         }
         let pod_network = pod_network(
-            o.cni.as_deref(),
-            o.pod_network_mode.as_deref(),
-            o.pod_network_mtu,
+            options.cni.as_deref(),
+            options.pod_network_mode.as_deref(),
+            options.pod_network_mtu,
         )?;
-        let max_pods = o.max_pods.unwrap_or(110);
+        let max_pods = options.max_pods.unwrap_or(110);
         if max_pods == 0 || max_pods > 250 {
             bail!(
                 "--max-pods {max_pods} is not between 1 and 250, which is what a node's /24 of pod addresses holds"
             );
         }
-        let advertise_address = o.advertise_address.unwrap_or(node_ip);
+        let advertise_address = options.advertise_address.unwrap_or(node_ip);
         let mut initial_tokens = Vec::new();
         for (flag, role, text) in [
             (
                 "--initial-server-token",
                 Role::Server,
-                o.initial_server_token,
+                options.initial_server_token,
             ),
             (
                 "--initial-worker-token",
                 Role::Worker,
-                o.initial_worker_token,
+                options.initial_worker_token,
             ),
         ] {
             let Some(text) = text else { continue };
@@ -247,79 +250,84 @@ impl Config {
             })?;
             initial_tokens.push((role, token));
         }
-        let config_dir = o.config_dir.unwrap_or_else(|| DEFAULT_CONFIG_DIR.into());
+        let config_dir = options
+            .config_dir
+            .unwrap_or_else(|| DEFAULT_CONFIG_DIR.into());
         let config = Config {
             data_dir,
-            pod_manifest_path: o
+            pod_manifest_path: options
                 .pod_manifest_path
                 .unwrap_or_else(|| config_dir.join(STATIC_PODS_DIR)),
             config_dir,
-            run_dir: o.run_dir.unwrap_or_else(|| DEFAULT_RUN_DIR.into()),
-            pod_logs_dir: o.pod_logs_dir.unwrap_or_else(|| "/var/log/pods".into()),
-            bind_address: o.bind_address.unwrap_or(any_address),
-            secure_port: o.secure_port.unwrap_or(6443),
+            run_dir: options.run_dir.unwrap_or_else(|| DEFAULT_RUN_DIR.into()),
+            pod_logs_dir: options
+                .pod_logs_dir
+                .unwrap_or_else(|| "/var/log/pods".into()),
+            bind_address: options.bind_address.unwrap_or(any_address),
+            secure_port: options.secure_port.unwrap_or(6443),
             advertise_address,
-            peer_port: o.peer_port.unwrap_or(2380),
-            peer_address: o.peer_address.unwrap_or(advertise_address),
-            api_virtual_ip: o.api_virtual_ip.filter(|ip| !ip.is_unspecified()),
-            removes_api_virtual_ip: o.api_virtual_ip.is_some_and(|ip| ip.is_unspecified()),
-            tls_san: o.tls_san.unwrap_or_default(),
-            authentication_config: o.authentication_config,
+            peer_port: options.peer_port.unwrap_or(2380),
+            peer_address: options.peer_address.unwrap_or(advertise_address),
+            api_virtual_ip: options.api_virtual_ip.filter(|ip| !ip.is_unspecified()),
+            removes_api_virtual_ip: options.api_virtual_ip.is_some_and(|ip| ip.is_unspecified()),
+            tls_san: options.tls_san.unwrap_or_default(),
+            authentication_config: options.authentication_config,
             token_issuer: token_issuer::resolve(
-                o.service_account_issuer,
-                o.service_account_jwks_uri,
+                options.service_account_issuer,
+                options.service_account_jwks_uri,
                 &cluster_domain,
             )?,
-            scheduler_config: o.scheduler_config,
+            scheduler_config: options.scheduler_config,
             service_cidr,
             cluster_cidr,
-            admission_config_file: o.admission_control_config_file,
-            tunnels_only: match o.node_access.as_deref().unwrap_or("auto") {
+            admission_config_file: options.admission_control_config_file,
+            tunnels_only: match options.node_access.as_deref().unwrap_or("auto") {
                 "auto" => false,
                 "tunnel" => true,
                 other => bail!("--node-access {other:?} is not known: it takes auto or tunnel"),
             },
             node_port_range: port_range(
-                o.service_node_port_range
+                options
+                    .service_node_port_range
                     .as_deref()
                     .unwrap_or(NODE_PORT_RANGE),
             )?,
             cluster_dns,
             cluster_domain,
-            controllers: o.controllers.unwrap_or_else(|| vec!["*".into()]),
-            signing_duration: signing_duration(o.cluster_signing_duration.as_deref())?,
+            controllers: options.controllers.unwrap_or_else(|| vec!["*".into()]),
+            signing_duration: signing_duration(options.cluster_signing_duration.as_deref())?,
             initial_tokens,
             node_name,
             node_ip,
             secondary_node_ip: node_ips.secondary(),
             node_networks: host.networks.iter().copied().filter(is_own).collect(),
-            node_labels: parse_list("--node-labels", o.node_labels, label, "KEY=VALUE")?,
+            node_labels: parse_list("--node-labels", options.node_labels, label, "KEY=VALUE")?,
             node_taints: parse_list(
                 "--register-with-taints",
-                o.register_with_taints,
+                options.register_with_taints,
                 taint,
                 "KEY=VALUE:NoSchedule",
             )?,
-            kubelet_port: o.kubelet_port.unwrap_or(10250),
+            kubelet_port: options.kubelet_port.unwrap_or(10250),
             max_pods,
             resources,
-            runtime_endpoint: o.container_runtime_endpoint,
-            containerd: o.containerd,
-            cni_bin_dir: match (o.cni_bin_dir, &pod_network) {
+            runtime_endpoint: options.container_runtime_endpoint,
+            containerd: options.containerd,
+            cni_bin_dir: match (options.cni_bin_dir, &pod_network) {
                 (Some(dir), _) => dir,
                 (None, Some(_)) => host.cni_bin_dir.clone(),
                 (None, None) => EXTERNAL_CNI_BIN_DIR.into(),
             },
             pod_network,
             pod_bridge,
-            metadata_access: match o.pod_metadata_access.as_deref().unwrap_or("deny") {
+            metadata_access: match options.pod_metadata_access.as_deref().unwrap_or("deny") {
                 "deny" => false,
                 "allow" => true,
                 other => {
                     bail!("--pod-metadata-access {other:?} is not known: it takes deny or allow")
                 }
             },
-            network_policies: match o.network_policies.as_deref().unwrap_or("enforce") {
+            network_policies: match options.network_policies.as_deref().unwrap_or("enforce") {
                 "enforce" => NetworkPolicyMode::Enforce,
                 "log" => NetworkPolicyMode::EnforceAndLog,
                 "off" => NetworkPolicyMode::Off,
@@ -328,26 +336,26 @@ impl Config {
                 }
             },
             gateway: gateway(
-                o.gateway.as_deref(),
-                o.ingress_http_port,
-                o.ingress_https_port,
+                options.gateway.as_deref(),
+                options.ingress_http_port,
+                options.ingress_https_port,
             )?,
-            proxy_mode: o
+            proxy_mode: options
                 .proxy_mode
                 .map_or(Ok(kontiki_proxy::ProxyMode::Auto), |m| m.parse())
                 .context("--proxy-mode is not valid")?,
-            proxy_healthz: o
+            proxy_healthz: options
                 .proxy_healthz_bind_address
                 .unwrap_or_else(|| (any_address, 10256).into()),
-            proxy_metrics: o
+            proxy_metrics: options
                 .proxy_metrics_bind_address
                 .unwrap_or_else(|| (Ipv4Addr::LOCALHOST, 10249).into()),
             load_balancer_pool: load_balancer_pool(
-                o.load_balancer_pool,
+                options.load_balancer_pool,
                 &[service_cidr, cluster_cidr],
             )?,
-            cgroup_root: o.cgroup_root.unwrap_or_else(|| "/".into()),
-            resolv_conf: o.resolv_conf.unwrap_or_else(kontiki_dns::resolv_conf),
+            cgroup_root: options.cgroup_root.unwrap_or_else(|| "/".into()),
+            resolv_conf: options.resolv_conf.unwrap_or_else(kontiki_dns::resolv_conf),
             snapshots,
             audit,
         };
@@ -466,22 +474,22 @@ mod tests {
 
     #[test]
     fn defaults_are_those_of_kubeadm() {
-        let c = resolve("").expect("valid");
-        assert_eq!(c.node_name, "raft-1");
-        assert_eq!(c.cluster_dns.to_string(), "10.96.0.10");
-        assert_eq!(c.api_service_ip().to_string(), "10.96.0.1");
-        assert_eq!(c.peer_socket_address().to_string(), "192.0.2.1:2380");
+        let resolved = resolve("").expect("valid");
+        assert_eq!(resolved.node_name, "raft-1");
+        assert_eq!(resolved.cluster_dns.to_string(), "10.96.0.10");
+        assert_eq!(resolved.api_service_ip().to_string(), "10.96.0.1");
+        assert_eq!(resolved.peer_socket_address().to_string(), "192.0.2.1:2380");
     }
 
     #[test]
     fn labels_and_taints_have_the_syntax_of_the_kubelet() {
-        let c = resolve(
+        let resolved = resolve(
             "nodeLabels: [a=b, c/d=]\nregisterWithTaints: ['a=b:NoSchedule', 'c:NoExecute']",
         )
         .expect("valid");
         let own = |t: &[&str]| t.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>();
-        assert_eq!(c.node_labels[1], ("c/d".to_owned(), String::new()));
-        let (key, value, effect) = c.node_taints[1].clone();
+        assert_eq!(resolved.node_labels[1], ("c/d".to_owned(), String::new()));
+        let (key, value, effect) = resolved.node_taints[1].clone();
         assert_eq!([key, value, effect].to_vec(), own(&["c", "", "NoExecute"]));
     }
 
@@ -569,8 +577,11 @@ mod tests {
                 "--snapshot-destination s3://",
             ),
         ] {
-            let e = resolve(yaml).expect_err(yaml);
-            assert!(format!("{e:#}").contains(want), "{yaml}: {e:#}");
+            let resolved = resolve(yaml).expect_err(yaml);
+            assert!(
+                format!("{resolved:#}").contains(want),
+                "{yaml}: {resolved:#}"
+            );
         }
     }
 
@@ -583,8 +594,11 @@ mod tests {
             max_pods: Some(9),
             ..Options::default()
         };
-        let o = with_file(flags, Some(&file)).expect("valid");
-        assert_eq!((o.max_pods, o.secure_port), (Some(9), Some(7443)));
+        let options = with_file(flags, Some(&file)).expect("valid");
+        assert_eq!(
+            (options.max_pods, options.secure_port),
+            (Some(9), Some(7443))
+        );
         assert!(with_file(Options::default(), Some(Path::new("/nowhere/c.yaml"))).is_err());
     }
 }

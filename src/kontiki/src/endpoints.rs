@@ -207,19 +207,19 @@ fn find<'a>(members: &'a [MemberStatus], name_or_id: &str) -> Result<&'a MemberS
     }
 }
 
-fn to_json(m: &MemberStatus) -> Value {
+fn to_json(member: &MemberStatus) -> Value {
     json!({
-        "id": hex(m.id),
-        "name": m.member.name,
-        "address": m.member.address,
-        "role": match m.role {
+        "id": hex(member.id),
+        "name": member.member.name,
+        "address": member.member.address,
+        "role": match member.role {
             Role::Voter => "voter",
             Role::Learner => "learner",
         },
-        "leader": m.leader,
-        "lagEntries": m.lag,
-        "lastContactMs": m.last_contact.map(|d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX)),
-        "healthy": m.healthy,
+        "leader": member.leader,
+        "lagEntries": member.lag,
+        "lastContactMs": member.last_contact.map(|d| u64::try_from(d.as_millis()).unwrap_or(u64::MAX)),
+        "healthy": member.healthy,
     })
 }
 

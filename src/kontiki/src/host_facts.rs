@@ -49,9 +49,9 @@ impl HostFacts {
                 .iter()
                 .map(IpNet::addr)
                 .filter(|a| a.family() == family);
-            let of_default_route =
+            let default_route_address =
                 default_route_source(family).filter(|source| all.clone().any(|a| a == *source));
-            of_default_route.or_else(|| all.next())
+            default_route_address.or_else(|| all.next())
         };
         let addresses = IpFamily::ALL.into_iter().filter_map(address).collect();
         let cni_bin_dir = CNI_BIN_DIRS

@@ -89,7 +89,7 @@ async fn run_worker() -> Result<()> {
         MachineAction::Reset => ("resetting", PowerAction::Reboot),
     };
     console.update(|s| s.health = health.into());
-    machine_stop::request_end_of_pods(config::DEFAULT_RUN_DIR.as_ref()).await;
+    machine_stop::request_pod_termination(config::DEFAULT_RUN_DIR.as_ref()).await;
     tasks.stop().await;
     if action == MachineAction::Reset {
         let reset = Command::new("/proc/self/exe").arg("reset").status().await;
@@ -289,13 +289,13 @@ fn addresses(link_statuses: &LinkStatuses) -> Vec<std::net::IpAddr> {
 
 /// The NTP servers of the machine config. Servers from DHCP replace only the default.
 fn time_servers(config: &MachineConfig, link_statuses: &LinkStatuses) -> Vec<String> {
-    let of_dhcp: Vec<String> = link_statuses
+    let dhcp_servers: Vec<String> = link_statuses
         .values()
         .flat_map(|g| &g.ntp)
         .map(ToString::to_string)
         .collect();
-    if config.time == TimeConfig::default() && !of_dhcp.is_empty() {
-        of_dhcp
+    if config.time == TimeConfig::default() && !dhcp_servers.is_empty() {
+        dhcp_servers
     } else {
         config.time.servers.clone()
     }

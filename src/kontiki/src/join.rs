@@ -36,13 +36,13 @@ impl JoinTarget {
     ///
     /// # Errors
     /// An option is missing or invalid; the message has the remedy.
-    pub(crate) fn read(a: &args::JoinArgs) -> Result<JoinTarget> {
-        let file = a.discovery_file.as_deref().map(Kubeconfig::read);
+    pub(crate) fn read(args: &args::JoinArgs) -> Result<JoinTarget> {
+        let file = args.discovery_file.as_deref().map(Kubeconfig::read);
         let file = file.transpose()?;
-        let role = if a.server { " --role server" } else { "" };
+        let role = if args.server { " --role server" } else { "" };
         let hint = format!("`kontiki token create{role}` on a master makes one");
         let file_token = file.as_ref().and_then(|f| f.token.as_ref());
-        let token = match a.token.as_ref().or(file_token) {
+        let token = match args.token.as_ref().or(file_token) {
             Some(text) => Some(BootstrapToken::parse(text.trim()).with_context(|| {
                 format!(
                     "--token is not a token: six characters of a-z and 0-9, a point, and sixteen more; {hint}"
@@ -51,10 +51,10 @@ impl JoinTarget {
             None => None,
         };
         let identity = file.as_ref().and_then(|f| f.identity.clone());
-        if token.is_none() && (identity.is_none() || a.server) {
+        if token.is_none() && (identity.is_none() || args.server) {
             bail!("there is no --token; {hint}");
         }
-        let mut masters: Vec<String> = a
+        let mut masters: Vec<String> = args
             .masters
             .iter()
             .map(|m| master_url(m))
@@ -68,14 +68,14 @@ impl JoinTarget {
                 kontiki_pki::ca::pin(&f.ca_pem)
                     .context("the CA of the discovery file is not usable")?,
             ]),
-            None => trust(a, token.as_ref())?,
+            None => trust(args, token.as_ref())?,
         };
         Ok(JoinTarget {
             masters,
             token,
             identity,
             trust,
-            wait: a.wait,
+            wait: args.wait,
         })
     }
 
@@ -109,8 +109,8 @@ impl JoinTarget {
 }
 
 /// Determines from the options how the cluster's CA is verified.
-fn trust(a: &args::JoinArgs, token: Option<&BootstrapToken>) -> Result<Trust> {
-    let pins: Vec<String> = a
+fn trust(args: &args::JoinArgs, token: Option<&BootstrapToken>) -> Result<Trust> {
+    let pins: Vec<String> = args
         .discovery_token_ca_cert_hash
         .iter()
         .map(|p| p.trim().to_lowercase())
@@ -124,7 +124,7 @@ fn trust(a: &args::JoinArgs, token: Option<&BootstrapToken>) -> Result<Trust> {
             );
         }
     }
-    match (token, a.discovery_token_unsafe_skip_ca_verification) {
+    match (token, args.discovery_token_unsafe_skip_ca_verification) {
         _ if !pins.is_empty() => Ok(Trust::Pins(pins)),
         (Some(token), true) => Ok(Trust::Signature(token.clone())),
         _ => bail!(

@@ -226,20 +226,20 @@ pub(crate) async fn run(command: LabCommand) -> Result<()> {
     }
 }
 
-fn lab(n: &NodeArgs) -> Result<Lab> {
-    Ok(Lab::open(&n.dir.dir)?)
+fn lab(args: &NodeArgs) -> Result<Lab> {
+    Ok(Lab::open(&args.dir.dir)?)
 }
 
-fn up(u: &UpArgs) -> Result<()> {
+fn up(args: &UpArgs) -> Result<()> {
     let options = kontiki_lab::LabOptions {
-        dir: u.dir.dir.clone(),
-        masters: u.masters,
-        workers: u.workers,
-        fake_nodes: u.fake_nodes,
-        disk_mib: u.disk_size,
-        log_level: u.log_level.clone(),
-        api_virtual_ip: u.api_virtual_ip,
-        ip_families: u.ip_families,
+        dir: args.dir.dir.clone(),
+        masters: args.masters,
+        workers: args.workers,
+        fake_nodes: args.fake_nodes,
+        disk_mib: args.disk_size,
+        log_level: args.log_level.clone(),
+        api_virtual_ip: args.api_virtual_ip,
+        ip_families: args.ip_families,
     };
     let mut out = crate::output::stdout();
     let status = kontiki_lab::up(&options, &mut |line| {
@@ -248,7 +248,7 @@ fn up(u: &UpArgs) -> Result<()> {
     })?;
     chown_to_sudo_user(&status.kubeconfig);
     print_nodes(&status, &mut out)?;
-    let dir = match u.dir.dir.to_str() {
+    let dir = match args.dir.dir.to_str() {
         Some(kontiki_lab::DEFAULT_DIR) | None => String::new(),
         Some(dir) => format!(" --dir {dir}"),
     };
@@ -274,10 +274,10 @@ fn chown_to_sudo_user(kubeconfig: &str) {
     }
 }
 
-fn status(s: &StatusArgs) -> Result<()> {
-    let status = Lab::open(&s.dir.dir)?.status()?;
+fn status(args: &StatusArgs) -> Result<()> {
+    let status = Lab::open(&args.dir.dir)?.status()?;
     let mut out = crate::output::stdout();
-    if s.output.is_some() {
+    if args.output.is_some() {
         writeln!(out, "{}", serde_json::to_string_pretty(&status)?)?;
         return Ok(());
     }
@@ -296,36 +296,36 @@ fn print_nodes(status: &LabStatus, out: &mut dyn Write) -> Result<()> {
     Ok(())
 }
 
-fn row(n: &LabNodeStatus) -> String {
+fn row(node: &LabNodeStatus) -> String {
     let or_dash = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
     format!(
         "{:<11}{:<9}{:<9}{:<7}{:<14}{:<25}{}",
-        n.name,
-        role(n),
-        n.power,
-        if n.ready { "yes" } else { "no" },
-        n.address,
-        or_dash(&n.server),
-        or_dash(&n.faults.join(", "))
+        node.name,
+        role(node),
+        node.power,
+        if node.ready { "yes" } else { "no" },
+        node.address,
+        or_dash(&node.server),
+        or_dash(&node.faults.join(", "))
     )
 }
 
 /// The Raft role of a master if it is known, else the role of the node.
-fn role(n: &LabNodeStatus) -> String {
-    match (n.leader, n.vote.as_str()) {
+fn role(node: &LabNodeStatus) -> String {
+    match (node.leader, node.vote.as_str()) {
         (true, _) => "leader".to_owned(),
-        (false, "") => n.role.to_string(),
+        (false, "") => node.role.to_string(),
         (false, vote) => vote.to_owned(),
     }
 }
 
-fn exec(e: &ExecArgs) -> Result<()> {
-    let pid = lab(&e.node)?.host_pid(&e.node.node)?.to_string();
+fn exec(args: &ExecArgs) -> Result<()> {
+    let pid = lab(&args.node)?.host_pid(&args.node.node)?.to_string();
     let shell = ["/bin/sh".to_owned()];
-    let command = if e.command.is_empty() {
+    let command = if args.command.is_empty() {
         &shell[..]
     } else {
-        &e.command
+        &args.command
     };
     let mut nsenter = Command::new("nsenter");
     nsenter.args(["-t", &pid, "-m", "-u", "-i", "-n", "-p", "--"]);

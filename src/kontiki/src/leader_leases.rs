@@ -78,8 +78,8 @@ pub(crate) fn hold(
 }
 
 async fn renew(client: &Client, name: &str, holder: &str, now: &str) -> Result<(), CallError> {
-    let r = known::leases();
-    let old: Option<Value> = match client.get(r, NAMESPACE, name).await {
+    let resource = known::leases();
+    let old: Option<Value> = match client.get(resource, NAMESPACE, name).await {
         Ok(old) => Some(old),
         Err(e) if e.is_not_found() => None,
         Err(e) => return Err(e),
@@ -88,16 +88,18 @@ async fn renew(client: &Client, name: &str, holder: &str, now: &str) -> Result<(
     match old {
         None => {
             let body = json!({
-                "apiVersion": r.api_version(), "kind": r.kind,
+                "apiVersion": resource.api_version(), "kind": resource.kind,
                 "metadata": {"namespace": NAMESPACE, "name": name}, "spec": spec,
             });
-            client.create(r, NAMESPACE, &body).await.map(drop)
+            client.create(resource, NAMESPACE, &body).await.map(drop)
         }
         Some(old) => {
             let revision = object::text(&old, &["metadata", "resourceVersion"]);
             let patch = json!({"metadata": {"resourceVersion": revision}, "spec": spec});
             let at = (NAMESPACE, name);
-            let patched = client.patch(r, at, "", PatchKind::Merge, &patch).await;
+            let patched = client
+                .patch(resource, at, "", PatchKind::Merge, &patch)
+                .await;
             patched.map(drop)
         }
     }

@@ -18,9 +18,9 @@ use crate::run_dir_lock::RunDirLock;
 ///
 /// # Errors
 /// This machine is not a worker, the cluster does not respond, or the drain fails. The worker then keeps running, and stays cordoned.
-pub(crate) async fn leave(a: &args::LeaveArgs, config: &Config) -> Result<()> {
+pub(crate) async fn leave(args: &args::LeaveArgs, config: &Config) -> Result<()> {
     let timeout =
-        kontiki_cli::token::ttl(&a.timeout).map_err(|e| anyhow::anyhow!("--timeout {e}"))?;
+        kontiki_cli::token::ttl(&args.timeout).map_err(|e| anyhow::anyhow!("--timeout {e}"))?;
     let Some(joined) = JoinedWorker::read(config)? else {
         if DiskState::read(config)?.is_member() {
             bail!(
@@ -36,7 +36,7 @@ pub(crate) async fn leave(a: &args::LeaveArgs, config: &Config) -> Result<()> {
     let client = Client::new(Arc::new(joined.remote()?), "kontiki");
     let options = DrainOptions {
         timeout: timeout.unwrap_or_default(),
-        force: a.force,
+        force: args.force,
     };
     drain::drain(&client, &config.node_name, options)
         .await

@@ -33,7 +33,7 @@ pub(crate) async fn run_up(config: &Config, _lock: RunDirLock) -> Result<()> {
     let metrics = metrics();
     let master = master::start(config, &metrics, &tasks).await?;
     running.master.set(master.shutdown.clone()).ok();
-    let tls = worker::KubeletTls::of_master(&master.certificates);
+    let tls = worker::KubeletTls::for_master(&master.certificates);
     let worker = worker::start(config, &master.api, tls, &metrics, &tasks).await?;
     running.kubelet.set(worker.kubelet).ok();
     // Other masters may not have a route to this node and its pods.
@@ -88,7 +88,7 @@ fn tasks_until_signal(config: &Config) -> (Tasks, RunningComponents) {
                 _ = term.recv() => break,
                 _ = int.recv() => break,
                 _ = power.recv() => {
-                    machine_stop::end_pods(&run_dir, components.kubelet.get(), &token).await;
+                    machine_stop::terminate_pods(&run_dir, components.kubelet.get(), &token).await;
                 }
                 () = token.cancelled() => return,
             }
@@ -96,7 +96,7 @@ fn tasks_until_signal(config: &Config) -> (Tasks, RunningComponents) {
         let graceful = async {
             if let Some(kubelet) = components.kubelet.get()
                 && !kubelet.node_shutdown_period().is_zero()
-                && machine_stop::is_announced().await
+                && machine_stop::is_system_shutting_down().await
             {
                 kubelet.shut_down_node(&token).await;
             }

@@ -1,8 +1,8 @@
 //! Terminates the node's pods before the machine shuts down. Stopping only the node process leaves them running.
 //!
-//! On the node image, process 1 sends SIGPWR to the node process and waits ([`request_end_of_pods`]). The node process replies in a file in
+//! On the node image, process 1 sends SIGPWR to the node process and waits ([`request_pod_termination`]). The node process replies in a file in
 //! the run directory: first with the maximum number of seconds that it needs, then with 0. On other hosts, the node process queries systemd
-//! to learn whether the machine is shutting down ([`is_announced`]).
+//! to learn whether the machine is shutting down ([`is_system_shutting_down`]).
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SYSTEMD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether systemd is shutting the machine down.
-pub(crate) async fn is_announced() -> bool {
+pub(crate) async fn is_system_shutting_down() -> bool {
     let mut systemctl = tokio::process::Command::new("systemctl");
     systemctl.arg("is-system-running").kill_on_drop(true);
     match timeout(SYSTEMD_TIMEOUT, systemctl.output()).await {
@@ -34,7 +34,11 @@ pub(crate) async fn is_announced() -> bool {
 }
 
 /// Terminates the pods, and reports the progress in the run directory.
-pub(crate) async fn end_pods(run_dir: &Path, kubelet: Option<&Kubelet>, token: &CancellationToken) {
+pub(crate) async fn terminate_pods(
+    run_dir: &Path,
+    kubelet: Option<&Kubelet>,
+    token: &CancellationToken,
+) {
     let answer = |seconds: u64| {
         if let Err(error) = std::fs::write(run_dir.join(ANSWER_FILE), seconds.to_string()) {
             tracing::error!(%error, "cannot report the end of the pods");
@@ -48,7 +52,7 @@ pub(crate) async fn end_pods(run_dir: &Path, kubelet: Option<&Kubelet>, token: &
 }
 
 /// Signals the node process to terminate the pods, and waits until they have exited or their grace period is over.
-pub(crate) async fn request_end_of_pods(run_dir: &Path) {
+pub(crate) async fn request_pod_termination(run_dir: &Path) {
     let answer_file = run_dir.join(ANSWER_FILE);
     let _ = std::fs::remove_file(&answer_file);
     let pid = std::fs::read_to_string(run_dir.join(PID_FILE)).unwrap_or_default();
@@ -79,7 +83,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_machine_waits_until_the_program_has_ended_the_pods() {
+    async fn shutdown_waits_until_the_pods_are_terminated() {
         let dir = tempfile::tempdir().expect("a directory");
         let file = dir.path().join(ANSWER_FILE);
         let ready = dir.path().join("ready");
@@ -97,12 +101,12 @@ mod tests {
         }
         let pid = program.id().to_string();
         std::fs::write(dir.path().join(PID_FILE), pid).expect("written");
-        request_end_of_pods(dir.path()).await;
+        request_pod_termination(dir.path()).await;
         assert_eq!(std::fs::read_to_string(&file).expect("answered"), "0");
         program.wait().expect("ended");
         // Without a node process there is nothing to wait for.
         std::fs::remove_file(dir.path().join(PID_FILE)).expect("removed");
-        request_end_of_pods(dir.path()).await;
+        request_pod_termination(dir.path()).await;
         assert!(!file.exists());
     }
 }

@@ -16,7 +16,7 @@ use crate::{args, certificates};
 ///
 /// # Errors
 /// The cluster still has a quorum, or the disk does not belong to a master. Nothing is changed then.
-pub(crate) async fn recover(a: &args::RecoverArgs, config: &Config) -> Result<()> {
+pub(crate) async fn recover(args: &args::RecoverArgs, config: &Config) -> Result<()> {
     let path = cluster::store_path(config);
     let disk = DiskState::read(config)?;
     let Some(pki) = &disk.pki else {
@@ -68,7 +68,7 @@ pub(crate) async fn recover(a: &args::RecoverArgs, config: &Config) -> Result<()
             describe(answer)
         )?;
     }
-    check_no_quorum(&answers, a.others_are_lost)?;
+    check_no_quorum(&answers, args.others_are_lost)?;
     let member = Member {
         name: config.node_name.clone(),
         address: config.peer_socket_address().to_string(),

@@ -44,23 +44,23 @@ fn name(header: &BackupHeader) -> SnapshotName {
 /// # Errors
 /// The snapshot cannot be taken or written; no partial snapshot remains.
 pub(crate) async fn save(
-    a: &args::SnapshotSaveArgs,
+    args: &args::SnapshotSaveArgs,
     kubeconfig: &Path,
     config: &Config,
 ) -> Result<()> {
     let destination = config.snapshots.open()?;
     let started_at = Instant::now();
-    let (header, chunks) = if a.offline {
+    let (header, chunks) = if args.offline {
         offline(config).await?
     } else {
         online(kubeconfig).await?
     };
     let name = name(&header);
-    let shown = a.output.as_ref().map_or_else(
+    let shown = args.output.as_ref().map_or_else(
         || format!("{destination}/{name}"),
         |f| f.display().to_string(),
     );
-    let mut upload = match &a.output {
+    let mut upload = match &args.output {
         Some(file) => Upload::to_file(file).await?,
         None => destination.upload(&name).await?,
     };
@@ -70,7 +70,7 @@ pub(crate) async fn save(
     }
     upload.finish().await?;
     // The snapshot is read back and verified before success is reported.
-    let chunks = match &a.output {
+    let chunks = match &args.output {
         Some(file) => read_file(file).await?,
         None => destination.read(&name.to_string()).await?,
     };
@@ -199,8 +199,8 @@ pub(crate) async fn list(config: &Config) -> Result<()> {
 ///
 /// # Errors
 /// The snapshot is damaged; the message says where.
-pub(crate) async fn verify(a: &args::SnapshotReadArgs, config: &Config) -> Result<()> {
-    let (shown, chunks) = find(&a.snapshot, config).await?;
+pub(crate) async fn verify(args: &args::SnapshotReadArgs, config: &Config) -> Result<()> {
+    let (shown, chunks) = find(&args.snapshot, config).await?;
     let (summary, key) = verified(chunks).await.with_context(|| shown.clone())?;
     let header = &summary.header;
     let taken = name(header).time;

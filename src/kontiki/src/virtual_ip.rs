@@ -82,7 +82,7 @@ pub(crate) fn start(
     tasks.spawn("virtual-ip-health", async move {
         tokio::select! {
             () = token.cancelled() => {}
-            () = health::resign_without_answers(&own_api_server, &store) => {}
+            () = health::resign_if_unresponsive(&own_api_server, &store) => {}
         }
     });
     Ok(())

@@ -39,10 +39,10 @@ pub(crate) struct KubeletTls {
 
 impl KubeletTls {
     /// The TLS configuration for the kubelet of a master.
-    pub(crate) fn of_master(c: &MasterCertificates) -> KubeletTls {
+    pub(crate) fn for_master(certificates: &MasterCertificates) -> KubeletTls {
         KubeletTls {
-            certificate: c.kubelet_server.clone(),
-            client_ca_pem: c.pki.ca().cert_pem().to_owned(),
+            certificate: certificates.kubelet_server.clone(),
+            client_ca_pem: certificates.pki.ca().cert_pem().to_owned(),
         }
     }
 }

@@ -51,16 +51,16 @@ pub struct CniConfig {
 }
 
 /// The configuration as JSON.
-pub fn conflist(n: &CniConfig) -> Value {
-    let ranges = || n.pod_cidr.into_iter();
+pub fn conflist(network: &CniConfig) -> Value {
+    let ranges = || network.pod_cidr.into_iter();
     let subnets: Vec<Value> = ranges().map(|r| json!([{"subnet": r.trunc()}])).collect();
     let routes: Vec<Value> = ranges()
         .map(|r| json!({"dst": r.family().all_addresses()}))
         .collect();
     let bridge = json!({
         "type": "bridge",
-        "bridge": n.bridge,
-        "mtu": n.mtu_bytes,
+        "bridge": network.bridge,
+        "mtu": network.mtu_bytes,
         "isGateway": true,
         // `masquerade.rs` has the rules, which exclude addresses of pods and Services.
         "ipMasq": false,
@@ -70,7 +70,7 @@ pub fn conflist(n: &CniConfig) -> Value {
             "type": "host-local",
             "ranges": subnets,
             "routes": routes,
-            "dataDir": n.ipam_dir,
+            "dataDir": network.ipam_dir,
         },
     });
     json!({

@@ -11,7 +11,7 @@ use crate::error::NetworkError;
 use crate::routing_state::{VXLAN_LINK, WIREGUARD_LINK};
 use crate::underlay::Underlay;
 
-/// Loose mode accepts packets on a link other than that of the return route. A pod answers a request from a node's address through the tunnel
+/// Loose mode accepts packets on a link that the return route does not use. A pod answers a request from a node's address through the tunnel
 /// link, while that address is on another link.
 const REVERSE_PATH_LOOSE: &str = "2";
 const MODPROBE: Program = Program {

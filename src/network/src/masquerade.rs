@@ -18,12 +18,12 @@ pub(crate) const CHAIN: &str = "postrouting";
 
 /// The commands that replace the table. Packets to `direct_nodes` are not masqueraded.
 pub(crate) fn commands(
-    c: &NetworkFamily,
+    network_family: &NetworkFamily,
     bridge: &str,
     pod_cidr: IpNet,
     direct_nodes: &BTreeSet<IpAddr>,
 ) -> String {
-    let family = c.family();
+    let family = network_family.family();
     let table = nft::table(family, TABLE);
     let (ip, address) = (nft::family_name(family), nft::address_type(family));
     let mut text = delete_table_commands(&table);
@@ -39,8 +39,8 @@ pub(crate) fn commands(
     let rule = format!(
         "{ip} saddr {pod_cidr} {ip} daddr != {{ {}, {}, {} }} {ip} daddr != @direct-nodes \
          oifname != {{ \"{bridge}\", \"{VXLAN_LINK}\", \"{WIREGUARD_LINK}\" }} masquerade fully-random",
-        c.cluster_cidr,
-        c.service_cidr,
+        network_family.cluster_cidr,
+        network_family.service_cidr,
         family.multicast()
     );
     text += &format!("add rule {table} {CHAIN} {rule}\n");

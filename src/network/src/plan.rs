@@ -252,14 +252,14 @@ impl NetworkPlan {
         &mut self,
         local: &LocalNode<'_>,
         node_ip: IpAddr,
-        m: &NetworkNode,
+        other: &NetworkNode,
     ) -> Result<(), ExclusionReason> {
-        let address = m.address.ok_or(ExclusionReason::NoAddress)?;
-        let tunnel_address = m.tunnel_address.ok_or(ExclusionReason::NoAddress)?;
+        let address = other.address.ok_or(ExclusionReason::NoAddress)?;
+        let tunnel_address = other.tunnel_address.ok_or(ExclusionReason::NoAddress)?;
         if address == node_ip {
             return Err(ExclusionReason::OwnAddress(address));
         }
-        let mode = m.mode.unwrap_or(local.mode);
+        let mode = other.mode.unwrap_or(local.mode);
         let transport = local
             .mode
             .transport(mode, local.underlay.is_on_link(address));
@@ -271,8 +271,8 @@ impl NetworkPlan {
         // Packets to masters never depend on the pod network, because not every master is part of it.
         let is_master = local.masters.contains(&tunnel_address);
         let to_pods = Route {
-            destination: m.pod_cidr,
-            mtu_bytes: m.mtu_bytes.filter(|mtu| *mtu < local.mtu_bytes),
+            destination: other.pod_cidr,
+            mtu_bytes: other.mtu_bytes.filter(|mtu| *mtu < local.mtu_bytes),
             protocol: PROTOCOL,
             ..Route::default()
         };
@@ -289,7 +289,7 @@ impl NetworkPlan {
             }
             Transport::Vxlan => self.encapsulate(&to_pods, address, tunnel_address, is_master),
             Transport::WireGuard => {
-                let key = m.wireguard_key.ok_or(ExclusionReason::NoKey)?;
+                let key = other.wireguard_key.ok_or(ExclusionReason::NoKey)?;
                 let endpoint = SocketAddr::new(tunnel_address, TUNNEL_PORT);
                 // An allowed IP in the pod range would let the peer use the address of another node's pod.
                 let node = Some(address).filter(|ip| !local.cluster_cidr.contains(ip));

@@ -29,19 +29,19 @@ pub(crate) async fn load_private_key(
 
 /// The underlay of each family, and the MTU of pods that all of them allow.
 pub(crate) async fn find_underlays(
-    c: &NetworkConfig,
+    config: &NetworkConfig,
     links: &dyn Links,
 ) -> Result<(Vec<Underlay>, u32), NetworkError> {
-    let tunnel = c.families.primary().family();
+    let tunnel = config.families.primary().family();
     let (mut underlays, mut mtu_bytes) = (Vec::new(), u32::MAX);
-    for family in c.families {
+    for family in config.families {
         let underlay = Underlay::find(links, family.node_ip).await?;
-        mtu_bytes = mtu_bytes.min(underlay.pod_mtu_bytes(c.mode, tunnel, c.mtu_bytes)?);
+        mtu_bytes = mtu_bytes.min(underlay.pod_mtu_bytes(config.mode, tunnel, config.mtu_bytes)?);
         underlays.push(underlay);
     }
     for underlay in &underlays {
         // The link of one family can be too small for the minimum of the other.
-        underlay.pod_mtu_bytes(c.mode, tunnel, Some(mtu_bytes))?;
+        underlay.pod_mtu_bytes(config.mode, tunnel, Some(mtu_bytes))?;
     }
     Ok((underlays, mtu_bytes))
 }

@@ -66,8 +66,8 @@ fn left_over<K: Ord + Copy, V>(current: &BTreeMap<K, V>, desired: &BTreeMap<K, V
 }
 
 impl RoutingState {
-    pub(crate) fn add_route(&mut self, r: Route) {
-        self.routes.insert((r.table, r.destination), r);
+    pub(crate) fn add_route(&mut self, route: Route) {
+        self.routes.insert((route.table, route.destination), route);
     }
 
     /// Adds the entries of another family.
@@ -201,26 +201,26 @@ mod tests {
     use crate::plan::tests::{cluster, routing, wireguard_routing};
 
     /// Whether the route has its neighbour and FDB entry.
-    fn is_complete(t: &RoutingState, r: &Route) -> bool {
-        let next_hop = r.gateway.filter(|_| r.link == VXLAN_LINK);
+    fn is_complete(state: &RoutingState, route: &Route) -> bool {
+        let next_hop = route.gateway.filter(|_| route.link == VXLAN_LINK);
         next_hop.is_none_or(|ip| {
-            let mac = t.neighbours.get(&ip);
-            mac.is_some_and(|mac| t.fdb.contains_key(mac))
+            let mac = state.neighbours.get(&ip);
+            mac.is_some_and(|mac| state.fdb.contains_key(mac))
         })
     }
 
-    fn apply(t: &mut RoutingState, change: RoutingChange) {
+    fn apply(state: &mut RoutingState, change: RoutingChange) {
         match change {
-            RoutingChange::SetFdbEntry(mac, to) => drop(t.fdb.insert(mac, to)),
-            RoutingChange::AddNeighbour(ip, mac) => drop(t.neighbours.insert(ip, mac)),
-            RoutingChange::SetRoute(r) => t.add_route(r),
-            RoutingChange::AddRule(r) => t.rules.push(r),
-            RoutingChange::RemoveRule(r) => t.rules.retain(|o| *o != r),
-            RoutingChange::RemoveRoute(r) => drop(t.routes.remove(&(r.table, r.destination))),
-            RoutingChange::RemoveNeighbour(ip) => drop(t.neighbours.remove(&ip)),
-            RoutingChange::RemoveFdbEntry(mac) => drop(t.fdb.remove(&mac)),
-            RoutingChange::SetPeer(key, peer) => drop(t.peers.insert(key, peer)),
-            RoutingChange::RemovePeer(key) => drop(t.peers.remove(&key)),
+            RoutingChange::SetFdbEntry(mac, to) => drop(state.fdb.insert(mac, to)),
+            RoutingChange::AddNeighbour(ip, mac) => drop(state.neighbours.insert(ip, mac)),
+            RoutingChange::SetRoute(r) => state.add_route(r),
+            RoutingChange::AddRule(r) => state.rules.push(r),
+            RoutingChange::RemoveRule(r) => state.rules.retain(|o| *o != r),
+            RoutingChange::RemoveRoute(r) => drop(state.routes.remove(&(r.table, r.destination))),
+            RoutingChange::RemoveNeighbour(ip) => drop(state.neighbours.remove(&ip)),
+            RoutingChange::RemoveFdbEntry(mac) => drop(state.fdb.remove(&mac)),
+            RoutingChange::SetPeer(key, peer) => drop(state.peers.insert(key, peer)),
+            RoutingChange::RemovePeer(key) => drop(state.peers.remove(&key)),
         }
     }
 

@@ -118,8 +118,8 @@ impl Enforcer {
         let (pods, shared) = (Informer::<PodView>::default(), self.shared.clone());
         pods.add_event_handler(move |e| {
             if !matches!(e, Event::Updated { old, new } if old.is_equivalent(new)) {
-                let m = &e.object().metadata;
-                let name = ObjectName::new(&m.namespace, &m.name);
+                let metadata = &e.object().metadata;
+                let name = ObjectName::new(&metadata.namespace, &metadata.name);
                 shared.changes.add(ChangedObject::Pod(name));
             }
         });
@@ -159,10 +159,10 @@ impl Enforcement<'_> {
         let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
         // The other informers are new, and have reported all objects as changes.
         for policy in enforcer.policies.list() {
-            let m = &policy.metadata;
+            let metadata = &policy.metadata;
             self.apply(&ChangedObject::Policy(ObjectName::new(
-                &m.namespace,
-                &m.name,
+                &metadata.namespace,
+                &metadata.name,
             )));
         }
         loop {

@@ -24,5 +24,5 @@ pub mod views;
 
 pub use config::NetworkPolicyConfig;
 pub use enforcer::cleanup;
-pub use network_policies::{NetworkPolicies, NotInForce};
+pub use network_policies::{NetworkPolicies, PoliciesNotEnforced};
 pub use plan::PolicyPlan;

@@ -21,7 +21,7 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 /// The policies of a new pod are not enforced yet, so its containers must not start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the network policies of the pod are not in force yet")]
-pub struct NotInForce;
+pub struct PoliciesNotEnforced;
 
 /// A handle to the running enforcement. Clones share the same state.
 #[derive(Clone)]
@@ -50,8 +50,8 @@ impl NetworkPolicies {
         let (policies, changed) = (Informer::<PolicyView>::default(), shared.clone());
         policies.add_event_handler(move |e| {
             if !matches!(e, Event::Updated { old, new } if old.spec == new.spec) {
-                let m = &e.object().metadata;
-                let name = ObjectName::new(&m.namespace, &m.name);
+                let metadata = &e.object().metadata;
+                let name = ObjectName::new(&metadata.namespace, &metadata.name);
                 changed.changes.add(ChangedObject::Policy(name));
             }
         });
@@ -88,11 +88,11 @@ impl NetworkPolicies {
         name: &str,
         uid: &str,
         addresses: &[IpAddr],
-    ) -> Result<(), NotInForce> {
+    ) -> Result<(), PoliciesNotEnforced> {
         let name = ObjectName::new(namespace, name);
         let admitted = self.wait_for_pod(&name, uid, addresses);
         let in_time = tokio::time::timeout(ADMISSION_TIMEOUT, admitted).await;
-        in_time.map_err(|_| NotInForce)
+        in_time.map_err(|_| PoliciesNotEnforced)
     }
 
     async fn wait_for_pod(&self, name: &ObjectName, uid: &str, addresses: &[IpAddr]) {

@@ -81,8 +81,8 @@ impl Policy {
     }
 }
 
-fn selector(s: &LabelSelector) -> Option<Selector> {
-    s.to_selector().ok()
+fn selector(label_selector: &LabelSelector) -> Option<Selector> {
+    label_selector.to_selector().ok()
 }
 
 /// The connections that a rule allows. `None` stands for all.
@@ -165,13 +165,13 @@ impl Peers {
 
 /// The addresses of an `ipBlock`; empty if it is of the other family. An invalid `except` entry also makes it empty, because the block
 /// would otherwise allow addresses that were meant to be excluded.
-fn block(family: IpFamily, b: &IpBlock) -> Ranges {
+fn block(family: IpFamily, ip_block: &IpBlock) -> Ranges {
     let numbers = |text: &String| {
         let net: IpNet = family.parse(text)?;
         Some((ip::number(net.network()), ip::number(net.broadcast())))
     };
-    let except: Option<Ranges> = b.except.iter().map(numbers).collect();
-    let whole: Ranges = numbers(&b.cidr).into_iter().collect();
+    let except: Option<Ranges> = ip_block.except.iter().map(numbers).collect();
+    let whole: Ranges = numbers(&ip_block.cidr).into_iter().collect();
     except
         .map(|except| whole.without(&except))
         .unwrap_or_default()

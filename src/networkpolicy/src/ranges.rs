@@ -85,8 +85,11 @@ mod tests {
 
     use super::*;
 
-    fn numbers(r: &Ranges) -> Vec<u128> {
-        r.iter().flat_map(|(first, last)| first..=last).collect()
+    fn numbers(ranges: &Ranges) -> Vec<u128> {
+        ranges
+            .iter()
+            .flat_map(|(first, last)| first..=last)
+            .collect()
     }
 
     proptest! {

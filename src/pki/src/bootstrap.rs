@@ -173,8 +173,8 @@ mod tests {
 
     #[test]
     fn tokens_are_parsed_and_generated() {
-        let t = BootstrapToken::parse("abcdef.0123456789abcdef").expect("a token");
-        assert_eq!((t.id(), t.secret()), ("abcdef", "0123456789abcdef"));
+        let token = BootstrapToken::parse("abcdef.0123456789abcdef").expect("a token");
+        assert_eq!((token.id(), token.secret()), ("abcdef", "0123456789abcdef"));
         for wrong in [
             "",
             "abcdef",
@@ -192,16 +192,16 @@ mod tests {
             Some(generated.clone())
         );
         assert_ne!(generated, BootstrapToken::random().expect("another"));
-        assert!(t.has_secret(b"0123456789abcdef") && !t.has_secret(b"0123456789abcdee"));
-        assert!(!format!("{t:?}").contains("0123456789"));
+        assert!(token.has_secret(b"0123456789abcdef") && !token.has_secret(b"0123456789abcdee"));
+        assert!(!format!("{token:?}").contains("0123456789"));
     }
 
     #[test]
     fn signatures_are_valid_for_one_text_and_one_token() {
-        let t = BootstrapToken::parse("abcdef.0123456789abcdef").expect("a token");
-        let signature = t.sign("text");
-        assert!(signature.contains("..") && t.verify(&signature, "text"));
-        assert!(!t.verify(&signature, "texts") && !t.verify("..", "text"));
+        let token = BootstrapToken::parse("abcdef.0123456789abcdef").expect("a token");
+        let signature = token.sign("text");
+        assert!(signature.contains("..") && token.verify(&signature, "text"));
+        assert!(!token.verify(&signature, "texts") && !token.verify("..", "text"));
         // A forged token has the right id, but the wrong secret.
         let other = BootstrapToken::parse("abcdef.0123456789abcdee").expect("a token");
         assert!(!other.verify(&signature, "text"));

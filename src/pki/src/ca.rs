@@ -333,9 +333,9 @@ pub struct SubjectAltNames {
 }
 
 impl SubjectAltNames {
-    fn of(c: &X509Certificate<'_>) -> SubjectAltNames {
+    fn of(certificate: &X509Certificate<'_>) -> SubjectAltNames {
         let mut request = csr::Pkcs10Request::default();
-        let all = c.subject_alternative_name().ok().flatten();
+        let all = certificate.subject_alternative_name().ok().flatten();
         for name in all.iter().flat_map(|a| &a.value.general_names) {
             request.add_name(name);
         }
@@ -421,9 +421,9 @@ mod tests {
             .issue(&Profile::client("me", "system:masters"))
             .expect("issued");
         let der = crate::tls::certificates(&id.cert_pem).expect("PEM");
-        let s = crate::Subject::of_certificate(&der[0]).expect("a subject");
+        let subject = crate::Subject::of_certificate(&der[0]).expect("a subject");
         assert_eq!(
-            (s.user.as_str(), s.groups),
+            (subject.user.as_str(), subject.groups),
             ("me", vec!["system:masters".to_owned()])
         );
         assert!(

@@ -138,19 +138,19 @@ mod tests {
 
     #[test]
     fn requests_have_subject_and_names() {
-        let r = Pkcs10Request::from_pem(request_pem().as_bytes()).expect("a request");
-        assert_eq!(r.common_name, "system:node:n1");
-        assert_eq!(r.organizations, ["system:nodes"]);
-        assert_eq!(r.dns_names, ["n1"]);
-        let addresses: Vec<String> = r.addresses.iter().map(ToString::to_string).collect();
+        let request = Pkcs10Request::from_pem(request_pem().as_bytes()).expect("a request");
+        assert_eq!(request.common_name, "system:node:n1");
+        assert_eq!(request.organizations, ["system:nodes"]);
+        assert_eq!(request.dns_names, ["n1"]);
+        let addresses: Vec<String> = request.addresses.iter().map(ToString::to_string).collect();
         assert_eq!(addresses, ["10.0.0.1", "fd00::1"]);
     }
 
     #[test]
     fn invalid_and_forged_requests_are_refused() {
         for text in ["x", "-----BEGIN X-----\neA==\n-----END X-----\n"] {
-            let e = Pkcs10Request::from_pem(text.as_bytes()).expect_err("no request");
-            assert!(e.to_string().ends_with(PEM_LABEL), "{e}");
+            let request = Pkcs10Request::from_pem(text.as_bytes()).expect_err("no request");
+            assert!(request.to_string().ends_with(PEM_LABEL), "{request}");
         }
         let mut block = Pem::iter_from_buffer(request_pem().as_bytes())
             .next()

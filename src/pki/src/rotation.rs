@@ -28,7 +28,7 @@ impl Validity {
     /// # Errors
     /// The certificate is missing or cannot be parsed.
     pub fn of(cert_pem: &str) -> Result<Validity, Error> {
-        ca::with_certificate(cert_pem, Validity::of_parsed)
+        ca::with_certificate(cert_pem, Validity::from_parsed)
     }
 
     /// The validity of a certificate in DER.
@@ -40,10 +40,10 @@ impl Validity {
             what: "certificate",
             why: e.to_string(),
         });
-        Ok(Validity::of_parsed(&parsed?.1))
+        Ok(Validity::from_parsed(&parsed?.1))
     }
 
-    fn of_parsed(certificate: &X509Certificate<'_>) -> Validity {
+    fn from_parsed(certificate: &X509Certificate<'_>) -> Validity {
         let time = |t: ASN1Time| Timestamp::from_second(t.timestamp()).unwrap_or(Timestamp::MAX);
         let validity = certificate.validity();
         Validity {
@@ -68,11 +68,17 @@ pub fn renew_at(cert_pem: &str) -> Result<Timestamp, Error> {
 }
 
 /// The renewal time at `fraction` of the way from the earliest (0) to the latest (1) renewal.
-fn renewal_time(v: Validity, fraction: f64) -> Timestamp {
+fn renewal_time(validity: Validity, fraction: f64) -> Timestamp {
     let percent = RENEW_PERCENT_MIN + fraction * (RENEW_PERCENT_MAX - RENEW_PERCENT_MIN);
-    let seconds = v.not_after.duration_since(v.not_before).as_secs_f64();
+    let seconds = validity
+        .not_after
+        .duration_since(validity.not_before)
+        .as_secs_f64();
     let age = SignedDuration::try_from_secs_f64(seconds * percent / 100.0).unwrap_or_default();
-    v.not_before.saturating_add(age).unwrap_or(v.not_after)
+    validity
+        .not_before
+        .saturating_add(age)
+        .unwrap_or(validity.not_after)
 }
 
 /// A new key with the request for its certificate.
@@ -148,12 +154,12 @@ mod tests {
     #[test]
     fn renewal_is_between_70_and_90_percent_of_the_validity() {
         let at = |s| Timestamp::from_second(s).expect("in range");
-        let v = Validity {
+        let validity = Validity {
             not_before: at(1000),
             not_after: at(2000),
         };
         assert_eq!(
-            [0.0, 0.5, 1.0].map(|fraction| renewal_time(v, fraction).as_second()),
+            [0.0, 0.5, 1.0].map(|fraction| renewal_time(validity, fraction).as_second()),
             [1700, 1800, 1900]
         );
     }
@@ -171,8 +177,8 @@ mod tests {
                     at,
                     "restarts do not change it"
                 );
-                let v = Validity::of(&cert_pem).expect("a validity");
-                assert!((renewal_time(v, 0.0)..=renewal_time(v, 1.0)).contains(&at));
+                let validity = Validity::of(&cert_pem).expect("a validity");
+                assert!((renewal_time(validity, 0.0)..=renewal_time(validity, 1.0)).contains(&at));
                 at
             })
             .collect();

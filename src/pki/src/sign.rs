@@ -289,10 +289,10 @@ mod tests {
         let cert_pem = ca
             .sign(pending.request_pem.as_bytes(), &policy)
             .expect("signed");
-        let of_ca = Validity::of(ca.cert_pem()).expect("a validity");
+        let ca_validity = Validity::of(ca.cert_pem()).expect("a validity");
         let issued = Validity::of(&cert_pem).expect("a validity");
-        assert_eq!(issued.not_after, of_ca.not_after);
-        policy.not_before = of_ca.not_after;
+        assert_eq!(issued.not_after, ca_validity.not_after);
+        policy.not_before = ca_validity.not_after;
         assert!(ca.sign(pending.request_pem.as_bytes(), &policy).is_err());
     }
 }

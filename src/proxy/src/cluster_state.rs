@@ -63,15 +63,15 @@ impl ClusterState {
             health: health.clone(),
             metrics: metrics.clone(),
         };
-        let r = recorder.clone();
+        let event_recorder = recorder.clone();
         state.services.add_event_handler(move |e| {
-            r.metrics.service_changes.inc();
-            r.record(ServiceName::of(&e.object().metadata), None);
+            event_recorder.metrics.service_changes.inc();
+            event_recorder.record(ServiceName::of(&e.object().metadata), None);
         });
-        let r = recorder.clone();
+        let event_recorder = recorder.clone();
         state.slices.add_event_handler(move |e| {
-            r.metrics.endpoint_changes.inc();
-            slice_changed(&r, e);
+            event_recorder.metrics.endpoint_changes.inc();
+            slice_changed(&event_recorder, e);
         });
         let services = state.services.clone();
         state

@@ -203,10 +203,10 @@ impl Backend for IpvsBackend {
     ) -> Result<(), BackendError> {
         let all = self.ipvs.table().await;
         let all = all.map_err(failed("read the services of IPVS"))?;
-        let of_cluster = all
+        let cluster_services = all
             .into_iter()
             .filter(|(entry, _)| is_cluster_service(&entry.service.key, self.service_cidr));
-        let current: HashMap<ServiceKey, CurrentService> = of_cluster
+        let current: HashMap<ServiceKey, CurrentService> = cluster_services
             .map(|(entry, destinations)| {
                 let service = entry.service;
                 (
@@ -283,8 +283,8 @@ pub(crate) async fn cleanup(service_cidr: IpNet) -> Result<(), BackendError> {
     let ipvs = Ipvs::connect().await.map_err(failed(ACTION))?;
     let all = ipvs.services().await.map_err(failed(ACTION))?;
     let keys = all.iter().map(|entry| entry.service.key);
-    let of_cluster = keys.filter(|key| is_cluster_service(key, service_cidr));
-    let commands: Vec<Command> = of_cluster.map(Command::RemoveService).collect();
+    let cluster_services = keys.filter(|key| is_cluster_service(key, service_cidr));
+    let commands: Vec<Command> = cluster_services.map(Command::RemoveService).collect();
     let result = ipvs.run_all(&commands).await;
     result.map_err(|mut e| failed(ACTION)(e.failures.remove(0).error))
 }

@@ -196,7 +196,7 @@ impl Proxier {
         self.sync_succeeded(changed);
         self.update_load_balancer_ips().await;
         for (f, changes) in self.families.iter().zip(&changes) {
-            let flows = stale_flows::of_changes(f.family(), changes);
+            let flows = stale_flows::from_changes(f.family(), changes);
             self.metrics.stale_flows.inc_by(flows.len() as u64);
             self.conntrack_cleaner.delete(flows);
         }

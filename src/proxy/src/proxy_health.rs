@@ -75,10 +75,10 @@ impl ProxyHealth {
         let is_healthy = self.is_healthy();
         let now = self.clock.now();
         let state = self.state.lock();
-        let is_good = is_healthy && (state.is_eligible || !with_node);
+        let is_ok = is_healthy && (state.is_eligible || !with_node);
         let updated = state.updated.to_string();
         // As upstream: a healthy proxy reports the current time, because clients check that `lastUpdated` is recent.
-        let shown = if is_good {
+        let shown = if is_ok {
             now.to_string()
         } else {
             updated.clone()
@@ -93,7 +93,7 @@ impl ProxyHealth {
         if with_node {
             body["nodeEligible"] = state.is_eligible.into();
         }
-        (is_good, body)
+        (is_ok, body)
     }
 }
 

@@ -15,10 +15,10 @@ pub struct ServiceName {
 
 impl ServiceName {
     /// The name in an object's metadata.
-    pub fn of(m: &ObjectMeta) -> ServiceName {
+    pub fn of(metadata: &ObjectMeta) -> ServiceName {
         ServiceName {
-            namespace: m.namespace.clone(),
-            name: m.name.clone(),
+            namespace: metadata.namespace.clone(),
+            name: metadata.name.clone(),
         }
     }
 }

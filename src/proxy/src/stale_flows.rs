@@ -11,7 +11,7 @@ use kontiki_host::UdpFlow;
 use crate::plan::{Frontend, Protocol, ProxyPlan, RouteChanges, ServiceRoute};
 
 /// The flows to removed endpoints, and (with `endpoint: None`) the flows that began while a Service address had no endpoint.
-pub(crate) fn of_changes(family: IpFamily, changes: &RouteChanges) -> Vec<UdpFlow> {
+pub(crate) fn from_changes(family: IpFamily, changes: &RouteChanges) -> Vec<UdpFlow> {
     let mut out = Vec::new();
     let udp = changes.iter().filter(|(f, _)| f.protocol == Protocol::Udp);
     for (frontend, change) in udp {
@@ -104,7 +104,7 @@ mod tests {
             let routes = ips.map(|ips| (frontend, route(ips))).into_iter().collect();
             plan.set(&service, 0, routes, &mut changes);
         }
-        of_changes(IpFamily::V4, &changes)
+        from_changes(IpFamily::V4, &changes)
     }
 
     fn flow(address: Option<IpAddr>, port: u16, endpoint: Option<[u8; 4]>) -> UdpFlow {

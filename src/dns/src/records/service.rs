@@ -14,13 +14,13 @@ use crate::views::{PortView, ServiceView};
 const WEIGHTS_SUM: usize = 100;
 
 impl Zone {
-    pub(super) fn service_name(&self, s: &ServiceView) -> Option<Name> {
+    pub(super) fn service_name(&self, service: &ServiceView) -> Option<Name> {
         let below = |n: Name, label: &str| n.prepend_label(label).ok();
         let namespace = below(
             self.domain.prepend_label("svc").ok()?,
-            &s.metadata.namespace,
+            &service.metadata.namespace,
         )?;
-        below(namespace, &s.metadata.name)
+        below(namespace, &service.metadata.name)
     }
 
     /// Looks up a service's name or a name below it.
@@ -57,7 +57,11 @@ impl Zone {
                 ZoneLookup::WithAddresses(data, addresses)
             }
             ([label], _) if label.starts_with('_') => {
-                let known = service.spec.ports.iter().any(|p| p.is_over(&label[1..]));
+                let known = service
+                    .spec
+                    .ports
+                    .iter()
+                    .any(|p| p.has_protocol(&label[1..]));
                 if known {
                     ZoneLookup::Data(Vec::new())
                 } else {
@@ -76,7 +80,9 @@ impl Zone {
             ([port, protocol], _) if port.starts_with('_') && protocol.starts_with('_') => {
                 let (port, protocol) = (&port[1..], &protocol[1..]);
                 let matches = |p: &PortView| {
-                    !port.is_empty() && p.name.eq_ignore_ascii_case(port) && p.is_over(protocol)
+                    !port.is_empty()
+                        && p.name.eq_ignore_ascii_case(port)
+                        && p.has_protocol(protocol)
                 };
                 let (ports, addresses) = self.ports(service, hosts, query, matches);
                 if ports.is_empty() {

@@ -65,13 +65,13 @@ impl Server {
         to: &IncomingRequest,
         request: Option<&DnsRequest>,
         answer: &Message,
-        by: &UdpSocket,
+        socket: &UdpSocket,
     ) {
         let limit = request.map_or(UDP_BYTES_MAX, |r| message::udp_limit_bytes(&r.message));
         let Some(bytes) = self.encode(to, request, answer, limit) else {
             return;
         };
-        if let Err(e) = by.send_to(&bytes, to.peer).await {
+        if let Err(e) = socket.send_to(&bytes, to.peer).await {
             tracing::debug!(error = chain(&e), peer = %to.peer, "an answer could not be sent");
         }
     }

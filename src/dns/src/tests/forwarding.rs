@@ -38,13 +38,13 @@ impl FakeUpstream {
             let mut buffer = [0; 512];
             loop {
                 let (n, peer) = socket.recv_from(&mut buffer).await.expect("received");
-                let m = Message::from_vec(&buffer[..n]).expect("a request");
-                let name = m.queries[0].name().to_ascii();
+                let message = Message::from_vec(&buffer[..n]).expect("a request");
+                let name = message.queries[0].name().to_ascii();
                 assert!(!name.ends_with("cluster.local."), "{name} was forwarded");
                 if !name.contains("check") {
                     log.lock().push(name);
                 }
-                if let Some(answer) = answer(&m) {
+                if let Some(answer) = answer(&message) {
                     let bytes = answer.to_vec().expect("encodes");
                     socket.send_to(&bytes, peer).await.expect("sent");
                 }
@@ -71,18 +71,18 @@ impl FakeUpstream {
     }
 }
 
-fn address_for(m: &Message, ip: [u8; 4]) -> Message {
-    let mut answer = message::reply(m, ResponseCode::NoError);
+fn address_for(message: &Message, ip: [u8; 4]) -> Message {
+    let mut answer = message::reply(message, ResponseCode::NoError);
     let record = |last| {
         let ip = IpAddr::from([ip[0], ip[1], ip[2], last]);
-        Record::from_rdata(m.queries[0].name().clone(), 1, RData::from(ip))
+        Record::from_rdata(message.queries[0].name().clone(), 1, RData::from(ip))
     };
     answer.answers = vec![record(ip[3])];
     answer
 }
 
-fn refusal(m: &Message) -> Message {
-    message::reply(m, ResponseCode::Refused)
+fn refusal(message: &Message) -> Message {
+    message::reply(message, ResponseCode::Refused)
 }
 
 #[tokio::test]
@@ -245,14 +245,14 @@ async fn truncated_answers_are_fetched_over_tcp_and_old_resolvers_queried_withou
         let mut buffer = [0; 512];
         loop {
             let (n, peer) = udp.recv_from(&mut buffer).await.expect("received");
-            let m = Message::from_vec(&buffer[..n]).expect("a request");
-            let is_check = m.queries[0].name().to_ascii().contains("check");
-            let answer = if m.edns.is_some() && !is_check {
+            let message = Message::from_vec(&buffer[..n]).expect("a request");
+            let is_check = message.queries[0].name().to_ascii().contains("check");
+            let answer = if message.edns.is_some() && !is_check {
                 // Resolvers without EDNS answer with only the header, without the question.
-                let id = m.metadata.id;
+                let id = message.metadata.id;
                 Message::error_msg(id, hickory_proto::op::OpCode::Query, ResponseCode::FormErr)
             } else {
-                let mut cut = message::reply(&m, ResponseCode::NoError);
+                let mut cut = message::reply(&message, ResponseCode::NoError);
                 cut.metadata.truncation = !is_check;
                 cut
             };

@@ -4,33 +4,33 @@ use super::*;
 
 /// The name exists, without records of this type: the answer is empty and has an SOA record.
 fn assert_no_data(name: &str, kind: RecordType) {
-    let a = ask(&objects().cluster(), name, kind);
+    let answer = ask(&objects().cluster(), name, kind);
     assert_eq!(
-        (a.code, a.answers.len()),
+        (answer.code, answer.answers.len()),
         (ResponseCode::NoError, 0),
-        "{name}: {a:?}"
+        "{name}: {answer:?}"
     );
-    assert_eq!(a.authorities[0].record_type(), RecordType::SOA);
+    assert_eq!(answer.authorities[0].record_type(), RecordType::SOA);
 }
 
 fn assert_not_found(name: &str, kind: RecordType) {
-    let a = ask(&objects().cluster(), name, kind);
+    let answer = ask(&objects().cluster(), name, kind);
     assert_eq!(
-        (a.code, a.answers.len()),
+        (answer.code, answer.answers.len()),
         (ResponseCode::NXDomain, 0),
-        "{name}: {a:?}"
+        "{name}: {answer:?}"
     );
-    let soa = &a.authorities[0];
+    let soa = &answer.authorities[0];
     assert_eq!((soa.record_type(), soa.ttl), (RecordType::SOA, 5));
 }
 
 #[test]
 fn other_types_are_empty_and_case_is_ignored() {
     let cluster = objects().cluster();
-    let a = ask(&cluster, "NGINX.Default.SVC.Cluster.Local.", RecordType::A);
-    assert_eq!(a.answers[0].ttl, 30);
+    let answer = ask(&cluster, "NGINX.Default.SVC.Cluster.Local.", RecordType::A);
+    assert_eq!(answer.answers[0].ttl, 30);
     assert_eq!(
-        a.answers[0].name.to_string(),
+        answer.answers[0].name.to_string(),
         "NGINX.Default.SVC.Cluster.Local.",
         "as the client wrote it"
     );
@@ -82,26 +82,26 @@ fn the_domain_has_a_server_with_addresses() {
 #[test]
 fn a_service_name_has_all_ports_and_the_addresses_beside_them() {
     let cluster = objects().cluster();
-    let a = ask(
+    let answer = ask(
         &cluster,
         "nginx.default.svc.cluster.local.",
         RecordType::SRV,
     );
     let own = "nginx.default.svc.cluster.local.";
     assert_eq!(
-        data(&a.answers),
+        data(&answer.answers),
         [
             format!("{own} 0 50 80 {own}"),
             format!("{own} 0 50 443 {own}")
         ]
     );
-    assert_eq!(data(&a.additionals), [format!("{own} 10.96.5.5")]);
-    let a = ask(
+    assert_eq!(data(&answer.additionals), [format!("{own} 10.96.5.5")]);
+    let answer = ask(
         &cluster,
         "_sql._tcp.db.default.svc.cluster.local.",
         RecordType::SRV,
     );
-    assert_eq!((a.answers.len(), a.additionals.len()), (2, 2));
+    assert_eq!((answer.answers.len(), answer.additionals.len()), (2, 2));
     assert_no_data("_tcp.nginx.default.svc.cluster.local.", RecordType::SRV);
 }
 
@@ -109,12 +109,12 @@ fn a_service_name_has_all_ports_and_the_addresses_beside_them() {
 fn publish_not_ready_addresses_includes_all_endpoints() {
     let mut objects = objects();
     objects.services[1]["spec"]["publishNotReadyAddresses"] = true.into();
-    let a = ask(
+    let answer = ask(
         &objects.cluster(),
         "db.default.svc.cluster.local.",
         RecordType::A,
     );
-    assert_eq!(a.answers.len(), 3);
+    assert_eq!(answer.answers.len(), 3);
 }
 
 #[test]
@@ -186,8 +186,8 @@ fn aliases_are_followed_within_the_cluster_only() {
             kind,
         )
     };
-    let a = ask("one", RecordType::A);
-    let targets: Vec<String> = a.answers.iter().map(|r| r.data.to_string()).collect();
+    let answer = ask("one", RecordType::A);
+    let targets: Vec<String> = answer.answers.iter().map(|r| r.data.to_string()).collect();
     assert_eq!(
         targets,
         [
@@ -196,16 +196,16 @@ fn aliases_are_followed_within_the_cluster_only() {
             "10.96.5.5"
         ]
     );
-    let a = ask("far", RecordType::AAAA);
+    let answer = ask("far", RecordType::AAAA);
     assert_eq!(
-        (a.answers.len(), a.external_alias),
+        (answer.answers.len(), answer.external_alias),
         (2, Some(name("example.test.")))
     );
-    let a = ask("far", RecordType::CNAME);
-    assert_eq!((a.answers.len(), a.external_alias), (1, None));
-    let a = ask("lost", RecordType::A);
+    let answer = ask("far", RecordType::CNAME);
+    assert_eq!((answer.answers.len(), answer.external_alias), (1, None));
+    let answer = ask("lost", RecordType::A);
     assert_eq!(
-        (a.code, a.answers.len(), a.authorities.len()),
+        (answer.code, answer.answers.len(), answer.authorities.len()),
         (ResponseCode::NXDomain, 1, 1)
     );
     assert_eq!(ask("circle", RecordType::A).code, ResponseCode::ServFail);
@@ -216,8 +216,11 @@ fn aliases_are_followed_within_the_cluster_only() {
 fn pods_have_names_by_address_and_own_ranges_are_authoritative() {
     let ns = "default.pod.cluster.local.";
     let cluster = objects().cluster();
-    let a = ask(&cluster, &format!("2001-db8--5.{ns}"), RecordType::AAAA);
-    assert_eq!(data(&a.answers), [format!("2001-db8--5.{ns} 2001:db8::5")]);
+    let answer = ask(&cluster, &format!("2001-db8--5.{ns}"), RecordType::AAAA);
+    assert_eq!(
+        data(&answer.answers),
+        [format!("2001-db8--5.{ns} 2001:db8::5")]
+    );
     assert_not_found("10-244-0-9.nowhere.pod.cluster.local.", RecordType::A);
     assert_not_found("10-244-0-999.default.pod.cluster.local.", RecordType::A);
     assert_not_found("99.0.244.10.in-addr.arpa.", RecordType::PTR);

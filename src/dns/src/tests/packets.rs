@@ -44,12 +44,12 @@ proptest! {
         text in a_name(), at in 0usize..80, byte in any::<u8>(), kind in any::<u16>(), edns in any::<bool>(),
     ) {
         let Ok(name) = Name::from_ascii(&text) else { return Ok(()) };
-        let mut m = Message::query();
-        m.add_query(Query::query(name, RecordType::from(kind)));
+        let mut message = Message::query();
+        message.add_query(Query::query(name, RecordType::from(kind)));
         if edns {
-            m.set_edns(hickory_proto::op::Edns::new());
+            message.set_edns(hickory_proto::op::Edns::new());
         }
-        let mut bytes = m.to_vec().expect("encodes");
+        let mut bytes = message.to_vec().expect("encodes");
         let len = bytes.len();
         bytes[at % len] = byte;
         if let Parsed::Request(parsed) = message::parse(&bytes)

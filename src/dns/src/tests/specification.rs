@@ -25,13 +25,13 @@ fn with_cluster_ips() -> ClusterCache {
 /// The cluster of section 2.4: endpoints of both families, with and without a hostname.
 fn headless() -> ClusterCache {
     let ports = json!([{"name": "https", "protocol": "TCP", "port": 443}]);
-    let mut of_v6 = slice(
+    let mut ipv6_slice = slice(
         "headless",
         &ports,
         &json!([{"addresses": ["2001:db8::1"]}, {"addresses": ["2001:db8::2"], "hostname": "my-pet"}]),
     );
-    of_v6["metadata"]["name"] = "headless-2".into();
-    let of_v4 = json!([
+    ipv6_slice["metadata"]["name"] = "headless-2".into();
+    let ipv4_endpoints = json!([
         {"addresses": ["10.3.0.1"]},
         {"addresses": ["10.3.0.2"], "hostname": "my-pet-2"},
         {"addresses": ["10.3.0.100"], "hostname": "my-pet"},
@@ -41,7 +41,7 @@ fn headless() -> ClusterCache {
             service("headless", &json!({"clusterIP": "None", "ports": ports})),
             service("none-ready", &json!({"clusterIP": "None", "ports": ports})),
         ],
-        slices: vec![slice("headless", &ports, &of_v4), of_v6],
+        slices: vec![slice("headless", &ports, &ipv4_endpoints), ipv6_slice],
     }
     .cluster()
 }

@@ -26,19 +26,27 @@ impl GatedApi {
 
 #[async_trait]
 impl Api for GatedApi {
-    async fn call(&self, r: Request) -> Result<bytes::Bytes, CallError> {
+    async fn call(&self, request: Request) -> Result<bytes::Bytes, CallError> {
         self.pass().await;
-        self.api.call(r).await
+        self.api.call(request).await
     }
 
-    async fn list(&self, r: &'static Resource, p: ListParams) -> Result<ListPage, CallError> {
+    async fn list(
+        &self,
+        resource: &'static Resource,
+        params: ListParams,
+    ) -> Result<ListPage, CallError> {
         self.pass().await;
-        self.api.list(r, p).await
+        self.api.list(resource, params).await
     }
 
-    async fn watch(&self, r: &'static Resource, p: WatchParams) -> Result<WatchStream, CallError> {
+    async fn watch(
+        &self,
+        resource: &'static Resource,
+        params: WatchParams,
+    ) -> Result<WatchStream, CallError> {
         self.pass().await;
-        self.api.watch(r, p).await
+        self.api.watch(resource, params).await
     }
 }
 
@@ -80,9 +88,9 @@ async fn without_masters_the_saved_state_is_used() {
     config.state_file = Some(dir.path().join("dns/cluster.json"));
 
     let (_never, dns, tasks) = start(config.clone()).await;
-    let m = over_udp(dns.addresses()[0], &request(NGINX, RecordType::A)).await;
+    let message = over_udp(dns.addresses()[0], &request(NGINX, RecordType::A)).await;
     assert_eq!(
-        code(&m),
+        code(&message),
         ResponseCode::ServFail,
         "SERVFAIL, not NXDOMAIN, without a saved state"
     );
@@ -93,14 +101,14 @@ async fn without_masters_the_saved_state_is_used() {
     server.stop().await;
 
     let (opener, dns, tasks) = start(config).await;
-    let m = over_udp(dns.addresses()[0], &request(NGINX, RecordType::A)).await;
-    assert_eq!(data(&m.answers), [format!("{NGINX} 10.96.5.5")]);
-    let m = over_udp(
+    let message = over_udp(dns.addresses()[0], &request(NGINX, RecordType::A)).await;
+    assert_eq!(data(&message.answers), [format!("{NGINX} 10.96.5.5")]);
+    let message = over_udp(
         dns.addresses()[0],
         &request("none.cluster.local.", RecordType::A),
     )
     .await;
-    assert_eq!(code(&m), ResponseCode::NXDomain);
+    assert_eq!(code(&message), ResponseCode::NXDomain);
     opener.send_replace(true);
     dns.synced().await;
     tasks.stop().await;

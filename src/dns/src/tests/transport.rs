@@ -7,8 +7,8 @@ use tokio::net::TcpStream;
 
 use super::*;
 
-async fn write(stream: &mut TcpStream, m: &Message) {
-    let bytes = m.to_vec().expect("encodes");
+async fn write(stream: &mut TcpStream, message: &Message) {
+    let bytes = message.to_vec().expect("encodes");
     let length = u16::try_from(bytes.len()).expect("short");
     stream.write_u16(length).await.expect("sent");
     stream.write_all(&bytes).await.expect("sent");
@@ -92,11 +92,11 @@ async fn an_answer_too_large_for_tcp_is_truncated() {
         &request("empty.default.svc.cluster.local.", RecordType::A),
     )
     .await;
-    let m = read(&mut stream).await;
+    let message = read(&mut stream).await;
     assert!(
-        m.metadata.truncation && m.answers.len() > 4000,
+        message.metadata.truncation && message.answers.len() > 4000,
         "{} answers",
-        m.answers.len()
+        message.answers.len()
     );
     server.stop().await;
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kontiki_reconcile::{EventRecorder, ObjectRef};
 
-use crate::cluster::{Cluster, ingresses};
+use crate::cluster::{CachedObjects, ingresses};
 use crate::objects::Objects;
 use crate::plan::GatewayPlan;
 use crate::problem::Problem;
@@ -25,7 +25,7 @@ impl ProblemEvents {
     }
 
     /// Writes events about the problems that are new.
-    pub(super) fn report(&mut self, plan: &GatewayPlan, objects: &Cluster) {
+    pub(super) fn report(&mut self, plan: &GatewayPlan, objects: &CachedObjects) {
         let mut current = BTreeMap::new();
         for name in plan.ingresses() {
             let problems = plan.problems(name, objects);

@@ -27,10 +27,10 @@ struct ClassController {
 pub(super) fn start(api: &Arc<dyn Api>, clock: &Arc<dyn Clock>, tasks: &Tasks) {
     let queue: WorkQueue<String> = WorkQueue::default();
     let classes = Informer::<GatewayClassView>::default();
-    let q = queue.clone();
+    let event_queue = queue.clone();
     classes.add_event_handler(move |e| {
         if !matches!(e, Event::Deleted(_)) {
-            q.add(e.object().metadata.name.clone());
+            event_queue.add(e.object().metadata.name.clone());
         }
     });
     classes.run(tasks, api, gateway_classes(), Selection::default());
@@ -53,18 +53,18 @@ impl Reconciler<String> for ClassController {
         let Some(class) = class.filter(|c| c.spec.controller_name == CONTROLLER) else {
             return Ok(Action::AwaitChange);
         };
-        let m = &class.metadata;
+        let meta = &class.metadata;
         let present = class.status.get("conditions").and_then(Value::as_array);
         let present = present.map(Vec::as_slice).unwrap_or_default();
         let accepted = Condition::yes("Accepted", "Accepted");
-        let accepted = accepted.write(present, m.generation, self.clock.now());
+        let accepted = accepted.write(present, meta.generation, self.clock.now());
         if present.contains(&accepted) {
             return Ok(Action::AwaitChange);
         }
         // Other controllers may own conditions of other types.
         let others = present.iter().filter(|c| text(c, &["type"]) != "Accepted");
         let conditions: Vec<Value> = others.cloned().chain([accepted]).collect();
-        let metadata = json!({"uid": m.uid, "resourceVersion": m.resource_version});
+        let metadata = json!({"uid": meta.uid, "resourceVersion": meta.resource_version});
         let patch = json!({"metadata": metadata, "status": {"conditions": conditions}});
         let (r, kind) = (gateway_classes(), PatchKind::Merge);
         let written = self

@@ -10,7 +10,7 @@ use kontiki_base::{Clock, chain};
 use kontiki_reconcile::{Client, Informer, PatchKind};
 use serde_json::{Value, json};
 
-use crate::cluster::Cluster;
+use crate::cluster::CachedObjects;
 use crate::gateway_api::condition::{Condition, write_all};
 use crate::gateway_api::listeners::Listener;
 use crate::gateway_api::routes::RoutePlan;
@@ -35,7 +35,7 @@ pub(super) struct GatewayStatus {
 
 impl GatewayStatus {
     /// Updates the status of all objects to match the plan. Failed writes are retried after the next change, and once a minute.
-    pub(super) async fn write(&self, plan: &GatewayPlan, objects: &Cluster) {
+    pub(super) async fn write(&self, plan: &GatewayPlan, objects: &CachedObjects) {
         let now = self.clock.now();
         let nodes = self.nodes.list();
         let nodes: Vec<(IpAddr, Vec<u16>)> = nodes.iter().flat_map(|n| n.served()).collect();
@@ -74,19 +74,19 @@ impl GatewayStatus {
         }
     }
 
-    async fn patch(&self, r: &'static Resource, m: &ObjectMeta, old: &Value, status: Value) {
+    async fn patch(&self, r: &'static Resource, meta: &ObjectMeta, old: &Value, status: Value) {
         let mut fields = status.as_object().into_iter().flatten();
         if fields.all(|(key, value)| old.get(key) == Some(value)) {
             return;
         }
-        let metadata = json!({"uid": m.uid, "resourceVersion": m.resource_version});
+        let metadata = json!({"uid": meta.uid, "resourceVersion": meta.resource_version});
         let patch = json!({"metadata": metadata, "status": status});
-        let at = (m.namespace.as_str(), m.name.as_str());
+        let at = (meta.namespace.as_str(), meta.name.as_str());
         let written = self.client.patch(r, at, "status", PatchKind::Merge, &patch);
         if let Err(e) = written.await {
             tracing::debug!(
                 resource = r.plural,
-                name = m.key(),
+                name = meta.key(),
                 error = chain(&e),
                 "a status is not written yet"
             );
@@ -103,7 +103,7 @@ fn conditions_of(status: &Value) -> &[Value] {
 fn policy_status(
     policy: &TlsPolicyView,
     plan: &GatewayPlan,
-    objects: &Cluster,
+    objects: &CachedObjects,
     now: Timestamp,
 ) -> Value {
     let targets = policy.spec.target_refs.iter();

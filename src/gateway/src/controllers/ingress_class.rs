@@ -25,8 +25,8 @@ struct ClassController {
 pub(super) fn start(api: &Arc<dyn Api>, is_served: bool, tasks: &Tasks) {
     let queue: WorkQueue<()> = WorkQueue::default();
     let classes = Informer::<IngressClassView>::default();
-    let q = queue.clone();
-    classes.add_event_handler(move |_| q.add(()));
+    let event_queue = queue.clone();
+    classes.add_event_handler(move |_| event_queue.add(()));
     classes.run(tasks, api, ingress_classes(), Selection::default());
     // An empty list of classes produces no watch event, so the first reconcile is queued here.
     queue.add(());
@@ -86,13 +86,15 @@ impl Reconciler<()> for ClassController {
 
     async fn reconcile(&self, (): &()) -> Result<Action, CallError> {
         self.classes.wait_for_sync().await;
-        let r: &'static Resource = ingress_classes();
+        let resource: &'static Resource = ingress_classes();
         let written = match plan(&self.classes.list(), self.is_served) {
             None => return Ok(Action::AwaitChange),
-            Some(ClassWrite::Create(class)) => self.client.create(r, "", &class).await?,
+            Some(ClassWrite::Create(class)) => self.client.create(resource, "", &class).await?,
             Some(ClassWrite::Patch(patch)) => {
                 let kind = PatchKind::Merge;
-                self.client.patch(r, ("", CLASS), "", kind, &patch).await?
+                self.client
+                    .patch(resource, ("", CLASS), "", kind, &patch)
+                    .await?
             }
         };
         self.classes.observe_write(&written);

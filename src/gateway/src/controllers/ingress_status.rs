@@ -74,10 +74,10 @@ pub(super) fn start(
 }
 
 /// The value of `status.loadBalancer`.
-fn load_balancer(nodes: &[Arc<NodeView>], of_ingresses: [u16; 2]) -> Value {
+fn load_balancer(nodes: &[Arc<NodeView>], ingress_ports: [u16; 2]) -> Value {
     let served = nodes.iter().flat_map(|n| n.served());
     let served = served.filter_map(|(ip, mut ports)| {
-        ports.retain(|port| of_ingresses.contains(port));
+        ports.retain(|port| ingress_ports.contains(port));
         (!ports.is_empty()).then_some((ip, ports))
     });
     let served: BTreeSet<(IpAddr, Vec<u16>)> = served.collect();
@@ -110,9 +110,9 @@ impl Reconciler<ObjectName> for StatusController {
         let Some(ingress) = self.ingresses.get(&name.namespace, &name.name) else {
             return Ok(Action::AwaitChange);
         };
-        let m = &ingress.metadata;
+        let metadata = &ingress.metadata;
         // The status of an Ingress of another class belongs to that class's controller.
-        if m.is_deleting() || !ServedClasses::of(&self.classes.list()).serve(&ingress) {
+        if metadata.is_deleting() || !ServedClasses::of(&self.classes.list()).serve(&ingress) {
             return Ok(Action::AwaitChange);
         }
         let wanted = load_balancer(&self.nodes.list(), self.ports);
@@ -122,10 +122,10 @@ impl Reconciler<ObjectName> for StatusController {
         }
         // A merge patch with `null` removes the addresses.
         let patch = json!({
-            "metadata": {"uid": m.uid, "resourceVersion": m.resource_version},
+            "metadata": {"uid": metadata.uid, "resourceVersion": metadata.resource_version},
             "status": {"loadBalancer": {"ingress": wanted.get("ingress")}},
         });
-        let at = (m.namespace.as_str(), m.name.as_str());
+        let at = (metadata.namespace.as_str(), metadata.name.as_str());
         let (r, kind) = (ingresses(), PatchKind::Merge);
         match self.client.patch(r, at, "status", kind, &patch).await {
             Ok(written) => self.ingresses.observe_write(&written),

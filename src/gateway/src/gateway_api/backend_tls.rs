@@ -26,19 +26,22 @@ pub fn settings(
 ) -> Option<Result<BackendTls, Condition>> {
     let port = backend.check(service).ok()?;
     let policies = objects.tls_policies(&backend.service.namespace);
-    let is_of = |reference: &&Reference| {
-        let of_port = reference
+    let targets_backend = |reference: &&Reference| {
+        let matches_port = reference
             .section_name
             .as_ref()
             .is_none_or(|name| *name == port.name);
-        is_service(reference) && reference.name == backend.service.name && of_port
+        is_service(reference) && reference.name == backend.service.name && matches_port
     };
     let found = policies.iter().filter_map(|policy| {
-        let mut targets = policy.spec.target_refs.iter().filter(is_of);
+        let mut targets = policy.spec.target_refs.iter().filter(targets_backend);
         // A policy for the port takes precedence over a policy for the whole Service; then the older policy wins.
         let is_wide = targets.next()?.section_name.is_none();
-        let m = &policy.metadata;
-        Some(((is_wide, &m.creation_timestamp, &m.name), policy))
+        let metadata = &policy.metadata;
+        Some((
+            (is_wide, &metadata.creation_timestamp, &metadata.name),
+            policy,
+        ))
     });
     let policy = found.min_by_key(|(precedence, _)| *precedence)?.1;
     Some(read(policy, objects))

@@ -185,7 +185,7 @@ impl<'a> Rules<'a> {
             protocol: if is_grpc {
                 ProtocolChoice::H2c
             } else {
-                ProtocolChoice::OfService
+                ProtocolChoice::FromAppProtocol
             },
             cookie: cookie.map(Into::into),
         };

@@ -18,7 +18,7 @@ const BACKEND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 const LIST_ITEMS_MAX: usize = 1000;
 
 /// Annotations that tune nginx' buffers, connections and cookies. The proxy needs none of them.
-const WITHOUT_MEANING: [&str; 18] = [
+const IGNORED_TUNING_ANNOTATIONS: [&str; 18] = [
     "affinity-mode",
     "client-body-buffer-size",
     "connection-proxy-header",
@@ -113,12 +113,12 @@ pub struct Settings {
 }
 
 /// Reads annotations, and records which of them were recognized.
-struct Reader<'a> {
+struct AnnotationReader<'a> {
     left: BTreeMap<&'a str, &'a str>,
     problems: Vec<Problem>,
 }
 
-impl<'a> Reader<'a> {
+impl<'a> AnnotationReader<'a> {
     fn take(&mut self, name: &str) -> Option<&'a str> {
         self.left.remove(name).map(str::trim)
     }
@@ -148,7 +148,7 @@ impl Settings {
     pub fn read(annotations: &BTreeMap<String, String>) -> (Settings, Vec<Problem>) {
         let own = annotations.iter();
         let own = own.filter_map(|(k, v)| Some((k.strip_prefix(PREFIX)?, v.as_str())));
-        let mut r = Reader {
+        let mut r = AnnotationReader {
             left: own.collect(),
             problems: Vec::new(),
         };
@@ -172,11 +172,15 @@ impl Settings {
             affinity_cookie: affinity_cookie(&mut r),
             app_root: r.parsed("app-root", |t| t.starts_with('/').then(|| t.to_owned())),
             redirect: redirect(&mut r),
-            aliases: r.take("server-alias").map(words).unwrap_or_default(),
+            aliases: r
+                .take("server-alias")
+                .map(comma_separated)
+                .unwrap_or_default(),
             backend_hostname: r.take("upstream-vhost").map(Into::into),
             is_denied: is_denied || is_auth_invalid || is_restriction_unsupported,
         };
-        r.left.retain(|name, _| !WITHOUT_MEANING.contains(name));
+        r.left
+            .retain(|name, _| !IGNORED_TUNING_ANNOTATIONS.contains(name));
         if !r.left.is_empty() {
             let names: Vec<String> = r.left.keys().map(|n| format!("{PREFIX}{n}")).collect();
             let message = format!("these annotations have no effect: {}", names.join(", "));
@@ -188,14 +192,17 @@ impl Settings {
 }
 
 /// The items of a comma-separated list.
-fn words(text: &str) -> Vec<String> {
+fn comma_separated(text: &str) -> Vec<String> {
     let all = text.split([',', ' ', '\n']).map(str::trim);
     let all = all.filter(|w| !w.is_empty()).take(LIST_ITEMS_MAX);
     all.map(str::to_owned).collect()
 }
 
-fn https_redirect(r: &mut Reader<'_>) -> HttpsRedirect {
-    let (with_certificate, always) = (r.flag("ssl-redirect"), r.flag("force-ssl-redirect"));
+fn https_redirect(reader: &mut AnnotationReader<'_>) -> HttpsRedirect {
+    let (with_certificate, always) = (
+        reader.flag("ssl-redirect"),
+        reader.flag("force-ssl-redirect"),
+    );
     match (always, with_certificate) {
         (Some(true), _) => HttpsRedirect::Always,
         (_, Some(false)) => HttpsRedirect::Never,
@@ -218,7 +225,7 @@ fn size_bytes(text: &str) -> Option<u64> {
 
 fn protocol(text: &str) -> Option<ProtocolChoice> {
     match text.to_ascii_uppercase().as_str() {
-        "HTTP" | "AUTO_HTTP" => Some(ProtocolChoice::OfService),
+        "HTTP" | "AUTO_HTTP" => Some(ProtocolChoice::FromAppProtocol),
         "HTTPS" | "GRPCS" => Some(ProtocolChoice::Https),
         "GRPC" => Some(ProtocolChoice::H2c),
         _ => None,
@@ -226,18 +233,18 @@ fn protocol(text: &str) -> Option<ProtocolChoice> {
 }
 
 /// The allowed ranges, and whether they are invalid.
-fn sources(r: &mut Reader<'_>) -> (Option<Vec<IpNet>>, bool) {
+fn sources(reader: &mut AnnotationReader<'_>) -> (Option<Vec<IpNet>>, bool) {
     let mut all = None;
     for name in ["whitelist-source-range", "allowlist-source-range"] {
-        let Some(text) = r.take(name).filter(|t| !t.is_empty()) else {
+        let Some(text) = reader.take(name).filter(|t| !t.is_empty()) else {
             continue;
         };
         let range = |t: &String| -> Option<IpNet> {
             let address = || t.parse().ok().map(|ip: std::net::IpAddr| ip.into());
             t.parse().ok().or_else(address)
         };
-        let Some(ranges) = words(text).iter().map(range).collect() else {
-            r.invalid(name, text);
+        let Some(ranges) = comma_separated(text).iter().map(range).collect() else {
+            reader.invalid(name, text);
             return (None, true);
         };
         all = Some(ranges);
@@ -246,25 +253,25 @@ fn sources(r: &mut Reader<'_>) -> (Option<Vec<IpNet>>, bool) {
 }
 
 /// Whether there are restrictions that are not supported.
-fn unsupported_restrictions(r: &mut Reader<'_>) -> bool {
+fn unsupported_restrictions(reader: &mut AnnotationReader<'_>) -> bool {
     let mut is_denied = false;
     for name in UNSUPPORTED_RESTRICTIONS {
-        if r.take(name).is_some() {
+        if reader.take(name).is_some() {
             let message = format!(
                 "annotation {PREFIX}{name} is not supported; all requests get the status 503"
             );
-            r.problems.push(Problem::new("AccessDenied", message));
+            reader.problems.push(Problem::new("AccessDenied", message));
             is_denied = true;
         }
     }
     is_denied
 }
 
-fn auth(r: &mut Reader<'_>) -> (Option<AuthSettings>, bool) {
-    let kind = r.take("auth-type");
-    let secret = r.take("auth-secret");
-    let is_map = r.take("auth-secret-type") == Some("auth-map");
-    let realm = r.take("auth-realm").unwrap_or_default().to_owned();
+fn auth(reader: &mut AnnotationReader<'_>) -> (Option<AuthSettings>, bool) {
+    let kind = reader.take("auth-type");
+    let secret = reader.take("auth-secret");
+    let is_map = reader.take("auth-secret-type") == Some("auth-map");
+    let realm = reader.take("auth-realm").unwrap_or_default().to_owned();
     match (kind, secret) {
         (None, _) => (None, false),
         (Some("basic"), Some(secret)) if !secret.is_empty() && !secret.contains('/') => {
@@ -277,44 +284,44 @@ fn auth(r: &mut Reader<'_>) -> (Option<AuthSettings>, bool) {
             (Some(auth), false)
         }
         (Some("basic"), secret) => {
-            r.invalid("auth-secret", secret.unwrap_or_default());
+            reader.invalid("auth-secret", secret.unwrap_or_default());
             (None, true)
         }
         (Some(kind), _) => {
-            r.invalid("auth-type", kind);
+            reader.invalid("auth-type", kind);
             (None, true)
         }
     }
 }
 
-fn canary(r: &mut Reader<'_>) -> Option<Canary> {
-    let is_canary = r.flag("canary");
+fn canary(reader: &mut AnnotationReader<'_>) -> Option<Canary> {
+    let is_canary = reader.flag("canary");
     let number = |text: &str| text.parse::<u32>().ok();
     let pattern = |text: &str| is_pattern(text).then(|| text.to_owned());
     let canary = Canary {
-        weight: r.parsed("canary-weight", number).unwrap_or_default(),
-        weight_total: r.parsed("canary-weight-total", number).unwrap_or(100),
-        header: r.take("canary-by-header").map(str::to_ascii_lowercase),
-        header_value: r.take("canary-by-header-value").map(Into::into),
-        header_pattern: r.parsed("canary-by-header-pattern", pattern),
-        cookie: r.take("canary-by-cookie").map(Into::into),
+        weight: reader.parsed("canary-weight", number).unwrap_or_default(),
+        weight_total: reader.parsed("canary-weight-total", number).unwrap_or(100),
+        header: reader.take("canary-by-header").map(str::to_ascii_lowercase),
+        header_value: reader.take("canary-by-header-value").map(Into::into),
+        header_pattern: reader.parsed("canary-by-header-pattern", pattern),
+        cookie: reader.take("canary-by-cookie").map(Into::into),
     };
     is_canary.unwrap_or_default().then_some(canary)
 }
 
-fn cors(r: &mut Reader<'_>) -> Option<CorsSettings> {
-    let is_enabled = r.flag("enable-cors").unwrap_or_default();
-    let origin = r.take("cors-allow-origin").unwrap_or("*");
-    let methods = r.take("cors-allow-methods");
-    let headers = r.take("cors-allow-headers");
-    let exposed = r.take("cors-expose-headers");
-    let credentials = r.flag("cors-allow-credentials").unwrap_or(true);
-    let max_age = r.take("cors-max-age").unwrap_or("1728000");
+fn cors(reader: &mut AnnotationReader<'_>) -> Option<CorsSettings> {
+    let is_enabled = reader.flag("enable-cors").unwrap_or_default();
+    let origin = reader.take("cors-allow-origin").unwrap_or("*");
+    let methods = reader.take("cors-allow-methods");
+    let headers = reader.take("cors-allow-headers");
+    let exposed = reader.take("cors-expose-headers");
+    let credentials = reader.flag("cors-allow-credentials").unwrap_or(true);
+    let max_age = reader.take("cors-max-age").unwrap_or("1728000");
     if !is_enabled {
         return None;
     }
     if origin.contains(',') || (origin.contains('*') && origin != "*") {
-        r.invalid("cors-allow-origin", origin);
+        reader.invalid("cors-allow-origin", origin);
         return None;
     }
     let header = |name: &str, value: &str| (name.to_owned(), value.to_owned());
@@ -341,14 +348,14 @@ fn cors(r: &mut Reader<'_>) -> Option<CorsSettings> {
 }
 
 /// The proxy has one limit until the response headers arrive, which includes connecting and sending.
-fn timeout(r: &mut Reader<'_>) -> Duration {
+fn timeout(reader: &mut AnnotationReader<'_>) -> Duration {
     let seconds = |text: &str| {
         let number: Option<u64> = text.trim_end_matches('s').parse().ok();
         number.filter(|n| *n > 0).map(Duration::from_secs)
     };
-    let read = r.parsed("proxy-read-timeout", seconds);
-    let connect = r.parsed("proxy-connect-timeout", seconds);
-    let send = r.parsed("proxy-send-timeout", seconds);
+    let read = reader.parsed("proxy-read-timeout", seconds);
+    let connect = reader.parsed("proxy-connect-timeout", seconds);
+    let send = reader.parsed("proxy-send-timeout", seconds);
     let read = read.unwrap_or(BACKEND_TIMEOUT_DEFAULT);
     [connect, send]
         .into_iter()
@@ -356,33 +363,37 @@ fn timeout(r: &mut Reader<'_>) -> Duration {
         .fold(read, Duration::max)
 }
 
-fn affinity_cookie(r: &mut Reader<'_>) -> Option<String> {
-    let affinity = r.take("affinity");
-    let name = r.take("session-cookie-name").unwrap_or("INGRESSCOOKIE");
+fn affinity_cookie(reader: &mut AnnotationReader<'_>) -> Option<String> {
+    let affinity = reader.take("affinity");
+    let name = reader
+        .take("session-cookie-name")
+        .unwrap_or("INGRESSCOOKIE");
     // The cookie expires with the browser session.
     match affinity {
         Some("cookie") => Some(name.to_owned()),
         Some(other) => {
-            r.invalid("affinity", other);
+            reader.invalid("affinity", other);
             None
         }
         None => None,
     }
 }
 
-fn redirect(r: &mut Reader<'_>) -> Option<Redirect> {
+fn redirect(reader: &mut AnnotationReader<'_>) -> Option<Redirect> {
     let code = |text: &str| -> Option<u16> {
         text.parse()
             .ok()
             .filter(|c| [301, 302, 303, 307, 308].contains(c))
     };
     let permanent = (
-        r.parsed("permanent-redirect", url),
-        r.parsed("permanent-redirect-code", code).unwrap_or(301),
+        reader.parsed("permanent-redirect", url),
+        reader
+            .parsed("permanent-redirect-code", code)
+            .unwrap_or(301),
     );
     let temporal = (
-        r.parsed("temporal-redirect", url),
-        r.parsed("temporal-redirect-code", code).unwrap_or(302),
+        reader.parsed("temporal-redirect", url),
+        reader.parsed("temporal-redirect-code", code).unwrap_or(302),
     );
     let all = [temporal, permanent].into_iter();
     let mut all = all.filter_map(|(to, status)| Some(Redirect { status, ..to? }));

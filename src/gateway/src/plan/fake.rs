@@ -59,8 +59,8 @@ impl FakeObjects {
     }
 
     fn all<V: View>(&self, kind: &'static str) -> Vec<Arc<V>> {
-        let of_kind = self.0.keys().filter(|(k, _)| *k == kind);
-        of_kind
+        let keys_of_kind = self.0.keys().filter(|(k, _)| *k == kind);
+        keys_of_kind
             .filter_map(|(_, name)| self.get(kind, name))
             .collect()
     }

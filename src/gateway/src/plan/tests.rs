@@ -347,8 +347,8 @@ fn mistakes_are_reported_and_the_oldest_ingress_wins() {
         ],
     );
     assert_eq!(problems(&objects, "older"), ["InvalidHostname"]);
-    let of_newer = ["Conflict", "ServiceNotFound", "UnsupportedAnnotation"];
-    assert_eq!(problems(&objects, "a-newer"), of_newer);
+    let newer_problems = ["Conflict", "ServiceNotFound", "UnsupportedAnnotation"];
+    assert_eq!(problems(&objects, "a-newer"), newer_problems);
     assert_eq!(problems(&objects, "bucket"), ["UnsupportedBackend"]);
     assert_eq!(problems(&objects, "foreign"), [""; 0]);
 }

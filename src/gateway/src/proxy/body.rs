@@ -213,7 +213,7 @@ impl Forwarded {
 
     fn release(&mut self) {
         if let Some(connection) = self.connection.take() {
-            self.active.0.pool.put_back(connection);
+            self.active.0.pool.return_to_pool(connection);
         }
         self.counted = None;
     }

@@ -25,7 +25,7 @@ use super::limits::{
     BACKEND_HTTP2_CONNECTIONS_MAX, BACKEND_STREAMS, BUFFER_BYTES_MAX, CONNECT_TIMEOUT,
     HEAD_BYTES_MAX, IDLE_CONNECTIONS_MAX, IDLE_TIMEOUT, PING_INTERVAL, STREAM_BYTES_MAX,
 };
-use super::transport::{Rewound, Transport};
+use super::transport::{ReplayStream, Transport};
 use crate::config::BackendProtocol;
 
 /// Why an endpoint cannot be reached.
@@ -80,7 +80,7 @@ impl Connector {
     ) -> Result<Transport, ConnectError> {
         let connected = async {
             let stream = connect_tcp(address).await.map_err(ConnectError::Tcp)?;
-            let stream = Rewound::new(Bytes::new(), stream);
+            let stream = ReplayStream::new(Bytes::new(), stream);
             if !matches!(self.protocol, BackendProtocol::Https { .. }) {
                 return Ok(Transport::Tcp(stream));
             }
@@ -242,7 +242,7 @@ impl Pool {
 
     /// Returns a connection to the pool after its response was read completely. If the endpoint responded before it had the whole request,
     /// the connection is closed instead.
-    pub(crate) fn put_back(&self, mut connection: Box<Http1Connection>) {
+    pub(crate) fn return_to_pool(&self, mut connection: Box<Http1Connection>) {
         if connection.has_ended || !connection.sender.is_ready() {
             return;
         }

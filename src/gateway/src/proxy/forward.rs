@@ -26,7 +26,7 @@ use super::headers::{host_of, hostname, remove_hop_by_hop, set_upgrade, upgrade}
 use super::hosts::Route;
 use super::limits::{HALF_CLOSED_TIMEOUT, REPLAY_BYTES_MAX, RESPONSE_TIMEOUT};
 use super::path::{normalize, normalize_for_match};
-use super::send::{Received, RetryPolicy, send};
+use super::send::{BackendResponse, RetryPolicy, send};
 use super::server_tls::HostTls;
 use super::stats::RequestRecord;
 
@@ -40,7 +40,7 @@ struct Upgrade {
 }
 
 /// A request that has matched a route.
-struct Routed<'r> {
+struct RoutedRequest<'r> {
     shared: &'r Arc<Shared>,
     client: &'r Arc<Client>,
     route: &'r Route,
@@ -69,7 +69,7 @@ pub(crate) async fn respond(
     };
     record.set_host(host.to_str().unwrap_or_default());
     record.set_source(&route.source);
-    let routed = Routed {
+    let routed = RoutedRequest {
         shared: &shared,
         client: &client,
         route: &route,
@@ -164,7 +164,7 @@ fn answer(
     response
 }
 
-impl Routed<'_> {
+impl RoutedRequest<'_> {
     /// Sends the request to a backend. After a protocol upgrade the response has no body.
     async fn forward(
         self,
@@ -230,7 +230,7 @@ impl Routed<'_> {
         Ok(response)
     }
 
-    fn respond(self, received: Received) -> Result<Response<Option<Forwarded>>, StatusCode> {
+    fn respond(self, received: BackendResponse) -> Result<Response<Option<Forwarded>>, StatusCode> {
         let (mut head, body) = received.response.into_parts();
         head.version = Version::HTTP_11;
         head.extensions.clear();

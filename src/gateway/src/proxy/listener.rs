@@ -33,7 +33,7 @@ use super::limits::{
     PING_INTERVAL, STREAM_BYTES_MAX, STREAMS_MAX,
 };
 use super::server_tls::{Alert, HostTls, read_client_hello};
-use super::transport::{Rewound, Transport};
+use super::transport::{ReplayStream, Transport};
 use crate::config::ListenerProtocol;
 
 /// The first bytes that an HTTP/2 client sends.
@@ -129,7 +129,7 @@ async fn serve_plain(shared: Arc<Shared>, client: Arc<Client>, mut stream: TcpSt
         return;
     }
     let is_http2 = read.starts_with(HTTP2_PREFACE);
-    let transport = Transport::Tcp(Rewound::new(read.freeze(), stream));
+    let transport = Transport::Tcp(ReplayStream::new(read.freeze(), stream));
     serve_http(shared, client, transport, is_http2).await;
 }
 
@@ -141,7 +141,7 @@ async fn serve_tls(shared: Arc<Shared>, client: Arc<Client>, mut stream: TcpStre
     let tls = shared.hosts.read().tls(client.port, &hostname);
     let alert = match tls {
         Some(HostTls::Terminate(config)) => {
-            let handshake = TlsAcceptor::from(config).accept(Rewound::new(read, stream));
+            let handshake = TlsAcceptor::from(config).accept(ReplayStream::new(read, stream));
             if let Ok(Ok(stream)) = timeout(HEAD_TIMEOUT, handshake).await {
                 let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
                 serve_http(

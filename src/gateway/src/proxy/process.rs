@@ -65,7 +65,7 @@ pub fn run(options: &ProcessOptions) -> Result<(), StartError> {
         .map_err(cannot("use the connection to the agent"))?;
     let null = File::open("/dev/null").map_err(cannot("open /dev/null"))?;
     rustix::stdio::dup2_stdin(null).map_err(cannot("close the standard input"))?;
-    give_up_rights(&options.root)?;
+    drop_privileges(&options.root)?;
 
     let runtime = Builder::new_multi_thread()
         .worker_threads(threads)
@@ -80,7 +80,7 @@ pub fn run(options: &ProcessOptions) -> Result<(), StartError> {
     Ok(())
 }
 
-fn give_up_rights(root: &Path) -> Result<(), StartError> {
+fn drop_privileges(root: &Path) -> Result<(), StartError> {
     let limit = rustix::process::getrlimit(Resource::Nofile);
     let wanted = Rlimit {
         current: Some(DESCRIPTORS),

@@ -24,7 +24,7 @@ use crate::config::BackendProtocol;
 
 /// The headers of a response, and the connection that carries its body.
 #[derive(Debug)]
-pub(crate) struct Received {
+pub(crate) struct BackendResponse {
     pub(crate) response: Response<Incoming>,
     pub(crate) connection: Option<Box<Http1Connection>>,
     pub(crate) counted: Option<Arc<()>>,
@@ -51,7 +51,7 @@ enum Failure {
     Lost {
         error: hyper::Error,
         /// Whether the request was never sent, or was sent on a reused idle connection.
-        is_unused: bool,
+        is_unsent_or_stale: bool,
     },
     #[error("the endpoint gave no response in time")]
     Timeout,
@@ -75,7 +75,7 @@ impl Failure {
 }
 
 /// A request that may be sent several times.
-struct Outgoing {
+struct OutgoingRequest {
     /// `None` while the request is in flight.
     request: Option<Request<RequestBody>>,
     /// A copy for retrying after a connection has consumed the request.
@@ -84,7 +84,7 @@ struct Outgoing {
     last_part_ms: Option<Arc<AtomicU64>>,
 }
 
-impl Outgoing {
+impl OutgoingRequest {
     /// `host` is the `Host` header for the backend.
     fn new(
         mut head: Parts,
@@ -92,7 +92,7 @@ impl Outgoing {
         host: HeaderValue,
         with_http2: bool,
         is_tls: bool,
-    ) -> Option<Outgoing> {
+    ) -> Option<OutgoingRequest> {
         let path = head
             .uri
             .path_and_query()
@@ -118,7 +118,7 @@ impl Outgoing {
             RequestBody::Buffered(bytes) => (Some((head.clone(), bytes.clone())), None),
             RequestBody::Stream(stream) => (None, Some(stream.last_part_ms())),
         };
-        Some(Outgoing {
+        Some(OutgoingRequest {
             request: Some(Request::from_parts(head, body)),
             copy,
             last_part_ms,
@@ -147,7 +147,7 @@ pub(crate) async fn send(
     host: HeaderValue,
     policy: RetryPolicy<'_>,
     tasks: &Tasks,
-) -> Result<Received, StatusCode> {
+) -> Result<BackendResponse, StatusCode> {
     let is_grpc = head
         .headers
         .get(CONTENT_TYPE)
@@ -164,7 +164,7 @@ pub(crate) async fn send(
     next = next.or_else(|| endpoints.choose(&[]));
     // An endpoint that does not respond may still have processed the request.
     let is_idempotent = head.method.is_idempotent();
-    let outgoing = Outgoing::new(head, body, host, with_http2, is_tls);
+    let outgoing = OutgoingRequest::new(head, body, host, with_http2, is_tls);
     let mut outgoing = outgoing.ok_or(StatusCode::BAD_REQUEST)?;
     let mut tried: Vec<SocketAddr> = Vec::new();
     let (mut retries_left, mut unreached) = (policy.retries, 0);
@@ -200,7 +200,8 @@ pub(crate) async fn send(
             // The endpoint never received the request, or closed an idle connection just as it was reused.
             Failure::Connect(_)
             | Failure::Lost {
-                is_unused: true, ..
+                is_unsent_or_stale: true,
+                ..
             } if unreached + 1 < ENDPOINTS_TRIED_MAX => {
                 unreached += 1;
                 true
@@ -226,7 +227,7 @@ pub(crate) async fn send(
         if !matches!(
             failure,
             Failure::Lost {
-                is_unused: true,
+                is_unsent_or_stale: true,
                 ..
             }
         ) {
@@ -245,11 +246,11 @@ pub(crate) async fn send(
 async fn send_once(
     endpoints: &EndpointSet,
     active: ActiveGuard,
-    outgoing: &mut Outgoing,
+    outgoing: &mut OutgoingRequest,
     with_http2: bool,
     timeout: Option<Duration>,
     tasks: &Tasks,
-) -> Result<Received, Failure> {
+) -> Result<BackendResponse, Failure> {
     let (endpoint, connector) = (&active.0, &endpoints.connector);
     let last_part_ms = outgoing.last_part_ms.clone();
     let last_part_ms = last_part_ms.as_deref();
@@ -271,10 +272,10 @@ async fn send_once(
             outgoing.request = e.take_message();
             Failure::Lost {
                 error: e.into_error(),
-                is_unused: outgoing.request.is_some(),
+                is_unsent_or_stale: outgoing.request.is_some(),
             }
         })?;
-        return Ok(Received {
+        return Ok(BackendResponse {
             response,
             connection: None,
             counted: Some(stream.counted),
@@ -292,10 +293,10 @@ async fn send_once(
         endpoint.pool.close_unused();
         Failure::Lost {
             error: e.into_error(),
-            is_unused: was_used_before || outgoing.request.is_some(),
+            is_unsent_or_stale: was_used_before || outgoing.request.is_some(),
         }
     })?;
-    Ok(Received {
+    Ok(BackendResponse {
         response,
         connection: Some(connection),
         counted: None,

@@ -10,25 +10,25 @@ use tokio::net::TcpStream;
 
 /// A TCP connection that first replays the bytes that were already read from it.
 #[derive(Debug)]
-pub(crate) struct Rewound {
+pub(crate) struct ReplayStream {
     read: Bytes,
     stream: TcpStream,
 }
 
-impl Rewound {
-    pub(crate) fn new(read: Bytes, stream: TcpStream) -> Rewound {
-        Rewound { read, stream }
+impl ReplayStream {
+    pub(crate) fn new(read: Bytes, stream: TcpStream) -> ReplayStream {
+        ReplayStream { read, stream }
     }
 }
 
 /// One type for all connections, so that HTTP is compiled once.
 #[derive(Debug)]
 pub(crate) enum Transport {
-    Tcp(Rewound),
-    Tls(Box<tokio_rustls::TlsStream<Rewound>>),
+    Tcp(ReplayStream),
+    Tls(Box<tokio_rustls::TlsStream<ReplayStream>>),
 }
 
-impl AsyncRead for Rewound {
+impl AsyncRead for ReplayStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -48,7 +48,7 @@ impl AsyncRead for Rewound {
     }
 }
 
-impl AsyncWrite for Rewound {
+impl AsyncWrite for ReplayStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

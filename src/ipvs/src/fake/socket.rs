@@ -40,7 +40,7 @@ struct Inbox {
 struct Dump {
     sequence: u32,
     /// The service whose destinations are listed; `None` lists all services.
-    of: Option<ServiceKey>,
+    service_key: Option<ServiceKey>,
     next: usize,
 }
 
@@ -161,23 +161,21 @@ impl Socket {
         let read_service = || service::read(nested(command_attr::SERVICE)?).map_err(invalid);
         let required_key = key.ok_or(Errno::INVAL);
         let read_destination = || {
-            let of = required_key?;
-            let d = destination::read(nested(command_attr::DEST)?, of.family()).map_err(invalid)?;
-            Ok::<_, Errno>((of, d))
+            let service_key = required_key?;
+            let d = destination::read(nested(command_attr::DEST)?, service_key.family())
+                .map_err(invalid)?;
+            Ok::<_, Errno>((service_key, d))
         };
         self.kernel.change(|table| match id {
             ids::NEW_SERVICE => table.create_service(read_service()?),
             ids::SET_SERVICE => table.update_service(read_service()?),
             ids::DEL_SERVICE => table.delete_service(&required_key?),
-            ids::NEW_DEST => {
-                read_destination().and_then(|(of, d)| table.create_destination(&of, d))
-            }
-            ids::SET_DEST => {
-                read_destination().and_then(|(of, d)| table.update_destination(&of, d))
-            }
-            ids::DEL_DEST => {
-                read_destination().and_then(|(of, d)| table.delete_destination(&of, d.address))
-            }
+            ids::NEW_DEST => read_destination()
+                .and_then(|(service_key, d)| table.create_destination(&service_key, d)),
+            ids::SET_DEST => read_destination()
+                .and_then(|(service_key, d)| table.update_destination(&service_key, d)),
+            ids::DEL_DEST => read_destination()
+                .and_then(|(service_key, d)| table.delete_destination(&service_key, d.address)),
             ids::ZERO => table.zero(key.as_ref()),
             ids::FLUSH => {
                 table.services.clear();
@@ -209,12 +207,16 @@ impl Socket {
         Ok(())
     }
 
-    fn start_dump(&self, sequence: u32, of: Option<ServiceKey>) -> Result<(), Errno> {
+    fn start_dump(&self, sequence: u32, service_key: Option<ServiceKey>) -> Result<(), Errno> {
         if self.inbox.lock().dump.is_some() {
             return Err(Errno::BUSY);
         }
         let next = 0;
-        self.send_part(Dump { sequence, of, next });
+        self.send_part(Dump {
+            sequence,
+            service_key,
+            next,
+        });
         Ok(())
     }
 
@@ -232,7 +234,7 @@ impl Socket {
                 });
             };
             let services = &state.table.services;
-            match dump.of {
+            match dump.service_key {
                 None => {
                     for stored in services.values().skip(dump.next).take(ELEMENTS_PER_PART) {
                         element(ids::NEW_SERVICE, &|w| {
@@ -242,8 +244,10 @@ impl Socket {
                         });
                     }
                 }
-                Some(of) => {
-                    let all = services.get(&of).map_or(&[][..], |s| &s.destinations);
+                Some(service_key) => {
+                    let all = services
+                        .get(&service_key)
+                        .map_or(&[][..], |s| &s.destinations);
                     for d in all.iter().skip(dump.next).take(ELEMENTS_PER_PART) {
                         element(ids::NEW_DEST, &|w| {
                             w.nested(command_attr::DEST, |w| {

@@ -56,12 +56,14 @@ fn check_service(service: &Service) -> Result<(), Errno> {
 }
 
 /// Validates a destination as Linux does.
-fn check_destination(of: &ServiceKey, d: &Destination) -> Result<(), Errno> {
-    let is_tunnel = matches!(d.forwarding, Forwarding::Tunnel(_));
-    if Family::of(&d.address.ip()) != of.family() && !is_tunnel {
+fn check_destination(service_key: &ServiceKey, destination: &Destination) -> Result<(), Errno> {
+    let is_tunnel = matches!(destination.forwarding, Forwarding::Tunnel(_));
+    if Family::of(&destination.address.ip()) != service_key.family() && !is_tunnel {
         return Err(Errno::INVAL);
     }
-    if i32::try_from(d.weight).is_err() || d.lower_threshold > d.upper_threshold {
+    if i32::try_from(destination.weight).is_err()
+        || destination.lower_threshold > destination.upper_threshold
+    {
         return Err(Errno::RANGE);
     }
     Ok(())
@@ -106,11 +108,15 @@ impl Table {
 
     pub(super) fn create_destination(
         &mut self,
-        of: &ServiceKey,
+        service_key: &ServiceKey,
         destination: Destination,
     ) -> Result<(), Errno> {
-        let all = &mut self.services.get_mut(of).ok_or(Errno::SRCH)?.destinations;
-        check_destination(of, &destination)?;
+        let all = &mut self
+            .services
+            .get_mut(service_key)
+            .ok_or(Errno::SRCH)?
+            .destinations;
+        check_destination(service_key, &destination)?;
         if all
             .iter()
             .any(|d| d.destination.address == destination.address)
@@ -129,10 +135,10 @@ impl Table {
 
     pub(super) fn destination(
         &mut self,
-        of: &ServiceKey,
+        service_key: &ServiceKey,
         address: SocketAddr,
     ) -> Result<&mut DestinationEntry, Errno> {
-        let stored = self.services.get_mut(of).ok_or(Errno::SRCH)?;
+        let stored = self.services.get_mut(service_key).ok_or(Errno::SRCH)?;
         let mut all = stored.destinations.iter_mut();
         all.find(|d| d.destination.address == address)
             .ok_or(Errno::NOENT)
@@ -140,22 +146,22 @@ impl Table {
 
     pub(super) fn update_destination(
         &mut self,
-        of: &ServiceKey,
+        service_key: &ServiceKey,
         destination: Destination,
     ) -> Result<(), Errno> {
-        let entry = self.destination(of, destination.address)?;
-        check_destination(of, &destination)?;
+        let entry = self.destination(service_key, destination.address)?;
+        check_destination(service_key, &destination)?;
         entry.destination = destination;
         Ok(())
     }
 
     pub(super) fn delete_destination(
         &mut self,
-        of: &ServiceKey,
+        service_key: &ServiceKey,
         address: SocketAddr,
     ) -> Result<(), Errno> {
-        self.destination(of, address)?;
-        let stored = self.services.get_mut(of).ok_or(Errno::SRCH)?;
+        self.destination(service_key, address)?;
+        let stored = self.services.get_mut(service_key).ok_or(Errno::SRCH)?;
         let is_other = |d: &DestinationEntry| d.destination.address != address;
         stored.destinations.retain(is_other);
         Ok(())
@@ -170,11 +176,11 @@ impl Table {
     }
 
     /// Sets the timeouts that are not zero.
-    pub(super) fn set_timeouts(&mut self, t: &Timeouts) {
+    pub(super) fn set_timeouts(&mut self, timeouts: &Timeouts) {
         let pairs = [
-            (&mut self.timeouts.tcp, t.tcp),
-            (&mut self.timeouts.tcp_fin, t.tcp_fin),
-            (&mut self.timeouts.udp, t.udp),
+            (&mut self.timeouts.tcp, timeouts.tcp),
+            (&mut self.timeouts.tcp_fin, timeouts.tcp_fin),
+            (&mut self.timeouts.udp, timeouts.udp),
         ];
         for (stored, new) in pairs {
             if !new.is_zero() {

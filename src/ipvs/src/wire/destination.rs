@@ -19,15 +19,15 @@ const GUE: u8 = 1;
 const GRE: u8 = 2;
 
 /// Writes the key of a destination.
-pub(crate) fn write_key(w: &mut Writer, address: &SocketAddr) {
-    w.u16(ids::ADDR_FAMILY, family_number(Family::of(&address.ip())));
-    w.attribute(ids::ADDR, &address_bytes(address.ip()));
-    w.attribute(ids::PORT, &address.port().to_be_bytes());
+pub(crate) fn write_key(writer: &mut Writer, address: &SocketAddr) {
+    writer.u16(ids::ADDR_FAMILY, family_number(Family::of(&address.ip())));
+    writer.attribute(ids::ADDR, &address_bytes(address.ip()));
+    writer.attribute(ids::PORT, &address.port().to_be_bytes());
 }
 
 /// Writes a destination.
-pub(crate) fn write(w: &mut Writer, destination: &Destination) {
-    write_key(w, &destination.address);
+pub(crate) fn write(writer: &mut Writer, destination: &Destination) {
+    write_key(writer, &destination.address);
     let method = match destination.forwarding {
         Forwarding::Masquerade => MASQ,
         Forwarding::Local => LOCALNODE,
@@ -35,19 +35,19 @@ pub(crate) fn write(w: &mut Writer, destination: &Destination) {
         Forwarding::Direct => DROUTE,
         Forwarding::Bypass => BYPASS,
     };
-    w.u32(ids::FWD_METHOD, method);
-    w.u32(ids::WEIGHT, destination.weight);
-    w.u32(ids::U_THRESH, destination.upper_threshold);
-    w.u32(ids::L_THRESH, destination.lower_threshold);
+    writer.u32(ids::FWD_METHOD, method);
+    writer.u32(ids::WEIGHT, destination.weight);
+    writer.u32(ids::U_THRESH, destination.upper_threshold);
+    writer.u32(ids::L_THRESH, destination.lower_threshold);
     if let Forwarding::Tunnel(tunnel) = destination.forwarding {
         let (kind, port, checksum) = match tunnel {
             Tunnel::IpIp => (IPIP, 0, TunnelChecksum::None),
             Tunnel::Gue { port, checksum } => (GUE, port, checksum),
             Tunnel::Gre { checksum } => (GRE, 0, checksum),
         };
-        w.attribute(ids::TUN_TYPE, &[kind]);
-        w.attribute(ids::TUN_PORT, &port.to_be_bytes());
-        w.u16(ids::TUN_FLAGS, checksum_number(checksum));
+        writer.attribute(ids::TUN_TYPE, &[kind]);
+        writer.attribute(ids::TUN_PORT, &port.to_be_bytes());
+        writer.u16(ids::TUN_FLAGS, checksum_number(checksum));
     }
 }
 

@@ -64,15 +64,15 @@ fn read_stats(attributes: Value<'_>, wide: u16, narrow: u16) -> Result<Stats, Ma
 }
 
 /// Writes the timeouts that are not zero; the kernel keeps the others.
-pub(crate) fn write_timeouts(w: &mut Writer, t: &Timeouts) {
+pub(crate) fn write_timeouts(writer: &mut Writer, timeouts: &Timeouts) {
     let all = [
-        (command_attr::TIMEOUT_TCP, t.tcp),
-        (command_attr::TIMEOUT_TCP_FIN, t.tcp_fin),
-        (command_attr::TIMEOUT_UDP, t.udp),
+        (command_attr::TIMEOUT_TCP, timeouts.tcp),
+        (command_attr::TIMEOUT_TCP_FIN, timeouts.tcp_fin),
+        (command_attr::TIMEOUT_UDP, timeouts.udp),
     ];
     for (kind, time) in all {
         if !time.is_zero() {
-            w.u32(kind, super::service::seconds(time));
+            writer.u32(kind, super::service::seconds(time));
         }
     }
 }

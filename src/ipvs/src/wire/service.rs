@@ -71,22 +71,22 @@ pub(crate) fn seconds(time: Duration) -> u32 {
 }
 
 /// Writes the key of a service.
-pub(crate) fn write_key(w: &mut Writer, key: &ServiceKey) {
-    w.u16(ids::AF, family_number(key.family()));
+pub(crate) fn write_key(writer: &mut Writer, key: &ServiceKey) {
+    writer.u16(ids::AF, family_number(key.family()));
     match key {
         ServiceKey::Address { protocol, address } => {
-            w.u16(ids::PROTOCOL, protocol_number(*protocol));
-            w.attribute(ids::ADDR, &address_bytes(address.ip()));
-            w.attribute(ids::PORT, &address.port().to_be_bytes());
+            writer.u16(ids::PROTOCOL, protocol_number(*protocol));
+            writer.attribute(ids::ADDR, &address_bytes(address.ip()));
+            writer.attribute(ids::PORT, &address.port().to_be_bytes());
         }
-        ServiceKey::Mark { mark, .. } => w.u32(ids::FWMARK, mark.get()),
+        ServiceKey::Mark { mark, .. } => writer.u32(ids::FWMARK, mark.get()),
     }
 }
 
 /// Writes a service.
-pub(crate) fn write(w: &mut Writer, service: &Service) {
-    write_key(w, &service.key);
-    w.text(ids::SCHED_NAME, service.scheduler.name());
+pub(crate) fn write(writer: &mut Writer, service: &Service) {
+    write_key(writer, &service.key);
+    writer.text(ids::SCHED_NAME, service.scheduler.name());
     // Persistence is always written, so its flag is always in the mask.
     let mut flags = service.flags.bits();
     let mask = service.flags_mask.bits() | ids::F_PERSISTENT;
@@ -94,16 +94,16 @@ pub(crate) fn write(w: &mut Writer, service: &Service) {
         flags |= ids::F_PERSISTENT;
     }
     let both: Vec<u8> = [flags.to_ne_bytes(), mask.to_ne_bytes()].concat();
-    w.attribute(ids::FLAGS, &both);
+    writer.attribute(ids::FLAGS, &both);
     let family = service.key.family();
     let (timeout, prefix_len) = match &service.persistence {
         Some(p) => (seconds(p.timeout), p.prefix_len),
         None => (0, family.bits()),
     };
-    w.u32(ids::TIMEOUT, timeout);
-    w.attribute(ids::NETMASK, &netmask_bytes(family, prefix_len));
+    writer.u32(ids::TIMEOUT, timeout);
+    writer.attribute(ids::NETMASK, &netmask_bytes(family, prefix_len));
     if let Some(engine) = service.persistence.as_ref().and_then(|p| p.engine.as_ref()) {
-        w.text(ids::PE_NAME, engine);
+        writer.text(ids::PE_NAME, engine);
     }
 }
 

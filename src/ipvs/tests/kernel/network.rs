@@ -125,7 +125,7 @@ impl TestNetwork {
 
     /// The names of the servers that answer `count` consecutive connections of the client, such as `1212`.
     pub(crate) fn answers(&self, port: u16, count: usize) -> String {
-        let ask = || {
+        let request = || {
             let mut answer = String::new();
             let mut stream = TcpStream::connect_timeout(&(VIP, port).into(), TIMEOUT)?;
             stream.set_read_timeout(Some(TIMEOUT))?;
@@ -133,7 +133,7 @@ impl TestNetwork {
             Ok::<_, std::io::Error>(answer)
         };
         self.client
-            .inside(|| (0..count).map(|_| ask().expect("an answer")).collect())
+            .inside(|| (0..count).map(|_| request().expect("an answer")).collect())
     }
 
     /// Sends datagrams from one socket of the client.

@@ -161,8 +161,8 @@ mod tests {
     use super::*;
     use crate::host_facts::HostFacts;
 
-    fn resolve(o: &Options) -> Config {
-        Config::resolve(o.clone(), &HostFacts::fake()).expect("valid")
+    fn resolve(options: &Options) -> Config {
+        Config::resolve(options.clone(), &HostFacts::fake()).expect("valid")
     }
 
     #[test]

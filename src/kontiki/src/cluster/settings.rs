@@ -30,14 +30,16 @@ pub(crate) struct ClusterSettings {
 }
 
 impl From<ClusterConfiguration> for ClusterSettings {
-    fn from(c: ClusterConfiguration) -> ClusterSettings {
+    fn from(config: ClusterConfiguration) -> ClusterSettings {
         ClusterSettings {
-            service_cluster_ip_range: c.service_subnet,
-            cluster_cidr: c.pod_subnet,
-            service_node_port_range: c.node_ports.unwrap_or_else(|| NODE_PORT_RANGE.to_owned()),
-            cluster_dns: c.cluster_dns,
-            cluster_domain: c.domain,
-            pod_network: c.pod_network,
+            service_cluster_ip_range: config.service_subnet,
+            cluster_cidr: config.pod_subnet,
+            service_node_port_range: config
+                .node_ports
+                .unwrap_or_else(|| NODE_PORT_RANGE.to_owned()),
+            cluster_dns: config.cluster_dns,
+            cluster_domain: config.domain,
+            pod_network: config.pod_network,
             // Only masters have a virtual IP.
             api_virtual_ip: None,
         }
@@ -45,29 +47,29 @@ impl From<ClusterConfiguration> for ClusterSettings {
 }
 
 impl From<&ClusterSettings> for ClusterConfiguration {
-    fn from(s: &ClusterSettings) -> ClusterConfiguration {
+    fn from(settings: &ClusterSettings) -> ClusterConfiguration {
         ClusterConfiguration {
-            service_subnet: s.service_cluster_ip_range,
-            pod_subnet: s.cluster_cidr,
-            node_ports: Some(s.service_node_port_range.clone()),
-            cluster_dns: s.cluster_dns,
-            domain: s.cluster_domain.clone(),
-            pod_network: s.pod_network.clone(),
+            service_subnet: settings.service_cluster_ip_range,
+            pod_subnet: settings.cluster_cidr,
+            node_ports: Some(settings.service_node_port_range.clone()),
+            cluster_dns: settings.cluster_dns,
+            domain: settings.cluster_domain.clone(),
+            pod_network: settings.pod_network.clone(),
         }
     }
 }
 
 impl ClusterSettings {
     /// The settings of a configuration.
-    pub(crate) fn of(c: &Config) -> ClusterSettings {
-        let (first, last) = c.node_port_range;
+    pub(crate) fn of(config: &Config) -> ClusterSettings {
+        let (first, last) = config.node_port_range;
         ClusterSettings {
-            service_cluster_ip_range: c.service_cidr,
-            cluster_cidr: c.cluster_cidr,
+            service_cluster_ip_range: config.service_cidr,
+            cluster_cidr: config.cluster_cidr,
             service_node_port_range: format!("{first}-{last}"),
-            cluster_dns: c.cluster_dns,
-            cluster_domain: c.cluster_domain.clone(),
-            pod_network: match c.pod_network {
+            cluster_dns: config.cluster_dns,
+            cluster_domain: config.cluster_domain.clone(),
+            pod_network: match config.pod_network {
                 Some(network) => PodNetworkOptions {
                     cni: None,
                     mode: Some(network.mode.to_string()),
@@ -77,7 +79,7 @@ impl ClusterSettings {
                     mode: None,
                 },
             },
-            api_virtual_ip: c.api_virtual_ip,
+            api_virtual_ip: config.api_virtual_ip,
         }
     }
 
@@ -87,13 +89,13 @@ impl ClusterSettings {
     }
 
     /// These settings with the ranges of the configuration, if they only add a second family.
-    pub(crate) fn with_added_family(&self, c: &Config) -> ClusterSettings {
+    pub(crate) fn with_added_family(&self, config: &Config) -> ClusterSettings {
         let mut settings = self.clone();
-        if c.service_cidr.extends(self.service_cluster_ip_range)
-            && c.cluster_cidr.extends(self.cluster_cidr)
+        if config.service_cidr.extends(self.service_cluster_ip_range)
+            && config.cluster_cidr.extends(self.cluster_cidr)
         {
             (settings.service_cluster_ip_range, settings.cluster_cidr) =
-                (c.service_cidr, c.cluster_cidr);
+                (config.service_cidr, config.cluster_cidr);
         }
         settings
     }
@@ -108,16 +110,19 @@ impl ClusterSettings {
     }
 
     /// The settings that the options set explicitly, with the values of the resolved `config`.
-    pub(crate) fn requested(o: &Options, config: &Config) -> Map<String, Value> {
+    pub(crate) fn requested(options: &Options, config: &Config) -> Map<String, Value> {
         let is_set = [
             (
                 "serviceClusterIpRange",
-                o.service_cluster_ip_range.is_some(),
+                options.service_cluster_ip_range.is_some(),
             ),
-            ("clusterCidr", o.cluster_cidr.is_some()),
-            ("serviceNodePortRange", o.service_node_port_range.is_some()),
-            ("clusterDns", o.cluster_dns.is_some()),
-            ("clusterDomain", o.cluster_domain.is_some()),
+            ("clusterCidr", options.cluster_cidr.is_some()),
+            (
+                "serviceNodePortRange",
+                options.service_node_port_range.is_some(),
+            ),
+            ("clusterDns", options.cluster_dns.is_some()),
+            ("clusterDomain", options.cluster_domain.is_some()),
         ];
         let mut settings = ClusterSettings::of(config).to_map();
         settings.retain(|key, _| is_set.iter().any(|(name, is_set)| name == key && *is_set));
@@ -146,13 +151,14 @@ impl ClusterSettings {
     }
 
     /// Adds these settings to options that do not set them.
-    pub(crate) fn add_to(&self, o: Options) -> Options {
+    pub(crate) fn add_to(&self, options: Options) -> Options {
         // `podNetworkMode` conflicts with `cni: none`.
         let mode = self.pod_network.mode.clone();
-        let mode = mode.filter(|_| o.cni.as_deref() != Some("none"));
+        let mode = mode.filter(|_| options.cni.as_deref() != Some("none"));
         let cni = self.pod_network.cni.clone();
-        let cni = cni.filter(|_| o.pod_network_mode.is_none() && o.pod_network_mtu.is_none());
-        o.or(Options {
+        let cni =
+            cni.filter(|_| options.pod_network_mode.is_none() && options.pod_network_mtu.is_none());
+        options.or(Options {
             cni,
             pod_network_mode: mode,
             service_cluster_ip_range: Some(self.service_cluster_ip_range),
@@ -171,8 +177,8 @@ mod tests {
     use super::*;
     use crate::host_facts::HostFacts;
 
-    fn resolve(o: &Options) -> Config {
-        Config::resolve(o.clone(), &HostFacts::fake()).expect("valid")
+    fn resolve(options: &Options) -> Config {
+        Config::resolve(options.clone(), &HostFacts::fake()).expect("valid")
     }
 
     #[test]

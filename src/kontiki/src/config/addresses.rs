@@ -22,15 +22,15 @@ pub(super) struct Addresses {
 
 impl Addresses {
     /// The address families come from the ranges, else from `--node-ip`. The default is IPv4, unless the host has only IPv6.
-    pub(super) fn resolve(o: &Options, host: &HostFacts) -> Result<Addresses> {
-        let of_ranges = o
+    pub(super) fn resolve(options: &Options, host: &HostFacts) -> Result<Addresses> {
+        let range_families = options
             .service_cluster_ip_range
-            .or(o.cluster_cidr)
+            .or(options.cluster_cidr)
             .map(DualStack::families);
-        let of_host = host.addresses.iter().map(IpAddr::family).min();
-        let families = of_ranges
-            .or(o.node_ip.map(DualStack::families))
-            .unwrap_or_else(|| of_host.unwrap_or_default().into());
+        let host_family = host.addresses.iter().map(IpAddr::family).min();
+        let families = range_families
+            .or(options.node_ip.map(DualStack::families))
+            .unwrap_or_else(|| host_family.unwrap_or_default().into());
         let ranges = |given: Option<DualStack<IpNet>>, defaults: [&str; 2]| {
             let default = |family: IpFamily| {
                 defaults
@@ -42,8 +42,8 @@ impl Addresses {
                 .unwrap_or_else(|| families.map(default))
                 .map(|r| r.trunc())
         };
-        let service_cidr = ranges(o.service_cluster_ip_range, SERVICE_RANGES);
-        let cluster_cidr = ranges(o.cluster_cidr, POD_RANGES);
+        let service_cidr = ranges(options.service_cluster_ip_range, SERVICE_RANGES);
+        let cluster_cidr = ranges(options.cluster_cidr, POD_RANGES);
         if cluster_cidr.families() != families {
             bail!(
                 "{SERVICE_FLAG} {service_cidr} and {POD_FLAG} {cluster_cidr} have different families; give both a range of each family, in the same order"
@@ -52,7 +52,7 @@ impl Addresses {
         for (services, pods) in service_cidr.into_iter().zip(cluster_cidr) {
             check_ranges(services, pods)?;
         }
-        let node_ips = node_ips(families, o.node_ip, host)?;
+        let node_ips = node_ips(families, options.node_ip, host)?;
         for node_ip in node_ips {
             if service_cidr
                 .into_iter()
@@ -78,13 +78,13 @@ fn check_ranges(services: IpNet, pods: IpNet) -> Result<()> {
     }
     let family = services.family();
     // Each node gets a /24 or /64. An IPv6 range has at most 65,536 of them, as upstream.
-    let (of_services, of_pods) = match family {
+    let (service_prefixes, pod_prefixes) = match family {
         IpFamily::V4 => (0..=28, 0..=24),
         IpFamily::V6 => (48..=124, 48..=64),
     };
     for (flag, range, prefixes) in [
-        (SERVICE_FLAG, services, of_services),
-        (POD_FLAG, pods, of_pods),
+        (SERVICE_FLAG, services, service_prefixes),
+        (POD_FLAG, pods, pod_prefixes),
     ] {
         let (shortest, longest) = prefixes.into_inner();
         if range.prefix_len() > longest {
@@ -223,13 +223,13 @@ mod tests {
                 "192.0.2.7,2001:db8::7 10.96.0.10 10.1.0.0/16 ::",
             ),
         ] {
-            let c = resolve(yaml, host).expect(yaml);
+            let resolved = resolve(yaml, host).expect(yaml);
             let found = format!(
                 "{} {} {} {}",
-                c.node_ips(),
-                c.cluster_dns,
-                c.cluster_cidr,
-                c.bind_address
+                resolved.node_ips(),
+                resolved.cluster_dns,
+                resolved.cluster_cidr,
+                resolved.bind_address
             );
             assert_eq!(found, want, "{yaml}");
         }
@@ -264,19 +264,30 @@ mod tests {
                 "not in the Service range 10.96.0.0/12",
             ),
         ] {
-            let e = resolve(yaml, &BOTH).expect_err(yaml);
-            assert!(format!("{e:#}").contains(want), "{yaml}: {e:#}");
+            let resolved = resolve(yaml, &BOTH).expect_err(yaml);
+            assert!(
+                format!("{resolved:#}").contains(want),
+                "{yaml}: {resolved:#}"
+            );
         }
-        let e = resolve("clusterCidr: 10.1.0.0/16,fd01::/56", &BOTH[..1]).expect_err("no IPv6");
-        assert!(e.to_string().contains("no IPv6 address"), "{e}");
+        let resolved =
+            resolve("clusterCidr: 10.1.0.0/16,fd01::/56", &BOTH[..1]).expect_err("no IPv6");
+        assert!(
+            resolved.to_string().contains("no IPv6 address"),
+            "{resolved}"
+        );
     }
 
     #[test]
     fn only_new_ranges_are_refused_for_being_in_the_network_of_the_node() {
-        let c = resolve("nodeIp: 10.0.0.1,2001:db8::1", &["10.0.0.1/8", BOTH[1]]).expect("valid");
-        let e = c.check_new_ranges(None).expect_err("10.0.0.0/8 has them");
+        let resolved =
+            resolve("nodeIp: 10.0.0.1,2001:db8::1", &["10.0.0.1/8", BOTH[1]]).expect("valid");
+        let e = resolved
+            .check_new_ranges(None)
+            .expect_err("10.0.0.0/8 has them");
         assert!(e.to_string().contains("overlaps 10.0.0.0/8"), "{e}");
-        c.check_new_ranges(Some(IpFamily::V4.into()))
+        resolved
+            .check_new_ranges(Some(IpFamily::V4.into()))
             .expect("only IPv6 is new");
     }
 }

@@ -22,12 +22,12 @@ pub(crate) struct AuditOptions {
 
 impl AuditOptions {
     /// Resolves the audit options; `None` without a policy.
-    pub(super) fn resolve(o: &Options) -> Result<Option<AuditOptions>> {
-        let Some(policy_file) = o.audit_policy_file.clone() else {
-            if o.audit_log_path.is_some()
-                || o.audit_log_maxsize.is_some()
-                || o.audit_log_maxage.is_some()
-                || o.audit_log_maxbackup.is_some()
+    pub(super) fn resolve(options: &Options) -> Result<Option<AuditOptions>> {
+        let Some(policy_file) = options.audit_policy_file.clone() else {
+            if options.audit_log_path.is_some()
+                || options.audit_log_maxsize.is_some()
+                || options.audit_log_maxage.is_some()
+                || options.audit_log_maxbackup.is_some()
             {
                 bail!(
                     "nothing is written to an audit log without a policy; give --audit-policy-file"
@@ -35,11 +35,11 @@ impl AuditOptions {
             }
             return Ok(None);
         };
-        let size_mb = o.audit_log_maxsize.unwrap_or(SIZE_DEFAULT_MB);
+        let size_mb = options.audit_log_maxsize.unwrap_or(SIZE_DEFAULT_MB);
         if size_mb == 0 {
             bail!("--audit-log-maxsize 0 has no room for events; write it as 100");
         }
-        let path = o.audit_log_path.clone();
+        let path = options.audit_log_path.clone();
         let path = path.unwrap_or_else(|| PathBuf::from(PATH_DEFAULT));
         for (flag, path) in [
             ("--audit-policy-file", &policy_file),
@@ -52,8 +52,8 @@ impl AuditOptions {
         let log = AuditLogConfig {
             path,
             size_bytes_max: u64::from(size_mb) << 20,
-            age_max: DAY * o.audit_log_maxage.unwrap_or(AGE_DEFAULT_DAYS),
-            backups_max: o.audit_log_maxbackup.unwrap_or(BACKUPS_DEFAULT),
+            age_max: DAY * options.audit_log_maxage.unwrap_or(AGE_DEFAULT_DAYS),
+            backups_max: options.audit_log_maxbackup.unwrap_or(BACKUPS_DEFAULT),
         };
         Ok(Some(AuditOptions { policy_file, log }))
     }

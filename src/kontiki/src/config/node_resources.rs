@@ -57,11 +57,11 @@ fn period(flag: &str, text: Option<&String>, default: Duration) -> Result<Durati
         .with_context(|| format!("{flag} {text:?} is not a duration; write it as 1m30s"))
 }
 
-fn reserved(o: &Options) -> Result<ReservedResources> {
+fn reserved(options: &Options) -> Result<ReservedResources> {
     let mut out = ReservedResources::default();
     for (flag, texts) in [
-        ("--kube-reserved", &o.kube_reserved),
-        ("--system-reserved", &o.system_reserved),
+        ("--kube-reserved", &options.kube_reserved),
+        ("--system-reserved", &options.system_reserved),
     ] {
         let format = "cpu=100m,memory=500Mi,ephemeral-storage=1Gi,pid=1000";
         for (name, value) in parse_list(flag, texts.clone(), pair, format)? {
@@ -81,23 +81,23 @@ fn reserved(o: &Options) -> Result<ReservedResources> {
     Ok(out)
 }
 
-fn eviction(o: &Options) -> Result<EvictionConfig> {
+fn eviction(options: &Options) -> Result<EvictionConfig> {
     let flag = "--eviction-soft-grace-period";
     let mut soft_grace_periods = BTreeMap::new();
-    for (signal, text) in statements(flag, o.eviction_soft_grace_period.as_ref())? {
+    for (signal, text) in statements(flag, options.eviction_soft_grace_period.as_ref())? {
         let parsed = period(flag, Some(&text), Duration::ZERO)?;
         soft_grace_periods.insert(signal, parsed);
     }
     let thresholds = ThresholdStatements {
-        hard: match &o.eviction_hard {
+        hard: match &options.eviction_hard {
             Some(texts) => statements("--eviction-hard", Some(texts))?,
             None => default_hard(),
         },
-        soft: statements("--eviction-soft", o.eviction_soft.as_ref())?,
+        soft: statements("--eviction-soft", options.eviction_soft.as_ref())?,
         soft_grace_periods,
         min_reclaim: statements(
             "--eviction-minimum-reclaim",
-            o.eviction_minimum_reclaim.as_ref(),
+            options.eviction_minimum_reclaim.as_ref(),
         )?,
     };
     let defaults = EvictionConfig::default();
@@ -107,20 +107,20 @@ fn eviction(o: &Options) -> Result<EvictionConfig> {
             .context("the eviction thresholds are not valid")?,
         pressure_transition_period: period(
             "--eviction-pressure-transition-period",
-            o.eviction_pressure_transition_period.as_ref(),
+            options.eviction_pressure_transition_period.as_ref(),
             defaults.pressure_transition_period,
         )?,
-        max_pod_grace_seconds: o
+        max_pod_grace_seconds: options
             .eviction_max_pod_grace_period
             .map_or(defaults.max_pod_grace_seconds, i64::from),
     })
 }
 
-fn image_gc(o: &Options) -> Result<ImageGcConfig> {
+fn image_gc(options: &Options) -> Result<ImageGcConfig> {
     let defaults = ImageGcConfig::default();
-    let high = o.image_gc_high_threshold;
+    let high = options.image_gc_high_threshold;
     let high = high.unwrap_or(defaults.high_threshold_percent);
-    let low = o.image_gc_low_threshold;
+    let low = options.image_gc_low_threshold;
     let low = low.unwrap_or(defaults.low_threshold_percent.min(high));
     if high > 100 {
         bail!("--image-gc-high-threshold {high} is not a percentage");
@@ -133,13 +133,13 @@ fn image_gc(o: &Options) -> Result<ImageGcConfig> {
         low_threshold_percent: low,
         min_age: period(
             "--minimum-image-ttl-duration",
-            o.minimum_image_ttl_duration.as_ref(),
+            options.minimum_image_ttl_duration.as_ref(),
             defaults.min_age,
         )?,
     })
 }
 
-fn shutdown_groups(o: &Options) -> Result<ShutdownGroups> {
+fn shutdown_groups(options: &Options) -> Result<ShutdownGroups> {
     let group = |text: &str| {
         let (priority, period) = text.split_once('=')?;
         Some(ShutdownGroup {
@@ -148,15 +148,15 @@ fn shutdown_groups(o: &Options) -> Result<ShutdownGroups> {
         })
     };
     let flag = "--shutdown-grace-period-by-pod-priority";
-    let texts = o.shutdown_grace_period_by_pod_priority.clone();
+    let texts = options.shutdown_grace_period_by_pod_priority.clone();
     let by_priority = parse_list(flag, texts, group, "0=60s")?;
     let all = period(
         "--shutdown-grace-period",
-        o.shutdown_grace_period.as_ref(),
+        options.shutdown_grace_period.as_ref(),
         Duration::ZERO,
     )?;
     let flag = "--shutdown-grace-period-critical-pods";
-    let text = o.shutdown_grace_period_critical_pods.as_ref();
+    let text = options.shutdown_grace_period_critical_pods.as_ref();
     let critical = period(flag, text, Duration::ZERO)?;
     if critical > all {
         bail!("{flag} is a part of --shutdown-grace-period, and cannot be longer");
@@ -172,8 +172,8 @@ fn shutdown_groups(o: &Options) -> Result<ShutdownGroups> {
         .into())
 }
 
-fn has_static_cpus(o: &Options, reserved: &ReservedResources) -> Result<bool> {
-    match o.cpu_manager_policy.as_deref().unwrap_or("none") {
+fn has_static_cpus(options: &Options, reserved: &ReservedResources) -> Result<bool> {
+    match options.cpu_manager_policy.as_deref().unwrap_or("none") {
         "none" => Ok(false),
         "static" if reserved.cpu_millis > 0 => Ok(true),
         "static" => bail!(
@@ -183,21 +183,23 @@ fn has_static_cpus(o: &Options, reserved: &ReservedResources) -> Result<bool> {
     }
 }
 
-fn memory(o: &Options) -> Result<MemoryConfig> {
-    let swap_behavior = match o.swap_behavior.as_deref().unwrap_or("NoSwap") {
+fn memory(options: &Options) -> Result<MemoryConfig> {
+    let swap_behavior = match options.swap_behavior.as_deref().unwrap_or("NoSwap") {
         "NoSwap" => SwapBehavior::NoSwap,
         "LimitedSwap" => SwapBehavior::LimitedSwap,
         other => bail!("--swap-behavior {other:?} is not known: it takes NoSwap or LimitedSwap"),
     };
     Ok(MemoryConfig {
         swap_behavior,
-        fails_with_swap: o.fail_swap_on == Some(true),
-        kills_single_process: o.single_process_oom_kill == Some(true),
+        fails_with_swap: options.fail_swap_on == Some(true),
+        kills_single_process: options.single_process_oom_kill == Some(true),
     })
 }
 
-fn ids_per_pod(o: &Options) -> Result<u32> {
-    let ids = o.user_namespace_ids_per_pod.unwrap_or(IDS_PER_POD_MIN);
+fn ids_per_pod(options: &Options) -> Result<u32> {
+    let ids = options
+        .user_namespace_ids_per_pod
+        .unwrap_or(IDS_PER_POD_MIN);
     if ids == 0 || !ids.is_multiple_of(IDS_PER_POD_MIN) {
         bail!("--user-namespace-ids-per-pod {ids} is not a positive multiple of {IDS_PER_POD_MIN}");
     }
@@ -205,7 +207,10 @@ fn ids_per_pod(o: &Options) -> Result<u32> {
 }
 
 /// The memory that is not allocatable to pods; `None` if a percentage makes it depend on the machine.
-fn kept_memory_bytes(reserved: &ReservedResources, eviction: &EvictionConfig) -> Option<i64> {
+fn unallocatable_memory_bytes(
+    reserved: &ReservedResources,
+    eviction: &EvictionConfig,
+) -> Option<i64> {
     let threshold = |capacity| eviction.hard_threshold(Signal::MemoryAvailable, capacity);
     (threshold(0) == threshold(1 << 40)).then(|| reserved.memory_bytes.saturating_add(threshold(0)))
 }
@@ -215,25 +220,33 @@ impl NodeResources {
     ///
     /// # Errors
     /// An option is invalid; the message names it.
-    pub(super) fn resolve(o: &Options) -> Result<NodeResources> {
-        let reserved = reserved(o)?;
-        let eviction = eviction(o)?;
+    pub(super) fn resolve(options: &Options) -> Result<NodeResources> {
+        let reserved = reserved(options)?;
+        let eviction = eviction(options)?;
         Ok(NodeResources {
-            pod_pids_max: o.pod_max_pids,
-            memory: memory(o)?,
-            ids_per_pod: ids_per_pod(o)?,
-            sysctls: SysctlAllowlist::new(o.allowed_unsafe_sysctls.as_deref().unwrap_or_default())
-                .context("--allowed-unsafe-sysctls is not valid")?,
-            has_static_cpus: has_static_cpus(o, &reserved)?,
+            pod_pids_max: options.pod_max_pids,
+            memory: memory(options)?,
+            ids_per_pod: ids_per_pod(options)?,
+            sysctls: SysctlAllowlist::new(
+                options
+                    .allowed_unsafe_sysctls
+                    .as_deref()
+                    .unwrap_or_default(),
+            )
+            .context("--allowed-unsafe-sysctls is not valid")?,
+            has_static_cpus: has_static_cpus(options, &reserved)?,
             reserved,
-            topology: super::topology::resolve(o, kept_memory_bytes(&reserved, &eviction))?,
+            topology: super::topology::resolve(
+                options,
+                unallocatable_memory_bytes(&reserved, &eviction),
+            )?,
             eviction,
-            image_gc: image_gc(o)?,
-            image_pulls_max: match o.max_parallel_image_pulls {
+            image_gc: image_gc(options)?,
+            image_pulls_max: match options.max_parallel_image_pulls {
                 Some(0) => bail!("--max-parallel-image-pulls has to be 1 at least"),
                 pulls => pulls.unwrap_or(IMAGE_PULLS_MAX_DEFAULT),
             },
-            shutdown_groups: shutdown_groups(o)?,
+            shutdown_groups: shutdown_groups(options)?,
         })
     }
 }
@@ -249,15 +262,15 @@ mod tests {
 
     #[test]
     fn without_options_the_node_has_upstreams_thresholds() {
-        let r = resolve("");
-        assert_eq!(r.eviction, EvictionConfig::default());
-        let kept = r.eviction.hard_threshold(Signal::MemoryAvailable, 0);
-        assert_eq!((kept, r.shutdown_groups.len()), (100 << 20, 0));
+        let resolved = resolve("");
+        assert_eq!(resolved.eviction, EvictionConfig::default());
+        let kept = resolved.eviction.hard_threshold(Signal::MemoryAvailable, 0);
+        assert_eq!((kept, resolved.shutdown_groups.len()), (100 << 20, 0));
     }
 
     #[test]
     fn reservations_add_up_and_thresholds_have_both_notations() {
-        let r = resolve(
+        let resolved = resolve(
             "kubeReserved: [cpu=100m, memory=1Gi]\nsystemReserved: [cpu=1, pid=50]\n\
              evictionHard: ['memory.available<1Gi', nodefs.available=5%]\n\
              shutdownGracePeriod: 30s\nshutdownGracePeriodCriticalPods: 10s",
@@ -268,11 +281,11 @@ mod tests {
             storage_bytes: 0,
             pids: 50,
         };
-        assert_eq!(r.reserved, reserved);
-        let kept = |s, capacity| r.eviction.hard_threshold(s, capacity);
+        assert_eq!(resolved.reserved, reserved);
+        let kept = |s, capacity| resolved.eviction.hard_threshold(s, capacity);
         assert_eq!(kept(Signal::MemoryAvailable, 0), 1 << 30);
         assert_eq!(kept(Signal::NodeFsAvailable, 1000), 50);
-        let groups = r.shutdown_groups.iter();
+        let groups = resolved.shutdown_groups.iter();
         let groups: Vec<_> = groups
             .map(|g| (g.priority, g.grace_period.as_secs()))
             .collect();

@@ -25,26 +25,29 @@ pub(crate) struct SnapshotConfig {
 }
 
 impl SnapshotConfig {
-    pub(super) fn resolve(o: &Options, data_dir: &Path) -> Result<SnapshotConfig> {
-        let retention = o.snapshot_retention.unwrap_or(RETENTION_DEFAULT);
+    pub(super) fn resolve(options: &Options, data_dir: &Path) -> Result<SnapshotConfig> {
+        let retention = options.snapshot_retention.unwrap_or(RETENTION_DEFAULT);
         if retention == 0 {
             bail!(
                 "--snapshot-retention 0 would keep none; to take no snapshots, give --snapshot-interval 0"
             );
         }
-        let destination = o.snapshot_destination.clone();
+        let destination = options.snapshot_destination.clone();
         let destination = destination
             .unwrap_or_else(|| default_destination(data_dir).to_string_lossy().into_owned());
         let bucket = BucketOptions {
-            endpoint: o.snapshot_s3_endpoint.clone(),
-            region: o.snapshot_s3_region.clone(),
+            endpoint: options.snapshot_s3_endpoint.clone(),
+            region: options.snapshot_s3_region.clone(),
         };
         if bucket.endpoint.is_some() && !destination.starts_with("s3://") {
             bail!(
                 "--snapshot-s3-endpoint goes with a --snapshot-destination s3://BUCKET/PREFIX, and not with {destination:?}"
             );
         }
-        let interval = o.snapshot_interval.as_deref().unwrap_or(INTERVAL_DEFAULT);
+        let interval = options
+            .snapshot_interval
+            .as_deref()
+            .unwrap_or(INTERVAL_DEFAULT);
         let interval = duration::parse(interval).with_context(|| {
             format!(
                 "--snapshot-interval {interval:?} is not a duration; write it as 12h or 90m, or 0 for no snapshots"

@@ -36,20 +36,23 @@ fn reservation(text: &str) -> Option<(u32, i64)> {
     (!amount.is_negative()).then_some((node.parse().ok()?, amount.units()))
 }
 
-/// Resolves the topology options. `kept_bytes` is the memory that is not allocatable: reservations plus the hard eviction threshold, or
+/// Resolves the topology options. `unallocatable_bytes` is the memory that is not allocatable: reservations plus the hard eviction threshold, or
 /// `None` if that depends on the machine.
 ///
 /// # Errors
 /// An option is invalid; the message names it.
-pub(super) fn resolve(o: &Options, kept_bytes: Option<i64>) -> Result<TopologyConfig> {
-    let has_static_memory = match o.memory_manager_policy.as_deref().unwrap_or("None") {
+pub(super) fn resolve(
+    options: &Options,
+    unallocatable_bytes: Option<i64>,
+) -> Result<TopologyConfig> {
+    let has_static_memory = match options.memory_manager_policy.as_deref().unwrap_or("None") {
         "None" => false,
         "Static" => true,
         other => bail!("--memory-manager-policy {other:?} is not known: it takes None or Static"),
     };
     let flag = "--reserved-memory";
     let mut reserved_memory_bytes = BTreeMap::new();
-    let texts = o.reserved_memory.clone();
+    let texts = options.reserved_memory.clone();
     for (node, bytes) in parse_list(flag, texts, reservation, "0:memory=1Gi")? {
         if reserved_memory_bytes.insert(node, bytes).is_some() {
             bail!("{flag} names NUMA node {node} twice");
@@ -57,7 +60,7 @@ pub(super) fn resolve(o: &Options, kept_bytes: Option<i64>) -> Result<TopologyCo
     }
     let sum = reserved_memory_bytes.values().copied();
     let sum = sum.fold(0, i64::saturating_add);
-    match kept_bytes {
+    match unallocatable_bytes {
         _ if !has_static_memory && reserved_memory_bytes.is_empty() => {}
         _ if !has_static_memory => bail!("{flag} takes --memory-manager-policy Static"),
         Some(kept) if kept == sum => {}
@@ -74,13 +77,13 @@ pub(super) fn resolve(o: &Options, kept_bytes: Option<i64>) -> Result<TopologyCo
     Ok(TopologyConfig {
         policy: choice(
             "--topology-manager-policy",
-            o.topology_manager_policy.as_deref(),
+            options.topology_manager_policy.as_deref(),
             &TopologyPolicy::ALL,
             TopologyPolicy::name,
         )?,
         scope: choice(
             "--topology-manager-scope",
-            o.topology_manager_scope.as_deref(),
+            options.topology_manager_scope.as_deref(),
             &TopologyScope::ALL,
             TopologyScope::name,
         )?,

@@ -10,31 +10,40 @@ use super::Config;
 ///
 /// # Errors
 /// The address is in use for another purpose, or the API server does not listen on it.
-pub(super) fn check(c: &Config) -> Result<()> {
-    let Some(ip) = c.api_virtual_ip else {
+pub(super) fn check(config: &Config) -> Result<()> {
+    let Some(ip) = config.api_virtual_ip else {
         return Ok(());
     };
     let choose = "choose a free address in the network of the masters";
     if ip.is_loopback() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST {
         bail!("--api-virtual-ip {ip} cannot belong to one machine; {choose}");
     }
-    if [c.node_ip, c.advertise_address, c.peer_address].contains(&ip) {
+    if [
+        config.node_ip,
+        config.advertise_address,
+        config.peer_address,
+    ]
+    .contains(&ip)
+    {
         bail!("--api-virtual-ip {ip} is the address of this node; {choose}");
     }
-    if ip.is_ipv4() != c.node_ip.is_ipv4() {
+    if ip.is_ipv4() != config.node_ip.is_ipv4() {
         let family = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
         bail!(
             "--api-virtual-ip {ip} is an {family} address, and the node's address {} is not; {choose}",
-            c.node_ip
+            config.node_ip
         );
     }
-    for (ranges, of) in [(c.service_cidr, "Services"), (c.cluster_cidr, "pods")] {
+    for (ranges, of) in [
+        (config.service_cidr, "Services"),
+        (config.cluster_cidr, "pods"),
+    ] {
         let range = ranges.primary();
         if range.contains(&ip) {
             bail!("--api-virtual-ip {ip} is in {range}, the range of {of}; {choose}");
         }
     }
-    if let Some(pool) = c
+    if let Some(pool) = config
         .load_balancer_pool
         .into_iter()
         .flatten()
@@ -44,7 +53,7 @@ pub(super) fn check(c: &Config) -> Result<()> {
             "--api-virtual-ip {ip} is in --load-balancer-pool {pool}, so a Service could get it; {choose} and outside of the pool"
         );
     }
-    let bound = c.bind_address;
+    let bound = config.bind_address;
     if !bound.is_unspecified() || bound.is_ipv4() && ip.is_ipv6() {
         let all = if ip.is_ipv4() { "0.0.0.0" } else { "::" };
         bail!(

@@ -67,7 +67,7 @@ impl Feature {
     }
 
     /// The ability that a master without this feature lacks, for error messages.
-    fn needed_to(self) -> &'static str {
+    fn capability_text(self) -> &'static str {
         match self {
             Feature::EncryptedSecrets => "read the encrypted Secrets of this cluster",
             Feature::RsaServiceAccountKeys => {
@@ -98,16 +98,16 @@ pub(crate) struct JoinResponse {
 ///
 /// # Errors
 /// The machine runs an earlier version, which could not serve the cluster's state.
-pub(super) fn check_features(r: &JoinRequest, required: &[Feature]) -> Result<(), ApiError> {
-    let is_missing = |f: &&Feature| r.features.iter().all(|name| name != f.name());
+pub(super) fn check_features(request: &JoinRequest, required: &[Feature]) -> Result<(), ApiError> {
+    let is_missing = |f: &&Feature| request.features.iter().all(|name| name != f.name());
     let Some(missing) = required.iter().find(is_missing) else {
         return Ok(());
     };
     Err(ApiError::bad_request(format!(
         "{} cannot join: its version {} cannot {}; install the version of the masters on it",
-        r.name,
-        r.version,
-        missing.needed_to()
+        request.name,
+        request.version,
+        missing.capability_text()
     )))
 }
 
@@ -116,40 +116,40 @@ pub(super) fn check_features(r: &JoinRequest, required: &[Feature]) -> Result<()
 /// # Errors
 /// The machine may not join; the message has the remedy.
 pub(super) fn check(
-    r: &JoinRequest,
+    request: &JoinRequest,
     members: &[MemberStatus],
     settings: &ClusterSettings,
     version: &str,
 ) -> Result<Vec<String>, ApiError> {
-    if let Some(e) = kontiki_api::names::dns1123_subdomain(&r.name).first() {
+    if let Some(e) = kontiki_api::names::dns1123_subdomain(&request.name).first() {
         return Err(ApiError::bad_request(format!(
             "the name {:?} is not valid: {e}",
-            r.name
+            request.name
         )));
     }
-    if r.peer_address.parse::<SocketAddr>().is_err() {
-        let message = format!("the peer address {:?} is not IP:PORT", r.peer_address);
+    if request.peer_address.parse::<SocketAddr>().is_err() {
+        let message = format!("the peer address {:?} is not IP:PORT", request.peer_address);
         return Err(ApiError::bad_request(message));
     }
-    if !is_supported_skew(&r.version, version) {
+    if !is_supported_skew(&request.version, version) {
         return Err(ApiError::bad_request(format!(
             "{} cannot join: it runs {}, and this master {version}; masters may be one minor version apart, so run the version of \
              the cluster and update afterwards",
-            r.name, r.version
+            request.name, request.version
         )));
     }
-    let conflicts = settings.conflicts(&r.settings);
+    let conflicts = settings.conflicts(&request.settings);
     if !conflicts.is_empty() {
         return Err(ApiError::bad_request(format!(
             "{} asks for settings that this cluster does not have: {}; leave these options away",
-            r.name,
+            request.name,
             conflicts.join("; ")
         )));
     }
-    let is_same_machine = |m: &MemberStatus| r.node_id.as_deref() == Some(hex(m.id).as_str());
+    let is_same_machine = |m: &MemberStatus| request.node_id.as_deref() == Some(hex(m.id).as_str());
     for m in members.iter().filter(|m| m.healthy && !is_same_machine(m)) {
         let (name, address) = (&m.member.name, &m.member.address);
-        let (by_name, by_address) = (*name == r.name, *address == r.peer_address);
+        let (by_name, by_address) = (*name == request.name, *address == request.peer_address);
         if !by_name && !by_address {
             continue;
         }
@@ -159,8 +159,8 @@ pub(super) fn check(
             format!(
                 "{} at {} cannot join: a master {name} at {address} ({id}) is a member and answers; take another {}, or stop that one \
                  and remove it with `kontiki members remove {id}`",
-                r.name,
-                r.peer_address,
+                request.name,
+                request.peer_address,
                 if by_name {
                     "--node-name"
                 } else {
@@ -176,11 +176,14 @@ pub(super) fn check(
     }
     let mut others: Vec<&MemberStatus> = members
         .iter()
-        .filter(|m| m.member.address != r.peer_address)
+        .filter(|m| m.member.address != request.peer_address)
         .collect();
     others.sort_by_key(|m| (!m.healthy, !m.leader, m.role, m.id));
     if others.is_empty() {
-        let message = format!("the only member has the address {} itself", r.peer_address);
+        let message = format!(
+            "the only member has the address {} itself",
+            request.peer_address
+        );
         return Err(ApiError::bad_request(message));
     }
     Ok(others.iter().map(|m| m.member.address.clone()).collect())
@@ -243,8 +246,8 @@ pub(super) mod tests {
         }
     }
 
-    fn seeds(r: &JoinRequest, members: &[MemberStatus]) -> Result<Vec<String>, ApiError> {
-        check(r, members, &settings(), VERSION)
+    fn seeds(request: &JoinRequest, members: &[MemberStatus]) -> Result<Vec<String>, ApiError> {
+        check(request, members, &settings(), VERSION)
     }
 
     #[test]

@@ -17,18 +17,18 @@ pub(super) const PKI_DIR: &str = "/etc/kontiki/pki";
 
 /// Returns the kubelet's certificate if the CA of the machine config issued it, else the certificate in the machine config.
 pub(super) fn load(pki_dir: &Path, api: &ApiConfig) -> Identity {
-    of_kubelet(pki_dir, &api.ca).unwrap_or_else(|| machine::identity(api))
+    kubelet_identity(pki_dir, &api.ca).unwrap_or_else(|| machine::identity(api))
 }
 
-fn of_kubelet(pki_dir: &Path, ca_pem: &str) -> Option<Identity> {
+fn kubelet_identity(pki_dir: &Path, ca_pem: &str) -> Option<Identity> {
     // Read errors are ignored here, because the node process reports them.
     let read = |name: &str| files::read(&pki_dir.join(name)).ok().flatten();
-    let of_worker = || Identity::from_pem(&read("kubelet-server.pem")?);
-    let of_master = || {
+    let worker_identity = || Identity::from_pem(&read("kubelet-server.pem")?);
+    let master_identity = || {
         let (cert_pem, key_pem) = (read("kubelet.crt")?, read("kubelet.key")?);
         Some(Identity { cert_pem, key_pem })
     };
-    let identity = of_worker().or_else(of_master)?;
+    let identity = worker_identity().or_else(master_identity)?;
     let is_ours = ca::pin(&read("ca.crt")?).ok()? == ca::pin(ca_pem).ok()?;
     let names = ca::subject_alt_names(&identity.cert_pem).ok()?;
     let is_valid = Validity::of(&identity.cert_pem).ok()?.not_after > Timestamp::now();

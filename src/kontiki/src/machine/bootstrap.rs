@@ -32,15 +32,15 @@ pub(crate) struct Bootstrap {
     access: ClusterAccess,
 }
 
-pub(super) async fn run(b: &Bootstrap, out: &mut impl Write) -> Result<()> {
-    let machine_config = super::read(&b.filename)?;
+pub(super) async fn run(args: &Bootstrap, out: &mut impl Write) -> Result<()> {
+    let machine_config = super::read(&args.filename)?;
     let init = machine_config.cluster.init.with_context(|| {
         format!(
             "{} does not say what a cluster begins with: there is no `cluster.init`",
-            b.filename.display()
+            args.filename.display()
         )
     })?;
-    let path = b.access.path();
+    let path = args.access.path();
     let access = Kubeconfig::read(&path)?;
     let remote = RestClient::new(&access.clone().into())?;
     if answers(&remote).await {
@@ -51,7 +51,7 @@ pub(super) async fn run(b: &Bootstrap, out: &mut impl Write) -> Result<()> {
     }
     // While a master waits for its cluster, it forwards the API server's port to its machine API.
     let server = access.server.trim_start_matches("https://");
-    let node = b.node.as_deref().unwrap_or(server.trim_end_matches('/'));
+    let node = args.node.as_deref().unwrap_or(server.trim_end_matches('/'));
     let identity = super::remote::client_identity(&access, &path)?;
     let mut machine = MachineClient::connect(node, &access.ca_pem, &identity).await?;
     machine.bootstrap(&init).await?;

@@ -130,14 +130,14 @@ impl Secrets {
     }
 }
 
-pub(super) fn run(i: &MachineInit) -> Result<String> {
+pub(super) fn run(args: &MachineInit) -> Result<String> {
     // On clouds, every process on a machine can read its user data.
-    let secrets = Secrets::create(if i.terraform {
+    let secrets = Secrets::create(if args.terraform {
         Lifetime::Week
     } else {
         Lifetime::Lasting
     })?;
-    let (server, mut all) = if i.terraform {
+    let (server, mut all) = if args.terraform {
         let text = format!("{:#}\n", secrets.terraform()?);
         let what = "the machines' secrets, which terraform reads from here";
         // The address is only known after `terraform apply`, whose output has the command to set it.
@@ -146,14 +146,14 @@ pub(super) fn run(i: &MachineInit) -> Result<String> {
             vec![(TERRAFORM, what, text)],
         )
     } else {
-        let configs = secrets.machine_configs(&i.endpoint, i.pods_on_masters)?;
+        let configs = secrets.machine_configs(&args.endpoint, args.pods_on_masters)?;
         let [master, worker] = configs.map(|c| c.to_yaml());
         kontiki_machine::parse(&worker)?;
         let all = vec![
             ("master.yaml", "each master", master),
             ("worker.yaml", "each worker", worker),
         ];
-        (format!("https://{}", i.endpoint[0]), all)
+        (format!("https://{}", args.endpoint[0]), all)
     };
     let (bootstrap, admin) = (
         secrets.bootstrap().to_yaml(),
@@ -167,15 +167,18 @@ pub(super) fn run(i: &MachineInit) -> Result<String> {
         ),
         ("admin.kubeconfig", "the administrator's access", admin),
     ]);
-    if let Some((name, ..)) = all.iter().find(|(name, ..)| i.output.join(name).exists()) {
+    if let Some((name, ..)) = all
+        .iter()
+        .find(|(name, ..)| args.output.join(name).exists())
+    {
         bail!(
             "{} is there already; a cluster may rest on it, so choose another directory with --output",
-            i.output.join(name).display()
+            args.output.join(name).display()
         );
     }
     let mut out = String::new();
     for (name, what, text) in all {
-        let path = i.output.join(name);
+        let path = args.output.join(name);
         files::write(&path, &text, true)?;
         writeln!(out, "{}: {what}", path.display())?;
     }

@@ -235,28 +235,28 @@ async fn until_ready(
 }
 
 /// Formats the status, without empty fields.
-fn format_status(s: &StatusResponse) -> String {
+fn format_status(status: &StatusResponse) -> String {
     let free =
         |available: u64, all: u64| format!("{} of {} MiB available", available / MIB, all / MIB);
     let lines = [
-        ("version", s.version.clone()),
-        ("slot", s.slot.clone()),
-        ("name", s.name.clone()),
-        ("address", s.addresses.join(", ")),
-        ("role", s.role.clone()),
-        ("health", s.health.clone()),
-        ("error", s.error.clone()),
-        ("kernel", s.kernel.clone()),
-        ("up", format!("{} s", s.uptime_seconds)),
+        ("version", status.version.clone()),
+        ("slot", status.slot.clone()),
+        ("name", status.name.clone()),
+        ("address", status.addresses.join(", ")),
+        ("role", status.role.clone()),
+        ("health", status.health.clone()),
+        ("error", status.error.clone()),
+        ("kernel", status.kernel.clone()),
+        ("up", format!("{} s", status.uptime_seconds)),
         (
             "memory",
             format!(
                 "{}, {} in use",
-                free(s.memory_available_bytes, s.memory_bytes),
-                s.memory_used_bytes / MIB
+                free(status.memory_available_bytes, status.memory_bytes),
+                status.memory_used_bytes / MIB
             ),
         ),
-        ("disk", free(s.disk_available_bytes, s.disk_bytes)),
+        ("disk", free(status.disk_available_bytes, status.disk_bytes)),
     ];
     let known = lines.into_iter().filter(|(_, text)| !text.is_empty());
     known

@@ -30,14 +30,14 @@ pub(crate) struct Renew {
     access: ClusterAccess,
 }
 
-pub(super) async fn run(r: &Renew, out: &mut impl Write) -> Result<()> {
-    let shown = r.filename.display();
-    let text = files::read(&r.filename)?.with_context(|| format!("there is no {shown}"))?;
+pub(super) async fn run(args: &Renew, out: &mut impl Write) -> Result<()> {
+    let shown = args.filename.display();
+    let text = files::read(&args.filename)?.with_context(|| format!("there is no {shown}"))?;
     let mut variables: Value =
         serde_json::from_str(&text).with_context(|| format!("{shown} is not valid"))?;
-    let ttl = token::ttl(&r.ttl).map_err(|e| anyhow!("--ttl {e}"))?;
+    let ttl = token::ttl(&args.ttl).map_err(|e| anyhow!("--ttl {e}"))?;
     let ttl = Some(ttl.context("--ttl 0: a token that terraform hands to machines has to expire")?);
-    let remote = r.access.connect()?;
+    let remote = args.access.connect()?;
     for (name, role) in TOKENS {
         let secret = variables
             .get_mut("secrets")
@@ -50,11 +50,11 @@ pub(super) async fn run(r: &Renew, out: &mut impl Write) -> Result<()> {
         };
         *secret = token::create_token(&remote, &spec).await?.text().into();
     }
-    files::write(&r.filename, &format!("{variables:#}\n"), true)?;
+    files::write(&args.filename, &format!("{variables:#}\n"), true)?;
     writeln!(
         out,
         "{shown}: machines that `terraform apply` makes from now on can join for {}",
-        r.ttl
+        args.ttl
     )?;
     Ok(())
 }

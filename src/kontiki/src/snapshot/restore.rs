@@ -24,7 +24,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Errors
 /// The cluster is running, the directories are not empty, or the snapshot is damaged. No store is created then.
 pub(crate) async fn restore(
-    a: &args::SnapshotRestoreArgs,
+    args: &args::SnapshotRestoreArgs,
     options: &Options,
     config: &Config,
 ) -> Result<()> {
@@ -32,9 +32,9 @@ pub(crate) async fn restore(
     refuse_running(config).await?;
     check_empty(&store)?;
     // The whole snapshot is verified before anything is written.
-    let (shown, chunks) = find(&a.read.snapshot, config).await?;
+    let (shown, chunks) = find(&args.read.snapshot, config).await?;
     let own_keys = certificates::encryption_key_file(config);
-    let key_file = a.encryption_key.clone().unwrap_or(own_keys);
+    let key_file = args.encryption_key.clone().unwrap_or(own_keys);
     let (sender, section) = oneshot::channel();
     transfer::verify(chunks, move |bytes| {
         let section = bytes.map(|b| ClusterSection::decode(b, &key_file));
@@ -70,7 +70,7 @@ pub(crate) async fn restore(
         name: config.node_name.clone(),
         address: config.peer_socket_address().to_string(),
     };
-    let (_, chunks) = find(&a.read.snapshot, config).await?;
+    let (_, chunks) = find(&args.read.snapshot, config).await?;
     let restored = transfer::read_blocking(chunks, move |input| {
         Ok(restore_store(BackupReader::open(input)?, &store, member)?)
     })

@@ -129,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_section_takes_the_key_that_it_was_encrypted_with() {
+    fn decoding_needs_the_key_that_encrypted_the_section() {
         let settings: ClusterSettings = serde_json::from_value(serde_json::json!({
             "serviceClusterIpRange": "10.96.0.0/12", "clusterCidr": "10.244.0.0/16", "clusterDns": "10.96.0.10",
             "clusterDomain": "cluster.local", "serviceNodePortRange": "30000-32767",

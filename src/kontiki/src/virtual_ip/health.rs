@@ -10,10 +10,10 @@ use kontiki_reconcile::CallError;
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The number of failed checks before the transfer. A busy master can miss one or two.
-const MISSED_ANSWERS_MAX: u32 = 4;
+const FAILED_CHECKS_MAX: u32 = 4;
 
 /// Checks the API server while this master leads. Does not return.
-pub(super) async fn resign_without_answers(api_server: &RestClient, store: &RaftStore) {
+pub(super) async fn resign_if_unresponsive(api_server: &RestClient, store: &RaftStore) {
     let mut leadership = store.leadership();
     let mut missed = 0;
     loop {
@@ -26,7 +26,7 @@ pub(super) async fn resign_without_answers(api_server: &RestClient, store: &Raft
         } else {
             missed += 1;
         }
-        if missed >= MISSED_ANSWERS_MAX {
+        if missed >= FAILED_CHECKS_MAX {
             tracing::error!(
                 "the API server of this master does not answer: another master gets the leadership and the virtual IP"
             );

@@ -122,7 +122,7 @@ mod tests {
     const OWNER: Mac = Mac([2, 0, 0, 0, 0, 9]);
 
     #[test]
-    fn only_a_leader_has_the_address_and_only_if_nobody_else_answers() {
+    fn only_the_leader_holds_the_address_and_only_if_it_is_free() {
         let unanswered = |probes| Claim::Unanswered { probes };
         let answered = |probes| Claim::Answered {
             owner: OWNER,

@@ -57,8 +57,12 @@ pub(crate) fn routing(nodes: &[NetworkNode]) -> RoutingState {
     planned.expect("there is no conflict").routing
 }
 
-fn main_routes(p: &NetworkPlan) -> Vec<String> {
-    let main = p.routing.routes.values().filter(|r| r.table != NODES_TABLE);
+fn main_routes(plan: &NetworkPlan) -> Vec<String> {
+    let main = plan
+        .routing
+        .routes
+        .values()
+        .filter(|r| r.table != NODES_TABLE);
     main.map(|r| {
         let gateway = r.gateway.map(|g| format!(" via {g}")).unwrap_or_default();
         format!("{}{gateway} {}", r.destination, r.link)
@@ -70,36 +74,36 @@ fn main_routes(p: &NetworkPlan) -> Vec<String> {
 
 #[test]
 fn nodes_on_the_same_link_are_next_hops_and_others_use_vxlan() {
-    let p = plan_in(NetworkMode::VxlanCrossSubnet, &cluster(3)).expect("there is no conflict");
+    let plan = plan_in(NetworkMode::VxlanCrossSubnet, &cluster(3)).expect("there is no conflict");
     let want = [
         "10.244.0.0/16",
         "10.244.2.0/24 via 10.244.2.0 kontiki-vxlan",
         "10.244.3.0/24 via 192.0.2.3 eth0",
     ];
-    assert_eq!(main_routes(&p), want);
+    assert_eq!(main_routes(&plan), want);
     let other: IpAddr = [198, 51, 100, 2].into();
     let gateway: IpAddr = [10, 244, 2, 0].into();
-    assert_eq!(p.routing.neighbours, [(gateway, mac(other))].into());
-    assert_eq!(p.routing.fdb, [(mac(other), other)].into());
-    assert_eq!(p.direct_nodes, [[192, 0, 2, 3].into()].into());
-    let to_node = &p.routing.routes[&(NODES_TABLE, other.into())];
+    assert_eq!(plan.routing.neighbours, [(gateway, mac(other))].into());
+    assert_eq!(plan.routing.fdb, [(mac(other), other)].into());
+    assert_eq!(plan.direct_nodes, [[192, 0, 2, 3].into()].into());
+    let to_node = &plan.routing.routes[&(NODES_TABLE, other.into())];
     assert_eq!((to_node.gateway, to_node.onlink), (Some(gateway), true));
-    assert_eq!(p.routing.rules[0].source, cluster(1)[0].pod_cidr);
-    assert!(p.excluded.is_empty());
+    assert_eq!(plan.routing.rules[0].source, cluster(1)[0].pod_cidr);
+    assert!(plan.excluded.is_empty());
 }
 
 #[test]
 fn vxlan_and_host_gw_use_one_transport_for_all_nodes() {
-    let p = plan_in(NetworkMode::Vxlan, &cluster(3)).expect("there is no conflict");
-    assert!(main_routes(&p).iter().all(|r| !r.contains("eth0")));
-    let p = plan_in(NetworkMode::HostGw, &cluster(3)).expect("there is no conflict");
-    assert_eq!(p.vxlan, None);
-    assert!(p.routing.rules.is_empty() && p.routing.neighbours.is_empty());
+    let plan = plan_in(NetworkMode::Vxlan, &cluster(3)).expect("there is no conflict");
+    assert!(main_routes(&plan).iter().all(|r| !r.contains("eth0")));
+    let plan = plan_in(NetworkMode::HostGw, &cluster(3)).expect("there is no conflict");
+    assert_eq!(plan.vxlan, None);
+    assert!(plan.routing.rules.is_empty() && plan.routing.neighbours.is_empty());
     assert_eq!(
-        main_routes(&p),
+        main_routes(&plan),
         ["10.244.0.0/16", "10.244.3.0/24 via 192.0.2.3 eth0"]
     );
-    let why = p.excluded["n2"].to_string();
+    let why = plan.excluded["n2"].to_string();
     assert!(why.contains("--pod-network-mode vxlan"), "{why}");
 }
 
@@ -108,17 +112,17 @@ fn packets_to_masters_do_not_use_the_pod_network() {
     let nodes = cluster(3);
     let all: Vec<IpAddr> = nodes.iter().filter_map(|m| m.address).collect();
     let mode = NetworkMode::VxlanCrossSubnet;
-    let p = plan_with(mode, &nodes, &all).expect("there is no conflict");
-    assert!(p.direct_nodes.is_empty());
+    let plan = plan_with(mode, &nodes, &all).expect("there is no conflict");
+    assert!(plan.direct_nodes.is_empty());
     assert!(
-        p.routing
+        plan.routing
             .routes
             .keys()
             .all(|(table, _)| *table != NODES_TABLE)
     );
     let others = plan_in(mode, &nodes).expect("there is no conflict");
     assert_eq!(
-        main_routes(&p),
+        main_routes(&plan),
         main_routes(&others),
         "routes to their pods do not differ"
     );
@@ -128,8 +132,9 @@ fn packets_to_masters_do_not_use_the_pod_network() {
 fn routes_have_the_smaller_mtu_of_both_nodes() {
     let mut nodes = cluster(3);
     (nodes[1].mtu_bytes, nodes[2].mtu_bytes) = (Some(1350), Some(9000));
-    let t = routing(&nodes);
-    let mtu = |n: usize| t.routes[&(kontiki_host::links::TABLE_MAIN, nodes[n].pod_cidr)].mtu_bytes;
+    let state = routing(&nodes);
+    let mtu =
+        |n: usize| state.routes[&(kontiki_host::links::TABLE_MAIN, nodes[n].pod_cidr)].mtu_bytes;
     assert_eq!((mtu(1), mtu(2)), (Some(1350), None));
 }
 
@@ -155,16 +160,19 @@ fn the_oldest_node_keeps_an_overlapping_range() {
 
     nodes[0].created = "2027-01-01T00:00:00Z".into();
     nodes[0].pod_cidr = nodes[1].pod_cidr;
-    let e = plan_in(NetworkMode::Vxlan, &nodes).expect_err("it is the newer one now");
-    assert!(matches!(e, ExclusionReason::Overlap { other, .. } if other == "n2"));
+    let plan = plan_in(NetworkMode::Vxlan, &nodes).expect_err("it is the newer one now");
+    assert!(matches!(plan, ExclusionReason::Overlap { other, .. } if other == "n2"));
 }
 
 #[test]
 fn a_replaced_machine_is_reached_and_a_duplicate_address_is_not() {
     let mut nodes = cluster(3);
     nodes[1].address = nodes[0].address;
-    let p = plan_in(NetworkMode::Vxlan, &nodes).expect("there is no conflict");
-    assert!(matches!(p.excluded["n2"], ExclusionReason::OwnAddress(_)));
+    let plan = plan_in(NetworkMode::Vxlan, &nodes).expect("there is no conflict");
+    assert!(matches!(
+        plan.excluded["n2"],
+        ExclusionReason::OwnAddress(_)
+    ));
 
     let before = routing(&cluster(2));
     let mut nodes = cluster(2);
@@ -173,8 +181,8 @@ fn a_replaced_machine_is_reached_and_a_duplicate_address_is_not() {
     let after = routing(&nodes);
     assert_ne!(before.fdb, after.fdb);
     nodes[1].address = None;
-    let p = plan_in(NetworkMode::Vxlan, &nodes).expect("there is no conflict");
-    assert_eq!(p.excluded["n2"], ExclusionReason::NoAddress);
+    let plan = plan_in(NetworkMode::Vxlan, &nodes).expect("there is no conflict");
+    assert_eq!(plan.excluded["n2"], ExclusionReason::NoAddress);
 }
 
 #[test]

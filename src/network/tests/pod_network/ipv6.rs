@@ -10,7 +10,7 @@ use kontiki_network::{NetworkConfig, NetworkFamily, NetworkMode, cleanup};
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
-use crate::support::{config, plugins, run_agent, seen_from};
+use crate::support::{config, plugins, run_agent, source_address_from};
 
 fn addresses(family: IpFamily, node: u8) -> NetworkFamily {
     match family {
@@ -78,14 +78,14 @@ pub(crate) fn check(configurations: &[(&str, NetworkMode)]) {
         let pod = |node| ip::nth(pod_range(family, node), 2);
         let port = |ip: IpAddr| std::net::SocketAddr::new(ip, 7000).to_string();
         assert_eq!(
-            seen_from(&pods[0], &port(pod(2)), &pods[1]),
+            source_address_from(&pods[0], &port(pod(2)), &pods[1]),
             pod(1).to_string()
         );
         assert_eq!(
-            seen_from(&pods[0], &port(addresses(family, 2).node_ip), &nodes[1]),
+            source_address_from(&pods[0], &port(addresses(family, 2).node_ip), &nodes[1]),
             pod(1).to_string()
         );
-        assert_ne!(seen_from(&nodes[1], &port(pod(1)), &pods[0]), "");
+        assert_ne!(source_address_from(&nodes[1], &port(pod(1)), &pods[0]), "");
     }
     assert!(
         nodes[0]

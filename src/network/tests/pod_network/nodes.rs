@@ -18,7 +18,7 @@ use kontiki_network::{NetworkConfig, NetworkMode, VXLAN_LINK, WIREGUARD_LINK, cl
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::Value;
 
-use crate::support::{TIMEOUT, config, node, plugins, run_agent, seen_from};
+use crate::support::{TIMEOUT, config, node, plugins, run_agent, source_address_from};
 
 /// The size of IPv4 and UDP headers.
 const UDP_HEADERS_BYTES: usize = 28;
@@ -124,10 +124,10 @@ impl TestCluster {
     }
 
     /// Runs the pod network of a node until it has routes to all others.
-    fn run_agent(&self, m: &TestNode) {
+    fn run_agent(&self, test_node: &TestNode) {
         let others = self.nodes.len() - 1;
-        run_agent(&m.ns, &m.config, &self.api, || {
-            let routes = m.ns.ip("route show proto 107");
+        run_agent(&test_node.ns, &test_node.config, &self.api, || {
+            let routes = test_node.ns.ip("route show proto 107");
             let to_nodes = routes.lines().filter(|l| {
                 l.starts_with("10.244.") && (l.contains(" via ") || l.contains(WIREGUARD_LINK))
             });
@@ -179,17 +179,20 @@ fn mtu_of(pod: &NetworkNamespace) -> usize {
 }
 
 /// Checks that pods and nodes reach each other without masquerading or fragmentation, and that the router never sees a pod address.
-fn check_connectivity(c: &TestCluster, mtu_bytes: usize) {
-    for (i, from) in c.nodes.iter().enumerate() {
+fn check_connectivity(cluster: &TestCluster, mtu_bytes: usize) {
+    for (i, from) in cluster.nodes.iter().enumerate() {
         assert_eq!(mtu_of(&from.pod), mtu_bytes);
-        for (j, to) in c.nodes.iter().enumerate().filter(|(j, _)| *j != i) {
+        for (j, to) in cluster.nodes.iter().enumerate().filter(|(j, _)| *j != i) {
             let (local, pod) = (TestCluster::pod_ip(i).to_string(), TestCluster::pod_ip(j));
-            assert_eq!(seen_from(&from.pod, &format!("{pod}:7000"), &to.pod), local);
             assert_eq!(
-                seen_from(&from.pod, &format!("{}:7000", to.address), &to.ns),
+                source_address_from(&from.pod, &format!("{pod}:7000"), &to.pod),
                 local
             );
-            let node = seen_from(&from.ns, &format!("{pod}:7000"), &to.pod);
+            assert_eq!(
+                source_address_from(&from.pod, &format!("{}:7000", to.address), &to.ns),
+                local
+            );
+            let node = source_address_from(&from.ns, &format!("{pod}:7000"), &to.pod);
             assert!(
                 [from.address, from.tunnel_address()]
                     .map(|a| a.to_string())
@@ -198,13 +201,13 @@ fn check_connectivity(c: &TestCluster, mtu_bytes: usize) {
             send_packet(&from.pod, &to.pod, pod, mtu_bytes);
         }
     }
-    let cut: u64 = c
+    let cut: u64 = cluster
         .nodes
         .iter()
         .map(|m| fragments(&m.ns) + fragments(&m.pod))
         .sum();
     assert_eq!(cut, 0, "packets were fragmented");
-    assert_eq!(c.router.packet_count("ip seen pods"), 0);
+    assert_eq!(cluster.router.packet_count("ip seen pods"), 0);
 }
 
 impl TestNode {
@@ -222,19 +225,19 @@ impl TestNode {
 
 #[test]
 fn vxlan_connects_pods_across_subnets() {
-    let c = TestCluster::new(NetworkMode::Vxlan, 3);
-    check_connectivity(&c, 1450);
-    assert!(!c.nodes[0].ns.ip("route").contains("via 192.0.2.2 "));
-    let node = c.api.object(known::nodes(), "", "n1").expect("there");
+    let cluster = TestCluster::new(NetworkMode::Vxlan, 3);
+    check_connectivity(&cluster, 1450);
+    assert!(!cluster.nodes[0].ns.ip("route").contains("via 192.0.2.2 "));
+    let node = cluster.api.object(known::nodes(), "", "n1").expect("there");
     assert_eq!(node["metadata"]["annotations"][MTU_ANNOTATION], "1450");
 }
 
 #[test]
 fn cross_subnet_mode_uses_vxlan_only_between_subnets() {
-    let c = TestCluster::new(NetworkMode::VxlanCrossSubnet, 3);
-    check_connectivity(&c, 1450);
+    let cluster = TestCluster::new(NetworkMode::VxlanCrossSubnet, 3);
+    check_connectivity(&cluster, 1450);
     assert!(
-        c.nodes[0]
+        cluster.nodes[0]
             .ns
             .ip("route")
             .contains("10.244.2.0/24 via 192.0.2.2 dev eth0")
@@ -243,18 +246,18 @@ fn cross_subnet_mode_uses_vxlan_only_between_subnets() {
 
 #[test]
 fn host_gw_mode_does_not_reduce_the_mtu() {
-    let c = TestCluster::new(NetworkMode::HostGw, 2);
-    check_connectivity(&c, 1500);
-    assert!(!c.nodes[0].ns.ip("link").contains(VXLAN_LINK));
+    let cluster = TestCluster::new(NetworkMode::HostGw, 2);
+    check_connectivity(&cluster, 1500);
+    assert!(!cluster.nodes[0].ns.ip("link").contains(VXLAN_LINK));
 }
 
-/// Sends at least [`TRANSFER_BYTES`] over one connection, and continues while `on` is set. The returned function waits for the transfer to
+/// Sends at least [`TRANSFER_BYTES`] over one connection, and continues while `is_running` is set. The returned function waits for the transfer to
 /// finish.
 fn transfer(
     from: &NetworkNamespace,
     to: &NetworkNamespace,
     to_ip: Ipv4Addr,
-    on: Arc<AtomicBool>,
+    is_running: Arc<AtomicBool>,
 ) -> impl FnOnce() {
     let listener = to.inside(|| TcpListener::bind("0.0.0.0:7002").expect("a free port"));
     let receiving = to.thread(move || {
@@ -267,7 +270,7 @@ fn transfer(
         let mut stream = TcpStream::connect((to_ip, 7002)).expect("connects");
         stream.set_write_timeout(Some(TIMEOUT)).expect("a setting");
         let (mut sent, piece) = (0, [1; 4096]);
-        while on.load(Ordering::Relaxed) || sent < TRANSFER_BYTES {
+        while is_running.load(Ordering::Relaxed) || sent < TRANSFER_BYTES {
             stream.write_all(&piece).expect("the connection holds");
             sent += piece.len();
             // Sends slowly, so that the transfer is still running while the network restarts.
@@ -282,8 +285,8 @@ fn transfer(
 
 #[test]
 fn a_restart_changes_nothing_and_cleanup_removes_everything() {
-    let c = TestCluster::new(NetworkMode::Vxlan, 3);
-    let (first, third) = (&c.nodes[0], &c.nodes[2]);
+    let cluster = TestCluster::new(NetworkMode::Vxlan, 3);
+    let (first, third) = (&cluster.nodes[0], &cluster.nodes[2]);
     let state = || {
         let neighbours = first.ns.ip("neigh show nud permanent");
         let mut entries: Vec<String> = neighbours.lines().map(str::to_owned).collect();
@@ -292,8 +295,13 @@ fn a_restart_changes_nothing_and_cleanup_removes_everything() {
         (first.ns.ip("-o link"), routes, entries, first.ns.ip("rule"))
     };
     let before = state();
-    let on = Arc::new(AtomicBool::new(true));
-    let all_came = transfer(&first.pod, &third.pod, TestCluster::pod_ip(2), on.clone());
+    let is_running = Arc::new(AtomicBool::new(true));
+    let finish_transfer = transfer(
+        &first.pod,
+        &third.pod,
+        TestCluster::pod_ip(2),
+        is_running.clone(),
+    );
     // Reports all changes of the kernel state.
     let changes = Command::new("ip")
         .args([
@@ -309,7 +317,7 @@ fn a_restart_changes_nothing_and_cleanup_removes_everything() {
         .spawn();
     let mut changes = changes.expect("ip is there");
     for _ in 0..2 {
-        c.run_agent(first);
+        cluster.run_agent(first);
     }
     changes.kill().expect("it runs");
     let out = changes.wait_with_output().expect("it ends");
@@ -321,11 +329,11 @@ fn a_restart_changes_nothing_and_cleanup_removes_everything() {
         .filter(|l| !l.contains("REACHABLE") && !l.contains("STALE"))
         .collect();
     assert_eq!(own_routes, [""; 0]);
-    on.store(false, Ordering::Relaxed);
-    all_came();
+    is_running.store(false, Ordering::Relaxed);
+    finish_transfer();
     assert_eq!(state(), before);
 
-    for m in &c.nodes {
+    for m in &cluster.nodes {
         plugins(&m.config, &m.ns, &m.pod, "DEL", &Value::Null);
         m.ns.block_on(|| async {
             let tasks = Tasks::default();
@@ -355,40 +363,42 @@ fn a_restart_changes_nothing_and_cleanup_removes_everything() {
 
 #[test]
 fn routes_follow_address_changes_and_removed_nodes() {
-    let c = TestCluster::new(NetworkMode::Vxlan, 3);
-    let (first, third) = (&c.nodes[0], &c.nodes[2]);
+    let cluster = TestCluster::new(NetworkMode::Vxlan, 3);
+    let (first, third) = (&cluster.nodes[0], &cluster.nodes[2]);
     let to_third = format!("{}:7000", TestCluster::pod_ip(2));
     // The third node gets another address, as with a new DHCP lease.
     let moved: Ipv4Addr = [198, 51, 100, 33].into();
     third.ns.ip("addr del 198.51.100.3/24 dev eth0");
     third.ns.ip("addr add 198.51.100.33/24 dev eth0");
     third.ns.ip("route add 192.0.2.0/24 via 198.51.100.254");
-    c.api.put(known::nodes(), node("n3", moved, NODES[2].1));
+    cluster
+        .api
+        .put(known::nodes(), node("n3", moved, NODES[2].1));
     let config = NetworkConfig {
         families: kontiki_network::NetworkFamily::ipv4(moved).into(),
         ..third.config.clone()
     };
-    run_agent(&third.ns, &config, &c.api, || {
+    run_agent(&third.ns, &config, &cluster.api, || {
         third
             .ns
             .ip("-d link show kontiki-vxlan")
             .contains("local 198.51.100.33")
             && third.ns.ip("route").contains("10.244.1.0/24")
     });
-    run_agent(&first.ns, &first.config, &c.api, || {
+    run_agent(&first.ns, &first.config, &cluster.api, || {
         first
             .ns
             .ip("neigh show 10.244.3.0 dev kontiki-vxlan")
             .contains("0a:6b:c6:33:64:21")
     });
     assert_eq!(
-        seen_from(&first.pod, &to_third, &third.pod),
+        source_address_from(&first.pod, &to_third, &third.pod),
         TestCluster::pod_ip(0).to_string()
     );
 
     // The third node leaves the cluster: packets to its pods are rejected.
-    c.api.remove(known::nodes(), "", "n3");
-    run_agent(&first.ns, &first.config, &c.api, || {
+    cluster.api.remove(known::nodes(), "", "n3");
+    run_agent(&first.ns, &first.config, &cluster.api, || {
         !first
             .ns
             .ip("route show table all")

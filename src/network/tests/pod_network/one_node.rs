@@ -13,7 +13,7 @@ use kontiki_network::{
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
-use crate::support::{TIMEOUT, config, node, plugins, ready, run_agent, seen_from};
+use crate::support::{TIMEOUT, config, node, plugins, ready, run_agent, source_address_from};
 
 const ADDRESS: [u8; 4] = [192, 0, 2, 1];
 const UNKNOWN_POD: ([u8; 4], u16) = ([10, 244, 99, 2], 80);
@@ -172,13 +172,22 @@ fn only_packets_that_leave_the_cluster_are_masqueraded() {
     let web = json!([{"hostPort": 8080, "containerPort": 7000, "protocol": "tcp"}]);
     plugins(&config, &node_ns, &a, "ADD", &web);
     plugins(&config, &node_ns, &b, "ADD", &Value::Null);
-    assert_eq!(seen_from(&a, "10.244.7.3:7000", &b), "10.244.7.2");
-    assert_eq!(seen_from(&a, "192.0.2.2:7000", &external), "192.0.2.1");
-    assert_eq!(seen_from(&node_ns, "10.244.7.2:7000", &a), "10.244.7.1");
+    assert_eq!(source_address_from(&a, "10.244.7.3:7000", &b), "10.244.7.2");
+    assert_eq!(
+        source_address_from(&a, "192.0.2.2:7000", &external),
+        "192.0.2.1"
+    );
+    assert_eq!(
+        source_address_from(&node_ns, "10.244.7.2:7000", &a),
+        "10.244.7.1"
+    );
     // Host ports: from outside, from another pod, and from the pod itself, which must not see its own address as source.
-    assert_eq!(seen_from(&external, "192.0.2.1:8080", &a), "192.0.2.2");
-    assert_eq!(seen_from(&b, "192.0.2.1:8080", &a), "10.244.7.1");
-    assert_eq!(seen_from(&a, "192.0.2.1:8080", &a), "10.244.7.1");
+    assert_eq!(
+        source_address_from(&external, "192.0.2.1:8080", &a),
+        "192.0.2.2"
+    );
+    assert_eq!(source_address_from(&b, "192.0.2.1:8080", &a), "10.244.7.1");
+    assert_eq!(source_address_from(&a, "192.0.2.1:8080", &a), "10.244.7.1");
 
     let refused = b.inside(|| TcpStream::connect_timeout(&UNKNOWN_POD.into(), TIMEOUT));
     let refused = refused.expect_err("no node has this pod").kind();

@@ -127,7 +127,11 @@ pub(crate) fn plugins(
 }
 
 /// The address that a server on port 7000 sees when this namespace connects to `to`.
-pub(crate) fn seen_from(from: &NetworkNamespace, to: &str, server: &NetworkNamespace) -> String {
+pub(crate) fn source_address_from(
+    from: &NetworkNamespace,
+    to: &str,
+    server: &NetworkNamespace,
+) -> String {
     let any = if to.starts_with('[') {
         "[::]:7000"
     } else {

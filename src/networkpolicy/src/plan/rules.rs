@@ -167,7 +167,7 @@ pub(super) fn hooks(family: IpFamily, options: &TableOptions) -> String {
 }
 
 /// The rules of a chain. `return` continues with the check of the other direction.
-pub(super) fn of_chain(
+pub(super) fn chain_rules(
     family: IpFamily,
     spec: &ChainSpec,
     peer_set: impl Fn(&BTreeSet<Arc<PodPeer>>) -> Arc<str>,

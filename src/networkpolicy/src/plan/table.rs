@@ -248,7 +248,7 @@ impl PolicyTable {
             let comment = rules::comment(&spec.comment);
             writeln!(out, "add chain {table} {} {{ {comment}}}", chain.name)
                 .expect("writing to a String does not fail");
-            for rule in rules::of_chain(self.family, spec, peer_set, port_set) {
+            for rule in rules::chain_rules(self.family, spec, peer_set, port_set) {
                 writeln!(out, "add rule {table} {} {rule}", chain.name)
                     .expect("writing to a String does not fail");
             }

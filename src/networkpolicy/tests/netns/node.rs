@@ -12,7 +12,7 @@ use kontiki_base::{DualStack, IpFamily, Tasks};
 pub(crate) use kontiki_host::testing::member_ip as pod_ip;
 use kontiki_host::testing::{BridgedHost, NetworkNamespace};
 use kontiki_host::{Nft, nft::NftProgram};
-use kontiki_networkpolicy::{NetworkPolicies, NetworkPolicyConfig, NotInForce};
+use kontiki_networkpolicy::{NetworkPolicies, NetworkPolicyConfig, PoliciesNotEnforced};
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
@@ -180,7 +180,11 @@ pub(crate) fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
     }
 }
 
-type Admission = (String, Vec<IpAddr>, mpsc::Sender<Result<(), NotInForce>>);
+type Admission = (
+    String,
+    Vec<IpAddr>,
+    mpsc::Sender<Result<(), PoliciesNotEnforced>>,
+);
 
 /// The enforcement on a thread in the node's namespace. It stops on drop; its table stays.
 pub(crate) struct Enforcement {
@@ -190,11 +194,11 @@ pub(crate) struct Enforcement {
 
 impl Enforcement {
     /// Starts the enforcement, and waits until the policies are programmed.
-    pub(crate) fn start(m: &TestNode) -> Enforcement {
+    pub(crate) fn start(test_node: &TestNode) -> Enforcement {
         let (admissions, requests) = mpsc::channel::<Admission>();
         let (ready, is_ready) = mpsc::channel();
-        let (api, families) = (m.api.api(), m.families);
-        let thread = m.node.thread(move || {
+        let (api, families) = (test_node.api.api(), test_node.families);
+        let thread = test_node.node.thread(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
                 .build();
@@ -232,7 +236,7 @@ impl Enforcement {
     }
 
     /// Admits a new pod with this address, as the kubelet does.
-    pub(crate) fn admit(&self, pod: &str, ip: IpAddr) -> Result<(), NotInForce> {
+    pub(crate) fn admit(&self, pod: &str, ip: IpAddr) -> Result<(), PoliciesNotEnforced> {
         let (sender, answer) = mpsc::channel();
         let admissions = self.admissions.as_ref().expect("it runs");
         let request = (pod.to_owned(), vec![ip], sender);

@@ -11,27 +11,27 @@ use crate::node::{
 
 #[test]
 fn ingress_is_limited_to_peers_and_ports() {
-    let m = TestNode::new();
-    let _enforcement = Enforcement::start(&m);
-    let [a, b, c] = [&m.pods[0], &m.pods[1], &m.pods[2]];
+    let test_node = TestNode::new();
+    let _enforcement = Enforcement::start(&test_node);
+    let [a, b, c] = [&test_node.pods[0], &test_node.pods[1], &test_node.pods[2]];
     assert!(reaches(b, "10.244.0.7:80"));
     assert!(
-        !m.node.nft("list tables").contains("network-policy"),
+        !test_node.node.nft("list tables").contains("network-policy"),
         "there is no policy"
     );
     let from_a = json!({"from": [{"podSelector": {"matchLabels": {"app": "a"}}}], "ports": [{"port": "web"}, {"protocol": "UDP", "port": 79, "endPort": 80}]});
-    m.policy("c", "c", &json!({"ingress": [from_a]}));
-    m.eventually(b, "10.244.0.7:8080", false);
+    test_node.policy("c", "c", &json!({"ingress": [from_a]}));
+    test_node.eventually(b, "10.244.0.7:8080", false);
     assert!(reaches(a, "10.244.0.7:8080"));
     assert!(!reaches(a, "10.244.0.7:80"));
     assert!(udp_reaches(a, "10.244.0.7:80") && !udp_reaches(a, "10.244.0.7:8080"));
     assert!(!udp_reaches(b, "10.244.0.7:80"));
-    assert!(!reaches(&m.external, "10.244.0.7:8080"));
+    assert!(!reaches(&test_node.external, "10.244.0.7:8080"));
     // Still allowed: the kubelet's probes, replies to the pod's own connections, and traffic to other pods.
-    assert!(reaches(&m.node, "10.244.0.7:80"));
+    assert!(reaches(&test_node.node, "10.244.0.7:80"));
     assert!(reaches(c, "10.244.0.6:80") && udp_reaches(c, "192.0.2.2:80"));
     assert!(reaches(a, "10.244.0.6:80"));
-    let dropped = m
+    let dropped = test_node
         .node
         .nft("list set ip kontiki-network-policy dropped-ingress");
     assert!(
@@ -39,26 +39,26 @@ fn ingress_is_limited_to_peers_and_ports() {
         "{dropped}"
     );
 
-    m.api.remove(policies(), "ns", "c");
-    m.eventually(b, "10.244.0.7:80", true);
+    test_node.api.remove(policies(), "ns", "c");
+    test_node.eventually(b, "10.244.0.7:80", true);
     eventually("the table is gone", || {
-        !m.node.nft("list tables").contains("network-policy")
+        !test_node.node.nft("list tables").contains("network-policy")
     });
 }
 
 #[test]
 fn egress_is_limited_to_blocks() {
-    let m = TestNode::new();
-    let _enforcement = Enforcement::start(&m);
-    let a = &m.pods[0];
+    let test_node = TestNode::new();
+    let _enforcement = Enforcement::start(&test_node);
+    let a = &test_node.pods[0];
     let block = json!({"ipBlock": {"cidr": "192.0.2.0/24", "except": ["192.0.2.128/25"]}});
     let spec =
         json!({"policyTypes": ["Egress"], "egress": [{"to": [block], "ports": [{"port": 80}]}]});
-    m.policy("a", "a", &spec);
-    m.eventually(a, "10.244.0.6:80", false);
+    test_node.policy("a", "a", &spec);
+    test_node.eventually(a, "10.244.0.6:80", false);
     assert!(reaches(a, "192.0.2.2:80") && !reaches(a, "192.0.2.2:8080"));
     assert!(
-        reaches(&m.pods[1], "10.244.0.5:80"),
+        reaches(&test_node.pods[1], "10.244.0.5:80"),
         "ingress is not restricted"
     );
 }
@@ -66,9 +66,9 @@ fn egress_is_limited_to_blocks() {
 /// The node may reach all its pods, so no pod may spoof the node's address.
 #[test]
 fn a_pod_cannot_send_as_the_node() {
-    let m = TestNode::new();
-    let _enforcement = Enforcement::start(&m);
-    let (b, c) = (&m.pods[1], &m.pods[2]);
+    let test_node = TestNode::new();
+    let _enforcement = Enforcement::start(&test_node);
+    let (b, c) = (&test_node.pods[1], &test_node.pods[2]);
     b.ip("addr add 10.244.0.1/32 dev lo");
     let server = c.inside(|| UdpSocket::bind(("0.0.0.0", 9000)).expect("a free port"));
     server
@@ -82,27 +82,30 @@ fn a_pod_cannot_send_as_the_node() {
         server.recv(&mut [0]).is_ok()
     };
     assert!(arrives());
-    m.policy("c", "c", &json!({}));
+    test_node.policy("c", "c", &json!({}));
     eventually("it is dropped", || !arrives());
-    assert!(reaches(&m.node, "10.244.0.7:80"));
+    assert!(reaches(&test_node.node, "10.244.0.7:80"));
 }
 
 /// Policies apply to pod addresses: the destination is translated before the check, and the source after it.
 #[test]
 fn services_are_checked_by_their_endpoints() {
-    let m = TestNode::new();
-    m.node.nft(
+    let test_node = TestNode::new();
+    test_node.node.nft(
         "add table ip t; \
          add chain ip t pre { type nat hook prerouting priority -100; }; \
          add rule ip t pre ip daddr 10.96.0.1 tcp dport 80 dnat to 10.244.0.7:8080; \
          add chain ip t post { type nat hook postrouting priority 100; }; \
          add rule ip t post ip saddr 10.244.0.0/24 masquerade",
     );
-    let _enforcement = Enforcement::start(&m);
+    let _enforcement = Enforcement::start(&test_node);
     let from_a = json!({"from": [{"podSelector": {"matchLabels": {"app": "a"}}}], "ports": [{"port": 8080}]});
-    m.policy("c", "c", &json!({"ingress": [from_a]}));
-    let (service, [a, b, c]) = ("10.96.0.1:80", [&m.pods[0], &m.pods[1], &m.pods[2]]);
-    m.eventually(b, service, false);
+    test_node.policy("c", "c", &json!({"ingress": [from_a]}));
+    let (service, [a, b, c]) = (
+        "10.96.0.1:80",
+        [&test_node.pods[0], &test_node.pods[1], &test_node.pods[2]],
+    );
+    test_node.eventually(b, service, false);
     assert!(reaches(a, service));
     // A pod can always reach itself.
     assert!(reaches(c, service));
@@ -110,22 +113,22 @@ fn services_are_checked_by_their_endpoints() {
 
 #[test]
 fn a_new_policy_cuts_connections() {
-    let m = TestNode::new();
-    m.policy("other", "b", &json!({}));
-    let _enforcement = Enforcement::start(&m);
-    let mut old = connect(&m.pods[0], "10.244.0.7:80").expect("it connects");
+    let test_node = TestNode::new();
+    test_node.policy("other", "b", &json!({}));
+    let _enforcement = Enforcement::start(&test_node);
+    let mut old = connect(&test_node.pods[0], "10.244.0.7:80").expect("it connects");
     assert!(answers(&mut old));
-    m.policy("c", "c", &json!({}));
+    test_node.policy("c", "c", &json!({}));
     eventually("the connection is cut", || !answers(&mut old));
 }
 
 #[test]
 fn a_new_pod_has_no_network_without_its_policies() {
-    let m = TestNode::new();
-    m.pod(0, &[]);
-    m.policy("a", "a", &json!({"policyTypes": ["Egress"], "egress": [{"to": [{"podSelector": {"matchLabels": {"app": "b"}}}]}]}));
-    let enforcement = Enforcement::start(&m);
-    let a = &m.pods[0];
+    let test_node = TestNode::new();
+    test_node.pod(0, &[]);
+    test_node.policy("a", "a", &json!({"policyTypes": ["Egress"], "egress": [{"to": [{"podSelector": {"matchLabels": {"app": "b"}}}]}]}));
+    let enforcement = Enforcement::start(&test_node);
+    let a = &test_node.pods[0];
     assert!(
         !reaches(a, "10.244.0.6:80"),
         "its policies are not known yet"
@@ -133,36 +136,36 @@ fn a_new_pod_has_no_network_without_its_policies() {
     assert_eq!(enforcement.admit("a", pod_ip(0)), Ok(()));
     assert!(reaches(a, "10.244.0.6:80") && !reaches(a, "10.244.0.7:80"));
     // The result is the same once the pod's status has the address.
-    m.pod(0, &[pod_ip(0)]);
+    test_node.pod(0, &[pod_ip(0)]);
     assert!(reaches(a, "10.244.0.6:80") && !reaches(a, "10.244.0.7:80"));
 }
 
 #[test]
 fn policies_hold_in_both_families_and_for_link_local_addresses() {
-    let m = TestNode::with_families("IPv4,IPv6".parse().expect("valid"));
-    let [a, b, c] = [&m.pods[0], &m.pods[1], &m.pods[2]];
+    let test_node = TestNode::with_families("IPv4,IPv6".parse().expect("valid"));
+    let [a, b, c] = [&test_node.pods[0], &test_node.pods[1], &test_node.pods[2]];
     c.ip("addr add fe80::c/64 dev eth0 nodad");
     let index = b.ip("-o link show eth0");
     let index = index.split(':').next().expect("a number");
     let link_local = format!("[fe80::c%{index}]:80");
-    m.eventually(b, &link_local, true);
+    test_node.eventually(b, &link_local, true);
 
-    let _enforcement = Enforcement::start(&m);
+    let _enforcement = Enforcement::start(&test_node);
     let block = json!({"ipBlock": {"cidr": "2001:db8::/64", "except": ["2001:db8::100/120"]}});
     let from = json!([{"podSelector": {"matchLabels": {"app": "a"}}}, block]);
-    m.policy(
+    test_node.policy(
         "c",
         "c",
         &json!({"ingress": [{"from": from, "ports": [{"port": "web"}]}]}),
     );
-    m.eventually(b, "[fd00:10:244::7]:8080", false);
+    test_node.eventually(b, "[fd00:10:244::7]:8080", false);
     // Neighbour discovery passes, although no policy allows it.
-    m.eventually(a, "[fd00:10:244::7]:8080", true);
-    m.eventually(&m.external, "[fd00:10:244::7]:8080", true);
-    m.eventually(&m.node, "[fd00:10:244::7]:80", true);
+    test_node.eventually(a, "[fd00:10:244::7]:8080", true);
+    test_node.eventually(&test_node.external, "[fd00:10:244::7]:8080", true);
+    test_node.eventually(&test_node.node, "[fd00:10:244::7]:80", true);
     assert!(!reaches(a, "[fd00:10:244::7]:80") && !reaches(b, &link_local));
-    assert!(reaches(a, "10.244.0.7:8080") && !reaches(&m.external, "10.244.0.7:8080"));
+    assert!(reaches(a, "10.244.0.7:8080") && !reaches(&test_node.external, "10.244.0.7:8080"));
     // This change affects only set and map elements.
-    m.pod(0, &[pod_ip(0)]);
-    m.eventually(a, "[fd00:10:244::7]:8080", false);
+    test_node.pod(0, &[pod_ip(0)]);
+    test_node.eventually(a, "[fd00:10:244::7]:8080", false);
 }

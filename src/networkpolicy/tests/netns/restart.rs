@@ -6,18 +6,20 @@ use crate::node::{Enforcement, TestNode, policies, reaches};
 
 #[test]
 fn policies_outlive_the_process() {
-    let m = TestNode::new();
+    let test_node = TestNode::new();
     let spec = json!({"ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "a"}}}]}]});
-    m.policy("c", "c", &spec);
-    drop(Enforcement::start(&m));
-    let is_in_force =
-        || reaches(&m.pods[0], "10.244.0.7:80") && !reaches(&m.pods[1], "10.244.0.7:80");
+    test_node.policy("c", "c", &spec);
+    drop(Enforcement::start(&test_node));
+    let is_in_force = || {
+        reaches(&test_node.pods[0], "10.244.0.7:80")
+            && !reaches(&test_node.pods[1], "10.244.0.7:80")
+    };
     assert!(is_in_force());
-    let enforcement = Enforcement::start(&m);
+    let enforcement = Enforcement::start(&test_node);
     assert!(is_in_force());
     drop(enforcement);
     // This policy is deleted while the process is stopped.
-    m.api.remove(policies(), "ns", "c");
-    let _enforcement = Enforcement::start(&m);
-    assert!(reaches(&m.pods[1], "10.244.0.7:80"));
+    test_node.api.remove(policies(), "ns", "c");
+    let _enforcement = Enforcement::start(&test_node);
+    assert!(reaches(&test_node.pods[1], "10.244.0.7:80"));
 }

@@ -27,7 +27,7 @@ fn time_to_answer(socket: &UdpSocket) -> Duration {
 
 #[test]
 fn changes_are_fast_and_disturb_no_connection() {
-    let m = TestNode::new();
+    let test_node = TestNode::new();
     for i in 0..PODS {
         let (name, node) = (format!("p{i}"), if i < LOCAL_PODS { "n1" } else { "n2" });
         let ip = format!(
@@ -35,7 +35,7 @@ fn changes_are_fast_and_disturb_no_connection() {
             if i < LOCAL_PODS { 0 } else { 1 + i / 250 },
             100 + i % 150
         );
-        m.api.put(
+        test_node.api.put(
             known::pods(),
             json!({"metadata": {"name": name, "namespace": "ns", "labels": {"app": name, "group": (i % 10).to_string()}},
                 "spec": {"nodeName": node}, "status": {"podIPs": [{"ip": ip}]}}),
@@ -44,16 +44,16 @@ fn changes_are_fast_and_disturb_no_connection() {
     for i in 0..POLICIES {
         let from = json!({"podSelector": {"matchLabels": {"group": (i % 10).to_string()}}});
         let spec = json!({"ingress": [{"from": [from], "ports": [{"port": 1000 + i}]}]});
-        m.policy(&format!("policy{i}"), &format!("p{i}"), &spec);
+        test_node.policy(&format!("policy{i}"), &format!("p{i}"), &spec);
     }
-    let _enforcement = Enforcement::start(&m);
-    let (a, b) = (&m.pods[0], &m.pods[1]);
-    m.policy(
+    let _enforcement = Enforcement::start(&test_node);
+    let (a, b) = (&test_node.pods[0], &test_node.pods[1]);
+    test_node.policy(
         "b",
         "c",
         &json!({"ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "b"}}}]}]}),
     );
-    m.eventually(a, "10.244.0.7:80", false);
+    test_node.eventually(a, "10.244.0.7:80", false);
 
     let (is_done, mut times) = (AtomicBool::new(false), Vec::new());
     std::thread::scope(|s| {
@@ -74,9 +74,9 @@ fn changes_are_fast_and_disturb_no_connection() {
             socket.connect("10.244.0.7:80").expect("an address");
             let port = json!([{"protocol": "UDP", "port": 80}, {"port": 2000 + i}]);
             let spec = json!({"ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "a"}}}], "ports": port}]});
-            m.policy("a", "c", &spec);
+            test_node.policy("a", "c", &spec);
             times.push(time_to_answer(&socket));
-            m.api.remove(policies(), "ns", "a");
+            test_node.api.remove(policies(), "ns", "a");
             eventually("the policy is gone", || !udp_reaches(a, "10.244.0.7:80"));
         }
         is_done.store(true, Ordering::Relaxed);

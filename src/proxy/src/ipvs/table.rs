@@ -217,13 +217,16 @@ mod tests {
     #[test]
     fn udp_endpoints_are_removed_at_once() {
         let key = frontend(Protocol::Udp);
-        let gone = update(
+        let removal = update(
             key,
             Some(&desired_service(key, &[])),
             Some(&current_service(key, &[(1, 1, 9)])),
         );
-        assert_eq!(gone.commands, [Command::RemoveDestination(key, address(1))]);
-        let gone = update(key, None, Some(&current_service(key, &[(1, 1, 9)])));
-        assert_eq!(gone.commands, [Command::RemoveService(key)]);
+        assert_eq!(
+            removal.commands,
+            [Command::RemoveDestination(key, address(1))]
+        );
+        let removal = update(key, None, Some(&current_service(key, &[(1, 1, 9)])));
+        assert_eq!(removal.commands, [Command::RemoveService(key)]);
     }
 }

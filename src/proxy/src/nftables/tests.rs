@@ -124,16 +124,16 @@ async fn new_table(plan: &ProxyPlan) -> FakeTable {
 }
 
 /// The table without unused endpoint chains.
-fn without_unused(mut t: FakeTable) -> FakeTable {
-    let used: BTreeSet<String> = t
+fn without_unused(mut table: FakeTable) -> FakeTable {
+    let used: BTreeSet<String> = table
         .maps
         .values()
         .flat_map(BTreeMap::values)
         .filter_map(|v| v.strip_prefix("goto ").map(str::to_owned))
         .collect();
     let picks = |n: &str| n.contains("-random-") || n.contains("-hash-");
-    t.chains.retain(|n, _| !picks(n) || used.contains(n));
-    t
+    table.chains.retain(|n, _| !picks(n) || used.contains(n));
+    table
 }
 
 proptest! {
@@ -167,10 +167,10 @@ proptest! {
             let (before, after) = (plan_of(&before), plan_of(&after));
             let nft = Arc::new(FakeNft::default());
             NftablesBackend::new(config(), nft.clone()).replace(&before, &BTreeSet::new()).await.expect("works");
-            let was = table(&nft);
+            let table_before = table(&nft);
             let mut next = NftablesBackend::new(config(), nft.clone());
             next.prepare().await.expect("works");
-            prop_assert_eq!(table(&nft), was, "preparing changes no service");
+            prop_assert_eq!(table(&nft), table_before, "preparing changes no service");
             if let Err(e) = next.replace(&after, &BTreeSet::new()).await {
                 return Err(TestCaseError::fail(kontiki_base::chain(&e)));
             }

@@ -94,13 +94,13 @@ pub fn service(
         };
         // Only the first Service range is local on all nodes, as IPVS requires. Cluster IPs of other ServiceCIDRs are treated like external
         // IPs.
-        let (of_range, others): (Vec<_>, Vec<_>) = cluster_ips
+        let (in_range, others): (Vec<_>, Vec<_>) = cluster_ips
             .iter()
             .copied()
             .partition(|ip| node.service_cidr.contains(ip));
-        routes.internal(&of_range, true, &mut out.routes);
+        routes.internal(&in_range, true, &mut out.routes);
         routes.internal(&others, false, &mut out.routes);
-        routes.external(&of_range, &mut out.routes);
+        routes.external(&in_range, &mut out.routes);
     }
     if service.metadata.annotations.get(ANNOUNCED_BY) == Some(&node.node_name) {
         out.announced_ips = balancer_ips(family, service);

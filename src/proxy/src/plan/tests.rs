@@ -36,8 +36,11 @@ fn slice(endpoints: Value) -> Vec<Arc<EndpointSliceView>> {
 }
 
 /// The routes of a Service by the names of their frontends.
-fn routes(s: &ServiceView, slices: &[Arc<EndpointSliceView>]) -> BTreeMap<String, ServiceRoute> {
-    let plan = service(s, slices, &node());
+fn routes(
+    service_view: &ServiceView,
+    slices: &[Arc<EndpointSliceView>],
+) -> BTreeMap<String, ServiceRoute> {
+    let plan = service(service_view, slices, &node());
     let named = plan.routes.iter();
     named.map(|(f, r)| (f.to_string(), (**r).clone())).collect()
 }
@@ -50,8 +53,9 @@ fn cluster(spec: Value, endpoints: Value) -> ServiceRoute {
     planned(spec, endpoints)["10.96.0.20/tcp/80"].clone()
 }
 
-fn ips(t: &Target) -> Vec<String> {
-    t.endpoints()
+fn ips(target: &Target) -> Vec<String> {
+    target
+        .endpoints()
         .iter()
         .map(|e| format!("{}:{}", e.ip, e.port))
         .collect()
@@ -187,18 +191,19 @@ fn headless_external_and_foreign_services_have_no_routes() {
 
 #[test]
 fn routes_have_affinity_source_ranges_and_scheduler() {
-    let mut s = svc(
+    let mut service_view = svc(
         json!({"type": "LoadBalancer", "externalIPs": ["198.51.100.2", "bad", "127.0.0.1", "198.51.100.1"],
         "sessionAffinity": "ClientIP", "loadBalancerSourceRanges": ["192.0.2.0/25", "192.0.2.128/25", " 10.0.0.1/8"],
         "ports": [{"name": "web", "port": 80, "nodePort": 30080}]}),
     );
-    s.status = serde_json::from_value(json!({"loadBalancer": {"ingress": [
+    service_view.status = serde_json::from_value(json!({"loadBalancer": {"ingress": [
         {"ip": "203.0.113.1"}, {"ip": "203.0.113.2", "ipMode": "Proxy"}, {"hostname": "x"}]}}))
     .expect("a status");
-    s.metadata
+    service_view
+        .metadata
         .annotations
         .insert(SCHEDULER_ANNOTATION.into(), "wlc".into());
-    let all = routes(&s, &[]);
+    let all = routes(&service_view, &[]);
     let frontends: Vec<&str> = all.keys().map(String::as_str).collect();
     assert_eq!(
         frontends,
@@ -229,11 +234,14 @@ fn routes_have_affinity_source_ranges_and_scheduler() {
 #[test]
 fn invalid_source_ranges_refuse_all_clients() {
     let ranges = |texts: Value| {
-        let mut s = svc(json!({"type": "LoadBalancer", "loadBalancerSourceRanges": texts}));
-        s.status =
+        let mut service_view =
+            svc(json!({"type": "LoadBalancer", "loadBalancerSourceRanges": texts}));
+        service_view.status =
             serde_json::from_value(json!({"loadBalancer": {"ingress": [{"ip": "203.0.113.1"}]}}))
                 .expect("a status");
-        let all = routes(&s, &[])["203.0.113.1/tcp/80"].sources.clone();
+        let all = routes(&service_view, &[])["203.0.113.1/tcp/80"]
+            .sources
+            .clone();
         all.iter().map(ToString::to_string).collect::<Vec<_>>()
     };
     assert_eq!(ranges(json!(["fd00::/8"])), ["0.0.0.0/32"]);
@@ -242,11 +250,11 @@ fn invalid_source_ranges_refuse_all_clients() {
 
 #[test]
 fn ports_are_matched_by_name_and_protocol() {
-    let s = svc(
+    let service_view = svc(
         json!({"ports": [{"name": "web", "port": 80}, {"name": "web-udp", "protocol": "UDP", "port": 80},
         {"name": "odd", "protocol": "QUIC", "port": 1}]}),
     );
-    let all = routes(&s, &slice(json!([{"addresses": ["10.0.0.1"]}])));
+    let all = routes(&service_view, &slice(json!([{"addresses": ["10.0.0.1"]}])));
     let found: Vec<_> = all
         .iter()
         .map(|(f, r)| (f.as_str(), ips(&r.target).len()))
@@ -328,7 +336,7 @@ proptest! {
     ) {
         let names = ["a", "b", "c", "d"].map(name);
         let mut plan = ProxyPlan::default();
-        let mut seen: BTreeMap<Frontend, Arc<ServiceRoute>> = BTreeMap::new();
+        let mut applied: BTreeMap<Frontend, Arc<ServiceRoute>> = BTreeMap::new();
         let mut last = BTreeMap::new();
         for some in steps.chunks(cut) {
             let mut changes = RouteChanges::new();
@@ -339,20 +347,20 @@ proptest! {
             }
             for (frontend, change) in changes {
                 prop_assert_ne!(&change.old, &change.new);
-                let was = match change.new {
-                    Some(route) => seen.insert(frontend, route),
-                    None => seen.remove(&frontend),
+                let previous = match change.new {
+                    Some(route) => applied.insert(frontend, route),
+                    None => applied.remove(&frontend),
                 };
-                prop_assert_eq!(was, change.old);
+                prop_assert_eq!(previous, change.old);
             }
             let now: BTreeMap<Frontend, Arc<ServiceRoute>> = plan.routes().map(|(f, r)| (*f, r.clone())).collect();
-            prop_assert_eq!(&seen, &now);
+            prop_assert_eq!(&applied, &now);
         }
         let mut rebuilt = ProxyPlan::default();
         for (service, (created, routes)) in last {
             rebuilt.set(&names[service], created, routes, &mut RouteChanges::new());
         }
         let rebuilt: BTreeMap<Frontend, Arc<ServiceRoute>> = rebuilt.routes().map(|(f, r)| (*f, r.clone())).collect();
-        prop_assert_eq!(seen, rebuilt);
+        prop_assert_eq!(applied, rebuilt);
     }
 }

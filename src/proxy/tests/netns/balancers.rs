@@ -22,33 +22,33 @@ fn announced(api: &FakeApi, by: &str) {
 
 #[test]
 fn the_announcing_node_has_the_address_and_updates_neighbours() {
-    let (m, api) = node_with_pods();
-    serve(&m.node, "host", Ipv4Addr::UNSPECIFIED, 22);
+    let (test_node, api) = node_with_pods();
+    serve(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
     // Another node had the address before.
-    m.external.ip(&format!(
+    test_node.external.ip(&format!(
         "neigh add {IP} lladdr 02:00:00:00:00:99 dev eth0 nud reachable"
     ));
     announced(&api, "n2");
     slice(&api, "lb", &[0]);
-    let proxy = TestProxy::start(&m, &api);
+    let proxy = TestProxy::start(&test_node, &api);
     let to = |port: u16| format!("{IP}:{port}");
-    assert!(tcp(&m.external, &to(80), SHORT_TIMEOUT).is_err());
+    assert!(tcp(&test_node.external, &to(80), SHORT_TIMEOUT).is_err());
     announced(&api, "n1");
     eventually("packets come to this node", || {
-        tcp(&m.external, &to(80), SHORT_TIMEOUT).is_ok_and(|l| l.starts_with('a'))
+        tcp(&test_node.external, &to(80), SHORT_TIMEOUT).is_ok_and(|l| l.starts_with('a'))
     });
     assert!(
-        refused(tcp(&m.external, &to(22), TIMEOUT)),
+        refused(tcp(&test_node.external, &to(22), TIMEOUT)),
         "it is not the host"
     );
-    assert!(refused(tcp(&m.external, &to(30080), TIMEOUT)));
+    assert!(refused(tcp(&test_node.external, &to(30080), TIMEOUT)));
     // The address stays without a proxy, and after a restart.
     proxy.stop();
-    assert!(tcp(&m.external, &to(80), TIMEOUT).is_ok());
-    let _proxy = TestProxy::start(&m, &api);
-    assert!(tcp(&m.external, &to(80), TIMEOUT).is_ok());
+    assert!(tcp(&test_node.external, &to(80), TIMEOUT).is_ok());
+    let _proxy = TestProxy::start(&test_node, &api);
+    assert!(tcp(&test_node.external, &to(80), TIMEOUT).is_ok());
     announced(&api, "n2");
     eventually("the address is let go", || {
-        !m.node.ip("-br addr").contains(IP)
+        !test_node.node.ip("-br addr").contains(IP)
     });
 }

@@ -155,10 +155,10 @@ pub(crate) fn slice_of(api: &FakeApi, service: &str, endpoints: &[Value]) {
 
 /// A node with two serving pods.
 pub(crate) fn node_with_pods() -> (TestNode, FakeApi) {
-    let m = TestNode::new();
-    serve(&m.pods[0], "a", Ipv4Addr::UNSPECIFIED, 8080);
-    serve(&m.pods[1], "b", Ipv4Addr::UNSPECIFIED, 8080);
-    (m, FakeApi::default())
+    let test_node = TestNode::new();
+    serve(&test_node.pods[0], "a", Ipv4Addr::UNSPECIFIED, 8080);
+    serve(&test_node.pods[1], "b", Ipv4Addr::UNSPECIFIED, 8080);
+    (test_node, FakeApi::default())
 }
 
 /// The address and port of the Service that [`node_with_service`] creates.
@@ -166,9 +166,9 @@ pub(crate) const SERVICE: &str = "10.96.0.20:80";
 
 /// A node with a proxy, and a Service `s` with these fields and endpoints.
 pub(crate) fn node_with_service(more: &Value, pods: &[usize]) -> (TestNode, FakeApi, TestProxy) {
-    let (m, api) = node_with_pods();
+    let (test_node, api) = node_with_pods();
     service(&api, "s", "10.96.0.20", more);
     slice(&api, "s", pods);
-    let proxy = TestProxy::start(&m, &api);
-    (m, api, proxy)
+    let proxy = TestProxy::start(&test_node, &api);
+    (test_node, api, proxy)
 }

@@ -17,23 +17,27 @@ use crate::node::{
 #[test]
 fn node_ports_masquerade_unless_the_external_traffic_policy_is_local() {
     let open = json!({"type": "NodePort", "ports": node_port(30080)});
-    let (m, api, _proxy) = node_with_service(&open, &[0, 1]);
-    let (servers, clients) = answers(|| tcp(&m.external, "192.0.2.1:30080", TIMEOUT));
+    let (test_node, api, _proxy) = node_with_service(&open, &[0, 1]);
+    let (servers, clients) = answers(|| tcp(&test_node.external, "192.0.2.1:30080", TIMEOUT));
     assert_eq!(
         (servers, clients),
         (names(&["a", "b"]), names(&["10.244.0.1"]))
     );
     let clients: [&dyn Fn() -> std::io::Result<String>; 3] = [
-        &|| udp(&m.external, "192.0.2.1:30080", TIMEOUT),
-        &|| tcp(&m.node, "192.0.2.1:30080", TIMEOUT),
-        &|| tcp(&m.pods[0], "10.244.0.1:30080", TIMEOUT),
+        &|| udp(&test_node.external, "192.0.2.1:30080", TIMEOUT),
+        &|| tcp(&test_node.node, "192.0.2.1:30080", TIMEOUT),
+        &|| tcp(&test_node.pods[0], "10.244.0.1:30080", TIMEOUT),
     ];
-    for ask in clients {
-        assert_eq!(answers(ask).0, names(&["a", "b"]));
+    for request in clients {
+        assert_eq!(answers(request).0, names(&["a", "b"]));
     }
     // Node ports are reachable only on the node's own addresses.
-    assert!(refused(tcp(&m.node, "10.96.0.20:30080", TIMEOUT)));
-    assert!(refused(tcp(&m.pods[0], "10.96.0.10:30080", TIMEOUT)));
+    assert!(refused(tcp(&test_node.node, "10.96.0.20:30080", TIMEOUT)));
+    assert!(refused(tcp(
+        &test_node.pods[0],
+        "10.96.0.10:30080",
+        TIMEOUT
+    )));
 
     let local =
         json!({"type": "NodePort", "ports": node_port(30080), "externalTrafficPolicy": "Local"});
@@ -43,46 +47,48 @@ fn node_ports_masquerade_unless_the_external_traffic_policy_is_local() {
     let external = EXTERNAL_IP.to_string();
     let here_only = (names(&["a"]), names(&[&external]));
     eventually("the policy is followed", || {
-        answers(|| tcp(&m.external, "192.0.2.1:30080", TIMEOUT)) == here_only
+        answers(|| tcp(&test_node.external, "192.0.2.1:30080", TIMEOUT)) == here_only
     });
-    for ask in [tcp, udp] {
+    for request in [tcp, udp] {
         assert_eq!(
-            answers(|| ask(&m.external, "192.0.2.1:30080", TIMEOUT)),
+            answers(|| request(&test_node.external, "192.0.2.1:30080", TIMEOUT)),
             here_only
         );
         // The policy does not apply to clients in the cluster.
-        for from in [&m.node, &m.pods[0]] {
-            let (servers, _) = answers(|| ask(from, "192.0.2.1:30080", TIMEOUT));
+        for from in [&test_node.node, &test_node.pods[0]] {
+            let (servers, _) = answers(|| request(from, "192.0.2.1:30080", TIMEOUT));
             assert_eq!(servers, names(&["a", "b"]));
         }
     }
 
     slice_of(&api, "s", &[there]);
     eventually("the local endpoint is gone", || {
-        tcp(&m.external, "192.0.2.1:30080", SHORT_TIMEOUT).is_err()
+        tcp(&test_node.external, "192.0.2.1:30080", SHORT_TIMEOUT).is_err()
     });
-    let e =
-        tcp(&m.external, "192.0.2.1:30080", SHORT_TIMEOUT).expect_err("this node is the wrong one");
+    let e = tcp(&test_node.external, "192.0.2.1:30080", SHORT_TIMEOUT)
+        .expect_err("this node is the wrong one");
     assert_eq!(
         e.kind(),
         ErrorKind::TimedOut,
         "dropped, not refused, so that load balancers try another node"
     );
     assert_eq!(
-        answers(|| tcp(&m.pods[0], "192.0.2.1:30080", TIMEOUT)).0,
+        answers(|| tcp(&test_node.pods[0], "192.0.2.1:30080", TIMEOUT)).0,
         names(&["b"])
     );
 }
 
 /// Routes external addresses to the node, as a router or load balancer does.
-fn route_to_node(m: &TestNode) {
-    m.external.ip("route add 198.51.100.0/24 via 192.0.2.1");
+fn route_to_node(test_node: &TestNode) {
+    test_node
+        .external
+        .ip("route add 198.51.100.0/24 via 192.0.2.1");
 }
 
 #[test]
 fn external_addresses_are_forwarded_and_source_ranges_are_enforced() {
-    let (m, api) = node_with_pods();
-    route_to_node(&m);
+    let (test_node, api) = node_with_pods();
+    route_to_node(&test_node);
     let external = json!({"externalIPs": ["198.51.100.1"]});
     service(&api, "ext", "10.96.0.20", &external);
     slice(&api, "ext", &[0]);
@@ -92,31 +98,35 @@ fn external_addresses_are_forwarded_and_source_ranges_are_enforced() {
     };
     limited(json!(["192.0.2.0/25", "192.0.0.0/16"]));
     slice(&api, "lb", &[1]);
-    let _proxy = TestProxy::start(&m, &api);
-    for (ask, to, want) in [
+    let _proxy = TestProxy::start(&test_node, &api);
+    for (request, to, want) in [
         (tcp as fn(&_, &_, _) -> _, "198.51.100.1:80", "a 10.244.0.1"),
         (udp, "198.51.100.2:80", "b 10.244.0.1"),
     ] {
-        assert_eq!(ask(&m.external, to, TIMEOUT).expect("an answer"), want);
+        assert_eq!(
+            request(&test_node.external, to, TIMEOUT).expect("an answer"),
+            want
+        );
     }
-    let e = tcp(&m.pods[0], "198.51.100.2:80", SHORT_TIMEOUT).expect_err("it is not for pods");
+    let e =
+        tcp(&test_node.pods[0], "198.51.100.2:80", SHORT_TIMEOUT).expect_err("it is not for pods");
     assert_eq!(e.kind(), ErrorKind::TimedOut);
     limited(json!(["203.0.113.0/24"]));
     eventually("external clients are rejected", || {
-        tcp(&m.external, "198.51.100.2:80", SHORT_TIMEOUT).is_err()
+        tcp(&test_node.external, "198.51.100.2:80", SHORT_TIMEOUT).is_err()
     });
-    assert!(tcp(&m.external, "198.51.100.1:80", TIMEOUT).is_ok());
+    assert!(tcp(&test_node.external, "198.51.100.1:80", TIMEOUT).is_ok());
     limited(json!([]));
     eventually("everybody is let in", || {
-        tcp(&m.pods[0], "198.51.100.2:80", SHORT_TIMEOUT).is_ok()
+        tcp(&test_node.pods[0], "198.51.100.2:80", SHORT_TIMEOUT).is_ok()
     });
 }
 
 #[test]
 fn a_load_balancer_with_the_address_of_the_node_does_not_hide_host_ports() {
-    let (m, api) = node_with_pods();
-    serve(&m.node, "host", Ipv4Addr::UNSPECIFIED, 22);
-    serve(&m.node, "kubelet", Ipv4Addr::UNSPECIFIED, 10250);
+    let (test_node, api) = node_with_pods();
+    serve(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
+    serve(&test_node.node, "kubelet", Ipv4Addr::UNSPECIFIED, 10250);
     let ports = json!({"ports": [{"name": "t", "protocol": "TCP", "port": 80},
                                  {"name": "t", "protocol": "TCP", "port": 10250}]});
     balanced(&api, "lb", "10.96.0.21", "192.0.2.1", &ports);
@@ -125,20 +135,20 @@ fn a_load_balancer_with_the_address_of_the_node_does_not_hide_host_ports() {
     let sticky = json!({"ports": ports["ports"], "sessionAffinity": "ClientIP"});
     service(&api, "sticky", "10.96.0.22", &sticky);
     slice(&api, "sticky", &[0]);
-    let _proxy = TestProxy::start(&m, &api);
-    let ask = |to| tcp(&m.external, to, TIMEOUT).expect("an answer");
-    assert!(ask("192.0.2.1:80").starts_with("a "));
-    assert!(ask("192.0.2.1:22").starts_with("host "));
-    assert!(ask("192.0.2.1:10250").starts_with("kubelet "));
+    let _proxy = TestProxy::start(&test_node, &api);
+    let request = |to| tcp(&test_node.external, to, TIMEOUT).expect("an answer");
+    assert!(request("192.0.2.1:80").starts_with("a "));
+    assert!(request("192.0.2.1:22").starts_with("host "));
+    assert!(request("192.0.2.1:10250").starts_with("kubelet "));
     for to in ["10.96.0.21:10250", "10.96.0.22:10250"] {
-        assert!(tcp(&m.pods[0], to, TIMEOUT).is_ok_and(|l| l.starts_with("a ")));
+        assert!(tcp(&test_node.pods[0], to, TIMEOUT).is_ok_and(|l| l.starts_with("a ")));
     }
 }
 
 /// Status and body of the response to a health check.
-fn check_health(m: &TestNode, port: u16) -> Option<(String, String)> {
+fn check_health(test_node: &TestNode, port: u16) -> Option<(String, String)> {
     let to = SocketAddr::from((Ipv4Addr::new(192, 0, 2, 1), port));
-    m.external.inside(|| {
+    test_node.external.inside(|| {
         let mut stream = TcpStream::connect_timeout(&to, TIMEOUT).ok()?;
         stream.set_read_timeout(Some(TIMEOUT)).ok()?;
         let request = b"GET /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n";
@@ -153,21 +163,21 @@ fn check_health(m: &TestNode, port: u16) -> Option<(String, String)> {
 
 #[test]
 fn health_checks_report_local_endpoints() {
-    let (m, api) = node_with_pods();
+    let (test_node, api) = node_with_pods();
     let local = json!({"externalTrafficPolicy": "Local", "healthCheckNodePort": 31000});
     balanced(&api, "lb", "10.96.0.21", "198.51.100.2", &local);
     slice(&api, "lb", &[0]);
-    let _proxy = TestProxy::start(&m, &api);
-    let (status, body) = check_health(&m, 31000).expect("an answer");
+    let _proxy = TestProxy::start(&test_node, &api);
+    let (status, body) = check_health(&test_node, 31000).expect("an answer");
     let body: serde_json::Value = serde_json::from_str(&body).expect("JSON");
     let want = json!({"service": {"namespace": "default", "name": "lb"}, "localEndpoints": 1, "serviceProxyHealthy": true});
     assert_eq!((status.as_str(), body), ("200", want));
     slice_of(&api, "lb", &[terminating(pod_ip(0), "n1")]);
     eventually("balancers are sent away", || {
-        check_health(&m, 31000).is_some_and(|(status, _)| status == "503")
+        check_health(&test_node, 31000).is_some_and(|(status, _)| status == "503")
     });
     balanced(&api, "lb", "10.96.0.21", "198.51.100.2", &json!({}));
     eventually("the health check server has stopped", || {
-        check_health(&m, 31000).is_none()
+        check_health(&test_node, 31000).is_none()
     });
 }

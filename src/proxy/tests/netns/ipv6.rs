@@ -21,13 +21,13 @@ use crate::node::{
 const SERVICE_IPV6: &str = "[fd00:10:96::20]:80";
 
 fn node_with_pods() -> (TestNode, FakeApi) {
-    let m = TestNode::dual_stack();
-    serve(&m.pods[0], "a", Ipv6Addr::UNSPECIFIED, 8080);
-    serve(&m.pods[1], "b", Ipv6Addr::UNSPECIFIED, 8080);
-    (m, FakeApi::default())
+    let test_node = TestNode::dual_stack();
+    serve(&test_node.pods[0], "a", Ipv6Addr::UNSPECIFIED, 8080);
+    serve(&test_node.pods[1], "b", Ipv6Addr::UNSPECIFIED, 8080);
+    (test_node, FakeApi::default())
 }
 
-fn start(m: &TestNode, api: &FakeApi) -> TestProxy {
+fn start(test_node: &TestNode, api: &FakeApi) -> TestProxy {
     let ipv6 = ProxyFamily {
         node_ip: "2001:db8::1".parse().expect("valid"),
         service_cidr: "fd00:10:96::/112".parse().expect("valid"),
@@ -39,7 +39,7 @@ fn start(m: &TestNode, api: &FakeApi) -> TestProxy {
             families,
             ..config()
         },
-        m,
+        test_node,
         api,
     )
 }
@@ -58,33 +58,33 @@ fn slice_ipv6(api: &FakeApi, pods: &[usize]) {
 
 #[test]
 fn cluster_ips_of_an_added_family_are_forwarded_or_rejected() {
-    let (m, api) = node_with_pods();
+    let (test_node, api) = node_with_pods();
     // Without a proxy such packets leave the node.
-    udp(&m.pods[0], "[fd00:10:96::77]:9", SHORT_TIMEOUT).expect_err("no response");
-    let leaked = || m.external.packet_count("ip6 t seen");
+    udp(&test_node.pods[0], "[fd00:10:96::77]:9", SHORT_TIMEOUT).expect_err("no response");
+    let leaked = || test_node.external.packet_count("ip6 t seen");
     eventually("the packet has left", || leaked() == 1);
     let both = json!({"clusterIPs": ["10.96.0.20", "fd00:10:96::20"]});
     service(&api, "s", "10.96.0.20", &both);
     slice(&api, "s", &[0]);
     slice_ipv6(&api, &[0, 1]);
-    TestProxy::start(&m, &api).stop();
-    let proxy = start(&m, &api);
+    TestProxy::start(&test_node, &api).stop();
+    let proxy = start(&test_node, &api);
     assert_eq!(
-        answers(|| tcp(&m.pods[1], SERVICE, TIMEOUT)).0,
+        answers(|| tcp(&test_node.pods[1], SERVICE, TIMEOUT)).0,
         names(&["a"])
     );
-    let (servers, clients) = answers(|| tcp(&m.node, SERVICE_IPV6, TIMEOUT));
+    let (servers, clients) = answers(|| tcp(&test_node.node, SERVICE_IPV6, TIMEOUT));
     assert_eq!(
         (servers, clients),
         (names(&["a", "b"]), names(&["fd00:10:244::1"]))
     );
     // Connections from a pod are masqueraded only if the endpoint is the pod itself.
-    for ask in [tcp, udp] {
-        let (_, clients) = answers(|| ask(&m.pods[0], SERVICE_IPV6, TIMEOUT));
+    for request in [tcp, udp] {
+        let (_, clients) = answers(|| request(&test_node.pods[0], SERVICE_IPV6, TIMEOUT));
         assert_eq!(clients, names(&["fd00:10:244::1", "fd00:10:244::5"]));
     }
 
-    let socket = udp_client_at(&m.node, Ipv6Addr::UNSPECIFIED.into());
+    let socket = udp_client_at(&test_node.node, Ipv6Addr::UNSPECIFIED.into());
     let first = udp_from(&socket, SERVICE_IPV6, TIMEOUT).expect("an answer");
     slice_ipv6(&api, &[usize::from(first.starts_with('a'))]);
     eventually("the same socket reaches the other endpoint", || {
@@ -92,9 +92,9 @@ fn cluster_ips_of_an_added_family_are_forwarded_or_rejected() {
     });
 
     proxy.stop();
-    assert!(tcp(&m.pods[0], SERVICE_IPV6, TIMEOUT).is_ok());
+    assert!(tcp(&test_node.pods[0], SERVICE_IPV6, TIMEOUT).is_ok());
     for to in ["[fd00:10:96::20]:81", "[fd00:10:96::ffff]:443"] {
-        for from in [&m.node, &m.pods[0]] {
+        for from in [&test_node.node, &test_node.pods[0]] {
             assert!(refused(tcp(from, to, TIMEOUT)), "TCP to {to}");
             assert!(refused(udp(from, to, TIMEOUT)), "UDP to {to}");
         }
@@ -105,8 +105,8 @@ fn cluster_ips_of_an_added_family_are_forwarded_or_rejected() {
 #[test]
 fn external_clients_reach_node_ports_and_announced_addresses() {
     const BALANCER: &str = "[2001:db8::200]:80";
-    let (m, api) = node_with_pods();
-    serve(&m.node, "host", Ipv6Addr::UNSPECIFIED, 22);
+    let (test_node, api) = node_with_pods();
+    serve(&test_node.node, "host", Ipv6Addr::UNSPECIFIED, 22);
     let balanced = |by: &str, sources: &[&str]| {
         let more = json!({"type": "LoadBalancer", "ports": node_port(30080), "sessionAffinity": "ClientIP",
             "externalTrafficPolicy": "Local", "loadBalancerSourceRanges": sources});
@@ -117,9 +117,9 @@ fn external_clients_reach_node_ports_and_announced_addresses() {
     };
     balanced("n1", &[]);
     slice_ipv6(&api, &[0, 1]);
-    let _proxy = start(&m, &api);
+    let _proxy = start(&test_node, &api);
     for to in ["[2001:db8::1]:30080", BALANCER] {
-        let (servers, clients) = answers(|| tcp(&m.external, to, TIMEOUT));
+        let (servers, clients) = answers(|| tcp(&test_node.external, to, TIMEOUT));
         assert_eq!(
             (servers.len(), clients),
             (1, names(&["2001:db8::2"])),
@@ -127,21 +127,22 @@ fn external_clients_reach_node_ports_and_announced_addresses() {
         );
     }
     assert!(
-        refused(tcp(&m.external, "192.0.2.1:30080", TIMEOUT)),
+        refused(tcp(&test_node.external, "192.0.2.1:30080", TIMEOUT)),
         "the Service has no IPv4"
     );
     assert!(
-        refused(tcp(&m.external, "[2001:db8::200]:22", TIMEOUT)),
+        refused(tcp(&test_node.external, "[2001:db8::200]:22", TIMEOUT)),
         "it is not the host"
     );
 
     balanced("n1", &["192.0.2.0/24", "2001:db8::/64"]);
     eventually("pods are not let in", || {
-        tcp(&m.pods[0], BALANCER, SHORT_TIMEOUT).is_err_and(|e| e.kind() == ErrorKind::TimedOut)
+        tcp(&test_node.pods[0], BALANCER, SHORT_TIMEOUT)
+            .is_err_and(|e| e.kind() == ErrorKind::TimedOut)
     });
-    assert!(tcp(&m.external, BALANCER, TIMEOUT).is_ok());
+    assert!(tcp(&test_node.external, BALANCER, TIMEOUT).is_ok());
     balanced("n2", &[]);
     eventually("the address is let go", || {
-        !m.node.ip("-br addr").contains("2001:db8::200")
+        !test_node.node.ip("-br addr").contains("2001:db8::200")
     });
 }

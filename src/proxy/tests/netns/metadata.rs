@@ -19,22 +19,22 @@ fn the_metadata_service_is_blocked_for_pods_by_default() {
     for port in [53, 80] {
         serve(&m.external, "cloud", METADATA, port);
     }
-    let ask = |port: u16| tcp(&m.pods[0], &format!("{METADATA}:{port}"), TIMEOUT);
+    let request = |port: u16| tcp(&m.pods[0], &format!("{METADATA}:{port}"), TIMEOUT);
 
     let proxy = TestProxy::start(&m, &api);
-    let refused = ask(80).expect_err("the machine's secrets are there");
+    let refused = request(80).expect_err("the machine's secrets are there");
     assert_eq!(refused.kind(), ErrorKind::HostUnreachable);
     assert!(tcp(&m.node, "169.254.169.254:80", TIMEOUT).is_ok());
     // On some clouds the DNS server has the same address.
-    assert!(ask(53).is_ok());
+    assert!(request(53).is_ok());
     assert!(udp(&m.pods[0], "169.254.169.254:53", TIMEOUT).is_ok());
     proxy.stop();
-    assert!(ask(80).is_err(), "it outlives the proxy");
+    assert!(request(80).is_err(), "it outlives the proxy");
 
     let open = ProxyConfig {
         metadata_access: true,
         ..config()
     };
     let _proxy = TestProxy::start_with(open, &m, &api);
-    assert!(ask(80).is_ok());
+    assert!(request(80).is_ok());
 }

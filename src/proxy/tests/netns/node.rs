@@ -134,17 +134,17 @@ impl TestNode {
     pub(crate) fn dual_stack() -> TestNode {
         let host = BridgedHost::new(&["a", "b"]);
         host.add_ipv6();
-        let m = TestNode::on(host);
-        m.node.ip("route add default via 2001:db8::2");
-        m.node.inside(|| {
+        let test_node = TestNode::on(host);
+        test_node.node.ip("route add default via 2001:db8::2");
+        test_node.node.inside(|| {
             std::fs::write("/proc/sys/net/ipv6/icmp/ratelimit", "0").expect("a setting");
         });
-        m.external.nft(
+        test_node.external.nft(
             "add table ip6 t; \
              add chain ip6 t seen { type filter hook prerouting priority -300; }; \
              add rule ip6 t seen ip6 daddr fd00:10:96::/112 counter",
         );
-        m
+        test_node
     }
 
     fn on(host: BridgedHost) -> TestNode {
@@ -223,12 +223,12 @@ pub(crate) fn no_connection_fails(client: &NetworkNamespace, to: &str, act: impl
     assert_eq!(lost, 0, "SYN packets were lost");
 }
 
-/// Repeats `ask` while `act` is running.
-pub(crate) fn while_running(act: impl FnOnce() + Send, mut ask: impl FnMut()) {
+/// Repeats `request` while `act` is running.
+pub(crate) fn while_running(act: impl FnOnce() + Send, mut request: impl FnMut()) {
     std::thread::scope(|s| {
         let acting = s.spawn(act);
         while !acting.is_finished() {
-            ask();
+            request();
             std::thread::park_timeout(Duration::from_millis(10));
         }
     });
@@ -259,11 +259,11 @@ pub(crate) fn refused(result: std::io::Result<String>) -> bool {
 
 /// The servers that respond to many requests, and the client addresses that they see.
 pub(crate) fn answers(
-    mut ask: impl FnMut() -> std::io::Result<String>,
+    mut request: impl FnMut() -> std::io::Result<String>,
 ) -> (BTreeSet<String>, BTreeSet<String>) {
     let (mut servers, mut clients) = (BTreeSet::new(), BTreeSet::new());
     for _ in 0..24 {
-        let line = ask().expect("an answer");
+        let line = request().expect("an answer");
         let (server, client) = line.split_once(' ').expect("two words");
         servers.insert(server.to_owned());
         clients.insert(client.to_owned());

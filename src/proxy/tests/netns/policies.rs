@@ -14,27 +14,27 @@ use crate::node::{
 
 #[test]
 fn the_internal_traffic_policy_local_uses_only_local_endpoints() {
-    let (m, api) = node_with_pods();
+    let (test_node, api) = node_with_pods();
     let local = json!({"internalTrafficPolicy": "Local"});
     service(&api, "s", "10.96.0.20", &local);
     let there = endpoint(pod_ip(1), "n2");
     slice_of(&api, "s", &[endpoint(pod_ip(0), "n1"), there.clone()]);
-    let _proxy = TestProxy::start(&m, &api);
-    for from in [&m.node, &m.pods[1]] {
+    let _proxy = TestProxy::start(&test_node, &api);
+    for from in [&test_node.node, &test_node.pods[1]] {
         let (servers, _) = answers(|| tcp(from, "10.96.0.20:80", TIMEOUT));
         assert_eq!(servers, names(&["a"]));
     }
     slice_of(&api, "s", &[there]);
     eventually("there is none here", || {
-        tcp(&m.pods[0], "10.96.0.20:80", SHORT_TIMEOUT)
+        tcp(&test_node.pods[0], "10.96.0.20:80", SHORT_TIMEOUT)
             .is_err_and(|e| e.kind() == ErrorKind::TimedOut)
     });
 }
 
 #[test]
 fn a_terminating_endpoint_gets_new_connections_only_if_it_is_the_last() {
-    let (m, api, _proxy) = node_with_service(&json!({}), &[0]);
-    let mut old = connect(&m.pods[1], SERVICE);
+    let (test_node, api, _proxy) = node_with_service(&json!({}), &[0]);
+    let mut old = connect(&test_node.pods[1], SERVICE);
     let exchange_old = |s: &mut TcpStream| exchange(s, TIMEOUT).expect("an answer");
     assert!(exchange_old(&mut old).starts_with('a'));
     slice_of(
@@ -43,21 +43,21 @@ fn a_terminating_endpoint_gets_new_connections_only_if_it_is_the_last() {
         &[terminating(pod_ip(0), "n1"), endpoint(pod_ip(1), "n1")],
     );
     eventually("new connections go elsewhere", || {
-        tcp(&m.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
+        tcp(&test_node.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
-    let (servers, _) = answers(|| tcp(&m.node, SERVICE, TIMEOUT));
+    let (servers, _) = answers(|| tcp(&test_node.node, SERVICE, TIMEOUT));
     assert_eq!(servers, names(&["b"]));
     assert!(exchange_old(&mut old).starts_with('a'));
     slice_of(&api, "s", &[terminating(pod_ip(0), "n1")]);
     eventually("the last one serves", || {
-        tcp(&m.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('a'))
+        tcp(&test_node.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('a'))
     });
     assert!(exchange_old(&mut old).starts_with('a'));
 }
 
 #[test]
 fn zone_hints_select_the_endpoints() {
-    let (m, api) = node_with_pods();
+    let (test_node, api) = node_with_pods();
     let node = |zone: &str| {
         let labels = json!({"topology.kubernetes.io/zone": zone});
         let node = json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1", "labels": labels}});
@@ -70,8 +70,8 @@ fn zone_hints_select_the_endpoints() {
         e["hints"] = json!({"forZones": [{"name": zone}]});
     }
     slice_of(&api, "s", &endpoints);
-    let _proxy = TestProxy::start(&m, &api);
-    let servers = || answers(|| tcp(&m.node, "10.96.0.20:80", TIMEOUT)).0;
+    let _proxy = TestProxy::start(&test_node, &api);
+    let servers = || answers(|| tcp(&test_node.node, "10.96.0.20:80", TIMEOUT)).0;
     eventually("the zone's own", || servers() == names(&["a"]));
     node("z2");
     eventually("that of the other zone", || servers() == names(&["b"]));

@@ -15,8 +15,8 @@ use crate::node::{
 
 #[test]
 fn connections_survive_a_restart_and_changes_of_endpoints() {
-    let (m, api, proxy) = node_with_service(&json!({}), &[0]);
-    let mut stream = connect(&m.pods[1], SERVICE);
+    let (test_node, api, proxy) = node_with_service(&json!({}), &[0]);
+    let mut stream = connect(&test_node.pods[1], SERVICE);
     assert_eq!(
         exchange(&mut stream, TIMEOUT).expect("an answer"),
         "a 10.244.0.6"
@@ -24,17 +24,17 @@ fn connections_survive_a_restart_and_changes_of_endpoints() {
     proxy.stop();
     assert!(exchange(&mut stream, TIMEOUT).is_ok(), "the proxy is dead");
     assert!(
-        tcp(&m.node, SERVICE, TIMEOUT).is_ok(),
+        tcp(&test_node.node, SERVICE, TIMEOUT).is_ok(),
         "new connections work as well"
     );
-    let _proxy = TestProxy::start(&m, &api);
+    let _proxy = TestProxy::start(&test_node, &api);
     assert!(
         exchange(&mut stream, TIMEOUT).is_ok(),
         "a new proxy took over"
     );
     slice(&api, "s", &[1]);
     eventually("new connections go elsewhere", || {
-        tcp(&m.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
+        tcp(&test_node.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
     assert!(
         exchange(&mut stream, TIMEOUT).is_ok(),
@@ -44,51 +44,52 @@ fn connections_survive_a_restart_and_changes_of_endpoints() {
 
 #[test]
 fn no_connection_fails_while_the_proxy_restarts() {
-    let (m, api, proxy) = node_with_service(&json!({}), &[0, 1]);
+    let (test_node, api, proxy) = node_with_service(&json!({}), &[0, 1]);
     proxy.stop();
-    let restart = || (0..3).for_each(|_| TestProxy::start(&m, &api).stop());
-    no_connection_fails(&m.pods[0], SERVICE, restart);
+    let restart = || (0..3).for_each(|_| TestProxy::start(&test_node, &api).stop());
+    no_connection_fails(&test_node.pods[0], SERVICE, restart);
 }
 
 #[test]
 fn udp_flows_to_endpoints_removed_during_a_restart_are_deleted() {
-    let (m, api, proxy) = node_with_service(&json!({}), &[0]);
-    let socket = udp_client(&m.node);
-    let ask = |timeout| udp_from(&socket, SERVICE, timeout);
-    assert!(ask(TIMEOUT).expect("an answer").starts_with('a'));
+    let (test_node, api, proxy) = node_with_service(&json!({}), &[0]);
+    let socket = udp_client(&test_node.node);
+    let request = |timeout| udp_from(&socket, SERVICE, timeout);
+    assert!(request(TIMEOUT).expect("an answer").starts_with('a'));
     proxy.stop();
     slice(&api, "s", &[1]);
     assert!(
-        ask(TIMEOUT).expect("an answer").starts_with('a'),
+        request(TIMEOUT).expect("an answer").starts_with('a'),
         "what is programmed stays"
     );
-    let _proxy = TestProxy::start(&m, &api);
+    let _proxy = TestProxy::start(&test_node, &api);
     eventually("the same socket reaches the new endpoint", || {
-        ask(SHORT_TIMEOUT).is_ok_and(|l| l.starts_with('b'))
+        request(SHORT_TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
 }
 
 #[test]
 fn cleanup_is_idempotent_and_keeps_rules_of_other_programs() {
-    let (m, api) = node_with_pods();
-    m.node.nft("add table ip other");
-    m.node
+    let (test_node, api) = node_with_pods();
+    test_node.node.nft("add table ip other");
+    test_node
+        .node
         .nft("add chain ip other seen { type filter hook forward priority 0; }");
     // Lists the links without their state, which the kernel updates with a delay.
     let links = || {
-        let all = m.node.ip("-br link");
+        let all = test_node.node.ip("-br link");
         let links = all
             .lines()
             .map(|l| l.split_whitespace().next().map(str::to_owned));
         links.collect::<Vec<_>>()
     };
-    let (before, rules) = (links(), m.node.nft("list ruleset"));
+    let (before, rules) = (links(), test_node.node.nft("list ruleset"));
     let sticky = json!({"sessionAffinity": "ClientIP"});
     service(&api, "s", "10.96.0.20", &sticky);
     slice(&api, "s", &[0, 1]);
-    TestProxy::start(&m, &api).stop();
-    assert!(m.mentions("10.96.0.20"));
-    m.node.block_on(|| async {
+    TestProxy::start(&test_node, &api).stop();
+    assert!(test_node.mentions("10.96.0.20"));
+    test_node.node.block_on(|| async {
         let tasks = Tasks::default();
         let host = HostNetwork::system(&tasks).expect("a netlink socket");
         for _ in 0..2 {
@@ -98,8 +99,8 @@ fn cleanup_is_idempotent_and_keeps_rules_of_other_programs() {
         }
         tasks.stop().await;
     });
-    assert_eq!(m.node.nft("list ruleset"), rules);
+    assert_eq!(test_node.node.nft("list ruleset"), rules);
     assert_eq!(links(), before);
-    assert!(!m.node.ip("route").contains("10.96."));
-    assert!(!m.mentions("10.96.0.20"));
+    assert!(!test_node.node.ip("route").contains("10.96."));
+    assert!(!test_node.mentions("10.96.0.20"));
 }

@@ -9,9 +9,9 @@ use crate::node::{TIMEOUT, eventually, many, pod_ip, refused, tcp, while_running
 /// server timed out until then.
 #[test]
 fn clients_do_not_time_out_while_many_services_are_programmed() {
-    let (m, api) = node_with_pods();
+    let (test_node, api) = node_with_pods();
     // Packets to unknown Services are rejected from now on.
-    TestProxy::start(&m, &api).stop();
+    TestProxy::start(&test_node, &api).stop();
     let address = |i: usize| format!("10.97.{}.{}", i / 250, i % 250 + 1);
     let last = many(2000) - 1;
     for i in 0..=last {
@@ -19,24 +19,24 @@ fn clients_do_not_time_out_while_many_services_are_programmed() {
         service(&api, &name, &address(i), &json!({}));
         slice(&api, &name, &[0, 1]);
     }
-    let ask = || match tcp(&m.node, "10.97.0.1:80", TIMEOUT) {
+    let request = || match tcp(&test_node.node, "10.97.0.1:80", TIMEOUT) {
         Err(e) => assert!(refused(Err(e)), "neither answered nor refused"),
         Ok(_answer) => {}
     };
-    while_running(|| TestProxy::start(&m, &api).stop(), ask);
+    while_running(|| TestProxy::start(&test_node, &api).stop(), request);
     let to = format!("{}:80", address(last));
-    assert!(tcp(&m.node, &to, TIMEOUT).is_ok());
-    let _proxy = TestProxy::start(&m, &api);
+    assert!(tcp(&test_node.node, &to, TIMEOUT).is_ok());
+    let _proxy = TestProxy::start(&test_node, &api);
     slice(&api, &format!("s{last}"), &[1]);
     eventually("the change is programmed", || {
-        tcp(&m.node, &to, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
+        tcp(&test_node.node, &to, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
 }
 
 /// kubernetes#84906: 1,500 external addresses took 12 s, because each was assigned to the node, and all were listed each time.
 #[test]
 fn external_addresses_are_not_assigned_to_the_node() {
-    let (m, api) = node_with_pods();
+    let (test_node, api) = node_with_pods();
     let services = many(150);
     for i in 0..services {
         let ips: Vec<String> = (0..10).map(|k| format!("198.51.{i}.{}", k + 1)).collect();
@@ -45,16 +45,16 @@ fn external_addresses_are_not_assigned_to_the_node() {
         service(&api, &format!("s{i}"), &ip, &external);
         slice(&api, &format!("s{i}"), &[0]);
     }
-    let _proxy = TestProxy::start(&m, &api);
+    let _proxy = TestProxy::start(&test_node, &api);
     let to = format!("198.51.{}.10:80", services - 1);
-    assert!(tcp(&m.pods[0], &to, TIMEOUT).is_ok());
-    assert!(!m.node.ip("-br addr").contains("198.51."));
+    assert!(tcp(&test_node.pods[0], &to, TIMEOUT).is_ok());
+    assert!(!test_node.node.ip("-br addr").contains("198.51."));
 }
 
 /// kubernetes#73382: 4,000 endpoints took 20 s.
 #[test]
 fn a_service_with_many_endpoints_does_not_disturb_others() {
-    let (m, api) = node_with_pods();
+    let (test_node, api) = node_with_pods();
     service(&api, "big", "10.96.0.20", &json!({}));
     service(&api, "small", "10.96.0.21", &json!({}));
     slice(&api, "small", &[0]);
@@ -64,17 +64,19 @@ fn a_service_with_many_endpoints_does_not_disturb_others() {
         let others = (0..=last).map(|i| endpoint(address(i), "n2"));
         slice_of(&api, "big", &others.collect::<Vec<_>>());
     };
-    let _proxy = TestProxy::start(&m, &api);
-    let ask = || drop(tcp(&m.node, "10.96.0.21:80", TIMEOUT).expect("an answer"));
+    let _proxy = TestProxy::start(&test_node, &api);
+    let request = || drop(tcp(&test_node.node, "10.96.0.21:80", TIMEOUT).expect("an answer"));
     let change = || {
         up_to(last);
-        eventually("all are programmed", || m.mentions(&address(last)));
+        eventually("all are programmed", || test_node.mentions(&address(last)));
         up_to(last - 1);
-        eventually("the last one is gone", || !m.mentions(&address(last)));
+        eventually("the last one is gone", || {
+            !test_node.mentions(&address(last))
+        });
     };
-    while_running(change, ask);
+    while_running(change, request);
     slice_of(&api, "big", &[endpoint(pod_ip(1), "n1")]);
     eventually("the one that is left answers", || {
-        tcp(&m.node, "10.96.0.20:80", TIMEOUT).is_ok_and(|l| l.starts_with('b'))
+        tcp(&test_node.node, "10.96.0.20:80", TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
 }

@@ -8,17 +8,17 @@ use crate::node::{TIMEOUT, answers, names, tcp};
 
 #[test]
 fn source_hashing_selects_the_endpoint_by_client_address() {
-    let (m, api) = node_with_pods();
+    let (test_node, api) = node_with_pods();
     let more = json!({"type": "NodePort", "ports": node_port(30080)});
     let mut object = service_object("s", "10.96.0.20", &more);
     object["metadata"]["annotations"] = json!({"kontiki.dev/ipvs-scheduler": "sh"});
     api.put(known::services(), object);
     slice(&api, "s", &[0, 1]);
-    let _proxy = TestProxy::start(&m, &api);
+    let _proxy = TestProxy::start(&test_node, &api);
     for (from, to) in [
-        (&m.node, "10.96.0.20:80"),
-        (&m.pods[0], "10.96.0.20:80"),
-        (&m.external, "192.0.2.1:30080"),
+        (&test_node.node, "10.96.0.20:80"),
+        (&test_node.pods[0], "10.96.0.20:80"),
+        (&test_node.external, "192.0.2.1:30080"),
     ] {
         let (servers, _) = answers(|| tcp(from, to, TIMEOUT));
         assert_eq!(servers.len(), 1, "{to}");
@@ -27,7 +27,7 @@ fn source_hashing_selects_the_endpoint_by_client_address() {
 
 #[test]
 fn unsupported_schedulers_use_the_default() {
-    let (m, api) = node_with_pods();
+    let (test_node, api) = node_with_pods();
     for (i, scheduler) in ["wlc", "fastest"].into_iter().enumerate() {
         let ip = format!("10.96.0.{}", 20 + i);
         let more =
@@ -37,12 +37,12 @@ fn unsupported_schedulers_use_the_default() {
         api.put(known::services(), object);
         slice(&api, scheduler, &[0, 1]);
     }
-    let _proxy = TestProxy::start(&m, &api);
+    let _proxy = TestProxy::start(&test_node, &api);
     for (from, to) in [
-        (&m.node, "10.96.0.20:80"),
-        (&m.external, "192.0.2.1:30080"),
-        (&m.node, "10.96.0.21:80"),
-        (&m.external, "192.0.2.1:30081"),
+        (&test_node.node, "10.96.0.20:80"),
+        (&test_node.external, "192.0.2.1:30080"),
+        (&test_node.node, "10.96.0.21:80"),
+        (&test_node.external, "192.0.2.1:30081"),
     ] {
         let (servers, _) = answers(|| tcp(from, to, TIMEOUT));
         assert_eq!(servers, names(&["a", "b"]), "{to}");

@@ -45,14 +45,14 @@ fn raw() -> OwnedFd {
 
 #[test]
 fn sctp_packets_are_forwarded() {
-    let (m, api) = node_with_pods();
+    let (test_node, api) = node_with_pods();
     let ports = json!({"ports": [{"name": "s", "protocol": "SCTP", "port": 80}]});
     service(&api, "s", "10.96.0.20", &ports);
     slice_of(&api, "s", &[endpoint(pod_ip(0), "n1")]);
-    let _proxy = TestProxy::start(&m, &api);
-    let server = m.pods[0].inside(raw);
+    let _proxy = TestProxy::start(&test_node, &api);
+    let server = test_node.pods[0].inside(raw);
     sockopt::set_socket_timeout(&server, Timeout::Recv, Some(TIMEOUT)).expect("a setting");
-    m.pods[1].inside(|| {
+    test_node.pods[1].inside(|| {
         let to = SocketAddr::from((Ipv4Addr::new(10, 96, 0, 20), 0));
         net::sendto(raw(), &init(4000, 80), SendFlags::empty(), &to).expect("it is sent");
     });

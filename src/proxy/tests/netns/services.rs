@@ -28,67 +28,69 @@ fn cluster_ips_forward_to_all_endpoints() {
         (names(&["a", "b"]), names(&["10.244.0.1"]))
     );
     // Connections from a pod are masqueraded only if the endpoint is the pod itself.
-    for ask in [
+    for request in [
         |m: &TestNode| tcp(&m.pods[0], SERVICE, TIMEOUT),
         |m: &TestNode| udp(&m.pods[0], SERVICE, TIMEOUT),
     ] {
-        let mut seen = std::collections::BTreeSet::new();
+        let mut responses = std::collections::BTreeSet::new();
         for _ in 0..24 {
-            seen.insert(ask(&m).expect("an answer"));
+            responses.insert(request(&m).expect("an answer"));
         }
-        assert_eq!(seen, names(&["a 10.244.0.1", "b 10.244.0.5"]));
+        assert_eq!(responses, names(&["a 10.244.0.1", "b 10.244.0.5"]));
     }
 }
 
 #[test]
 fn changes_are_programmed_and_removed_services_are_rejected() {
-    let (m, api) = node_with_pods();
-    let _proxy = TestProxy::start(&m, &api);
+    let (test_node, api) = node_with_pods();
+    let _proxy = TestProxy::start(&test_node, &api);
     service(&api, "s", "10.96.0.20", &json!({}));
     slice(&api, "s", &[0]);
     let start = Instant::now();
     eventually("the new service answers", || {
-        tcp(&m.node, "10.96.0.20:80", TIMEOUT).is_ok_and(|l| l.starts_with('a'))
+        tcp(&test_node.node, "10.96.0.20:80", TIMEOUT).is_ok_and(|l| l.starts_with('a'))
     });
     eprintln!("from the change to an answer: {:?}", start.elapsed());
     slice(&api, "s", &[1]);
     eventually("the new endpoint answers", || {
-        tcp(&m.node, "10.96.0.20:80", TIMEOUT).is_ok_and(|l| l.starts_with('b'))
+        tcp(&test_node.node, "10.96.0.20:80", TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
     api.remove(known::services(), "default", "s");
     eventually("the service is gone", || {
-        refused(tcp(&m.node, "10.96.0.20:80", TIMEOUT))
+        refused(tcp(&test_node.node, "10.96.0.20:80", TIMEOUT))
     });
-    eventually("nothing is left of it", || !m.mentions("10.96.0.20"));
+    eventually("nothing is left of it", || {
+        !test_node.mentions("10.96.0.20")
+    });
 }
 
 #[test]
 fn no_connection_fails_while_endpoints_change() {
-    let (m, api, _proxy) = node_with_service(&json!({}), &[0, 1]);
+    let (test_node, api, _proxy) = node_with_service(&json!({}), &[0, 1]);
     let change = || {
         for (stays, leaves) in [(0, 1), (1, 0)] {
             slice(&api, "s", &[stays]);
-            let gone = pod_ip(leaves).to_string();
-            eventually("one has left", || !m.mentions(&gone));
+            let removed_ip = pod_ip(leaves).to_string();
+            eventually("one has left", || !test_node.mentions(&removed_ip));
             slice(&api, "s", &[0, 1]);
-            eventually("it is back", || m.mentions(&gone));
+            eventually("it is back", || test_node.mentions(&removed_ip));
         }
     };
-    no_connection_fails(&m.pods[0], SERVICE, change);
+    no_connection_fails(&test_node.pods[0], SERVICE, change);
 }
 
 #[test]
 fn packets_without_an_endpoint_are_rejected_and_never_leave_the_node() {
-    let (m, api) = node_with_pods();
+    let (test_node, api) = node_with_pods();
     // Without a proxy such packets leave the node.
-    udp(&m.pods[0], "10.96.77.1:9", SHORT_TIMEOUT).expect_err("no response");
-    udp(&m.node, "10.96.77.2:9", SHORT_TIMEOUT).expect_err("no response");
-    assert_eq!(m.leaked(), 2);
+    udp(&test_node.pods[0], "10.96.77.1:9", SHORT_TIMEOUT).expect_err("no response");
+    udp(&test_node.node, "10.96.77.2:9", SHORT_TIMEOUT).expect_err("no response");
+    assert_eq!(test_node.leaked(), 2);
 
     let open =
         json!({"type": "NodePort", "externalIPs": ["198.51.100.9"], "ports": node_port(30080)});
     service(&api, "s", "10.96.0.20", &open);
-    let proxy = TestProxy::start(&m, &api);
+    let proxy = TestProxy::start(&test_node, &api);
     let all_refused = || {
         for to in [
             "10.96.0.20:80",
@@ -96,7 +98,7 @@ fn packets_without_an_endpoint_are_rejected_and_never_leave_the_node() {
             "10.96.77.1:9",
             "10.111.255.255:443",
         ] {
-            for from in [&m.node, &m.pods[0]] {
+            for from in [&test_node.node, &test_node.pods[0]] {
                 assert!(refused(tcp(from, to, TIMEOUT)), "TCP to {to}");
                 assert!(refused(udp(from, to, TIMEOUT)), "UDP to {to}");
             }
@@ -104,40 +106,44 @@ fn packets_without_an_endpoint_are_rejected_and_never_leave_the_node() {
     };
     all_refused();
     for to in ["192.0.2.1:30080", "198.51.100.9:80"] {
-        assert!(refused(tcp(&m.pods[0], to, TIMEOUT)), "TCP to {to}");
-        assert!(refused(udp(&m.pods[0], to, TIMEOUT)), "UDP to {to}");
+        assert!(refused(tcp(&test_node.pods[0], to, TIMEOUT)), "TCP to {to}");
+        assert!(refused(udp(&test_node.pods[0], to, TIMEOUT)), "UDP to {to}");
     }
-    assert!(refused(tcp(&m.external, "192.0.2.1:30080", TIMEOUT)));
-    assert_eq!(m.leaked(), 2);
+    assert!(refused(tcp(
+        &test_node.external,
+        "192.0.2.1:30080",
+        TIMEOUT
+    )));
+    assert_eq!(test_node.leaked(), 2);
 
     // Packets are also rejected without a running proxy, and after all Services were removed.
     proxy.stop();
     all_refused();
     api.remove(known::services(), "default", "s");
-    let _proxy = TestProxy::start(&m, &api);
+    let _proxy = TestProxy::start(&test_node, &api);
     all_refused();
-    assert_eq!(m.leaked(), 2);
+    assert_eq!(test_node.leaked(), 2);
 }
 
 #[test]
 fn the_node_itself_can_be_an_endpoint() {
-    let (m, api) = node_with_pods();
-    serve(&m.node, "host", NODE_IP, 8080);
+    let (test_node, api) = node_with_pods();
+    serve(&test_node.node, "host", NODE_IP, 8080);
     service(&api, "kubernetes", "10.96.0.1", &json!({}));
     slice_of(&api, "kubernetes", &[endpoint(NODE_IP, "n1")]);
-    let _proxy = TestProxy::start(&m, &api);
-    for ask in [tcp, udp] {
+    let _proxy = TestProxy::start(&test_node, &api);
+    for request in [tcp, udp] {
         assert_eq!(
-            ask(&m.pods[0], "10.96.0.1:80", TIMEOUT).expect("an answer"),
+            request(&test_node.pods[0], "10.96.0.1:80", TIMEOUT).expect("an answer"),
             "host 10.244.0.5"
         );
-        assert!(ask(&m.node, "10.96.0.1:80", TIMEOUT).is_ok());
+        assert!(request(&test_node.node, "10.96.0.1:80", TIMEOUT).is_ok());
     }
 }
 
 #[test]
 fn only_the_configured_ports_of_local_service_addresses_are_reachable() {
-    let (m, api) = node_with_pods();
+    let (test_node, api) = node_with_pods();
     service(
         &api,
         "dns",
@@ -145,8 +151,8 @@ fn only_the_configured_ports_of_local_service_addresses_are_reachable() {
         &json!({"ports": [{"name": "t", "protocol": "TCP", "port": 53},
         {"name": "u", "protocol": "UDP", "port": 53}, {"name": "m", "protocol": "TCP", "port": 9153}]}),
     );
-    let _proxy = TestProxy::start(&m, &api);
-    for from in [&m.node, &m.pods[0]] {
+    let _proxy = TestProxy::start(&test_node, &api);
+    for from in [&test_node.node, &test_node.pods[0]] {
         let unheard = udp(from, "10.96.0.10:53", SHORT_TIMEOUT).expect_err("no endpoint yet");
         assert_eq!(
             unheard.kind(),
@@ -155,11 +161,11 @@ fn only_the_configured_ports_of_local_service_addresses_are_reachable() {
         );
         assert!(refused(udp(from, "10.96.0.10:9153", TIMEOUT)));
     }
-    serve(&m.node, "dns", DNS, 53);
-    serve(&m.node, "host", Ipv4Addr::UNSPECIFIED, 22);
-    for from in [&m.node, &m.pods[0]] {
-        for ask in [tcp, udp] {
-            let answer = ask(from, "10.96.0.10:53", TIMEOUT).expect("an answer");
+    serve(&test_node.node, "dns", DNS, 53);
+    serve(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
+    for from in [&test_node.node, &test_node.pods[0]] {
+        for request in [tcp, udp] {
+            let answer = request(from, "10.96.0.10:53", TIMEOUT).expect("an answer");
             assert!(answer.starts_with("dns"), "{answer}");
         }
         for port in [22, 9153] {
@@ -168,40 +174,40 @@ fn only_the_configured_ports_of_local_service_addresses_are_reachable() {
         }
     }
     assert_eq!(
-        udp(&m.pods[0], "10.96.0.10:53", TIMEOUT).expect("an answer"),
+        udp(&test_node.pods[0], "10.96.0.10:53", TIMEOUT).expect("an answer"),
         "dns 10.244.0.5"
     );
     assert!(
-        tcp(&m.pods[0], "10.244.0.1:22", TIMEOUT).is_ok(),
+        tcp(&test_node.pods[0], "10.244.0.1:22", TIMEOUT).is_ok(),
         "the host's port is there on the host's address"
     );
 }
 
 #[test]
 fn udp_flows_to_removed_endpoints_are_deleted() {
-    let (m, api, _proxy) = node_with_service(&json!({}), &[0]);
-    let socket = udp_client(&m.node);
-    let ask = |timeout| udp_from(&socket, SERVICE, timeout);
-    assert!(ask(TIMEOUT).expect("an answer").starts_with('a'));
+    let (test_node, api, _proxy) = node_with_service(&json!({}), &[0]);
+    let socket = udp_client(&test_node.node);
+    let request = |timeout| udp_from(&socket, SERVICE, timeout);
+    assert!(request(TIMEOUT).expect("an answer").starts_with('a'));
     slice(&api, "s", &[1]);
     eventually("the same socket reaches the new endpoint", || {
-        ask(SHORT_TIMEOUT).is_ok_and(|l| l.starts_with('b'))
+        request(SHORT_TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
     // A named target port can have another number on the same address.
-    serve(&m.pods[1], "moved", Ipv4Addr::UNSPECIFIED, 8081);
+    serve(&test_node.pods[1], "moved", Ipv4Addr::UNSPECIFIED, 8081);
     api.put(known::endpointslices(), json!({
         "metadata": {"name": "s-1", "namespace": "default", "labels": {"kubernetes.io/service-name": "s"}},
         "addressType": "IPv4", "endpoints": [endpoint(pod_ip(1), "n1")],
         "ports": [{"name": "u", "protocol": "UDP", "port": 8081}]}));
     eventually("the same socket reaches the new port", || {
-        ask(SHORT_TIMEOUT).is_ok_and(|l| l.starts_with("moved"))
+        request(SHORT_TIMEOUT).is_ok_and(|l| l.starts_with("moved"))
     });
 }
 
 #[test]
 fn invalid_slices_do_not_affect_other_services() {
-    let (m, api) = node_with_pods();
-    serve(&m.node, "host", Ipv4Addr::UNSPECIFIED, 8080);
+    let (test_node, api) = node_with_pods();
+    serve(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 8080);
     service(&api, "s", "10.96.0.20", &json!({}));
     service(&api, "t", "10.96.0.21", &json!({}));
     let garbage = [
@@ -218,11 +224,11 @@ fn invalid_slices_do_not_affect_other_services() {
     all.extend([0, 0, 1].map(|i| endpoint(pod_ip(i), "n1")));
     slice_of(&api, "s", &all);
     slice(&api, "t", &[1]);
-    let _proxy = TestProxy::start(&m, &api);
-    for ask in [tcp, udp] {
-        let (servers, _) = answers(|| ask(&m.pods[1], "10.96.0.20:80", TIMEOUT));
+    let _proxy = TestProxy::start(&test_node, &api);
+    for request in [tcp, udp] {
+        let (servers, _) = answers(|| request(&test_node.pods[1], "10.96.0.20:80", TIMEOUT));
         assert_eq!(servers, names(&["a", "b"]));
-        assert!(ask(&m.pods[0], "10.96.0.21:80", TIMEOUT).is_ok());
+        assert!(request(&test_node.pods[0], "10.96.0.21:80", TIMEOUT).is_ok());
     }
-    assert!(tcp(&m.external, "192.0.2.1:8080", TIMEOUT).is_ok());
+    assert!(tcp(&test_node.external, "192.0.2.1:8080", TIMEOUT).is_ok());
 }

@@ -20,63 +20,70 @@ use crate::node::{
 #[test]
 fn host_ports_are_not_reachable_on_service_addresses() {
     let external = json!({"externalIPs": ["198.51.100.1"]});
-    let (m, _, _proxy) = node_with_service(&external, &[0]);
-    m.external.ip("route add 198.51.100.0/24 via 192.0.2.1");
-    serve(&m.node, "host", Ipv4Addr::UNSPECIFIED, 22);
-    for from in [&m.node, &m.pods[0]] {
+    let (test_node, _, _proxy) = node_with_service(&external, &[0]);
+    test_node
+        .external
+        .ip("route add 198.51.100.0/24 via 192.0.2.1");
+    serve(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
+    for from in [&test_node.node, &test_node.pods[0]] {
         assert!(refused(tcp(from, "10.96.0.20:22", TIMEOUT)));
         assert!(refused(udp(from, "10.96.0.20:22", TIMEOUT)));
     }
-    assert!(tcp(&m.external, "198.51.100.1:80", TIMEOUT).is_ok());
-    assert!(tcp(&m.external, "198.51.100.1:22", SHORT_TIMEOUT).is_err());
+    assert!(tcp(&test_node.external, "198.51.100.1:80", TIMEOUT).is_ok());
+    assert!(tcp(&test_node.external, "198.51.100.1:22", SHORT_TIMEOUT).is_err());
 }
 
 /// #127410: removing the Service removed the address of the node.
 #[test]
 fn a_service_with_the_address_of_the_node_does_not_disconnect_it() {
-    let (m, api) = node_with_pods();
-    serve(&m.node, "host", Ipv4Addr::UNSPECIFIED, 22);
-    let _proxy = TestProxy::start(&m, &api);
-    let addresses = m.node.ip("-br addr show dev out0");
+    let (test_node, api) = node_with_pods();
+    serve(&test_node.node, "host", Ipv4Addr::UNSPECIFIED, 22);
+    let _proxy = TestProxy::start(&test_node, &api);
+    let addresses = test_node.node.ip("-br addr show dev out0");
     let host_answers =
-        || tcp(&m.external, "192.0.2.1:22", TIMEOUT).is_ok_and(|l| l.starts_with("host"));
+        || tcp(&test_node.external, "192.0.2.1:22", TIMEOUT).is_ok_and(|l| l.starts_with("host"));
     let external = json!({"externalIPs": ["192.0.2.1"]});
     service(&api, "s", "10.96.0.20", &external);
     slice(&api, "s", &[0]);
     eventually("the service answers", || {
-        tcp(&m.external, "192.0.2.1:80", TIMEOUT).is_ok()
+        tcp(&test_node.external, "192.0.2.1:80", TIMEOUT).is_ok()
     });
     assert!(host_answers());
     api.remove(known::services(), "default", "s");
     eventually("the service is gone", || {
-        tcp(&m.external, "192.0.2.1:80", SHORT_TIMEOUT).is_err()
+        tcp(&test_node.external, "192.0.2.1:80", SHORT_TIMEOUT).is_err()
     });
     assert!(host_answers());
-    assert_eq!(m.node.ip("-br addr show dev out0"), addresses);
+    assert_eq!(test_node.node.ip("-br addr show dev out0"), addresses);
 }
 
 /// #59976: every node answered ARP requests for every service address.
 #[test]
 fn the_node_sends_no_arp_for_service_addresses() {
     let external = json!({"externalIPs": ["198.51.100.1"]});
-    let (m, _, _proxy) = node_with_service(&external, &[0]);
-    m.external.ip("route add 10.96.0.0/12 dev eth0");
-    m.external.ip("route add 198.51.100.0/24 dev eth0");
+    let (test_node, _, _proxy) = node_with_service(&external, &[0]);
+    test_node.external.ip("route add 10.96.0.0/12 dev eth0");
+    test_node.external.ip("route add 198.51.100.0/24 dev eth0");
     for ip in ["10.96.0.20", "10.96.0.10", "198.51.100.1"] {
         let to = format!("{ip}:80");
-        udp(&m.external, &to, SHORT_TIMEOUT).expect_err("no endpoint");
-        let neighbour = m.external.ip(&format!("neigh show {ip}"));
+        udp(&test_node.external, &to, SHORT_TIMEOUT).expect_err("no endpoint");
+        let neighbour = test_node.external.ip(&format!("neigh show {ip}"));
         assert!(!neighbour.contains("lladdr"), "{neighbour}");
     }
     // ARP requests of the node do not have such an address as source either.
-    assert!(tcp(&m.external, "192.0.2.1:22", TIMEOUT).is_err());
-    assert!(m.external.ip("neigh show 192.0.2.1").contains("lladdr"));
+    assert!(tcp(&test_node.external, "192.0.2.1:22", TIMEOUT).is_err());
+    assert!(
+        test_node
+            .external
+            .ip("neigh show 192.0.2.1")
+            .contains("lladdr")
+    );
 }
 
 /// #93456: the address of a load balancer was not reachable from the node itself, and from pods in its network.
 #[test]
 fn load_balancer_addresses_are_reachable_from_the_node() {
-    let (m, api) = node_with_pods();
+    let (test_node, api) = node_with_pods();
     for (policy, ip) in [("Cluster", "198.51.100.2"), ("Local", "198.51.100.3")] {
         let more = json!({"externalTrafficPolicy": policy});
         let name = policy.to_lowercase();
@@ -88,9 +95,9 @@ fn load_balancer_addresses_are_reachable_from_the_node() {
         balanced(&api, &name, cluster_ip, ip, &more);
         slice_of(&api, &name, &[endpoint(pod_ip(1), "n2")]);
     }
-    let _proxy = TestProxy::start(&m, &api);
+    let _proxy = TestProxy::start(&test_node, &api);
     for to in ["198.51.100.2:80", "198.51.100.3:80"] {
-        for from in [&m.node, &m.pods[0]] {
+        for from in [&test_node.node, &test_node.pods[0]] {
             assert!(tcp(from, to, TIMEOUT).is_ok_and(|l| l.starts_with('b')));
         }
     }
@@ -100,44 +107,47 @@ fn load_balancer_addresses_are_reachable_from_the_node() {
 #[test]
 fn node_ports_work_with_a_restrictive_host_firewall() {
     let open = json!({"type": "NodePort", "ports": node_port(30080)});
-    let (m, _, _proxy) = node_with_service(&open, &[0]);
-    m.node.nft("add table ip firewall");
-    m.node
+    let (test_node, _, _proxy) = node_with_service(&open, &[0]);
+    test_node.node.nft("add table ip firewall");
+    test_node
+        .node
         .nft("add chain ip firewall input { type filter hook input priority 0; policy drop; }");
-    m.node
+    test_node
+        .node
         .nft("add rule ip firewall input ct state established,related accept");
-    assert!(tcp(&m.external, "192.0.2.1:30080", TIMEOUT).is_ok());
-    assert!(udp(&m.external, "192.0.2.1:30080", TIMEOUT).is_ok());
+    assert!(tcp(&test_node.external, "192.0.2.1:30080", TIMEOUT).is_ok());
+    assert!(udp(&test_node.external, "192.0.2.1:30080", TIMEOUT).is_ok());
 }
 
 /// #81775: a reused client port was forwarded to a removed pod, or its first packet was dropped.
 #[test]
 fn reused_client_ports_connect_at_once() {
-    let (m, api, _proxy) = node_with_service(&json!({}), &[0]);
-    m.node.nft("add table ip t");
+    let (test_node, api, _proxy) = node_with_service(&json!({}), &[0]);
+    test_node.node.nft("add table ip t");
     for (chain, hook) in [("came", "prerouting"), ("went", "postrouting")] {
-        m.node.nft(&format!(
+        test_node.node.nft(&format!(
             "add chain ip t {chain} {{ type filter hook {hook} priority 0; }}"
         ));
-        m.node.nft(&format!(
+        test_node.node.nft(&format!(
             "add rule ip t {chain} tcp sport 4000 tcp flags & (syn | ack) == syn counter"
         ));
     }
-    let ask = || {
-        m.pods[1].inside(|| {
+    let request = || {
+        test_node.pods[1].inside(|| {
             let mut stream = tcp_from(4000, SERVICE).expect("connects");
             exchange(&mut stream, TIMEOUT).expect("an answer")
         })
     };
     for _ in 0..5 {
-        assert!(ask().starts_with('a'));
+        assert!(request().starts_with('a'));
     }
     slice(&api, "s", &[1]);
     eventually("other clients are served by the new endpoint", || {
-        tcp(&m.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
+        tcp(&test_node.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
-    assert!(ask().starts_with('b'));
-    let [came, went] = ["came", "went"].map(|chain| m.node.packet_count(&format!("ip t {chain}")));
+    assert!(request().starts_with('b'));
+    let [came, went] =
+        ["came", "went"].map(|chain| test_node.node.packet_count(&format!("ip t {chain}")));
     assert!(came >= 6, "{came}");
     assert_eq!(went, came, "no first packet was swallowed");
 }
@@ -145,21 +155,21 @@ fn reused_client_ports_connect_at_once() {
 /// #57841, #99162, #71894: removing an endpoint or Service broke existing connections, or later ones timed out.
 #[test]
 fn removed_endpoints_and_services_do_not_break_connections() {
-    let (m, api, _proxy) = node_with_service(&json!({}), &[0]);
-    let mut old = connect(&m.pods[1], SERVICE);
+    let (test_node, api, _proxy) = node_with_service(&json!({}), &[0]);
+    let mut old = connect(&test_node.pods[1], SERVICE);
     assert!(exchange(&mut old, TIMEOUT).is_ok());
     slice(&api, "s", &[1]);
     eventually("new connections go elsewhere", || {
-        tcp(&m.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
+        tcp(&test_node.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
     assert!(exchange(&mut old, TIMEOUT).is_ok_and(|l| l.starts_with('a')));
     api.remove(known::services(), "default", "s");
     eventually("the service refuses", || {
-        refused(tcp(&m.pods[1], SERVICE, TIMEOUT))
+        refused(tcp(&test_node.pods[1], SERVICE, TIMEOUT))
     });
     service(&api, "s", "10.96.0.20", &json!({}));
     eventually("the service is back", || {
-        tcp(&m.pods[0], SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
+        tcp(&test_node.pods[0], SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
 }
 
@@ -167,16 +177,16 @@ fn removed_endpoints_and_services_do_not_break_connections() {
 #[test]
 fn new_connections_avoid_terminating_endpoints() {
     let sticky = json!({"sessionAffinity": "ClientIP", "sessionAffinityConfig": {"clientIP": {"timeoutSeconds": 3600}}});
-    let (m, api, _proxy) = node_with_service(&sticky, &[0]);
-    let mut old = connect(&m.node, SERVICE);
+    let (test_node, api, _proxy) = node_with_service(&sticky, &[0]);
+    let mut old = connect(&test_node.node, SERVICE);
     assert!(exchange(&mut old, TIMEOUT).is_ok());
     let both = [terminating(pod_ip(0), "n1"), endpoint(pod_ip(1), "n1")];
     slice_of(&api, "s", &both);
     eventually("new connections go elsewhere", || {
-        tcp(&m.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
+        tcp(&test_node.node, SERVICE, TIMEOUT).is_ok_and(|l| l.starts_with('b'))
     });
     assert!(exchange(&mut old, TIMEOUT).is_ok_and(|l| l.starts_with('a')));
-    let (servers, _) = answers(|| tcp(&m.node, SERVICE, TIMEOUT));
+    let (servers, _) = answers(|| tcp(&test_node.node, SERVICE, TIMEOUT));
     assert_eq!(servers, names(&["b"]));
 }
 
@@ -184,18 +194,18 @@ fn new_connections_avoid_terminating_endpoints() {
 #[test]
 fn removed_udp_endpoints_are_deleted_from_the_kernel() {
     let only_udp = json!({"ports": [{"name": "u", "protocol": "UDP", "port": 80}]});
-    let (m, api, _proxy) = node_with_service(&only_udp, &[0]);
-    assert!(udp(&m.pods[1], SERVICE, TIMEOUT).is_ok());
-    assert!(m.mentions("10.244.0.5"));
+    let (test_node, api, _proxy) = node_with_service(&only_udp, &[0]);
+    assert!(udp(&test_node.pods[1], SERVICE, TIMEOUT).is_ok());
+    assert!(test_node.mentions("10.244.0.5"));
     slice(&api, "s", &[1]);
-    eventually("it is forgotten", || !m.mentions("10.244.0.5"));
+    eventually("it is forgotten", || !test_node.mentions("10.244.0.5"));
 }
 
 /// #120076: the timeout for UDP flows was ignored.
 #[test]
 fn udp_timeouts_follow_the_sysctl() {
-    let (m, api) = node_with_pods();
-    m.node.inside(|| {
+    let (test_node, api) = node_with_pods();
+    test_node.node.inside(|| {
         for name in ["udp_timeout", "udp_timeout_stream"] {
             let path = format!("/proc/sys/net/netfilter/nf_conntrack_{name}");
             std::fs::write(path, "1").expect("a setting");
@@ -203,23 +213,23 @@ fn udp_timeouts_follow_the_sysctl() {
     });
     service(&api, "s", "10.96.0.20", &json!({}));
     slice(&api, "s", &[0, 1]);
-    let _proxy = TestProxy::start(&m, &api);
-    let socket = udp_client(&m.node);
-    let ask = || udp_from(&socket, SERVICE, TIMEOUT).expect("an answer");
-    let first = ask();
+    let _proxy = TestProxy::start(&test_node, &api);
+    let socket = udp_client(&test_node.node);
+    let request = || udp_from(&socket, SERVICE, TIMEOUT).expect("an answer");
+    let first = request();
     let longer = Duration::from_millis(2500);
-    eventually_every(longer, "another endpoint answers", || ask() != first);
+    eventually_every(longer, "another endpoint answers", || request() != first);
 }
 
 /// #71071, #72270: the proxy hung, or used the old address, after a pod had restarted with another one.
 #[test]
 fn a_restarted_pod_with_another_address_is_used() {
-    let (m, api, _proxy) = node_with_service(&json!({}), &[0]);
-    m.pods[0].ip("addr add 10.244.0.77/24 dev eth0");
+    let (test_node, api, _proxy) = node_with_service(&json!({}), &[0]);
+    test_node.pods[0].ip("addr add 10.244.0.77/24 dev eth0");
     for ip in ["10.244.0.77", "10.244.0.5", "10.244.0.77"] {
         slice_of(&api, "s", &[endpoint(ip, "n1")]);
-        eventually("the new address is programmed", || m.mentions(ip));
-        assert!(tcp(&m.node, SERVICE, TIMEOUT).is_ok());
+        eventually("the new address is programmed", || test_node.mentions(ip));
+        assert!(tcp(&test_node.node, SERVICE, TIMEOUT).is_ok());
     }
-    eventually("the old one is gone", || !m.mentions("10.244.0.5"));
+    eventually("the old one is gone", || !test_node.mentions("10.244.0.5"));
 }

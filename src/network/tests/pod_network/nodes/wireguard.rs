@@ -12,7 +12,7 @@ use kontiki_reconcile::fake::FakeApi;
 
 use super::{TestCluster, check_connectivity};
 use crate::ipv6;
-use crate::support::{TIMEOUT, config, run_agent, seen_from};
+use crate::support::{TIMEOUT, config, run_agent, source_address_from};
 
 /// Counts the packets that leave a node and are not of the tunnel.
 const CLEARTEXT_RULES: [&str; 3] = [
@@ -80,14 +80,14 @@ fn pods_communicate_encrypted_and_nodes_change_their_mode() {
         assert_eq!(error.kind(), std::io::ErrorKind::HostUnreachable);
     }
 
-    // It changes back, with the key from its disk.
+    // The node changes back, with the key from its disk.
     run_agent(&second.ns, &second.config, &cluster.api, || {
         public_key() == key
     });
     cluster.run_agent(first);
     let to_second = format!("{}:7000", TestCluster::pod_ip(1));
     assert_eq!(
-        seen_from(&first.pod, &to_second, &second.pod),
+        source_address_from(&first.pod, &to_second, &second.pod),
         TestCluster::pod_ip(0).to_string()
     );
     assert_eq!(first.ns.packet_count("ip seen cleartext"), 0);

@@ -158,10 +158,13 @@ impl Cluster {
         let Some(pod) = self.pod_at(ip) else {
             return false;
         };
-        let of_pod = &pod.metadata.namespace;
+        let pod_namespace = &pod.metadata.namespace;
         let in_namespace = match &peer.namespace_selector {
-            None => of_pod == namespace,
-            Some(s) => self.namespaces.get(of_pod).is_some_and(|l| matches(s, l)),
+            None => pod_namespace == namespace,
+            Some(s) => self
+                .namespaces
+                .get(pod_namespace)
+                .is_some_and(|l| matches(s, l)),
         };
         let selected = peer.pod_selector.as_ref();
         in_namespace && selected.is_none_or(|s| matches(s, &pod.metadata.labels))
