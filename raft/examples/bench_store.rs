@@ -1,8 +1,9 @@
-//! Measures the replicated store alone: `cargo run --release -p kontiki-raft --example bench_store -- [DIRECTORY]
-//! [--no-fsync]`.
+//! Measures the replicated store alone: `cargo run --release -p kontiki-raft --example bench_store
+//! -- [DIRECTORY] [--no-fsync]`.
 //!
-//! Each line of the output has a number of writers, which update keys of their own with values of 1 KB, one after the
-//! other. The CPU time is that of the whole process, with the writers.
+//! Each line of the output is one run with a number of concurrent writers. Each writer updates its
+//! own keys sequentially with values of 1 KB. The CPU time covers the whole process, including the
+//! writers.
 
 #[path = "../tests/support/histogram.rs"]
 mod histogram;
@@ -120,7 +121,7 @@ async fn run(config: StoreConfig) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// What a measurement of writes has counted.
+/// The counts of one write measurement.
 struct WriteCounts {
     writes: u64,
     elapsed: Duration,

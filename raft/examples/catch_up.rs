@@ -92,7 +92,7 @@ async fn main() {
 }
 
 fn print_line(line: &str) {
-    // The reader of the output may have ended.
+    // Ignores a closed pipe.
     drop(writeln!(std::io::stdout(), "{line}"));
 }
 

@@ -1,13 +1,16 @@
-//! Backups: the whole state at one revision as a stream of bytes, and data directories that are restored from it.
+//! Backups: the whole state at one revision as a byte stream, and restoring a data directory from
+//! it.
 //!
-//! A backup is logical: it has the keys with their values, revisions and deadlines, and nothing of the log, the
-//! membership or the database. So any later version can restore it on any machine, as the first member of a new
-//! cluster.
+//! A backup is logical: it contains the keys with their values, revisions and expiry times, but no
+//! log, membership or database files. So any later version can restore it on any machine, as the
+//! first member of a new cluster. It can also carry a *section*: opaque bytes of the caller, used
+//! for the cluster's private keys.
 //!
-//! Entry points: [`crate::RaftStore::back_up`], [`BackupReader`], [`restore`]. The format is in `frame` (framing,
-//! compression and checksums), `write` and `read` (the contents of the frames and their order). Everything that is read
-//! is checked: each frame by its CRC, number and kind, the keys by their order, and the whole by counts and a SHA-256
-//! in the last frame. Errors say at which byte the damage is.
+//! Entry points: [`crate::RaftStore::back_up`], [`BackupReader`], [`restore`]. The format is in
+//! `frame` (framing, compression and checksums), `write` and `read` (the contents of the frames and
+//! their order). Reading verifies each frame by its CRC, number and kind, the keys by their order,
+//! and the whole backup by counts and a SHA-256 in the last frame. Errors give the byte offset of
+//! the damage.
 
 mod frame;
 mod read;
@@ -30,7 +33,7 @@ pub use restore::{REVISIONS_SKIPPED, RestoreError, Restored, check_empty, restor
 pub use save::{BackupOptions, StoppedStore};
 pub(crate) use write::BackupWriter;
 
-/// The first frame of a backup. Stored: see the golden bytes in the tests.
+/// The first frame of a backup. Golden bytes in the tests fix its encoding.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupHeader {
     /// The cluster's id.
@@ -56,13 +59,13 @@ pub struct BackupSummary {
     pub data_bytes: u64,
     /// The size of the backup.
     pub file_bytes: u64,
-    /// Whether the caller's section (the cluster's keys) is in it.
+    /// Whether the backup contains the caller's section (the cluster's private keys).
     pub has_section: bool,
     /// The SHA-256 of everything before the last frame, in hex.
     pub sha256: String,
 }
 
-/// One key in a backup. Stored: see the golden bytes in the tests.
+/// One key in a backup. Golden bytes in the tests fix its encoding.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct BackupRecord {
     pub(crate) key: Bytes,
@@ -75,37 +78,37 @@ impl BackupRecord {
     }
 }
 
-/// The last frame. Stored: see the golden bytes in the tests.
+/// The last frame. Golden bytes in the tests fix its encoding.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Trailer {
     records: u64,
     data_bytes: u64,
-    /// Of all bytes before this frame.
+    /// The SHA-256 of all bytes before this frame.
     sha256: [u8; 32],
 }
 
-/// Why a backup could not be written or read. The messages call it "it": callers prefix its name.
+/// An error of writing or reading a backup. Callers prefix the message with the backup's name.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum BackupError {
-    /// It is not a backup.
+    /// The input is not a backup.
     #[error("it is not a Kontiki snapshot: it does not begin like one")]
     NotABackup,
-    /// A newer program has written it.
+    /// The backup has a newer format than this program reads.
     #[error(
         "it is in format {found}, and this program reads up to {supported}: use the newer program \
          that wrote it"
     )]
     UnsupportedFormat {
-        /// Its format.
+        /// The format of the backup.
         found: u8,
         /// The newest format that this program reads.
         supported: u8,
     },
-    /// The end is missing.
+    /// The backup is truncated.
     #[error("it is cut off: it ends at byte {offset}, in {part}")]
     Truncated {
-        /// The length of what is there.
+        /// The length of the input in bytes.
         offset: u64,
         /// The part that is cut off.
         part: String,
@@ -117,13 +120,13 @@ pub enum BackupError {
         part: String,
         /// Where the part begins.
         offset: u64,
-        /// What is wrong with it.
+        /// A description of the damage.
         problem: String,
     },
-    /// All parts are valid by themselves, and do not match each other.
+    /// Each part is valid, but the parts do not match each other.
     #[error("it is damaged: {problem}")]
     Inconsistent {
-        /// What does not match.
+        /// A description of the mismatch.
         problem: String,
     },
     /// The disk or the network failed.

@@ -82,7 +82,7 @@ mod tests {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Checks that a value has these bytes, and that they decode to it.
+    /// Asserts that a value encodes to the expected bytes, and that these decode to the value.
     fn golden<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: &T, expected: &str) {
         let bytes = encode(value);
         assert_eq!(hex(&bytes), expected, "the encoding of {value:?}");

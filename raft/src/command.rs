@@ -1,4 +1,5 @@
-//! The contents of Raft entries, and the results of applying them. Both are stored or sent: see `codec`.
+//! The payload of Raft entries, and the results of applying them. Both are encoded by `codec` for
+//! the disk or the wire, so their layout is fixed.
 
 use std::fmt;
 
@@ -25,12 +26,12 @@ pub(crate) enum Command {
     Expire {
         /// The proposer's clock.
         time_ms: u64,
-        /// How many keys at most.
+        /// The maximum number of keys to delete.
         keys_max: u32,
     },
     /// Skip revisions that another cluster may have used, and compact everything before.
     Advance {
-        /// How many revisions.
+        /// The number of revisions to skip.
         revisions: u64,
     },
 }

@@ -6,36 +6,37 @@ use std::time::Duration;
 
 use crate::{Member, OpenError};
 
-/// Revisions of history that are kept at most.
+/// The default maximum number of revisions in the history.
 const HISTORY_REVISIONS_MAX: u64 = 500_000;
-/// How often history is compacted; a change stays readable for one to two of these.
+/// How often history is compacted. A change stays readable for one to two intervals.
 const COMPACTION_INTERVAL: Duration = Duration::from_secs(5 * 60);
 
-/// Suits masters on one network, with some load on them.
+/// The default heartbeat interval. It suits moderately loaded masters on one network.
 const HEARTBEAT: Duration = Duration::from_millis(70);
-/// With shorter ones, busy machines would cause elections.
+/// Shorter heartbeat intervals would cause elections on busy machines.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(20);
 const HEARTBEAT_MAX: Duration = Duration::from_secs(60);
 
-/// What a store does with an empty data directory. One that holds a member continues as that member.
+/// How a store handles an empty data directory. A directory that holds a member always continues as
+/// that member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Bootstrap {
-    /// It creates a cluster, as its first member.
+    /// Create a cluster, as its first member.
     NewCluster,
-    /// It joins an existing cluster through these peers, each `HOST:PORT`.
+    /// Join an existing cluster through these peers, each `HOST:PORT`.
     Join(Vec<String>),
-    /// It refuses the directory.
+    /// Refuse the directory.
     Never,
 }
 
 /// How a store reaches the other masters.
 #[derive(Clone, PartialEq, Eq)]
 pub struct PeerConfig {
-    /// The address that it listens on for them.
+    /// The address on which the store listens for the other masters.
     pub listen: SocketAddr,
-    /// The CA of all masters' certificates. It issues no others.
+    /// The CA of the masters' peer certificates. It must issue no other certificates.
     pub ca_pem: String,
-    /// This master's certificate, for both directions; its names include [`PEER_SERVER_NAME`].
+    /// This master's client and server certificate. Its names include [`PEER_SERVER_NAME`].
     pub cert_pem: String,
     /// The certificate's key.
     pub key_pem: String,
@@ -64,12 +65,13 @@ pub struct StoreConfig {
     pub bootstrap: Bootstrap,
     /// This master's name and the address at which peers reach it.
     pub member: Member,
-    /// How it reaches other masters; without it the cluster can have only this one.
+    /// The connection to other masters. With `None` the cluster can have only this master.
     pub peers: Option<PeerConfig>,
-    /// How often the leader sends heartbeats. A lost leader is replaced within six to eight of these.
+    /// How often the leader sends heartbeats. A lost leader is replaced within six to eight
+    /// intervals.
     pub heartbeat: Duration,
-    /// Whether a write is synced to the disk before it is acknowledged. Without it, a crash of the machine (not of the
-    /// process) can lose acknowledged writes: for tests.
+    /// Whether a write is synced to disk before it is acknowledged. Only tests turn this off: a
+    /// crash of the machine (not of the process) can then lose acknowledged writes.
     pub fsync: bool,
     /// How often history is compacted. A change stays readable for one to two intervals.
     pub compaction_interval: Duration,

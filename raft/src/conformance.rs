@@ -43,7 +43,7 @@ where
 /// Reads all changes of a range from a revision up to the applied one.
 ///
 /// # Errors
-/// Those of [`Store::changes`].
+/// Returns the errors of [`Store::changes`].
 pub fn read_changes(
     store: &(impl Store + ?Sized),
     range: &Range,
@@ -110,7 +110,7 @@ async fn within<T>(what: &str, future: impl Future<Output = T>) -> T {
         .unwrap_or_else(|_| panic!("{what} takes longer than {WAIT_MAX:?}"))
 }
 
-/// Waits for changes that no transaction makes: expired keys.
+/// Waits until the store reaches a revision, for example by expiring keys.
 async fn wait_for_revision(store: &impl Store, revision: Revision) {
     within("a revision", async {
         while store.applied_revision() < revision {

@@ -1,10 +1,11 @@
 //! Raft: transactions become log entries, and committed entries become state.
 //!
-//! openraft runs the algorithm. This module gives it the log ([`log`]), the state machine ([`state_machine`]) and
-//! connections to the other members ([`transport`], over [`grpc`]), whose requests [`peer_handler`] answers. Writes
-//! come in through [`propose`] and linearizable reads through [`read_index`]; both find the leader with
-//! [`leader_client`]. [`membership`] reconciles the members, [`leadership`] publishes which one leads,
-//! [`election_guard`] delays elections on overloaded machines, and [`maintenance`] expires keys, compacts history and purges the log.
+//! openraft runs the algorithm. This module gives it the log ([`log`]), the state machine
+//! ([`state_machine`]) and connections to the other members ([`transport`], over [`grpc`]), whose
+//! requests [`peer_handler`] serves. Writes enter through [`propose`] and linearizable reads
+//! through [`read_index`]; both find the leader with [`leader_client`]. [`membership`] reconciles
+//! the members, [`leadership`] publishes the current leader, [`election_guard`] delays elections on
+//! overloaded machines, and [`maintenance`] expires keys, compacts history and purges the log.
 
 pub(crate) mod admin;
 mod election_guard;
@@ -26,5 +27,5 @@ pub(crate) mod transport;
 
 use crate::type_config::TypeConfig;
 
-/// This member's Raft. Clones are handles of the same one.
+/// This member's openraft instance. Clones are handles to the same instance.
 pub(crate) type Raft = openraft::Raft<TypeConfig, state_machine::StateMachine>;

@@ -1,11 +1,11 @@
-//! The data directory: which member it belongs to, in which format, and the lock that keeps other processes out.
+//! Opens, creates and locks the data directory.
 //!
-//! A marker file says all that. A directory without a valid marker for this member is refused before anything in it is
-//! touched.
+//! A marker file records the directory's member, cluster and format. A directory without a valid
+//! marker for this member is refused before anything in it is changed.
 //!
-//! It has one active database. A member that receives a snapshot gets another one in a directory beside the old, and
-//! one rename of a small file makes it the active one. Inactive databases are left from a crash, and removed at the
-//! next start.
+//! The directory has one active database. A received snapshot becomes a second database beside it,
+//! and is activated by renaming a small file. Inactive databases remain only after a crash, and are
+//! removed at the next start.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
@@ -18,17 +18,17 @@ use crate::{Bootstrap, OpenError};
 
 /// The file that marks a data directory.
 pub(crate) const MARKER: &str = "KONTIKI";
-/// A marker while it is being written. A crash may leave one.
+/// The temporary name of the marker while it is written. A crash may leave this file.
 const MARKER_NEW: &str = "KONTIKI.new";
 /// The directory of the first database.
 pub(crate) const DATABASE: &str = "db";
 /// The file that names the active database, unless that is the first one.
 const ACTIVE: &str = "ACTIVE";
-/// The same file while it is being written. A crash may leave one.
+/// The temporary name of [`ACTIVE`] while it is written. A crash may leave this file.
 const ACTIVE_NEW: &str = "ACTIVE.new";
-/// The names of directories with received databases bootstrap with this.
+/// The name prefix of directories with received databases.
 pub(crate) const RECEIVED_PREFIX: &str = "db-";
-/// The names of directories with checkpoints that are being sent bootstrap with this.
+/// The name prefix of directories with checkpoints that are being sent.
 pub(crate) const CHECKPOINT_PREFIX: &str = "outgoing-";
 /// The format that this program writes.
 const FORMAT: u32 = 2;
@@ -53,14 +53,15 @@ pub struct DirectoryOwner {
     pub cluster: String,
     /// The member's id.
     pub node_id: u64,
-    /// Whether the member's database has been made. Before that the directory holds nothing of value.
+    /// Whether the member's database is complete. Until then the directory holds nothing of value.
     pub ready: bool,
 }
 
-/// Reads the owner of a data directory without locking or changing it; `None` if the directory is empty or missing.
+/// Reads the owner of a data directory without locking or changing it; `None` if the directory is
+/// empty or missing.
 ///
 /// # Errors
-/// It holds something else, is damaged, or is of another format.
+/// Fails if the directory holds other files, is damaged, or has another format.
 pub fn directory_owner(path: &Path) -> Result<Option<DirectoryOwner>, OpenError> {
     Ok(match inspect(path)? {
         DirectoryContents::Empty => None,
@@ -72,14 +73,16 @@ pub fn directory_owner(path: &Path) -> Result<Option<DirectoryOwner>, OpenError>
     })
 }
 
-/// How far the member of a directory has got.
+/// The initialization progress of a directory's member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// It creates a cluster, and has not served yet. A crash leaves an incomplete database, which is created again.
+    /// The member is creating a cluster and has not served yet. After a crash the incomplete
+    /// database is created again.
     New,
-    /// It joins a cluster, and has not caught up yet. It must not create a cluster: that would have the other one's id.
+    /// The member is joining a cluster and has not caught up yet. It must not create a cluster,
+    /// which would duplicate the cluster id.
     Joining,
-    /// It has served. From here on a missing database is an error.
+    /// The member has served. From this stage on, a missing database is an error.
     Ready,
 }
 
@@ -111,13 +114,14 @@ pub(crate) struct DataDir {
     active: String,
     owner: MemberIdentity,
     ready: bool,
-    /// Locked as long as it is open.
+    /// The directory is locked as long as this file is open.
     lock: File,
 }
 
 impl DataDir {
-    /// Locks the directory. An empty one becomes that of a new member, if `bootstrap` allows it: of the given cluster,
-    /// or of one with a new id. `cluster` is also what a used directory must belong to.
+    /// Locks the directory. An empty directory is initialized for a new member if `bootstrap`
+    /// allows it, in `cluster` or in a cluster with a new id. An existing directory must belong to
+    /// `cluster`, if given.
     pub(crate) fn open(
         path: &Path,
         cluster: Option<&str>,

@@ -7,12 +7,12 @@ use thiserror::Error;
 
 use crate::Revision;
 
-/// What an error says about a failed write.
+/// Whether a failed write may have been applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WriteFate {
-    /// It was not applied and never will be.
+    /// The write was not applied and never will be.
     NotWritten,
-    /// It may have been applied, or may still be. Callers have to read before they retry.
+    /// The write may have been applied, or may still be. Callers must read before they retry.
     Unknown,
 }
 
@@ -57,13 +57,13 @@ pub enum StoreError {
     /// The request is invalid. Nothing was written.
     #[error("invalid request: {reason}")]
     Invalid {
-        /// What is wrong.
+        /// The reason why the request is invalid.
         reason: String,
     },
     /// There is no quorum, or the disk has failed. Nothing was written.
     #[error("the store is unavailable: {reason}")]
     Unavailable {
-        /// What is missing or has failed.
+        /// A description of the failure.
         reason: String,
     },
     /// The store was shut down. Nothing was written.
@@ -80,7 +80,7 @@ pub enum StoreError {
 }
 
 impl StoreError {
-    /// What this error says about the write that failed.
+    /// Returns whether the failed write may have been applied.
     pub fn fate(&self) -> WriteFate {
         match self {
             StoreError::OutcomeUnknown { .. } | StoreError::Storage { .. } => WriteFate::Unknown,
@@ -151,7 +151,7 @@ pub enum OpenError {
     CorruptMarker {
         /// The marker file.
         path: PathBuf,
-        /// What is wrong.
+        /// A description of the damage.
         reason: String,
     },
     /// A newer version has written the directory.
@@ -163,7 +163,7 @@ pub enum OpenError {
     NewerFormat {
         /// The data directory.
         path: PathBuf,
-        /// Its format.
+        /// The directory's format.
         found: u32,
         /// The newest supported format.
         supported: u32,
@@ -177,7 +177,7 @@ pub enum OpenError {
     OlderFormat {
         /// The data directory.
         path: PathBuf,
-        /// Its format.
+        /// The directory's format.
         found: u32,
     },
     /// The directory belongs to another cluster.
@@ -189,7 +189,7 @@ pub enum OpenError {
     OtherCluster {
         /// The data directory.
         path: PathBuf,
-        /// Its cluster.
+        /// The directory's cluster.
         found: String,
         /// The requested cluster.
         expected: String,
@@ -232,7 +232,7 @@ pub enum OpenError {
     /// The configuration is invalid.
     #[error("invalid store configuration: {reason}")]
     InvalidConfig {
-        /// What is wrong.
+        /// The reason why the configuration is invalid.
         reason: String,
     },
     /// A system call failed.

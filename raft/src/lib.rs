@@ -1,26 +1,28 @@
 //! The replicated, revisioned byte store.
 //!
-//! **Job.** Stores ordered keys with their values, replicates every write through Raft, and keeps a history from which
-//! earlier revisions and changes can be read. [`Store`] is the interface. [`RaftStore::open`] opens the replicated
-//! store and [`memory`] creates one for tests; [`conformance`] checks that both behave in the same way.
+//! **Job.** Stores ordered keys with their values, replicates every write through Raft, and keeps a
+//! history from which earlier revisions and changes can be read. [`Store`] is the interface.
+//! [`RaftStore::open`] opens the replicated store and [`memory`] creates one for tests;
+//! [`conformance`] checks that both behave in the same way. A *member* is the store of one master
+//! (control plane node).
 //!
-//! **The path of a write.** Concurrent transactions gather in a queue and become one Raft entry, which is written and
-//! synced once. When the entry is committed, each transaction is evaluated and applied with a revision of its own. Then
-//! observers get the changes, and the writers their answers.
+//! **The path of a write.** Concurrent transactions are queued and batched into one Raft entry,
+//! which is written and synced once. When the entry is committed, each transaction is evaluated and
+//! applied with its own revision. Then observers receive the changes, and the writes return.
 //!
 //! **Invariants.**
-//! - An answered write survives every crash. Others are applied completely or not at all, and [`StoreError::fate`] says
-//!   what is known about them.
-//! - Revisions are the same on all masters and have no gaps: every transaction that changes something gets the next
-//!   one.
-//! - Applying is deterministic: time is a part of the entry, and nothing depends on hash order, randomness or the
-//!   machine.
-//! - Observers have a change before its writer is answered.
+//! - An acknowledged write survives every crash. A failed write is applied completely or not at
+//!   all, and [`StoreError::fate`] says whether it may have been applied.
+//! - Revisions are the same on all masters and have no gaps: every transaction that changes
+//!   something gets the next one.
+//! - Applying is deterministic: time is a part of the entry, and nothing depends on hash order,
+//!   randomness or the machine.
+//! - Observers receive a change before its write returns.
 //! - All data on disk begins with a format version, or is in a directory whose marker file has one.
 //! - Every queue has a limit in [`limits`], and an error for when it is reached.
 //!
-//! **What it must never know.** Kubernetes: keys and values are bytes. And callers must not depend on openraft or
-//! RocksDB.
+//! **Boundaries.** This crate knows nothing of Kubernetes: keys and values are bytes. Callers must
+//! not depend on openraft or RocksDB.
 
 pub mod backup;
 mod codec;

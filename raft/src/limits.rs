@@ -38,7 +38,8 @@ pub(crate) const LOG_BYTES_SOLE_MAX: u64 = 16 * 1024 * 1024;
 /// The log is purged at this size, even if a member still needs it: that one gets a snapshot. Opening a store reads at
 /// most about this much log.
 pub(crate) const LOG_BYTES_MAX: u64 = 64 * 1024 * 1024;
-/// The same while a snapshot is sent, because its receiver needs the log that follows it.
+/// The log size limit while a snapshot is sent. It is higher because the receiver needs the entries
+/// after the snapshot.
 pub(crate) const LOG_BYTES_SNAPSHOT_MAX: u64 = 1024 * 1024 * 1024;
 /// How long entries that all members have stay in the log.
 pub(crate) const LOG_AGE_KEPT: Duration = Duration::from_secs(5 * 60);
@@ -49,7 +50,7 @@ pub(crate) const LOG_ENTRIES_KEPT: u64 = 1024;
 pub(crate) const LOG_ENTRIES_KEPT_MIN: u64 = 16;
 /// A member that has been silent for longer does not keep the others from purging the log by age.
 pub(crate) const LOG_NEEDED_AFTER_CONTACT: Duration = Duration::from_secs(10);
-/// The log is purged in extents of about this size, or of this time.
+/// The log is purged in extents (runs of entries) that are closed at about this size or age.
 pub(crate) const LOG_EXTENT_BYTES: u64 = 4 * 1024 * 1024;
 pub(crate) const LOG_EXTENT_TIME: Duration = Duration::from_secs(60);
 /// Bytes of applied entries that are cached for other members.
@@ -72,7 +73,8 @@ pub(crate) const APPLY_BATCH_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub(crate) const READS_WAITING_MAX: usize = 4096;
 /// How long a write or read waits for a leader.
 pub(crate) const LEADER_WAIT_MAX: Duration = Duration::from_secs(5);
-/// The same after a request has already waited in vain: during a long outage requests fail fast.
+/// How long a request waits for a leader after an earlier one timed out: during a long outage
+/// requests fail fast.
 pub(crate) const LEADER_WAIT_OUTAGE_MAX: Duration = Duration::from_millis(500);
 /// The time between two searches for the leader.
 pub(crate) const LEADER_RETRY_INTERVAL: Duration = Duration::from_millis(5);
@@ -94,7 +96,7 @@ pub(crate) const PEER_PING_TIMEOUT: Duration = Duration::from_millis(500);
 pub(crate) const PEER_MESSAGE_BYTES_MAX: usize = 48 * 1024 * 1024;
 /// How long sending a snapshot may take.
 pub(crate) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Voters of a cluster. More of them make every write wait for more disks without a benefit.
+/// The maximum number of voters. More would make every write wait for more disks without benefit.
 pub(crate) const VOTERS_MAX: usize = 5;
 /// A learner that lags behind by at most this many entries may become a voter.
 pub(crate) const CAUGHT_UP_ENTRIES_MAX: u64 = 256;

@@ -1,4 +1,5 @@
-//! The members of the cluster, as the interface of the store shows them.
+//! The public types that describe Raft members, the leadership, and errors of membership requests.
+//! No I/O.
 
 use std::time::Duration;
 
@@ -19,9 +20,9 @@ pub struct Member {
 /// The role of a member in Raft.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// It votes, and counts for the quorum.
+    /// A member that votes and counts for the quorum.
     Voter,
-    /// It replicates everything and serves clients, but does not vote.
+    /// A member that replicates the log and serves clients, but does not vote.
     Learner,
 }
 
@@ -36,11 +37,12 @@ pub struct MemberStatus {
     pub role: Role,
     /// Whether it is the leader.
     pub leader: bool,
-    /// Log entries that it has not confirmed yet; `None` if it has never answered this leader.
+    /// The number of log entries that the member has not confirmed; `None` if it has never
+    /// responded to this leader.
     pub lag: Option<u64>,
-    /// The time since its last answer; zero for the leader.
+    /// The time since the member's last response; zero for the leader.
     pub last_contact: Option<Duration>,
-    /// Whether it has answered recently.
+    /// Whether the member has responded recently.
     pub healthy: bool,
 }
 

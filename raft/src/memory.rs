@@ -54,7 +54,7 @@ pub struct MemoryStore {
 
 #[derive(Default)]
 struct MemoryInner {
-    /// Is locked during a write, so that changes are published in the order of their revisions.
+    /// Locked during a write, so that changes are published in revision order.
     writer: Mutex<WriterState>,
     state: RwLock<MemoryState>,
     observers: Arc<Observers>,

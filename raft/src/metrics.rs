@@ -1,4 +1,4 @@
-//! The store's metrics, for export.
+//! The store's counters and histograms, which callers export as Prometheus metrics.
 
 use std::sync::atomic::AtomicU64;
 
@@ -9,7 +9,8 @@ const FSYNC_SECONDS_BUCKETS: [f64; 12] = [
     0.000_1, 0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 1.0,
 ];
 
-/// The store's metrics. Totals count from the start of the process; histograms go on counting after this was taken.
+/// The store's metrics. Totals count from the start of the process. The histograms are shared
+/// handles and keep counting.
 #[derive(Debug, Clone)]
 pub struct StoreMetrics {
     /// The newest revision applied on this master.
@@ -53,7 +54,7 @@ impl Default for StoreMetrics {
     }
 }
 
-/// What the parts of the replicated store count.
+/// The live counters of the replicated store.
 pub(crate) struct Counters {
     pub(crate) txns: AtomicU64,
     pub(crate) overloaded: AtomicU64,

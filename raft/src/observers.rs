@@ -1,11 +1,12 @@
-//! Delivers applied changes to observers, and registers observers without a gap or a repetition.
+//! Delivers applied changes to observers (such as the watch cache), and registers observers without
+//! a missed or repeated change.
 //!
-//! A lock is held while changes are delivered and while an observer is added to the list, so that every registration
-//! falls between two publications.
+//! A lock is held while changes are delivered and while an observer is added to the list, so that
+//! every registration falls between two deliveries.
 //!
-//! A snapshot of another member replaces the whole state, which skips many revisions ([`Observers::replaced`]). If the
-//! history of the new state reaches back to the old revision, observers get the skipped changes from it. Otherwise they
-//! get the whole new state.
+//! A snapshot from another member replaces the whole state and skips many revisions
+//! ([`Observers::replaced`]). If the history of the new state reaches back to the old revision,
+//! observers receive the skipped changes from it. Otherwise they receive the whole new state.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,15 +21,15 @@ pub type StatePart<'a> = Box<dyn Iterator<Item = KeyValue> + Send + 'a>;
 
 /// A consumer that keeps a copy of the store's contents, for example a cache.
 ///
-/// The thread that applies writes calls it, one call at a time, before the writers are answered. So clients can read
-/// their own writes from a cache that is fed here. Implementations have to be quick, and must not call
-/// [`Store::observe`](crate::Store::observe) or wait for a write.
+/// The thread that applies writes calls it, one call at a time, before the writes return. So
+/// clients can read their own writes from such a cache. Implementations must be quick, and must not
+/// call [`Store::observe`](crate::Store::observe) or wait for a write.
 pub trait Observer: Send + Sync + 'static {
-    /// Replaces everything by the state at `revision`: every key-value of the range, in key order, in parts that
-    /// threads can read in parallel.
+    /// Replaces the observer's copy with the state at `revision`: every key-value of the range, in
+    /// key order, in parts that threads can read in parallel.
     ///
-    /// This is the first call. It is repeated when the store got a newer state from another member, and the changes in
-    /// between are unknown.
+    /// This is always the first call. It is repeated when the store installs a snapshot whose
+    /// history lacks the changes in between.
     fn replace(&self, parts: Vec<StatePart<'_>>, revision: Revision);
 
     /// Applies changes of the range, in the order of their revisions. One call has all changes of a transaction.
@@ -57,7 +58,8 @@ pub(crate) trait History {
 struct Registration {
     id: u64,
     range: Range,
-    /// Earlier changes are in the state that the observer started with, even if they are published later.
+    /// The first revision to deliver. Earlier changes are in the observer's initial state, even if
+    /// they are published later.
     from: Revision,
     observer: Arc<dyn Observer>,
 }
@@ -66,8 +68,8 @@ struct Registration {
 struct Registrations {
     closed: bool,
     next_id: u64,
-    /// The history can be read up to this revision. It is ahead of the published one only while a new state is
-    /// announced.
+    /// The history can be read up to this revision. It is ahead of the published revision only
+    /// while observers catch up with a snapshot.
     readable: Revision,
     entries: Vec<Registration>,
 }
@@ -92,12 +94,12 @@ impl Observers {
         for registration in &registrations.entries {
             registration.deliver(changes);
         }
-        // Readers that see this revision rely on the observers being as far.
+        // Readers that see this revision rely on the observers having reached it.
         self.published.store(upto.0, Ordering::Release);
     }
 
-    /// Brings all observers to `upto` after the state was replaced by a newer one with this history. This takes as long
-    /// as the observers take; others can register meanwhile.
+    /// Brings all observers to `upto` after a snapshot has replaced the state. Blocks until they
+    /// are done; new observers can register meanwhile.
     pub(crate) fn replaced(&self, history: &dyn History, upto: Revision) -> Result<(), StoreError> {
         let from = self.published().next();
         if upto < from {
@@ -131,8 +133,8 @@ impl Observers {
         Ok(())
     }
 
-    /// Gives the whole state to every observer. The caller is the only publisher, so the lock can be free for new
-    /// registrations.
+    /// Passes the whole state to every observer. The caller is the only publisher, so the lock is
+    /// released for new registrations.
     fn replace_all(&self, history: &dyn History) -> Result<(), StoreError> {
         let observers: Vec<(u64, Range, Arc<dyn Observer>)> = self
             .registrations
@@ -169,8 +171,8 @@ impl Observers {
         observer: Arc<dyn Observer>,
     ) -> Result<ObserverRegistration, StoreError> {
         let mut next = replace(history, &range, observer.as_ref())?;
-        // Changes since then are replayed without the lock, so that writers are not blocked. Only the short rest is
-        // replayed with it.
+        // Later changes are replayed without the lock, so that writers are not blocked. Only the
+        // last few are replayed under the lock.
         while self.published() >= next {
             next = replay(history, &range, observer.as_ref(), next, self.published())?;
         }

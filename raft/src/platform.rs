@@ -1,7 +1,7 @@
-//! What the store takes from the machine that it runs on: wall clock, randomness, tasks and threads.
+//! The store's access to the wall clock, randomness, tasks and threads.
 //!
-//! On a simulated machine a [`SimulatedHost`] provides them, in an order that its seed alone decides. So nothing else
-//! in this crate may ask the operating system for them.
+//! In the simulation a [`SimulatedHost`] provides them deterministically from a seed. So no other
+//! module of this crate may get them from the operating system.
 
 #[cfg(feature = "simulation")]
 mod ordered_watch;
@@ -34,10 +34,10 @@ pub(crate) trait SimulatedHost: Send + Sync + 'static {
     /// A random number from the range.
     fn random(&self, range: RangeInclusive<u64>) -> u64;
 
-    /// A task was started on the machine, and has to be aborted when the machine crashes.
+    /// Registers a task, so that it is aborted when the machine crashes.
     fn spawned(&self, task: AbortHandle);
 
-    /// A limit on bytes, scaled to the little traffic of a simulation.
+    /// Scales a byte limit down to the low traffic of a simulation.
     fn byte_limit(&self, limit: u64) -> u64;
 }
 
@@ -47,7 +47,7 @@ tokio::task_local! {
 
 /// The simulated machine that the current task runs on, if any.
 fn simulated_host() -> Option<Arc<dyn SimulatedHost>> {
-    // Without the feature this is a constant, and the compiler drops what depends on it.
+    // Without the feature this is a constant, and the compiler removes the dependent code.
     if cfg!(feature = "simulation") {
         HOST.try_with(Arc::clone).ok()
     } else {
@@ -55,7 +55,8 @@ fn simulated_host() -> Option<Arc<dyn SimulatedHost>> {
     }
 }
 
-/// Runs a future as if on a simulated machine, without making it the machine's own task.
+/// Runs a future with a simulated machine's clock and randomness. A crash of the machine does not
+/// abort it.
 pub(crate) async fn run_on_host<T>(
     host: Arc<dyn SimulatedHost>,
     future: impl Future<Output = T>,
@@ -73,8 +74,8 @@ pub(crate) fn spawn_on_host<T: Send + 'static>(
     handle
 }
 
-/// The wall clock, in milliseconds since 1970. It is read where a write is proposed, never where one is applied: there,
-/// time comes in with the entry.
+/// The wall clock, in milliseconds since 1970. It is read when a write is proposed, never when it
+/// is applied: applying uses the time in the entry.
 pub(crate) fn now_ms() -> u64 {
     if let Some(host) = simulated_host() {
         return host.now_ms();
@@ -85,7 +86,7 @@ pub(crate) fn now_ms() -> u64 {
         .as_millis() as u64
 }
 
-/// A random id, from so many that none is ever drawn twice. It is never 0.
+/// Returns a random non-zero id. Collisions are negligible.
 pub(crate) fn random_id() -> u64 {
     const IDS: RangeInclusive<u64> = 1..=u64::MAX;
     match simulated_host() {
@@ -94,7 +95,7 @@ pub(crate) fn random_id() -> u64 {
     }
 }
 
-/// Runs blocking work on a thread for it.
+/// Runs blocking work on a blocking thread.
 pub(crate) async fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, JoinError> {
@@ -115,7 +116,7 @@ pub(crate) fn spawn_on<T: Send + 'static>(
     }
 }
 
-/// A limit on bytes, as it holds on this machine.
+/// Returns the effective byte limit: scaled down on a simulated machine, otherwise unchanged.
 pub(crate) fn byte_limit(limit: u64) -> u64 {
     match simulated_host() {
         Some(host) => host.byte_limit(limit),

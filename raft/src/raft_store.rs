@@ -1,4 +1,5 @@
-//! The replicated store: opens its parts, and implements [`Store`] with them.
+//! The replicated store: opens the data directory and the database, starts the Raft thread, and
+//! implements [`Store`].
 
 use std::io;
 use std::path::Path;
@@ -32,7 +33,7 @@ use crate::{
     RangePage, Revision, Store, StoreConfig, StoreError, StoreMetrics, Txn, TxnOutcome,
 };
 
-/// The [`Store`] that Raft replicates and RocksDB keeps.
+/// The [`Store`] that is replicated with Raft and persisted in RocksDB.
 ///
 /// Its files are closed when it is dropped.
 pub struct RaftStore {
@@ -49,12 +50,12 @@ pub struct RaftStore {
 }
 
 impl RaftStore {
-    /// Opens the store in its data directory, which is created if it does not exist. It returns when the store can be
-    /// written, with everything in it that was ever acknowledged. Without the other masters it returns after a few
-    /// seconds, and serves when they are back.
+    /// Opens the store in its data directory, which is created if it does not exist. Returns when
+    /// the store is writable and has applied every acknowledged write. Without a quorum it returns
+    /// after a few seconds, and serves once the quorum is back.
     ///
     /// # Errors
-    /// The directory cannot be used. Then nothing in it has been changed.
+    /// Fails if the directory cannot be used, and leaves it unchanged.
     pub async fn open(config: StoreConfig) -> Result<RaftStore, OpenError> {
         let connector: Box<dyn PeerConnector> = match &config.peers {
             Some(peers) => Box::new(peers.clone()),
@@ -68,14 +69,14 @@ impl RaftStore {
         RaftStore::open_with(config, Db::open, connector).await
     }
 
-    /// Opens the store with another disk and another network.
+    /// Opens the store with a custom database and transport, such as the simulation's.
     pub(crate) async fn open_with(
         config: StoreConfig,
         open_database: impl FnOnce(&Path, bool) -> Result<Db, DbError> + Send + 'static,
         connector: Box<dyn PeerConnector>,
     ) -> Result<RaftStore, OpenError> {
         config.check()?;
-        // This reads and writes files for many milliseconds: not on the caller's threads.
+        // This does file I/O for many milliseconds, so it runs on a blocking thread.
         let opened = spawn_blocking(move || OpenedFiles::open(config, open_database)).await?;
         opened.start(connector).await
     }
@@ -102,15 +103,16 @@ impl RaftStore {
     /// Removes a member from the cluster, and keeps the number of voters odd.
     ///
     /// # Errors
-    /// [`ClusterError::Refused`] when it is the last one or the others would have no quorum, and
-    /// [`ClusterError::NotFound`]; nothing was changed then.
+    /// [`ClusterError::Refused`] if it is the last member or the others would have no quorum;
+    /// [`ClusterError::NotFound`] if it does not exist. Nothing is changed in either case.
     pub async fn remove_member(&self, id: u64) -> Result<(), ClusterError> {
         self.on_raft_thread(move |node| async move { admin::remove_member(&node, id).await })
             .await?
     }
 
-    /// Transfers the leadership to another voter, if this member has it and there is one: before a shutdown, so that
-    /// the others need no election timeout. Returns when another member leads, or when that takes too long.
+    /// Transfers the leadership to another voter if this member leads. Call it before a shutdown,
+    /// so that the others need no election timeout. Returns when another member leads, or after a
+    /// timeout.
     pub async fn transfer_leadership(&self) {
         let transferred = self
             .on_raft_thread(|node| async move { admin::transfer_leadership(&node).await })
@@ -120,8 +122,9 @@ impl RaftStore {
         }
     }
 
-    /// Returns, with the reason, when this member has to be started again: its disk has failed or is full. A member
-    /// that was removed from the cluster keeps running, and answers requests with that reason.
+    /// Waits until this member needs a restart because its disk has failed or is full, and returns
+    /// the reason. A member that was removed from the cluster keeps running instead, and fails
+    /// requests with that reason.
     pub async fn failed(&self) -> String {
         self.core.health.failed().await;
         match self.core.health.failure() {
@@ -130,7 +133,7 @@ impl RaftStore {
         }
     }
 
-    /// The database, for a backup of it.
+    /// The database, for taking a backup.
     pub(crate) fn database(&self) -> &Db {
         &self.core.state.db
     }
@@ -211,14 +214,15 @@ impl OpenedFiles {
         let thread = node
             .spawn(connector, machine, started)
             .map_err(|error| start_error(&error))?;
-        // If the caller stops waiting, the thread ends.
+        // Stops the thread if the caller drops this future.
         let guard = stop.clone().drop_guard();
         let started = starting.await;
         let started = started.unwrap_or_else(|_| Err(start_error(&"the Raft thread has ended")));
         let node = match started {
             Ok(node) => node,
             Err(error) => {
-                // The thread has the database open until it ends, and the caller may try again at once.
+                // The thread holds the database open until it exits, and the caller may retry
+                // immediately.
                 thread.ended().await;
                 return Err(error);
             }
@@ -388,7 +392,7 @@ impl Store for RaftStore {
 impl Drop for RaftStore {
     fn drop(&mut self) {
         self.stop.cancel();
-        // An observer that owns the store may be what drops it, on that very thread.
+        // An observer that owns the store may drop it on the Raft thread itself.
         if let Some(thread) = self.thread.lock().take() {
             thread.join();
         }

@@ -1,11 +1,11 @@
-//! The stored record of a key, which both stores share.
+//! The stored record of a key, used by both the in-memory and the replicated store.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{KeyValue, Revision};
 
-/// The value of a key with its revisions and deadline. Stored on disk: see `codec`.
+/// The value of a key with its revisions and expiry time. `codec` encodes it for the disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Record {
     pub(crate) create_revision: Revision,

@@ -1,16 +1,17 @@
-//! Recovery: makes a cluster of one member out of its disk, when the old cluster has lost its quorum permanently.
+//! Disaster recovery: turns a stopped member's data directory into a new single-member cluster,
+//! when the old cluster has lost its quorum permanently.
 //!
-//! The member's database is copied to a staged directory with hard links, and the copy's log gets two more entries: a
-//! membership with this member as the only voter, and an advance of the revision. Then the copy replaces the original by
-//! one exchange of names, and the original stays beside it. Nothing else is changed: the rest of the log is applied at
-//! the next start, as after any crash.
+//! The database is copied to a staging directory with hard links, and two entries are appended to
+//! the copy's log: a membership with this member as the only voter, and an advance of the revision.
+//! Then the two directories are exchanged atomically, and the original is kept beside the new one.
+//! The rest of the log is applied at the next start, as after any crash.
 //!
-//! The new cluster keeps everything in this member's log. That includes all acknowledged writes, unless this member
-//! lagged behind. It also includes entries that were never committed, because no member is left that knows: a write
-//! whose client got an error or no answer may have happened.
+//! The new cluster keeps everything in this member's log. That includes all acknowledged writes,
+//! unless this member lagged behind. It also includes uncommitted entries, which cannot be
+//! identified without a quorum: a write whose client got an error or no response may take effect.
 //!
-//! The cluster gets a new id, so that members of the old one are refused when they come back: they may have entries
-//! that this one lacks. They have to empty their disks and join.
+//! The cluster gets a new id, so that returning members of the old cluster are refused: they may
+//! have entries that this member lacks. They must empty their data directories and join again.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -43,7 +44,7 @@ use crate::{Bootstrap, Member, OpenError, PeerConfig, Revision, Role};
 /// How long another member may take to respond.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A stopped member's disk, which is locked for a recovery.
+/// A stopped member's data directory, locked for a recovery.
 pub struct Recovery {
     path: PathBuf,
     dir: DataDir,
@@ -53,7 +54,7 @@ pub struct Recovery {
     membership: openraft::Membership<u64, Member>,
 }
 
-/// What another member says about the old cluster.
+/// The state of the old cluster according to another member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PeerVerdict {
     /// A quorum answers: the cluster works.
@@ -71,7 +72,7 @@ pub enum PeerVerdict {
 pub struct Recovered {
     /// The new cluster's id.
     pub cluster: String,
-    /// The old one's.
+    /// The old cluster's id.
     pub cluster_before: String,
     /// The member's new id.
     pub node_id: u64,
@@ -79,15 +80,15 @@ pub struct Recovered {
     pub revision: Revision,
     /// Entries of the log that were not applied yet. They are applied at the next start.
     pub entries_kept: u64,
-    /// Where the old data directory is.
+    /// The new path of the old data directory.
     pub kept: PathBuf,
 }
 
 impl Recovery {
-    /// Locks the disk of a member that does not run.
+    /// Locks the data directory of a stopped member.
     ///
     /// # Errors
-    /// There is no member in it, it is in use, or it is damaged.
+    /// Fails if the directory holds no member, is in use, or is damaged.
     pub fn open(data_dir: &Path) -> Result<Recovery, OpenError> {
         let (dir, db) = StoppedStore::open(data_dir)?.into_parts();
         let database = dir.database();
@@ -145,7 +146,7 @@ impl Recovery {
             .collect()
     }
 
-    /// Asks the other members whether the cluster works.
+    /// Queries the other members to find out whether the cluster still has a quorum.
     pub async fn ask_peers(&self, peers: &PeerConfig) -> Vec<(Member, PeerVerdict)> {
         let snapshots = SnapshotTransfers::new(Arc::clone(&self.db), self.path.clone());
         let transport = GrpcTransport::new(self.dir.owner().clone(), peers, snapshots);
@@ -165,10 +166,11 @@ impl Recovery {
         .await
     }
 
-    /// Makes a cluster of one member out of the disk, with this name and address.
+    /// Turns the data directory into a single-member cluster, with this name and address.
     ///
     /// # Errors
-    /// The disk fails, or an operator has to clean up after an interrupted attempt. The member is unchanged then.
+    /// The disk fails, or an operator has to clean up after an interrupted attempt. The member is
+    /// unchanged then.
     pub fn run(self, member: Member) -> Result<Recovered, OpenError> {
         let staged = staging::beside(&self.path, ".recovering")?;
         if let Some(left) = staging::clear(&staged)? {
@@ -192,7 +194,8 @@ impl Recovery {
             entries_kept: self.entries_behind(),
             kept: staging::beside(&self.path, &format!(".before-{}", owner.cluster))?,
         };
-        // Closing a database writes files by name. After the exchange those would be the new one's.
+        // The database is closed before the exchange: closing writes files by path, which would hit
+        // the new directory afterwards.
         let path = self.path;
         if Arc::into_inner(self.db).is_none() {
             return Err(OpenError::InUse { path });
@@ -240,7 +243,7 @@ impl Recovery {
     }
 }
 
-/// The last membership in the log, or else that of the state.
+/// The last membership in the log, or else the applied membership.
 fn newest_membership(
     db: &Db,
     applied: &AppliedState,

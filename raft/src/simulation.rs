@@ -1,16 +1,18 @@
-//! Simulated machines for the real store, with a simulated network, disks and clocks.
+//! Deterministic simulation for the real store: simulated machines with a network, disks and
+//! clocks.
 //!
-//! **Job.** A [`Simulation`] is made from a seed. Each [`SimulatedMachine`] in it has a [disk](SimulatedDisk), a clock
-//! and an address, and [`SimulatedMachine::open_store`] opens a [`RaftStore`] on it. Everything runs as tasks of one
-//! thread, on tokio's paused time: a simulated day takes as long as its events take to compute.
+//! **Job.** A [`Simulation`] is created from a seed. Each [`SimulatedMachine`] in it has a
+//! [disk](SimulatedDisk), a clock and an address, and [`SimulatedMachine::open_store`] opens a
+//! [`RaftStore`] on it. Everything runs as tasks of one thread, on tokio's paused time, so waiting
+//! costs no real time.
 //!
 //! **Invariants.**
-//! - Everything follows from the seed and the code: the same seed gives the same run.
+//! - The same seed and code give the same run.
 //! - A machine that [crashed](SimulatedMachine::crash) does nothing more: its tasks are aborted.
-//! - Synced writes are never lost. Of unsynced ones a power failure keeps some prefix, as a write-ahead log does.
+//! - Synced writes are never lost. A power failure keeps a prefix of the unsynced writes, as with a
+//!   write-ahead log.
 //!
-//! **Out of scope.** The guarantees of the store. The users of a simulation check them, with its
-//! [`StorageEvent`]s.
+//! **Out of scope.** Checking the store's guarantees. Callers do that with the [`StorageEvent`]s.
 
 mod disk;
 mod event;
@@ -41,7 +43,7 @@ pub use network::{NetworkBehavior, SimulatedNetwork};
 const EPOCH_MS: u64 = 1_700_000_000_000;
 /// Limits on bytes are divided by this, so that logs are purged and snapshots sent in runs of seconds.
 const BYTES_SCALE: u64 = 4096;
-/// Ended tasks are removed from a machine's list after so many new ones.
+/// Finished tasks are removed from a machine's list after this many new tasks.
 const TASKS_BETWEEN_SWEEPS: usize = 256;
 
 /// Receives the events of all machines.
@@ -57,8 +59,8 @@ pub struct Simulation {
 }
 
 impl Simulation {
-    /// A simulation in which a seed decides everything. It keeps small files in `directory`, which is empty; `listener`
-    /// receives the events. Has to be called on a current-thread runtime whose time is paused.
+    /// Creates a simulation from a seed. It keeps small files in `directory`, which must be empty;
+    /// `listener` receives the events. Must be called on a current-thread runtime with paused time.
     pub fn new(
         seed: u64,
         directory: impl Into<PathBuf>,
@@ -99,7 +101,7 @@ impl Simulation {
         self.rng.lock().random_range(range)
     }
 
-    /// True in so many of a thousand cases.
+    /// Returns true with a probability of `permille` / 1000.
     fn chance(&self, permille: u64) -> bool {
         permille > 0 && self.random(0..=999) < permille
     }
@@ -113,9 +115,9 @@ impl Simulation {
 /// How a machine stops.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Crash {
-    /// The process is killed. The operating system still writes what the process has written.
+    /// The process is killed. Unsynced writes survive in the operating system.
     Process,
-    /// The power fails. Of unsynced writes only some prefix is kept.
+    /// The power fails. Only a prefix of the unsynced writes survives.
     Power,
 }
 
@@ -157,7 +159,7 @@ impl SimulatedMachine {
         &self.disk
     }
 
-    /// Makes the machine's wall clock wrong by so much.
+    /// Sets the offset of the machine's wall clock.
     pub fn set_clock_skew(&self, skew_ms: i64) {
         self.skew_ms.store(skew_ms, Ordering::Relaxed);
     }
@@ -187,12 +189,14 @@ impl SimulatedMachine {
         platform::spawn_on_host(&self.host(), task)
     }
 
-    /// Runs a future with the machine's clock and randomness, which does not end when the machine crashes.
+    /// Runs a future with the machine's clock and randomness. A crash of the machine does not abort
+    /// it.
     pub async fn visit<T>(self: &Arc<Self>, future: impl Future<Output = T>) -> T {
         platform::run_on_host(self.host(), future).await
     }
 
-    /// Stops everything on the machine at once. A store that is opened on it later has what the disk has kept.
+    /// Aborts all tasks of the machine. A store that is opened later sees the writes that survived
+    /// the crash.
     pub fn crash(&self, crash: Crash) {
         self.simulation.network.unlisten(&self.name);
         for task in self.tasks.lock().tasks.drain(..) {

@@ -1,13 +1,14 @@
-//! Snapshots: the whole state, for a member that the log does not reach any more.
+//! Raft snapshots: transfers the whole state to a member whose missing log entries have been
+//! purged.
 //!
-//! To Raft a snapshot is only a marker: the log before it may be purged, and its contents are the state in the
-//! database, which is never older. Only sending one causes work. The sender takes a checkpoint of its database, which
-//! costs hard links and no copies, and streams its files ([`OutgoingSnapshot`]). The receiver gets a complete database
-//! ([`IncomingSnapshot`]): it checks it, makes it durable, adds its own vote and log, and replaces its database by it
-//! ([`install`]).
+//! A local snapshot is only a marker: the log before it may be purged, and its contents are the
+//! state in the database, which is never older. To send one, the sender takes a checkpoint of its
+//! database (hard links, no copies) and streams the files ([`OutgoingSnapshot`]). The receiver gets
+//! a complete database ([`IncomingSnapshot`]), verifies and syncs it, adds its own vote and log,
+//! and makes it the active database ([`install`]).
 //!
-//! A transfer that ends early leaves a directory, which is removed at once or at the next start. Until the one rename
-//! that makes it the member's database, a snapshot changes nothing.
+//! The directory of an interrupted transfer is removed immediately or at the next start. A snapshot
+//! changes nothing until the rename that activates it.
 
 mod incoming;
 mod install;
@@ -49,7 +50,7 @@ impl fmt::Debug for SnapshotData {
     }
 }
 
-/// Snapshots of a database, on their way to and from other members. Clones share the count of transfers.
+/// Tracks snapshot transfers to and from other members. Clones share the count of transfers.
 #[derive(Clone)]
 pub(crate) struct SnapshotTransfers {
     db: Arc<Db>,
@@ -60,7 +61,7 @@ pub(crate) struct SnapshotTransfers {
 #[derive(Default)]
 struct OutgoingTransfers {
     count: usize,
-    /// When the last complete one ended.
+    /// When the last successful transfer ended.
     completed: Option<Instant>,
 }
 
@@ -81,7 +82,8 @@ impl SnapshotTransfers {
         }
     }
 
-    /// Whether another member is receiving or installing a snapshot. It needs what is logged meanwhile.
+    /// Whether another member is receiving or installing a snapshot, and so needs the entries
+    /// logged meanwhile.
     pub(crate) fn needs_log(&self) -> bool {
         self.outgoing.lock().need_log(Instant::now())
     }
@@ -142,17 +144,18 @@ impl Drop for TemporaryDirectory {
     }
 }
 
-/// A file of a snapshot. Sent: see `codec`.
+/// The description of one file of a snapshot. `codec` encodes it for the wire.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct FileEntry {
     name: String,
     bytes: u64,
 }
 
-/// A snapshot is sent in these, each encoded by itself. It is complete when all files are.
+/// One separately encoded message of a snapshot stream. The snapshot is complete when all listed
+/// files are.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 enum SnapshotChunk {
-    /// The first one: the files that follow, in this order.
+    /// The first chunk: the files that follow, in this order.
     Files(Vec<FileEntry>),
     /// The next bytes of the first file that is not complete.
     Bytes { crc32: u32, bytes: Bytes },

@@ -1,12 +1,13 @@
-//! The database: the Raft log and the state, in column families of their own.
+//! The database that holds the Raft log and the state, in separate column families.
 //!
-//! All writes go into one write-ahead log in the order in which they were made, so what a crash leaves has no holes. A
-//! member without others applies an entry once it is durable here. With others it may apply a committed entry before
-//! its own row in the log is written: if a crash loses the row and keeps the effects, the log begins behind what is
-//! applied. Only the log thread syncs.
+//! All writes go into one write-ahead log in order, so a crash keeps a prefix of them. A sole
+//! member applies an entry once it is durable here. With other members, a committed entry may be
+//! applied before its local log row is written: if a crash loses the row and keeps the effects, the
+//! log resumes after the applied position. Only the log thread syncs.
 //!
-//! An [`Engine`] keeps the rows: [RocksDB](rocksdb), or a simulated disk. The database can be replaced as a whole:
-//! readers that have [pinned](Db::pin) the old one finish on it, and it closes after the last of them.
+//! An [`Engine`] stores the rows: [RocksDB](rocksdb), or a simulated disk. The database can be
+//! replaced as a whole: readers that have [pinned](Db::pin) the old one finish on it, and it closes
+//! after the last of them.
 
 mod engine;
 mod gc;
@@ -43,7 +44,7 @@ pub(crate) type Rows<'a> = <ActiveEngine as Engine>::Rows<'a>;
 /// A consistent view of the whole database.
 pub(crate) type DbView<'a> = <ActiveEngine as Engine>::View<'a>;
 
-/// The store's database. Another one can take its place.
+/// The store's database, which a snapshot can replace at run time.
 pub(crate) struct Db {
     engine: RwLock<Arc<ActiveEngine>>,
 }
@@ -65,7 +66,7 @@ impl Db {
         }
     }
 
-    /// Keeps the current database open, for several reads of the same one.
+    /// Keeps the current database open, so that several reads use the same database.
     pub(crate) fn pin(&self) -> PinnedDb {
         PinnedDb(Arc::clone(&self.engine.read()))
     }
@@ -110,12 +111,13 @@ impl Db {
         engine.write(writes)
     }
 
-    /// Makes everything durable that has been written, and blocks until it is. Other writers go on meanwhile.
+    /// Makes all earlier writes durable, and blocks until done. Other writers continue meanwhile.
     pub(crate) fn sync_blocking(&self) -> Result<(), DbError> {
         self.pin().0.sync_blocking()
     }
 
-    /// The same; on a simulated disk it takes simulated time instead of blocking.
+    /// Like [`Db::sync_blocking`], but on a simulated disk it takes simulated time instead of
+    /// blocking.
     pub(crate) async fn sync(&self) -> Result<(), DbError> {
         let PinnedDb(engine) = self.pin();
         engine.sync().await
@@ -144,7 +146,7 @@ impl Db {
         self.set_removed_on_close(true);
         let old = std::mem::replace(&mut *self.engine.write(), other.engine.into_inner());
         self.pin().0.activated();
-        // Closing it takes time, and readers of the new one do not wait for that.
+        // Closing the old database takes time, so it happens outside the lock.
         drop(old);
     }
 }
@@ -153,7 +155,7 @@ impl Db {
 pub(crate) struct PinnedDb(Arc<ActiveEngine>);
 
 impl PinnedDb {
-    /// The current rows of a column family, up to but without `end`.
+    /// The current rows of a column family, up to `end` (exclusive).
     pub(crate) fn rows(&self, family: ColumnFamily, end: Option<Vec<u8>>) -> Rows<'_> {
         self.0.rows(family, end)
     }
@@ -195,7 +197,7 @@ impl WriteBatch {
         engine.delete(writes, family, key.as_ref());
     }
 
-    /// Deletes the rows from `start` up to but without `end`.
+    /// Deletes the rows in `start..end`.
     pub(crate) fn delete_range(
         &mut self,
         family: ColumnFamily,
@@ -206,7 +208,7 @@ impl WriteBatch {
         engine.delete_range(writes, family, start.as_ref(), end.as_ref());
     }
 
-    /// About how much will be written.
+    /// The approximate size of the batch in bytes.
     pub(crate) fn bytes(&self) -> usize {
         let writes = self.writes.as_ref();
         writes.map_or(0, |(_, writes)| ActiveEngine::batch_bytes(writes))

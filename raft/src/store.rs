@@ -14,18 +14,19 @@ use crate::{
 /// A revisioned byte store.
 #[async_trait]
 pub trait Store: Send + Sync + 'static {
-    /// Applies a transaction and returns its outcome, which is then durable, visible to reads on this master, and known
-    /// to the observers.
+    /// Applies a transaction and returns its outcome, which is then durable, visible to reads on
+    /// this master, and delivered to the observers.
     ///
     /// # Errors
-    /// [`StoreError::fate`] says whether the transaction may have been applied in spite of the error.
+    /// [`StoreError::fate`] says whether the transaction may have been applied in spite of the
+    /// error.
     async fn txn(&self, txn: Txn) -> Result<TxnOutcome, StoreError>;
 
-    /// Waits until this master has applied at least everything that was committed at the time of the call, and returns
-    /// its revision. The observers are at least as far.
+    /// Waits until this master has applied and delivered to observers everything that was committed
+    /// at the time of the call, and returns its revision.
     ///
     /// # Errors
-    /// [`StoreError::Unavailable`] or [`StoreError::NotLeader`] if no quorum confirms it.
+    /// [`StoreError::Unavailable`] or [`StoreError::NotLeader`] if no quorum confirms the leader.
     async fn read_index(&self) -> Result<Revision, StoreError>;
 
     /// The newest revision that this master has applied and given to its observers.
@@ -83,13 +84,13 @@ pub trait Store: Send + Sync + 'static {
     /// [`StoreError::FutureRevision`] if the revision has not been applied.
     async fn compact(&self, to: Revision) -> Result<(), StoreError>;
 
-    /// The leadership and its changes. Tasks of the leader run while [`Leadership::leads`] is true.
+    /// Watches the leadership. Leader-only tasks run while [`Leadership::leads`] is true.
     fn leadership(&self) -> watch::Receiver<Leadership>;
 
     /// The store's metrics.
     fn metrics(&self) -> StoreMetrics;
 
-    /// Stops the store. Waiting writes are answered, and the applied state can still be read. The files are closed when
-    /// the store is dropped.
+    /// Stops the store. Pending writes return, and the applied state can still be read. The files
+    /// are closed when the store is dropped.
     async fn shutdown(&self);
 }

@@ -39,8 +39,8 @@ impl Effect {
     }
 }
 
-/// Evaluates a transaction on the state at revision `current`, at the time that came in with its entry. It takes the
-/// next revision unless the effects are empty.
+/// Evaluates a transaction against the state at revision `current`, at the timestamp of its entry.
+/// The transaction gets the next revision unless it has no effects.
 pub(crate) fn evaluate(
     view: &mut impl StateView,
     txn: &Txn,

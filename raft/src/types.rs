@@ -118,7 +118,7 @@ pub struct Txn {
 /// The outcome of a transaction.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TxnOutcome {
-    /// It was applied.
+    /// The transaction was applied.
     Committed {
         /// The revision of the transaction, or the current one if nothing changed.
         revision: Revision,
@@ -222,7 +222,7 @@ pub struct RangePage {
     pub revision: Revision,
     /// Whether there are keys after this page.
     pub more: bool,
-    /// The number of these keys.
+    /// The number of keys after this page.
     pub remaining: u64,
 }
 

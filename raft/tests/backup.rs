@@ -362,7 +362,7 @@ async fn a_recovered_member_is_a_new_cluster_with_all_keys() {
     assert!(store.applied_revision() >= revision && store.applied_revision().0 < revision.0 + 5);
 }
 
-/// Not a test of its own: other tests run it in a process that is killed at a fail point.
+/// The body of a child process, which other tests start and kill at a fail point.
 #[test]
 fn child_that_is_killed() {
     let Ok(task) = std::env::var(TASK) else {
@@ -462,7 +462,7 @@ async fn a_killed_recovery_leaves_the_old_member_or_the_new_one() {
         assert_eq!(skipped, done, "{point}");
         store.shutdown().await;
         drop(store);
-        // The recovery can be repeated, and never removes what may be the only copy.
+        // The recovery can be repeated, and never removes a directory that may be the only copy.
         Recovery::open(&path).unwrap().run(member("b")).unwrap();
         let complete = matches!(point, "recover-before-exchange" | "recover-after-exchange");
         let left = std::fs::read_dir(directory.path())

@@ -53,7 +53,7 @@ fn put(key: String, value: Bytes) -> Op {
     }
 }
 
-/// Not a test of its own: other tests run it in a process that they kill.
+/// The body of a child process, which other tests start and kill.
 #[test]
 fn child_that_writes_until_it_is_killed() {
     let Ok(directory) = std::env::var(DIRECTORY) else {

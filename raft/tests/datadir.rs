@@ -1,4 +1,4 @@
-//! Foreign, damaged and newer data directories are refused, and not changed.
+//! Tests that foreign, damaged and newer data directories are refused and left unchanged.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,5 @@
-//! A store whose disk fails answers writes with an error that says whether they may have been applied.
+//! Tests that a store stops when its disk fails, and that its errors say whether a write may have
+//! been applied.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -53,7 +54,8 @@ async fn a_failed_log_write_stops_the_store() {
     assert!(matches!(error, StoreError::Closed), "{error}");
     fail::remove("log-write-fails");
 
-    // It stays stopped even if the disk works again, because the contents of the disk are unknown.
+    // The store stays stopped even if the disk works again, because the contents of the disk are
+    // unknown.
     let error = store.txn(put("after")).await.unwrap_err();
     assert!(matches!(error, StoreError::Unavailable { .. }), "{error}");
     assert_eq!(error.fate(), WriteFate::NotWritten);

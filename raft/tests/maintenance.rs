@@ -1,5 +1,5 @@
-//! The background maintenance of the replicated store: compaction by size and age, expiry after a restart, and log
-//! purges.
+//! Tests the background maintenance of the replicated store: compaction by size and age, expiry
+//! after a restart, and log purges.
 
 #[path = "support/histogram.rs"]
 mod histogram;
@@ -105,7 +105,7 @@ async fn the_log_is_purged_and_the_state_is_kept() {
     for n in 0..120 {
         put(&store, &n.to_string(), value.clone(), None).await;
     }
-    // 120 entries of 0.2 MB are more than the log keeps of a sole member.
+    // 120 entries of 0.2 MB exceed the log size limit of a sole member.
     until("a shorter log", || store.metrics().log_entries < 60).await;
     store.shutdown().await;
     drop(store);

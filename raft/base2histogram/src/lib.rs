@@ -1,10 +1,12 @@
-//! Histograms with powers of two as bucket limits, as far as openraft needs them to count its batches.
+//! Histograms with powers of two as bucket limits: the subset of the API that openraft uses. No
+//! I/O.
 //!
-//! openraft always creates histograms of a crate with this name, also if its statistics are not compiled in. The
-//! published crate computes tables for sixteen resolutions when the first histogram is created, which takes 50 ms and
-//! 28 MB. The workspace replaces it (`[patch.crates-io]`).
+//! openraft always creates histograms of a crate with this name, even if its statistics are not
+//! compiled in. The published crate computes tables for sixteen resolutions when the first
+//! histogram is created, which takes 50 ms and 28 MB. The workspace replaces it
+//! (`[patch.crates-io]`).
 //!
-//! Entry point: [`Histogram`]. It must never know what it counts.
+//! Entry point: [`Histogram`].
 
 use std::fmt;
 use std::marker::PhantomData;

@@ -1,4 +1,5 @@
-//! Frames: each has a kind, a number, compressed contents, and a checksum over all of it.
+//! Reads and writes the frames of a backup. Each frame has a kind, a number, compressed contents
+//! and a checksum.
 //!
 //! ```text
 //! magic    8 bytes   "KONTIKIS"
@@ -6,8 +7,9 @@
 //! frames   each: kind 1, compression 1, number 4, length 4, stored length 4, CRC-32 4, contents
 //! ```
 //!
-//! Numbers are little-endian. The CRC covers the frame's head before it and its stored contents. Frames are numbered
-//! from 0, so that a missing or repeated one is detected at once.
+//! Numbers are little-endian. The CRC covers the preceding fields of the frame's head and the
+//! stored contents. Frames are numbered from 0, so that a missing or repeated frame is detected
+//! immediately.
 
 use std::io::{self, Read, Write};
 
@@ -22,8 +24,8 @@ pub(super) const MAGIC: &[u8; 8] = b"KONTIKIS";
 pub(super) const FORMAT: u8 = 1;
 /// A frame takes no further record once it holds this many bytes.
 pub(super) const FRAME_BYTES: usize = 256 * 1024;
-/// The longest contents of a frame: it may be full up to its limit, and then take one more record with its encoding. It
-/// limits what is allocated for a frame that is read.
+/// The maximum size of a frame's contents: an almost full frame plus one encoded record. It bounds
+/// the allocation when a frame is read.
 pub(super) const FRAME_BYTES_MAX: usize =
     2 * FRAME_BYTES + KEY_BYTES_MAX + VALUE_BYTES_MAX + 64 * 1024;
 /// Shorter contents are not compressed.
@@ -62,7 +64,7 @@ impl Kind {
             .find(|kind| kind.byte() == byte)
     }
 
-    /// Its name in messages.
+    /// The name of the kind in error messages.
     pub(super) fn name(self) -> &'static str {
         match self {
             Kind::Header => "the header",
@@ -81,10 +83,10 @@ const LZ4: u8 = 1;
 #[derive(Debug)]
 pub(super) struct Frame {
     pub(super) kind: Kind,
-    /// Its position in the backup.
+    /// The byte offset of the frame in the backup.
     pub(super) offset: u64,
     pub(super) contents: Vec<u8>,
-    /// The SHA-256 of everything before it.
+    /// The SHA-256 of all bytes before the frame.
     pub(super) sha256_before: [u8; 32],
 }
 
@@ -274,7 +276,7 @@ impl<R: Read> FrameReader<R> {
                 "does not match its checksum ({found:08x} instead of {expected:08x})"
             )));
         }
-        // From here on, the frame is as it was written.
+        // The CRC matches, so the remaining checks see the frame as it was written.
         let found = u32_at(&head, 2);
         if found != number {
             return Err(damaged(format!(

@@ -1,4 +1,4 @@
-//! Reads a backup, and verifies all of it.
+//! Reads a backup from a byte stream and verifies its structure, key order, counts and checksums.
 
 use std::io::Read;
 
@@ -10,7 +10,7 @@ use super::{BackupError, BackupHeader, BackupRecord, BackupSummary, Trailer, hex
 use crate::Revision;
 use crate::codec;
 
-/// The longest section of the caller.
+/// The maximum size of the section (the caller's opaque bytes).
 const SECTION_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// A backup that is being read. It holds one frame and the caller's section in memory.
@@ -20,7 +20,7 @@ pub struct BackupReader<R> {
     frames: FrameReader<R>,
     header: BackupHeader,
     section: Option<Vec<u8>>,
-    /// The first frame after the section, until it is read.
+    /// The first frame after the section, which `open` has read ahead.
     ahead: Option<Frame>,
     last_key: Option<Bytes>,
     records: u64,
@@ -47,7 +47,7 @@ impl<R: Read> BackupReader<R> {
     /// Opens a backup, and reads its header and section.
     ///
     /// # Errors
-    /// It is not a backup, or it is damaged.
+    /// Fails if the input is not a backup or is damaged.
     pub fn open(input: R) -> Result<BackupReader<R>, BackupError> {
         let mut frames = FrameReader::begin(input)?;
         let first = frames.frame()?;
@@ -91,10 +91,10 @@ impl<R: Read> BackupReader<R> {
         self.section.as_deref()
     }
 
-    /// Reads to the end and checks everything.
+    /// Reads to the end and verifies the whole backup.
     ///
     /// # Errors
-    /// What is damaged, and at which byte.
+    /// Fails if the backup is damaged; the error names the part and its byte offset.
     pub fn verify(mut self) -> Result<BackupSummary, BackupError> {
         loop {
             if let BackupPart::End(summary) = self.next()? {
@@ -181,7 +181,7 @@ impl<R: Read> BackupReader<R> {
 /// Reads only the header.
 ///
 /// # Errors
-/// It is not a backup, or its first frame is damaged.
+/// Fails if the input is not a backup or its first frame is damaged.
 pub fn read_header(input: impl Read) -> Result<BackupHeader, BackupError> {
     let first = FrameReader::begin(input)?.frame()?;
     if first.kind != Kind::Header {

@@ -1,11 +1,12 @@
 //! Restores a backup as the data directory of a new cluster's first and only member.
 //!
-//! The directory is built beside its place, and renamed when the whole backup has been read and checked: a crash or a
-//! damaged backup leaves nothing there.
+//! The directory is built in a sibling staging directory, and renamed once the whole backup has
+//! been verified. A crash or a damaged backup therefore leaves the target unchanged.
 //!
-//! The new cluster has its own id, so that members of the old one are refused. Its revision is far ahead of the
-//! backup's ([`REVISIONS_SKIPPED`]), and everything before is compacted: a client that has seen a newer revision than
-//! the backup's gets an error, instead of another change with the same revision.
+//! The new cluster has a new id, so that members of the old cluster are refused. Its revision is
+//! far ahead of the backup's ([`REVISIONS_SKIPPED`]), and all earlier revisions are compacted: a
+//! client that has seen a newer revision than the backup's gets an error, instead of a different
+//! change with the same revision.
 
 use std::io::Read;
 use std::path::Path;
@@ -25,8 +26,8 @@ use crate::storage::{ColumnFamily, Db, WriteBatch, keys};
 use crate::type_config::{LogId, StoredMembership, Vote};
 use crate::{Bootstrap, Member, OpenError, Revision};
 
-/// How far the revision of a restored or recovered store is ahead of the newest known one of the old store. No cluster
-/// writes more between two backups: at 20,000 writes a second this is 14 hours.
+/// The number of revisions that a restored or recovered store skips. No cluster writes more between
+/// two backups: at 20,000 writes a second this is 14 hours.
 pub const REVISIONS_SKIPPED: u64 = 1_000_000_000;
 
 /// Why a backup was not restored. No data directory was created.
@@ -45,9 +46,9 @@ pub enum RestoreError {
     Occupied {
         /// The data directory.
         path: std::path::PathBuf,
-        /// The cluster that it belongs to.
+        /// The cluster that the directory belongs to.
         cluster: String,
-        /// The member that it belongs to.
+        /// The member that the directory belongs to.
         node_id: u64,
     },
     /// The directory cannot be used.
@@ -68,10 +69,10 @@ pub struct Restored {
     pub revision: Revision,
 }
 
-/// Refuses a data directory that is not empty.
+/// Checks that a data directory is empty.
 ///
 /// # Errors
-/// The member in it, or why it cannot be used.
+/// Fails if the directory holds a member or cannot be used.
 pub fn check_empty(data_dir: &Path) -> Result<(), RestoreError> {
     match DataDir::open(data_dir, None, &Bootstrap::Never) {
         Err(OpenError::Empty { .. }) => Ok(()),
@@ -113,11 +114,11 @@ pub fn restore<R: Read>(
     }
 }
 
-/// Frees the path of the staged directory. An interrupted restore may have left it, complete or not: the
-/// backup still has everything.
+/// Removes the staging directory of an interrupted restore. Nothing is lost, because the backup
+/// still has all data.
 fn clear(staged: &Path) -> Result<(), OpenError> {
     if crate::directory_owner(staged)?.is_some() {
-        // This fails while another process works on it.
+        // Fails while another process has locked the directory.
         drop(DataDir::open(staged, None, &Bootstrap::Never)?);
     }
     staging::remove(staged)
@@ -180,8 +181,9 @@ fn put(batch: &mut WriteBatch, row: &BackupRecord) {
     }
 }
 
-/// Writes the vote and position of a member that has just become the leader of its own cluster. The log looks as if it
-/// had been purged after its first entry, so that other members get the state and not an incomplete log.
+/// Writes the vote and log position of a member that has just been elected in a new cluster. The
+/// log is recorded as purged after its first entry, so that joining members receive a snapshot
+/// instead of an incomplete log.
 fn put_position(
     batch: &mut WriteBatch,
     owner: &MemberIdentity,

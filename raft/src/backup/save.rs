@@ -16,7 +16,7 @@ use crate::storage::{ColumnFamily, Db, ReadView, RowIterator, keys};
 use crate::type_config::{Entry, LogId};
 use crate::{Bootstrap, OpenError, RaftStore, StoreError};
 
-/// What a backup contains beside the state.
+/// The contents of a backup in addition to the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BackupOptions {
     /// The program that writes the backup, with its version.
@@ -26,9 +26,9 @@ pub struct BackupOptions {
 }
 
 impl RaftStore {
-    /// Writes the applied state, as it is at one moment during the call, to the writer that `begin` returns for the
-    /// header. Other writers go on meanwhile. This blocks, and reads the whole state: it must not run on the threads of
-    /// an asynchronous runtime.
+    /// Writes a consistent view of the applied state to the writer that `begin` returns for the
+    /// header. Writes to the store continue meanwhile. This blocks and reads the whole state, so it
+    /// must not run on an async runtime's threads.
     ///
     /// # Errors
     /// The state cannot be read, or the backup cannot be written.
@@ -84,7 +84,7 @@ fn back_up<W: Write>(
     writer.finish()
 }
 
-/// The data directory of a member that does not run.
+/// The data directory of a stopped member.
 pub struct StoppedStore {
     dir: DataDir,
     db: Arc<Db>,
@@ -94,7 +94,7 @@ impl StoppedStore {
     /// Locks the directory for this process.
     ///
     /// # Errors
-    /// There is no member in it, it is in use, or it is damaged.
+    /// Fails if the directory holds no member, is in use, or is damaged.
     pub fn open(data_dir: &Path) -> Result<StoppedStore, OpenError> {
         let dir = DataDir::open(data_dir, None, &Bootstrap::Never)?;
         if !dir.is_ready() {
@@ -118,8 +118,8 @@ impl StoppedStore {
         back_up(&self.db, &self.dir.owner().cluster, options, begin)
     }
 
-    /// How many entries are in the log and not in the state: after a crash, or because they were never committed. A
-    /// backup does not contain their effects.
+    /// Returns the number of log entries that are not applied, because of a crash or because they
+    /// were never committed. A backup does not contain their effects.
     ///
     /// # Errors
     /// The log cannot be read.

@@ -1,4 +1,5 @@
-//! Data directories that are built in a staged directory and moved into place by one rename.
+//! File system helpers for building a data directory in a staging directory and moving it into
+//! place with one rename.
 
 use std::fs::{self, File};
 use std::io;
@@ -17,14 +18,15 @@ pub(crate) fn beside(path: &Path, suffix: &str) -> Result<PathBuf, OpenError> {
     Ok(path.with_file_name(name))
 }
 
-/// Frees the path of a staged directory. What an interrupted attempt has left there is removed if it is
-/// incomplete. A complete directory may be the only copy of its data: it is renamed, and the new path is returned.
+/// Frees the path of a staging directory that an interrupted attempt has left. An incomplete
+/// directory is removed. A complete one may be the only copy of its data, so it is renamed and the
+/// new path is returned.
 ///
 /// # Errors
-/// Another process builds there, or the directory holds something else.
+/// Fails if another process uses the directory, or it is not a data directory.
 pub(crate) fn clear(staged: &Path) -> Result<Option<PathBuf>, OpenError> {
     if let Some(owner) = directory_owner(staged)? {
-        // This fails while another process works on it.
+        // Fails while another process has locked the directory.
         drop(DataDir::open(staged, None, &Bootstrap::Never)?);
         if owner.ready {
             let left = beside(staged, &format!("-{}", owner.cluster))?;
@@ -36,7 +38,7 @@ pub(crate) fn clear(staged: &Path) -> Result<Option<PathBuf>, OpenError> {
     Ok(None)
 }
 
-/// Removes a directory, if it is there.
+/// Removes a directory if it exists.
 pub(crate) fn remove(path: &Path) -> Result<(), OpenError> {
     match fs::remove_dir_all(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(OpenError::Io {

@@ -1,3 +1,5 @@
+//! Tests of the backup format, in memory: round trips, golden bytes, and detection of damage.
+
 use proptest::prelude::*;
 
 use super::frame::{FORMAT, FRAME_BYTES, FrameWriter, Kind, MAGIC};
@@ -186,7 +188,7 @@ fn frames_that_are_missing_repeated_or_swapped_are_detected() {
     assert!(message.contains("what follows the trailer"), "{message}");
 }
 
-/// A backup of these frames, each of which is valid.
+/// Builds a backup from these frames, each with a valid checksum.
 fn backup_of_frames(frames: &[(Kind, Vec<u8>)]) -> Vec<u8> {
     let mut bytes = Vec::new();
     let mut writer = FrameWriter::begin(&mut bytes).unwrap();

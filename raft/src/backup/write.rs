@@ -1,4 +1,5 @@
-//! Writes a backup: the header, the caller's section, the records and the trailer.
+//! Writes a backup to a byte stream: the header, the section (opaque bytes of the caller), the
+//! records and the trailer.
 
 use std::io::Write;
 
@@ -47,7 +48,7 @@ impl<W: Write> BackupWriter<W> {
         })
     }
 
-    /// Adds a record. Records have to come in key order.
+    /// Adds a record. Records must be added in key order.
     pub(crate) fn put(&mut self, row: BackupRecord) -> Result<(), BackupError> {
         self.records += 1;
         self.data_bytes += row.bytes() as u64;
@@ -92,5 +93,5 @@ impl<W: Write> BackupWriter<W> {
     }
 }
 
-/// The size of a record's encoding beside its key and value: revisions, deadline, lengths.
+/// The encoding overhead of a record: revisions, expiry time and lengths.
 const ROW_BYTES: usize = 32;

@@ -1,4 +1,4 @@
-//! Reads of earlier revisions, and compaction.
+//! Conformance checks for every store: reads at earlier revisions, paging and compaction.
 
 use bytes::Bytes;
 

@@ -1,4 +1,4 @@
-//! Observers and their registration.
+//! Conformance checks for every store: delivery of changes to observers, and their registration.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,7 @@ impl RecordingObserver {
     }
 }
 
-/// An observer gets a consistent state, and every change before its writer is answered.
+/// An observer receives a consistent state, and receives every change before the write returns.
 pub(super) async fn observers_are_as_far_as_answered_writers(store: &impl Store) {
     commit(
         store,

@@ -1,4 +1,4 @@
-//! Transactions, times to live and limits.
+//! Conformance checks for every store: transactions, times to live and limits.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -45,7 +45,8 @@ pub(super) async fn transactions_get_revisions(store: &impl Store) {
     assert_eq!(store.read_index().await.unwrap(), Revision(5));
 }
 
-/// A transaction is applied only if its preconditions hold. The outcome has the first one that does not.
+/// A transaction is applied only if its preconditions hold. The outcome names the first failed
+/// precondition.
 pub(super) async fn transactions_need_their_preconditions(store: &impl Store) {
     let key = |name: &str| Bytes::copy_from_slice(name.as_bytes());
     let at = |name: &str, revision| Precondition::ModRevision {
@@ -103,7 +104,7 @@ pub(super) async fn transactions_need_their_preconditions(store: &impl Store) {
     assert_eq!(store.applied_revision(), Revision(2));
 }
 
-/// A key is deleted by a change of its own after its time to live.
+/// A key is deleted, in a revision of its own, when its time to live ends.
 pub(super) async fn keys_expire(store: &impl Store) {
     let with_ttl = |key: &str, ttl_ms| Op::Put {
         key: Bytes::copy_from_slice(key.as_bytes()),

@@ -1,4 +1,5 @@
-//! Operations on the cluster that any member offers to its operator.
+//! Administrative operations: list members, remove a member, transfer the leadership. Any member
+//! accepts the first two and forwards them to the leader.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use super::transport::{MemberReport, PeerRequest, PeerResponse};
 use crate::limits::{LEADER_RETRY_INTERVAL, LEADERSHIP_TRANSFER_MAX, MEMBER_CHANGE_TIMEOUT};
 use crate::{ClusterError, MemberStatus, Role, StoreError};
 
-/// How long until a busy member is asked again to take the leadership.
+/// The interval at which a leadership transfer is requested again.
 const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_millis(300);
 
 /// The members, as the leader knows them.
@@ -38,7 +39,7 @@ pub(crate) async fn remove_member(node: &NodeHandle, id: u64) -> Result<(), Clus
     }
 }
 
-/// Transfers the leadership to another member, if this one leads and there is one that can.
+/// Transfers the leadership if this member is the leader and another member is eligible.
 pub(crate) async fn transfer_leadership(node: &NodeHandle) {
     let raft = &node.leader.raft;
     let own = node.leader.core.identity.node_id;
@@ -65,12 +66,12 @@ pub(crate) async fn transfer_leadership(node: &NodeHandle) {
         if leader_of(raft).is_some_and(|leader| leader != own) {
             return;
         }
-        // The member may have been too busy.
+        // Repeats the request, because the target may have been too busy.
         if requested.elapsed() > TRANSFER_RETRY_INTERVAL && raft.is_leader() {
             requested = Instant::now();
             transferred = raft.trigger().transfer_leader(next.id).await;
         }
-        // Raft has ended meanwhile, and with it this member's leadership.
+        // Raft has shut down, so this member no longer leads.
         if let Ok(Err(_)) = tokio::time::timeout(LEADER_RETRY_INTERVAL, changed.changed()).await {
             return;
         }

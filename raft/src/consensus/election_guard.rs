@@ -1,10 +1,11 @@
-//! Keeps members on an overloaded machine from replacing a leader that works.
+//! Prevents members on an overloaded machine from replacing a working leader, by disabling
+//! openraft's elections temporarily.
 //!
-//! A follower stands for election when it has received nothing from its leader for six to eight heartbeats. Where the
-//! CPUs are overloaded, heartbeats arrive later than that, and so do the follower's own timers. Each election would
-//! interrupt writes and restart the controllers, and the next leader would be no better. A member therefore measures how
-//! late its timers are, and waits for its leader that much longer. On other machines a lost leader is replaced as fast as
-//! ever.
+//! A follower starts an election when it has received nothing from its leader for six to eight
+//! heartbeat intervals. With overloaded CPUs, heartbeats arrive later than that, and the follower's
+//! own timers fire late too. Each election would interrupt writes and restart the controllers, and
+//! the next leader would be no better. A member therefore measures its timer delay (*lateness*) and
+//! waits longer for its leader accordingly. Failover on machines without overload is not slowed.
 
 use std::time::Duration;
 
@@ -15,12 +16,12 @@ use tokio::time::Instant;
 
 use super::Raft;
 
-/// How long a late timer counts.
+/// How long a measured timer delay stays in effect.
 const LATENESS_KEPT: Duration = Duration::from_secs(60);
-/// The leader may be silent for the lateness of its timer and of this member's, and for a heartbeat that got lost after
-/// either.
+/// The tolerated silence of the leader, as a multiple of the timer delay: it covers the delays on
+/// both members, and one lost heartbeat after each.
 const SILENCE_PER_LATENESS: u32 = 4;
-/// No overload delays an election by more than this.
+/// The maximum delay of an election.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 
 /// Allows elections, or delays them.
@@ -30,12 +31,13 @@ pub(super) struct ElectionGuard {
 }
 
 impl ElectionGuard {
-    /// The current leader has sent entries or a heartbeat.
+    /// Records that the current leader has sent entries or a heartbeat.
     pub(super) fn leader_contacted(&self) {
         *self.last_append.lock() = Some(Instant::now());
     }
 
-    /// Decides at every heartbeat whether this member may stand for election, until it is dropped or Raft ends.
+    /// Decides at every heartbeat interval whether this member may start an election. Runs until
+    /// dropped.
     pub(super) async fn run(&self, raft: &Raft, heartbeat: Duration) {
         let mut changed = raft.server_metrics();
         let mut lateness = Lateness::default();
@@ -43,7 +45,7 @@ impl ElectionGuard {
             if !follows_others(raft) {
                 raft.runtime_config().elect(true);
                 if changed.changed().await.is_err() {
-                    // Raft has ended, and its owner ends this future.
+                    // Raft has shut down; the caller drops this future.
                     std::future::pending::<()>().await;
                 }
                 continue;
@@ -83,7 +85,8 @@ impl Lateness {
         }
     }
 
-    /// How long the leader may be silent before this member stands for election. Zero leaves that to the election timeout.
+    /// How long the leader may be silent before this member starts an election. With zero, only the
+    /// election timeout applies.
     fn tolerated_silence(&self, now: Instant, heartbeat: Duration) -> Duration {
         let late = self.current(now);
         if late < heartbeat {

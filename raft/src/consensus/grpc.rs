@@ -1,12 +1,12 @@
 //! The transport between masters: gRPC over mutual TLS.
 //!
-//! Each side proves with a certificate of the peer CA that it is a master. Each member has two connections to every
-//! other one: one for small requests that must not wait (heartbeats, votes, reads), and one for entries and forwarded
-//! writes. A snapshot gets a connection of its own.
+//! Both sides authenticate with a certificate of the peer CA. Each member has two connections to
+//! every other member: one for small, urgent requests (heartbeats, votes, reads), and one for
+//! entries and forwarded writes. Each snapshot uses a separate connection.
 //!
-//! All connections send HTTP/2 pings when they are idle, and are closed without an answer. After a network fault TCP
-//! waits for seconds before it sends again, and followers send each other nothing before the leader is gone: they would
-//! notice the fault only in the election.
+//! Idle connections send HTTP/2 pings, and are closed if a ping times out. Followers exchange no
+//! requests while they have a leader, and TCP retransmits only after seconds, so without pings they
+//! would detect a broken connection only during an election.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
@@ -149,8 +149,9 @@ impl PeerTransport for GrpcTransport {
         };
         let mut client = self.client(target, kind)?;
         let envelope = self.envelope(target, codec::encode(&request));
-        // In a task of its own, because a connection is only established while a call waits for it. One that is half
-        // established when the call times out would fail the next call, which may be a vote.
+        // Runs in a separate task, because connecting only makes progress while a call is polled. A
+        // half-established connection left by a timeout would fail the next call, which may be a
+        // vote.
         let call = tokio::time::timeout(timeout + CONNECT_TIMEOUT, async move {
             client.call(envelope).await
         });
@@ -217,8 +218,8 @@ fn call_error(target: &PeerTarget, status: &Status) -> PeerCallError {
     let reason = format!("{}: {}", target.address, reason_of(status));
     match status.code() {
         Code::PermissionDenied => PeerCallError::Rejected(reason),
-        // gRPC uses this code for a connection that could not be established, and for one that broke. Only the first is
-        // certain, and the sources of the error tell them apart.
+        // gRPC uses this code both for a failed connect and for a broken connection. Only after a
+        // failed connect is the request certainly unsent; the error's sources distinguish the two.
         Code::Unavailable if never_connected(status) => PeerCallError::NotSent(reason),
         Code::FailedPrecondition => PeerCallError::NotSent(reason),
         _ => PeerCallError::OutcomeUnknown(reason),
@@ -240,7 +241,7 @@ fn never_connected(status: &Status) -> bool {
     false
 }
 
-/// The message of a status with its sources: TLS errors are only there.
+/// The message of a status with its error sources, which are the only place for TLS errors.
 fn reason_of(status: &Status) -> String {
     let mut reason = status.message().to_owned();
     let mut cause = std::error::Error::source(status);
@@ -300,7 +301,7 @@ async fn serve(
         .max_encoding_message_size(PEER_MESSAGE_BYTES_MAX);
     let incoming = tokio_stream::wrappers::TcpListenerStream::new(listener).map(|stream| {
         stream.inspect(|stream| {
-            // Without it a heartbeat waits for more data. A failure costs no more than that.
+            // Nagle's algorithm would delay heartbeats. A failure to disable it only costs latency.
             if let Err(error) = stream.set_nodelay(true) {
                 tracing::debug!(%error, "TCP_NODELAY");
             }

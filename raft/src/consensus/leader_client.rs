@@ -1,7 +1,7 @@
-//! Finds the leader and sends requests to it.
+//! Finds the Raft leader and sends requests to it.
 //!
-//! While there is no leader a request waits for one, up to a deadline. A request that the leader may have received is
-//! not repeated here: only its caller knows whether that does harm.
+//! While there is no leader, a request waits for one until a deadline. A request that the leader
+//! may have received is not retried here, because only the caller knows whether it is idempotent.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -52,10 +52,10 @@ impl LeaderWait {
     }
 }
 
-/// Where a request was answered.
+/// The result of sending a request to the leader.
 #[derive(Debug)]
 pub(super) enum LeaderReply {
-    /// This member leads, and has to answer the request itself.
+    /// This member is the leader, so the caller handles the request itself.
     Local,
     /// The response of another leader.
     Remote(PeerResponse),
@@ -74,7 +74,7 @@ impl LeaderClient {
         })
     }
 
-    /// Until when a new request waits for a leader.
+    /// The deadline until which a new request waits for a leader.
     pub(super) fn deadline(&self) -> Instant {
         Instant::now() + self.wait.time_max()
     }
@@ -84,7 +84,7 @@ impl LeaderClient {
         self.wait.record(result);
     }
 
-    /// Returns when another member leads. The current leader may be cut off, and never answer.
+    /// Returns when the leader changes. The current leader may be partitioned and never respond.
     pub(super) async fn leader_changed(&self) {
         let mut changed = self.raft.server_metrics();
         let before = changed.borrow_watched().current_leader;
@@ -94,16 +94,16 @@ impl LeaderClient {
                 return;
             }
         }
-        // Raft has ended, and the caller is about to.
+        // Raft has shut down; the caller drops this future.
         std::future::pending::<()>().await;
     }
 
-    /// Sends a request to the leader, and repeats it until `deadline` while none receives it. Each attempt takes at
-    /// most `timeout`.
+    /// Sends a request to the leader, and retries until `deadline` as long as no leader has
+    /// received it. Each attempt takes at most `timeout`.
     ///
     /// # Errors
-    /// [`StoreError::Unavailable`] when there is no leader, and nothing was done; [`StoreError::OutcomeUnknown`] when
-    /// the response was lost.
+    /// [`StoreError::Unavailable`] when there is no leader, and nothing was done;
+    /// [`StoreError::OutcomeUnknown`] when the response was lost.
     pub(super) async fn call(
         &self,
         request: impl Fn() -> PeerRequest + Send,

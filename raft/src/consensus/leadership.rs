@@ -1,4 +1,5 @@
-//! Publishes which member leads, and keeps a leader without a quorum from blocking elections.
+//! Publishes the current Raft leader on a watch channel, and keeps a leader without a quorum from
+//! blocking elections.
 
 use std::time::Duration;
 
@@ -11,12 +12,14 @@ use tokio::sync::watch;
 use super::{Raft, read_index};
 use crate::Leadership;
 
-/// A leader without an answer from a quorum for so long no longer counts as one: another member may lead.
+/// A leader that no quorum has acknowledged for this long is no longer published as leader, because
+/// another member may lead.
 const QUORUM_SILENCE_MAX: Duration = Duration::from_millis(1500);
-/// How often a leader with other voters checks whether they still answer.
+/// How often a leader checks whether a quorum still responds.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// A leader without an answer from a quorum for so long sends no heartbeats for twice this time, and then some for once
-/// this time, in turns: long enough for an election each time. It is longer than a busy machine delays a leader.
+/// A leader that no quorum has acknowledged for this long alternates: no heartbeats for twice this
+/// time (enough for an election), then heartbeats for this time. The value exceeds the delays on a
+/// busy machine.
 const UNANSWERED_MAX: Duration = Duration::from_millis(500);
 
 /// Measures how long the current term has lasted.
@@ -24,8 +27,8 @@ const UNANSWERED_MAX: Duration = Duration::from_millis(500);
 pub(super) struct TermClock(Mutex<Option<(u64, tokio::time::Instant)>>);
 
 impl TermClock {
-    /// The age of the current term since the first call in it. A member that has not answered its leader yet has been
-    /// silent for at most so long.
+    /// The age of the current term, measured from the first call in that term. It bounds the
+    /// silence of a member that has not yet responded to the new leader.
     pub(super) fn elapsed(&self, raft: &Raft) -> Duration {
         let term = raft.metrics().borrow_watched().current_term;
         let mut since = self.0.lock();
@@ -39,13 +42,14 @@ impl TermClock {
     }
 }
 
-/// Publishes which member leads, until it is dropped or Raft ends.
+/// Publishes the current leader. Runs until dropped.
 pub(super) async fn publish(raft: &Raft, leadership: &watch::Sender<Leadership>) {
     let mut changed = raft.server_metrics();
     loop {
         let mut current = observe(raft);
         if current.leads && leadership.borrow().term != current.term {
-            // A leader counts as one only when it has applied what earlier leaders have committed.
+            // A leader is published only after it has applied the entries that earlier leaders
+            // committed.
             let confirmed = read_index::confirm_as_leader(raft).await.is_ok();
             current.leads = confirmed && observe(raft).term == current.term;
         }
@@ -64,7 +68,7 @@ pub(super) async fn publish(raft: &Raft, leadership: &watch::Sender<Leadership>)
         tokio::select! {
             biased;
             result = changed.changed() => if result.is_err() {
-                // Raft has ended, and its owner ends this future.
+                // Raft has shut down; the caller drops this future.
                 std::future::pending::<()>().await;
             },
             () = check => {}
@@ -72,8 +76,8 @@ pub(super) async fn publish(raft: &Raft, leadership: &watch::Sender<Leadership>)
     }
 }
 
-/// Stops heartbeats while no quorum answers this leader, until it is dropped or Raft ends. Followers that still receive
-/// them would never elect another leader: the network may work in one direction only.
+/// Pauses heartbeats while no quorum responds to this leader. In a one-way partition, followers
+/// that still receive heartbeats would never elect another leader. Runs until dropped.
 pub(super) async fn pause_heartbeats_without_quorum(raft: &Raft) {
     let mut changed = raft.server_metrics();
     loop {
@@ -82,7 +86,7 @@ pub(super) async fn pause_heartbeats_without_quorum(raft: &Raft) {
         if leads_others(raft) {
             tokio::time::sleep(CHECK_INTERVAL).await;
         } else if changed.changed().await.is_err() {
-            // Raft has ended, and its owner ends this future.
+            // Raft has shut down; the caller drops this future.
             std::future::pending::<()>().await;
         }
     }
@@ -97,12 +101,12 @@ fn leads_others(raft: &Raft) -> bool {
     raft.is_leader() && raft.voter_ids().count() > 1
 }
 
-/// Whether a quorum has answered this leader lately.
+/// Whether a quorum has acknowledged this leader recently.
 pub(super) fn has_quorum(raft: &Raft) -> bool {
     time_without_quorum(raft) < UNANSWERED_MAX
 }
 
-/// How long no quorum has answered this leader. A sole voter is its own quorum.
+/// The time since a quorum last acknowledged this leader. A sole voter is its own quorum.
 fn time_without_quorum(raft: &Raft) -> Duration {
     if !leads_others(raft) {
         return Duration::ZERO;

@@ -1,8 +1,8 @@
-//! The Raft log in the database, with its newest entries in memory.
+//! The Raft log in the database, with a cache of its newest entries.
 //!
-//! Appended entries can be read from memory at once. They stay there until they are durable and applied, so that
-//! applying never reads or decodes what was just written. With other members more of them stay, so that replicating
-//! does not either.
+//! Appended entries are readable from the cache immediately. They stay cached until they are
+//! durable and applied, so that applying does not read them from the database. In a cluster with
+//! several members more entries stay cached, for replication.
 //!
 //! Each member purges its own log, by size and by age ([`Retention`]).
 
@@ -49,7 +49,7 @@ struct LogInner {
     installed: Notify,
 }
 
-/// What is known about the log without reading it.
+/// The in-memory metadata of the log.
 struct LogIndex {
     purged: Option<LogId>,
     last: Option<LogId>,
@@ -81,7 +81,7 @@ impl EntryCache {
         Some(self.entries.front()?.0.log_id.index)
     }
 
-    /// Drops entries up to an index, until the others take `bytes_kept` at most.
+    /// Evicts entries up to an index, until the remaining entries take at most `bytes_kept`.
     fn evict_upto(&mut self, index: u64, bytes_kept: usize) {
         while self.bytes > bytes_kept && self.first().is_some_and(|first| first <= index) {
             if let Some((_, bytes)) = self.entries.pop_front() {
@@ -102,7 +102,7 @@ impl EntryCache {
         }
     }
 
-    /// Entries `start..end`, which begin in the cache, up to about so many bytes.
+    /// Returns the entries `start..end`, up to about `bytes_max`. `start` must be in the cache.
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> Vec<Entry> {
         let first = self.first().unwrap_or(u64::MAX);
         let skip = usize::try_from(start.saturating_sub(first)).unwrap_or(usize::MAX);
@@ -155,8 +155,9 @@ impl RaftLog {
         last.saturating_sub(first)
     }
 
-    /// Records that entries are applied, and evicts those from memory that nothing will read: `has_others` says whether
-    /// other members may. True when the log has grown beyond `bytes_max` and should be considered for purging.
+    /// Records that entries are applied, and evicts cached entries that are no longer needed;
+    /// `has_others` says whether other members may need them. Returns true if the log exceeds
+    /// `bytes_max` and should be considered for purging.
     pub(crate) fn set_applied(&self, index: u64, has_others: bool, bytes_max: u64) -> bool {
         let mut state = self.0.index.lock();
         state.applied = state.applied.max(index);
@@ -193,7 +194,7 @@ impl RaftLog {
         let core = Arc::clone(&self.0.core);
         let install = move || {
             let installed = received.install(&core.state)?;
-            // The receiver may be gone, with the store.
+            // The receiver may have been dropped with the store.
             drop(applied.send(installed));
             Ok(())
         };
@@ -214,7 +215,8 @@ impl RaftLog {
         installed
     }
 
-    /// Returns when the log reaches up to `index`. Raft appends behind a snapshot that is still being installed.
+    /// Returns when the log reaches `index`. Raft may append after a snapshot that is still being
+    /// installed.
     async fn wait_contiguous(&self, index: u64) -> io::Result<()> {
         loop {
             let installed = self.0.installed.notified();
@@ -231,7 +233,7 @@ impl RaftLog {
         }
     }
 
-    /// Writes, and waits until that is done.
+    /// Queues a write on the log thread and waits for its completion.
     async fn write(
         &self,
         durable: bool,
@@ -255,7 +257,8 @@ impl RaftLog {
             .map_err(|_| io::Error::other("the log thread has ended"))?
     }
 
-    /// Entries `start..end`, as far as the log has them: at least one, and up to about so many bytes.
+    /// Returns the entries `start..end` that the log has: at least one, and up to about
+    /// `bytes_max`.
     fn entries(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let mut start = start;
         loop {
@@ -272,7 +275,7 @@ impl RaftLog {
                 return Ok(entries);
             }
             if entries.is_empty() {
-                // These are purged.
+                // These entries are purged.
                 start = stored_end;
                 continue;
             }
@@ -285,7 +288,7 @@ impl RaftLog {
         }
     }
 
-    /// Entries `start..end` from the database, and their bytes.
+    /// Reads the entries `start..end` from the database, and returns them with their size in bytes.
     fn stored(&self, start: u64, end: u64, bytes_max: usize) -> io::Result<(Vec<Entry>, usize)> {
         let db = self.0.core.state.db.pin();
         let mut rows = db.rows(ColumnFamily::Log, Some(keys::log(end).to_vec()));
@@ -303,7 +306,7 @@ impl RaftLog {
 }
 
 impl LogIndex {
-    /// Entries up to `purged` are removed.
+    /// Records that the entries up to `purged` are removed.
     fn set_purged(&mut self, purged: LogId) {
         self.cache.evict_upto(purged.index, 0);
         self.extents.purge(purged.index);
@@ -323,7 +326,7 @@ fn scan_entries(db: &Db, purged: Option<&LogId>) -> io::Result<Extents> {
     let mut extents = Extents::default();
     let db = db.pin();
     let mut rows = db.rows(ColumnFamily::Log, None);
-    // Purged entries may still be there if the database has not compacted them.
+    // Purged entries may still exist if the database has not compacted them.
     rows.seek(keys::log(expected));
     let (mut entries, mut bytes) = (0, 0);
     let mut last: Option<Vec<u8>> = None;
@@ -404,7 +407,7 @@ impl RaftLogReader<TypeConfig> for RaftLog {
         self.entries(start, end, APPEND_BYTES_MAX)
     }
 
-    /// The entries to apply: piece by piece, so that a long log does not have to fit into memory.
+    /// Streams the entries to apply in chunks, so that a long log need not fit into memory.
     async fn entries_stream<RB>(
         &mut self,
         range: RB,
@@ -520,7 +523,7 @@ impl RaftLogStorage<TypeConfig> for RaftLog {
             );
         })
         .await?;
-        // Entries that are appended in their place have not been written yet.
+        // The entries that will replace the truncated ones are not durable yet.
         let kept = last.map_or(0, |last| last.index);
         self.0.durable.fetch_min(kept, Ordering::AcqRel);
         Ok(())

@@ -1,7 +1,8 @@
-//! The thread that writes the Raft log and makes it durable.
+//! The thread that writes the Raft log to the database and syncs it.
 //!
-//! It takes all queued writes, writes them as one batch, syncs once and completes them together: group commit. Every
-//! write of the log goes through it, so they stay in order, and what a crash leaves of unsynced ones has no holes.
+//! It uses group commit: all queued writes are written as one batch, synced once and completed
+//! together. Every log write goes through this thread, so writes stay in order and a crash keeps a
+//! prefix of the unsynced writes.
 
 use std::collections::VecDeque;
 use std::io;
@@ -18,15 +19,15 @@ use crate::platform::{BatchHandler, BatchThread};
 use crate::storage::WriteBatch;
 use crate::type_config::TypeConfig;
 
-/// What is notified when a job is done.
+/// The party to notify when a job is done.
 pub(super) enum Completion {
-    /// Raft, about appended entries; and the index of the last durable entry.
+    /// Notifies Raft of appended entries, and updates the index of the last durable entry.
     Appended {
         callback: IOFlushed<TypeConfig>,
         upto: u64,
         durable: Arc<AtomicU64>,
     },
-    /// A caller that waits.
+    /// Notifies a waiting caller.
     Caller(oneshot::Sender<io::Result<()>>),
 }
 
@@ -52,18 +53,18 @@ impl Completion {
 /// Adds a write to a batch.
 pub(super) type AddWrite = Box<dyn FnOnce(&mut WriteBatch) + Send>;
 
-/// LogOperation between two batches.
+/// Work that runs between two batches.
 pub(super) type ExclusiveWork = Box<dyn FnOnce() -> io::Result<()> + Send>;
 
 pub(super) enum LogOperation {
-    /// A write, which shares a batch with its neighbours.
+    /// A write. Consecutive writes share a batch.
     Write {
         add: AddWrite,
         /// False if losing the write in a crash is harmless, because it is repeated.
         durable: bool,
     },
-    /// LogOperation after all earlier writes and before all later ones. If it fails, nothing is written any more: it is unknown
-    /// then which database is the member's.
+    /// Work that runs after all earlier writes and before all later ones. If it fails, the thread
+    /// stops writing, because it is then unknown which database is active.
     Exclusive(ExclusiveWork),
 }
 
@@ -73,7 +74,7 @@ pub(super) struct LogJob {
     pub(super) completion: Completion,
 }
 
-/// The thread, with the queue in front of it. Dropping it ends the thread after what is queued.
+/// The log thread and its queue. Dropping it stops the thread after the queued jobs.
 pub(super) struct LogThread(BatchThread<LogJob>);
 
 impl LogThread {
@@ -126,7 +127,7 @@ impl BatchHandler<LogJob> for LogWriter {
                     self.complete(completions, &result)
                 }
             };
-            // After a failure the contents of the disk are unknown: nothing may be written behind them.
+            // After a failure the contents of the disk are unknown, so nothing more may be written.
             if !succeeded {
                 return false;
             }
@@ -136,7 +137,7 @@ impl BatchHandler<LogJob> for LogWriter {
 }
 
 impl LogWriter {
-    /// The next step. Neighbouring writes share one.
+    /// Takes the next step from the queue. Consecutive writes form one step.
     fn next(&self, jobs: &mut VecDeque<LogJob>) -> Option<LogStep> {
         let mut group = WriteGroup {
             batch: self.core.state.db.batch(),
@@ -162,7 +163,7 @@ impl LogWriter {
         (!group.completions.is_empty()).then_some(LogStep::Write(group))
     }
 
-    /// False if the work failed.
+    /// Runs the work and completes its job. Returns false if the work failed.
     fn run_exclusive(&self, work: ExclusiveWork, completion: Completion) -> bool {
         let result = work();
         let failure = result.as_ref().err().map(ToString::to_string);
@@ -174,7 +175,7 @@ impl LogWriter {
         failure.is_none()
     }
 
-    /// False if the result is an error.
+    /// Reports the result to all completions. Returns false if it is an error.
     fn complete(&self, completions: Vec<Completion>, result: &io::Result<()>) -> bool {
         if let Err(error) = result {
             self.core.health.fail(format!("writing the log: {error}"));

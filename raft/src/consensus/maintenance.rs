@@ -1,11 +1,11 @@
 //! Periodic work: expiring keys, compacting history, purging the log.
 //!
-//! Expiry and compaction have to happen at the same place of the log on every member, so the leader proposes them.
-//! Removing compacted history from the database and purging the log are not visible to others, so each member does them
-//! by itself.
+//! Expiry and compaction must happen at the same log position on every member, so the leader
+//! proposes them as entries. Removing compacted history from the database and purging the log are
+//! local, so each member does them itself.
 //!
-//! Pure functions decide what is due, and the task sleeps until then: an idle store wakes once in a compaction
-//! interval.
+//! Pure functions decide what is due, and the task sleeps until then: an idle store wakes once per
+//! compaction interval.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -31,7 +31,8 @@ use crate::{Revision, StoreError};
 
 /// How long to wait after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a snapshot marker may take; it only passes through Raft's queues.
+/// The timeout for building a snapshot marker (a snapshot without data), which only passes through
+/// Raft's queues.
 const MARKER_MAX: Duration = Duration::from_secs(10);
 
 /// Runs the periodic work of one member.
@@ -76,7 +77,7 @@ impl Maintenance {
                 () = signals.wake.notified() => {}
                 () = tokio::time::sleep_until(due.next(expiry, self.log.next_purge_in())) => {}
                 changed = role.changed() => if changed.is_err() {
-                    // Raft has ended, and its owner ends this future.
+                    // Raft has shut down; the caller drops this future.
                     std::future::pending::<()>().await;
                 },
             }
@@ -153,7 +154,7 @@ impl Maintenance {
             return Ok(());
         };
         let failed = |error: &dyn std::fmt::Display| StoreError::storage("purging the log", error);
-        // Raft purges up to its last snapshot at most, which is a marker here.
+        // Raft purges only up to its last snapshot, so a snapshot marker is built first.
         let trigger = raft.trigger();
         trigger.snapshot().await.map_err(|fatal| failed(&fatal))?;
         let mut markers = raft.watch_snapshot_progress();
@@ -193,7 +194,8 @@ impl Maintenance {
         }
     }
 
-    /// Reads the next deadline from the database. An earlier one that is applied meanwhile takes precedence.
+    /// Reads the next expiry time from the database. An earlier one that is applied meanwhile takes
+    /// precedence.
     fn update_deadline(&self) -> Result<(), StoreError> {
         let deadline_ms = &self.core.maintenance.deadline_ms;
         deadline_ms.store(u64::MAX, Ordering::Release);
@@ -233,8 +235,8 @@ struct Round {
     expire: bool,
 }
 
-/// The last entry that all active members have: of each other member, `others` has the last entry that it has
-/// confirmed, and how long it has been silent. A follower knows no others, and keeps entries for them only by size.
+/// The last entry that all active members have. For each other member, `others` gives its last
+/// confirmed entry and the time since its last response. On a follower `others` is empty.
 fn confirmed_by_all(others: impl Iterator<Item = (Option<LogId>, Duration)>) -> u64 {
     others
         .filter(|(_, silent)| *silent <= LOG_NEEDED_AFTER_CONTACT)

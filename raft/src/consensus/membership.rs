@@ -1,8 +1,9 @@
-//! The cluster's membership: admission, promotion and removal of members.
+//! The Raft membership: admission, promotion and removal of members.
 //!
-//! Only the leader changes the membership, one change at a time. Learners become voters once they have caught up, and
-//! the number of voters stays odd: an even one adds a member without surviving one more failure. [`plan`](mod@plan)
-//! decides the changes from plain data, and [`MembershipController::run`] makes them.
+//! Only the leader changes the membership, one change at a time. Learners become voters once they
+//! have caught up. The number of voters stays odd, because an even number tolerates no additional
+//! failure. [`plan`](mod@plan) decides the changes from plain data, and
+//! [`MembershipController::run`] proposes them.
 
 mod plan;
 
@@ -29,11 +30,11 @@ use plan::{JoinDecision, MembershipChange, choose_leader, decide_join, plan, vot
 /// Changes the membership, on the leader.
 pub(crate) struct MembershipController {
     core: Arc<StoreCore>,
-    /// Held during a change: two at once could leave a joint configuration behind.
+    /// Held during a change: concurrent changes could leave a joint configuration behind.
     changing: tokio::sync::Mutex<()>,
     wake: Notify,
     term: TermClock,
-    /// Whether Raft's clock runs. A sole member needs neither heartbeats nor elections.
+    /// Whether Raft's timer ticks. A sole member needs neither heartbeats nor elections.
     ticking: AtomicBool,
 }
 
@@ -64,7 +65,8 @@ impl MembershipController {
             return PeerResponse::NotLeader(leader_of(raft));
         }
         let mut members = member_reports(raft, self.core.identity.node_id);
-        // A vote counts once the change is committed: until then the cluster may still depend on the earlier voters.
+        // A member is reported as voter only once the change is committed: until then the cluster
+        // may depend on the earlier voters.
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
         let committed = metrics.committed_membership_config.membership();
@@ -75,7 +77,8 @@ impl MembershipController {
         PeerResponse::Members(members)
     }
 
-    /// The same for decisions: a member that has not answered this leader yet counts as silent since the election.
+    /// The member reports for planning: a member that has not yet responded to this leader counts
+    /// as silent since the election.
     fn reports_for_plan(&self, raft: &Raft) -> Vec<MemberReport> {
         let leading_for = self.term.elapsed(raft).as_millis();
         let leading_for_ms = u64::try_from(leading_for).unwrap_or(u64::MAX);
@@ -104,7 +107,7 @@ impl MembershipController {
                     address = member.address,
                     "a master joins"
                 );
-                // The first other member needs heartbeats and an election clock.
+                // With a second member, Raft needs heartbeats and the election timer.
                 self.tick(raft, true);
                 let mut changes = Vec::new();
                 if !replaces.is_empty() {
@@ -137,7 +140,7 @@ impl MembershipController {
             address = member.address,
             "a master has another name or address"
         );
-        // The entry with the new address has to reach it there.
+        // The entry that changes the address must be replicated to the new address.
         self.core.addresses.set(id, &member.address);
         let moved = ChangeMembers::SetNodes(BTreeMap::from([(id, member)]));
         match self.change(raft, moved, true).await {
@@ -158,10 +161,11 @@ impl MembershipController {
             Err(reason) => return PeerResponse::Refused(reason),
         };
         if id == self.core.identity.node_id {
-            // The next leader removes this one: otherwise the followers would have to notice that their leader is gone.
+            // Transfers the leadership first and lets the next leader do the removal, so that the
+            // followers need no election timeout.
             let Some(next) = choose_leader(&members, |member| voters.contains(&member.id)) else {
-                // No other member votes yet. The successor has to become a voter first, and gets the leadership when
-                // this member's vote is gone.
+                // There is no other voter yet. The successor becomes a voter first, and receives
+                // the leadership once this member is no longer a voter.
                 if let Err(response) = self.set_voters(raft, &members, voters).await {
                     return response;
                 }
@@ -215,8 +219,8 @@ impl MembershipController {
         self.core.sole_voter.store(sole_voter, Ordering::Release);
     }
 
-    /// Whether this member leads as the only voter, by a committed membership: then no other member can have committed
-    /// anything.
+    /// Whether this member leads as the only voter of a committed membership. Then no other member
+    /// can have committed anything.
     fn is_sole_voter(&self, raft: &Raft) -> bool {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -288,7 +292,7 @@ impl MembershipController {
         if now == voters {
             return Ok(());
         }
-        // As soon as others vote, this member's own state proves nothing.
+        // With other voters, reads need confirmation by a quorum.
         self.set_sole_voter(false);
         self.change(raft, ChangeMembers::ReplaceAllVoters(voters), true)
             .await
@@ -310,7 +314,7 @@ impl MembershipController {
         }
     }
 
-    /// Starts or stops Raft's clock.
+    /// Starts or stops Raft's timer.
     fn tick(&self, raft: &Raft, ticking: bool) {
         if self.ticking.swap(ticking, Ordering::AcqRel) != ticking {
             raft.runtime_config().tick(ticking);

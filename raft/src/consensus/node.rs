@@ -1,8 +1,8 @@
-//! The Raft thread, from start to shutdown.
+//! Starts, runs and stops the Raft thread of this member, including joining a cluster.
 //!
-//! Consensus, the state machine, proposals, maintenance and the connections to the other members share one thread with
-//! a runtime of its own: they pass work to each other without waking other threads, and the rest of the process cannot
-//! delay them. Only the fsync of the log runs on another thread.
+//! Consensus, the state machine, proposals, maintenance and the peer connections share one thread
+//! with its own runtime: they pass work to each other without waking other threads, and the rest of
+//! the process cannot delay them. Only the log is written and synced on another thread.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -35,15 +35,15 @@ use crate::limits::{JOIN_RETRY_INTERVAL, LEADER_WAIT_MAX, MEMBER_CHANGE_TIMEOUT}
 use crate::platform::RuntimeThread;
 use crate::{Bootstrap, Leadership, Member, OpenError};
 
-/// How long a sole voter may take to lead.
+/// How long a sole voter may take to become the leader.
 const START_MAX: Duration = Duration::from_secs(30);
-/// The election timeout, in heartbeats. A follower waits for it after the leader's lease, which is as long as the
-/// longest timeout, before it stands for election.
+/// The range of the election timeout, in heartbeat intervals. A follower first waits for the
+/// leader's lease (the longest timeout) to expire, and then for this timeout.
 const ELECTION_HEARTBEATS: (f64, f64) = (1.6, 3.2);
-/// The priority of the Raft thread, where the process may set it. The thread does little at a time, but a heartbeat
-/// that waits behind the requests of a busy master causes an election.
+/// The nice value of the Raft thread, if the process may set it. A heartbeat that waits behind the
+/// API requests of a busy master would cause an election.
 const THREAD_NICE: i32 = -10;
-/// Entries in one append at most. The log limits its bytes.
+/// The maximum number of entries in one append. The log limits their bytes.
 const APPEND_ENTRIES_MAX: u64 = 256;
 
 /// A handle of the running member.
@@ -55,7 +55,7 @@ pub(crate) struct NodeHandle {
     pub(crate) runtime: Handle,
 }
 
-/// Receives the handle when the member serves, or the reason why it does not.
+/// Receives the handle once the member is serving, or the startup error.
 pub(crate) type StartResult = oneshot::Sender<Result<NodeHandle, OpenError>>;
 
 /// Everything that runs on the Raft thread.
@@ -195,7 +195,7 @@ impl RaftNode {
         tokio::select! {
             biased;
             served = self.wait_until_serving(&leader) => served?,
-            // Until the leader knows a new address, it does not reach this member.
+            // The leader cannot reach this member until it learns the new address.
             () = relocation::announce(&self.member, &leader, &membership) => {}
         }
         let handle = NodeHandle {
@@ -226,7 +226,8 @@ impl RaftNode {
             && !self.is_member(raft)
         {
             self.join(leader, seeds).await?;
-            // There is nothing to serve before the state has arrived, however long that takes.
+            // A joining member has nothing to serve until it has received the state, so there is no
+            // timeout.
             while let Err(error) = read_index::confirm(leader).await {
                 if let Some(reason) = self.core.health.failure() {
                     return Err(OpenError::NotAdmitted {
@@ -240,7 +241,8 @@ impl RaftNode {
         }
         match tokio::time::timeout(LEADER_WAIT_MAX, read_index::confirm(leader)).await {
             Ok(Ok(())) => Ok(()),
-            // All masters may have lost power. This one has its state, and serves as soon as a quorum is back.
+            // All masters may have lost power. This member has its state, and serves as soon as a
+            // quorum is back.
             Ok(Err(error)) => {
                 tracing::warn!(%error, "waiting for the other masters");
                 Ok(())
@@ -252,8 +254,8 @@ impl RaftNode {
         }
     }
 
-    /// Whether this node is a member by a committed membership. A leader that sends its log to a new member may still
-    /// lose its admission in a crash.
+    /// Whether a committed membership contains this node. An uncommitted admission can still be
+    /// lost if the leader crashes.
     fn is_member(&self, raft: &Raft) -> bool {
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -261,11 +263,11 @@ impl RaftNode {
         members.any(|(id, _)| *id == self.core.identity.node_id)
     }
 
-    /// Asks the seeds until the leader makes this node a member.
+    /// Sends join requests to the seed addresses until the leader admits this node.
     async fn join(&self, leader: &LeaderClient, seeds: &[String]) -> Result<(), OpenError> {
         let mut seeds: Vec<String> = seeds.to_vec();
-        // A leader may admit this node and be lost before it responds. Then the log says so, and this member may even
-        // lead already.
+        // A leader may admit this node and fail before it responds. Then the log shows the
+        // admission, and this member may even lead already.
         while !self.is_member(&leader.raft) {
             for address in seeds.clone() {
                 let target = PeerTarget { id: 0, address };
@@ -307,7 +309,7 @@ impl RaftNode {
             election_timeout_min: election(ELECTION_HEARTBEATS.0),
             election_timeout_max: election(ELECTION_HEARTBEATS.1),
             max_payload_entries: APPEND_ENTRIES_MAX,
-            // The log is purged by its bytes, not by its entries: see `maintenance`.
+            // The log is purged by size in bytes, not by entry count: see `maintenance`.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: u64::MAX,

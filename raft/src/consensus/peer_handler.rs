@@ -1,4 +1,5 @@
-//! Answers the requests of the other members.
+//! Serves the requests of the other Raft members: replication, votes, snapshots, forwarded writes,
+//! read indexes and membership changes.
 
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -20,7 +21,7 @@ use crate::platform::now_ms;
 use crate::snapshot::IncomingSnapshot;
 use crate::type_config::{TypeConfig, Vote};
 
-/// Answers requests, whichever transport they came over.
+/// Handles peer requests, independent of the transport.
 pub(crate) struct PeerHandler {
     pub(super) core: Arc<StoreCore>,
     pub(super) raft: Raft,
@@ -29,11 +30,11 @@ pub(crate) struct PeerHandler {
 }
 
 impl PeerHandler {
-    /// Refuses requests from another cluster, or for another member than this one. `to` is 0 if the sender only knows
-    /// the address.
+    /// Refuses requests from another cluster or for another member. `to` is 0 if the sender knows
+    /// only the address.
     ///
     /// # Errors
-    /// The reason, for the sender's operator.
+    /// Returns the reason, as a message for the sender's operator.
     pub(crate) fn check(&self, cluster: &str, to: u64) -> Result<(), String> {
         let own = &self.core.identity;
         if cluster != own.cluster {
@@ -68,7 +69,7 @@ impl PeerHandler {
         }
     }
 
-    /// Receives a snapshot, whose leader has this vote, and installs it.
+    /// Receives and installs a snapshot. `vote` is the vote of the sending leader.
     pub(crate) async fn install_snapshot(
         &self,
         vote: Vote,
@@ -89,11 +90,11 @@ impl PeerHandler {
         Ok(PeerResponse::Snapshot(installed))
     }
 
-    /// Whether the sender was removed from the cluster. It has to learn that here, because the log does not reach it
-    /// any more.
+    /// Whether the sender was removed from the cluster. A removed member no longer receives the
+    /// log, so it learns of its removal from this response.
     ///
-    /// Only a leader that a quorum confirms knows the members. A deposed one may not know those that joined later, and
-    /// this answer stops a member permanently.
+    /// Only a leader confirmed by a quorum may decide this. A deposed leader may not know members
+    /// that joined later, and this response stops a member permanently.
     async fn is_removed(&self, from: u64, request: &PeerRequest) -> bool {
         // Appends come from a leader, and a node that wants to join is no member yet.
         let exempt = matches!(request, PeerRequest::Admit(_) | PeerRequest::Append(_));
@@ -131,7 +132,7 @@ impl PeerHandler {
     }
 
     async fn propose(&self, command: Arc<Command>) -> PeerResponse {
-        // The store's time is the leader's.
+        // The leader's clock replaces the sender's.
         let command = match Arc::try_unwrap(command).unwrap_or_else(|shared| (*shared).clone()) {
             Command::Txns { txns, .. } => Command::Txns {
                 time_ms: now_ms(),
@@ -181,7 +182,8 @@ fn fatal<T>(result: Result<T, RaftError<TypeConfig>>) -> Result<T, Fatal<TypeCon
     })
 }
 
-/// The place of a handler that is set after the listener has started. Until then, requests are refused.
+/// Holds the handler, which is set after the listener has started. Until then, requests are
+/// refused.
 #[derive(Default)]
 pub(crate) struct HandlerSlot(OnceLock<Arc<PeerHandler>>);
 

@@ -1,9 +1,9 @@
-//! Batches concurrent transactions into Raft entries.
+//! Batches concurrent transactions into Raft entries and proposes them.
 //!
-//! A few entries are in flight at a time. Transactions that arrive meanwhile wait and share the next one: the more
-//! writers there are, the more of them share an entry and its fsync. A follower sends its entries to the leader, and
-//! answers its writers when they are applied here, too. While there is no leader an entry waits for one, and is
-//! proposed again as long as it is certain that no leader has accepted it.
+//! Only a few entries are in flight at a time. Transactions that arrive meanwhile share the next
+//! entry and its fsync. A follower forwards its entries to the leader, and responds to its writers
+//! once it has applied them too. While there is no leader an entry waits, and is proposed again as
+//! long as it is certain that no leader has accepted it.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -37,7 +37,7 @@ pub(crate) struct QueuedTxn {
     txn: Txn,
     bytes: usize,
     result: oneshot::Sender<TxnResult>,
-    /// Its share of the queue's bytes, returned when it is answered.
+    /// The transaction's share of the queue's byte limit, released with the response.
     permit: OwnedSemaphorePermit,
 }
 
@@ -136,9 +136,9 @@ impl WriteQueue {
 struct ProposalBatch {
     command: Arc<Command>,
     writers: Vec<(oneshot::Sender<TxnResult>, OwnedSemaphorePermit)>,
-    /// Until then it waits for a leader.
+    /// The deadline for finding a leader.
     deadline: Instant,
-    /// Its place among the entries in flight, until it is answered or the leader changes.
+    /// The batch's in-flight permit, held until the response arrives or the leader changes.
     slot: Option<OwnedSemaphorePermit>,
 }
 
@@ -171,8 +171,8 @@ impl Batcher<'_> {
                     if received == 0 {
                         return None;
                     }
-                    // Writers that were answered by the same entry return at the same time. Those that are about to
-                    // queue their next transaction share this batch.
+                    // Writers of the same entry resume together. Yielding lets their next
+                    // transactions join this batch.
                     tokio::task::yield_now().await;
                 }
                 () = stop.cancelled(), if !self.txns.is_closed() => self.txns.close(),
@@ -208,8 +208,8 @@ impl Batcher<'_> {
 }
 
 impl Proposer<'_> {
-    /// Proposes queued transactions. Once `stop` is cancelled it takes no new ones, and returns when the others are
-    /// answered.
+    /// Proposes queued transactions. Once `stop` is cancelled it accepts no new transactions, and
+    /// returns when the accepted ones have completed.
     pub(super) async fn run(&self, txns: &mut QueuedTxns) {
         let raft = &self.leader.raft;
         let in_flight = Arc::new(Semaphore::new(ENTRIES_IN_FLIGHT_MAX));
@@ -220,7 +220,8 @@ impl Proposer<'_> {
             slot: None,
             in_flight: Arc::clone(&in_flight),
         };
-        // Batches that this member could not propose because it did not lead. As many as are in flight, at most.
+        // Batches that this member could not propose because it was not the leader. Bounded by the
+        // in-flight limit.
         let (retry, mut refused) = mpsc::unbounded_channel();
         let mut sending: JoinSet<Option<ProposalBatch>> = JoinSet::new();
         let mut open = true;
@@ -254,7 +255,8 @@ impl Proposer<'_> {
                 continue;
             }
             if let Err(fatal) = submit(raft, batch, &retry).await {
-                // The responder is dropped, and with it the channels to the writers, who see an unknown outcome.
+                // Dropping the responder closes the writers' channels, so they get an unknown
+                // outcome.
                 tracing::error!(%fatal, "proposing failed");
                 return;
             }
@@ -272,7 +274,7 @@ async fn submit(
     let retry = retry.clone();
     let respond = move |result: ClientWriteResult<TypeConfig>| match result {
         Ok(response) => batch.answer(response.data),
-        // Raft has not accepted it.
+        // Raft has not accepted the batch, so a retry is safe.
         Err(ClientWriteError::ForwardToLeader(_)) => drop(retry.send(batch)),
         Err(other) => batch.fail(&unknown(&other)),
     };
@@ -313,7 +315,7 @@ async fn send(
     match reply {
         Ok(LeaderReply::Local) => return Some(batch),
         Ok(LeaderReply::Remote(PeerResponse::Proposed { log_id, result })) => {
-            // The writer's next read is from this member.
+            // Waits for the local apply, so that the writer can read its own write on this member.
             match leader.wait_applied(&log_id, WRITE_TIMEOUT).await {
                 Ok(()) => batch.answer(result),
                 Err(error) => batch.fail(&StoreError::OutcomeUnknown {
@@ -354,7 +356,8 @@ impl ProposalBatch {
     }
 }
 
-/// How many of these sizes, from the first on, fit into one entry: at least one, even if it is too big.
+/// How many of the leading transactions, given by size, fit into one entry: at least one, even if
+/// it is too big.
 fn fitting(bytes: impl Iterator<Item = usize>) -> usize {
     let mut sum = 0;
     bytes

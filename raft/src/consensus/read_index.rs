@@ -1,4 +1,5 @@
-//! Linearizable reads: one confirmation by the quorum serves all readers that wait for it.
+//! Linearizable reads with Raft's ReadIndex: one confirmation of the leader by a quorum serves all
+//! waiting readers.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -33,7 +34,8 @@ impl ReadIndexer {
         (ReadIndexer { core, queue }, requests)
     }
 
-    /// Returns when everything is applied here that was committed at the time of the call, with the applied revision.
+    /// Waits until this member has applied everything that was committed at the time of the call,
+    /// and returns the applied revision.
     pub(crate) async fn read_index(&self) -> Result<Revision, StoreError> {
         if let Some(reason) = self.core.health.failure() {
             return Err(unavailable(reason.to_owned()));
@@ -157,7 +159,7 @@ mod tests {
                 while begun.load(Ordering::SeqCst) == 0 {
                     tokio::task::yield_now().await;
                 }
-                // Three readers that come during the first confirmation share the second.
+                // Three readers that arrive during the first confirmation share the second.
                 let release = async {
                     core.observers.publish(&[], Revision(5));
                     finish.add_permits(2);

@@ -1,6 +1,7 @@
-//! Announces the name and address of a member that has started with others than before.
+//! Announces a member's new name or address after a restart.
 //!
-//! The leader cannot reach such a member, which therefore asks all others until the leader has changed the membership.
+//! The leader cannot reach a member whose address has changed, so the member sends the request to
+//! all other members until the leader has updated the membership.
 
 use openraft::async_runtime::WatchReceiver;
 
@@ -11,7 +12,7 @@ use super::transport::{PeerRequest, PeerResponse, PeerTarget, REMOVED};
 use crate::Member;
 use crate::limits::{ANNOUNCE_INTERVAL, MEMBER_CHANGE_TIMEOUT};
 
-/// Gives the cluster the name and address of this member if it has others. Does not return.
+/// Announces this member's name and address if they differ from the membership. Never returns.
 pub(super) async fn announce(
     member: &Member,
     leader: &LeaderClient,
@@ -30,7 +31,7 @@ pub(super) async fn announce(
             match called.await {
                 Ok(PeerResponse::Done) => break,
                 Ok(PeerResponse::NotMember) => leader.core.health.fail(REMOVED),
-                // Another one may lead.
+                // Another member may be the leader.
                 Ok(_) | Err(_) => {}
             }
         }
@@ -39,7 +40,7 @@ pub(super) async fn announce(
     std::future::pending::<()>().await;
 }
 
-/// The other members, if the membership has another name or address of this one.
+/// Returns the other members if the membership has an outdated name or address for this member.
 fn members_to_inform(raft: &Raft, own: u64, member: &Member) -> Option<Vec<PeerTarget>> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();

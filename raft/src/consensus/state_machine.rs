@@ -1,11 +1,13 @@
-//! The state machine: applies committed entries to the state, in the same way on every master.
+//! The Raft state machine: applies committed entries to the database and notifies observers.
 //!
-//! There is no clock, no randomness and no hash order in it: the effects of an entry follow from the entry and the
-//! state alone. What is applied in one call is written in one batch with the new position in the log, without waiting
-//! for the disk: the log is durable already, and after a crash it is applied again from the position of the state.
+//! It is deterministic (no clock, randomness or hash order): the effects of an entry follow from
+//! the entry and the state alone. The effects of one call are written in one batch with the new log
+//! position, without a sync: the log is already durable, and is applied again from that position
+//! after a crash.
 //!
-//! A snapshot is only a marker, because the state in the database is durable by itself. One that another member has
-//! sent has contents (see [`crate::snapshot`]).
+//! A local snapshot is only a marker (a log position without data), because the state in the
+//! database is durable by itself. A snapshot received from another member has data (see
+//! [`crate::snapshot`]).
 
 use std::io;
 use std::sync::Arc;
@@ -107,7 +109,8 @@ impl Applier {
                 Ok(CommandResult::Compacted(progress.compacted))
             }
             Command::Expire { time_ms, keys_max } => {
-                // Deadlines are read from the database, which has to contain those of earlier entries.
+                // Expiry times are read from the database, so pending writes of earlier entries are
+                // flushed first.
                 self.write()?;
                 let now_ms = self.advance_clock(*time_ms);
                 self.expire(now_ms, *keys_max).map(CommandResult::Expired)
@@ -158,7 +161,7 @@ impl Applier {
         self.pending.add(revision, effects);
     }
 
-    /// Writes what has been applied, notifies the observers, and then answers the writers.
+    /// Writes the pending effects, notifies the observers, and then responds to the writers.
     fn write(&mut self) -> Result<(), StoreError> {
         let deadline_ms = self.pending.write(&self.core.state, &self.applied)?;
         let Progress {
@@ -181,7 +184,8 @@ impl Applier {
         Ok(())
     }
 
-    /// Reports the applied position to the log. True if the log has become long.
+    /// Reports the applied position to the log. Returns true if the log should be considered for
+    /// purging.
     fn report_applied(&self) -> bool {
         let Some(last) = self.applied.last else {
             return false;
@@ -191,7 +195,7 @@ impl Applier {
             .set_applied(last.index, others, log_bytes_max(others))
     }
 
-    /// Replaces the state by one that another member has sent.
+    /// Replaces the state with a snapshot from another member.
     async fn install(&mut self, received: ReceivedSnapshot) -> Result<(), StoreError> {
         self.applied = self
             .log
@@ -202,7 +206,7 @@ impl Applier {
         self.report_applied();
         let core = Arc::clone(&self.core);
         let revision = self.applied.progress.revision;
-        // Observers may take long. Nothing is applied meanwhile, but Raft goes on.
+        // Observers may take long. Nothing is applied meanwhile, but Raft keeps running.
         let notify = move || {
             core.observers.replaced(&core.state, revision)?;
             core.state.first_deadline_ms()
@@ -296,7 +300,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         })
     }
 
-    /// The current state. It needs no file of its own: after a restart the state is there too, with its position.
+    /// Returns a marker for the current state. No snapshot file is needed, because the database
+    /// keeps the state and its position.
     async fn get_current_snapshot(
         &mut self,
     ) -> Result<Option<SnapshotOf<TypeConfig, SnapshotData>>, io::Error> {

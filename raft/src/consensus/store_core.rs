@@ -1,4 +1,5 @@
-//! What the parts of a replicated store share.
+//! The state that the threads of a replicated store share: database, observers, peer addresses,
+//! counters and health.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -34,7 +35,7 @@ pub(crate) struct StoreCore {
 }
 
 impl StoreCore {
-    /// Reads the position of the state, and puts the core around the database.
+    /// Reads the applied position from the database and creates the core.
     pub(crate) fn new(
         identity: MemberIdentity,
         db: Db,
@@ -68,7 +69,8 @@ impl StoreCore {
     }
 }
 
-/// The addresses of the other members. One that starts with another address is reached there by the clients that there are.
+/// The addresses of the other members. Existing clients look them up here, so they follow an
+/// address change.
 #[derive(Debug, Default)]
 pub(crate) struct PeerAddresses(RwLock<BTreeMap<u64, String>>);
 
@@ -85,7 +87,7 @@ impl PeerAddresses {
 
 /// What the state machine reports to the [maintenance](super::maintenance).
 pub(crate) struct MaintenanceSignals {
-    /// Wakes the maintenance before its time.
+    /// Wakes the maintenance task early.
     pub(crate) wake: Notify,
     /// The earliest end of a time to live; [`u64::MAX`] if there is none.
     pub(crate) deadline_ms: AtomicU64,

@@ -1,7 +1,9 @@
-//! The connections to the other members: requests, responses, and the meaning of failures.
+//! The protocol between Raft members: requests, responses, errors, and the adapter for openraft's
+//! network traits.
 //!
-//! A [`PeerTransport`] carries them: [`grpc`](super::grpc) in a running cluster, a simulated network in the simulation.
-//! The other member answers with its [`PeerHandler`](super::peer_handler::PeerHandler).
+//! A [`PeerTransport`] carries the messages: [`grpc`](super::grpc) in a running cluster, a
+//! simulated network in the simulation. The receiver serves them with its
+//! [`PeerHandler`](super::peer_handler::PeerHandler).
 
 use std::future::Future;
 use std::sync::Arc;
@@ -52,12 +54,13 @@ pub(crate) enum PeerRequest {
     Admit(Member),
     /// To the leader: remove a member.
     Remove(u64),
-    /// To the leader: the sender, a member, has another name or address from now on. Earlier versions do not understand it.
+    /// To the leader: the sender's name or address has changed. Earlier versions do not support
+    /// this request.
     Relocate(Member),
 }
 
 impl PeerRequest {
-    /// Whether it is sent apart from heartbeats, because it may be big.
+    /// Whether the request may be large, and so uses a different connection than heartbeats.
     pub(crate) fn is_bulk(&self) -> bool {
         match self {
             PeerRequest::Append(append) => !append.entries.is_empty(),
@@ -70,15 +73,15 @@ impl PeerRequest {
 /// The response of a member.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum PeerResponse {
-    /// To an append.
+    /// The response to an append.
     Append(AppendEntriesResponse<TypeConfig>),
-    /// To a vote and a pre-vote.
+    /// The response to a vote or pre-vote.
     Vote(VoteResponse<TypeConfig>),
-    /// To a transfer of the lead.
+    /// The response to a leadership transfer.
     TransferLeader(TransferLeaderResponse<TypeConfig>),
-    /// To a snapshot.
+    /// The response to a snapshot.
     Snapshot(SnapshotResponse<TypeConfig>),
-    /// To a proposed command.
+    /// The response to a proposed command.
     Proposed {
         /// The command's position in the log.
         log_id: LogId,
@@ -118,13 +121,13 @@ pub(crate) struct MemberReport {
 /// The receiver of a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct PeerTarget {
-    /// The member's id; 0 for the member at the address, whichever it is.
+    /// The member's id; 0 accepts any member at the address.
     pub(crate) id: u64,
     /// `HOST:PORT`.
     pub(crate) address: String,
 }
 
-/// Why there is no response.
+/// The failure of a request to another member.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PeerCallError {
     /// The request did not arrive.
@@ -160,8 +163,8 @@ pub(crate) trait PeerTransport: Send + Sync + 'static {
 /// Connects a starting member with the others.
 #[async_trait]
 pub(crate) trait PeerConnector: Send + 'static {
-    /// Starts to listen for the other members, which `handler` answers once it is set, and returns the way to send them
-    /// requests.
+    /// Starts listening for the other members, and returns the connections. Requests are served
+    /// once `handler` is set.
     ///
     /// # Errors
     /// The member cannot listen.
@@ -176,12 +179,12 @@ pub(crate) trait PeerConnector: Send + 'static {
 /// The connections with the other members, in both directions.
 pub(crate) struct PeerConnections {
     pub(crate) transport: Arc<dyn PeerTransport>,
-    /// Tasks that listen. Each ends with the reason why the others cannot reach this member any more.
+    /// The listener tasks. A task returns the reason why it stopped listening.
     pub(crate) listeners: JoinSet<String>,
 }
 
 impl PeerConnections {
-    /// Returns when the others cannot reach this member any more, with the reason.
+    /// Waits until a listener stops, and returns the reason.
     pub(super) async fn closed(&mut self) -> String {
         match self.listeners.join_next().await {
             Some(Ok(reason)) => reason,
@@ -241,7 +244,8 @@ impl RaftPeer {
         match called.map(convert) {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(PeerResponse::NotMember)) => {
-                // It was removed while it did not run, and learns it when it stands for election.
+                // A member that was removed while it was down learns of it when it starts an
+                // election.
                 self.core.health.fail(REMOVED);
                 Err(Unreachable::from_string(REMOVED).into())
             }
@@ -275,8 +279,8 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<TypeConfig>, RPCError<TypeConfig>> {
-        // A late heartbeat is worthless. Entries wait for the other member's disk, which may be slow: sending them
-        // again would not make it faster.
+        // A late heartbeat is useless. Entries get a longer timeout: they wait for the other
+        // member's disk, and resending would not speed that up.
         let timeout = if rpc.entries.is_empty() {
             option.hard_ttl()
         } else {
@@ -377,7 +381,7 @@ fn vote(response: PeerResponse) -> Result<VoteResponse<TypeConfig>, PeerResponse
     }
 }
 
-/// The transport of a cluster with a single member: it reaches no other one.
+/// The transport of a single-member cluster. Every request fails.
 pub(crate) struct NoPeers;
 
 impl NoPeers {

@@ -1,3 +1,5 @@
+//! Tests, with a fake history, that observers miss no change when a snapshot replaces the state.
+
 use bytes::Bytes;
 use parking_lot::RwLock;
 
@@ -195,7 +197,7 @@ fn an_observer_that_registers_while_states_are_replaced_misses_no_change() {
     std::thread::scope(|scope| {
         scope.spawn(|| fixture.replace_state(100, 50));
         has_entered.recv().unwrap();
-        // The new state is not announced before the blocking observer has it.
+        // The new revision is not published before the blocking observer has received the state.
         assert_eq!(fixture.observers.published(), Revision(10));
         let (late, _late) = fixture.observe(Range::all());
         assert_eq!(*late.states.lock(), [(100, Revision(100))]);

@@ -1,5 +1,5 @@
-//! A watch channel for openraft that wakes its waiters in the order in which they came. tokio's own draws the order,
-//! which no seed decides.
+//! A watch channel for openraft that wakes its waiters in FIFO order. tokio's watch channel wakes
+//! them in random order, which would make the simulation nondeterministic.
 
 use std::sync::Arc;
 

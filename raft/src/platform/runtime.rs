@@ -1,5 +1,5 @@
-//! The runtime of openraft in builds with the simulation: tokio. On a simulated machine its tasks belong to the
-//! machine, and its randomness comes from the seed.
+//! openraft's async runtime in builds with the simulation. It wraps tokio: on a simulated machine,
+//! tasks are aborted when the machine crashes, and randomness comes from the seed.
 
 use std::future::Future;
 use std::time::Duration;
@@ -72,7 +72,8 @@ impl AsyncRuntime for SimulatedRuntime {
 
     fn thread_rng() -> Self::ThreadLocalRng {
         let seed = simulated_host().map_or_else(rand::random, |host| host.random(0..=u64::MAX));
-        // openraft uses another version of the `rand` crate, so it has to make the generator.
+        // openraft uses another version of the `rand` crate, so openraft has to create the
+        // generator.
         Seeded::scope(seed, async { Seeded::thread_rng() })
             .now_or_never()
             .expect("the future is ready at once")

@@ -1,4 +1,5 @@
-//! Threads of the store. On a simulated machine each is a task, in simulated time.
+//! Starts the store's threads: one kind runs an async runtime, the other handles batches of jobs.
+//! On a simulated machine each thread is a task in simulated time.
 
 use std::collections::VecDeque;
 use std::future::Future;
@@ -26,7 +27,7 @@ pub(crate) enum RuntimeThread {
 }
 
 impl RuntimeThread {
-    /// Starts a thread with this `nice` value that runs `work` to its end.
+    /// Starts a thread with this `nice` value that runs `work` to completion.
     pub(crate) fn start(
         name: &str,
         nice: i32,
@@ -37,7 +38,7 @@ impl RuntimeThread {
         }
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
-            // The threads for blocking work, which reads and writes snapshots.
+            // Blocking threads, which read and write snapshots, run at normal priority.
             .on_thread_start(|| set_nice(0))
             .build()?;
         let work = move || {
@@ -74,13 +75,13 @@ impl RuntimeThread {
 
 /// Handles the jobs of a [`BatchThread`].
 pub(crate) trait BatchHandler<J>: Send + 'static {
-    /// Handles the jobs that have gathered. False ends the thread. It blocks on a real machine, and is only ever
-    /// pending on a simulated one.
+    /// Handles the queued jobs. Returning false stops the thread. The future blocks on a real
+    /// machine, and may be pending only on a simulated one.
     fn handle(&self, jobs: VecDeque<J>) -> impl Future<Output = bool> + Send;
 }
 
-/// A thread that handles jobs in batches, with a queue in front of it. Dropping it ends the thread after what is
-/// queued.
+/// A thread that handles queued jobs in batches. Dropping it stops the thread after the queued
+/// jobs.
 pub(crate) struct BatchThread<J> {
     queue: Option<JobQueue<J>>,
     thread: Option<JoinHandle<()>>,

@@ -1,4 +1,5 @@
-//! A simulated disk: databases in memory, with a write-ahead log that knows how far it is synced.
+//! A simulated disk: in-memory databases that track which batches are synced, with injected delays
+//! and failures. Only small id and checkpoint files are real.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -23,7 +24,7 @@ const CONTENTS_FILE: &str = "simulated-contents";
 /// The real file that every RocksDB has.
 const CURRENT_FILE: &str = "CURRENT";
 
-/// How a disk behaves.
+/// The latency and faults of a disk.
 #[derive(Debug, Clone)]
 pub struct DiskBehavior {
     /// How long a sync takes.
@@ -112,13 +113,13 @@ fn disk_failure() -> DbError {
 struct DatabaseFiles {
     /// The rows that can be read.
     current: Tables,
-    /// The rows that every crash leaves.
+    /// The rows that survive every crash.
     synced: Tables,
     /// Batches that are written and not synced.
     unsynced: Vec<Vec<TableWrite>>,
     /// How many batches have been synced.
     synced_batches: u64,
-    /// The last time that it was opened. Only that instance can write.
+    /// Identifies the latest open instance. Only that instance can write.
     opened: u64,
 }
 
@@ -127,7 +128,7 @@ impl DatabaseFiles {
         self.synced_batches + self.unsynced.len() as u64
     }
 
-    /// Makes the first so many batches durable.
+    /// Makes the first `batches` batches durable.
     fn sync(&mut self, batches: u64) {
         let count = batches.saturating_sub(self.synced_batches) as usize;
         for writes in self.unsynced.drain(..count) {
@@ -140,7 +141,7 @@ impl DatabaseFiles {
         let written = self.written_batches();
         let kept = match crash {
             Crash::Process => written,
-            // A torn batch is dropped, and so is everything behind it.
+            // A torn batch is dropped, along with all later batches.
             Crash::Power => simulation.random(self.synced_batches..=written),
         };
         self.sync(kept);
@@ -156,7 +157,7 @@ struct OpenDatabase {
     files: Arc<Mutex<DatabaseFiles>>,
     opened: u64,
     path: PathBuf,
-    /// Whether it is the store's. A database that is only prepared emits no events.
+    /// Whether this is the store's active database. An inactive database emits no events.
     active: AtomicBool,
     removed_on_close: AtomicBool,
 }

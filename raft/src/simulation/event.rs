@@ -1,4 +1,5 @@
-//! Events about what a store writes. Everything that consensus must not forget is written to the disk.
+//! Decodes a simulated store's database writes into events (votes, entries, applied changes),
+//! against which tests check Raft's invariants.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
@@ -32,7 +33,7 @@ pub struct LoggedEntry {
     pub digest: u64,
 }
 
-/// The position of a state.
+/// The log position up to which a state is applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct AppliedPosition {
     /// The last applied entry.
@@ -45,7 +46,7 @@ pub struct AppliedPosition {
     pub digest: u64,
 }
 
-/// Something that a store has written to its machine's disk, durably or not.
+/// A write of a store to its machine's disk, synced or not.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum StorageEvent {
     /// A database has become active: at the start, or in place of another one.

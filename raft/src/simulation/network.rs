@@ -1,4 +1,5 @@
-//! The simulated network: delivers the requests of one machine's store to another one's, late, twice or not at all.
+//! The simulated network between stores: delivers requests in memory, with injected delay, loss,
+//! duplication and partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -29,7 +30,7 @@ use crate::type_config::Vote;
 
 /// How long the sender tries to connect to a machine that does not answer.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
-/// How long a silent connection is kept, as with real ones.
+/// How long a silent connection stays open; the same as for real connections.
 const SILENCE_MAX: Duration = PEER_PING_AFTER.saturating_add(PEER_PING_TIMEOUT);
 /// How many of a thousand undelivered requests fail to connect. The others lose an established connection.
 const NOT_CONNECTED_PERMILLE: u64 = 300;
@@ -38,7 +39,7 @@ const SNAPSHOT_RESPONSE_MAX: Duration = Duration::from_secs(10);
 /// Chunks of a snapshot that wait for the receiver.
 const SNAPSHOT_CHUNKS_MAX: usize = 4;
 
-/// How a network behaves.
+/// The latency and faults of a network.
 #[derive(Debug, Clone)]
 pub struct NetworkBehavior {
     /// How long a message takes.
@@ -47,9 +48,9 @@ pub struct NetworkBehavior {
     pub lost_permille: u64,
     /// How many of a thousand messages are late.
     pub late_permille: u64,
-    /// How late they are.
+    /// The delay of a late message.
     pub late: RangeInclusive<Duration>,
-    /// How many of a thousand messages are delivered twice, of those that may be.
+    /// How many of a thousand messages are delivered twice. Applies only to Raft's own requests.
     pub duplicated_permille: u64,
 }
 
@@ -128,7 +129,7 @@ impl SimulatedNetwork {
     }
 }
 
-/// Connects the store on a machine.
+/// Connects a machine's store to the simulated network.
 pub(super) struct Connector(pub(super) Arc<SimulatedMachine>);
 
 #[async_trait]
@@ -306,7 +307,7 @@ impl PeerTransport for SimulatedTransport {
             drop(tokio::spawn(envelope.deliver(delay, Some(sender))));
             match result.await {
                 Ok(result) => result,
-                // The response is lost, which takes time to notice.
+                // The response is lost, which the sender notices after a delay.
                 Err(_) => {
                     tokio::time::sleep(SILENCE_MAX).await;
                     Err(lost(target))

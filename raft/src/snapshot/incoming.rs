@@ -84,7 +84,7 @@ impl IncomingSnapshot {
                 file.write_all(&bytes)?;
                 fail::fail_point!("snapshot-received-part");
                 self.unsynced += length;
-                // Syncing often keeps each sync short: other writers wait for the same disk.
+                // Frequent syncs keep each sync short, because log writes wait for the same disk.
                 if self.unsynced >= SNAPSHOT_SYNC_BYTES {
                     file.sync_data()?;
                     self.unsynced = 0;
@@ -118,8 +118,8 @@ impl IncomingSnapshot {
         Ok(())
     }
 
-    /// Checks that the snapshot is a complete state, and makes it durable. `vote` is the sender's: no entry of a leader
-    /// is of a later term.
+    /// Checks that the snapshot is a complete state, and makes it durable. `vote` is the sender's
+    /// vote; the state must not be from a later term.
     pub(crate) async fn finish(self, vote: &Vote) -> io::Result<(SnapshotMeta, SnapshotData)> {
         let vote = *vote;
         spawn_blocking(move || {

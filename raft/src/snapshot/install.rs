@@ -1,8 +1,9 @@
-//! Replaces the member's database by a received one.
+//! Replaces the member's database with a received snapshot.
 //!
-//! The received database first gets this member's vote and the entries of its log behind the snapshot, in place of the
-//! sender's. That happens on the log thread, so that no vote and no entry is written meanwhile. Then it is made
-//! durable, and one rename makes it the active database: a crash leaves the old one or the new one.
+//! First this member's vote and its log entries after the snapshot replace the sender's in the
+//! received database. That runs on the log thread, so that no vote or entry is written meanwhile.
+//! Then the database is synced, and one rename activates it: a crash leaves either the old or the
+//! new database.
 
 use std::io;
 use std::path::PathBuf;
@@ -15,7 +16,8 @@ use crate::storage::{ColumnFamily, Db, RowIterator, WriteBatch, keys};
 use crate::type_config::{LogId, SnapshotMeta, Vote};
 use crate::{Revision, codec, datadir};
 
-/// A received state, as a database of its own. Dropping it removes it, unless it was installed.
+/// A received state, as a separate database. Its directory is removed on drop unless it was
+/// installed.
 pub(crate) struct ReceivedSnapshot {
     db: Arc<Db>,
     data_dir: PathBuf,
@@ -71,7 +73,8 @@ impl ReceivedSnapshot {
         })
     }
 
-    /// Its position, for Raft. It may be newer than the marker for which it was sent.
+    /// The snapshot's log position. It may be newer than the position that Raft asked the sender to
+    /// send.
     pub(super) fn meta(&self) -> SnapshotMeta {
         self.applied.snapshot_meta()
     }
@@ -91,12 +94,12 @@ impl ReceivedSnapshot {
         Ok(())
     }
 
-    /// The last entry that is applied in it.
+    /// The last entry that is applied in the snapshot.
     pub(crate) fn last(&self) -> LogId {
         self.last
     }
 
-    /// Replaces the state's database. Only the log thread may do this.
+    /// Makes the snapshot the active database. Only the log thread may call this.
     pub(crate) fn install(self, state: &StoredState) -> io::Result<AppliedState> {
         fail::fail_point!("install-begun");
         self.copy_vote_and_log(&state.db)?;
@@ -110,7 +113,7 @@ impl ReceivedSnapshot {
         Ok(self.applied)
     }
 
-    /// Copies this member's vote, and the entries of its log behind the snapshot.
+    /// Copies this member's vote, and its log entries after the snapshot.
     fn copy_vote_and_log(&self, own: &Arc<Db>) -> io::Result<()> {
         let mut batch = self.db.batch();
         let copy_vote = |vote: &[u8]| batch.put(ColumnFamily::Meta, keys::META_VOTE, vote);

@@ -1,4 +1,5 @@
-//! Takes and sends a snapshot: in chunks, in bounded memory, and slowly enough that the disk has time for the log.
+//! Takes a database checkpoint and streams it as a snapshot: in chunks, in bounded memory, and
+//! rate-limited to leave disk bandwidth for the log.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -25,7 +26,7 @@ pub(crate) struct OutgoingSnapshot {
 }
 
 impl OutgoingSnapshot {
-    /// The chunks of a snapshot, which is taken when the first one is polled: when the receiver is connected.
+    /// Streams a snapshot. It is taken lazily at the first poll, when the receiver is connected.
     pub(crate) fn stream(
         transfers: &SnapshotTransfers,
     ) -> impl Stream<Item = Bytes> + Send + 'static {
@@ -129,7 +130,7 @@ struct FileReader {
 }
 
 impl FileReader {
-    /// The next chunk, until there is none.
+    /// Reads the next chunk; `None` at the end.
     fn read(mut self) -> io::Result<Option<(Bytes, FileReader)>> {
         while let Some(entry) = self.files.front_mut() {
             if entry.bytes == 0 {
@@ -160,11 +161,11 @@ impl FileReader {
 /// The longest pause after a chunk.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// Limits the rate of a transfer: to so many bytes a second, and by a pause after each chunk that is as long as the
-/// work on it was. Where disks and processors are busy, half of their capacity stays for writers.
+/// Rate-limits a transfer: by bytes per second, and by a pause after each chunk as long as the
+/// chunk took. On a busy machine this leaves half of the disk and CPU capacity to writers.
 struct Pace {
     bytes_per_second: u64,
-    /// When the bytes so far have used up their time.
+    /// The earliest time at which the rate limit allows the next chunk.
     free_at: Option<Instant>,
     /// When the last chunk was sent.
     last_sent: Option<Instant>,

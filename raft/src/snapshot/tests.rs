@@ -1,4 +1,5 @@
-//! One member sends its state, and another one installs it. There is no Raft between them.
+//! Tests of sending and installing snapshots between two real databases in temporary directories,
+//! without Raft or a network.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -54,7 +55,8 @@ fn membership_entry(index: u64) -> Entry {
     entry(index, EntryPayload::Membership(members))
 }
 
-/// An entry that writes a key. Its revision is `index`, because only the first entry is no write.
+/// An entry that writes a key. Its revision is `index`, because every entry except the first is a
+/// write.
 fn put_entry(index: u64) -> Entry {
     let txn = Txn {
         preconditions: vec![],
@@ -337,7 +339,7 @@ async fn appends_after_a_snapshot_wait_until_it_is_installed() {
     let mut log = receiver.log.clone();
     let (done, written) = TypeConfig::oneshot();
     let mut append = Box::pin(log.append([put_entry(401)], IOFlushed::signal(done)));
-    // If it were written now, the log would have a gap.
+    // The append waits, because writing it now would leave a gap in the log.
     assert!(futures::poll!(&mut append).is_pending());
     receiver
         .machine
@@ -409,7 +411,7 @@ async fn incomplete_and_damaged_snapshots_are_removed() {
         assert_eq!(error.kind(), io::ErrorKind::InvalidData, "{what}: {error}");
         assert_eq!(receiver.databases(), ["db"], "{what}");
     }
-    // So is a received snapshot that is not installed.
+    // A received snapshot that is not installed is removed too.
     let (_, data) = send(&sender, &receiver).await.unwrap();
     assert_eq!(receiver.databases().len(), 2);
     drop(data);

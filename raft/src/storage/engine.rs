@@ -1,4 +1,5 @@
-//! What the database needs of the engine that keeps its rows.
+//! The traits of a storage engine (RocksDB or the simulated disk), and the column families that the
+//! store uses.
 
 use std::future::Future;
 use std::path::Path;
@@ -14,7 +15,7 @@ pub(crate) enum ColumnFamily {
     Log,
     /// The current record of each key.
     Current,
-    /// What a key held before a revision changed it, by key and that revision.
+    /// The previous record of a key, indexed by key and by the revision that overwrote it.
     Undo,
     /// Which keys each revision changed.
     Changes,
@@ -23,7 +24,7 @@ pub(crate) enum ColumnFamily {
 }
 
 impl ColumnFamily {
-    /// All of them, in the order in which they are created.
+    /// All column families, in the order in which they are created.
     pub(crate) const ALL: [ColumnFamily; 6] = [
         ColumnFamily::Meta,
         ColumnFamily::Log,
@@ -82,7 +83,7 @@ pub(crate) trait Engine: Sized + Send + Sync + 'static {
         read: impl FnOnce(&[u8]) -> T,
     ) -> Result<Option<T>, DbError>;
 
-    /// The current rows of a column family, up to but without `end`.
+    /// The current rows of a column family, up to `end` (exclusive).
     fn rows(&self, family: ColumnFamily, end: Option<Vec<u8>>) -> Self::Rows<'_>;
 
     /// A view that later writes do not change.
@@ -97,7 +98,7 @@ pub(crate) trait Engine: Sized + Send + Sync + 'static {
     /// Adds a deletion to a batch.
     fn delete(&self, batch: &mut Self::Batch, family: ColumnFamily, key: &[u8]);
 
-    /// Adds the deletion of all rows from `start` up to but without `end` to a batch.
+    /// Adds the deletion of the rows in `start..end` to a batch.
     fn delete_range(&self, batch: &mut Self::Batch, family: ColumnFamily, start: &[u8], end: &[u8]);
 
     /// About how many bytes a batch writes.
@@ -106,10 +107,10 @@ pub(crate) trait Engine: Sized + Send + Sync + 'static {
     /// Writes a batch to the write-ahead log and makes it readable, without waiting for the disk.
     fn write(&self, batch: Self::Batch) -> Result<(), DbError>;
 
-    /// Makes everything durable that has been written, and blocks until it is.
+    /// Makes all earlier writes durable, and blocks until done.
     fn sync_blocking(&self) -> Result<(), DbError>;
 
-    /// The same; on a simulated disk it takes simulated time instead of blocking.
+    /// Like `sync_blocking`, but on a simulated disk it takes simulated time instead of blocking.
     fn sync(&self) -> impl Future<Output = Result<(), DbError>> + Send {
         async { self.sync_blocking() }
     }
@@ -129,10 +130,10 @@ pub(crate) trait ReadView<E: Engine> {
         read: impl FnOnce(&[u8]) -> T,
     ) -> Result<Option<T>, DbError>;
 
-    /// The rows of a column family, up to but without `end`.
+    /// The rows of a column family, up to `end` (exclusive).
     fn rows(&self, family: ColumnFamily, end: Option<Vec<u8>>) -> E::Rows<'_>;
 
-    /// The same rows, for a scan of all of them.
+    /// Like `rows`, but tuned for reading all rows once.
     fn scan(&self, family: ColumnFamily, end: Option<Vec<u8>>) -> E::Rows<'_> {
         self.rows(family, end)
     }
@@ -158,7 +159,7 @@ pub(crate) trait RowIterator {
     /// Moves to the next row.
     fn next(&mut self);
 
-    /// The key and value at the position; nothing past the end, or when reading failed.
+    /// The key and value at the position; `None` past the end or after a read error.
     fn item(&self) -> Option<(&[u8], &[u8])>;
 
     /// The key at the position.
@@ -171,6 +172,6 @@ pub(crate) trait RowIterator {
         self.item().map(|(_, value)| value)
     }
 
-    /// Whether the rows ended because reading failed.
+    /// Returns the error if iteration stopped because a read failed.
     fn status(&self) -> Result<(), DbError>;
 }

@@ -1,13 +1,13 @@
-//! Removes compacted history from the database, in small steps behind the writers.
+//! Deletes compacted history from the database, in small background steps.
 //!
-//! No master can read it any more, so each removes it at its own pace.
+//! Compacted history is no longer readable, so each master deletes it at its own pace.
 
 use super::state::{ChangeRow, StoredState, damaged};
 use super::{ColumnFamily, RowIterator, keys};
 use crate::{Revision, StoreError, codec};
 
 impl StoredState {
-    /// Removes about `rows_max` rows of compacted history. True when there may be more.
+    /// Removes about `rows_max` rows of compacted history. Returns true if there may be more.
     pub(crate) fn collect_garbage(&self, rows_max: usize) -> Result<bool, StoreError> {
         let _collecting = self.collecting.lock();
         let compacted = self.compacted();

@@ -1,7 +1,9 @@
-//! Reads the state: at the current revision, at an earlier one, and as a sequence of changes.
+//! Reads the state from the database: at the current revision, at an earlier one, and as a sequence
+//! of changes.
 //!
-//! The state of a key at revision R is what the first change after R overwrote, or the current record if there was no
-//! such change. So history keeps only overwritten records, under the revision that overwrote them.
+//! The state of a key at revision R is the record that the first change after R overwrote, or the
+//! current record if there was no such change. So history keeps only overwritten records (*undo*
+//! rows), under the revision that overwrote them.
 
 use std::sync::Arc;
 
@@ -252,7 +254,8 @@ fn check_status(rows: &Rows<'_>) -> Result<(), StoreError> {
         .map_err(|error| StoreError::storage("iterating", error))
 }
 
-/// The key-value at the position of an iterator over the current state, which moves on.
+/// Returns the key-value at the position of an iterator over the current state, and advances the
+/// iterator.
 fn next_kv(rows: &mut Rows<'_>) -> Result<Option<KeyValue>, StoreError> {
     let Some((key, value)) = rows.item() else {
         return check_status(rows).map(|()| None);

@@ -1,6 +1,7 @@
-//! The keys in the database. Their byte order is the order in which they are read.
+//! Encodes and decodes the row keys of the database's column families, so that byte order is read
+//! order. No I/O.
 
-/// Names of the single values.
+/// The row keys in the `Meta` column family.
 pub(crate) const META_VOTE: &[u8] = b"vote";
 pub(crate) const META_APPLIED: &[u8] = b"applied";
 pub(crate) const META_PURGED: &[u8] = b"purged";
@@ -29,7 +30,7 @@ pub(crate) fn change_revision(key: &[u8]) -> Option<Revision> {
     Some(Revision(u64::from_be_bytes(key.get(..8)?.try_into().ok()?)))
 }
 
-/// The key of a deadline.
+/// The row key of a key's expiry time.
 pub(crate) fn ttl(deadline_ms: u64, key: &[u8]) -> Vec<u8> {
     let mut row = Vec::with_capacity(8 + key.len());
     row.extend_from_slice(&deadline_ms.to_be_bytes());
@@ -56,14 +57,14 @@ pub(crate) fn undo_prefix(key: &[u8]) -> Vec<u8> {
     row
 }
 
-/// The key of what `key` held until `revision` changed it.
+/// The key of the undo row: the record that `key` held until `revision` changed it.
 pub(crate) fn undo(key: &[u8], revision: Revision) -> Vec<u8> {
     let mut row = undo_prefix(key);
     row.extend_from_slice(&revision.0.to_be_bytes());
     row
 }
 
-/// The key in an undo row.
+/// Extracts the store key from the key of an undo row.
 pub(crate) fn undo_key(row: &[u8]) -> Option<Vec<u8>> {
     let escaped = row.get(..row.len().checked_sub(8)?)?;
     let mut key = Vec::with_capacity(escaped.len());

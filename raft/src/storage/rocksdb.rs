@@ -16,10 +16,10 @@ use crate::datadir;
 const BLOCK_CACHE_BYTES: usize = 8 * 1024 * 1024;
 /// Memory for writes before they go to a file, for column families that hold values.
 const VALUES_MEMTABLE_BYTES: usize = 4 * 1024 * 1024;
-/// The same, for those that hold small rows.
+/// The memtable size for column families that hold small rows.
 const ROWS_MEMTABLE_BYTES: usize = 1024 * 1024;
-/// Full memtables that may wait to be flushed. With RocksDB's default of two, a busy disk stops all writers, the Raft
-/// thread among them, and the others miss its heartbeats.
+/// Full memtables that may wait to be flushed. With RocksDB's default of two, a busy disk stalls
+/// all writers including the Raft thread, and followers miss heartbeats.
 const MEMTABLES_MAX: i32 = 6;
 /// The write-ahead log is cut at this size; opening after a crash reads at most this much.
 const WAL_BYTES_MAX: u64 = 32 * 1024 * 1024;
@@ -36,7 +36,8 @@ const PART_BYTES_MIN: usize = 16 * 1024 * 1024;
 /// An open RocksDB.
 pub(crate) struct RocksDb {
     db: DB,
-    /// Declared after the database: it may be removed only once that is closed.
+    /// Declared after the database, because the directory may be removed only once the database is
+    /// closed.
     directory: Directory,
 }
 
@@ -83,9 +84,10 @@ impl Engine for RocksDb {
         options.set_wal_recovery_mode(DBRecoveryMode::TolerateCorruptedTailRecords);
         options.set_max_total_wal_size(WAL_BYTES_MAX);
         options.set_max_background_jobs(BACKGROUND_JOBS_MAX);
-        // There is no limit on open files. It would be divided among 64 shards: with 256, the fifth file in one of them
-        // is opened again, its index read and unpacked, for every single read. Messages go to the process's log: a log
-        // file of RocksDB's own would be written even into a database that is refused.
+        // Open files are not limited. A limit is divided among 64 shards: with 256, the fifth file
+        // in a shard would be reopened and its index decoded for every read.
+        // Messages go to the process's log, because RocksDB would write its own log file even into
+        // a database that is refused.
         options.set_info_logger(InfoLogger::new_callback_logger(LogLevel::Warn, log_message));
         options.set_stats_dump_period_sec(0);
         options.set_stats_persist_period_sec(0);
@@ -205,13 +207,13 @@ impl ReadView<RocksDb> for RocksView<'_> {
 
     fn scan(&self, family: ColumnFamily, end: Option<Vec<u8>>) -> RocksRows<'_> {
         let (family, mut options) = (self.rocks.family(family), read_options(end));
-        // Each block is needed once: the cache keeps those that are read often.
+        // A scan needs each block once, so it must not evict frequently read blocks from the cache.
         options.fill_cache(false);
         options.set_readahead_size(READ_AHEAD_BYTES);
         RocksRows(self.snapshot.raw_iterator_cf_opt(family, options))
     }
 
-    /// Splits where files end.
+    /// Splits at the boundaries of SST files.
     fn split_keys(&self, family: ColumnFamily) -> Result<Vec<Vec<u8>>, DbError> {
         let mut files = self.rocks.db.live_files()?;
         files.retain(|f| f.column_family_name == name(family));

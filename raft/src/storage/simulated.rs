@@ -1,4 +1,5 @@
-//! The engine of builds with the simulation: RocksDB on real machines, a [`SimulatedDatabase`] on simulated ones.
+//! The storage engine in builds with the simulation: dispatches to RocksDB on real machines, and to
+//! a [`SimulatedDatabase`] on simulated ones.
 
 use std::path::Path;
 
@@ -17,10 +18,10 @@ pub(crate) trait SimulatedDatabase: Send + Sync + 'static {
     /// Makes writes readable, all together.
     fn write(&self, writes: Vec<TableWrite>) -> Result<(), DbError>;
 
-    /// Makes everything durable that has been written, at once.
+    /// Makes all earlier writes durable immediately.
     fn sync_now(&self) -> Result<(), DbError>;
 
-    /// Makes everything durable that has been written, in the time that the disk takes.
+    /// Makes all earlier writes durable, after the disk's simulated latency.
     fn sync(&self) -> BoxFuture<'_, Result<(), DbError>>;
 
     /// Copies the database to a directory that does not exist yet.
@@ -42,19 +43,19 @@ pub(crate) enum AnyEngine {
     Simulated(Box<dyn SimulatedDatabase>),
 }
 
-/// A batch of the same engine.
+/// A write batch of either engine.
 pub(crate) enum AnyBatch {
     Rocks(rocksdb::WriteBatch),
     Simulated(Vec<TableWrite>),
 }
 
-/// A view of the same engine.
+/// A view of either engine.
 pub(crate) enum AnyView<'a> {
     Rocks(RocksView<'a>),
     Simulated(Tables),
 }
 
-/// Rows of the same engine.
+/// A row iterator of either engine.
 pub(crate) enum AnyRows<'a> {
     Rocks(RocksRows<'a>),
     Simulated(TableRows),

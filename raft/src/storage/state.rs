@@ -1,4 +1,5 @@
-//! The store's state in the database: its current records, its counters, and the writes that bring it forward.
+//! The applied state in the database: reads current records, tracks revisions, and batches the
+//! writes of applied transactions.
 
 use std::collections::HashMap;
 use std::fmt::Display;
@@ -16,8 +17,8 @@ use crate::transaction::{Effect, StateView};
 use crate::type_config::{LogId, SnapshotMeta, StoredMembership};
 use crate::{Revision, StoreError};
 
-/// The position of the state in the log, and what else every replica derives from the same entries. Written together
-/// with the state: see `codec`.
+/// The applied log position, with the values that every replica derives from the same entries. It
+/// is written in the same batch as the state, encoded by `codec`.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(crate) struct AppliedState {
     pub(crate) last: Option<LogId>,
@@ -26,7 +27,7 @@ pub(crate) struct AppliedState {
 }
 
 impl AppliedState {
-    /// The same position as Raft describes a snapshot.
+    /// The applied position as openraft's snapshot metadata.
     pub(crate) fn snapshot_meta(&self) -> SnapshotMeta {
         SnapshotMeta {
             last_log_id: self.last,
@@ -42,7 +43,7 @@ pub(crate) struct Progress {
     pub(crate) revision: Revision,
     /// The newest compacted revision.
     pub(crate) compacted: Revision,
-    /// The latest time that came in with an entry. It never goes back.
+    /// The latest timestamp of an applied entry. It never decreases.
     pub(crate) time_ms: u64,
 }
 
@@ -54,7 +55,7 @@ pub(crate) struct ChangeRow {
     pub(crate) put: bool,
 }
 
-/// The state's database, with the revisions that are read all the time in memory.
+/// The state's database, with frequently read revisions cached in memory.
 pub(crate) struct StoredState {
     pub(crate) db: Arc<Db>,
     /// The newest compacted revision, as the last applied entry left it.
@@ -243,8 +244,8 @@ impl PendingWrites {
         }
     }
 
-    /// Writes all effects together with the position that they bring the state to. Returns the earliest deadline among
-    /// them.
+    /// Writes all effects together with the new applied position. Returns the earliest expiry time
+    /// among them.
     pub(crate) fn write(
         &mut self,
         state: &StoredState,

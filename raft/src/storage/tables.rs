@@ -14,7 +14,7 @@ use super::engine::{ColumnFamily, DbError, RowIterator};
 pub(crate) enum TableWrite {
     Put(ColumnFamily, Bytes, Bytes),
     Delete(ColumnFamily, Bytes),
-    /// Deletes the rows from the first key up to but without the second.
+    /// Deletes the rows from the first key (inclusive) to the second (exclusive).
     DeleteRange(ColumnFamily, Bytes, Bytes),
 }
 

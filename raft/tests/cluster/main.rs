@@ -1,4 +1,5 @@
-//! Several members in one process, with their real peer ports: joining, failover and removal.
+//! Tests of several Raft members in one process, over real TCP and TLS: joining, failover and
+//! removal.
 
 mod support;
 
@@ -195,7 +196,7 @@ async fn a_member_without_its_disk_is_replaced_with_the_same_name_and_address() 
     let old = cluster.store(lost).node_id();
     cluster.stop(lost).await;
     cluster.wipe(lost);
-    // Its name is taken until the old member has been silent for some time.
+    // The name stays in use until the old member has not responded for some time.
     cluster.rejoin(lost).await;
     assert_ne!(cluster.store(lost).node_id(), old);
     until(

@@ -1,4 +1,5 @@
-//! Clusters of several members in one process.
+//! Test support: runs several Raft members in one process, with temporary data directories and
+//! loopback ports.
 
 #![allow(
     dead_code,
@@ -258,7 +259,7 @@ impl Cluster {
     pub async fn txn(&self, at: usize, key: &str, value: &str) {
         let outcome = self.store(at).txn(put(key, value)).await.unwrap();
         assert!(matches!(outcome, TxnOutcome::Committed { .. }));
-        // A master has the writes that it has answered.
+        // A member can read the writes that it has acknowledged.
         let read = self.store(at).get(key.as_bytes(), None).unwrap().unwrap();
         assert_eq!(&read.value[..], value.as_bytes());
     }

@@ -21,7 +21,7 @@ const CHILD: &str = "crash::child_that_joins_until_it_is_killed";
 /// How long a child may take.
 const CHILD_MAX: Duration = Duration::from_secs(120);
 
-/// Not a test of its own: another test runs it in a process that is killed.
+/// The body of a child process, which another test starts and kills.
 #[test]
 fn child_that_joins_until_it_is_killed() {
     let Ok(path) = std::env::var(CHILD_SETTINGS) else {
@@ -45,7 +45,7 @@ fn child_that_joins_until_it_is_killed() {
     });
 }
 
-/// The output of a child that has these key-values.
+/// The line that a child prints when its store has these key-values.
 fn arrived(kvs: &[KeyValue]) -> String {
     let mut sum = crc32fast::Hasher::new();
     for kv in kvs {

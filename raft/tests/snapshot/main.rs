@@ -1,4 +1,5 @@
-//! Members that are too far behind for the log, with their real peer ports, and the size of the log.
+//! Tests, over real TCP, that lagging members catch up by snapshot, and that the log and the disk
+//! usage stay bounded.
 
 #[path = "../support/fail_point.rs"]
 mod fail_point;
@@ -19,7 +20,7 @@ use support::{Cluster, incompressible, until};
 const VALUE_BYTES: usize = 512 * 1024;
 /// The size at which the log of a sole member is purged.
 const LOG_BYTES_SOLE_MAX: u64 = 16 * 1024 * 1024;
-/// The same with several members.
+/// The size at which the log is purged in a cluster with several members.
 const LOG_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 /// Writes a range of numbered values to a few keys.
@@ -97,7 +98,7 @@ async fn a_new_member_receives_a_snapshot_if_the_log_is_purged() {
     assert!(names.contains(&"ACTIVE".to_owned()), "{names:?}");
     assert_eq!(databases(&cluster.data_dir(0)), ["db"]);
 
-    // From here on it follows by the log, also after a restart.
+    // From here on the member catches up from the log, also after a restart.
     write(&two, writes..writes + 5).await;
     assert_same(&one, &two, Revision(1)).await;
     drop(two);

@@ -1,4 +1,4 @@
-//! Kills the process at a fail point.
+//! Test support: kills the process when it reaches a fail point (a named fault injection site).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

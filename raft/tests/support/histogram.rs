@@ -1,4 +1,5 @@
-//! Reads histograms. The library only encodes them as the text of a registry.
+//! Test support: reads a Prometheus histogram by parsing its text encoding, because the library has
+//! no getters.
 
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::histogram::Histogram;

@@ -1,4 +1,5 @@
-//! The size and age of parts of the log, and which of them may be purged.
+//! Tracks the size and age of the Raft log in *extents* (runs of consecutive entries), and decides
+//! which may be purged. No I/O.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -28,7 +29,7 @@ impl Extent {
     }
 }
 
-/// The log in parts: few enough to scan them at any time.
+/// The extents of the log. They are few, so scanning them is cheap.
 #[derive(Debug, Default)]
 pub(super) struct Extents {
     list: VecDeque<Extent>,
@@ -40,7 +41,8 @@ pub(super) struct Extents {
 pub(crate) struct Retention {
     /// The last entry whose effects are in the state.
     pub(crate) applied: u64,
-    /// The last entry that all active members have; the leader knows that of the others.
+    /// The last entry that all active members have. Only the leader knows the progress of other
+    /// members.
     pub(crate) confirmed: u64,
     /// A bigger log is cut to `bytes_kept`, even if a member still needs the entries.
     pub(crate) bytes_max: u64,
@@ -118,8 +120,8 @@ impl Extents {
         }
     }
 
-    /// The entry up to which the log may be purged now: by size regardless of who needs it, by age only what all active
-    /// members have.
+    /// The entry up to which the log may be purged now. Purging by size ignores lagging members;
+    /// purging by age removes only entries that all active members have.
     pub(super) fn purge_point(&self, retention: &Retention, now: Instant) -> Option<LogId> {
         let over = self.bytes > retention.bytes_max;
         let mut left = self.bytes;
@@ -139,7 +141,7 @@ impl Extents {
         upto
     }
 
-    /// How long until a part can be purged by age; `None` if there is none.
+    /// The time until an extent can be purged by age, if any can.
     pub(super) fn next_purge_in(&self, now: Instant) -> Option<Duration> {
         let first = self.list.front().filter(|_| self.list.len() > 1)?;
         Some((first.last_appended + LOG_AGE_KEPT).saturating_duration_since(now))
@@ -147,7 +149,8 @@ impl Extents {
 }
 
 impl Extent {
-    /// Removes entries, and returns how many bytes they had: an estimate, where some entries are left.
+    /// Removes entries and returns their size in bytes, which is an estimate if some entries
+    /// remain.
     fn shrink(&mut self, removed: u64) -> u64 {
         let bytes = if removed == self.entries {
             self.bytes

@@ -1,7 +1,7 @@
-//! Decides the leader's changes of the membership, from plain data.
+//! Decides the leader's changes to the Raft membership. No I/O.
 //!
-//! A member that has not answered this leader yet has been silent since the election at most. It keeps its state until
-//! that has lasted long enough.
+//! A member is *silent* while it does not respond to the leader. If it has never responded to this
+//! leader, its silence is counted from the election.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,19 +13,19 @@ use crate::limits::{CAUGHT_UP_ENTRIES_MAX, MEMBER_SILENCE_MAX, VOTER_REPLACE_AFT
 /// A change of the membership.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum MembershipChange {
-    /// These members vote, and no others.
+    /// Make exactly these members the voters.
     SetVoters(BTreeSet<u64>),
-    /// This voter takes the leadership.
+    /// Transfer the leadership to this voter.
     TransferLeadership(u64),
-    /// This member is removed, because another one has replaced it.
+    /// Remove this member, because another member has replaced it.
     Remove(u64),
 }
 
 /// The next change, if one is needed.
 pub(super) fn plan(members: &[MemberReport]) -> Option<MembershipChange> {
     if members.iter().any(|member| member.leader && !member.voter) {
-        // It lost its vote while it led, or was elected during the change. Raft lets it lead on, but a leader without a
-        // vote must not choose the voters.
+        // The leader was demoted while it led, or was elected during the change. Raft lets it
+        // continue, but a leader that is not a voter must not choose the voters.
         return choose_leader(members, |_| true).map(MembershipChange::TransferLeadership);
     }
     let voters = choose_voters(members, |_| true);
@@ -55,8 +55,8 @@ pub(super) fn choose_leader(
         .map(|member| member.id)
 }
 
-/// The voters among the members that `remains` accepts: an odd number, as many as there are good candidates, and no
-/// needless changes.
+/// Chooses the voters among the members that `remains` accepts: the largest odd number of good
+/// candidates, preferring the current voters.
 fn choose_voters(
     members: &[MemberReport],
     remains: impl Fn(&MemberReport) -> bool,
@@ -70,8 +70,8 @@ fn choose_voters(
                 new.id != old.id && !new.voter && ready(new) && is_same_node(new, &old.member)
             })
     };
-    // Best first: the leader, healthy voters, voters that are silent for a short time, learners that have caught up,
-    // and voters that are silent for long.
+    // Best first: the leader, healthy voters, briefly silent voters, learners that have caught up,
+    // and long-silent voters.
     let rank = |member: &MemberReport| match (member.leader, member.voter) {
         (true, _) => Some(0),
         (false, true) if member.healthy => Some(1),
@@ -113,14 +113,15 @@ fn is_same_node(a: &MemberReport, b: &Member) -> bool {
     a.member.name == b.name || a.member.address == b.address
 }
 
-/// The answer to a node that wants to join.
+/// The decision on a node's request to join.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum JoinDecision {
     IsMember,
     Refused(String),
-    /// It is not known yet whether the member with the same name or address runs.
+    /// It is not yet known whether the member with the same name or address is still running.
     RetryLater(String),
-    /// It becomes a learner, and replaces these learners. A voter is replaced only once the new member has caught up.
+    /// The node becomes a learner and replaces these learners. A voter is replaced only once the
+    /// new member has caught up.
     Admit {
         replaces: BTreeSet<u64>,
     },
@@ -157,10 +158,10 @@ pub(super) fn decide_join(members: &[MemberReport], id: u64, member: &Member) ->
     JoinDecision::Admit { replaces }
 }
 
-/// The voters after the removal of a member.
+/// Returns the voters after the removal of a member.
 ///
 /// # Errors
-/// The reason why it cannot be removed.
+/// Returns the reason why the member cannot be removed.
 pub(super) fn voters_without(members: &[MemberReport], id: u64) -> Result<BTreeSet<u64>, String> {
     let Some(member) = members.iter().find(|member| member.id == id) else {
         return Err(format!(
@@ -386,7 +387,7 @@ mod tests {
         learner.lag = Some(1_000_000);
         let reason = voters_without(&[member(1, true), learner], 1).unwrap_err();
         assert!(reason.contains("caught up"), "{reason}");
-        // Four of five are left, three of which would vote; one of those answers.
+        // Four of five members remain, three of them would vote, and only one of these responds.
         let gone = |id| silent_for(member(id, true), Duration::from_secs(3));
         let members = [member(1, true), member(2, true), gone(3), gone(4), gone(5)];
         let reason = voters_without(&members, 2).unwrap_err();
