@@ -1,7 +1,8 @@
-//! Generates the tables of built-in schemas.
+//! Build script: generates the tables of built-in schemas and protobuf messages in `OUT_DIR`.
 //!
-//! Types, required fields, formats and descriptions come from `k8s-openapi`; what it lacks (list and patch
-//! behaviour, defaults, enums, fields that are always encoded) from the tables under `facts/`.
+//! Types, required fields, formats and descriptions come from `k8s-openapi`. The data that it lacks
+//! (list and patch behaviour, defaults, enums, fields that are always encoded) comes from the TSV
+//! files under `facts/`.
 
 #[path = "build/definitions.rs"]
 mod definitions;

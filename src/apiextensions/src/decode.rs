@@ -1,4 +1,4 @@
-//! Decodes request bodies as custom resources, with the errors of upstream's codecs.
+//! Decodes request bodies as custom resources, with the errors of upstream's codecs. No I/O.
 
 use kontiki_api::ApiError;
 use kontiki_api::field::{Error, ErrorKind, Path};
@@ -9,16 +9,18 @@ use serde_json::Value;
 use crate::StructuralSchema;
 use crate::structural::Malformed;
 
-/// The number of bytes of a body in an error: the start, and for a body without a kind all of it, up to a limit.
+/// How many bytes of a body an error quotes: normally only the start, but more for a body without a
+/// kind.
 const SUMMARY_BYTES_MAX: usize = 30;
 const BODY_BYTES_MAX: usize = 4096;
 
-/// The counterpart of [`kontiki_schema::decode_value`] for custom resources: checks `apiVersion` and `kind`, prunes, and reports unknown
-/// and duplicate fields. `body` is only for error messages. Defaults are not set.
+/// The counterpart of [`kontiki_schema::decode_value`] for custom resources: checks `apiVersion`
+/// and `kind`, prunes, and reports unknown and duplicate fields. `body` is only for error messages.
+/// Defaults are not set.
 ///
 /// # Errors
-/// 400 if the body is no object, has no kind, has another version, has malformed metadata or, under [`Strictness::Strict`], has unknown
-/// or duplicate fields. 422 if it has another kind.
+/// 400 if the body is not an object, has no kind, has another version, has malformed metadata or,
+/// under [`Strictness::Strict`], has unknown or duplicate fields. 422 if it has another kind.
 pub fn decode_value(
     mut value: Value,
     duplicates: &[String],
@@ -136,7 +138,7 @@ fn strict_error(warnings: &[String]) -> String {
     format!("strict decoding error: {}", warnings.join(", "))
 }
 
-/// The start of a body: as text if it can be JSON, else in hexadecimal digits.
+/// The start of a body: as text if it looks like JSON, otherwise in hexadecimal.
 fn summary(body: &[u8]) -> String {
     let start = &body[..body.len().min(SUMMARY_BYTES_MAX)];
     let mut text = match start.first() {

@@ -1,4 +1,5 @@
-//! [`Definition`]: a stored CustomResourceDefinition as plain data.
+//! [`Definition`]: a stored CustomResourceDefinition (CRD), parsed into plain data. The submodules
+//! default and validate CRDs and compute their status. No I/O.
 
 mod approval;
 mod ca_bundle;
@@ -26,7 +27,7 @@ pub use defaults::{record_storage_version, set_defaults};
 pub use formats::warnings;
 pub use validation::{validate, validate_status, validate_update};
 
-/// Why a stored definition cannot be served. Valid definitions never cause it.
+/// The reason why a stored CRD cannot be served. A valid CRD never causes this error.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ParseError(pub String);
 
@@ -38,7 +39,7 @@ impl std::fmt::Display for ParseError {
 
 impl std::error::Error for ParseError {}
 
-/// What the API server needs of a CustomResourceDefinition.
+/// The parts of a CustomResourceDefinition that the API server needs to serve it.
 #[derive(Clone, Debug)]
 pub struct Definition {
     /// The API group.
@@ -51,7 +52,7 @@ pub struct Definition {
     pub versions: Vec<Version>,
     /// How objects are converted between versions.
     pub conversion: Conversion,
-    /// Whether it is being deleted; then no objects are created.
+    /// Whether the CRD is being deleted. New objects are refused then.
     pub is_terminating: bool,
 }
 
@@ -87,9 +88,9 @@ pub enum Conversion {
 pub struct Version {
     /// Its name, as in `v1`.
     pub name: String,
-    /// Whether the API serves it.
+    /// Whether the API server serves this version.
     pub served: bool,
-    /// Whether objects are stored in it; true for one version.
+    /// Whether this is the storage version. Exactly one version is.
     pub storage: bool,
     /// The warning for every request, if the version is deprecated.
     pub deprecation_warning: Option<String>,
@@ -99,9 +100,9 @@ pub struct Version {
     pub columns: Vec<PrinterColumn>,
     /// The JSON paths that field selectors may name, as in `.spec.color`.
     pub selectable_fields: Vec<String>,
-    /// Whether it has the subresource `status`.
+    /// Whether the version has the `status` subresource.
     pub has_status: bool,
-    /// The paths of the subresource `scale`, if it has one.
+    /// The paths of the `scale` subresource, if the version has it.
     pub scale: Option<ScalePaths>,
 }
 
@@ -125,20 +126,20 @@ pub struct PrinterColumn {
 /// The paths of the subresource `scale`, as in `.spec.replicas`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ScalePaths {
-    /// The wanted number of replicas, in the spec.
+    /// The desired number of replicas, in the spec.
     pub spec_replicas: NamedPath,
     /// The observed number of replicas, in the status.
     pub status_replicas: NamedPath,
-    /// The label selector of the pods, which is text; `None` if the resource has none.
+    /// The label selector of the pods, as a string; `None` if the resource has none.
     pub label_selector: Option<JsonPath>,
 }
 
 /// A path with its text, for messages.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct NamedPath {
-    /// As the definition has it.
+    /// The path as written in the CRD.
     pub text: String,
-    /// Parsed; a path that cannot be read leads to the whole object.
+    /// The parsed path. A path that cannot be parsed selects the whole object.
     pub path: JsonPath,
 }
 
@@ -152,10 +153,10 @@ impl NamedPath {
 }
 
 impl Definition {
-    /// Parses a stored definition.
+    /// Parses a stored CRD.
     ///
     /// # Errors
-    /// It has no names, or no version in which objects are stored.
+    /// Fails if the CRD has no names or no storage version.
     pub fn parse(object: &Value) -> Result<Definition, ParseError> {
         let names = get(object, &["status", "acceptedNames"])
             .filter(|n| !text(n, &["plural"]).is_empty())

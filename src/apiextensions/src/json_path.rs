@@ -1,7 +1,8 @@
-//! The JSON paths of printer columns, selectable fields and the scale subresource, in kubectl's dialect.
+//! Parses and evaluates the JSONPath of printer columns, selectable fields and the scale
+//! subresource, in kubectl's dialect. No I/O.
 //!
-//! Supported are `.name`, `['name']`, `[1]`, `[-1]`, `[*]`, `.*` and `[?(@.type=="Ready")]` with the operators `==`, `!=`, `<`, `<=`, `>` and
-//! `>=`, as kubectl's documentation of JSONPath describes them.
+//! It supports `.name`, `['name']`, `[1]`, `[-1]`, `[*]`, `.*` and `[?(@.type=="Ready")]` with the
+//! operators `==`, `!=`, `<`, `<=`, `>` and `>=`.
 
 use std::cmp::Ordering;
 
@@ -16,11 +17,11 @@ pub struct JsonPath(Vec<Step>);
 
 #[derive(Clone, Debug, PartialEq)]
 enum Step {
-    /// The member of this name.
+    /// The field with this name.
     Member(String),
     /// The item at this index; negative ones count from the end.
     Index(i64),
-    /// All members or items.
+    /// All fields or items.
     All,
     /// The items that match.
     Filter(Filter),
@@ -56,7 +57,7 @@ impl JsonPath {
     /// Parses a path such as `.status.conditions[?(@.type=="Ready")].status`.
     ///
     /// # Errors
-    /// What is not supported, as text.
+    /// Returns a description of the unsupported syntax.
     pub fn parse(text: &str) -> Result<JsonPath, String> {
         if text.len() > PATH_BYTES_MAX {
             return Err(format!("a JSON path has at most {PATH_BYTES_MAX} bytes"));
@@ -99,7 +100,8 @@ impl JsonPath {
         Some(at)
     }
 
-    /// Sets the value at a path of plain members, and creates the objects on the way. Returns whether the path is such a path.
+    /// Sets the value at a path that has only field names, and creates missing parent objects.
+    /// Returns false for other paths.
     pub fn set(&self, object: &mut Value, value: Value) -> bool {
         let mut at = object;
         for step in &self.0 {
@@ -194,7 +196,7 @@ fn parse_member(text: &str) -> Result<(Step, &str), String> {
     }
 }
 
-/// Parses what is between brackets; `text` begins behind the opening one.
+/// Parses the contents of brackets; `text` begins after the opening bracket.
 fn parse_bracket(text: &str) -> Result<(Step, &str), String> {
     let end = closing_bracket(text).ok_or("a bracket is not closed")?;
     let (inner, rest) = (text[..end].trim(), &text[end + 1..]);
@@ -249,7 +251,7 @@ fn parse_filter(text: &str) -> Result<Filter, String> {
         .ok_or_else(|| format!("the filter {text:?} does not begin with @"))?;
     let operators = OPERATORS.iter();
     let found = operators.filter_map(|(symbol, op)| Some((path.find(symbol)?, *symbol, *op)));
-    // `<=` also contains `<`: at the same position the longer one counts.
+    // `<=` also contains `<`: at the same position the longer operator wins.
     let first = found.min_by_key(|(at, symbol, _)| (*at, std::cmp::Reverse(symbol.len())));
     let Some((at, symbol, operator)) = first else {
         let path = JsonPath::parse(path.trim())?;

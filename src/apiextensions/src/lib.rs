@@ -1,10 +1,12 @@
-//! Custom resources: their definitions, and what a definition says about its objects.
+//! Custom resources: CustomResourceDefinitions (CRDs, *definitions* in this crate), and the
+//! handling of their objects.
 //!
-//! Entry points: [`Definition::parse`] for a stored CustomResourceDefinition; [`StructuralSchema`] prunes, defaults and
-//! validates the objects of a version. [`definition`] has the defaults, the errors and the status of definitions.
+//! Entry points: [`Definition::parse`] for a stored CRD; [`StructuralSchema`] prunes, defaults and
+//! validates the objects of a version. [`definition`] defaults and validates CRDs and computes
+//! their status.
 //!
-//! Invariants: this crate is pure. It does no I/O, and knows of no store, request or user. No input causes a panic, whatever its
-//! depth or size.
+//! Invariants: this crate does no I/O, and does not depend on storage, requests or users. No input
+//! causes a panic, whatever its depth or size.
 
 mod decode;
 pub mod definition;

@@ -1,4 +1,5 @@
-//! The definitions of custom resources in the OpenAPI documents, which `kubectl explain` and `kubectl apply` read.
+//! Converts a CRD's schemas to OpenAPI definitions, which `kubectl explain` and `kubectl apply`
+//! read. No I/O.
 
 use kontiki_api::object::{get, list, text};
 use kontiki_schema::{Schemas, definition_name};
@@ -60,7 +61,7 @@ fn of_version(group: &str, names: &Value, version: &Value) -> [(String, Value); 
     [(name.clone(), object), (format!("{name}List"), list)]
 }
 
-/// Adds the fields that all objects have to embedded resources, here and below.
+/// Adds `apiVersion`, `kind` and `metadata` to the schemas of embedded resources, recursively.
 fn add_embedded_metadata(schema: &mut Value) {
     match schema {
         Value::Object(members) => members.values_mut().for_each(add_embedded_metadata),
@@ -84,7 +85,7 @@ fn add_embedded_metadata(schema: &mut Value) {
     schema["required"] = required.into();
 }
 
-/// A field that all kinds have, as a built-in kind documents it.
+/// The schema of a field that all kinds have, copied from a built-in kind.
 fn described(kind: &str, field: &str) -> Value {
     let schema = Schemas::builtin().get("", "v1", kind);
     let property = schema.and_then(|s| s.property(field));

@@ -1,4 +1,5 @@
-//! [`Rules`]: the validation rules of a schema (`x-kubernetes-validations`).
+//! [`Rules`]: compiles and evaluates the CEL validation rules of a CRD's schema
+//! (`x-kubernetes-validations`). No I/O.
 
 mod compile;
 mod correlation;
@@ -20,23 +21,23 @@ pub struct Rules {
     root: Option<Arc<SchemaRules>>,
 }
 
-/// The rules of a value and of those below it.
+/// The rules of a value and of its nested values.
 #[derive(Debug, Default)]
 struct SchemaRules {
     /// The JSON type of the value, as the schema names it.
     kind: String,
-    /// `None` if the value has no rules of its own.
+    /// The CEL type of `self`; `None` if the value has no rules of its own.
     declaration: Option<Declaration>,
     rules: Vec<Rule>,
     properties: BTreeMap<String, SchemaRules>,
-    /// Of the values of a map.
+    /// The rules of a map's values.
     values: Option<Box<SchemaRules>>,
     items: Option<Box<SchemaRules>>,
-    /// The keys by which items are the same as before, for lists of type `map`.
+    /// The keys that match new items with old ones, for lists of type `map`.
     list_map_keys: Vec<String>,
 }
 
-/// A rule that compiled.
+/// A compiled rule.
 #[derive(Debug)]
 struct Rule {
     program: Program,
@@ -44,23 +45,24 @@ struct Rule {
     message: String,
     message_expression: Option<Program>,
     reason: String,
-    /// The field that the rule is about, seen from its place; or empty.
+    /// The rule's `fieldPath`, relative to the value; or empty.
     field: String,
-    /// Whether the rule also holds for values that did not exist before.
+    /// Whether the rule is also evaluated when there is no old value.
     optional_old_self: bool,
 }
 
 impl Rules {
-    /// Compiles the rules of an `openAPIV3Schema`, which has no other errors. Errors of syntax, types and costs are those of upstream,
-    /// below the path `at` of the schema. Rules with errors are left out.
+    /// Compiles the rules of an otherwise valid `openAPIV3Schema`. Syntax, type and cost errors
+    /// match upstream's, and are reported below the schema's path `at`. Rules with errors are
+    /// omitted.
     pub fn compile(schema: &Value, at: &Path) -> (Rules, Vec<Error>) {
         let (root, errors) = compile::compile(schema, at);
         let root = root.map(Arc::new);
         (Rules { root }, errors)
     }
 
-    /// The errors of a new object, or with `old` those of an update, which may leave invalid values as they are. The types of the
-    /// object have to be those of the schema.
+    /// Validates a new object or, with `old`, an update. Unchanged invalid values are tolerated
+    /// (ratcheting). The object must already have the types of the schema.
     pub fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<Error> {
         match &self.root {
             Some(root) => evaluate::evaluate(root, new, old),

@@ -1,4 +1,5 @@
-//! [`StructuralSchema`]: what a version of a custom resource says about its objects.
+//! [`StructuralSchema`]: prunes, defaults and validates custom resources against the schema of
+//! their CRD version. No I/O.
 
 use std::sync::{Arc, OnceLock};
 
@@ -47,7 +48,8 @@ struct Inner {
 }
 
 impl StructuralSchema {
-    /// The schema of a stored definition, which is valid. What is malformed allows any value. It is parsed when it is first used.
+    /// Wraps the schema of a stored, valid CRD. It is parsed on first use; malformed parts allow
+    /// any value.
     pub fn parse(schema: &Value) -> StructuralSchema {
         let inner = Inner {
             source: Source::new(schema),
@@ -65,20 +67,22 @@ impl StructuralSchema {
             .get_or_init(|| StructuralNode::parse(&source.schema(), 0))
     }
 
-    /// Whether objects have to meet validation rules (`x-kubernetes-validations`), which can take long.
+    /// Whether the schema has CEL validation rules (`x-kubernetes-validations`), whose evaluation
+    /// can take long.
     pub fn has_rules(&self) -> bool {
         self.root().has_rules
     }
 
-    /// The compiled rules. Definitions with errors in them are refused.
+    /// The compiled CEL rules. Compile errors are ignored here, because CRD validation refuses
+    /// them.
     fn rules(&self) -> &Rules {
         let source = &self.inner.source;
         let compile = || Rules::compile(&source.schema(), &Path::root()).0;
         self.inner.rules.get_or_init(compile)
     }
 
-    /// The schema of whole objects, with `apiVersion`, `kind` and `metadata`, as patches and field ownership need it. It has no
-    /// constraints such as `maximum`, and no descriptions.
+    /// The root schema with `apiVersion`, `kind` and `metadata`, in the form that patches and field
+    /// ownership use. It has no constraints such as `maximum`, and no descriptions.
     pub fn typed(&self) -> &Schema {
         self.inner.typed.get_or_init(|| typed::typed(self.root()))
     }
@@ -89,8 +93,8 @@ impl StructuralSchema {
         default::default(self.root(), object)
     }
 
-    /// [`StructuralSchema::default`] for an object that is only encoded afterwards: large defaults of missing fields are returned as JSON,
-    /// and are not in the object.
+    /// [`StructuralSchema::default`] for an object that is only encoded afterwards: large defaults
+    /// are returned as pre-encoded JSON instead of being added to the object.
     pub fn default_partly(&self, object: &mut Value) -> (usize, Vec<EncodedDefault<'_>>) {
         default::default_partly(self.root(), object)
     }
@@ -101,10 +105,11 @@ impl StructuralSchema {
         self.coerce(object, Malformed::Removed).unwrap_or_default()
     }
 
-    /// [`StructuralSchema::prune`], with a choice about metadata of the wrong type.
+    /// [`StructuralSchema::prune`], with a choice of how to handle metadata of the wrong type.
     ///
     /// # Errors
-    /// Why the metadata of the object or of an embedded resource is malformed, unless that is to be removed.
+    /// The metadata of the object or of an embedded resource is malformed, and the caller chose to
+    /// refuse that.
     pub(crate) fn coerce(
         &self,
         object: &mut Value,
@@ -113,7 +118,8 @@ impl StructuralSchema {
         prune::prune(self.root(), object, malformed)
     }
 
-    /// The errors of a new object, or with `old` those of an update. An update may leave invalid values as they are.
+    /// Validates a new object or, with `old`, an update. Unchanged invalid values are tolerated
+    /// (ratcheting).
     pub fn validate(&self, new: &Value, old: Option<&Value>) -> Vec<Error> {
         let root = self.root();
         let mut errors = validate_value(root, new, old);
@@ -122,8 +128,8 @@ impl StructuralSchema {
         errors
     }
 
-    /// The errors of an update through the subresource `status`: only the status has to match its schema. The names in messages start
-    /// below it, as in upstream.
+    /// Validates an update of the `status` subresource: only the status must match its schema.
+    /// Field names in messages are relative to it, as in upstream.
     pub fn validate_status(&self, new: &Value, old: &Value) -> Vec<Error> {
         let mut errors = Vec::new();
         if let (Some(node), Some(status)) = (self.root().property("status"), new.get("status")) {
@@ -139,7 +145,8 @@ impl StructuralSchema {
         errors
     }
 
-    /// Adds the errors of values that do not go together: those of lists of type set or map, and of rules.
+    /// Adds the errors that involve several values: duplicates in lists of type set or map, and CEL
+    /// rules.
     fn validate_relations(&self, new: &Value, old: Option<&Value>, errors: &mut Vec<Error>) {
         let root = self.root();
         let duplicates = lists::validate(root, new);
@@ -165,7 +172,7 @@ fn validate_value(node: &StructuralNode, new: &Value, old: Option<&Value>) -> Ve
         found.into_errors()
     };
     let errors = validate(None);
-    // Only invalid values are compared with what they were.
+    // The comparison with the old value is needed only if the new value is invalid.
     if errors.is_empty() || old.is_none() {
         return errors;
     }

@@ -1,9 +1,11 @@
-//! The syntax tree. Macros are expanded in it, so that the checker, the estimate and the evaluation know one kind of loop.
+//! The syntax tree of a CEL expression. Macros are already expanded, so the type checker, the cost
+//! estimator and the evaluator handle only one kind of loop.
 
 use crate::types::Type;
 
-/// An expression. `id` numbers the nodes of a program; `at` is the position in the source, in characters; `height` is the
-/// height of the tree below. The values of constant expressions cost nothing.
+/// An expression. `id` numbers the nodes of a program; `at` is the position in the source, in
+/// characters; `height` is the height of the subtree. Constant expressions are evaluated at no
+/// cost.
 #[derive(Clone, Debug)]
 pub(crate) struct Expr {
     pub(crate) id: u32,
@@ -28,7 +30,7 @@ pub(crate) enum Kind {
 }
 
 impl Kind {
-    /// The expressions right below this one.
+    /// The direct subexpressions.
     pub(crate) fn children(&self) -> Vec<&Expr> {
         match self {
             Kind::Literal(_) | Kind::Ident(_) => Vec::new(),
@@ -42,7 +44,7 @@ impl Kind {
         }
     }
 
-    /// Whether this is a literal, a list or a map of constants, or the conversion of one.
+    /// Whether this is a literal, a list or map of constants, or a type conversion of a constant.
     pub(crate) fn is_constant(&self) -> bool {
         const CONVERSIONS: [&str; 9] = [
             "bool",
@@ -137,7 +139,8 @@ pub(crate) struct MessageField {
     pub(crate) optional: bool,
 }
 
-/// The name of the accumulator of a [`Fold`]. No source text can name it.
+/// The name of the accumulator of a [`Fold`]. It is not a valid identifier, so source text cannot
+/// refer to it.
 pub(crate) const ACCUMULATOR: &str = "@result";
 
 /// A loop: `step` gives the next value of the accumulator for each item of `range`, while `condition` is not false.
@@ -153,7 +156,7 @@ pub(crate) struct Fold {
     pub(crate) result: Expr,
 }
 
-/// `body`, in which `name` is `value`.
+/// `body`, evaluated with `name` bound to `value` (`cel.bind`).
 #[derive(Clone, Debug)]
 pub(crate) struct Bind {
     pub(crate) name: String,

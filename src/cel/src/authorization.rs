@@ -1,15 +1,16 @@
-//! The variable `authorizer`: expressions ask whether a user is authorized to do something.
+//! The types behind CEL's `authorizer` variable, with which expressions check a user's permissions.
+//! The caller supplies the function that decides.
 
 use std::fmt;
 
-/// What an expression asks about.
+/// The request attributes that an expression checks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuthorizationCheck {
     /// Namespace and name of a service account; `None` for the user of the request.
     pub service_account: Option<(String, String)>,
     /// The verb, as in `get`.
     pub verb: String,
-    /// The path, if it is no resource.
+    /// The path of a non-resource request, or empty.
     pub path: String,
     /// The API group.
     pub group: String,
@@ -23,7 +24,7 @@ pub struct AuthorizationCheck {
     pub name: String,
     /// The field selector of a request for a collection, or empty.
     pub field_selector: String,
-    /// Its label selector, or empty.
+    /// The label selector of a request for a collection, or empty.
     pub label_selector: String,
 }
 
@@ -55,7 +56,7 @@ pub struct AuthorizationDecision {
     pub reason: String,
 }
 
-/// Decides about a check.
+/// The function that authorizes a check.
 pub type Authorize<'a> = &'a dyn Fn(&AuthorizationCheck) -> AuthorizationDecision;
 
 pub(crate) const AUTHORIZER: &str = "kubernetes.authorization.Authorizer";
@@ -64,10 +65,10 @@ pub(crate) const GROUP_CHECK: &str = "kubernetes.authorization.GroupCheck";
 pub(crate) const RESOURCE_CHECK: &str = "kubernetes.authorization.ResourceCheck";
 pub(crate) const DECISION: &str = "kubernetes.authorization.Decision";
 
-/// A value of the library: an authorizer, a check that is being put together, or a decision.
+/// A value of the authorizer library: an authorizer, a check under construction, or a decision.
 #[derive(Clone)]
 pub struct Authorization<'a> {
-    /// One of the names above.
+    /// The CEL type name: one of the constants above.
     pub(crate) kind: &'static str,
     pub(crate) check: AuthorizationCheck,
     pub(crate) decision: AuthorizationDecision,

@@ -1,4 +1,8 @@
-//! [`Budget`]: what an evaluation may cost and build, and the patterns that it has compiled.
+//! [`Budget`]: enforces the cost, memory and nesting limits of one CEL evaluation, and caches its
+//! compiled regular expressions.
+//!
+//! *Cost* is measured in cel-go's units. *Work* is a finer measure of the steps actually performed,
+//! which bounds operations that upstream's cost tables underestimate.
 
 use std::collections::HashMap;
 
@@ -8,13 +12,16 @@ use serde_json::Value as Json;
 use crate::error::EvaluationError;
 use crate::pattern;
 
-/// Patterns that an evaluation compiles and keeps. Further ones are compiled again each time.
+/// The maximum number of regular expressions that an evaluation caches. Further ones are compiled
+/// on each use.
 const PATTERNS_MAX: usize = 32;
 
-/// The work that one unit of cost pays for. The costs of upstream's tables are above it in ordinary expressions.
+/// The work that equals one unit of cost. For ordinary expressions, upstream's cost is higher than
+/// the cost of the work.
 const WORK_PER_UNIT: u64 = 8;
 
-/// The work that each evaluation does at no cost, so that small ones cost what upstream's tables say.
+/// The work that is free in each evaluation, so that small expressions cost exactly what they cost
+/// upstream.
 const FREE_WORK: u64 = 100;
 
 /// The work of visiting a part of a value.
@@ -23,22 +30,23 @@ const PART_WORK: usize = 4;
 /// Bytes of text that are read for one unit of work.
 const BYTES_PER_WORK: usize = 16;
 
-/// The work of compiling a pattern that is no constant.
+/// The work of compiling a regular expression that is not a constant.
 const PATTERN_WORK: usize = 40_000;
 
-/// What an evaluation builds altogether, in bytes.
+/// The maximum total size of the values that an evaluation builds, in bytes.
 const BUILT_BYTES_MAX: usize = 64 << 20;
 
-/// What an item of a list takes, in bytes.
+/// The size of a list item, in bytes.
 const ITEM_BYTES: usize = 32;
 
-/// The nesting of values that are visited, which is above that of JSON.
+/// The maximum nesting of visited values. It exceeds the nesting limit of JSON.
 const NESTING_MAX: usize = 150;
 
 /// The cost of an evaluation so far, and its limit.
 ///
-/// Values share their parts, so that a small expression can make a value with more parts than could ever be visited. Whatever visits
-/// the parts of values or builds new ones counts them here while it runs.
+/// Values share their parts, so a small expression can build a value with more parts than could
+/// ever be visited. All code that visits or builds parts of values therefore charges this budget as
+/// it runs.
 pub(crate) struct Budget<'a> {
     /// The cost by upstream's tables.
     pub(crate) cost: u64,
@@ -71,7 +79,7 @@ impl<'a> Budget<'a> {
         self.check()
     }
 
-    /// The cost by upstream's tables, or that of the work if it is higher.
+    /// The cost by upstream's tables, or the cost of the work if that is higher.
     pub(crate) fn total(&self) -> u64 {
         self.cost
             .max(self.work.saturating_sub(FREE_WORK) / WORK_PER_UNIT)
@@ -84,18 +92,18 @@ impl<'a> Budget<'a> {
         Ok(())
     }
 
-    /// Counts work before it is done.
+    /// Charges for work before it is done.
     pub(crate) fn visit(&mut self, work: usize) -> Result<(), EvaluationError> {
         self.work = self.work.saturating_add(work as u64);
         self.check()
     }
 
-    /// Counts text before it is read.
+    /// Charges for text before it is read.
     pub(crate) fn read(&mut self, bytes: usize) -> Result<(), EvaluationError> {
         self.visit(bytes / BYTES_PER_WORK)
     }
 
-    /// Counts text or bytes before they are built.
+    /// Charges for text or bytes before they are built.
     pub(crate) fn build(&mut self, bytes: usize) -> Result<(), EvaluationError> {
         self.built = self.built.saturating_add(bytes);
         if self.built > BUILT_BYTES_MAX {
@@ -105,13 +113,13 @@ impl<'a> Budget<'a> {
         self.read(bytes)
     }
 
-    /// Counts the items of a list or a map before they are built.
+    /// Charges for the items of a list or a map before they are built.
     pub(crate) fn build_items(&mut self, count: usize) -> Result<(), EvaluationError> {
         self.visit(count)?;
         self.build(count.saturating_mul(ITEM_BYTES))
     }
 
-    /// Visits the parts of a value, which is a part itself.
+    /// Runs a visit of a nested value, one nesting level deeper.
     pub(crate) fn nested<T>(
         &mut self,
         visit: impl FnOnce(&mut Self) -> Result<T, EvaluationError>,
@@ -126,7 +134,7 @@ impl<'a> Budget<'a> {
         result
     }
 
-    /// Counts all parts of JSON before they are read or copied.
+    /// Charges for all parts of a JSON value before they are read or copied.
     pub(crate) fn read_json(&mut self, json: &Json) -> Result<(), EvaluationError> {
         self.visit(1)?;
         match json {
@@ -140,7 +148,7 @@ impl<'a> Budget<'a> {
         }
     }
 
-    /// The compiled pattern.
+    /// Returns the compiled regular expression, from the cache if possible.
     pub(crate) fn pattern(&mut self, pattern: &str) -> Result<Regex, EvaluationError> {
         let known = (self.constant_patterns.get(pattern)).or_else(|| self.patterns.get(pattern));
         if let Some(known) = known {

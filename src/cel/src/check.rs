@@ -1,4 +1,5 @@
-//! The type checker. It follows cel-go's, so that the same expressions are refused for the same reasons.
+//! The CEL type checker. It follows cel-go's, so that the same expressions are refused with the
+//! same errors. No I/O.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -14,19 +15,20 @@ use crate::signatures::{Signature, signatures};
 use crate::types::Type;
 use crate::unify::{Unifier, instantiate, is_too_large};
 
-/// What the checker found out about an expression.
+/// The result of type-checking an expression.
 pub(crate) struct Checked {
     /// The types of all nodes, by id.
     pub(crate) types: Vec<Type>,
-    /// The ids of the signatures that fit each call, by the id of the node.
+    /// The ids of the overloads that match each call, by node id.
     pub(crate) overloads: Vec<Vec<&'static str>>,
     /// The declared variables that the expression reads.
     pub(crate) variables: BTreeSet<String>,
-    /// The constant patterns of the expression.
+    /// The compiled constant regular expressions.
     pub(crate) patterns: HashMap<String, Regex>,
 }
 
-/// Checks an expression. Names that stand for one variable (`variables.x`) or one function (`ip.isCanonical`) become one node.
+/// Type-checks an expression. A qualified name of a variable (`variables.x`) or function
+/// (`ip.isCanonical`) is collapsed into one node.
 pub(crate) fn check(
     environment: &Environment,
     source: &str,
@@ -101,7 +103,7 @@ impl Checker<'_> {
         found
     }
 
-    /// A variable of a loop, if it has this name.
+    /// The type of the loop variable with this name, if any.
     fn local(&self, name: &str) -> Option<&Type> {
         let mut scope = self.scope.iter().rev();
         scope.find(|(n, _)| n == name).map(|(_, t)| t)
@@ -278,7 +280,7 @@ impl Checker<'_> {
         found
     }
 
-    /// The result of the signatures that fit, dynamic if they differ.
+    /// The result type of the matching overloads; dynamic if they differ.
     fn resolve(
         &mut self,
         id: u32,

@@ -1,4 +1,5 @@
-//! Equality and order of values.
+//! Equality and ordering of CEL values, including Kubernetes' rules for lists of type `set` and
+//! `map`.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -8,7 +9,8 @@ use crate::error::EvaluationError;
 use crate::types::ListKind;
 use crate::value::{JsonValue, Value};
 
-/// Whether two values are equal. Values of different types are not, but numbers are equal across types.
+/// Whether two values are equal. Values of different types are unequal, except that numbers are
+/// compared across types.
 pub(crate) fn equal<'a>(
     budget: &mut Budget<'_>,
     a: &Value<'a>,
@@ -110,7 +112,7 @@ fn by_identity<'a>(
         .collect()
 }
 
-/// What makes an item of a set or of a list by keys the same as another one.
+/// The identity of an item in a list of type `set` or `map`: its value or its keys.
 pub(crate) fn identity(
     budget: &mut Budget<'_>,
     item: &Value<'_>,
@@ -140,7 +142,8 @@ pub(crate) fn identity(
     Ok(identity)
 }
 
-/// Compares objects with declared fields. Other fields are compared as they are, if both have them.
+/// Compares objects with declared fields. Undeclared fields are compared as JSON, if both objects
+/// have them.
 fn equal_objects<'a>(
     budget: &mut Budget<'_>,
     a: JsonValue<'a>,
@@ -227,7 +230,7 @@ fn order_double(a: f64, b: i128) -> Option<Ordering> {
     }))
 }
 
-/// The order of two values; `None` if there is none between them.
+/// The order of two values; `None` if they are not comparable.
 pub(crate) fn order(a: &Value<'_>, b: &Value<'_>) -> Option<Ordering> {
     Some(match (a, b) {
         (Value::Bool(a), Value::Bool(b)) => a.cmp(b),

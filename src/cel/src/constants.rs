@@ -1,4 +1,5 @@
-//! What is checked of constants, after the types: patterns, durations, timestamps, and the items of lists and maps.
+//! Validates the literals of a type-checked CEL expression: regular expressions, durations,
+//! timestamps, and the item types of lists and maps.
 
 use std::collections::HashMap;
 
@@ -10,7 +11,7 @@ use crate::pattern;
 use crate::time;
 use crate::types::Type;
 
-/// Checks the constants of an expression. Returns its constant patterns.
+/// Checks the constants of an expression, and returns its compiled constant regular expressions.
 pub(crate) fn check_constants(
     tree: &Expr,
     types: &[Type],

@@ -1,4 +1,4 @@
-//! What calls cost at run time, by cel-go's and Kubernetes' tables.
+//! The run-time cost of CEL function calls, following the cost tables of cel-go and Kubernetes.
 
 use crate::budget::Budget;
 use crate::error::EvaluationError;
@@ -11,10 +11,10 @@ pub(crate) const MESSAGE_BASE: u64 = 40;
 pub(crate) const STRING_FACTOR: f64 = 0.1;
 pub(crate) const PATTERN_FACTOR: f64 = 0.25;
 
-/// The cost of an authorization, which allows two of them in an expression.
+/// The cost of an authorization check. The cost limit allows two checks in one expression.
 pub(crate) const AUTHORIZATION: u64 = 350_000;
 
-/// The size of a value; 1 for those without one.
+/// The size of a value; 1 for values without a size.
 fn size(value: &Value<'_>) -> u64 {
     match value {
         Value::Optional(Some(inner)) => size(inner),
@@ -47,7 +47,7 @@ fn traversal(budget: &mut Budget<'_>, value: &Value<'_>) -> Result<u64, Evaluati
     })
 }
 
-/// The cost of the text that `join` makes.
+/// The cost of the string that `join` builds.
 fn joined(
     budget: &mut Budget<'_>,
     list: &Value<'_>,
@@ -70,7 +70,7 @@ pub(crate) fn comparison(a: &Value<'_>, b: &Value<'_>) -> u64 {
         return 1;
     }
     let smaller = match (a, b) {
-        // The characters of long text are not counted if those of the other one are fewer.
+        // Skips counting the characters of a long string if the other string is certainly shorter.
         (Value::String(x), Value::String(y)) if x.len() / 4 > y.len() => size(b),
         (Value::String(x), Value::String(y)) if y.len() / 4 > x.len() => size(a),
         _ => size(a).min(size(b)),
@@ -93,7 +93,7 @@ fn self_comparison(list: Option<&Value<'_>>) -> u64 {
     (pairs as f64 * factor) as u64 + 1 + LIST_BASE
 }
 
-/// The cost of a call that is known before it is made.
+/// The cost of a call, computed before the call runs.
 pub(crate) fn before(
     budget: &mut Budget<'_>,
     function: &str,
@@ -108,7 +108,7 @@ pub(crate) fn before(
     }
 }
 
-/// The cost of calls that depends on the sizes of the arguments alone.
+/// The cost of a call whose cost depends only on the sizes of its arguments.
 fn by_sizes(function: &str, args: &[Value<'_>]) -> u64 {
     let of = |index: usize| args.get(index).map_or(1, size);
     match function {

@@ -1,6 +1,8 @@
-//! [`DeviceSelector`]: the expressions with which DeviceClasses and ResourceClaims select devices.
+//! [`DeviceSelector`]: compiles and evaluates the CEL expressions with which DeviceClasses and
+//! ResourceClaims select devices. No I/O.
 //!
-//! See `CELDeviceSelector` in <https://kubernetes.io/docs/reference/kubernetes-api/workload-resources/resource-claim-v1/>.
+//! See `CELDeviceSelector` in
+//! <https://kubernetes.io/docs/reference/kubernetes-api/workload-resources/resource-claim-v1/>.
 
 use std::sync::{Arc, LazyLock};
 
@@ -13,7 +15,7 @@ use crate::program::{DEVICE_VARIABLE, Program};
 use crate::types::{Declaration, Decoding, Field, Object, Type};
 use crate::value::Value;
 
-/// The most attributes and capacities of a device.
+/// The maximum number of attributes and capacities of a device.
 const ENTRIES_MAX: u64 = 32;
 const DRIVER_BYTES_MAX: u64 = 63;
 const ATTRIBUTE_BYTES_MAX: u64 = 64;
@@ -54,18 +56,19 @@ static DEVICE: LazyLock<Arc<Declaration>> = LazyLock::new(|| {
     Arc::new(Declaration::of(Type::Object(Arc::new(object))))
 });
 
-/// Whether a text is a version that an attribute can have (<https://semver.org/spec/v2.0.0.html>).
+/// Whether a string is a semantic version, as version attributes require
+/// (<https://semver.org/spec/v2.0.0.html>).
 pub fn is_semver(text: &str) -> bool {
     semver::parse(text, false).is_ok()
 }
 
-/// A device as selectors see it.
+/// A device, as the value of the `device` variable.
 #[derive(Clone, Debug)]
 pub struct SelectableDevice(Json);
 
 impl SelectableDevice {
-    /// A device of a driver. Names of attributes and capacities that have no domain are in that of the driver. Attributes are
-    /// as the API has them, capacities are the texts of quantities.
+    /// Creates a device of a driver. Attribute and capacity names without a domain get the driver's
+    /// name as their domain. Attributes have their API form; capacities are quantity strings.
     pub fn new<'a>(
         driver: &str,
         allows_multiple_allocations: bool,
@@ -85,7 +88,7 @@ impl SelectableDevice {
     }
 }
 
-/// A checked selector.
+/// A compiled selector.
 #[derive(Clone, Debug)]
 pub struct DeviceSelector(Program);
 
@@ -93,10 +96,10 @@ impl DeviceSelector {
     /// The highest cost of a selector, estimated and actual.
     pub const COST_MAX: u64 = 1_000_000;
 
-    /// Checks an expression.
+    /// Compiles an expression.
     ///
     /// # Errors
-    /// Upstream's message for an expression that is invalid or gives no bool.
+    /// Upstream's message if the expression is invalid or its result is not a bool.
     pub fn compile(expression: &str) -> Result<DeviceSelector, String> {
         let mut environment = Environment::new().with(DEVICE_VARIABLE, DEVICE.clone());
         environment.has_bindings = true;
@@ -115,7 +118,8 @@ impl DeviceSelector {
         self.0.cost_max() > DeviceSelector::COST_MAX
     }
 
-    /// Whether the selector is true for a device, and what the evaluation has cost. It stops at `cost_max`.
+    /// Evaluates the selector for a device, and returns the result and the cost. The evaluation
+    /// stops at `cost_max`.
     pub fn matches(
         &self,
         device: &SelectableDevice,

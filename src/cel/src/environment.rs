@@ -1,4 +1,5 @@
-//! [`Environment`]: the variables that an expression can read.
+//! [`Environment`]: declares the variables and optional features that a CEL expression is compiled
+//! against.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use crate::types::Declaration;
 #[derive(Clone, Debug, Default)]
 pub struct Environment {
     variables: BTreeMap<String, Arc<Declaration>>,
-    /// Whether expressions can make patches.
+    /// Whether expressions can construct patches.
     pub(crate) has_patches: bool,
     /// Whether expressions can use the macro `cel.bind`.
     pub(crate) has_bindings: bool,
@@ -33,7 +34,8 @@ impl Environment {
         self.variables.insert(name.to_owned(), declaration.into());
     }
 
-    /// The same environment, in which expressions can make patches: objects of the types `Object`, `Object.FIELD…` and `JSONPatch`.
+    /// Enables the types that mutating admission policies use for patches: `Object`,
+    /// `Object.FIELD…` and `JSONPatch`.
     #[must_use]
     pub fn with_patches(mut self) -> Environment {
         self.has_patches = true;

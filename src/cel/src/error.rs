@@ -1,14 +1,15 @@
-//! Errors of expressions, with the wording of cel-go, which Kubernetes' clients see.
+//! Compile and evaluation errors of CEL expressions. They use cel-go's wording, because API clients
+//! see them.
 
 use std::fmt;
 
-/// Errors reported for one expression; further ones are counted.
+/// The maximum number of errors reported for one expression; further errors are only counted.
 const ERRORS_MAX: usize = 100;
 
 /// Source lines above this length are not repeated in messages.
 const SNIPPET_CHARS_MAX: usize = 16 << 10;
 
-/// Why an expression is refused: all that is wrong with it, with the place in the source.
+/// All errors of an expression that does not compile, with their positions in the source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CompileError(String);
 
@@ -20,12 +21,12 @@ impl fmt::Display for CompileError {
 
 impl std::error::Error for CompileError {}
 
-/// Why an evaluation gave no value.
+/// The error of a failed evaluation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EvaluationError {
-    /// The evaluation was stopped, as it cost more than it may.
+    /// The evaluation exceeded its cost limit.
     CostLimit,
-    /// The expression has no value for these variables: a missing key, a division by zero.
+    /// A run-time error, such as a missing key or a division by zero.
     Failed(String),
 }
 
@@ -76,7 +77,7 @@ impl Errors {
         self.list.is_empty()
     }
 
-    /// `value`, if there was no error.
+    /// Returns `value` if no error was collected.
     pub(crate) fn result<T>(mut self, source: &str, value: T) -> Result<T, CompileError> {
         if self.list.is_empty() {
             return Ok(value);

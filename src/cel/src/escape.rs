@@ -1,8 +1,9 @@
-//! Names of fields in expressions: keys that are no identifiers are escaped.
+//! Escapes JSON field names that are not valid CEL identifiers, by Kubernetes' rules (`__dash__`,
+//! `__namespace__`).
 
-/// Words with a meaning in the language.
+/// CEL's keywords.
 const KEYWORDS: [&str; 4] = ["true", "false", "null", "in"];
-/// Words that the language reserves: they are no names of variables or functions.
+/// CEL's reserved words, which cannot name variables or functions.
 const RESERVED: [&str; 17] = [
     "as",
     "break",
@@ -23,17 +24,18 @@ const RESERVED: [&str; 17] = [
     "while",
 ];
 
-/// Whether this word has a meaning in the language.
+/// Whether this word is a CEL keyword.
 pub(crate) fn is_keyword(name: &str) -> bool {
     KEYWORDS.contains(&name)
 }
 
-/// Whether the language reserves this word without a meaning.
+/// Whether this word is reserved in CEL.
 pub(crate) fn is_reserved(name: &str) -> bool {
     RESERVED.contains(&name)
 }
 
-/// The name by which an expression selects the field `key`; `None` if no name can.
+/// The identifier with which an expression selects the field `key`; `None` if the key cannot be
+/// escaped.
 pub fn escape(key: &str) -> Option<String> {
     if key.is_empty() || key.starts_with(|c: char| c.is_ascii_digit()) {
         return None;

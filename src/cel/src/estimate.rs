@@ -1,4 +1,5 @@
-//! The worst-case cost of an expression. Kubernetes refuses rules by it, so that it follows cel-go's estimate step by step.
+//! Estimates the worst-case cost of a CEL expression. The API server refuses rules by this
+//! estimate, so it follows cel-go's step by step.
 
 mod functions;
 
@@ -13,7 +14,8 @@ use crate::types::{Declaration, Decoding, Type};
 /// The declaration of the keys of maps.
 static KEY: Declaration = Declaration::simple(Type::String, 2);
 
-/// The worst-case cost of an expression whose variables are all of the type `root`, or are not bounded.
+/// The worst-case cost of an expression. `root` declares the size bounds of all its variables; with
+/// `None` they are unbounded.
 pub(crate) fn cost_max(tree: &Expr, checked: &Checked, root: Option<&Declaration>) -> u64 {
     let mut estimate = Estimate {
         checked,
@@ -26,17 +28,17 @@ pub(crate) fn cost_max(tree: &Expr, checked: &Checked, root: Option<&Declaration
     estimate.cost(tree).max
 }
 
-/// The place in the declarations that the value of a node comes from.
+/// The declaration that a node's value comes from, which bounds its size.
 #[derive(Clone, Copy)]
 enum Path<'a> {
-    /// It is a new value.
+    /// The expression computes the value.
     None,
-    /// It comes from a place without a declaration.
+    /// The value comes from an undeclared part of a variable.
     Unknown,
     Declared(&'a Declaration),
 }
 
-/// The way from a value to a part of it.
+/// A step from a value to a part of it.
 enum Part<'s> {
     Items,
     Keys,
@@ -91,7 +93,7 @@ impl<'a> Estimate<'a> {
     fn part(&self, path: Path<'a>, part: &Part<'_>) -> Path<'a> {
         let known = match (path, part) {
             (Path::Unknown, _) => None,
-            // Upstream takes the first step of a path for the variable.
+            // Upstream treats the first step of a path as the variable.
             (Path::None, _) => self.root,
             (Path::Declared(of), Part::Items) => of.element(),
             (Path::Declared(of), Part::Keys) => matches!(of.kind, Type::Map(_)).then_some(&KEY),

@@ -1,4 +1,4 @@
-//! The evaluation of checked expressions.
+//! Evaluates the syntax tree of a type-checked CEL expression, charging a cost budget. No I/O.
 
 use std::collections::HashMap;
 
@@ -14,7 +14,7 @@ use crate::messages;
 use crate::types::Type;
 use crate::value::{Evaluated, Key, MessageValue, Text, Value};
 
-/// Gives the value of a declared variable.
+/// Returns the value of a declared variable.
 pub(crate) type Resolver<'r, 'a> = &'r dyn Fn(&str) -> Option<Evaluated<'a>>;
 
 /// The state of one evaluation.
@@ -93,7 +93,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         }
     }
 
-    /// Counts bytes, which are decoded each time that they are read.
+    /// Charges for a bytes value, because it is decoded from base64 on each read.
     fn decoded(&mut self, value: Evaluated<'a>) -> Evaluated<'a> {
         if let Ok(Value::Bytes(bytes)) = &value {
             self.budget.build(bytes.len())?;
@@ -208,7 +208,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
                     _ => return Err(EvaluationError::no_overload()),
                 };
                 match &branch.kind {
-                    // Variables are read with the condition.
+                    // A variable in a branch has no cost of its own.
                     Kind::Ident(name) => self.look_up(name),
                     _ => self.evaluate(branch),
                 }
@@ -227,7 +227,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
                 let Kind::Ident(name) = &at.kind else {
                     return Err(EvaluationError::no_overload());
                 };
-                // Variables are read with the item.
+                // A variable used as an index has no cost of its own.
                 let at = self.look_up(name)?;
                 self.apply("_[_]", &[from, at])
             }
@@ -308,7 +308,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         library::optional::select(&operand, &Key::String(Text::Borrowed(name)))
     }
 
-    /// The innermost accumulator, which is left without a value.
+    /// Takes the value of the innermost accumulator, and leaves null in its place.
     fn take_accumulator(&mut self) -> Evaluated<'a> {
         let mut scope = self.scope.iter_mut().rev();
         match scope.find(|(name, _)| *name == ACCUMULATOR) {
@@ -317,7 +317,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         }
     }
 
-    /// `accumulator + other`, without a copy of the list so far.
+    /// Evaluates `accumulator + other` without copying the accumulated list.
     fn append(&mut self, call: &'a Call, other: &'a Expr) -> Evaluated<'a> {
         let other = self.evaluate(other)?;
         self.budget.charge(1)?;
@@ -332,7 +332,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         }
     }
 
-    /// The accumulator with another entry, or with the entries of a map.
+    /// Inserts an entry, or all entries of a map, into the accumulator.
     fn insert(&mut self, entry: &'a [Expr]) -> Evaluated<'a> {
         let mut args = Vec::with_capacity(2);
         for arg in entry {
@@ -378,7 +378,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
             match self.step(fold, &range, keys.as_deref(), index, depth) {
                 Ok(true) => {}
                 Ok(false) => break,
-                // Only conditions can overlook an error.
+                // Only a loop with a condition (`all`, `exists`) can recover from an error.
                 Err(error) if is_unconditional || error == EvaluationError::CostLimit => {
                     self.scope.truncate(depth);
                     return Err(error);
@@ -391,7 +391,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         result
     }
 
-    /// One round of a loop. False if the loop ends before it.
+    /// Runs one iteration of a loop. Returns false if the loop condition ends the loop instead.
     fn step(
         &mut self,
         fold: &'a Fold,

@@ -1,4 +1,4 @@
-//! The conversion of values to JSON.
+//! Converts CEL values to JSON, within a cost limit.
 
 use std::collections::HashMap;
 
@@ -9,18 +9,19 @@ use crate::error::EvaluationError;
 use crate::time;
 use crate::value::{Key, Value};
 
-/// What the conversion of a result to JSON may cost.
+/// The cost limit for converting a result to JSON.
 const JSON_COST_MAX: u64 = 1_000_000;
 
 impl Value<'_> {
-    /// The value in JSON; `None` for types and values of libraries, and for values that are too large.
+    /// Converts the value to JSON; `None` for types, library values such as URLs, and values that
+    /// are too large.
     pub fn to_json(&self) -> Option<Json> {
         let patterns = HashMap::new();
         let json = self.json(&mut Budget::new(JSON_COST_MAX, &patterns));
         json.ok().flatten()
     }
 
-    /// The value in JSON; `None` for types and values of libraries.
+    /// Converts the value to JSON; `None` for types and library values such as URLs.
     pub(crate) fn json(&self, budget: &mut Budget<'_>) -> Result<Option<Json>, EvaluationError> {
         budget.build(size_of::<Json>() + self.text_bytes())?;
         budget.nested(|budget| self.json_parts(budget))

@@ -1,4 +1,4 @@
-//! Tokens of an expression.
+//! The CEL lexer: splits source text into tokens.
 
 use crate::error::Errors;
 
@@ -15,7 +15,7 @@ pub(crate) enum Token {
     Symbol(&'static str),
 }
 
-/// A token and where it is: the position of its first character, and its text.
+/// A token with the position of its first character and its source text.
 #[derive(Clone, Debug)]
 pub(crate) struct Spanned {
     pub(crate) token: Token,
@@ -23,7 +23,7 @@ pub(crate) struct Spanned {
     pub(crate) text: String,
 }
 
-/// The longer ones first.
+/// The symbols, longer ones first so that the longest matches.
 const SYMBOLS: [&str; 24] = [
     "==", "!=", "<=", ">=", "&&", "||", "[", "]", "{", "}", "(", ")", ".", ",", "-", "+", "*", "/",
     "%", "?", ":", "!", "<", ">",
@@ -88,7 +88,7 @@ impl Lexer {
         self.at - start
     }
 
-    /// The next token, or `None` after a character that starts none.
+    /// The next token, or `None` after a character that cannot start a token.
     fn next(&mut self, errors: &mut Errors) -> Option<Token> {
         let start = self.at;
         let Some(c) = self.peek(0) else {
@@ -158,7 +158,7 @@ impl Lexer {
         Token::Int(text)
     }
 
-    /// `Some(None)` for a string literal that is wrong, `None` if there is none.
+    /// Reads a string literal: `Some(None)` if it is malformed, `None` if no string starts here.
     fn string(&mut self, errors: &mut Errors) -> Option<Option<Token>> {
         let start = self.at;
         let (mut is_raw, mut is_bytes, mut prefix) = (false, false, 0);

@@ -1,12 +1,14 @@
-//! CEL, the expression language of Kubernetes, for the validation rules of custom resources, admission policies and match conditions.
+//! CEL, the expression language of Kubernetes, for the validation rules of custom resources,
+//! admission policies and match conditions.
 //!
-//! Entry points: [`Environment`] declares variables, whose types come from schemas ([`Declaration::from_schema`]) or are dynamic;
-//! [`Program::compile`] checks an expression; [`Program::evaluate`] evaluates it over JSON. [`DeviceSelector`] does both for
-//! selectors of devices.
+//! Entry points: [`Environment`] declares variables, whose types come from schemas
+//! ([`Declaration::from_schema`]) or are dynamic; [`Program::compile`] checks an expression;
+//! [`Program::evaluate`] evaluates it over JSON. [`DeviceSelector`] does both for device selectors.
 //!
-//! Invariants: messages, costs and estimates follow cel-go with Kubernetes' libraries, as clients see them. The size and the height of
-//! an expression are bounded, and an evaluation stops at its cost limit, which counts all that it visits and builds: no expression
-//! causes a panic, runs without an end or takes all memory.
+//! Invariants: there is no I/O. Messages, costs and estimates match cel-go with Kubernetes'
+//! libraries. The length and nesting of an expression are bounded, and an evaluation stops at its
+//! cost limit, which counts everything that it visits and builds: no expression can panic, run
+//! forever or exhaust memory.
 
 mod ast;
 mod authorization;

@@ -1,4 +1,5 @@
-//! The functions and operators of CEL and of Kubernetes' libraries.
+//! Dispatches a CEL function call to the library that implements it: CEL's standard functions and
+//! Kubernetes' libraries.
 
 mod authorizer;
 mod convert;
@@ -23,7 +24,7 @@ pub(crate) use operators::binary;
 
 type Library = for<'a> fn(&mut Budget<'_>, &str, &[Value<'a>]) -> Option<Evaluated<'a>>;
 
-/// Each one answers `None` for functions and arguments that are not its own.
+/// Each library returns `None` for functions and argument types that it does not implement.
 const LIBRARIES: [Library; 12] = [
     strings::call,
     lists::call,

@@ -1,9 +1,10 @@
-//! The macros: calls that become loops and tests.
+//! Expands CEL's macros (`has`, `all`, `exists`, `map`, `filter`, ...) into loops and presence
+//! tests during parsing.
 
 use crate::ast::{ACCUMULATOR, Bind, Element, Expr, Fold, Kind, Literal, Select};
 use crate::parser::{Parsed, Parser};
 
-/// What a loop does, apart from its range and its variables.
+/// The parts of a loop other than its range and its variables.
 struct Loop {
     init: Expr,
     condition: Expr,
@@ -164,7 +165,8 @@ impl Parser {
         self.fold(at, range, vars, body)
     }
 
-    /// A list or map of what an expression makes of each item, after an optional filter.
+    /// Expands a macro that builds a list or map by transforming each item, after an optional
+    /// filter.
     fn transform(
         &mut self,
         at: u32,

@@ -1,5 +1,6 @@
-//! The message types with which expressions make patches (upstream's `cel/mutation`): `Object` and `Object.FIELD…` for parts of an
-//! object, whose fields can have any value, and `JSONPatch` for an operation of a JSON patch.
+//! The CEL message types with which mutating admission policies construct patches (upstream's
+//! `cel/mutation`): `Object` and `Object.FIELD…` for parts of an apply configuration, whose fields
+//! can have any value, and `JSONPatch` for an operation of a JSON patch.
 
 use serde_json::Value as Json;
 
@@ -30,12 +31,12 @@ pub(crate) fn field(message: &str, field: &str) -> Option<Type> {
 }
 
 impl Type {
-    /// The type of expressions that give a configuration to apply.
+    /// The result type of `applyConfiguration` expressions.
     pub fn configuration() -> Type {
         Type::Message(OBJECT.into())
     }
 
-    /// The type of expressions that give a JSON patch.
+    /// The result type of `jsonPatch` expressions.
     pub fn json_patch() -> Type {
         Type::list(Type::Message(JSON_PATCH.into()))
     }
@@ -44,10 +45,12 @@ impl Type {
 const NOT_JSON: &str = "the value of the expression is too large, or has parts that are not JSON";
 
 impl Value<'_> {
-    /// The configuration to apply that an expression of type [`Type::configuration`] has given.
+    /// Converts the result of an expression of type [`Type::configuration`] to an apply
+    /// configuration.
     ///
     /// # Errors
-    /// It cannot be expressed in JSON, or an object is not in the field that its type names.
+    /// The value cannot be expressed in JSON, or an object's type name does not match the field
+    /// that contains it.
     pub fn to_configuration(&self) -> Result<Json, String> {
         // The conversion bounds size and depth.
         let json = self.to_json().ok_or(NOT_JSON)?;
@@ -55,10 +58,11 @@ impl Value<'_> {
         Ok(json)
     }
 
-    /// The operations that an expression of type [`Type::json_patch`] has given.
+    /// Converts the result of an expression of type [`Type::json_patch`] to JSON patch operations.
     ///
     /// # Errors
-    /// They cannot be expressed in JSON, or an object is not in the field that its type names.
+    /// The value cannot be expressed in JSON, or an object's type name does not match the field
+    /// that contains it.
     pub fn to_json_patch(&self) -> Result<Json, String> {
         let mut json = self.to_json().ok_or(NOT_JSON)?;
         let mut index = 0;
@@ -78,7 +82,8 @@ impl Value<'_> {
     }
 }
 
-/// The type of each object has to name the field that the object is in: that in `Object{spec: …}` is `Object.spec`.
+/// Checks that each object's type names the field that contains it: the value of `spec` in
+/// `Object{spec: …}` must be an `Object.spec`.
 fn check_names(value: &Value<'_>) -> Result<(), String> {
     let Value::Message(message) = value else {
         return Ok(());
@@ -91,7 +96,7 @@ fn check_names(value: &Value<'_>) -> Result<(), String> {
     }
 }
 
-/// Lists and maps are not part of the name.
+/// Lists and maps add nothing to the expected type name.
 fn collect_errors(value: &Value<'_>, expected: &str, errors: &mut Vec<String>) {
     match value {
         Value::Message(message) => {

@@ -1,4 +1,5 @@
-//! Values of the types of Kubernetes' libraries.
+//! The values of CEL's opaque types, which Kubernetes' libraries define: URL, quantity, IP, CIDR,
+//! semver and format.
 
 pub(crate) mod format;
 pub(crate) mod net;

@@ -1,4 +1,4 @@
-//! The parser: source text to a syntax tree of bounded size and height.
+//! The CEL parser: turns source text into a syntax tree of bounded size and height.
 
 use crate::ast::{Call, Element, Entry, Expr, Kind, Literal, Message, MessageField, Select};
 use crate::error::{CompileError, Errors};
@@ -11,15 +11,15 @@ const SOURCE_CHARS_MAX: usize = 100_000;
 /// The greatest height of a syntax tree, and the deepest nesting of brackets. It bounds the stack of everything that walks the tree.
 pub(crate) const DEPTH_MAX: u16 = 120;
 
-/// What an expression can start with, as cel-go names it.
+/// The tokens that can start an expression, as cel-go lists them in syntax errors.
 const EXPRESSION_START: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 
-/// The parser stopped; the reason is among its errors.
+/// The parser has stopped; the reason is in its collected errors.
 pub(crate) struct Stopped;
 
 pub(crate) type Parsed<T> = Result<T, Stopped>;
 
-/// Parses an expression. The number is that of the tree's nodes.
+/// Parses an expression. Returns the tree and its number of nodes.
 pub(crate) fn parse(source: &str, has_bindings: bool) -> Result<(Expr, u32), CompileError> {
     let mut errors = Errors::default();
     let length = source.chars().count();
@@ -238,7 +238,7 @@ impl Parser {
         Ok(left)
     }
 
-    /// Many terms of one logical operator become a tree of little height.
+    /// Builds a balanced tree from the terms of one logical operator, to keep its height low.
     fn balanced(
         &mut self,
         function: &str,
@@ -516,7 +516,7 @@ impl Parser {
     }
 }
 
-/// `a.b.c`, if the expression is nothing else.
+/// Returns `a.b.c` if the expression is only a qualified name.
 pub(crate) fn qualified_name(mut expr: &Expr) -> Option<String> {
     let mut parts = Vec::new();
     loop {

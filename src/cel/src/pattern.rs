@@ -1,9 +1,9 @@
-//! Regular expressions in the syntax of Go.
+//! Compiles regular expressions in Go's (RE2) syntax for CEL, with a size limit.
 
 use kontiki_api::pattern::translate;
 use regex::{Regex, RegexBuilder};
 
-/// The most memory that a compiled pattern takes.
+/// The maximum memory of a compiled regular expression.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
 
 /// Compiles a pattern.

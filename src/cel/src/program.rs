@@ -1,4 +1,4 @@
-//! [`Program`]: a checked expression, ready to be evaluated.
+//! [`Program`]: compiles a CEL expression, estimates its cost and evaluates it. No I/O.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -20,7 +20,7 @@ pub(crate) const DEVICE_VARIABLE: &str = "device";
 /// The variables whose declarations bound the sizes in estimates. An environment has at most one of them.
 const BOUNDING_VARIABLES: [&str; 2] = ["self", DEVICE_VARIABLE];
 
-/// A checked expression.
+/// A parsed and type-checked expression.
 #[derive(Clone, Debug)]
 pub struct Program {
     tree: Expr,
@@ -30,7 +30,7 @@ pub struct Program {
     cost_max: u64,
 }
 
-/// What an evaluation gave, and what it cost.
+/// The result and the cost of an evaluation.
 #[derive(Clone, Debug)]
 pub struct Outcome<'a> {
     /// The value of the expression.
@@ -103,8 +103,8 @@ impl Program {
         self.cost_max
     }
 
-    /// Evaluates the expression. `resolve` gives the values of declared variables, and is called each time that one is read. The
-    /// evaluation stops when it costs more than `cost_max`.
+    /// Evaluates the expression. `resolve` returns the value of a declared variable, and is called
+    /// on every read. The evaluation stops when its cost exceeds `cost_max`.
     pub fn evaluate<'a>(
         &'a self,
         resolve: &dyn Fn(&str) -> Option<Evaluated<'a>>,

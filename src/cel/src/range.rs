@@ -1,4 +1,4 @@
-//! Ranges of sizes and costs, which end at the largest number.
+//! Ranges of sizes and costs for CEL cost estimation, with saturating arithmetic.
 
 /// The least and the greatest size or cost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl Range {
         self.each(other, u64::saturating_mul)
     }
 
-    /// The range that has both.
+    /// The smallest range that contains both ranges.
     pub(crate) fn union(self, other: Range) -> Range {
         Range {
             min: self.min.min(other.min),
@@ -43,9 +43,9 @@ impl Range {
         }
     }
 
-    /// Multiplied and rounded up.
+    /// Multiplies both bounds and rounds up.
     pub(crate) fn scale(self, factor: f64) -> Range {
-        // The conversion of a float that is too large gives the largest number.
+        // The conversion from float saturates.
         let scale = |value: u64| (value as f64 * factor).ceil() as u64;
         Range {
             min: scale(self.min),

@@ -1,4 +1,5 @@
-//! Declarations from the schemas of custom resources.
+//! Derives CEL type declarations and size bounds from the OpenAPI schemas of custom resources. No
+//! I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,8 +13,9 @@ use crate::types::{Declaration, Field, ListKind, Object, REQUEST_BYTES_MAX, Type
 const DEPTH_MAX: usize = 64;
 
 impl Declaration {
-    /// The declaration of values of a structural schema (`openAPIV3Schema` or a part of it); `None` if the schema does not say
-    /// what they are. `is_resource` is for the root of a resource, whose `apiVersion`, `kind` and `metadata` are always declared.
+    /// The declaration for a structural schema (`openAPIV3Schema` or a part of it); `None` if the
+    /// schema has no type that CEL can represent. `is_resource` marks the root of a resource, whose
+    /// `apiVersion`, `kind` and `metadata` are always declared.
     pub fn from_schema(schema: &Value, is_resource: bool) -> Option<Declaration> {
         declare(schema, is_resource, 0)
     }
@@ -138,7 +140,7 @@ fn declare_object(schema: &Value, is_resource: bool, depth: usize) -> Declaratio
     Declaration::simple(Type::Object(Arc::new(object)), bytes_min)
 }
 
-/// Whether the schema of a resource itself declares what is declared of every resource.
+/// Whether a resource's schema already declares `apiVersion`, `kind` and the names in `metadata`.
 fn declares_names(schema: &Value) -> bool {
     let is = |path: &str, kind: &str| {
         schema

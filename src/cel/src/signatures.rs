@@ -1,4 +1,5 @@
-//! The functions of CEL and of Kubernetes' libraries: names, arguments and results.
+//! The signatures (overloads) of CEL's standard functions and Kubernetes' libraries, for the type
+//! checker.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -6,13 +7,13 @@ use std::sync::LazyLock;
 use crate::authorization;
 use crate::types::Type;
 
-/// One way to call a function. Type variables count from 0.
+/// One overload of a function. Type variables are numbered from 0.
 #[derive(Debug)]
 pub(crate) struct Signature {
-    /// The name that cel-go gives it, on which costs depend.
+    /// cel-go's overload id, on which costs depend.
     pub(crate) id: String,
     pub(crate) is_member: bool,
-    /// The first one is the receiver, if it is a member.
+    /// The argument types. For a member function the first is the receiver.
     pub(crate) args: Vec<Type>,
     pub(crate) result: Type,
     pub(crate) variables: u32,
@@ -104,7 +105,7 @@ const TIMESTAMP_PARTS: [&str; 10] = [
     "getMilliseconds",
 ];
 
-/// One a line: id, member or free function, name, arguments (`-` for none), result.
+/// One overload per line: id, member or free function, name, arguments (`-` for none), result.
 const FIXED: &str = "
 conditional F _?_:_ bool,A,A A
 logical_and F _&&_ bool,bool bool
@@ -334,7 +335,7 @@ fn parse(line: &str) -> (String, Signature) {
     (name.to_owned(), signature)
 }
 
-/// Reads the type at the start of `text`, and gives what follows it.
+/// Parses the type at the start of `text`, and returns it with the remaining text.
 fn parse_type<'a>(text: &'a str, variables: &mut u32) -> (Type, &'a str) {
     let end = text.find(['<', '>', ',']).unwrap_or(text.len());
     let (name, rest) = text.split_at(end);

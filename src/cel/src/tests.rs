@@ -1,4 +1,5 @@
-//! Expressions and what they give.
+//! Tests of CEL expressions: results, error messages, costs and estimates, compared with
+//! upstream's.
 
 use serde_json::{Value as Json, json};
 
@@ -198,7 +199,7 @@ fn an_evaluation_stops_at_its_cost_limit() {
     assert!(cost < 10_100, "{cost}");
     let (value, _) = evaluate_within("lists.range(9223372036854775807).size() > 0", 10_000);
     assert_eq!(value, Err(EvaluationError::CostLimit));
-    // The limit holds even where other errors are overlooked.
+    // The cost limit stops the evaluation even where `||` would absorb other errors.
     let (value, _) = evaluate_within("lists.range(20000).size() == 1 || true", 10_000);
     assert_eq!(value, Err(EvaluationError::CostLimit));
 }
@@ -234,7 +235,7 @@ fn estimates_reckon_with_the_bounds_of_the_schema() {
     assert!(unbounded.cost_max() > 1 << 40);
 }
 
-/// Test threads have 2 MiB of stack, as the threads of the server.
+/// Test threads have 2 MiB of stack, like the server's threads.
 #[test]
 fn deep_expressions_are_refused_or_evaluated() {
     let nested = |open: &str, close: &str, depth: usize| {

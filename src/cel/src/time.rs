@@ -1,4 +1,4 @@
-//! Durations, timestamps and base64 in text.
+//! Parses and formats the string forms of CEL's durations, timestamps and bytes (base64).
 
 use std::ops::RangeInclusive;
 
@@ -17,7 +17,8 @@ const UNITS: [(&str, f64); 8] = [
     ("h", 3600e9),
 ];
 
-/// The longest text of a duration, in bytes. It is parsed each time that a field is read.
+/// The maximum length of a duration string, in bytes. It is bounded because the string is parsed on
+/// every read of a field.
 const DURATION_BYTES_MAX: usize = 256;
 
 /// The nanoseconds of a duration as Go writes it: `1h30m`.
@@ -58,7 +59,7 @@ pub(crate) fn parse_duration(text: &str) -> Option<i64> {
     (!text.is_empty() && text != "-" && text != "+").then_some(total * sign)
 }
 
-/// Seconds, as in `5400s`.
+/// Formats a duration in seconds, as in `5400s`.
 pub(crate) fn format_duration(nanos: i64) -> String {
     let sign = if nanos < 0 { "-" } else { "" };
     let nanos = nanos.unsigned_abs();
@@ -71,14 +72,14 @@ pub(crate) fn format_duration(nanos: i64) -> String {
 /// The range of timestamps in seconds: the years 1 to 9999.
 pub(crate) const SECONDS: RangeInclusive<i64> = -62_135_596_800..=253_402_300_799;
 
-/// A point in time by RFC 3339.
+/// Parses an RFC 3339 timestamp.
 pub(crate) fn parse_timestamp(text: &str) -> Option<Timestamp> {
     let is_full = text.len() >= 20 && matches!(text.as_bytes()[10], b'T' | b't');
     let at: Timestamp = text.parse().ok()?;
     (is_full && !text.contains('[') && SECONDS.contains(&at.as_second())).then_some(at)
 }
 
-/// A date, or a point in time.
+/// Parses a date or an RFC 3339 timestamp.
 pub(crate) fn parse_date_or_time(text: &str) -> Option<Timestamp> {
     if text.len() == 10 {
         return parse_timestamp(&format!("{text}T00:00:00Z"));

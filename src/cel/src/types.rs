@@ -1,4 +1,5 @@
-//! Types of expressions, and declarations of variables.
+//! CEL's static types, and declarations: a variable's type together with the size bounds from its
+//! schema.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -7,7 +8,7 @@ use std::sync::Arc;
 use crate::authorization::{AUTHORIZER, RESOURCE_CHECK};
 use crate::escape::{escape, is_keyword, is_reserved};
 
-/// The largest request that upstream's estimates reckon with.
+/// The maximum request size that upstream's cost estimates assume.
 pub(crate) const REQUEST_BYTES_MAX: u64 = 3 << 20;
 
 /// The type of an expression.
@@ -15,7 +16,7 @@ pub(crate) const REQUEST_BYTES_MAX: u64 = 3 << 20;
 pub enum Type {
     /// Known only at run time.
     Dyn,
-    /// Of an expression that was refused; no further errors follow from it.
+    /// The type of an expression with an error. It suppresses follow-up errors.
     Error,
     /// `null`.
     Null,
@@ -45,7 +46,8 @@ pub enum Type {
     Type(Arc<Type>),
     /// An object with declared fields.
     Object(Arc<Object>),
-    /// A type that expressions make objects of, by its name ([`Environment::with_patches`](crate::Environment::with_patches)).
+    /// A named type that expressions can construct
+    /// ([`Environment::with_patches`](crate::Environment::with_patches)).
     Message(Arc<str>),
     /// A type of Kubernetes' libraries, by its name.
     Opaque(&'static str),
@@ -152,7 +154,8 @@ impl Object {
         Object { name, fields }
     }
 
-    /// The field that an expression selects. Words of the language need no escapes.
+    /// The field that an expression selects by this name. Keywords and reserved words may be used
+    /// unescaped.
     pub(crate) fn field(&self, name: &str) -> Option<&Field> {
         let field = self.fields.get(name);
         field.or_else(|| {
@@ -176,26 +179,26 @@ pub struct Field {
     pub(crate) declaration: Declaration,
 }
 
-/// How lists compare and add up (`x-kubernetes-list-type`).
+/// How lists are compared and concatenated (`x-kubernetes-list-type`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum ListKind {
     #[default]
     Atomic,
     Set,
-    /// Items are the same if these keys are.
+    /// Items are identified by these keys.
     Map(Vec<String>),
 }
 
-/// How JSON becomes a value.
+/// How JSON is converted to a CEL value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decoding {
-    /// By its type.
+    /// According to the declared type.
     Plain,
-    /// A map of maps that has an empty map for each missing key.
+    /// As a map of maps that returns an empty map for a missing key.
     EmptyByDefault,
-    /// An attribute of a device.
+    /// As a device attribute.
     Attribute,
-    /// The text of a quantity.
+    /// As a quantity, from its string form.
     Quantity,
 }
 
@@ -203,17 +206,17 @@ pub(crate) enum Decoding {
 #[derive(Clone, Debug)]
 pub struct Declaration {
     pub(crate) kind: Type,
-    /// The most items, entries or bytes that a value has.
+    /// The maximum number of items, entries or bytes of a value.
     pub(crate) elements_max: u64,
-    /// The fewest bytes that a value has in JSON.
+    /// The minimum size of a value in JSON, in bytes.
     pub(crate) bytes_min: u64,
-    /// Of the items of a list or the values of a map.
+    /// The declaration of a list's items or a map's values.
     pub(crate) element: Option<Arc<Declaration>>,
     pub(crate) list_kind: ListKind,
     pub(crate) decoding: Decoding,
 }
 
-/// Of values whose type is known only at run time.
+/// The declaration of values whose type is known only at run time.
 pub(crate) static DYNAMIC: Declaration = Declaration::simple(Type::Dyn, 1);
 
 impl Declaration {
@@ -243,12 +246,12 @@ impl Declaration {
         Declaration::of(Type::Opaque(RESOURCE_CHECK))
     }
 
-    /// A variable of the type of an expression, as for the variables of a policy.
+    /// A variable of the given type, without size bounds, as for the variables of a policy.
     pub fn of(kind: Type) -> Declaration {
         Declaration::simple(kind, 1)
     }
 
-    /// The same, for a variable that can be absent (`oldSelf` with `optionalOldSelf`).
+    /// This declaration as an optional value (`oldSelf` with `optionalOldSelf`).
     #[must_use]
     pub fn optional(&self) -> Declaration {
         Declaration {
@@ -262,7 +265,7 @@ impl Declaration {
         &self.kind
     }
 
-    /// The most values of this type that a request has room for.
+    /// The maximum number of values of this type that fit into a request.
     pub fn cardinality_max(&self) -> u64 {
         REQUEST_BYTES_MAX / (self.bytes_min + 1)
     }

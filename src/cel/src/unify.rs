@@ -1,20 +1,21 @@
-//! Unification of types with variables.
+//! Type unification for the CEL type checker: binds type variables, within limits on steps and type
+//! size.
 
 use std::cell::Cell;
 
 use crate::types::Type;
 
-/// Steps that the types of one expression may take. Real expressions take thousands.
+/// The maximum number of unification steps for one expression. Real expressions take thousands.
 const STEPS_MAX: u64 = 5_000_000;
 
-/// The most parts of one type.
+/// The maximum number of parts of one type.
 const PARTS_MAX: u32 = 1_000;
 
-/// What the type variables of an expression stand for.
+/// The bindings of an expression's type variables.
 #[derive(Debug, Default)]
 pub(crate) struct Unifier {
     bindings: Vec<Option<Type>>,
-    /// Earlier bindings, to return to them when a signature does not fit.
+    /// Earlier bindings, for backtracking when an overload does not match.
     trail: Vec<(u32, Option<Type>)>,
     steps: Cell<u64>,
 }
@@ -26,14 +27,14 @@ impl Unifier {
         Type::Variable(self.bindings.len() as u32 - 1)
     }
 
-    /// Creates variables, and gives the number of the first one.
+    /// Creates `count` variables, and returns the number of the first.
     pub(crate) fn variables(&mut self, count: u32) -> u32 {
         let first = self.bindings.len();
         self.bindings.resize(first + count as usize, None);
         first as u32
     }
 
-    /// Whether the types of the expression took too many steps. All of them are then [`Type::Error`].
+    /// Whether unification exceeded its step limit. All types are then [`Type::Error`].
     pub(crate) fn is_exhausted(&self) -> bool {
         self.steps.get() > STEPS_MAX
     }
@@ -159,7 +160,8 @@ impl Unifier {
         }
     }
 
-    /// The type with what its variables stand for. Free ones are kept, or become dynamic.
+    /// Replaces the variables in a type with their bindings. Unbound variables are kept, or become
+    /// dynamic.
     pub(crate) fn substitute(&self, of: &Type, free_is_dynamic: bool) -> Type {
         if !self.step() {
             return Type::Error;

@@ -1,4 +1,4 @@
-//! Values of expressions. JSON is not copied: objects and lists are read where they are.
+//! The run-time values of CEL expressions. JSON objects and lists are borrowed, not copied.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -40,9 +40,9 @@ pub enum Value<'a> {
     Duration(i64),
     /// A point in time.
     Timestamp(jiff::Timestamp),
-    /// A list that an expression made.
+    /// A list that an expression built.
     List(Rc<Vec<Value<'a>>>),
-    /// A map that an expression made.
+    /// A map that an expression built.
     Map(Rc<BTreeMap<Key<'a>, Value<'a>>>),
     /// A list, map or object of a variable.
     Json(JsonValue<'a>),
@@ -54,23 +54,23 @@ pub enum Value<'a> {
     Type(Text<'a>),
     /// A value of Kubernetes' libraries.
     Opaque(Rc<Opaque>),
-    /// A value of the library for authorization.
+    /// A value of the authorizer library.
     Authorization(Rc<Authorization<'a>>),
 }
 
-/// An object that an expression made of a message type.
+/// An instance of a message type that an expression constructed.
 #[derive(Clone, Debug)]
 pub struct MessageValue<'a> {
     pub(crate) name: &'a str,
     pub(crate) fields: BTreeMap<&'a str, Value<'a>>,
 }
 
-/// Text that is either borrowed from a variable or the expression, or was made.
+/// A string that is borrowed or shared.
 #[derive(Clone, Debug)]
 pub enum Text<'a> {
-    /// Of a variable or the expression.
+    /// Borrowed from a variable or from the expression's source.
     Borrowed(&'a str),
-    /// Made by an expression.
+    /// Built by an expression.
     Shared(Rc<str>),
 }
 
@@ -150,7 +150,7 @@ pub struct JsonValue<'a> {
 }
 
 impl<'a> JsonValue<'a> {
-    /// The declared fields and the JSON of an object; `None` if this is none.
+    /// The declared fields and the JSON of an object; `None` if the value is not a declared object.
     pub(crate) fn object(self) -> Option<(&'a Object, &'a serde_json::Map<String, Json>)> {
         match &self.declaration.kind {
             Type::Object(object) => Some((object, self.json.as_object()?)),
@@ -168,10 +168,11 @@ fn invalid<T>(expected: &str) -> Result<T, EvaluationError> {
 }
 
 impl<'a> Value<'a> {
-    /// The value of a variable. JSON that is not what the declaration says is an error when it is read.
+    /// The value of a variable. Nested JSON that does not match the declaration is an error when it
+    /// is read.
     ///
     /// # Errors
-    /// `json` is a scalar of another type than the declaration says.
+    /// `json` is a scalar that does not have the declared type.
     pub fn from_json(json: &'a Json, declaration: &'a Declaration) -> Evaluated<'a> {
         match declaration.decoding {
             Decoding::Attribute => return device_attribute(json),
@@ -204,7 +205,7 @@ impl<'a> Value<'a> {
     /// The value of a variable whose type is not declared.
     ///
     /// # Errors
-    /// None; the result is that of [`Value::from_json`].
+    /// Never fails; the return type matches [`Value::from_json`].
     pub fn from_dynamic_json(json: &'a Json) -> Evaluated<'a> {
         Value::from_json(json, &DYNAMIC)
     }
@@ -309,7 +310,7 @@ impl<'a> Value<'a> {
         })
     }
 
-    /// The item of a list; `None` if it is no list or has no such item.
+    /// The item of a list; `None` if the value is not a list or has no such item.
     pub(crate) fn item(&self, index: usize) -> Option<Evaluated<'a>> {
         match self {
             Value::List(items) => items.get(index).cloned().map(Ok),
@@ -329,7 +330,7 @@ impl<'a> Value<'a> {
         }
     }
 
-    /// The items of a list, in a list of their own.
+    /// The items of a list, copied into a vector.
     pub(crate) fn items(&self, budget: &mut Budget<'_>) -> Result<Vec<Value<'a>>, EvaluationError> {
         if !self.is_list() {
             return Err(EvaluationError::no_overload());
@@ -366,7 +367,7 @@ impl<'a> Value<'a> {
         })
     }
 
-    /// The length of the text that the value has itself, apart from its parts.
+    /// The length of the value's own text, not counting nested values.
     pub(crate) fn text_bytes(&self) -> usize {
         match self {
             Value::String(text) => text.len(),
@@ -400,7 +401,7 @@ impl<'a> Value<'a> {
                 };
                 let default = || has_default.then(|| &*EMPTY_MAP);
                 let value = json.as_object()?.get(key).or_else(default)?;
-                // A field without a value is absent, unlike the key of a map.
+                // A null field of an object is absent, unlike a null value of a map.
                 let is_absent = value.is_null() && is_object;
                 (!is_absent).then(|| Value::from_json(value, declaration))
             }
@@ -420,7 +421,7 @@ impl<'a> Value<'a> {
         })
     }
 
-    /// The sum of no items.
+    /// The zero value of the list's item type, which is the sum of an empty list.
     pub(crate) fn zero_item(&self) -> Value<'a> {
         match self {
             Value::Json(list) if element(list.declaration).kind == Type::Duration => {
@@ -455,7 +456,8 @@ fn from_text<'a>(text: &'a str, kind: &Type) -> Evaluated<'a> {
     }
 }
 
-/// The value of an attribute as the API has it: an object with one of the members `bool`, `int`, `string` and `version`.
+/// Converts a device attribute from its API form: an object with one of the fields `bool`, `int`,
+/// `string` and `version`.
 fn device_attribute(json: &Json) -> Evaluated<'_> {
     if let Some(text) = json["version"].as_str() {
         return semver::parse(text, false).map(|v| Value::opaque(Opaque::Semver(v)));
@@ -465,7 +467,7 @@ fn device_attribute(json: &Json) -> Evaluated<'_> {
     Value::from_dynamic_json(value)
 }
 
-/// The value of a capacity, which is the text of a quantity.
+/// Converts a device capacity, which is a quantity string.
 fn device_capacity<'a>(json: &Json) -> Evaluated<'a> {
     let parsed = json.as_str().unwrap_or_default().parse();
     let parsed = parsed.map_err(|_| EvaluationError::new("invalid data, expected quantity"))?;

@@ -1,4 +1,4 @@
-//! The definitions of `k8s-openapi`, and those that it lacks.
+//! Collects the OpenAPI definitions of `k8s-openapi` at build time, and adds the missing ones.
 
 use std::collections::BTreeMap;
 
@@ -41,7 +41,7 @@ pub(crate) fn collect(facts: &Facts) -> BTreeMap<String, Value> {
     all
 }
 
-/// The definition of a kind.
+/// The name of the definition of a kind.
 pub(crate) fn name_of(
     all: &BTreeMap<String, Value>,
     group: &str,

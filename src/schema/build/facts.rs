@@ -1,8 +1,10 @@
-//! Parses the tables under `facts/`.
+//! Parses the TSV files under `facts/` at build time. A *fact* is one row: a detail of the upstream
+//! API that `k8s-openapi` lacks.
 
 use std::collections::HashMap;
 
-/// A line of `list-facts.tsv`, for a property or, if that is empty, for a definition.
+/// A row of `list-facts.tsv`: the merge behaviour of a property or, if the property column is
+/// empty, of a definition.
 #[derive(Clone, Default)]
 pub(crate) struct ListFact {
     pub(crate) list_type: String,
@@ -11,7 +13,7 @@ pub(crate) struct ListFact {
     pub(crate) merge_key: String,
 }
 
-/// A line of `go-fields.tsv`, for properties that are exceptions from the rules.
+/// A row of `go-fields.tsv`: a property whose Go encoding differs from the predicted one.
 #[derive(Clone, Default)]
 pub(crate) struct GoFact {
     pub(crate) go: String,
@@ -20,7 +22,7 @@ pub(crate) struct GoFact {
     pub(crate) values: String,
 }
 
-/// A resource of the catalogue.
+/// A resource of the catalogue (the list of built-in API resources).
 pub(crate) struct Kind {
     pub(crate) group: String,
     pub(crate) version: String,
@@ -90,7 +92,7 @@ impl Facts {
         }
     }
 
-    /// The Go fact of a property. Older versions without a row use that of `v1`.
+    /// The `go-fields.tsv` row of a property. Older API versions without a row use the row of `v1`.
     pub(crate) fn go(&self, definition: &str, property: &str) -> GoFact {
         let get = |d: &str| self.go.get(&(d.to_owned(), property.to_owned())).cloned();
         get(definition)
@@ -98,7 +100,7 @@ impl Facts {
             .unwrap_or_default()
     }
 
-    /// The list fact of a property.
+    /// The `list-facts.tsv` row of a property.
     pub(crate) fn list(&self, definition: &str, property: &str) -> ListFact {
         self.lists
             .get(&(definition.to_owned(), property.to_owned()))

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.";
 
-/// Messages that are no objects in JSON, by the end of their names.
+/// Messages whose JSON form is not an object, by name suffix.
 const SPECIAL: [(&str, char); 12] = [
     (".api.resource.Quantity", 'Q'),
     (".meta.v1.Time", 'T'),
@@ -133,7 +133,7 @@ fn definition_of(message: &str) -> String {
         .replace("kube_aggregator", "kube-aggregator")
 }
 
-/// A name without the differences between JSON and protobuf.
+/// Normalizes a name, so that its JSON and protobuf spellings compare equal.
 fn plain(name: &str) -> String {
     name.chars()
         .filter(char::is_ascii_alphanumeric)

@@ -1,5 +1,5 @@
-//! The types whose schemas are used, with all that they refer to: every kind of the catalogue, and those of the API
-//! machinery.
+//! Lists the root types from which schemas are generated: every built-in kind, and the types of the
+//! API machinery. Referenced types are included automatically.
 
 use schemars::SchemaGenerator;
 

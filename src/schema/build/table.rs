@@ -62,7 +62,7 @@ impl Writer<'_> {
         let description = self.describe(definition);
         let ty = match special(name) {
             Some(ty) => ty.to_owned(),
-            // A struct without fields still drops unknown ones.
+            // A struct without fields still drops unknown fields.
             None if definition["type"] == "object" => "o".to_owned(),
             None => self.ty(definition, &ListFact::default()),
         };

@@ -1,5 +1,5 @@
-//! Limits for decoded documents. Every format counts with a [`Budget`] before it allocates, as a few
-//! bytes of YAML, protobuf or a patch can expand to gigabytes.
+//! Depth and memory limits for decoded documents. Every decoder charges a [`Budget`] before it
+//! allocates, because a few bytes of YAML, protobuf or a patch can expand to gigabytes.
 
 use serde_json::Value;
 
@@ -7,14 +7,14 @@ use serde_json::Value;
 /// object, within the limits of common JSON parsers.
 pub const DEPTH_MAX: usize = 120;
 
-/// The maximum memory of the values of a document, each counted with its path, because managed fields and errors contain
-/// paths. The largest objects that can be stored take less than half of it.
+/// The maximum memory of a document's values. Each value is charged with its path, because managed
+/// fields and errors contain paths. The largest storable objects use less than half of this.
 pub const MEMORY_BYTES_MAX: usize = 128 << 20;
 
 /// The memory of a value in an existing list or object.
 const VALUE_BYTES: usize = 128;
 
-/// The memory of an object with a first field.
+/// The memory of an object with one field.
 const OBJECT_BYTES: usize = 640;
 
 /// The document exceeds the limits of depth or memory.
@@ -53,12 +53,12 @@ impl Budget {
         Ok(())
     }
 
-    /// Counts a value.
+    /// Charges for a value.
     pub(crate) fn value(&mut self) -> Result<(), Exceeded> {
         self.spend(VALUE_BYTES + self.path_bytes)
     }
 
-    /// Counts an object with a first field.
+    /// Charges for an object with one field.
     pub(crate) fn object(&mut self) -> Result<(), Exceeded> {
         self.spend(OBJECT_BYTES)
     }
@@ -79,7 +79,7 @@ impl Budget {
         self.path_bytes -= name_bytes;
     }
 
-    /// Counts a copy of a value under a name of this length.
+    /// Charges for a copy of a value under a name of this length.
     pub(crate) fn copy(&mut self, name_bytes: usize, value: &Value) -> Result<(), Exceeded> {
         self.value()?;
         match value {

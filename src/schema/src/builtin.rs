@@ -56,18 +56,19 @@ impl Schemas {
     }
 }
 
-/// The groups of the catalogue. All others belong to custom resources.
+/// The built-in API groups. All other groups belong to custom resources.
 static GROUPS: LazyLock<HashSet<&str>> = LazyLock::new(|| {
     let groups = kontiki_api::catalogue::all().iter().map(|r| r.group);
     groups.chain(["meta.k8s.io"]).collect()
 });
 
-/// Whether the group is one of Kubernetes, and not of custom resources.
+/// Whether the group is a built-in API group.
 pub(crate) fn is_built_in_group(group: &str) -> bool {
     GROUPS.contains(group)
 }
 
-/// The upstream name of the definition of a kind: that of its Go type, or for custom resources one that begins with the reversed group.
+/// The upstream name of a kind's definition: the name of its Go type or, for a custom resource, a
+/// name that begins with the reversed group.
 pub fn definition_name(group: &str, version: &str, kind: &str) -> String {
     if !is_built_in_group(group) {
         let reversed: Vec<&str> = group.rsplit('.').collect();
@@ -142,7 +143,7 @@ fn property(line: &'static str) -> Property {
     let required = flags.split_once('r').and_then(|(_, n)| n.parse().ok());
     let (default, empty) = (json(next(&mut f)), json(next(&mut f)));
     let values = next(&mut f);
-    // The empty text can be one of several enum values, as in `HostPathType`.
+    // The empty string can be one of several enum values, as in `HostPathType`.
     let values = if values.is_empty() {
         Vec::new()
     } else {

@@ -1,8 +1,9 @@
-//! Checks a decoded body against the schema of its kind, and brings it into the form that upstream stores: the result of a
-//! round trip through the Go struct of the kind.
+//! Checks a decoded body against the schema of its kind, and normalizes it as a round trip through
+//! the kind's Go struct would. No I/O.
 //!
-//! Unknown fields are dropped and reported, wrong types are refused with the messages of Go's decoder, empty
-//! values are omitted or added as by Go's encoder, and times and quantities become canonical.
+//! Unknown fields are dropped and reported, wrong types are refused with the messages of Go's
+//! decoder, empty values are omitted or added as by Go's encoder, and times and quantities become
+//! canonical.
 
 use std::fmt;
 
@@ -22,11 +23,11 @@ pub const UNKNOWN_MAX: usize = 100;
 /// How unknown fields are reported (`fieldValidation`). They are dropped in any case.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Strictness {
-    /// They are ignored.
+    /// Unknown fields are not reported.
     Ignore,
-    /// They cause a warning.
+    /// Unknown fields cause a warning.
     Warn,
-    /// They are an error.
+    /// Unknown fields are an error.
     #[default]
     Strict,
 }
@@ -38,7 +39,8 @@ pub struct Checked {
     pub unknown: Vec<String>,
 }
 
-/// The value does not match its schema. `Display` is the text of upstream, without the prefix with the kind.
+/// The value does not match its schema. `Display` gives upstream's message, without the prefix that
+/// names the kind.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum DecodeError {
     /// A JSON value of the wrong type.
@@ -105,7 +107,7 @@ pub fn check(
     Ok(checked)
 }
 
-/// [`check`] for what a client writes: keeps empty lists until its fields have an owner
+/// [`check`] for a client's request body. Empty lists are kept until managed fields are updated
 /// ([`drop_empty_lists`]).
 pub(crate) fn check_written(
     schema: &Schema,
@@ -176,7 +178,7 @@ enum Step<'a> {
 }
 
 impl Frame<'_> {
-    /// The name of the struct that has this field.
+    /// The name of the struct that contains this field.
     fn owner(&self) -> &str {
         match self.step {
             Step::Field(_, owner) => owner,
@@ -184,7 +186,7 @@ impl Frame<'_> {
         }
     }
 
-    /// Whether the value belongs to the item of a list or map.
+    /// Whether the value is inside an item of a list or map.
     fn is_in_list(&self) -> bool {
         let mut frames = std::iter::successors(Some(self), |frame| frame.parent);
         frames.any(|frame| !matches!(frame.step, Step::Field(..)))
@@ -269,7 +271,7 @@ fn go_type(schema: &Schema) -> String {
 
 fn type_error(schema: &Schema, v: &Value, frame: Option<&Frame<'_>>) -> DecodeError {
     let found = match (schema.ty, v) {
-        // Numbers that are out of range or no integers are part of the message.
+        // The message includes a number that is out of range or not an integer.
         (Type::Int32 | Type::Int64 | Type::IntOrString, Value::Number(n)) => format!("number {n}"),
         _ => type_name(v).to_owned(),
     };
@@ -283,7 +285,8 @@ fn type_error(schema: &Schema, v: &Value, frame: Option<&Frame<'_>>) -> DecodeEr
 struct Walk {
     report: bool,
     unknown: Vec<String>,
-    /// Limits the expansion of nulls and empty objects, of which each can become a container of several hundred bytes.
+    /// Limits the expansion of nulls and empty objects, each of which can become a struct of
+    /// several hundred bytes.
     budget: Budget,
 }
 

@@ -1,4 +1,5 @@
-//! A position in a schema, with the properties that merging depends on: types and keys of lists and maps.
+//! [`SchemaCursor`]: a position in a schema, with the list types, map types and merge keys that
+//! patches and server-side apply need. No I/O.
 
 use serde_json::Value;
 
@@ -30,7 +31,7 @@ impl<'a> SchemaCursor<'a> {
 
     /// The field `name` of an object: a declared property or a value of a map.
     pub(crate) fn member(self, name: &str) -> Option<Self> {
-        // `PropsOr` has the schema of the whole object there.
+        // For `PropsOr`, `additional` is the schema of the whole object, not of its values.
         let members = self.schema.additional.as_deref();
         let members = members.filter(|_| self.ty() != Type::PropsOr);
         self.declared(name)
@@ -50,12 +51,12 @@ impl<'a> SchemaCursor<'a> {
         self.schema.list_map_keys.iter().map(AsRef::as_ref)
     }
 
-    /// Whether an object is owned as a whole.
+    /// Whether an object is atomic: a field manager owns it as a whole.
     pub(crate) fn is_atomic_map(self) -> bool {
         let map_type = self
             .property
             .map_or(self.schema.map_type, Property::map_type);
-        // Values of any form have no schema for their parts.
+        // Free-form values have no schema for their parts.
         map_type == MapType::Atomic
             || matches!(self.ty(), Type::RawObject | Type::Json | Type::PropsOr)
     }
@@ -64,7 +65,7 @@ impl<'a> SchemaCursor<'a> {
         self.schema.ty
     }
 
-    /// Whether it is a list or object whose parts have owners of their own.
+    /// Whether this is a list or object whose parts are owned separately.
     pub(crate) fn is_composed(self) -> bool {
         match self.schema.ty {
             Type::Array => matches!(self.list_type(), ListType::Set | ListType::Map),

@@ -1,4 +1,5 @@
-//! Decodes request bodies as objects of the expected kind, with the errors of upstream's codecs.
+//! Decodes request bodies as objects of the expected kind, with the errors of upstream's codecs. No
+//! I/O.
 
 use kontiki_api::ApiError;
 use serde_json::Value;
@@ -8,7 +9,7 @@ use crate::check::{Strictness, check_written};
 use crate::json;
 use crate::schema::Schema;
 
-/// The number of bytes of an unrecognized body in its error.
+/// The maximum number of bytes of an unrecognized body that its error quotes.
 const SUMMARY_BYTES_MAX: usize = 30;
 
 /// The kind that a request expects.
@@ -32,8 +33,8 @@ impl Expected<'_> {
 /// A decoded object.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Decoded {
-    /// The object in canonical form, with `apiVersion` and `kind`. Empty lists are kept until its fields have an owner
-    /// ([`crate::check::drop_empty_lists`]).
+    /// The object in canonical form, with `apiVersion` and `kind`. Empty lists are kept until
+    /// managed fields are updated ([`crate::check::drop_empty_lists`]).
     pub value: Value,
     /// Warnings for the client: `unknown field "spec.foo"`, `duplicate field "spec.bar"`.
     pub warnings: Vec<String>,
@@ -64,7 +65,7 @@ pub fn decode(
 /// [`decode`] for a parsed value, such as YAML; `body` is only for error messages.
 ///
 /// # Errors
-/// Those of [`decode`].
+/// The same as [`decode`].
 pub fn decode_value(
     mut value: Value,
     duplicates: &[String],
@@ -187,7 +188,8 @@ fn unrecognised(body: &[u8], expected: Expected<'_>, why: &str) -> ApiError {
     ))
 }
 
-/// The place where upstream registers the kinds of a group, which is part of its error messages.
+/// The source location of the Go scheme in which upstream registers a group's kinds. Upstream's
+/// error messages contain it.
 fn scheme(group: &str) -> &'static str {
     match group {
         "apiextensions.k8s.io" => "pkg/apiserver/apiserver.go:55",

@@ -1,4 +1,5 @@
-//! Defaults from schemas. Strategies set those that depend on other fields.
+//! Sets the defaults that a schema declares. Defaults that depend on other fields are set by each
+//! kind's strategy in the API server. No I/O.
 
 use serde_json::{Map, Value};
 

@@ -1,5 +1,5 @@
-//! A JSON parser for request bodies that reports duplicate fields, limits memory and has the error messages of Go's
-//! decoder.
+//! A JSON parser for request bodies. It reports duplicate fields, limits depth and memory, and has
+//! the error messages of Go's decoder. No I/O.
 
 use serde_json::map::Entry;
 use serde_json::{Map, Number, Value};
@@ -12,7 +12,7 @@ pub const DUPLICATES_MAX: usize = 100;
 /// A parsed body.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Parsed {
-    /// The value; the last one of duplicate fields wins.
+    /// The value. Of duplicate fields, the last one wins.
     pub value: Value,
     /// The paths of duplicate fields, as in `spec.replicas`.
     pub duplicates: Vec<String>,
@@ -43,7 +43,7 @@ pub enum SyntaxError {
 /// Parses a whole body.
 ///
 /// # Errors
-/// [`SyntaxError`] if it is not one JSON value with nothing but white space around it.
+/// [`SyntaxError`] unless the body is exactly one JSON value, with optional white space around it.
 pub fn parse(body: &[u8]) -> Result<Parsed, SyntaxError> {
     parse_within(body, &mut Budget::default())
 }
@@ -402,7 +402,8 @@ impl Parser<'_> {
         Ok(n)
     }
 
-    /// The four digits after `\u`, and those of a low surrogate. Unpaired surrogates become U+FFFD.
+    /// Parses the four digits after `\u`, and a following low surrogate. Unpaired surrogates become
+    /// U+FFFD.
     fn unicode(&mut self) -> Result<char, SyntaxError> {
         let first = self.hex()?;
         if (0xD800..0xDC00).contains(&first) && self.body[self.at..].starts_with(b"\\u") {
@@ -431,7 +432,7 @@ pub fn type_name(value: &Value) -> &'static str {
     }
 }
 
-/// The number of bytes before the next special one in a string.
+/// The number of bytes before the next control character, quote or backslash.
 fn plain(bytes: &[u8]) -> usize {
     let special = |b: &u8| SPECIAL[usize::from(*b)];
     bytes.iter().position(special).unwrap_or(bytes.len())

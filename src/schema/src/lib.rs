@@ -1,14 +1,15 @@
-//! Schemas of every kind: decoding, pruning and defaulting of bodies, patches, field ownership, protobuf and the
-//! OpenAPI documents.
+//! Schemas of every kind: decoding, pruning and defaulting of bodies, patches, field ownership,
+//! protobuf and the OpenAPI documents.
 //!
-//! Entry points: [`Schemas::builtin`] for the schemas of the built-in kinds, [`decode()`] for request bodies (or
-//! [`json::parse`], [`yaml::parse`] and [`check()`] for its parts), [`default()`] for the defaults of schemas, [`patch`] for
-//! patches, [`managed`] for field ownership and apply, [`protobuf`] for bodies in protobuf, [`openapi::ServedApi`] for the
-//! documents.
+//! Entry points: [`Schemas::builtin`] for the schemas of the built-in kinds, [`decode()`] for
+//! request bodies (or [`json::parse`], [`yaml::parse`] and [`check()`] for its steps),
+//! [`default()`] for schema defaults, [`patch`] for patches, [`managed`] for field ownership and
+//! apply, [`protobuf`] for bodies in protobuf, [`openapi::ServedApi`] for the OpenAPI documents.
 //!
-//! Invariants: objects are `serde_json::Value`s with sorted fields, and [`check()`] brings them into a canonical form.
-//! No input causes a panic, whatever its depth or size. There is no I/O, and this crate knows of no store, no
-//! request, no user, and nothing of a kind beyond its schema.
+//! Invariants: objects are `serde_json::Value`s with sorted fields, and [`check()`] brings them
+//! into a canonical form. No input causes a panic, whatever its depth or size. There is no I/O.
+//! This crate does not depend on storage, requests or users, and knows nothing about a kind beyond
+//! its schema.
 
 mod budget;
 pub mod builtin;

@@ -1,13 +1,13 @@
-//! Ownership of fields: `metadata.managedFields` and server-side apply.
+//! Field ownership: `metadata.managedFields` and server-side apply. No I/O.
 //!
-//! Every write runs through this module once, after decoding and defaulting, and before the server sets fields of
-//! its own (status on create, allocated addresses): [`on_write`] for create, update and patch, [`apply`] for
-//! apply. [`merge_configuration`] is for changes that get no owner. All are pure functions that follow
-//! structured-merge-diff and the field manager of kube-apiserver.
+//! Every write runs through this module once, after decoding and defaulting, and before the server
+//! sets its own fields (status on create, allocated addresses): [`on_write`] for create, update and
+//! patch, [`apply`] for apply. [`merge_configuration`] is for changes that get no field manager.
+//! The functions follow structured-merge-diff and the field manager of kube-apiserver.
 //!
-//! An owner that has written another version of the object loses the fields that a write changes there
-//! ([`VersionChanges`]). Where the caller does not compare other versions, fields are assumed to have the same names in
-//! all of them.
+//! A manager that wrote another API version of the object loses the fields that a write changes in
+//! that version ([`VersionChanges`]). If the caller does not compare other versions, fields are
+//! assumed to have the same names in all versions.
 
 mod compare;
 mod config;
@@ -57,11 +57,11 @@ pub struct WriteContext<'a> {
     pub now: &'a str,
     /// Fields that the write leaves unchanged, such as `status` for the object itself; they get no owner.
     pub ignored: Option<&'a FieldSet>,
-    /// What the write changes in other versions of the object, where their fields have other names.
+    /// The changes of the write in other API versions whose fields have different names.
     pub versions: &'a [VersionChanges],
 }
 
-/// What a write changes in one version of an object.
+/// The changes of a write in one API version of an object.
 #[derive(Clone, Debug)]
 pub struct VersionChanges {
     api_version: String,
@@ -92,7 +92,7 @@ impl VersionChanges {
     }
 }
 
-/// The versions in which the owners of an object have written it.
+/// The API versions in which an object's field managers have written it.
 pub fn written_versions(object: &Value) -> BTreeSet<&str> {
     let entries = get(object, &MANAGED_FIELDS);
     let entries = entries.and_then(Value::as_array).into_iter().flatten();
@@ -116,7 +116,8 @@ impl WriteContext<'_> {
         }
     }
 
-    /// What the write changes for this owner; `own` are the changes in the version of the write.
+    /// The changes of the write in this manager's API version. `own` holds the changes in the
+    /// version of the write.
     fn changes_for<'s>(&'s self, owner: &Manager, own: &'s VersionChanges) -> &'s VersionChanges {
         let mut versions = self.versions.iter();
         let of_owner = versions.find(|v| v.api_version == owner.api_version);
@@ -143,7 +144,7 @@ impl WriteContext<'_> {
 /// A field that another manager owns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Conflict {
-    /// The other manager, in the form of messages.
+    /// The other manager, formatted as in conflict messages.
     pub manager: String,
     /// The field, as in `.metadata.labels.diff`.
     pub field: String,
@@ -159,7 +160,7 @@ impl Conflict {
 /// Why a configuration could not be applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApplyError {
-    /// 409 with reason Conflict and a cause for each.
+    /// 409 with reason Conflict and one cause for each conflict.
     #[error("{}", conflicts_message(.0))]
     Conflicts(Vec<Conflict>),
     /// 400: the configuration cannot be applied.
@@ -216,8 +217,8 @@ fn conflicts_message(conflicts: &[Conflict]) -> String {
 
 /// Updates the managed fields of `new` for a create (`old` is `None`), an update or a patch.
 ///
-/// Clients can change managed fields as in upstream: an empty list resets them; a missing or malformed list means
-/// those of `old`. Objects without managed fields stay without.
+/// Clients can change managed fields as in upstream: an empty list resets them; a missing or
+/// malformed list keeps the list of `old`. An object without managed fields does not get any.
 pub fn on_write(schema: &Schema, old: Option<&Value>, new: &mut Value, ctx: &WriteContext<'_>) {
     let cursor = SchemaCursor::root(schema);
     let given = managers::take(new);
@@ -287,8 +288,8 @@ fn differences(
     found
 }
 
-/// If `new` differs from `old` only in the times of managed fields, restores the times of `old`, so that the write is
-/// recognized as a no-op. To be called when the object is ready to be stored.
+/// If `new` differs from `old` only in the times of managed fields, restores the times of `old`, so
+/// that the write is recognized as a no-op. Call it just before the object is stored.
 pub fn keep_times_if_unchanged(old: &Value, new: &mut Value) {
     let Some(live) = get(old, &MANAGED_FIELDS) else {
         return;
@@ -394,7 +395,8 @@ fn apply_as(
 
     let merged = merge(Some(cursor), Some(live), config);
     let mut object = match before {
-        // Fields that no manager can own are still applied: without its name, the metadata would be removed.
+        // Fields that no manager can own count as applied. Otherwise `metadata` would be pruned
+        // along with the name.
         Some(before) => prune(cursor, merged, &before.fields, &applier, &others),
         None => merged,
     };
@@ -418,7 +420,7 @@ fn apply_as(
 
     drop_nulls(Some(cursor), &mut object);
     if object == *live {
-        // At most the ownership has changed.
+        // The object is unchanged except possibly for its ownership, so the time is kept.
         applier.time = before.map(|b| b.time.clone()).unwrap_or_default();
     }
     others.push(applier);
@@ -456,7 +458,8 @@ fn prune(
     let all = fields_of(cursor, &merged).with_declared(cursor);
     let left = |object: &Value| fields_of(cursor, object).with_declared(cursor);
 
-    // Removing an item removes all of its fields. Those that are owned are restored first, then those that the applier never owned.
+    // Removing an item removes all of its fields. Owned fields are restored first, then the fields
+    // that the applier never owned.
     let mut gone = all.clone();
     gone.subtract(&left(&remove(cursor, &merged, &before)));
     gone.subtract(&owned);
@@ -466,7 +469,7 @@ fn prune(
     remove(cursor, &merged, &gone.intersection(&before))
 }
 
-/// The conflicts about fields that client-side `kubectl apply` did not write.
+/// The conflicts on fields that client-side `kubectl apply` did not write.
 fn not_last_applied(
     cursor: SchemaCursor<'_>,
     live: &Value,

@@ -1,9 +1,10 @@
-//! The OpenAPI documents: one of version 2 (JSON, or protobuf for older kubectl) and one of version 3 for
-//! each group and version.
+//! Generates the OpenAPI documents: one v2 document (JSON, or protobuf for older kubectl), and one
+//! v3 document for each group and version.
 //!
-//! Pure functions from the served resources and the built-in schemas to bytes. They take some milliseconds, so
-//! the server caches each document. Complete are the parts that clients read: merge
-//! keys, patch strategies, list types, kinds of schemas and operations, the parameters `dryRun` and `fieldValidation`.
+//! These are pure functions from the served resources and the built-in schemas to bytes. They take
+//! some milliseconds, so the server caches each document. The parts that clients read are complete:
+//! merge keys, patch strategies, list types, the kinds of schemas and operations, and the
+//! parameters `dryRun` and `fieldValidation`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -38,7 +39,7 @@ impl GroupVersionKind {
         }
     }
 
-    /// As the extension `x-kubernetes-group-version-kind` has it.
+    /// The value for the extension `x-kubernetes-group-version-kind`.
     fn to_value(&self) -> Value {
         json!({"group": self.group, "version": self.version, "kind": self.kind})
     }
@@ -49,7 +50,7 @@ impl GroupVersionKind {
 pub struct ServedApi<'a> {
     /// The resources that are served.
     pub resources: &'a [&'a Resource],
-    /// The definitions of custom resources, by name, as version 3 has them.
+    /// The OpenAPI v3 definitions of custom resources, by name.
     pub custom: &'a BTreeMap<String, Value>,
     /// Whether a deletion returns the object, and not a `Status`.
     pub returns_deleted_object: fn(&Resource) -> bool,
@@ -66,18 +67,18 @@ impl ServedApi<'_> {
             .collect()
     }
 
-    /// The document of version 2, as JSON. It describes the APIs of other servers, too; definitions that both have are those of this
-    /// server.
+    /// The OpenAPI v2 document, as JSON. It includes aggregated APIs; if a definition exists in
+    /// both, this server's wins.
     pub fn v2(&self, others: &[Arc<ForeignApi>]) -> Vec<u8> {
         v2::json(self, others)
     }
 
-    /// The document of version 2, in the protobuf form `application/com.github.proto-openapi.spec.v2.v1.0+protobuf`.
+    /// The OpenAPI v2 document, as `application/com.github.proto-openapi.spec.v2.v1.0+protobuf`.
     pub fn v2_protobuf(&self, others: &[Arc<ForeignApi>]) -> Vec<u8> {
         v2::protobuf(self, others)
     }
 
-    /// The names of the documents of version 3, as in `api/v1` and `apis/apps/v1`; the index lists them.
+    /// The names of the OpenAPI v3 documents, as in `api/v1` and `apis/apps/v1`, for the index.
     pub fn v3_names(&self) -> Vec<String> {
         let mut names: BTreeSet<String> = [
             ".well-known/openid-configuration",
@@ -100,7 +101,7 @@ impl ServedApi<'_> {
         names.into_iter().collect()
     }
 
-    /// The document of version 3 of this name; `None` if there is none.
+    /// The OpenAPI v3 document with this name, if it exists.
     pub fn v3(&self, name: &str) -> Option<Vec<u8>> {
         let operations = match name.split('/').collect::<Vec<_>>()[..] {
             ["api", version] => operations::of_group_version(self, "", version),
@@ -127,7 +128,7 @@ fn bearer_token() -> Value {
     })
 }
 
-/// Serializes a document member by member, so that it is never in memory as one tree.
+/// Serializes a JSON object field by field, so that the document is never in memory as one tree.
 struct Members(Vec<u8>);
 
 impl Members {
@@ -148,7 +149,7 @@ impl Members {
         serde_json::to_writer(&mut self.0, value).expect("a JSON value can be written to memory");
     }
 
-    /// Adds a member that is an object with the members of `f`.
+    /// Adds a field whose value is an object, which `f` fills.
     fn object(&mut self, name: &str, f: impl FnOnce(&mut Members)) {
         self.key(name);
         let mut inner = Members(std::mem::take(&mut self.0));

@@ -1,9 +1,8 @@
-//! The three patch types besides apply: JSON patch (RFC 6902), merge patch
-//! (RFC 7386) and strategic merge patch.
+//! The three patch types besides apply: JSON patch (RFC 6902), merge patch (RFC 7386) and strategic
+//! merge patch. No I/O.
 //!
-//! Each is parsed from the bytes of a request and applied to a `serde_json::Value`. Where the RFCs leave room, the
-//! result and the error messages are those of kube-apiserver.
-//! The result is not validated here.
+//! Each is parsed from a request body and applied to a `serde_json::Value`. Where the RFCs leave
+//! room, results and error messages match kube-apiserver. The result is not validated here.
 
 pub mod json;
 pub mod merge;
@@ -28,10 +27,10 @@ pub enum PatchError {
         "The allowed maximum operations in a JSON patch is {JSON_PATCH_OPERATIONS_MAX}, got {0}"
     )]
     TooManyOperations(usize),
-    /// A well-formed JSON patch does not fit this document.
+    /// A well-formed JSON patch cannot be applied to this document.
     #[error("{0}")]
     DoesNotApply(String),
-    /// A test of a JSON patch fails.
+    /// A `test` operation of a JSON patch failed.
     #[error("{0}")]
     TestFailed(String),
     /// A strategic merge patch cannot be applied to this document.

@@ -1,11 +1,13 @@
-//! Objects as protobuf (`application/vnd.kubernetes.protobuf`), the default of many Go clients.
+//! Encodes and decodes objects as protobuf (`application/vnd.kubernetes.protobuf`), the default of
+//! many Go clients. No I/O.
 //!
-//! A body is `k8s\0` and a `runtime.Unknown` with the kind and the message. [`encode`] and [`decode`] use a table of the
-//! field numbers of every built-in kind, and the same values as for JSON. Decoded objects contain
-//! the zero values that Go encodes, so they have to be checked like every other body.
+//! A body is `k8s\0` and a `runtime.Unknown` with the kind and the message. [`encode`] and
+//! [`decode`] convert from and to JSON values, with a table of the field numbers of every built-in
+//! kind. Decoded objects contain the zero values that Go encodes, so they must be checked against
+//! the schema like every other body.
 //!
-//! No input can cause a panic, and memory is limited. Custom resources and tables have no
-//! protobuf form.
+//! No input can cause a panic, and memory is limited. Custom resources and tables have no protobuf
+//! form.
 
 mod read;
 mod table;
@@ -70,7 +72,7 @@ pub struct Decoded {
     pub api_version: String,
     /// Kind.
     pub kind: String,
-    /// The object, including these two.
+    /// The object, including `apiVersion` and `kind`.
     pub object: Value,
 }
 
@@ -113,7 +115,7 @@ pub fn encode_list(
     Ok(envelope(api_version, kind, &raw))
 }
 
-/// The body with this encoded message.
+/// Wraps an encoded message in the magic prefix and a `runtime.Unknown`.
 fn envelope(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
     let mut type_meta = Vec::new();
     put_bytes(&mut type_meta, 1, api_version.as_bytes());
@@ -203,7 +205,7 @@ pub fn watch_frame(event_type: &str, object: &[u8]) -> Vec<u8> {
 /// A frame of a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchFrame<'a> {
-    /// `ADDED` and so on.
+    /// The event type, such as `ADDED`.
     pub event_type: String,
     /// The body of the object.
     pub object: &'a [u8],

@@ -1,4 +1,5 @@
-//! Canonical forms of times, quantities and base64.
+//! Validates times, quantities and base64 strings, and rewrites them in the canonical form that
+//! upstream stores. No I/O.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -60,7 +61,8 @@ fn is_canonical(s: &[u8]) -> bool {
 }
 
 fn parse_time(s: &str, layout: &str) -> Result<Timestamp, String> {
-    // The library would accept a space or lower-case letters as separators, too.
+    // Checks the separators, because the time library would also accept a space or lower-case
+    // letters.
     let exact = s.as_bytes().get(10) == Some(&b'T')
         && !s.contains(['z', 't', ','])
         && s.get(17..19) != Some("60");

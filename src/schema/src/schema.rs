@@ -1,4 +1,5 @@
-//! The schema of a value, for built-in kinds (static, from build time) and custom ones (owned).
+//! [`Schema`]: the data model that describes a value's type, properties and merge behaviour.
+//! Schemas of built-in kinds are static; schemas of custom resources are built at run time.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -221,7 +222,8 @@ impl Schema {
             .map(|i| &self.properties[i])
     }
 
-    /// The schema of the field of this name: that of the property, or of the values of a map.
+    /// The schema of the named field: the declared property's schema, or else the schema of a map's
+    /// values.
     pub fn member(&self, name: &str) -> Option<&Schema> {
         match self.property(name) {
             Some(p) => Some(&p.schema),
@@ -239,7 +241,7 @@ pub struct Property {
     pub schema: SchemaRef,
     /// The index among the required properties, if it is required.
     pub required: Option<u16>,
-    /// How it is encoded when it is empty.
+    /// How Go encodes the property when it is empty.
     pub omit: Omit,
     /// The empty value, if it is never omitted.
     pub empty: Option<Value>,
@@ -266,7 +268,7 @@ impl Property {
             .is_some_and(|d| self.omit == Omit::Null || !is_zero(d))
     }
 
-    /// The map type of the property, or else of its schema.
+    /// The map type of the property, or else the map type of its schema.
     pub fn map_type(&self) -> MapType {
         if self.map_type == MapType::Unset {
             self.schema.map_type

@@ -1,7 +1,7 @@
-//! Parses YAML bodies to JSON values.
+//! Parses YAML request bodies to JSON values. No I/O.
 //!
-//! Scalars have the meaning of upstream's library, which follows YAML 1.1: `yes` is true and `0644` is octal. Aliases are
-//! copies, and each counts for the budget.
+//! Scalars are interpreted as by upstream's library, which follows YAML 1.1: `yes` is true and
+//! `0644` is octal. Aliases are expanded to copies, each of which is charged to the memory budget.
 
 use std::collections::HashMap;
 
@@ -11,7 +11,7 @@ use serde_json::{Map, Number, Value};
 use crate::budget::{Budget, DEPTH_MAX, Exceeded};
 use crate::json::{self, SyntaxError};
 
-/// The most keys that are reported as repeated.
+/// The maximum number of duplicate keys that are reported.
 const REPEATED_MAX: usize = 100;
 /// The merge key, which adds the fields of other objects.
 const MERGE_KEY: &str = "<<";
@@ -55,15 +55,16 @@ pub fn parse(body: &[u8]) -> Result<Value, YamlError> {
     parse_strict(body).map(|(value, _)| value)
 }
 
-/// Parses a whole body as [`parse`] does, and reports keys that an object has twice, in the words of upstream's library. The last one of
-/// them wins.
+/// Like [`parse`], but also reports duplicate keys, with the messages of upstream's library. The
+/// last duplicate wins.
 ///
 /// # Errors
 /// [`YamlError`] if the body is not a single document that JSON can express.
 pub fn parse_strict(body: &[u8]) -> Result<(Value, Vec<String>), YamlError> {
     if body.trim_ascii_start().starts_with(b"{") {
         match json::parse(body) {
-            // The message has the line of a key, which only this parser knows.
+            // With duplicates the body is parsed again as YAML, because the message needs the key's
+            // line number.
             Ok(parsed) if parsed.duplicates.is_empty() => return Ok((parsed.value, Vec::new())),
             Err(SyntaxError::Exceeded(e)) => return Err(e.into()),
             _ => {}
@@ -93,7 +94,7 @@ struct Loader<'a> {
     budget: Budget,
     /// The line of the last event, from 1.
     line: usize,
-    /// Reports of keys that an object has twice.
+    /// The messages about duplicate keys.
     repeated: Vec<String>,
 }
 

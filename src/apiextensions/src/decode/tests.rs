@@ -1,3 +1,5 @@
+//! Tests of decoding custom resources: kind checks, `fieldValidation`, and results of patches.
+
 use serde_json::json;
 
 use super::*;

@@ -1,4 +1,5 @@
-//! The approval that definitions in the groups of Kubernetes need.
+//! Checks the `api-approved.kubernetes.io` annotation, which CRDs in the `k8s.io` and
+//! `kubernetes.io` groups need. No I/O.
 
 use kontiki_api::object::text;
 use serde_json::Value;
@@ -32,7 +33,7 @@ pub(super) fn annotation(definition: &Value) -> &str {
     text(definition, &["metadata", "annotations", ANNOTATION])
 }
 
-/// What the annotation says, and why.
+/// Classifies the annotation, and returns a message that explains the result.
 pub(super) fn state(annotation: &str) -> (Approval, String) {
     if annotation.is_empty() {
         let why =

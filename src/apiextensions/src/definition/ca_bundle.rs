@@ -1,4 +1,4 @@
-//! Whether the CA bundle of a conversion webhook has certificates.
+//! Checks that the CA bundle of a CRD's conversion webhook contains certificates. No I/O.
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -9,7 +9,7 @@ const END: &str = "-----END CERTIFICATE-----";
 /// Checks a bundle, which is PEM in base64.
 ///
 /// # Errors
-/// Why it has no certificates.
+/// Returns the reason if the bundle contains no certificate.
 pub(super) fn check(bundle: &str) -> Result<(), String> {
     const NONE: &str = "unable to load root certificates: unable to parse bytes as PEM block";
     let pem = BASE64_STANDARD.decode(bundle).map_err(|_| NONE)?;
@@ -32,7 +32,7 @@ pub(super) fn check(bundle: &str) -> Result<(), String> {
     }
 }
 
-/// Whether these bytes are one sequence in DER, which every certificate is.
+/// Whether these bytes are a single DER sequence, as every certificate is.
 fn is_sequence(der: &[u8]) -> bool {
     let [0x30, length, rest @ ..] = der else {
         return false;

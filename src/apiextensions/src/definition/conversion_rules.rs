@@ -1,4 +1,4 @@
-//! The rules for `spec.conversion`.
+//! Validates `spec.conversion` of a CRD. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -14,8 +14,8 @@ use super::node::SchemaNode;
 const REVIEW_VERSIONS: [&str; 2] = ["v1", "v1beta1"];
 const URL_FORM: &str = "; desired format: https://host[/path]";
 
-/// Validates the conversion. A CA bundle that cannot be read keeps a new definition from being established, and is
-/// refused later (`requires_ca_bundle`).
+/// Validates the conversion. An invalid CA bundle is refused only with `requires_ca_bundle`; in a
+/// new CRD it just prevents the `Established` condition.
 pub(super) fn validate(
     errors: &mut Errors,
     at: &At<'_>,
@@ -31,7 +31,7 @@ pub(super) fn validate(
     let webhook = conversion.schema("webhook");
     let client = webhook.and_then(|w| w.schema("clientConfig"));
     let versions = webhook.map_or(&[][..], |w| w.list("conversionReviewVersions"));
-    // These are the names of the fields in the API's first version.
+    // Upstream's errors use the field names of `v1beta1`.
     let (client_at, versions_at) = (
         at.child("webhookClientConfig"),
         at.child("conversionReviewVersions"),
@@ -120,7 +120,8 @@ fn validate_url(errors: &mut Errors, at: &At<'_>, url: &str) {
 }
 
 fn validate_service(errors: &mut Errors, at: &At<'_>, service: SchemaNode<'_>) {
-    // Upstream confuses the two in its errors; these name the missing field.
+    // Upstream swaps `name` and `namespace` in these errors. Here they name the field that is
+    // missing.
     for key in ["name", "namespace"] {
         if service.text(key).is_empty() {
             errors.required(&at.child(key), "");

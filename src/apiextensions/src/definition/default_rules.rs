@@ -1,4 +1,5 @@
-//! The rules for the defaults in a schema: each has to be valid by its own schema.
+//! Validates the `default` values in a CRD's schema: each must be valid against the schema that
+//! declares it. No I/O.
 
 use kontiki_api::field::Error;
 use serde_json::{Value, json};
@@ -43,7 +44,7 @@ fn validate_default(errors: &mut Errors, at: &At<'_>, schema: SchemaNode<'_>, va
     }
     for error in StructuralSchema::parse(schema.0).validate(value, None) {
         let is_of_value = matches!(error.field.as_str(), "" | "<nil>");
-        // Rules are validated apart from the schema.
+        // Errors about a null default itself are not reported here.
         if is_of_value && error.value.as_deref() == Some("null") {
             continue;
         }

@@ -1,4 +1,4 @@
-//! The defaults of a definition (upstream's `SetDefaults_CustomResourceDefinition`).
+//! Sets the defaults of a CRD (upstream's `SetDefaults_CustomResourceDefinition`). No I/O.
 
 use kontiki_api::object::{get, list, map_mut, text};
 use serde_json::{Value, json};
@@ -42,7 +42,7 @@ pub fn set_defaults(definition: &mut Value) {
     }
 }
 
-/// Adds the storage version to the versions in which objects may be stored.
+/// Adds the storage version to `status.storedVersions`.
 pub fn record_storage_version(definition: &mut Value) {
     let Some(storage) = storage_version(definition).map(Value::from) else {
         return;

@@ -1,13 +1,14 @@
-//! [`Errors`] with a bound, and [`At`], a path that costs nothing until an error needs it.
+//! Helpers for CRD validation: [`Errors`], a size-limited list of field errors, and [`At`], a field
+//! path that is formatted only for an error.
 
 use kontiki_api::field::{Error, ErrorKind, Path};
 use serde_json::Value;
 
-/// How many bytes of errors are collected. The names of a schema's properties are part of every path below them, so that
-/// a small definition can have errors of any size.
+/// The maximum size of the collected errors. A property's name is part of every path below it, so a
+/// small CRD could otherwise produce errors of any size.
 const ERROR_BYTES_MAX: usize = 256 * 1024;
 
-/// The errors of a definition. Those beyond [`ERROR_BYTES_MAX`] are left out.
+/// The validation errors of a CRD. Errors beyond [`ERROR_BYTES_MAX`] are dropped.
 #[derive(Debug, Default)]
 pub(super) struct Errors {
     list: Vec<Error>,
@@ -22,7 +23,7 @@ impl Errors {
         }
     }
 
-    /// Adds errors that were bounded where they were found.
+    /// Adds errors whose size the caller has already limited.
     pub(super) fn extend(&mut self, errors: Vec<Error>) {
         errors.into_iter().for_each(|error| self.push(error));
     }
@@ -41,7 +42,7 @@ impl Errors {
         self.add(at, |p| Error::forbidden(p, detail));
     }
 
-    /// An invalid value. It is copied only if there is room for the error.
+    /// Adds an `Invalid` error. The value is copied only if there is room for the error.
     pub(super) fn invalid<'v>(
         &mut self,
         at: &At<'_>,
@@ -55,7 +56,7 @@ impl Errors {
         });
     }
 
-    /// An unsupported value. `supported` keeps its order.
+    /// Adds a `NotSupported` error. `supported` keeps its order.
     pub(super) fn not_supported(&mut self, at: &At<'_>, value: &str, supported: &[&str]) {
         self.add(at, |p| {
             let list: Vec<String> = supported.iter().map(|s| format!("{s:?}")).collect();
@@ -78,7 +79,7 @@ impl Errors {
     }
 }
 
-/// The value of an error.
+/// The offending value that an error prints.
 pub(super) enum Shown<'v> {
     Text(&'v str),
     Json(&'v Value),

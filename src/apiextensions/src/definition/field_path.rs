@@ -1,4 +1,5 @@
-//! Paths of fields in a schema, as in `.spec.color` and `.spec['some.name']` (upstream's `cel.ValidFieldPath`).
+//! Resolves field paths such as `.spec.color` and `.spec['some.name']` in a CRD's schema
+//! (upstream's `cel.ValidFieldPath`). No I/O.
 
 use super::node::SchemaNode;
 
@@ -39,7 +40,7 @@ pub(super) fn find<'a>(
     Ok(found)
 }
 
-/// The schema of a field, or that of the values of a map.
+/// The schema of a property, or else the schema of a map's values.
 fn below<'a>(schema: SchemaNode<'a>, name: &str) -> Option<SchemaNode<'a>> {
     if schema.has("properties") {
         schema.property(name)

@@ -1,4 +1,5 @@
-//! The formats of strings and numbers that schemas can name.
+//! Produces warnings for `format` values in a CRD's schemas that the API server does not validate.
+//! No I/O.
 
 use std::collections::BTreeSet;
 
@@ -38,7 +39,7 @@ const STRING_FORMATS: [&str; 26] = [
     "uuid5",
 ];
 
-/// The warnings for formats that are not validated, and that `old` does not have.
+/// The warnings for unrecognized formats that `old` did not already use.
 pub fn warnings(new: &Value, old: Option<&Value>) -> Vec<String> {
     let known = old.map(unrecognized).unwrap_or_default();
     let formats = unrecognized(new).into_iter().filter(|f| !known.contains(f));

@@ -1,4 +1,4 @@
-//! The rules for `x-kubernetes-list-type` and `x-kubernetes-map-type`.
+//! Validates `x-kubernetes-list-type` and `x-kubernetes-map-type` in a CRD's schema. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -64,7 +64,7 @@ fn validate_type(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, wanted: &s
     }
 }
 
-/// The items of a set are compared as a whole.
+/// Checks that the items of a set are atomic, because they are compared as a whole.
 fn validate_set_items(errors: &mut Errors, at: &At<'_>, items: SchemaNode<'_>) {
     let why = "must be atomic as item of a list with x-kubernetes-list-type=set";
     let stated = items.get(LIST_TYPE).unwrap_or(&Value::Null);
@@ -125,7 +125,7 @@ fn validate_keys(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>) {
     }
 }
 
-/// Every item has a value for each key.
+/// Checks that every key field is required or has a default.
 fn validate_key_fields(errors: &mut Errors, at: &At<'_>, keys: &[Value], items: SchemaNode<'_>) {
     let required = items.list("required").iter().filter_map(Value::as_str);
     let required: BTreeSet<&str> = required.collect();

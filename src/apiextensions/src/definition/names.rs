@@ -1,5 +1,5 @@
-//! The status of a definition: which of its names are accepted, and its conditions (upstream's naming, establishing, approval
-//! and finalizing controllers).
+//! Computes the status of a CRD: its accepted names and its conditions (upstream's naming,
+//! establishing, approval and finalizer controllers). No I/O.
 
 use std::collections::BTreeSet;
 
@@ -11,19 +11,19 @@ use super::approval::{self, Approval};
 use super::ca_bundle;
 use super::defaults::storage_version;
 
-/// The finalizer that keeps a deleted definition until its objects are gone.
+/// The finalizer that keeps a deleted CRD until its objects are deleted.
 pub const CLEANUP_FINALIZER: &str = "customresourcecleanup.apiextensions.k8s.io";
 
-/// How the deletion of a definition's objects goes.
+/// The progress of deleting a CRD's objects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cleanup {
-    /// The definition is marked for deletion, and nothing else has happened.
+    /// The CRD is marked for deletion, and the cleanup has not started.
     Pending,
     /// The objects are being deleted.
     InProgress,
-    /// There are no objects any more.
+    /// All objects are deleted.
     Completed,
-    /// The definition never had objects.
+    /// The CRD was never established, so it has no objects.
     NeverEstablished,
 }
 
@@ -35,8 +35,8 @@ struct Condition {
     message: String,
 }
 
-/// The new status of a definition; `None` if nothing changes. `others` are all other definitions; those of the same group
-/// keep the names that they have. `now` is RFC 3339 text.
+/// The new status of a CRD; `None` if nothing changes. `others` are all other CRDs; those in the
+/// same group keep their accepted names. `now` is RFC 3339 text.
 pub fn status(definition: &Value, others: &[&Value], now: &str) -> Option<Value> {
     let old = definition.get("status").unwrap_or(&Value::Null);
     let mut status = old.as_object().cloned().unwrap_or_default();
@@ -156,13 +156,14 @@ fn accept_names(definition: &Value, others: &[&Value]) -> (Map<String, Value>, C
     (names, accepted)
 }
 
-/// The names in a field, which has one or a list of them.
+/// The names in a field that holds one name or a list of names.
 fn texts(field: Option<&Value>) -> impl Iterator<Item = &str> {
     let list = field.and_then(Value::as_array).into_iter().flatten();
     field.into_iter().chain(list).filter_map(Value::as_str)
 }
 
-/// The condition `Established`, if it changes. It stays true when names are changed to some that are in use.
+/// The `Established` condition, if it changes. It stays true even if the names are later changed to
+/// conflicting ones.
 fn established(definition: &Value, names_accepted: bool) -> Option<Condition> {
     let conditions = list(definition, &["status", "conditions"]);
     if is_condition_true(definition, "Established") {
@@ -190,7 +191,7 @@ fn established(definition: &Value, names_accepted: bool) -> Option<Condition> {
     })
 }
 
-/// The condition of definitions in the groups of Kubernetes.
+/// The API approval condition of CRDs in the protected Kubernetes groups.
 fn approved(definition: &Value) -> Option<Condition> {
     if !approval::is_protected(text(definition, &["spec", "group"])) {
         return None;
@@ -245,7 +246,7 @@ fn find<'a>(conditions: &'a [Value], kind: &str) -> Option<&'a Value> {
     conditions.iter().find(|c| text(c, &["type"]) == kind)
 }
 
-/// Sets a condition. Its time changes with its status.
+/// Sets a condition. `lastTransitionTime` changes only when its status does.
 fn set_condition(conditions: &mut Vec<Value>, new: Condition, now: &str) {
     let at = conditions
         .iter()

@@ -1,4 +1,5 @@
-//! [`SchemaNode`]: a schema of a definition as its author wrote it, with the defaults of the API's type.
+//! [`SchemaNode`]: read-only access to the raw, possibly invalid JSON schema in a CRD, for
+//! validating the CRD.
 
 use kontiki_api::object::{list, text};
 use serde_json::{Map, Value};
@@ -7,7 +8,7 @@ use serde_json::{Map, Value};
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SchemaNode<'a>(pub(super) &'a Value);
 
-/// Fields for which missing and empty is the same. Of all others, every value but null is set.
+/// Fields for which empty is the same as missing. Any other field counts as set unless it is null.
 const OMITTED_IF_EMPTY: [&str; 22] = [
     "$schema",
     "allOf",
@@ -33,7 +34,7 @@ const OMITTED_IF_EMPTY: [&str; 22] = [
     "x-kubernetes-list-map-keys",
 ];
 
-/// The fields that hold lists of schemas for the same value.
+/// The logical junctors: fields that hold lists of schemas for the same value.
 pub(super) const JUNCTORS: [&str; 3] = ["allOf", "anyOf", "oneOf"];
 
 impl<'a> SchemaNode<'a> {
@@ -86,7 +87,7 @@ impl<'a> SchemaNode<'a> {
         self.0.get(key).filter(|v| v.is_object()).map(SchemaNode)
     }
 
-    /// Whether values are integers or strings, and types may be stated as in `anyOf: [{type: integer}, {type: string}]`.
+    /// Whether the schema has the int-or-string pattern `anyOf: [{type: integer}, {type: string}]`.
     pub(super) fn is_int_or_string_any_of(self) -> bool {
         let only = |v: &Value, wanted: &str| {
             let node = SchemaNode(v);

@@ -1,4 +1,5 @@
-//! The rules for every schema of a definition, structural or not (upstream's `ValidateCustomResourceDefinitionOpenAPISchema`).
+//! Validates the keywords of a CRD's schema, whether it is structural or not (upstream's
+//! `ValidateCustomResourceDefinitionOpenAPISchema`). No I/O.
 
 use super::errors::{At, Errors};
 use super::field_path;
@@ -6,7 +7,7 @@ use super::list_rules;
 use super::node::SchemaNode;
 
 const TYPES: [&str; 6] = ["array", "boolean", "integer", "number", "object", "string"];
-/// The reasons that a rule may give for its error.
+/// The allowed values of `reason` in a CEL validation rule.
 const REASONS: [&str; 4] = [
     "FieldValueDuplicate",
     "FieldValueForbidden",
@@ -17,9 +18,10 @@ const REASONS: [&str; 4] = [
 /// The position of a schema in the definition.
 #[derive(Clone, Copy, Default)]
 struct Place<'a> {
-    /// Whether it describes `apiVersion`, `kind` or `metadata` of an object, or a part of them.
+    /// Whether the schema describes `apiVersion`, `kind` or `metadata` of an object, or a part of
+    /// them.
     in_metadata: bool,
-    /// Where defaults are forbidden, if they are here.
+    /// The reason why defaults are forbidden here, if they are.
     without_defaults: Option<NoDefaults<'a>>,
 }
 
@@ -29,7 +31,7 @@ enum NoDefaults<'a> {
     MetadataMap,
 }
 
-/// Adds the errors of the schema of whole objects.
+/// Validates the root schema of a version.
 pub(super) fn validate(errors: &mut Errors, at: &At<'_>, schema: SchemaNode<'_>) {
     validate_schema(errors, at, schema, Place::default(), true);
 }
@@ -139,7 +141,7 @@ fn validate_fields(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, place: P
     }
 }
 
-/// Validates the fields of a rule without compiling it.
+/// Validates the fields of a CEL validation rule without compiling it.
 fn validate_rule(errors: &mut Errors, at: &At<'_>, schema: SchemaNode<'_>, rule: SchemaNode<'_>) {
     const NOT_EMPTY: &str = "must be non-empty if specified";
     const ONE_LINE: &str = "must not contain line breaks";

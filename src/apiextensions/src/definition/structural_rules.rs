@@ -1,5 +1,6 @@
-//! What makes a schema structural: it names the type of every field outside of `allOf`, `anyOf`, `oneOf` and `not`, which
-//! only restrict values (upstream's `schema.ValidateStructural`).
+//! Validates that a CRD's schema is structural: it gives the type of every field outside of
+//! `allOf`, `anyOf`, `oneOf` and `not`, which may only restrict values (upstream's
+//! `schema.ValidateStructural`). No I/O.
 
 use kontiki_api::field::Error;
 
@@ -14,7 +15,7 @@ enum Level {
     Field,
 }
 
-/// Why this schema cannot be read as a structural one at all, if so.
+/// The reason why the schema uses something that structural schemas do not support, if it does.
 pub(super) fn unsupported(schema: SchemaNode<'_>) -> Option<String> {
     const FIELDS: [(&str, &str); 7] = [
         ("id", "id"),
@@ -39,7 +40,7 @@ pub(super) fn unsupported(schema: SchemaNode<'_>) -> Option<String> {
     schema.children().find_map(unsupported)
 }
 
-/// Adds the errors of a schema of which everything is [supported](unsupported), sorted by their text.
+/// Validates a schema for which [`unsupported`] found nothing. The errors are sorted by their text.
 pub(super) fn validate(errors: &mut Errors, at: &At<'_>, schema: SchemaNode<'_>) {
     let start = errors.len();
     validate_invariants(errors, at, schema, Level::Root);
@@ -127,7 +128,8 @@ fn validate_type(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, level: Lev
     }
 }
 
-/// `kind`, `apiVersion` and `metadata` have their types from Kubernetes. A definition can only restrict names.
+/// Validates `kind`, `apiVersion` and `metadata`. Kubernetes defines their types; a CRD can only
+/// restrict the names.
 fn validate_meta_fields(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, level: Level) {
     let at = at.child("properties");
     let is_object = level == Level::Root || s.is_true("x-kubernetes-embedded-resource");
@@ -161,7 +163,7 @@ fn validate_meta_fields(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, lev
     }
 }
 
-/// Where types may be stated in an `anyOf`, to describe integers or strings.
+/// The `anyOf` lists that may contain types, as an exception for int-or-string.
 #[derive(Clone, Copy, Default)]
 struct Excepted {
     /// In the schema's own `anyOf`.
@@ -170,7 +172,7 @@ struct Excepted {
     first_any_of: bool,
 }
 
-/// Validates what restricts the values of a schema.
+/// Validates the `allOf`, `anyOf`, `oneOf` and `not` of a schema.
 fn validate_restrictions(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, excepted: Excepted) {
     for key in JUNCTORS {
         if key == "anyOf" && excepted.any_of {

@@ -1,4 +1,4 @@
-//! What is refused, with the paths and messages of Kubernetes.
+//! Tests that invalid CRDs are refused with upstream's field paths and messages.
 
 #![allow(
     clippy::needless_pass_by_value,
@@ -190,7 +190,7 @@ fn versions_are_validated_where_they_differ() {
     );
     assert_eq!(errors(&one), [expected]);
 
-    // The same field can have a schema in one version only.
+    // Only one of the versions has a schema for the selectable field.
     let mut selected = with_field(json!({"type": "string"}));
     selected["selectableFields"] = json!([{"jsonPath": ".a"}]);
     let other = json!({"selectableFields": [{"jsonPath": ".a"}]});

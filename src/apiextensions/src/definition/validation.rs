@@ -1,7 +1,9 @@
-//! The errors of a definition, with the paths and messages of Kubernetes.
+//! Validates CRDs on create, update and status update, with upstream's field paths and messages. No
+//! I/O.
 //!
-//! Upstream moves what all versions have in common to the top of the spec before it validates. Its errors have the paths
-//! from there, and so have these: `spec.validation` for one schema, `spec.versions[0].schema` for several.
+//! Before it validates, upstream moves the fields that are equal in all versions to the top of the
+//! spec. The error paths here match that: `spec.validation` for one shared schema,
+//! `spec.versions[0].schema` for different ones.
 
 use std::collections::BTreeSet;
 
@@ -21,7 +23,7 @@ use super::{
 };
 use crate::rules::Rules;
 
-/// The errors of a new definition.
+/// Validates a new CRD.
 pub fn validate(definition: &Value) -> Vec<Error> {
     let mut errors = Errors::default();
     let spec = get(definition, &["spec"]).unwrap_or(&Value::Null);
@@ -38,14 +40,14 @@ pub fn validate(definition: &Value) -> Vec<Error> {
     errors.into_list()
 }
 
-/// The errors of a changed definition.
+/// Validates an update of a CRD.
 pub fn validate_update(new: &Value, old: &Value) -> Vec<Error> {
     let mut errors = Errors::default();
     validate_object(&mut errors, new, Some(old));
     errors.into_list()
 }
 
-/// The errors of a changed status.
+/// Validates an update of a CRD's status.
 pub fn validate_status(new: &Value) -> Vec<Error> {
     let mut errors = Errors::default();
     validate_accepted_names(&mut errors, new);
@@ -137,7 +139,7 @@ fn validate_spec(errors: &mut Errors, at: &At<'_>, definition: &Value, old: Opti
     validate_names(errors, &names_at, names);
     version_rules::validate_common(errors, at, &parts);
     if let Some(conversion) = SchemaNode(spec).schema("conversion") {
-        // A bundle that cannot be read stays valid until it is replaced by one that can.
+        // An invalid CA bundle is tolerated until it has once been replaced by a valid one.
         let requires_ca_bundle = old.is_some_and(|old| {
             let path = ["spec", "conversion", "webhook", "clientConfig", "caBundle"];
             let bundle = text(old, &path);
@@ -212,7 +214,7 @@ fn validate_accepted_names(errors: &mut Errors, definition: &Value) {
     }
 }
 
-/// Versions stay in the spec while objects may be stored in them.
+/// Checks that every version in `status.storedVersions` is still in the spec.
 fn validate_stored_versions(errors: &mut Errors, definition: &Value) {
     let stored = list(definition, &["status", "storedVersions"]);
     let status = At::new("status");
@@ -282,12 +284,13 @@ pub(super) fn validate_schema(errors: &mut Errors, at: &At<'_>, schema: SchemaNo
     }
     match unsupported {
         Some(why) => errors.invalid(at, "", why),
-        // The types of rules come from the schema, which has to be valid.
+        // CEL rules get their types from the schema, so they are compiled only if it is valid.
         None => errors.extend(Rules::compile(schema.0, &at.path()).1),
     }
 }
 
-/// The versions as upstream shows them in errors. What they have in common is not a part of them.
+/// The versions as upstream prints them in errors, without the fields that are equal in all of
+/// them.
 fn shown_versions(spec: &Value, parts: &Versions<'_>) -> String {
     let Some(versions) = spec.get("versions").and_then(Value::as_array) else {
         return "null".to_owned();

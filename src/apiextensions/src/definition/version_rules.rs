@@ -1,4 +1,5 @@
-//! The rules for versions: schema, subresources, printer columns and selectable fields.
+//! Validates the versions of a CRD: schema, subresources, printer columns and selectable fields. No
+//! I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,9 +12,9 @@ use super::field_path;
 use super::node::SchemaNode;
 use super::validation::validate_schema;
 
-/// How many fields the selectors of a version can name.
+/// The maximum number of selectable fields of a version.
 const SELECTABLE_FIELDS_MAX: usize = 8;
-/// How long the warning of a deprecated version is at most.
+/// The maximum length of a version's deprecation warning.
 const WARNING_BYTES_MAX: usize = 256;
 const COLUMN_TYPES: [&str; 5] = ["boolean", "date", "integer", "number", "string"];
 const COLUMN_FORMATS: [&str; 8] = [
@@ -27,7 +28,8 @@ const COLUMN_FORMATS: [&str; 8] = [
     "password",
 ];
 const SCHEMA: [&str; 2] = ["schema", "openAPIV3Schema"];
-/// The fields that the schema of whole objects may have if the subresource `status` exists, with upstream's names for them.
+/// The fields that the root schema may have if the `status` subresource is enabled, with upstream's
+/// names for them.
 const ROOT_FIELDS: [(&str, &str); 22] = [
     ("description", "Description"),
     ("type", "Type"),
@@ -56,7 +58,7 @@ const ROOT_FIELDS: [(&str, &str); 22] = [
     ("x-kubernetes-validations", "XValidations"),
 ];
 
-/// The versions of a definition, and what they have in common.
+/// The versions of a CRD, and the parts that are equal in all of them.
 pub(super) struct Versions<'a> {
     pub(super) all: &'a [Value],
     common: [Option<Option<&'a Value>>; 4],
@@ -64,7 +66,7 @@ pub(super) struct Versions<'a> {
     old_schemas: BTreeMap<&'a str, &'a Value>,
 }
 
-/// The fields of a version that upstream moves to the spec if all versions have the same.
+/// A field of a version that upstream moves to the spec if it is equal in all versions.
 #[derive(Clone, Copy)]
 pub(super) enum Part {
     Schema,
@@ -105,7 +107,7 @@ impl<'a> Versions<'a> {
             let first = all.first().and_then(|v| part.of(v));
             all.iter().all(|v| part.of(v) == first).then_some(first)
         });
-        // Whether these fields exist depends on the schema.
+        // Selectable fields refer to the schema, so they are shared only if the schema is.
         if common[Part::Schema as usize].is_none() {
             common[Part::SelectableFields as usize] = None;
         }
@@ -120,12 +122,13 @@ impl<'a> Versions<'a> {
         }
     }
 
-    /// Whether the version had this schema before. What was valid then stays valid.
+    /// Whether the version had this schema before the update. An unchanged schema is not validated
+    /// again.
     fn had_schema(&self, version: &Value, schema: &Value) -> bool {
         self.old_schemas.get(text(version, &["name"])) == Some(&schema)
     }
 
-    /// What only this version has.
+    /// A part of this version, unless it is equal in all versions.
     pub(super) fn own<'v>(&self, version: &'v Value, part: Part) -> Option<&'v Value> {
         match self.common[part as usize] {
             Some(_) => None,
@@ -133,13 +136,13 @@ impl<'a> Versions<'a> {
         }
     }
 
-    /// What all versions have.
+    /// A part that is equal in all versions.
     fn common(&self, part: Part) -> Option<&'a Value> {
         self.common[part as usize].flatten()
     }
 }
 
-/// Validates what a version does not have in common with the others.
+/// Validates the parts of a version that differ from other versions.
 pub(super) fn validate_version(
     errors: &mut Errors,
     at: &At<'_>,
@@ -156,7 +159,7 @@ pub(super) fn validate_version(
     validate_parts(errors, at, own);
 }
 
-/// Validates what all versions have in common.
+/// Validates the parts that are equal in all versions.
 pub(super) fn validate_common(errors: &mut Errors, at: &At<'_>, versions: &Versions<'_>) {
     let Some(first) = versions.all.first() else {
         return;
@@ -186,7 +189,8 @@ fn validate_schema_of(
     }
 }
 
-/// Validates all but the schema. `part` returns each with the version that it is from.
+/// Validates all parts except the schema. `part` returns each part with the version that it comes
+/// from.
 fn validate_parts<'a>(
     errors: &mut Errors,
     at: &At<'_>,
@@ -340,7 +344,8 @@ fn validate_selectable(errors: &mut Errors, at: &At<'_>, fields: &[Value], schem
     }
 }
 
-/// The schema of the status is a part of that of whole objects. Outside of it, there can only be what says nothing of the status.
+/// Status updates are validated against the `status` property alone, so the root schema may only
+/// use keywords that cannot constrain the status.
 fn validate_root_with_status(errors: &mut Errors, at: &At<'_>, schema: SchemaNode<'_>) {
     let kind = schema.text("type");
     if !kind.is_empty() && kind != "object" {

@@ -1,4 +1,5 @@
-//! The compilation of rules, with the limits on their worst-case costs.
+//! Compiles the CEL validation rules of a CRD's schema, and enforces the limits on their estimated
+//! cost. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -11,19 +12,20 @@ use serde_json::Value;
 use super::place::Place;
 use super::{Rule, SchemaRules};
 
-/// The worst-case cost of one rule for all values that an object can have.
+/// The limit on the estimated cost of one rule, summed over all values of an object that it applies
+/// to.
 const RULE_COST_MAX: u64 = 10_000_000;
 
-/// The worst-case cost of all rules of a schema.
+/// The limit on the estimated cost of all rules of a schema.
 const SCHEMA_COST_MAX: u64 = 100_000_000;
 
 /// How many of the most expensive rules are named when the costs of a schema are too high.
 const EXPENSIVE_RULES_MAX: usize = 4;
 
-/// How many bytes of errors are collected. The names of properties are a part of every path below them.
+/// The maximum size of the collected errors. A property's name is part of every path below it.
 const ERROR_BYTES_MAX: usize = 256 * 1024;
 
-/// Where a schema is, and what is known of its values there.
+/// The position of a subschema, and the bounds that its ancestors put on its values.
 #[derive(Clone, Copy)]
 struct Context<'a> {
     place: &'a Place<'a>,
@@ -32,13 +34,14 @@ struct Context<'a> {
     is_resource: bool,
     /// How many such values an object can have; `None` if nothing limits them.
     cardinality: Option<u64>,
-    /// The outermost list or map whose values cannot be compared with earlier ones.
+    /// The outermost list or map whose values cannot be matched with old values, so that `oldSelf`
+    /// is not allowed.
     uncorrelated: Option<&'a Place<'a>>,
     depth: usize,
 }
 
 impl<'a> Context<'a> {
-    /// The context of a schema right below this one.
+    /// The context of a direct subschema.
     fn below<'b>(
         &self,
         place: &'b Place<'b>,
@@ -113,7 +116,7 @@ impl Compiler {
         }
     }
 
-    /// The rules of a schema; `None` if neither it nor a schema below has any.
+    /// Compiles the rules of a schema; `None` if neither it nor a subschema has any.
     fn compile(&mut self, schema: &Value, context: Context<'_>) -> Option<SchemaRules> {
         if context.depth > DEPTH_MAX {
             return None;
@@ -339,7 +342,7 @@ fn invalid(at: &Path, rule: &Value, detail: String) -> Error {
     }
 }
 
-/// JSON with the escapes of Go.
+/// Quotes a string as Go's JSON encoder does.
 fn quoted(text: &str) -> String {
     let escapes = BTreeMap::from([('<', "\\u003c"), ('>', "\\u003e"), ('&', "\\u0026")]);
     let json = Value::from(text).to_string();

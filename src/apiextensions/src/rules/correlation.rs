@@ -1,11 +1,12 @@
-//! What a value was before an update.
+//! Pairs the values of an updated custom resource with their old values, for `oldSelf` and for
+//! ratcheting of CEL validation rules. No I/O.
 
 use std::cell::OnceCell;
 use std::collections::HashMap;
 
 use serde_json::Value;
 
-/// A value with what it was before.
+/// A new value with its old value.
 #[derive(Debug)]
 pub(super) struct Correlated<'a> {
     new: &'a Value,
@@ -23,13 +24,13 @@ impl<'a> Correlated<'a> {
         self.old
     }
 
-    /// Whether the value is as before. It is compared once.
+    /// Whether the new value equals the old one. The result is cached.
     pub(super) fn is_unchanged(&self) -> bool {
         *self.is_equal.get_or_init(|| self.new == self.old)
     }
 }
 
-/// What is known of a value before the update: its own, or that of the nearest value around it.
+/// The old/new pair of a value, or else the pair of its nearest ancestor that has one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Correlation<'a, 'c> {
     pub(super) own: Option<&'c Correlated<'a>>,
@@ -37,7 +38,7 @@ pub(super) struct Correlation<'a, 'c> {
 }
 
 impl<'a, 'c> Correlation<'a, 'c> {
-    /// The correlation of a value right below this one.
+    /// The correlation of a direct child value.
     pub(super) fn below(&self, own: Option<&'c Correlated<'a>>) -> Correlation<'a, 'c> {
         Correlation {
             own,
@@ -45,7 +46,7 @@ impl<'a, 'c> Correlation<'a, 'c> {
         }
     }
 
-    /// Whether the update left the value as it was.
+    /// Whether the update left the value unchanged.
     pub(super) fn is_unchanged(&self) -> bool {
         (self.own.or(self.around)).is_some_and(Correlated::is_unchanged)
     }

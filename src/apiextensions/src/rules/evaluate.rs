@@ -1,4 +1,5 @@
-//! The evaluation of rules over an object.
+//! Evaluates the CEL validation rules of a schema against a custom resource, within cost limits. No
+//! I/O.
 
 use kontiki_api::field::{Error, ErrorKind, Path};
 use kontiki_cel::{EvaluationError, Value as Evaluated};
@@ -8,16 +9,16 @@ use super::correlation::{Correlated, Correlation, by_keys, keys_of};
 use super::place::Place;
 use super::{Rule, SchemaRules};
 
-/// What all rules of an object may cost together, in units of CEL.
+/// The limit on the total cost of all rules for one object, in CEL cost units.
 const OBJECT_COST_MAX: u64 = 10_000_000;
 
-/// What one evaluation may cost.
+/// The cost limit of one expression.
 const EVALUATION_COST_MAX: u64 = 1_000_000;
 
-/// The longest message that an expression gives.
+/// The maximum length of a `messageExpression` result.
 const MESSAGE_BYTES_MAX: usize = 5 * 1024;
 
-/// How many bytes of errors are collected.
+/// The maximum size of the collected errors.
 const ERROR_BYTES_MAX: usize = 256 * 1024;
 
 const OUT_OF_BUDGET: &str =
@@ -37,7 +38,7 @@ pub(super) fn evaluate(root: &SchemaRules, new: &Value, old: Option<&Value>) -> 
         own: own.as_ref(),
         around: None,
     };
-    // What stopped the evaluation is among the errors.
+    // The reason for stopping is already among the errors.
     let _ = evaluation.visit(root, new, correlation, &Place::start(&Path::root()));
     evaluation.errors
 }
@@ -151,7 +152,7 @@ impl Evaluation {
         };
         match outcome.value {
             Ok(Evaluated::Bool(true)) => return Ok(()),
-            // The update did not make the value invalid.
+            // Ratcheting: an unchanged value may stay invalid.
             Ok(_) if !is_transition && correlation.is_unchanged() => return Ok(()),
             Ok(_) => {}
             Err(error @ EvaluationError::CostLimit) => {
@@ -193,14 +194,14 @@ impl Evaluation {
     }
 }
 
-/// The message that an expression gave, if it is one line of bounded length.
+/// The result of a `messageExpression`, if it is one line of bounded length.
 fn usable_message(text: &str) -> Option<String> {
     let text = text.trim();
     let is_usable = !text.is_empty() && text.len() <= MESSAGE_BYTES_MAX && !text.contains('\n');
     is_usable.then(|| text.to_owned())
 }
 
-/// The error of a rule that does not hold.
+/// The error for a rule that evaluated to false.
 fn failure(
     rule: &Rule,
     node: &SchemaRules,

@@ -1,8 +1,9 @@
-//! The place of a value, whose text is made only for an error.
+//! The field path of a value during CEL validation, as a linked list that is formatted only for an
+//! error.
 
 use kontiki_api::field::Path;
 
-/// A place below another one.
+/// A field path, linked to its parent's path.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place<'a> {
     above: Option<&'a Place<'a>>,

@@ -1,4 +1,5 @@
-//! Rules, the objects that break them, and the definitions that are refused.
+//! Tests of CEL validation rules: errors for objects that violate them, and CRDs whose rules are
+//! refused.
 
 use kontiki_api::field::Path;
 use serde_json::{Value, json};
@@ -98,7 +99,7 @@ fn rules_stop_when_the_budget_of_the_object_is_spent() {
     let schema = json!({"type": "array", "maxItems": 10, "items": {"type": "string", "maxLength": 1_000,
         "x-kubernetes-validations": [{"rule": rule}]}});
     assert_eq!(errors(&schema, &json!(["a", "c"]), None), [""; 0]);
-    // Objects can be larger than the schema says; other errors report that.
+    // An object can exceed the schema's size limits, which schema validation reports separately.
     let many = Value::Array(vec![json!("a".repeat(20_000)); 100]);
     let many = errors(&schema, &many, None);
     assert_eq!(many.len(), 1, "{many:?}");

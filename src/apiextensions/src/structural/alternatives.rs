@@ -1,4 +1,5 @@
-//! `anyOf`, `oneOf`, `allOf` and `not`.
+//! Validates a custom resource's value against the `anyOf`, `oneOf`, `allOf` and `not` of its
+//! schema. No I/O.
 
 use serde_json::Value;
 
@@ -7,7 +8,8 @@ use super::findings::{Findings, Place};
 use super::node::StructuralNode;
 use super::validate::validate;
 
-/// Validates a value against an alternative, without the old value: upstream tolerates only errors of the schema itself.
+/// Validates a value against one alternative. The old value is not passed, because upstream does
+/// not ratchet errors inside alternatives.
 fn try_alternative(
     node: &StructuralNode,
     v: &Value,

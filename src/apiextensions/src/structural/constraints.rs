@@ -1,4 +1,5 @@
-//! [`Constraints`]: what a schema says about a value beyond its type (`maximum`, `pattern`, `anyOf`, …).
+//! [`Constraints`]: the parsed value validations of a CRD's schema (`maximum`, `pattern`, `anyOf`,
+//! …).
 
 use serde_json::Value;
 
@@ -9,7 +10,8 @@ use super::pattern::Pattern;
 /// The constraints of a value.
 #[derive(Debug, Default)]
 pub(super) struct Constraints {
-    /// The format as it is written, and what it means; `None` if it is not supported, or not for the type.
+    /// The format's name and its check; `None` if the format is unsupported or does not apply to
+    /// the type.
     pub(super) format: Option<(Box<str>, Format)>,
     pub(super) maximum: Option<f64>,
     pub(super) excludes_maximum: bool,
@@ -32,7 +34,7 @@ pub(super) struct Constraints {
 }
 
 impl Constraints {
-    /// Sets the constraint of this name. Returns whether there is one.
+    /// Sets the constraint for a schema keyword. Returns false if the keyword is not a constraint.
     pub(super) fn set(&mut self, key: &str, v: &Value, depth: usize) -> bool {
         // Negative limits are refused when the definition is written.
         let count = v.as_u64();

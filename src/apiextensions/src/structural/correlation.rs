@@ -1,4 +1,5 @@
-//! Finds the old values of updated ones, as upstream correlates them to tolerate errors that an update does not cause.
+//! Matches the values of an updated custom resource with their old values, for validation
+//! ratcheting: errors in unchanged values are tolerated. No I/O.
 
 use std::collections::HashMap;
 
@@ -7,7 +8,7 @@ use serde_json::Value;
 
 use super::node::StructuralNode;
 
-/// The items of an old list by their keys. Only lists of type map have them.
+/// The items of an old list, by their keys. Only lists of type map have keys.
 pub(super) struct Items<'a> {
     keys: &'a [Box<str>],
     items: HashMap<String, &'a Value>,
@@ -27,7 +28,7 @@ impl<'a> Items<'a> {
         Items { keys, items }
     }
 
-    /// The old item with the keys of this one.
+    /// The old item with the same keys as this item.
     pub(super) fn find(&self, item: &Value) -> Option<&'a Value> {
         if self.items.is_empty() {
             return None;
@@ -36,7 +37,7 @@ impl<'a> Items<'a> {
     }
 }
 
-/// The values of the keys as text; `None` if one is missing or no scalar.
+/// The values of the keys as text; `None` if one is missing or not a scalar.
 fn key(keys: &[Box<str>], item: &Value) -> Option<String> {
     let mut text = String::new();
     for key in keys {

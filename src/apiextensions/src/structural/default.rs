@@ -1,4 +1,4 @@
-//! Sets the defaults of a schema.
+//! Sets the `default` values of a CRD's schema in a custom resource, within a memory limit. No I/O.
 
 use serde_json::{Map, Value};
 
@@ -6,19 +6,20 @@ use super::encoded_default::EncodedDefault;
 use super::metadata::is_meta_field;
 use super::node::{Additional, StructuralNode};
 
-/// The maximum memory that the defaults of one object add. An object that reaches it is too large to be stored, and keeps the rest of
-/// its missing fields.
+/// The maximum memory that defaults add to one object. An object that reaches it is too large to
+/// store, and gets no further defaults.
 const ADDED_BYTES_MAX: usize = 32 << 20;
 
-/// Sets the missing fields below `value` that have a default, and those that are null without being nullable. Returns the memory that
-/// was added, in bytes.
+/// Sets the default of each field below `value` that is missing, or null without being nullable.
+/// Returns the added memory, in bytes.
 pub(super) fn default(node: &StructuralNode, value: &mut Value) -> usize {
     let mut defaults = Defaults::new(None);
     defaults.below(node, value);
     ADDED_BYTES_MAX - defaults.left
 }
 
-/// The same, without the large defaults of missing fields: those are returned as JSON. The memory counts them, too.
+/// Like [`default()`], but returns large defaults as pre-encoded JSON instead of adding them. The
+/// returned memory includes them.
 pub(super) fn default_partly<'a>(
     node: &'a StructuralNode,
     value: &mut Value,
@@ -29,15 +30,16 @@ pub(super) fn default_partly<'a>(
     (ADDED_BYTES_MAX - defaults.left, encoded)
 }
 
-/// The defaults of one object, while they are set.
+/// The state of defaulting one object.
 struct Defaults<'a> {
-    /// The memory that they may still add.
+    /// The remaining memory limit, in bytes.
     left: usize,
-    /// Those that are left out as they are encoded; `None` if all are set.
+    /// The large defaults that are returned as JSON; `None` if all defaults are added to the
+    /// object.
     encoded: Option<Vec<EncodedDefault<'a>>>,
-    /// The names of the properties that lead to the present value.
+    /// The property names that lead to the current value.
     path: Vec<&'a str>,
-    /// How many lists and maps the value is in. Those have no path of properties.
+    /// The number of enclosing lists and maps. Inside them, `path` does not identify the value.
     lists: usize,
 }
 
@@ -68,7 +70,7 @@ impl<'a> Defaults<'a> {
         }
     }
 
-    /// A value that is there: null gets the default, unless it is allowed.
+    /// Defaults an existing value: null is replaced by the default unless it is nullable.
     fn member(&mut self, node: &'a StructuralNode, value: &mut Value) {
         if value.is_null()
             && !node.nullable
@@ -112,12 +114,14 @@ impl<'a> Defaults<'a> {
         Some(default.value.clone())
     }
 
-    /// Whether the default of a missing property of `node` is left out of the object, as it is encoded.
+    /// Records a missing property's default as pre-encoded JSON, if it qualifies. Returns true if
+    /// it must not be added to the object.
     fn leaves_out(&mut self, node: &StructuralNode, property: &'a StructuralNode) -> bool {
         let [.., name] = self.path[..] else {
             return false;
         };
-        // The metadata of objects and of embedded resources is checked once more.
+        // The metadata of objects and embedded resources is checked again later, so it must be in
+        // the object.
         let is_metadata = (self.path.len() == 1 || node.embedded_resource) && is_meta_field(name);
         let Some(all) = self.encoded.as_mut() else {
             return false;

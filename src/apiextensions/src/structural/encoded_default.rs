@@ -1,24 +1,25 @@
-//! [`EncodedDefault`]: a large default as JSON, which is encoded once and not for each object that lacks the field.
+//! [`EncodedDefault`]: caches the JSON of a large default in a CRD's schema, so that it is not
+//! encoded again for each object that lacks the field.
 
 use super::default::default;
 use super::node::{DefaultValue, StructuralNode};
 use super::prune::prune_value;
 
-/// The smallest default for which this is worth it, in approximate bytes of memory.
+/// The smallest default that is cached, in approximate bytes of memory.
 const VALUE_BYTES_MIN: usize = 4 << 10;
-/// The longest JSON that is kept, with the defaults of the fields below.
+/// The maximum length of the cached JSON, including nested defaults.
 const JSON_BYTES_MAX: usize = 2 << 20;
 
 /// The default of a field that an object lacks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EncodedDefault<'a> {
-    /// The names of the fields that lead to it. The object has all but the last.
+    /// The field names that lead to the default. All but the last exist in the object.
     pub path: Vec<&'a str>,
     /// The value.
     pub json: &'a str,
 }
 
-/// A default with the defaults below it.
+/// An encoded default, including its nested defaults.
 #[derive(Debug)]
 pub(super) struct Encoded {
     pub(super) json: Box<str>,

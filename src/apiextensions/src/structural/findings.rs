@@ -1,4 +1,5 @@
-//! [`Findings`]: the errors of a validation, with the messages of upstream's OpenAPI validator.
+//! [`Findings`]: collects the schema validation errors of a custom resource, with the messages of
+//! upstream's OpenAPI validator.
 
 use std::collections::HashSet;
 
@@ -62,23 +63,24 @@ impl<'a> Place<'a> {
 /// The path of the object itself in errors.
 pub(super) const ROOT_FIELD: &str = "<nil>";
 
-/// A number of errors and their size.
+/// A position in the list of errors: their number and total size.
 #[derive(Clone, Copy)]
 pub(super) struct Mark {
     errors: usize,
     bytes: usize,
 }
 
-/// The errors of a value and of those below it.
+/// The errors of a value and of its nested values.
 #[derive(Default)]
 pub(super) struct Findings {
     errors: Vec<Error>,
     bytes: usize,
-    /// Whether there are errors, also if none is recorded.
+    /// Whether the value is invalid, even if no error was recorded.
     pub(super) is_invalid: bool,
     /// The number of successful checks, which determines the alternative whose errors are shown.
     pub(super) matches: usize,
-    /// Whether only validity matters. Then no error is made, and a validation can stop at the first one.
+    /// Whether only validity matters. Then no errors are recorded, and validation can stop at the
+    /// first failure.
     pub(super) is_quick: bool,
 }
 
@@ -90,7 +92,7 @@ impl Findings {
         }
     }
 
-    /// Whether nothing that follows matters.
+    /// Whether validation can stop, because further checks cannot change the result.
     pub(super) fn is_decided(&self) -> bool {
         self.is_quick && self.is_invalid
     }
@@ -106,7 +108,8 @@ impl Findings {
         self.errors.push(error);
     }
 
-    /// Adds an error about a value. `describe` makes the printed value and the details from its path.
+    /// Adds an error about a value. `describe` returns the printed value and the details, given the
+    /// path.
     pub(super) fn fail(
         &mut self,
         kind: ErrorKind,
@@ -149,7 +152,7 @@ impl Findings {
         }
     }
 
-    /// The errors so far, to which [`Findings::forgive`] can return.
+    /// Marks the current end of the errors, for [`Findings::forgive`].
     pub(super) fn mark(&self) -> Mark {
         Mark {
             errors: self.errors.len(),
@@ -163,7 +166,7 @@ impl Findings {
         self.bytes = mark.bytes;
     }
 
-    /// The errors, each once.
+    /// The errors, without duplicates.
     pub(super) fn into_errors(self) -> Vec<Error> {
         if self.errors.len() < 2 {
             return self.errors;

@@ -1,4 +1,5 @@
-//! The formats of strings and numbers that upstream validates (`strfmt`).
+//! Validates the `format` of strings and numbers in custom resources, as upstream's `strfmt` does.
+//! No I/O.
 
 use kontiki_api::names;
 
@@ -9,7 +10,7 @@ use time::{is_date, is_date_time, is_duration};
 mod addresses;
 mod time;
 
-/// What a format says about a value.
+/// The check that a format applies to a value.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Format {
     /// `int32`
@@ -25,7 +26,8 @@ pub(super) enum Format {
 }
 
 impl Format {
-    /// The format of this name; `None` if it is unknown or not for the type, which means that it is ignored.
+    /// The format with this name; `None` if it is unknown or does not apply to the type, and is
+    /// therefore ignored.
     pub(super) fn parse(name: &str, ty: JsonType) -> Option<Format> {
         match (ty, name) {
             (JsonType::Integer, "int32") => Some(Format::Int32),

@@ -1,4 +1,5 @@
-//! The uniqueness of items in lists of type set and map.
+//! Validates that the items of a custom resource's lists of type `set` and `map` are unique. No
+//! I/O.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -9,7 +10,7 @@ use serde_json::{Map, Value};
 
 use super::node::{Additional, StructuralNode};
 
-/// Up to this number of items, comparing each with all before it is faster than a hash map.
+/// Up to this number of items, pairwise comparison is faster than a hash map.
 const COMPARED_MAX: usize = 16;
 
 /// A step from a value to one below it.

@@ -1,4 +1,5 @@
-//! The metadata of objects and of embedded resources.
+//! Normalizes and validates the `metadata` of custom resources and of embedded resources
+//! (`x-kubernetes-embedded-resource`). No I/O.
 
 use std::sync::LazyLock;
 
@@ -16,15 +17,17 @@ pub(super) static OBJECT_META: LazyLock<&'static Definition> = LazyLock::new(|| 
     definition.expect("every built-in kind has metadata")
 });
 
-/// Whether the field of an object is described by its kind, and not by the schema of a definition.
+/// Whether this is `apiVersion`, `kind` or `metadata`, which Kubernetes defines instead of the
+/// CRD's schema.
 pub(super) fn is_meta_field(name: &str) -> bool {
     matches!(name, "apiVersion" | "kind" | "metadata")
 }
 
-/// Brings metadata into canonical form. Returns the paths of unknown fields, which are removed, below the metadata.
+/// Brings metadata into canonical form. Removes unknown fields, and returns their paths relative to
+/// the metadata.
 ///
 /// # Errors
-/// A field of the wrong type.
+/// A field has the wrong type.
 pub(super) fn coerce(metadata: &mut Value) -> Result<Vec<String>, DecodeError> {
     check(OBJECT_META.schema(), metadata, Strictness::Warn).map(|checked| checked.unknown)
 }
@@ -46,7 +49,7 @@ pub(super) fn repair(metadata: &mut Value) -> Vec<String> {
     unknown
 }
 
-/// The errors of embedded resources below `value`, which may be one itself.
+/// Validates the embedded resources in `value`, including `value` itself.
 pub(super) fn validate_embedded(
     node: &StructuralNode,
     value: &Value,
@@ -112,7 +115,8 @@ fn validate_resource(map: &Map<String, Value>, path: &Path, errors: &mut Vec<Err
     }
 }
 
-/// The metadata of an embedded resource, which has been coerced. Names are only known to be parts of URL paths.
+/// Validates the coerced metadata of an embedded resource. Its kind is unknown, so names only need
+/// to be valid URL path segments.
 fn validate_metadata(metadata: &Map<String, Value>, path: &Path, errors: &mut Vec<Error>) {
     let mut add = |path: &Path, value: &str, problems: Vec<String>| {
         let invalid = problems.into_iter().map(|p| Error::invalid(path, value, p));

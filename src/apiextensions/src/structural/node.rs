@@ -1,4 +1,5 @@
-//! [`StructuralNode`]: the schema of one value, parsed from `JSONSchemaProps`.
+//! [`StructuralNode`]: a CRD's schema (`JSONSchemaProps`), parsed into a tree for pruning,
+//! defaulting and validation.
 
 use std::sync::OnceLock;
 
@@ -39,15 +40,15 @@ impl JsonType {
     }
 }
 
-/// What `additionalProperties` says about fields that are no properties.
+/// The value of `additionalProperties`, which covers undeclared fields.
 #[derive(Debug, Default)]
 pub(super) enum Additional {
-    /// There are none.
+    /// Undeclared fields are not allowed.
     #[default]
     None,
-    /// They are allowed, without a schema.
+    /// Undeclared fields are allowed, without a schema.
     Allowed,
-    /// They have this schema.
+    /// Undeclared fields have this schema.
     Schema(Box<StructuralNode>),
 }
 
@@ -56,7 +57,7 @@ pub(super) enum Additional {
 pub(super) struct DefaultValue {
     pub(super) value: Value,
     pub(super) bytes: usize,
-    /// `None` if its JSON is too long.
+    /// The cached JSON; `None` if it is too long.
     pub(super) encoded: OnceLock<Option<Encoded>>,
 }
 
@@ -87,7 +88,8 @@ pub(super) struct StructuralNode {
 }
 
 impl StructuralNode {
-    /// Parses a schema. What is malformed, or nested deeper than any object can be, allows any value.
+    /// Parses a schema. Parts that are malformed, or nested deeper than any object can be, allow
+    /// any value.
     pub(super) fn parse(schema: &Value, depth: usize) -> StructuralNode {
         let mut node = StructuralNode::default();
         let Some(map) = schema.as_object().filter(|_| depth < DEPTH_MAX) else {
@@ -152,7 +154,7 @@ impl StructuralNode {
         node
     }
 
-    /// Notes what there is below.
+    /// Sets the `has_*` flags from the subschemas.
     fn summarize(&mut self) {
         let any = |test: fn(&StructuralNode) -> bool| self.members().any(test);
         let has_defaults = self.default.is_some() || any(|n| n.has_defaults);
@@ -164,7 +166,7 @@ impl StructuralNode {
         (self.has_rules, self.has_unique_lists) = (has_rules, has_unique_lists);
     }
 
-    /// The schemas of the values right below this one.
+    /// The direct subschemas.
     fn members(&self) -> impl Iterator<Item = &StructuralNode> {
         let additional = match &self.additional {
             Additional::Schema(node) => Some(&**node),
@@ -180,7 +182,8 @@ impl StructuralNode {
         at.ok().map(|i| &self.properties[i].1)
     }
 
-    /// The schema of the field of this name: that of the property, or of additional ones.
+    /// The schema of the named field: the declared property's schema, or else
+    /// `additionalProperties`.
     pub(super) fn member(&self, name: &str) -> Option<&StructuralNode> {
         self.property(name).or(match &self.additional {
             Additional::Schema(node) => Some(node),
@@ -189,7 +192,7 @@ impl StructuralNode {
     }
 }
 
-/// The texts of a list.
+/// The strings in a JSON list.
 pub(super) fn texts(list: &Value) -> Box<[Box<str>]> {
     let items = list.as_array().into_iter().flatten();
     items.filter_map(Value::as_str).map(Into::into).collect()
@@ -197,7 +200,7 @@ pub(super) fn texts(list: &Value) -> Box<[Box<str>]> {
 
 /// The approximate size of a value in memory.
 fn bytes(value: &Value) -> usize {
-    /// An object or list takes this much, and each of its members.
+    /// The approximate size of an object or list, and of each of its entries.
     const VALUE_BYTES: usize = 64;
     VALUE_BYTES
         + match value {

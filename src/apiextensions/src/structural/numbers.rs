@@ -1,9 +1,10 @@
-//! Numbers as Go decodes, compares and prints them.
+//! Normalizes, compares and prints the numbers in custom resources as Go does, so that results and
+//! messages match upstream.
 
 use serde_json::{Number, Value};
 
-/// Brings a number into the form in which Go writes it: floats without a fraction are written as integers, and integers beyond 64
-/// bits with a sign are floats.
+/// Normalizes a number as Go encodes it: floats without a fraction become integers, and integers
+/// outside the range of `i64` become floats.
 pub(super) fn canonicalize(n: &mut Number) {
     /// Go writes greater numbers with an exponent.
     const PLAIN_MAX: f64 = 1e21;
@@ -34,7 +35,7 @@ pub(super) fn canonicalize_all(value: &mut Value) {
     }
 }
 
-/// A number in a message (`%v`).
+/// Formats a number for a message, as Go's `%v` does.
 pub(super) fn printed(n: &Number) -> String {
     match n.as_i64() {
         Some(integer) => integer.to_string(),
@@ -42,7 +43,7 @@ pub(super) fn printed(n: &Number) -> String {
     }
 }
 
-/// A float in a message (`%v`): with an exponent below 10⁻⁴ and from 10⁶.
+/// Formats a float as Go's `%v` does: with an exponent below 10⁻⁴ and from 10⁶.
 pub(super) fn printed_float(f: f64) -> String {
     if f == 0.0 || (1e-4..1e6).contains(&f.abs()) {
         return f.to_string();

@@ -1,4 +1,5 @@
-//! [`Pattern`]: the pattern of a string.
+//! [`Pattern`]: the regular expression of a `pattern` keyword in a CRD's schema, compiled lazily
+//! and with size limits.
 
 use std::sync::OnceLock;
 
@@ -8,7 +9,7 @@ use regex::{Regex, RegexBuilder};
 /// The maximum size of a compiled pattern.
 const COMPILED_BYTES_MAX: usize = 8 << 20;
 
-/// The maximum memory for the states that matching adds, for each thread.
+/// The maximum memory of the matcher's state cache, per thread.
 const STATES_BYTES_MAX: usize = 1 << 20;
 
 /// A pattern, compiled on first use: most patterns of most definitions are never used.
@@ -26,10 +27,10 @@ impl Pattern {
         }
     }
 
-    /// Whether the pattern occurs in the text.
+    /// Whether the pattern matches somewhere in the text.
     ///
     /// # Errors
-    /// Why the pattern is invalid.
+    /// Returns the reason if the pattern is invalid.
     pub(super) fn is_match(&self, text: &str) -> Result<bool, &str> {
         let compiled = self.compiled.get_or_init(|| compile(&self.text));
         let matched = compiled.as_ref().map(|regex| regex.is_match(text));
@@ -42,7 +43,8 @@ fn compile(pattern: &str) -> Result<Regex, String> {
         .size_limit(COMPILED_BYTES_MAX)
         .dfa_size_limit(STATES_BYTES_MAX)
         .build()
-        // What Go accepts fails only for its size, or for a class of Unicode that is unknown here.
+        // A pattern that Go accepts fails here only because of its size or an unsupported Unicode
+        // class.
         .map_err(|_| "expression is not supported".to_owned())
 }
 

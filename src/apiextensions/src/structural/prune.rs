@@ -1,5 +1,5 @@
-//! Brings objects into the form that their schema describes: without unspecified fields and without nulls that are not allowed, with
-//! canonical numbers and metadata.
+//! Prunes custom resources: removes fields that the schema does not specify and nulls that it does
+//! not allow, and normalizes numbers and metadata. No I/O.
 
 use serde_json::{Map, Value};
 
@@ -10,20 +10,20 @@ use super::numbers;
 /// The limit for reported fields; further ones are removed silently.
 const REPORTED_MAX: usize = kontiki_schema::check::UNKNOWN_MAX;
 
-/// What happens to metadata of the wrong type.
+/// How metadata of the wrong type is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Malformed {
-    /// It is an error, as in requests.
+    /// Return an error, as for request bodies.
     Refused,
-    /// It is removed, as from stored objects.
+    /// Remove the malformed field, as for stored objects.
     Removed,
 }
 
-/// Prunes an object. Returns the paths of the removed fields: those of its metadata, those that the schema does not specify, and those
-/// of the metadata of embedded resources, each sorted.
+/// Prunes an object. Returns the paths of the removed fields in three sorted groups: in its
+/// metadata, not specified by the schema, and in the metadata of embedded resources.
 ///
 /// # Errors
-/// Why metadata is malformed, unless that is to be removed.
+/// Metadata is malformed, and the mode is [`Malformed::Refused`].
 pub(super) fn prune(
     root: &StructuralNode,
     object: &mut Value,
@@ -63,7 +63,7 @@ pub(super) fn prune_value(node: &StructuralNode, value: &mut Value) {
         removed_metadata: Vec::new(),
     };
     let (parent, step) = (None, Step::Field(""));
-    // Nothing is refused if malformed metadata is removed.
+    // This cannot fail, because malformed metadata is removed.
     let _ = pruning.value(node, value, &Place { parent, step }, false);
 }
 
@@ -205,7 +205,8 @@ impl Pruning {
         }
     }
 
-    /// Checks a field of an embedded resource that its kind describes, and returns whether it stays.
+    /// Checks `apiVersion`, `kind` or `metadata` of an embedded resource, and returns whether the
+    /// field is kept.
     fn embedded(
         &mut self,
         name: &str,

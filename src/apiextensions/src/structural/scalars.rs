@@ -1,4 +1,5 @@
-//! The constraints of strings and numbers, and enums.
+//! Validates strings, numbers and enums of a custom resource against the schema's constraints. No
+//! I/O.
 
 use std::cmp::Ordering;
 
@@ -11,7 +12,7 @@ use super::formats::Format;
 use super::node::JsonType;
 use super::numbers::{is_integer, printed, printed_float};
 
-/// A value in a message.
+/// Formats a value for a message.
 fn shown(v: &Value) -> String {
     match v {
         Value::String(s) => format!("{s:?}"),
@@ -50,7 +51,8 @@ pub(super) fn check_text(c: &Constraints, s: &str, place: &Place<'_>, out: &mut 
             (Some(format!("{s:?}")), detail)
         });
     };
-    // Of these three, only the first error is reported. Lengths are in characters, of which there are no more than bytes.
+    // Only the first of these three errors is reported. Lengths are in characters, so the byte
+    // length is an upper bound.
     let chars = || s.chars().count() as u64;
     let bytes = s.len() as u64;
     if let Some(max) = c.length_max.filter(|max| bytes > *max && chars() > *max) {

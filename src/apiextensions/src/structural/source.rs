@@ -1,9 +1,9 @@
-//! [`Source`]: a schema as compact text, until it is needed.
+//! [`Source`]: holds a CRD's schema as compact JSON until it is first used, to save memory.
 
 use serde_json::{Map, Value};
 
-/// A schema as JSON, without what only documents show. Most definitions of a cluster have no objects, and their schemas would take
-/// twenty times the memory in parsed form.
+/// A schema as JSON, without the keywords that only serve as documentation. Most CRDs of a cluster
+/// have no objects, and their parsed schemas would take twenty times the memory.
 #[derive(Debug, Default)]
 pub(super) struct Source(Box<[u8]>);
 
@@ -14,7 +14,7 @@ impl Source {
         Source(text.into())
     }
 
-    /// The schema. One that is nested too deeply to be stored allows any value.
+    /// Parses the JSON. A schema that is nested too deeply allows any value.
     pub(super) fn schema(&self) -> Value {
         serde_json::from_slice(&self.0).unwrap_or_default()
     }

@@ -1,3 +1,5 @@
+//! Tests of pruning, defaulting and validating custom resources against a structural schema.
+
 use serde_json::json;
 
 use super::*;

@@ -1,4 +1,5 @@
-//! The schema of custom resources for patches, field ownership and documents, which the built-in kinds share.
+//! Converts a CRD's schema to the `Schema` type of built-in kinds, so that patches and field
+//! ownership work on custom resources. No I/O.
 
 use std::borrow::Cow;
 
@@ -12,7 +13,7 @@ use super::node::{Additional, JsonType, StructuralNode};
 /// The maximum number of properties of an object; further ones are fields without a schema.
 const PROPERTIES_MAX: usize = 60_000;
 
-/// The schema of whole objects.
+/// The root schema of the objects.
 pub(super) fn typed(root: &StructuralNode) -> Schema {
     let mut schema = convert(root, root.preserve_unknown);
     if schema.ty != Type::Struct {
@@ -58,7 +59,8 @@ fn owned(text: &str) -> Cow<'static, str> {
     Cow::Owned(text.to_owned())
 }
 
-/// Converts a schema. `preserves` is set if it or one above it preserves unknown fields, which ownership extends to all below.
+/// Converts a schema. `preserves` is set if it or an ancestor preserves unknown fields, which field
+/// ownership applies to all descendants.
 fn convert(node: &StructuralNode, preserves: bool) -> Schema {
     let constraints = node.constraints.as_deref();
     let format = constraints.and_then(|c| c.format.as_ref()).map(|(_, f)| *f);
@@ -72,7 +74,7 @@ fn convert(node: &StructuralNode, preserves: bool) -> Schema {
         JsonType::Object if node.properties.is_empty() && additional.is_some() => Type::Map,
         JsonType::Object => Type::Struct,
         JsonType::Array => Type::Array,
-        // Ownership does not check the type of strings with a format.
+        // Field ownership does not check the type of strings with a format.
         JsonType::String if format.is_some() => Type::Any,
         JsonType::String => Type::String,
         JsonType::Integer if matches!(format, Some(Format::Int32)) => Type::Int32,

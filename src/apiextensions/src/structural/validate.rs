@@ -1,5 +1,5 @@
-//! Validates values against a schema, with the results of upstream's OpenAPI validator: what it accepts is accepted, and its messages are
-//! those of clients' tests.
+//! Validates the values of a custom resource against its schema. It accepts the same values and
+//! gives the same messages as upstream's OpenAPI validator. No I/O.
 
 use kontiki_api::field::ErrorKind;
 use serde_json::{Map, Value};
@@ -31,7 +31,7 @@ impl JsonType {
         matches!(self, JsonType::Integer | JsonType::IntOrString)
     }
 
-    /// Whether it is one of the types of the value.
+    /// Whether the value has this type.
     fn accepts(self, v: &Value) -> bool {
         match v {
             Value::Null => false,
@@ -67,8 +67,8 @@ fn wrong_type(place: &Place<'_>, wanted: &str, found: &str, out: &mut Findings) 
     });
 }
 
-/// Validates a value. If `old` is the value before an update, errors of unchanged values are tolerated. Returns whether the value is known
-/// to differ from it.
+/// Validates a value. If `old` is the value before an update, errors in unchanged values are
+/// tolerated. Returns whether the value is known to differ from `old`.
 pub(super) fn validate(
     node: &StructuralNode,
     v: &Value,
@@ -109,7 +109,7 @@ fn check(
         }
         return false;
     }
-    // The numbers of successful checks are those of upstream, which counts each validator that applies.
+    // Successful checks are counted as upstream does: one for each validator that applies.
     out.matches += 4;
     if let Some(c) = constraints {
         if out.is_decided() {
@@ -167,7 +167,8 @@ fn check_type(
         let is_text = v.is_string() || v.is_array();
         let is_numeric = ty == JsonType::Number || ty.has_integers();
         match format {
-            // Upstream reports the format if the value can have none.
+            // Upstream names the format as the expected type if the value is neither a string nor
+            // an array.
             Some((format, _)) if !is_text => return wrong_type(place, format, found_format, out),
             Some(_) if !is_numeric => {}
             _ => return wrong_type(place, ty.name(), found, out),

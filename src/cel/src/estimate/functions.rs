@@ -1,4 +1,5 @@
-//! The worst-case costs of calls, and the sizes of their results.
+//! Estimates the worst-case cost and result size of each CEL function call, as cel-go and
+//! Kubernetes do.
 
 use super::{Contents, Estimate};
 use crate::ast::{Call, Expr, Kind, Literal};
@@ -6,7 +7,7 @@ use crate::cost::{AUTHORIZATION, LIST_BASE, PATTERN_FACTOR, STRING_FACTOR};
 use crate::range::Range;
 use crate::types::Type;
 
-/// The pattern length that the estimate of `validate` reckons with.
+/// The regular expression length that the estimate of `validate` assumes.
 const FORMAT_PATTERN_LENGTH: f64 = 128.0;
 
 /// A cost, and the size of the result if it is known.
@@ -15,7 +16,7 @@ type Estimated = (Range, Option<Range>);
 const ONE: Range = Range::fixed(1);
 
 impl<'a> Estimate<'a> {
-    /// The cost of a call by one of its signatures, with that of its arguments.
+    /// The cost of a call to one overload, including the cost of its arguments.
     pub(super) fn function(
         &mut self,
         expr: &Expr,
@@ -58,7 +59,7 @@ impl<'a> Estimate<'a> {
         }
     }
 
-    /// The functions of cel-go's extensions for lists and sets.
+    /// Estimates the functions of cel-go's list and set extensions.
     fn list_function(&mut self, call: &'a Call) -> Option<Estimated> {
         let literal = |index: usize| match &call.args.get(index)?.kind {
             Kind::Literal(Literal::Int(n)) => Some(u64::try_from(*n).unwrap_or(0)),
@@ -112,7 +113,7 @@ impl<'a> Estimate<'a> {
         (size.multiply(size), 2.0 + more)
     }
 
-    /// The functions for which Kubernetes has costs of its own.
+    /// Estimates the functions for which Kubernetes defines its own costs.
     fn library_function(&mut self, call: &'a Call, overload: &str) -> Option<Estimated> {
         let args = &call.args[..];
         let first = |estimate: &mut Self| args.first().map(|a| estimate.size_or_unknown(a));
@@ -279,7 +280,7 @@ fn is_comparison(overload: &str) -> bool {
 
 /// The size of a text after a replacement.
 fn replaced(text: Range, old: Range, new: Range) -> Range {
-    // The longest result has the shortest parts replaced, the shortest one the longest parts.
+    // The result is longest if the replaced substring is shortest, and vice versa.
     let count = |size: u64, part: u64| (size as f64 / part as f64).ceil() as u64;
     let (most, kept_most) = if old.min == 0 {
         (text.max.saturating_add(1), text.max)

@@ -1,4 +1,5 @@
-//! The functions of `authorizer`.
+//! Implements Kubernetes' CEL authorizer library
+//! (`authorizer.group(...).resource(...).check(...)`). The caller's function makes the decision.
 
 use crate::authorization::{
     AUTHORIZER, Authorization, DECISION, GROUP_CHECK, PATH_CHECK, RESOURCE_CHECK,
@@ -49,7 +50,7 @@ pub(super) fn call<'a>(
         }
         (DECISION, "allowed", []) => return Some(Ok(Value::Bool(target.decision.is_allowed))),
         (DECISION, "reason", []) => return Some(Ok(Value::text(&*target.decision.reason))),
-        // A decision that cannot be made denies.
+        // An authorization error is reported as a denial, so `errored()` is always false.
         (DECISION, "errored", []) => return Some(Ok(Value::Bool(false))),
         (DECISION, "error", []) => return Some(Ok(Value::text(""))),
         _ => return None,

@@ -1,4 +1,4 @@
-//! Conversions between types, and the operators of one operand.
+//! Implements CEL's type conversions (`int`, `string`, ...), unary operators and `in`.
 
 use crate::budget::Budget;
 use crate::error::EvaluationError;
@@ -126,7 +126,7 @@ fn to_double<'a>(value: &Value<'a>) -> Evaluated<'a> {
     Ok(Value::Double(number))
 }
 
-/// The value as text.
+/// Implements `string(value)`.
 pub(super) fn to_string<'a>(value: &Value<'a>) -> Result<Text<'a>, EvaluationError> {
     let text = match value {
         Value::String(text) | Value::Type(text) => return Ok(text.clone()),

@@ -1,4 +1,4 @@
-//! The functions of named formats.
+//! Implements Kubernetes' CEL format library, as in `format.dns1123Label().validate(name)`.
 
 use crate::budget::Budget;
 use crate::opaque::Opaque;

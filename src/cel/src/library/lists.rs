@@ -1,4 +1,5 @@
-//! The functions of lists and of sets.
+//! Implements the CEL list and set functions of cel-go and Kubernetes (`sum`, `isSorted`, `slice`,
+//! `sets.contains`, ...).
 
 use std::cmp::Ordering;
 
@@ -204,9 +205,9 @@ fn distinct<'a>(budget: &mut Budget<'_>, items: Vec<Value<'a>>) -> Evaluated<'a>
     Ok(Value::list(found))
 }
 
-/// The second values, in the order of the first ones.
+/// Sorts (key, value) pairs by key, and returns the values.
 fn sort<'a>(budget: &mut Budget<'_>, mut items: Vec<(Value<'a>, Value<'a>)>) -> Evaluated<'a> {
-    // Each item is compared about as often as the list can be halved.
+    // Charges for about log2(n) comparisons per item.
     let rounds = items.len().checked_ilog2().unwrap_or(0) as usize + 1;
     for (key, _) in &items {
         budget.visit(rounds)?;

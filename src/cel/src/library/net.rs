@@ -1,4 +1,5 @@
-//! The functions of IP addresses and address ranges.
+//! Implements Kubernetes' CEL libraries for IP addresses and CIDRs (`ip`, `cidr`, `containsIP`,
+//! ...).
 
 use std::net::IpAddr;
 

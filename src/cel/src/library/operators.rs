@@ -1,4 +1,4 @@
-//! Operators of two operands.
+//! Implements CEL's binary operators: arithmetic, comparison and indexing.
 
 use std::rc::Rc;
 
@@ -12,7 +12,7 @@ use crate::library::optional;
 use crate::types::ListKind;
 use crate::value::{Evaluated, Value};
 
-/// The result of an operator; `None` if `function` is none.
+/// The result of a binary operator; `None` if `function` is not one.
 pub(crate) fn binary<'a>(
     budget: &mut Budget<'_>,
     function: &str,
@@ -160,7 +160,8 @@ fn add<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> Evaluated<'
     }
 }
 
-/// Sets and lists by keys are merged: items of the second list replace the same ones of the first.
+/// Concatenates lists. Lists of type `set` or `map` are merged: an item of the second list replaces
+/// the matching item of the first.
 fn add_lists<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> Evaluated<'a> {
     let mut items = a.items(budget)?;
     let kind = a.list_kind();

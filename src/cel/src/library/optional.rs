@@ -1,4 +1,4 @@
-//! Optional values: selection, index, and their functions.
+//! Implements CEL's optional values: `a.?b`, `a[?b]`, `optional.of`, `hasValue`, ...
 
 use crate::budget::Budget;
 use crate::error::EvaluationError;
@@ -94,7 +94,7 @@ pub(crate) fn index<'a>(from: &Value<'a>, at: &Value<'a>) -> Evaluated<'a> {
     })
 }
 
-/// The index of a list item, if the value can be one.
+/// The value as a list index, if it can be converted to one.
 pub(crate) fn list_index(at: &Value<'_>) -> Option<i64> {
     match at.as_key()? {
         Key::Number(index) => i64::try_from(index).ok(),

@@ -1,14 +1,14 @@
-//! `string.format(list)`: clauses as in `%s`, `%d` and `%.2f`.
+//! Implements CEL's `string.format(list)`, with clauses such as `%s`, `%d` and `%.2f`.
 
 use crate::budget::Budget;
 use crate::error::EvaluationError;
 use crate::library::convert;
 use crate::value::Value;
 
-/// The most digits after the decimal point.
+/// The maximum number of digits after the decimal point.
 const PRECISION_MAX: usize = 100;
 
-/// The longest text that a template gives, in bytes.
+/// The maximum length of the result, in bytes.
 const TEXT_BYTES_MAX: usize = 1 << 20;
 
 const SUPERSCRIPTS: [char; 10] = ['⁰', '¹', '²', '³', '⁴', '⁵', '⁶', '⁷', '⁸', '⁹'];
@@ -21,7 +21,7 @@ fn too_long<T>() -> Result<T, EvaluationError> {
     error("the formatted text is too long")
 }
 
-/// Adds to a text, within its limit.
+/// Appends to the result, within its size limit.
 fn push(budget: &mut Budget<'_>, text: &mut String, part: &str) -> Result<(), EvaluationError> {
     if text.len() + part.len() > TEXT_BYTES_MAX {
         return too_long();
@@ -63,7 +63,7 @@ pub(super) fn format(
         if verb == 's' {
             print(budget, &mut text, value)?;
         } else {
-            // Two digits for each byte are the longest that a value gives.
+            // Charges for the worst case: two hexadecimal digits for each byte.
             let length = 2 * value.text_bytes();
             budget.build(length)?;
             if length > TEXT_BYTES_MAX {

@@ -1,4 +1,5 @@
-//! Quantities of resources.
+//! Implements Kubernetes' CEL quantity library (`quantity`, `isQuantity`, `add`, `isLessThan`,
+//! ...).
 
 use kontiki_api::Quantity;
 

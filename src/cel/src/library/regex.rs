@@ -1,4 +1,4 @@
-//! The functions of regular expressions.
+//! Implements CEL's regular expression functions: `matches`, `find` and `findAll`.
 
 use regex::Regex;
 

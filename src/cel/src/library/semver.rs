@@ -1,4 +1,4 @@
-//! The functions of semantic versions.
+//! Implements Kubernetes' CEL semver library (`semver`, `isSemver`, `compareTo`, ...).
 
 use crate::budget::Budget;
 use crate::opaque::Opaque;

@@ -1,4 +1,4 @@
-//! The functions of text.
+//! Implements CEL's string functions (`substring`, `indexOf`, `replace`, `split`, `join`, ...).
 
 use std::rc::Rc;
 
@@ -93,7 +93,7 @@ fn substring<'a>(text: &str, start: i64, end: i64) -> Evaluated<'a> {
     Ok(Value::text(part))
 }
 
-/// The position in bytes of a character.
+/// The byte offset of the character at `index`.
 fn byte_at(text: &str, index: usize) -> usize {
     let mut indices = text.char_indices();
     indices.nth(index).map_or(text.len(), |(at, _)| at)
@@ -143,7 +143,7 @@ fn replace<'a>(
 ) -> Evaluated<'a> {
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let found = text.matches(old).take(count).count();
-    // Few characters can become a long text, for which upstream's table has no cost.
+    // A short input can produce a long result, which upstream's cost table does not charge for.
     budget.build(found.saturating_mul(new.len()).saturating_add(text.len()))?;
     Ok(Value::text(text.replacen(old, new, found)))
 }

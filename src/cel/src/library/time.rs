@@ -1,4 +1,4 @@
-//! The functions of durations and timestamps.
+//! Implements CEL's duration and timestamp functions (`duration`, `timestamp`, `getHours`, ...).
 
 use jiff::tz::{Offset, TimeZone};
 use jiff::{SignedDuration, Timestamp, Zoned};

@@ -1,4 +1,4 @@
-//! The functions of URLs.
+//! Implements Kubernetes' CEL URL library (`url`, `isURL`, `getHost`, `getQuery`, ...).
 
 use std::collections::BTreeMap;
 

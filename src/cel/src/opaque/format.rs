@@ -1,4 +1,5 @@
-//! Named formats of text, as in `format.dns1123Label().validate(name)`.
+//! The named string formats of Kubernetes' CEL format library, and their validation, as in
+//! `format.dns1123Label().validate(name)`.
 
 use kontiki_api::names;
 
@@ -31,7 +32,7 @@ impl Format {
         NAMES.into_iter().find(|n| *n == name).map(Format)
     }
 
-    /// The length of the pattern that costs are based on.
+    /// The regular expression length that upstream's cost for this format is based on.
     pub(crate) fn pattern_length(self) -> u64 {
         match self.0 {
             "dns1123Label" | "dns1035Label" | "dns1123LabelPrefix" | "dns1035LabelPrefix" => 30,
@@ -40,9 +41,9 @@ impl Format {
         }
     }
 
-    /// What is wrong with a text; empty if nothing is.
+    /// The validation errors of a string; empty if it is valid.
     pub(crate) fn problems(self, text: &str) -> Vec<String> {
-        // The end of a prefix is not the end of the name.
+        // A prefix may end in a dash, because a suffix is appended to it.
         let prefix = |text: &str| match text.strip_suffix('-') {
             Some(start) => format!("{start}a"),
             None => text.to_owned(),

@@ -1,4 +1,4 @@
-//! IP addresses and address ranges.
+//! Parses and masks the IP addresses and CIDRs of Kubernetes' CEL libraries.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -45,7 +45,7 @@ impl Cidr {
     }
 }
 
-/// Addresses of version 4 in the form of version 6 are refused, as by upstream.
+/// Parses an IP address. IPv4-mapped IPv6 addresses are refused, as upstream does.
 pub(crate) fn parse_ip(text: &str) -> Result<IpAddr, EvaluationError> {
     let message = match text.parse::<IpAddr>() {
         Ok(IpAddr::V6(v6)) if v6.to_ipv4_mapped().is_some() => {

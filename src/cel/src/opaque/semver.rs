@@ -1,4 +1,4 @@
-//! Semantic versions.
+//! Parses and compares the semantic versions of Kubernetes' CEL semver library.
 
 use std::cmp::Ordering;
 
@@ -27,7 +27,7 @@ pub(crate) fn parse(text: &str, normalize: bool) -> Result<Version, EvaluationEr
         .map_err(|e| EvaluationError::new(e.to_string()))
 }
 
-/// Without a `v` in front and leading zeros, and with three numbers.
+/// Normalizes a version: removes a leading `v` and leading zeros, and pads it to three numbers.
 fn normalized_version(text: &str) -> Result<String, EvaluationError> {
     let text = text.strip_prefix('v').unwrap_or(text);
     let mut parts: Vec<String> = (text.splitn(3, '.'))

@@ -1,4 +1,4 @@
-//! URLs, parsed as Go does.
+//! Parses the URLs of Kubernetes' CEL URL library, as Go's `net/url` does.
 
 use crate::error::EvaluationError;
 
@@ -6,7 +6,7 @@ use crate::error::EvaluationError;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Url {
     pub(crate) scheme: String,
-    /// With the port, if there is one.
+    /// The host, including the port if there is one.
     pub(crate) host: String,
     pub(crate) path: String,
     pub(crate) query: String,
@@ -74,7 +74,7 @@ pub(crate) fn parse(text: &str) -> Result<Url, EvaluationError> {
     Ok(url)
 }
 
-/// The path as it is sent.
+/// Percent-encodes a path.
 fn escaped(path: &str) -> String {
     let mut text = String::with_capacity(path.len());
     for byte in path.bytes() {

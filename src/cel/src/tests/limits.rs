@@ -1,9 +1,10 @@
-//! Expressions that would take very long, or all memory.
+//! Tests that the cost limit stops CEL expressions that would take very long or exhaust memory.
 
 use super::evaluate_within;
 use crate::EvaluationError;
 
-/// Values share their parts: `levels` maps make a value of `4^levels` parts at a cost of about 60 for each level.
+/// An expression whose `levels` nested `map` calls build a value of `4^levels` shared parts, at a
+/// cost of about 60 per level.
 fn shared(levels: usize) -> String {
     format!("[1]{}", ".map(x, [x, x, x, x])".repeat(levels))
 }
@@ -80,7 +81,7 @@ fn functions_that_cost_little_pay_for_long_texts() {
     }
 }
 
-/// Each map adds as many levels to the value as its expression has.
+/// Each `map` call nests the value by as many levels as its expression has.
 #[test]
 fn deep_values_are_refused() {
     let deeper = format!(".map(x, dyn({}x{}))", "[".repeat(50), "]".repeat(50));

@@ -1,4 +1,4 @@
-//! Expressions that make patches.
+//! Tests of CEL expressions that construct apply configurations and JSON patches.
 
 #![allow(
     clippy::redundant_closure_for_method_calls,
@@ -15,7 +15,7 @@ fn compile(source: &str) -> Result<Program, String> {
     compiled.map_err(|e| e.to_string())
 }
 
-/// What `read` makes of the value of an expression.
+/// Evaluates an expression and converts its value with `read`.
 fn patch(source: &str, read: fn(&Value<'_>) -> Result<Json, String>) -> Result<Json, String> {
     let program = compile(source)?;
     let object = json!({"spec": {"replicas": 3}, "list": ["a", "b"]});

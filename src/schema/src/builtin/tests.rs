@@ -1,3 +1,5 @@
+//! Tests that the generated table of built-in schemas is complete and matches upstream.
+
 use kontiki_api::catalogue;
 
 use super::*;

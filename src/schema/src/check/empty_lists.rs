@@ -1,19 +1,21 @@
-//! Empty lists and maps of a body. Upstream stores built-in kinds as protobuf, which does not distinguish them from missing ones; but the
-//! client owns the fields that it has sent.
+//! Normalizes empty lists and maps in a body. Upstream stores built-in kinds as protobuf, which
+//! does not distinguish empty from missing. They are dropped only after managed fields are updated,
+//! because the client owns the fields that it sent.
 
 use serde_json::Value;
 
 use crate::schema::{Omit, Property, Schema, Type};
 
-/// Whether the property, of the struct with this name, is null when it is stored without content.
+/// Whether an empty value of this property is stored as null. `owner` is the name of the containing
+/// struct.
 pub(super) fn is_null_if_empty(owner: &str, p: &Property) -> bool {
     p.omit == Omit::Never
         && matches!(p.schema.ty, Type::Array | Type::Map)
         && owner.starts_with("io.k8s.api.")
 }
 
-/// Replaces the empty lists and maps of a decoded body by null, where their fields are never omitted. To be called when its fields
-/// have their owner. Those in items of lists are null already.
+/// Replaces the empty lists and maps of a decoded body with null, in fields that are never omitted.
+/// Call it after managed fields are updated. Empty lists inside list items are already null.
 pub fn drop_empty_lists(schema: &Schema, value: &mut Value) {
     let Value::Object(members) = value else {
         return;

@@ -1,3 +1,6 @@
+//! Tests that checking a body against a built-in schema gives the results and errors of Go's
+//! decoder.
+
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
@@ -187,7 +190,7 @@ fn empty_lists_are_null_in_kinds_that_are_stored_as_protobuf() {
         json!({"endpoints": [], "ports": []}),
     );
     assert_eq!((&e["endpoints"], &e["ports"]), (&Value::Null, &Value::Null));
-    // Clients own what they have written, even if it is stored as null.
+    // A client owns the fields that it sent, even if they are stored as null.
     let slice = schema("discovery.k8s.io", "v1", "EndpointSlice");
     let mut written = json!({"endpoints": []});
     check_written(slice, &mut written, Strictness::Strict).unwrap();

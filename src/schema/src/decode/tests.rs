@@ -1,3 +1,5 @@
+//! Tests of decoding request bodies: kind checks, `fieldValidation`, and upstream's error messages.
+
 use serde_json::json;
 
 use super::*;

@@ -1,3 +1,5 @@
+//! Tests the JSON parser against Go's error messages and against `serde_json`.
+
 use proptest::prelude::*;
 
 use super::*;
@@ -118,7 +120,8 @@ proptest! {
     fn accepted_documents_are_those_of_serde(bytes in prop::collection::vec(prop::sample::select(b"{}[]\":,01-+.eE\\un tfalsr".to_vec()), 0..24)) {
         let theirs = serde_json::from_slice::<Value>(&bytes);
         let ours = parse(&bytes);
-        // Only halves of surrogate pairs, which become U+FFFD here, are refused there.
+        // The only difference: `serde_json` refuses unpaired surrogates, which this parser replaces
+        // with U+FFFD.
         if theirs.is_ok() {
             prop_assert!(ours.is_ok());
         }

@@ -1,4 +1,5 @@
-//! Compares two versions of an object, and returns the differences as sets of fields.
+//! Compares an old and a new object for field ownership, and returns the removed, modified and
+//! added fields. No I/O.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -142,7 +143,7 @@ fn compare(
     }
 }
 
-/// All fields of a value that only one side has.
+/// Adds all fields of a value that exists on only one side of the comparison.
 fn everything(cursor: Option<SchemaCursor<'_>>, value: &Value, set: &mut FieldSet) {
     set.member = true;
     match value {
@@ -200,7 +201,7 @@ fn compare_members(
     }
 }
 
-/// The items with one key. Duplicates are a tolerated mistake of a client.
+/// The old and the new items with one key. Duplicate keys are a client error that is tolerated.
 type Items<'a> = (Vec<&'a Value>, Vec<&'a Value>);
 
 fn compare_items(
@@ -243,7 +244,7 @@ fn compare_items(
     }
 }
 
-/// The fields of a configuration, which its applier owns.
+/// The fields of an apply configuration, which its field manager owns.
 pub(super) fn fields_of(cursor: Option<SchemaCursor<'_>>, value: &Value) -> FieldSet {
     let mut set = FieldSet::default();
     match value {
@@ -261,7 +262,7 @@ pub(super) fn fields_of(cursor: Option<SchemaCursor<'_>>, value: &Value) -> Fiel
             for item in items {
                 let Ok(step) = step(list, item) else { continue };
                 let child = match set.children.get(&step) {
-                    // Of duplicates, only the item itself is owned.
+                    // For duplicate items only the item is owned, not its fields.
                     Some(_) => FieldSet::default(),
                     None => fields_of(list.items(), item),
                 };

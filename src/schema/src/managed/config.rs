@@ -1,4 +1,5 @@
-//! Validation of configurations for server-side apply.
+//! Validates the configuration (the request body) of a server-side apply against the kind and its
+//! schema. No I/O.
 
 use std::collections::BTreeSet;
 
@@ -51,7 +52,7 @@ pub(super) fn check(
     })
 }
 
-/// What does not match the schema.
+/// Describes the parts of the configuration that do not match the schema, if any.
 pub(super) fn type_errors(cursor: SchemaCursor<'_>, config: &Value) -> Option<String> {
     let mut errors = Vec::new();
     check_value(Some(cursor), config, "", &mut errors);

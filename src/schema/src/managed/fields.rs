@@ -1,4 +1,5 @@
-//! Sets of field paths, and their JSON form `fieldsV1`.
+//! Sets of field paths, with set operations and their JSON form `fieldsV1` in
+//! `metadata.managedFields`. No I/O.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -15,7 +16,7 @@ use crate::cursor::SchemaCursor;
 pub struct FieldSet {
     /// Whether the path that ends here is in the set.
     pub(super) member: bool,
-    /// Longer paths; none of these sets is empty.
+    /// The longer paths, by their next element. None of these sets is empty.
     pub(super) children: BTreeMap<String, FieldSet>,
 }
 
@@ -105,13 +106,13 @@ impl FieldSet {
         }
     }
 
-    /// Removes the paths of another set, but not longer ones.
+    /// Removes the paths of another set, but not the paths below them.
     pub(super) fn subtract(&mut self, other: &FieldSet) {
         self.member &= !other.member;
         self.each_common(other, Self::subtract);
     }
 
-    /// Removes the paths of another set, and all that start with them.
+    /// Removes the paths of another set, and all paths below them.
     pub(super) fn subtract_trees(&mut self, other: &FieldSet) {
         if other.member {
             *self = Self::default();
@@ -131,7 +132,7 @@ impl FieldSet {
         }
     }
 
-    /// The paths that are in both.
+    /// The paths that are in both sets.
     pub(super) fn intersection(&self, other: &FieldSet) -> FieldSet {
         let mut common = FieldSet {
             member: self.member && other.member,
@@ -154,7 +155,8 @@ impl FieldSet {
                 .all(|(step, ours)| other.children.get(step).is_some_and(|t| ours.is_subset(t)))
     }
 
-    /// Adds the declared properties on the way to each path, such as `spec` for `spec.replicas`.
+    /// Adds the declared properties that are ancestors of each path, such as `spec` for
+    /// `spec.replicas`.
     pub(super) fn with_declared(mut self, cursor: Option<SchemaCursor<'_>>) -> FieldSet {
         let children = std::mem::take(&mut self.children);
         for (step, child) in children {
@@ -172,7 +174,7 @@ impl FieldSet {
         self
     }
 
-    /// All paths in the form of messages, each before those that start with it.
+    /// All paths, formatted as in conflict messages, parents first.
     pub fn paths(&self) -> Vec<String> {
         let mut paths = Vec::new();
         self.collect_paths("", &mut paths);
@@ -193,12 +195,13 @@ impl FieldSet {
     }
 }
 
-/// The path element of a field. Without formatting macros, as this runs for every field of every write.
+/// The path element of a field. It avoids formatting macros, because it runs for every field of
+/// every write.
 pub(super) fn member_step(name: &str) -> String {
     ["f:", name].concat()
 }
 
-/// A path element in the form of messages: `.name`, `[name="c"]`, `[="value"]`, `[0]`.
+/// Formats a path element as in conflict messages: `.name`, `[name="c"]`, `[="value"]`, `[0]`.
 pub(super) fn printed(step: &str) -> String {
     let (kind, rest) = step.split_at(step.len().min(2));
     match kind {

@@ -1,10 +1,11 @@
-//! Identifies the items of lists.
+//! Computes the `fieldsV1` path element that identifies a list item, and tells atomic lists and
+//! maps from granular ones. No I/O.
 
 use serde_json::Value;
 
 use crate::cursor::{ListType, SchemaCursor};
 
-/// Whether a list is owned as a whole. Lists without a schema are.
+/// Whether a list is atomic (owned as a whole). A list without a schema is atomic.
 pub(super) fn is_atomic_list(cursor: Option<SchemaCursor<'_>>) -> bool {
     !cursor.is_some_and(|s| matches!(s.list_type(), ListType::Set | ListType::Map))
 }

@@ -1,4 +1,5 @@
-//! The list `metadata.managedFields`: managers and the fields that they own.
+//! Decodes, updates and encodes the entries of `metadata.managedFields`: field managers and the
+//! fields that they own. No I/O.
 
 use serde_json::{Map, Value};
 
@@ -28,7 +29,7 @@ impl Operation {
     }
 }
 
-/// One entry. The order of its fields is that of the list.
+/// One entry of `managedFields`. The struct's field order is the sort order of the list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Manager {
     pub(super) operation: Operation,
@@ -49,7 +50,7 @@ impl Manager {
             && (self.operation == Operation::Apply || self.api_version == other.api_version)
     }
 
-    /// The manager in messages of conflicts.
+    /// The manager, formatted as in conflict messages.
     pub(super) fn described(&self) -> String {
         let mut text = format!("{:?}", self.name);
         if !self.subresource.is_empty() {
@@ -116,7 +117,7 @@ impl Manager {
     }
 }
 
-/// Parses the list of an object; `None` if it is malformed.
+/// Parses a `managedFields` list; `None` if it is malformed.
 pub(super) fn decode(list: Option<Value>) -> Option<Vec<Manager>> {
     let Some(Value::Array(entries)) = list else {
         return Some(Vec::new());
@@ -128,7 +129,7 @@ pub(super) fn decode(list: Option<Value>) -> Option<Vec<Manager>> {
     })
 }
 
-/// Sets the list of an object, or removes it if there are no managers.
+/// Sets an object's `managedFields`, or removes it if there are no managers.
 pub(super) fn encode(object: &mut Value, mut managers: Vec<Manager>) {
     managers.retain(|m| !m.fields.is_empty());
     managers.sort_by(|a, b| a.order().cmp(&b.order()));
@@ -143,7 +144,7 @@ pub(super) fn encode(object: &mut Value, mut managers: Vec<Manager>) {
     );
 }
 
-/// Removes the list from an object, and returns it.
+/// Removes `managedFields` from an object, and returns it.
 pub(super) fn take(object: &mut Value) -> Option<Value> {
     object
         .get_mut("metadata")?
@@ -151,7 +152,7 @@ pub(super) fn take(object: &mut Value) -> Option<Value> {
         .remove("managedFields")
 }
 
-/// Sets the list of an object that has metadata.
+/// Sets `managedFields` of an object that has metadata.
 pub(super) fn set(object: &mut Value, list: Option<Value>) {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else {
         return;
@@ -183,7 +184,7 @@ pub(super) fn cap(managers: &mut Vec<Manager>) {
         return;
     }
     updates.sort_by(|a, b| managers[*a].order().cmp(&managers[*b].order()));
-    // A single entry of a version keeps its manager.
+    // If an API version has only one old entry, that entry keeps its manager name.
     let mut buckets: Vec<Vec<usize>> = Vec::new();
     for i in updates {
         if count <= UPDATE_MANAGERS_MAX {

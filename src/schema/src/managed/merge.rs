@@ -1,4 +1,5 @@
-//! Merges a configuration into an object, and removes fields from an object.
+//! The merge of server-side apply: merges a configuration into the live object, and removes sets of
+//! fields from an object. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,7 +107,7 @@ fn merge_items(cursor: Option<SchemaCursor<'_>>, live: &[Value], config: &[Value
             if in_right.contains_key(left_step.as_str())
                 && next_shared.is_some_and(|n| n != left_step)
             {
-                // The item is in both lists, but another one comes first.
+                // The item is in both lists, but another item comes first.
                 l += 1;
                 continue;
             }
@@ -282,7 +283,8 @@ mod tests {
     }
 
     proptest! {
-        /// Each name once, those of the configuration in its order, the others in theirs.
+        /// Each name occurs once. Names in the configuration keep its order, and the other names
+        /// keep the live order.
         #[test]
         fn merged_lists_keep_both_orders(
             live in prop::sample::subsequence(vec!["a", "b", "c", "d", "e"], 0..=5).prop_shuffle(),

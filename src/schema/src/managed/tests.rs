@@ -1,3 +1,6 @@
+//! Tests of `managedFields` and server-side apply on built-in kinds: ownership, conflicts and
+//! pruning.
+
 use serde_json::json;
 
 use super::*;

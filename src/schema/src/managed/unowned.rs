@@ -1,5 +1,5 @@
-//! Merges a configuration into an object without a change of ownership, as admission policies apply theirs (upstream's
-//! `policy/mutating/patch`).
+//! Merges an apply configuration into an object without changing `managedFields`, for mutating
+//! admission policies (upstream's `policy/mutating/patch`). No I/O.
 
 use serde_json::Value;
 
@@ -12,8 +12,8 @@ use crate::schema::{Schema, Type};
 /// Merges a configuration into an object. Lists and maps are merged as in server-side apply.
 ///
 /// # Errors
-/// The configuration does not match the schema, or it has a list or an object that is only changed as a whole, of which parts could be
-/// lost. The message is upstream's.
+/// The configuration does not match the schema, or contains an atomic list or object, whose
+/// replacement could lose data. The message is upstream's.
 pub fn merge_configuration(
     schema: &Schema,
     object: &Value,
@@ -37,7 +37,7 @@ pub fn merge_configuration(
     Ok(merged)
 }
 
-/// Collects the paths of lists and objects that are only changed as a whole.
+/// Collects the paths of atomic lists and objects.
 fn find_atomic(cursor: SchemaCursor<'_>, value: &Value, path: &str, found: &mut Vec<String>) {
     match value {
         Value::Object(members) => {

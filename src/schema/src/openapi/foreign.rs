@@ -1,8 +1,9 @@
-//! [`ForeignApi`]: the part of another server's document that is merged into that of this server.
+//! [`ForeignApi`]: extracts the part of an aggregated API server's OpenAPI v2 document that is
+//! merged into this server's document. No I/O.
 
 use serde_json::{Map, Value};
 
-/// The operations of one group version, with what they refer to, from a document of version 2.
+/// The operations of one group version and the definitions that they refer to.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ForeignApi {
     pub(super) paths: Map<String, Value>,
@@ -40,7 +41,7 @@ impl ForeignApi {
     }
 }
 
-/// Adds the references in a value. Values are as deep as the JSON parser allows.
+/// Collects the references in a value. The JSON parser's depth limit bounds the recursion.
 fn collect(value: &Value, references: &mut Vec<String>) {
     match value {
         Value::Object(members) => {

@@ -1,6 +1,8 @@
-//! The protobuf form of a document of version 2 (`openapi.v2.Document` of gnostic's `OpenAPIv2.proto`).
+//! Encodes an OpenAPI v2 document as protobuf (`openapi.v2.Document` of gnostic's
+//! `OpenAPIv2.proto`).
 //!
-//! The messages are encoded directly from the JSON of each part; field numbers are those of that file.
+//! The messages are encoded directly from the JSON of each part, with the field numbers of that
+//! file.
 
 use prost::encoding::{WireType, encode_key, encode_varint};
 use serde_json::Value;
@@ -47,7 +49,7 @@ impl Message {
         self.message(field, &entry);
     }
 
-    /// The `x-` members, as YAML; JSON is YAML.
+    /// Encodes the `x-` extensions. gnostic expects YAML, and JSON is valid YAML.
     fn extensions(&mut self, field: u32, v: &Value) {
         for (name, value) in v
             .as_object()

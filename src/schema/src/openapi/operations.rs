@@ -1,4 +1,5 @@
-//! The operations of every resource, independent of the version of OpenAPI.
+//! Describes the HTTP operations of the served API, in a form that both the OpenAPI v2 and v3
+//! documents are generated from. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -97,7 +98,7 @@ pub(super) fn of_group_version(api: &ServedApi<'_>, group: &str, version: &str) 
     paths
 }
 
-/// The operations of the document with this name that are not about resources, such as discovery.
+/// The operations in the named document that do not belong to a resource, such as discovery.
 pub(super) fn of_machinery(api: &ServedApi<'_>, name: &str) -> Paths {
     let one = |id: &str, tag: &str, description: &str, answer| {
         Paths::from([(

@@ -1,4 +1,4 @@
-//! The parameters of operations.
+//! The query and path parameters of API operations, as constants for the OpenAPI documents.
 
 /// A parameter in the query or the path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

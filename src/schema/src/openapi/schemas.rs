@@ -1,4 +1,5 @@
-//! Schemas in OpenAPI, for both versions.
+//! Converts schemas to OpenAPI v2 and v3 JSON, and finds the definitions that they refer to. No
+//! I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,7 +28,8 @@ impl Version {
     }
 }
 
-/// Separates the definitions of custom resources from the built-in ones, and adds to these what the others refer to.
+/// Separates the definitions of custom resources from the built-in ones, and adds the built-in
+/// definitions that custom resources refer to.
 pub(super) fn split_custom<'a>(
     api: &ServedApi<'a>,
     roots: BTreeSet<String>,
@@ -45,15 +47,15 @@ pub(super) fn split_custom<'a>(
     (built_in, custom)
 }
 
-/// Says that a schema allows other fields than those that it names.
+/// The extension that allows fields which the schema does not declare.
 const PRESERVES: &str = "x-kubernetes-preserve-unknown-fields";
 
-/// The definition of a custom resource as version 2 has it.
+/// Converts the definition of a custom resource to OpenAPI v2.
 pub(super) fn definition_to_version_2(definition: &Value) -> Value {
     if !is_true(definition, PRESERVES) {
         return to_version_2(definition);
     }
-    // If any field was named, kubectl would refuse the others.
+    // If any property were listed, kubectl would refuse all other fields.
     let members = definition.as_object().into_iter().flatten();
     let kept = members.filter(|(name, _)| {
         let name = name.as_str();
@@ -66,7 +68,8 @@ fn is_true(schema: &Value, member: &str) -> bool {
     schema.get(member) == Some(&Value::Bool(true))
 }
 
-/// A schema of version 3 without what version 2, or kubectl, does not know. Clients then validate less.
+/// Removes from a v3 schema the keywords that v2 or kubectl do not support. Clients then validate
+/// less.
 fn to_version_2(schema: &Value) -> Value {
     match schema {
         Value::Object(members) => {
@@ -122,7 +125,7 @@ fn to_version_2(schema: &Value) -> Value {
     }
 }
 
-/// These definitions and all that they refer to, by name.
+/// The given definitions and all definitions that they refer to, by name.
 pub(super) fn closure(roots: BTreeSet<String>) -> BTreeMap<&'static str, &'static Definition> {
     let mut all = BTreeMap::new();
     for name in roots {
@@ -142,7 +145,7 @@ fn visit(d: &'static Definition, all: &mut BTreeMap<&'static str, &'static Defin
     }
     let schema = d.schema();
     if schema.ty == Type::PropsOr {
-        // OpenAPI documents these as any value.
+        // OpenAPI documents these types as arbitrary values.
         return;
     }
     for property in &schema.properties {
@@ -355,7 +358,7 @@ fn map_type(t: MapType) -> Option<&'static str> {
 
 fn property(p: &Property, version: Version) -> Value {
     let mut out = match &p.schema {
-        // Version 3 allows no other members beside a reference.
+        // OpenAPI v3 allows no other keywords beside a reference.
         SchemaRef::Named(d) if version == Version::V3 => {
             Map::from_iter([("allOf".to_owned(), json!([version.reference(d.name)]))])
         }
@@ -368,7 +371,7 @@ fn property(p: &Property, version: Version) -> Value {
     if !p.description.is_empty() {
         put("description", text(&p.description));
     }
-    // Upstream publishes version 2 without defaults.
+    // Upstream publishes OpenAPI v2 without defaults.
     if let (Some(default), Version::V3) = (&p.default, version) {
         put("default", default.clone());
     }
@@ -381,7 +384,7 @@ fn property(p: &Property, version: Version) -> Value {
     if !p.patch_merge_key.is_empty() {
         put("x-kubernetes-patch-merge-key", text(&p.patch_merge_key));
     }
-    // A reference without other members needs no `allOf`.
+    // A reference without other keywords needs no `allOf`.
     if let (SchemaRef::Named(d), 1) = (&p.schema, out.len()) {
         return version.reference(d.name);
     }

@@ -1,3 +1,6 @@
+//! Tests that the generated OpenAPI documents are consistent and contain the parts that kubectl
+//! reads.
+
 use kontiki_api::catalogue;
 
 use super::*;

@@ -1,4 +1,4 @@
-//! OpenAPI documents of version 2.
+//! Writes the OpenAPI v2 document (`/openapi/v2`) as JSON or protobuf. No I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -43,7 +43,7 @@ fn shared(paths: &Paths) -> BTreeMap<String, Parameter> {
     all.map(|p| (key(p), *p)).collect()
 }
 
-/// `path` is both in paths and in queries.
+/// The key of a shared parameter. The name `path` is used for both a path and a query parameter.
 fn key(p: &Parameter) -> String {
     if p.in_path {
         format!("{}-in-path", p.name)
@@ -52,7 +52,7 @@ fn key(p: &Parameter) -> String {
     }
 }
 
-/// As JSON.
+/// The document as JSON.
 pub(super) fn json(api: &ServedApi<'_>, others: &[Arc<ForeignApi>]) -> Vec<u8> {
     let paths = paths(api);
     let mut out = Members::new();
@@ -99,7 +99,7 @@ pub(super) fn json(api: &ServedApi<'_>, others: &[Arc<ForeignApi>]) -> Vec<u8> {
     out.finish()
 }
 
-/// As protobuf.
+/// The document as protobuf.
 pub(super) fn protobuf(api: &ServedApi<'_>, others: &[Arc<ForeignApi>]) -> Vec<u8> {
     let paths = paths(api);
     let mut document = gnostic::Document::new("2.0", &info(api));
@@ -138,7 +138,7 @@ pub(super) fn protobuf(api: &ServedApi<'_>, others: &[Arc<ForeignApi>]) -> Vec<u
     document.finish("BearerToken", &bearer_token())
 }
 
-/// Adds the parts of other servers' documents whose names are not known yet.
+/// Adds the parts of aggregated APIs' documents, skipping names that already exist.
 fn foreign(
     others: &[Arc<ForeignApi>],
     part: fn(&ForeignApi) -> &Map<String, Value>,

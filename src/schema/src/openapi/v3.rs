@@ -1,4 +1,4 @@
-//! Documents of version 3.
+//! Writes the OpenAPI v3 documents (`/openapi/v3/...`) as JSON. No I/O.
 
 use std::collections::BTreeSet;
 

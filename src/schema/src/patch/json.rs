@@ -90,7 +90,7 @@ struct PatchBudget {
 }
 
 impl PatchBudget {
-    /// Counts a value that is added, copied or moved to this path.
+    /// Charges for a value that is added, copied or moved to this path.
     fn place(&mut self, operation: &str, path: &str, value: &Value) -> Result<(), PatchError> {
         let names = steps(path).unwrap_or_default();
         let mut lengths: Vec<usize> = names.iter().map(String::len).collect();
@@ -102,7 +102,7 @@ impl PatchBudget {
         Ok(())
     }
 
-    /// Counts the list items that an insertion or removal shifts.
+    /// Charges for the list items that an insertion or removal shifts.
     fn shift(&mut self, operation: &str, items: usize) -> Result<(), PatchError> {
         self.shifts += items;
         if self.shifts > JSON_PATCH_SHIFTS_MAX {

@@ -1,4 +1,4 @@
-//! JSON merge patch (RFC 7386).
+//! Parses, applies and computes JSON merge patches (RFC 7386). No I/O.
 
 use serde_json::{Map, Value};
 
@@ -86,7 +86,8 @@ mod tests {
 
     use super::*;
 
-    /// The examples of RFC 7386, appendix A, without patches that are no objects, and with the difference for nulls in lists.
+    /// The examples of RFC 7386, appendix A, except for patches that are not objects, and with
+    /// Kubernetes' handling of nulls in lists.
     #[test]
     fn examples_of_the_rfc() {
         for (target, patch, expected) in [

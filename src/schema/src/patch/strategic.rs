@@ -1,7 +1,9 @@
-//! Strategic merge patch: a merge patch that merges lists by the keys that the schema names, with directives.
+//! Strategic merge patch: a merge patch that merges lists by the schema's merge keys, and supports
+//! directives. No I/O.
 //!
-//! `$patch: replace | delete | merge` in a map or in an item of a list, `$retainKeys`, `$deleteFromPrimitiveList/<list>` and
-//! `$setElementOrder/<list>`. The order of a merged list is that of the directive, then that of the patch, then the live one.
+//! The directives are `$patch: replace | delete | merge` in a map or a list item, `$retainKeys`,
+//! `$deleteFromPrimitiveList/<list>` and `$setElementOrder/<list>`. A merged list is ordered by the
+//! directive first, then by the patch, then by the live list.
 
 mod lists;
 
@@ -185,7 +187,7 @@ fn without_directives(value: Value) -> Option<Value> {
             ))
         }
         Value::Array(items) => {
-            // An item that only has `$patch: replace` is about the list.
+            // An item with only `$patch: replace` is a directive for the list, not an item.
             let items = items.into_iter().filter(|i| {
                 i.as_object()
                     .is_none_or(|m| m.len() != 1 || !m.contains_key(DIRECTIVE))
@@ -245,7 +247,7 @@ fn set_orders(
             .and_then(|n| n.strip_prefix('/'));
         let name = name.ok_or_else(|| malformed("invalid patch format of setElementOrder list"))?;
         let cursor = cursor.and_then(|s| s.member(name));
-        // Null removes the list, together with the other fields.
+        // A null removes the list later, when the ordinary fields are merged.
         if patch.get(name).is_some_and(Value::is_null) {
             continue;
         }

@@ -1,4 +1,4 @@
-//! Decodes messages to JSON values.
+//! Decodes protobuf messages to JSON values, within a depth and memory budget. No I/O.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -11,7 +11,8 @@ use super::{Kind, ProtobufError, decode_within, is_protobuf};
 use crate::budget::Budget;
 use crate::json::{self, SyntaxError};
 
-/// Decodes a message into the fields of an object, whose budget has been entered. Unknown fields are skipped.
+/// Decodes a message into the fields of an object. The caller has already entered the object in the
+/// budget. Unknown fields are skipped.
 pub(super) fn message(
     message: &Message,
     bytes: &[u8],
@@ -64,7 +65,7 @@ pub(super) fn message(
     Ok(())
 }
 
-/// Decodes within the list or object of this name.
+/// Runs a decoder one level deeper in the budget, under a list or object with this name.
 fn within<T>(
     name: &str,
     budget: &mut Budget,
@@ -230,7 +231,7 @@ impl From<SyntaxError> for ProtobufError {
     }
 }
 
-/// A time as JSON text; an empty message is no time.
+/// Decodes a time as JSON text. An empty message is the zero time, which becomes null.
 fn time(kind: Kind, raw: wire::Field<'_>) -> Result<Value, ProtobufError> {
     if raw.bytes()?.is_empty() {
         return Ok(Value::Null);

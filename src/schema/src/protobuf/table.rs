@@ -1,4 +1,5 @@
-//! The messages, from a table that is generated at build time.
+//! The protobuf message descriptors of the built-in kinds, parsed from a table that is generated at
+//! build time.
 
 use std::collections::HashMap;
 use std::sync::LazyLock;
@@ -32,12 +33,12 @@ impl Message {
 /// A field of a message.
 #[derive(Debug)]
 pub(super) struct Field {
-    /// Its name in JSON.
+    /// The field's name in JSON.
     pub(super) name: &'static str,
     pub(super) number: u32,
     pub(super) cardinality: Cardinality,
     pub(super) kind: Kind,
-    /// Whether it is not a pointer in Go, and therefore always encoded.
+    /// Whether the field is not a pointer in Go, and is therefore always encoded.
     pub(super) encoded_when_empty: bool,
 }
 
@@ -46,9 +47,9 @@ pub(super) struct Field {
 pub(super) enum Cardinality {
     Single,
     List,
-    /// With string keys.
+    /// A map with string keys.
     Map,
-    /// Its fields belong to the surrounding object.
+    /// A message whose fields are inlined into the surrounding JSON object.
     Inline,
 }
 
@@ -126,7 +127,8 @@ fn mark_encoded_when_empty(messages: &mut [Message]) {
             .filter(|f| f.cardinality == Cardinality::Single && f.kind != Kind::Bytes)
         {
             let property = schema.and_then(|s| s.property(field.name));
-            // Messages without a definition are options and lists, whose scalar fields are no pointers.
+            // Messages without a definition are options and lists, whose scalar fields are not
+            // pointers.
             field.encoded_when_empty = match property {
                 Some(property) => is_encoded_when_empty(property, field.kind),
                 None => matches!(field.kind, Kind::String | Kind::Bool),
@@ -140,7 +142,7 @@ fn is_encoded_when_empty(property: &Property, kind: Kind) -> bool {
         // JSON omits the zero value of this time, although it is not a pointer.
         Omit::Null => property.name == "creationTimestamp",
         Omit::Zero => true,
-        // Pointers that JSON always contains are null there, and so are zero times.
+        // A nil pointer that JSON always contains is null there, and so is a zero time.
         Omit::Never => {
             matches!(kind, Kind::Time | Kind::MicroTime)
                 || property.empty.as_ref().is_some_and(|e| !e.is_null())

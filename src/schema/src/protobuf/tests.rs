@@ -1,3 +1,5 @@
+//! Tests of the protobuf codec: golden bytes, round trips, limits and malformed input.
+
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -29,7 +31,8 @@ fn checked(mut object: Value) -> Value {
     object
 }
 
-/// Metadata with a name, as Go encodes it: fields that are no pointers are always encoded, and no time is an empty message.
+/// Metadata with a name, as Go encodes it: non-pointer fields are always encoded, and a zero time
+/// is an empty message.
 const META: &[u8] = b"\x0a\x01a\x12\x00\x1a\x00\x22\x00\x2a\x00\x32\x00\x38\x00\x42\x00";
 
 #[test]
@@ -223,7 +226,7 @@ fn watch_frames() {
     }
 }
 
-/// Every message of the table can be decoded from no bytes, and all references exist.
+/// Every message of the table can be decoded from empty input, and all references exist.
 #[test]
 fn the_table_is_consistent() {
     for definition in crate::Schemas::builtin().definitions() {

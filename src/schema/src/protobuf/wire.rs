@@ -1,4 +1,4 @@
-//! The wire format: tags, varints and lengths.
+//! Reads and writes the protobuf wire format: tags, varints and length-delimited fields.
 
 use super::ProtobufError;
 
@@ -129,7 +129,7 @@ impl<'a> Reader<'a> {
                 self.rest = self.rest.get(4..).ok_or(CUT_OFF)?;
                 WireValue::Fixed32
             }
-            // Kubernetes does not use groups.
+            // Kubernetes does not use the wire types of protobuf groups.
             _ => return Err(ProtobufError::Malformed("illegal wireType")),
         };
         Ok(Some(Field { number, value }))

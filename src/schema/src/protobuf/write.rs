@@ -1,4 +1,4 @@
-//! Encodes JSON values as messages.
+//! Encodes JSON values as protobuf messages, with the same bytes as Go's generated code. No I/O.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -140,7 +140,7 @@ pub(super) fn one(
             Value::Number(n) => put_bytes(&mut inner, 1, n.to_string().as_bytes()),
             _ => put_bytes(&mut inner, 1, string()?.as_bytes()),
         },
-        // No time is an empty message.
+        // A null time is an empty message.
         Kind::Time | Kind::MicroTime if value.is_null() => {}
         Kind::Time | Kind::MicroTime => {
             let time: Timestamp = string()?.parse().map_err(|_| unfit(field, "a time"))?;

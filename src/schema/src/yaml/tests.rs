@@ -1,3 +1,5 @@
+//! Tests of the YAML parser: YAML 1.1 scalars, aliases, limits and duplicate keys.
+
 use serde_json::json;
 
 use super::*;

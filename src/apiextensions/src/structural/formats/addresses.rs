@@ -1,4 +1,5 @@
-//! Formats of addresses and host names.
+//! Validates the string formats `uri`, `email`, `hostname`, `ipv4`, `ipv6`, `cidr` and `mac` of
+//! custom resources.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -25,7 +26,7 @@ pub(super) fn is_uri(s: &str) -> bool {
         && scheme
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || matches!(b, b'+' | b'-' | b'.'));
-    // Without a slash, the rest is opaque.
+    // Without a slash, the URI is opaque (as in `mailto:a`), and needs only a scheme.
     is_scheme
         && match rest.strip_prefix("//") {
             Some(rest) => {

@@ -1,4 +1,4 @@
-//! Formats of dates, times and durations.
+//! Validates the string formats `date`, `date-time` and `duration` of custom resources.
 
 use super::is_shaped;
 
@@ -74,7 +74,7 @@ fn is_go_duration(s: &str) -> bool {
 }
 
 fn contains_unit(s: &str) -> bool {
-    /// Of each unit, the last name may be followed by other letters.
+    /// Short unit names must match exactly; long names may be followed by other letters.
     const SHORT: [&str; 12] = [
         "ns", "us", "µs", "ms", "s", "m", "h", "hr", "d", "w", "wk", "",
     ];

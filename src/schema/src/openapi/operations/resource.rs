@@ -1,4 +1,5 @@
-//! The operations of one resource: its collection, one object of it, the deprecated watches and its subresources.
+//! Builds the OpenAPI operations of one resource: on its collection, on one object, on its
+//! subresources, and the deprecated watch paths.
 
 use kontiki_api::Resource;
 use kontiki_api::catalogue::Subresource;
@@ -43,7 +44,7 @@ impl OperationBuilder<'_> {
         }
     }
 
-    /// The path of the collection within its scope, below `middle`.
+    /// The path of the collection, with `middle` inserted after the group version.
     fn path(&self, middle: &str) -> String {
         let scope = if self.r.namespaced {
             "/namespaces/{namespace}"

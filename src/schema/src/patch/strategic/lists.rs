@@ -1,4 +1,4 @@
-//! Lists of strategic merge patches: merged by key or as sets of scalars, and ordered.
+//! Merges and orders the lists of a strategic merge patch: by merge key, or as sets of scalars.
 
 use std::collections::{HashMap, HashSet};
 
@@ -99,7 +99,7 @@ fn key_of(
 struct Combined {
     /// All items, without an order.
     merged: Vec<Value>,
-    /// The live items among them.
+    /// The items that come from the live list.
     live: Vec<Value>,
     /// The items of the patch, which define the order.
     order: Vec<Value>,

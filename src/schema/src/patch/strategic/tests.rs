@@ -1,3 +1,5 @@
+//! Tests of strategic merge patches: merge keys, directives, ordering and upstream's errors.
+
 use proptest::prelude::*;
 use serde_json::json;
 
@@ -226,7 +228,8 @@ fn as_list(items: &[(String, String)]) -> Value {
 }
 
 proptest! {
-    /// A patch with the items of the target, deletions of all others and the order of the target results in the target.
+    /// A patch that has the target's items and order, and deletes all other items, produces the
+    /// target.
     #[test]
     fn applying_the_difference_gives_the_target(from in containers(), to in containers()) {
         let order = to.iter().map(|(n, _)| json!({"name": n})).collect::<Vec<_>>();
