@@ -1,4 +1,5 @@
-//! Generates the client of etcd, which `make bench-ha` measures beside Kontiki's store, without protoc.
+//! Build script: generates a gRPC client for etcd without protoc. `make bench-ha` uses it to
+//! compare etcd with Kontiki's store.
 
 fn main() {
     println!("cargo::rerun-if-changed=proto/etcd.proto");

@@ -1,4 +1,5 @@
-//! Builds the files of the image.
+//! Builds the files of the node image (kernel, initramfs, root file system, disk image) in an
+//! output directory. Downloads packages into a cache, and runs tools such as `mksquashfs`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,13 +18,13 @@ use crate::command::run;
 use crate::lock::{self, PackageLock};
 use crate::{FileTree, compose, cpio, disk, sbom, uki};
 
-/// The level of zstd for released images. It takes over a minute.
+/// The zstd level for released images. Compression takes over a minute.
 pub const COMPRESSION_LEVEL: u32 = 12;
 /// The level of zstd for tests: the root file system gets a tenth larger, and takes three seconds.
 pub const COMPRESSION_LEVEL_FAST: u32 = 1;
 /// The file with the fingerprint of the inputs of an image directory.
 const FINGERPRINT_FILE: &str = "inputs";
-/// The number of [`Image::files`] that a machine boots from, which come first.
+/// The number of leading [`Image::files`] that a machine boots from.
 const BOOT_FILES: usize = 5;
 
 /// The inputs of a build, and its output directory.
@@ -79,7 +80,7 @@ impl Image {
         }
     }
 
-    /// All files: first those that a machine boots from, the checksums last.
+    /// All files: the boot files first, the checksums last.
     pub fn files(&self) -> [&Path; 8] {
         [
             &self.kernel,
@@ -113,7 +114,7 @@ pub fn build_disk(inputs: &BuildInputs, report: impl FnMut(&str, u128)) -> Resul
 /// The files that are built.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Scope {
-    /// Those that a machine boots from.
+    /// Only the files that a machine boots from.
     Disk,
     /// All files.
     Release,
@@ -178,7 +179,8 @@ fn build_files(
     Ok(image)
 }
 
-/// The files of the ESP: the boot loader, whose menu is hidden unless a key is held, and the first version.
+/// The files of the EFI system partition (ESP): the boot loader, whose menu is hidden unless a key
+/// is held, and the initial version's kernel.
 fn esp_files(boot_loader: &[u8], image: &Image) -> Result<BTreeMap<String, Vec<u8>>> {
     let entry = BootEntry::new(Slot::A, &[]).text(DEFAULT_ENTRY);
     Ok(BTreeMap::from([

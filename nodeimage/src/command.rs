@@ -1,4 +1,4 @@
-//! Runs programs of the build machine.
+//! Runs external programs on the build machine and captures their output.
 
 use std::process::Command;
 

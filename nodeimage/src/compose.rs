@@ -1,4 +1,5 @@
-//! Composes the root file system and the initramfs from packages and programs.
+//! Composes the node image's root file system and initramfs in memory, from Debian packages and
+//! Kontiki's programs. Runs `strip` and `depmod`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -25,7 +26,8 @@ const DIRECTORIES: [&str; 8] = [
     "/tmp",
     "/var",
 ];
-/// Symbolic links: the merge of `/usr`, alternative program names, and files that are written at run time.
+/// Symbolic links: for merged `/usr`, for alternative program names, and for files that are written
+/// at run time.
 const LINKS: [(&str, &str); 18] = [
     ("/bin", "usr/bin"),
     ("/sbin", "usr/sbin"),
@@ -43,7 +45,7 @@ const LINKS: [(&str, &str); 18] = [
     ("/etc/machine-id", "../run/machine-id"),
     ("/etc/mtab", "../proc/self/mounts"),
     ("/etc/resolv.conf", "../run/resolv.conf"),
-    // CNI plugins and drivers of third parties install files there.
+    // Third-party CNI plugins and drivers install files in these directories.
     ("/etc/cni", "../var/etc/cni"),
     ("/opt", "var/opt"),
 ];
@@ -245,7 +247,8 @@ fn initramfs(modules: &FileTree, stage1: &Path, available: &FileTree) -> Result<
     Ok(tree)
 }
 
-/// The files of these modules after those of their dependencies. Modules that the kernel lacks are omitted.
+/// The files of these modules, each after its dependencies. Modules that the kernel lacks are
+/// omitted.
 fn load_order(modules_dep: &str, wanted: &[&str]) -> Vec<String> {
     let name = |path: &str| {
         let file = path.rsplit('/').next().unwrap_or(path);

@@ -1,4 +1,5 @@
-//! Writes a tree as a cpio archive in the `newc` format, which the kernel unpacks as initramfs.
+//! Writes a file tree as a cpio archive in the `newc` format, which the kernel unpacks as
+//! initramfs.
 
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;

@@ -1,4 +1,4 @@
-//! Unpacks Debian packages without installing them.
+//! Unpacks Debian packages into an in-memory file tree with `dpkg-deb`, without installing them.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -61,7 +61,7 @@ pub fn unpack(package: &Path, wanted: impl Fn(&Path) -> bool) -> Result<FileTree
     Ok(tree)
 }
 
-/// Maps a path to its place after the merge: `./bin/kmod` becomes `/usr/bin/kmod`.
+/// Maps a path to its place in merged `/usr`: `./bin/kmod` becomes `/usr/bin/kmod`.
 fn merged_path(path: &Path) -> PathBuf {
     let path = path.strip_prefix(".").unwrap_or(path);
     let path = path.strip_prefix("/").unwrap_or(path);

@@ -1,7 +1,8 @@
-//! The disk image: the ESP with the kernels, two slots for root file systems, and the state partition.
+//! Writes the disk image file: the EFI system partition (ESP) with the kernels, two slots (A/B
+//! partitions) for root file systems, and the state partition.
 //!
-//! A machine runs from one slot while an upgrade is written to the other. The state partition is minimal here and grows to the
-//! end of the machine's disk at the first boot.
+//! A machine runs from one slot while an upgrade is written to the other. The state partition is
+//! minimal here and grows to the end of the machine's disk at the first boot.
 
 use std::collections::BTreeMap;
 use std::fs::File;

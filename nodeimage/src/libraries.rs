@@ -1,4 +1,5 @@
-//! Finds the shared libraries that programs need, and checks their symbol versions.
+//! Reads the ELF headers of programs in a file tree, adds the shared libraries that they need, and
+//! checks their symbol versions.
 
 use std::collections::BTreeSet;
 use std::path::Path;

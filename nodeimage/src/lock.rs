@@ -1,4 +1,5 @@
-//! The lock file: the exact version of each package, for reproducible images.
+//! The lock file, which pins each Debian package for reproducible images. Reads the file, resolves
+//! new versions with apt, and downloads packages into a cache directory.
 
 use std::fmt::Write as _;
 use std::fs::{self, File};
@@ -17,7 +18,7 @@ use crate::recipe::{ARCHITECTURE, PACKAGES, RELEASE};
 pub const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/packages.lock");
 /// Debian's mirror, which has the newest versions only.
 const MIRROR: &str = "http://deb.debian.org";
-/// Debian's archive of all versions, by time.
+/// Debian's snapshot archive, which keeps all versions.
 const SNAPSHOTS: &str = "http://snapshot.debian.org/archive";
 const KEYRING: &str = "/usr/share/keyrings/debian-archive-keyring.gpg";
 const APT_HELPER: &str = "/usr/lib/apt/apt-helper";

@@ -1,4 +1,5 @@
-//! The software bill of materials as SPDX 2.3: packages with versions, licences and checksums.
+//! Generates the image's software bill of materials as SPDX 2.3: Debian packages and crates with
+//! versions, licences and checksums. Runs `cargo tree`.
 
 use std::path::Path;
 use std::process::Command;
@@ -74,7 +75,7 @@ pub(crate) fn document(lock: &PackageLock, root: &FileTree, fingerprint: &str) -
 fn debian_licences(name: &str, root: &FileTree) -> Vec<String> {
     let at = format!("/usr/share/doc/{name}/copyright");
     let Ok(text) = root.contents(Path::new(&at)) else {
-        // The copyright file is a link to that of another package of the same source.
+        // The copyright file is a link to the file of another package from the same source.
         return vec!["none of its own".into()];
     };
     let text = String::from_utf8_lossy(text);
@@ -115,7 +116,7 @@ fn crates() -> Result<Vec<Value>> {
         let licence = if licence.is_empty() {
             "NOASSERTION".to_owned()
         } else {
-            // Deprecated syntax of Cargo.
+            // Converts Cargo's deprecated `/` syntax.
             licence.replace('/', " OR ")
         };
         Some(json!({

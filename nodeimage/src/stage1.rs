@@ -1,7 +1,9 @@
-//! Process 1 of the initramfs: loads the modules for the root's disk, mounts the root file system and switches to it.
+//! Process 1 of the initramfs: loads the kernel modules for the root disk, mounts the root file
+//! system and switches to it.
 //!
-//! `root=` on the kernel's command line selects the device: `/dev/NAME`, or `PARTLABEL=NAME` for a partition by its name. If one
-//! of the two slots cannot be mounted, the other one is tried.
+//! `root=` on the kernel's command line selects the device: `/dev/NAME`, or `PARTLABEL=NAME` for a
+//! partition by its name. If one of the two slots (A/B root partitions) cannot be mounted, the
+//! other one is tried.
 
 use std::convert::Infallible;
 use std::fs;

@@ -1,4 +1,5 @@
-//! [`FileTree`]: an in-memory file tree of an image.
+//! [`FileTree`]: an in-memory file tree of an image. It can copy files from the host, and be
+//! written to a directory or a tar archive.
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -1,4 +1,5 @@
-//! Builds the unified kernel image: systemd's stub with kernel and initramfs as further sections.
+//! Builds the unified kernel image (UKI) with `objcopy`: systemd's EFI stub, with the kernel and
+//! the initramfs as additional sections.
 
 use std::fs;
 use std::process::Command;
@@ -10,7 +11,7 @@ use crate::command::run;
 
 /// The alignment of sections.
 const PAGE_BYTES: u64 = 4096;
-/// The address of the first added section, after those of the stub.
+/// The address of the first added section, after the stub's own sections.
 const FIRST_SECTION_ADDRESS: u64 = 0x10_0000;
 
 /// Writes the unified kernel image. It has no command line: the boot loader entry provides it, because it differs between the

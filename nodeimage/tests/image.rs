@@ -1,4 +1,5 @@
-//! Builds the whole image without booting it. A small program replaces `kontiki`.
+//! Tests that building the whole image is reproducible and incremental. The image is not booted,
+//! and a small program replaces `kontiki`.
 
 use std::fs;
 use std::path::{Path, PathBuf};

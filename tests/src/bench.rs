@@ -1,4 +1,4 @@
-//! The measurements behind `make bench` and `make bench-ha`.
+//! The benchmarks that `make bench` and `make bench-ha` run, one per submodule, and their helpers.
 
 pub mod catch_up;
 pub mod child;

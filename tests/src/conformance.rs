@@ -1,7 +1,9 @@
-//! `make conformance`: upstream's end-to-end specs against a lab with two workers.
+//! Runs upstream's end-to-end specs against a lab (a local cluster of `kontiki lab`) with two
+//! workers, for `make conformance`.
 //!
-//! Each spec has a process of upstream's `e2e.test` for itself, with a time limit. The process runs in the network namespace of the lab's first master,
-//! which has no route out of the machine. Specs that disturb others run alone, after all the others.
+//! Each spec runs in its own process of upstream's `e2e.test`, with a time limit. The process runs
+//! in the network namespace of the lab's first master, which has no route out of the machine.
+//! Serial specs run alone, after all the others.
 
 mod document;
 mod outcome;
@@ -34,7 +36,8 @@ const WORKERS: [&str; 2] = ["worker-1", "worker-2"];
 const DISK_MIB: &str = "16384";
 /// The administrator's kubeconfig on a master.
 const KUBECONFIG: &str = "/etc/kontiki/admin.kubeconfig";
-/// Time for a spec to clean up and to report after its time limit. Its processes are killed then.
+/// The time for a spec to clean up and report after its time limit, before its processes are
+/// killed.
 const GRACE: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -45,9 +48,10 @@ pub struct Options {
     pub e2e: PathBuf,
     /// An archive with the images that the specs name.
     pub images: Option<PathBuf>,
-    /// Runs specs of optional features whose names match this regular expression of Go, instead of those of conformance.
+    /// Runs the specs of optional features that match this Go regular expression, instead of the
+    /// conformance specs.
     pub features: Option<String>,
-    /// Runs the specs alone whose names match.
+    /// Runs only the specs whose names match.
     pub only: Option<Regex>,
     /// The number of the lab's masters.
     pub masters: usize,
@@ -83,10 +87,10 @@ pub struct Results {
     pub runs: Vec<Run>,
 }
 
-/// Runs the conformance specs on a lab of its own. `say` gets each result as it comes.
+/// Runs the conformance specs on a new lab. `say` receives each result as it arrives.
 ///
 /// # Errors
-/// The test binary, the lab or the images cannot be used. A spec that fails is no error.
+/// The test binary, the lab or the images cannot be used. A failed spec is not an error.
 pub fn run(options: &Options, say: &mut dyn FnMut(&str)) -> Result<Results> {
     let suite = match &options.features {
         Some(features) => Suite::of_features(&options.e2e, features)?,
@@ -124,7 +128,7 @@ pub fn run(options: &Options, say: &mut dyn FnMut(&str)) -> Result<Results> {
         .into_iter()
         .enumerate()
         .partition(|(_, s)| s.is_serial());
-    // A slow spec that starts last would run alone.
+    // Slow specs start first, so that they overlap with the others.
     parallel.sort_by_key(|(_, s)| !s.is_slow());
     let mut runs = run_all(&lab, options, parallel, options.jobs, say)?;
     runs.extend(run_all(&lab, options, serial, 1, say)?);
@@ -158,7 +162,7 @@ fn import(lab: &TestLab, archive: &Path) -> Result<()> {
     })
 }
 
-/// Runs specs, `jobs` at a time. The numbers are handed back with the results.
+/// Runs specs, `jobs` at a time. Each result is returned with its spec's number.
 fn run_all(
     lab: &TestLab,
     options: &Options,
@@ -215,7 +219,8 @@ fn run_one(lab: &TestLab, options: &Options, spec: &Spec) -> Result<Outcome> {
     Ok(Outcome::read(&output).unwrap_or_else(|| Outcome::unreported(&output, in_time)))
 }
 
-/// Runs a command and its child processes until they end. False if they were killed at the limit.
+/// Runs a command and its child processes to completion. Returns false if they were killed at the
+/// time limit.
 fn finish(mut command: Command, limit: Duration) -> Result<bool> {
     let mut child = command
         .process_group(0)
@@ -235,12 +240,12 @@ fn finish(mut command: Command, limit: Duration) -> Result<bool> {
 }
 
 impl Results {
-    /// The page for the documentation.
+    /// The results as a Markdown page for the documentation.
     pub fn document(&self) -> String {
         document::render(self)
     }
 
-    /// The sums by group, for a terminal.
+    /// The totals by group, for a terminal.
     pub fn summary(&self) -> String {
         document::summary(self)
     }

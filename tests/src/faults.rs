@@ -1,5 +1,5 @@
-//! Fault runs: clients use a test lab while faults happen by a schedule that follows from a seed. Their history is
-//! checked at the end.
+//! Fault runs: clients use a lab (a local cluster of `kontiki lab`) while faults are injected on a
+//! schedule derived from a seed. The clients' history is checked at the end.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -139,7 +139,7 @@ impl Fault {
     }
 }
 
-/// The order of the faults: every fault once in a random order, again and again.
+/// The order of the faults: repeated rounds of every fault in random order.
 #[derive(Debug)]
 pub struct Schedule {
     faults: Vec<Fault>,
@@ -191,7 +191,7 @@ pub struct FaultReport {
     pub violations: Vec<Violation>,
     /// The longest time without an acknowledged write during each fault.
     pub gaps: BTreeMap<Fault, Vec<Duration>>,
-    /// Other answers than successes and failed preconditions, with their counts.
+    /// Responses other than successes and failed preconditions, with their counts.
     pub unexpected_answers: BTreeMap<String, u64>,
     /// How long checking the history took.
     pub checked_in: Duration,
@@ -243,7 +243,7 @@ fn run_in(lab: &TestLab, plan: &FaultPlan, progress: &mut dyn FnMut(&str)) -> Re
             .with_context(|| format!("heal after {fault:?} of {target}"))?;
         let live = wait_for_write(&workload, workload.now_ns());
         if let Err(e) = live.and_then(|()| wait_healthy(lab)) {
-            // The history until here is still checked.
+            // The history recorded so far is still checked.
             let text = format!("after {fault:?} of {target}, with all faults healed: {e:#}");
             progress(&format!("{text}\n{}", lab.logs()));
             failure = Some(Violation(text));

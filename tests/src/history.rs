@@ -1,6 +1,8 @@
-//! What the clients of a cluster were answered and shown during faults, and the checks of it.
+//! The history of a fault run (the calls, responses and watch events that clients recorded), and
+//! its consistency checks. No I/O.
 //!
-//! Every written value is unique, so a read identifies the write. All times are nanoseconds of one clock.
+//! Every written value is unique, so a read identifies the write. All times are nanoseconds of one
+//! clock.
 
 use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
@@ -28,11 +30,11 @@ pub struct Version {
 /// The outcome of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Outcome {
-    /// It succeeded, at this revision if the answer contains one.
+    /// The write succeeded, at this revision if the response contains one.
     Done(Option<u64>),
-    /// Its precondition failed: it had no effect.
+    /// The write's precondition failed, so it had no effect.
     Refused,
-    /// There was no answer, or an ambiguous one.
+    /// There was no response, or an ambiguous one.
     Unknown,
 }
 
@@ -135,7 +137,7 @@ impl std::fmt::Display for Violation {
     }
 }
 
-/// The specification of one object: absent, or with its last written value.
+/// The sequential model of one object: absent, or with its last written value.
 struct Object;
 
 impl Model for Object {

@@ -1,4 +1,5 @@
-//! [`TestHost`]: a network namespace that stands for a machine. It has one address and no default route.
+//! [`TestHost`]: creates a network namespace that represents a machine in tests. It has one address
+//! and no default route.
 
 use std::fs::File;
 use std::net::Ipv4Addr;
@@ -9,12 +10,12 @@ use anyhow::{Context, Result};
 
 use crate::process::run;
 
-/// The address that a test host has; every host has the same, as no two share a network.
+/// The address of every test host. They can share it, because each has its own network namespace.
 pub const ADDRESS: Ipv4Addr = Ipv4Addr::new(192, 0, 2, 10);
 
 static SERIAL: AtomicU32 = AtomicU32::new(0);
 
-/// A network namespace of its own. It is removed when the value is dropped.
+/// A network namespace, which is removed on drop.
 #[derive(Debug)]
 pub struct TestHost {
     name: String,
@@ -22,10 +23,11 @@ pub struct TestHost {
 }
 
 impl TestHost {
-    /// Makes a namespace and moves the calling thread, and what it starts from now on, into it.
+    /// Creates a namespace and moves the calling thread into it. Threads and processes that it
+    /// starts later inherit it.
     ///
     /// # Errors
-    /// The namespace cannot be made (this takes root).
+    /// The namespace cannot be created (this needs root).
     pub fn enter() -> Result<TestHost> {
         let original_namespace = File::open("/proc/thread-self/ns/net")
             .context("cannot open this thread's network namespace")?;

@@ -1,4 +1,5 @@
-//! [`TestLab`]: a lab for a test, removed when the value is dropped.
+//! [`TestLab`]: starts a lab (a multi-node cluster in namespaces, run by `kontiki lab`) for a test,
+//! and removes it on drop.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -17,10 +18,10 @@ pub const READY_DEADLINE: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct TestLab {
     program: PathBuf,
-    // Before the directory: it is removed first.
+    // Declared after the lab, so that the lab is dropped before its directory.
     dir: tempfile::TempDir,
     lab: Lab,
-    /// From the start of the command until all nodes were ready.
+    /// The time from the start of the command until all nodes were ready.
     pub ready_after: Duration,
 }
 
@@ -28,12 +29,13 @@ impl TestLab {
     /// Starts a lab and waits until it is ready.
     ///
     /// # Errors
-    /// It does not become ready; the message has the command's output and the ends of the logs.
+    /// The lab does not become ready; the message has the command's output and the ends of the
+    /// logs.
     pub fn up(masters: usize, more: &[&str]) -> Result<TestLab> {
         TestLab::of_program(&process::kontiki()?, masters, more)
     }
 
-    /// The same with another program than that under test.
+    /// Like [`TestLab::up`], with a given `kontiki` binary.
     ///
     /// # Errors
     /// As [`TestLab::up`].
@@ -60,12 +62,12 @@ impl TestLab {
         })
     }
 
-    /// The lab's own interface.
+    /// The underlying [`Lab`].
     pub fn lab(&self) -> &Lab {
         &self.lab
     }
 
-    /// Where it is kept.
+    /// The lab's directory.
     pub fn path(&self) -> PathBuf {
         self.dir.path().join("lab")
     }
@@ -73,7 +75,7 @@ impl TestLab {
     /// Runs `kontiki lab COMMAND` for this lab.
     ///
     /// # Errors
-    /// It fails; the message has its output.
+    /// The command fails; the message has its output.
     pub fn run(&self, subcommand: &str, args: &[&str]) -> Result<String> {
         let args: Vec<String> = args.iter().map(|s| (*s).to_owned()).collect();
         let out = command(&self.program, &self.path(), subcommand, &args).output()?;
@@ -83,7 +85,7 @@ impl TestLab {
         Ok(String::from_utf8_lossy(&out.stdout).into_owned())
     }
 
-    /// A command that runs in a node, with the node's program and arguments still to be added.
+    /// A command that runs in a node. The caller adds the program and its arguments.
     pub fn exec(&self, node: &str) -> Command {
         let args = [node.to_owned(), "--".to_owned()];
         command(&self.program, &self.path(), "exec", &args)
@@ -92,7 +94,7 @@ impl TestLab {
     /// Runs kubectl; the context is `lab` for any master, or the name of one.
     ///
     /// # Errors
-    /// It fails; the message has its output.
+    /// kubectl fails; the message has its output.
     pub fn kubectl(&self, context: &str, args: &[&str]) -> Result<String> {
         let mut c = Command::new("kubectl");
         c.arg("--kubeconfig").arg(self.lab.kubeconfig());

@@ -1,10 +1,12 @@
-//! Test hosts and what tests share: a node in a network namespace of its own, kubectl, waiting for conditions, load.
+//! Shared support for cluster tests and benchmarks: nodes in network namespaces, kubectl, waiting
+//! for conditions, load.
 //!
-//! Entry points: [`host::TestHost`] (a namespace without a default route), [`node::TestNode`] (a `kontiki up` in it), [`lab::TestLab`] (a
-//! cluster), [`faults::run`] (clients during faults, and the checks of their history), [`conformance::run`] (upstream's specs),
-//! [`bench`].
+//! Entry points: [`host::TestHost`] (a namespace without a default route), [`node::TestNode`] (a
+//! `kontiki up` in it), [`lab::TestLab`] (a multi-node cluster), [`faults::run`] (clients during
+//! faults, and the checks of their history), [`conformance::run`] (upstream's specs), [`bench`].
 //!
-//! Invariants: nothing here sends a packet out of the namespaces that it makes; every process that it starts is ended, by process id.
+//! Invariants: no packet leaves the namespaces that this crate creates, and every process that it
+//! starts is stopped, by process id.
 
 pub mod bench;
 pub mod conformance;

@@ -1,6 +1,6 @@
-//! Checks whether a recorded history is linearizable: whether there is one order of its calls that explains every
-//! answer, in which each call takes effect between its start and its end. The algorithm is that of Wing and Gong with
-//! Lowe's cache, as in Porcupine. Callers split histories by key.
+//! Checks whether a recorded history is linearizable: whether some order of its calls, each taking
+//! effect between its start and its end, is consistent with every response. It uses the Wing and
+//! Gong algorithm with Lowe's cache, as Porcupine does. Callers split histories by key. No I/O.
 //!
 //! A call with an unknown outcome may have taken effect at any time after its start, or never.
 
@@ -40,13 +40,13 @@ pub struct Recorded<C> {
 /// The result of a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// An order explains the history.
+    /// A valid order exists.
     Linearizable,
-    /// No order explains the history.
+    /// No valid order exists.
     NotLinearizable {
         /// The longest order that was found, as positions in the history.
         explained: Vec<usize>,
-        /// A call that cannot follow it.
+        /// A call that cannot follow that order.
         stuck: usize,
     },
     /// The search did not end in time.
@@ -72,8 +72,9 @@ struct Event {
 /// No event.
 const NONE: usize = usize::MAX;
 
-/// The set of ordered calls: all completed ones up to some point, a few later ones, and some with unknown outcomes.
-/// Searches that reach the same set and the same state continue in the same way.
+/// The set of linearized calls: all completed calls up to some point, a few later ones, and some
+/// with unknown outcomes. It is a cache key: searches that reach the same set and state continue
+/// identically.
 #[derive(Clone, PartialEq, Eq, Hash)]
 struct Explained {
     /// All completed calls before this one are in the set. Positions are in the order of their starts.
@@ -96,7 +97,7 @@ struct Search<'h, M: Model> {
 
 impl<'h, M: Model> Search<'h, M> {
     fn new(history: &'h [Recorded<M::Call>]) -> Self {
-        // At the same time starts are sorted before ends: then the calls overlap.
+        // At equal times, starts sort before ends, so the calls count as overlapping.
         let mut order: Vec<(u64, bool, usize)> = Vec::with_capacity(history.len() * 2);
         for (call, r) in history.iter().enumerate() {
             order.push((r.start_ns, false, call));
@@ -218,7 +219,7 @@ impl<'h, M: Model> Search<'h, M> {
         }
     }
 
-    /// Restores them. Calls have to be restored in the reverse order of [`Search::remove_call`].
+    /// Restores the events of a call, in the reverse order of [`Search::remove_call`].
     fn restore_call(&mut self, start: usize) {
         let end = self.events[start].end;
         if end != NONE {
@@ -272,7 +273,7 @@ impl<'h, M: Model> Search<'h, M> {
         }
         self.done[rank] = false;
         if rank < e.up_to {
-            // Later calls in the set are beyond the first missing one again.
+            // The later calls of the set move back from `up_to` to `beyond`.
             let mut again: Vec<usize> = (rank + 1..e.up_to).collect();
             again.append(&mut e.beyond);
             e.beyond = again;
@@ -417,9 +418,9 @@ mod tests {
             (Read(1), 2, 3),
             (Read(0), 4, 5)
         ]));
-        // It cannot take effect before it was sent.
+        // A write with an unknown outcome cannot take effect before it was sent.
         assert!(!linearizable(&[(Read(1), 1, 2), (Write(1), 3, 0)]));
-        // It cannot take effect twice.
+        // Such a write cannot take effect twice.
         assert!(!linearizable(&[
             unknown,
             (Read(1), 2, 3),

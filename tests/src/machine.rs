@@ -1,4 +1,5 @@
-//! [`TestMachine`]: the name, address and disk of one `kontiki` process on a test host. The process can be started several times.
+//! [`TestMachine`]: the name, address and data directories of one `kontiki` process on a test host
+//! (a network namespace). It starts, stops and restarts the process.
 
 use std::fs::File;
 use std::net::Ipv4Addr;
@@ -26,10 +27,10 @@ pub struct TestMachine {
 }
 
 impl TestMachine {
-    /// A machine on the calling thread's test host, with an empty disk.
+    /// A machine on the calling thread's test host, with empty directories.
     ///
     /// # Errors
-    /// The address cannot be given to the host.
+    /// The address cannot be added to the host.
     pub fn new(program: &Path, name: &str, address: Ipv4Addr) -> Result<TestMachine> {
         let shown = format!("{address}/24");
         process::run("ip", &["addr", "add", &shown, "dev", "uplink"])?;
@@ -72,10 +73,10 @@ impl TestMachine {
         self.dir.path().join(name)
     }
 
-    /// The id of its process.
+    /// The id of the process.
     ///
     /// # Errors
-    /// It does not run.
+    /// The process is not running.
     pub fn pid(&self) -> Result<u32> {
         self.child
             .as_ref()
@@ -101,7 +102,7 @@ impl TestMachine {
     /// Starts `kontiki ARGS`.
     ///
     /// # Errors
-    /// It cannot be started.
+    /// The process cannot be started.
     pub fn spawn(&mut self, args: &[&str]) -> Result<()> {
         let log = File::options()
             .create(true)
@@ -120,7 +121,7 @@ impl TestMachine {
     /// Waits until a condition holds while the process runs.
     ///
     /// # Errors
-    /// The process ends, or it does not hold in time; the message has the end of the log.
+    /// The process exits or the deadline passes; the message has the end of the log.
     pub fn wait(
         &mut self,
         deadline: Duration,
@@ -145,7 +146,7 @@ impl TestMachine {
     /// Runs `kontiki ARGS`, which has to succeed; returns its output.
     ///
     /// # Errors
-    /// It fails; the message has its output.
+    /// The command fails; the message has its output.
     pub fn run(&self, args: &[&str]) -> Result<String> {
         let out = self.command(args).output()?;
         let text = String::from_utf8_lossy(&out.stderr).into_owned();
@@ -158,7 +159,7 @@ impl TestMachine {
     /// Runs `kontiki ARGS`, which has to fail; returns its output.
     ///
     /// # Errors
-    /// It succeeds, or does not end.
+    /// The command succeeds, or does not exit in time.
     pub fn run_failing(&self, args: &[&str]) -> Result<String> {
         let path = self.path("refusal");
         let mut child = self
@@ -187,10 +188,10 @@ impl TestMachine {
         }
     }
 
-    /// Ends the process with SIGKILL.
+    /// Kills the process with SIGKILL.
     ///
     /// # Errors
-    /// It cannot be ended.
+    /// The signal cannot be sent.
     pub fn kill(&mut self) -> Result<()> {
         if let Some(mut child) = self.child.take() {
             child.kill()?;
@@ -199,10 +200,10 @@ impl TestMachine {
         Ok(())
     }
 
-    /// Ends the process with SIGTERM.
+    /// Stops the process with SIGTERM.
     ///
     /// # Errors
-    /// It does not end.
+    /// The process does not exit.
     pub fn stop(&mut self) -> Result<()> {
         let Some(mut child) = self.child.take() else {
             return Ok(());
@@ -213,10 +214,10 @@ impl TestMachine {
         })
     }
 
-    /// Waits until the process has ended by itself.
+    /// Waits until the process exits by itself.
     ///
     /// # Errors
-    /// It does not end in time.
+    /// The deadline passes.
     pub fn wait_end(&mut self) -> Result<()> {
         let Some(mut child) = self.child.take() else {
             return Ok(());
@@ -226,7 +227,7 @@ impl TestMachine {
         })
     }
 
-    /// The files that are left of a node on this machine.
+    /// The files that remain in the machine's directories.
     pub fn files(&self) -> Vec<String> {
         let mut all = Vec::new();
         for below in ["data", "config", "run", "pods"] {
@@ -235,10 +236,10 @@ impl TestMachine {
         all
     }
 
-    /// Empties the disk.
+    /// Empties the machine's directories.
     ///
     /// # Errors
-    /// Something cannot be removed.
+    /// A file cannot be removed.
     pub fn wipe(&self) -> Result<()> {
         for name in ["data", "config", "run"] {
             match std::fs::remove_dir_all(self.path(name)) {
@@ -269,7 +270,7 @@ fn add_files(dir: &Path, all: &mut Vec<String>) {
 impl Drop for TestMachine {
     fn drop(&mut self) {
         if let Some(mut child) = self.child.take() {
-            // It may have ended already.
+            // The process may have exited already.
             let _ = child.kill();
             let _ = child.wait();
         }

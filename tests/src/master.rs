@@ -1,4 +1,5 @@
-//! [`TestMaster`]: a `kontiki server` or `kontiki join --server` with an address of its own; several share one test host.
+//! [`TestMaster`]: runs `kontiki server` or `kontiki join --server` with its own address and
+//! directories. Several masters share one test host (a network namespace).
 
 use std::net::Ipv4Addr;
 use std::ops::{Deref, DerefMut};
@@ -44,7 +45,7 @@ impl TestMaster {
         Ok(TestMaster(machine))
     }
 
-    /// Where its API server listens, as `kontiki join` takes it.
+    /// The API server's address, in the form that `kontiki join` takes.
     pub fn endpoint(&self) -> String {
         format!("{}:6443", self.address())
     }
@@ -52,7 +53,7 @@ impl TestMaster {
     /// Starts `kontiki ARGS` and waits until its API is ready.
     ///
     /// # Errors
-    /// It does not become ready; the message has the end of its log.
+    /// The master does not become ready; the message has the end of its log.
     pub fn start(&mut self, args: &[&str]) -> Result<()> {
         self.spawn(args)?;
         let (program, config) = (self.program().to_owned(), self.path("config"));
@@ -62,18 +63,19 @@ impl TestMaster {
         })
     }
 
-    /// Runs an operator's command with this master's kubeconfig.
+    /// Runs an administrative `kontiki` command with this master's kubeconfig.
     ///
     /// # Errors
-    /// It fails; the message has its output.
+    /// The command fails; the message has its output.
     pub fn kontiki(&self, args: &[&str]) -> Result<String> {
         run_with_kubeconfig(self.program(), &self.path("config"), args)
     }
 
-    /// Runs an operator's command that has to fail, with this master's kubeconfig; returns its output.
+    /// Runs an administrative `kontiki` command that has to fail, with this master's kubeconfig;
+    /// returns its output.
     ///
     /// # Errors
-    /// It succeeds.
+    /// The command succeeds.
     pub fn kontiki_failing(&self, args: &[&str]) -> Result<String> {
         match self.kontiki(args) {
             Ok(text) => bail!("kontiki {}: it succeeds: {text}", args.join(" ")),
@@ -84,7 +86,7 @@ impl TestMaster {
     /// Runs kubectl against this master.
     ///
     /// # Errors
-    /// It fails; the message has its output.
+    /// kubectl fails; the message has its output.
     pub fn kubectl(&self, args: &[&str]) -> Result<String> {
         let config = self.path("config/admin.kubeconfig").display().to_string();
         let cache = self.path("kubectl").display().to_string();
@@ -93,7 +95,7 @@ impl TestMaster {
         process::run("kubectl", &all)
     }
 
-    /// The members in the list of this master.
+    /// The Raft members, as this master lists them.
     ///
     /// # Errors
     /// The list cannot be read.
@@ -105,10 +107,10 @@ impl TestMaster {
             .context("there is a list of members")
     }
 
-    /// Waits until the members are these, each as `NAME ROLE` and in the order of their names, and all are healthy.
+    /// Waits until all members are healthy and match `want`: `NAME ROLE` strings, sorted by name.
     ///
     /// # Errors
-    /// The list differs until the deadline; the message has it.
+    /// The deadline passes; the message has the last list.
     pub fn wait_members(&self, want: &[&str]) -> Result<()> {
         wait::until("the members", Duration::from_secs(30), || {
             let members = self.members()?;
@@ -142,7 +144,7 @@ impl TestMaster {
     }
 }
 
-/// Runs an operator's command with the kubeconfig of a configuration directory.
+/// Runs an administrative `kontiki` command with the kubeconfig of a configuration directory.
 fn run_with_kubeconfig(program: &Path, config: &Path, args: &[&str]) -> Result<String> {
     let config = config.display().to_string();
     let mut all = args.to_vec();

@@ -1,4 +1,5 @@
-//! [`NetworkHandle`]: the network namespace of a node or a pod, in which a test connects and listens.
+//! [`NetworkHandle`]: enters the network namespace of a node or a pod, so that a test can connect,
+//! listen and query DNS from there.
 
 use std::fs::File;
 use std::io::Read;
@@ -18,9 +19,10 @@ use tokio::net::{TcpListener, UdpSocket as Datagrams};
 
 use crate::bench::dns::question;
 
-/// The timeout for a response. The kernel sends a lost first packet of a connection again after one second.
+/// The timeout for a response. It is longer than one second, after which the kernel retransmits a
+/// lost SYN.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Longer than any name.
+/// The receive buffer size, which exceeds the length of any host name.
 const ANSWER_BYTES_MAX: usize = 512;
 
 /// The transport protocol of a request.
@@ -28,11 +30,12 @@ const ANSWER_BYTES_MAX: usize = 512;
 pub enum Protocol {
     /// A connection for each request.
     Tcp,
-    /// A datagram, and one back.
+    /// One datagram for the request and one for the response.
     Udp,
 }
 
-/// A network namespace of another process. It exists as long as this value, also when that process has ended.
+/// A handle to another process's network namespace. It keeps the namespace alive, even after that
+/// process has exited.
 #[derive(Debug)]
 pub struct NetworkHandle {
     name: String,
@@ -40,10 +43,10 @@ pub struct NetworkHandle {
 }
 
 impl NetworkHandle {
-    /// The network of a process.
+    /// The network namespace of a process.
     ///
     /// # Errors
-    /// It has ended.
+    /// The process has exited.
     pub fn of_process(name: &str, pid: u32) -> Result<NetworkHandle> {
         NetworkHandle::open(name, Path::new(&format!("/proc/{pid}/ns/net")))
     }
@@ -68,7 +71,7 @@ impl NetworkHandle {
     /// The network namespace that a file refers to.
     ///
     /// # Errors
-    /// It is not there.
+    /// The file does not exist.
     pub fn open(name: &str, path: &Path) -> Result<NetworkHandle> {
         let network = File::open(path).with_context(|| format!("{name} has no network"))?;
         let name = name.to_owned();
@@ -104,10 +107,10 @@ impl NetworkHandle {
         called.with_context(|| format!("{} connects to {to} by {protocol:?}", self.name))
     }
 
-    /// Asks the cluster's DNS for records, and returns their data as text.
+    /// Queries the cluster's DNS for records, and returns their data as text.
     ///
     /// # Errors
-    /// It does not answer.
+    /// The server does not respond.
     pub fn lookup(&self, dns: SocketAddr, name: Name, kind: RecordType) -> Result<Vec<String>> {
         let mut query = Message::query();
         query.add_query(Query::query(name, kind));
@@ -119,7 +122,7 @@ impl NetworkHandle {
     /// Resolves a name with the cluster's DNS.
     ///
     /// # Errors
-    /// It does not answer, or the name has no addresses.
+    /// The server does not respond, or the name has no addresses.
     pub fn resolve(&self, dns: Ipv4Addr, name: &str) -> Result<Vec<Ipv4Addr>> {
         let answer = self.inside(|| exchange(SocketAddr::from((dns, 53)), &question(name)));
         let answer = answer.with_context(|| format!("{} resolves {name}", self.name))?;
@@ -198,16 +201,16 @@ impl HostnameServer {
         HostnameServer::start_in(at, IpFamily::V4, port)
     }
 
-    /// As [`HostnameServer::start`], in this family. IPv6 includes IPv4.
+    /// Like [`HostnameServer::start`], for this IP family. An IPv6 server also accepts IPv4.
     ///
     /// # Errors
-    /// The port is taken.
+    /// The port is in use.
     pub fn start_in(at: &NetworkHandle, family: IpFamily, port: u16) -> Result<HostnameServer> {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
         let everywhere = (family.unspecified(), port);
-        // Sockets stay in the network that they were made in.
+        // A socket stays in the network namespace in which it was created.
         let (tcp, udp) = at.inside(|| {
             runtime.block_on(async {
                 tokio::try_join!(TcpListener::bind(everywhere), Datagrams::bind(everywhere))
@@ -247,7 +250,7 @@ impl Drop for HostnameServer {
     fn drop(&mut self) {
         self.end.cancel();
         if let Some(thread) = self.thread.take() {
-            // A panic has been printed.
+            // A panic of the thread has already been printed.
             let _ = thread.join();
         }
     }

@@ -1,4 +1,5 @@
-//! [`TestNode`]: a `kontiki` process under a directory of its own, inside the calling thread's network namespace.
+//! [`TestNode`]: runs a single-node `kontiki` process with a temporary directory, in the calling
+//! thread's network namespace.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -21,14 +22,15 @@ pub enum Role {
     Up,
 }
 
-/// A running node. Dropping it removes everything that it made.
+/// A running node. Dropping it kills the process and removes everything that it created.
 #[derive(Debug)]
 pub struct TestNode {
     program: PathBuf,
     role: Role,
     dir: tempfile::TempDir,
     child: Child,
-    /// From the start of the process until `/readyz` (a server) or the Ready condition (a node).
+    /// The time from the start of the process until `/readyz` succeeds (a server) or the Node is
+    /// Ready.
     pub ready_after: Duration,
 }
 
@@ -36,7 +38,7 @@ impl TestNode {
     /// Starts a node on an empty disk and waits until it is ready.
     ///
     /// # Errors
-    /// It does not become ready; the message has the end of its log.
+    /// The node does not become ready; the message has the end of its log.
     pub fn start(program: &Path, role: Role) -> Result<TestNode> {
         let dir = tempfile::Builder::new().prefix("kontiki-test-").tempdir()?;
         let start = Instant::now();
@@ -56,7 +58,7 @@ impl TestNode {
     /// Waits until the node is ready.
     ///
     /// # Errors
-    /// It does not become ready; the message has the end of its log.
+    /// The node does not become ready; the message has the end of its log.
     pub fn wait_ready(&mut self) -> Result<()> {
         let deadline = Instant::now() + START_DEADLINE;
         let mut args = vec!["status".to_owned(), "--quiet".to_owned()];
@@ -101,7 +103,7 @@ impl TestNode {
         self.dir.path().join(name)
     }
 
-    /// The control group that the groups of this node's pods are made in, as `/kontiki-test-x`.
+    /// The parent cgroup of this node's pods, as in `/kontiki-test-x`.
     pub fn cgroup_root(&self) -> String {
         let [_, root] = cgroup_root(self.dir.path());
         root
@@ -112,10 +114,10 @@ impl TestNode {
         process::log_tail(&self.path("log"))
     }
 
-    /// Ends the process with SIGKILL; containers and what else it made stay.
+    /// Kills the process with SIGKILL. Its containers and other state remain.
     ///
     /// # Errors
-    /// The process cannot be ended.
+    /// The signal cannot be sent.
     pub fn kill(&mut self) -> Result<()> {
         self.child.kill()?;
         self.child.wait()?;
@@ -134,7 +136,7 @@ impl TestNode {
     /// Runs kubectl against this node.
     ///
     /// # Errors
-    /// It fails; the message has its output.
+    /// kubectl fails; the message has its output.
     pub fn kubectl(&self, args: &[&str]) -> Result<String> {
         let out = self.kubectl_output(args)?;
         if !out.status.success() {
@@ -150,7 +152,7 @@ impl TestNode {
     /// Runs kubectl against this node and returns its output and exit code.
     ///
     /// # Errors
-    /// It cannot be started.
+    /// kubectl cannot be started.
     pub fn kubectl_output(&self, args: &[&str]) -> Result<Output> {
         self.kubectl_command(args)
             .output()
@@ -168,10 +170,10 @@ impl TestNode {
         c
     }
 
-    /// Runs a subcommand of the program with this node's directories.
+    /// Runs a `kontiki` subcommand with this node's directories.
     ///
     /// # Errors
-    /// It fails; the message has its output.
+    /// The command fails; the message has its output.
     pub fn kontiki(&self, args: &[&str]) -> Result<String> {
         let mut all: Vec<String> = args.iter().map(|a| (*a).to_owned()).collect();
         all.extend(directories(self.dir.path()));
@@ -203,7 +205,7 @@ impl TestNode {
 
 impl Drop for TestNode {
     fn drop(&mut self) {
-        // The process may have ended already; what it made is removed all the same.
+        // The process may have exited already; its state is removed in any case.
         let _ = self.child.kill();
         let _ = self.child.wait();
         let mut args = vec!["reset".to_owned()];
@@ -243,7 +245,7 @@ fn spawn(program: &Path, role: Role, dir: &Path) -> Result<Child> {
         Role::Up => command
             .arg("up")
             .args(cgroup_root(dir))
-            // The disk of the test's machine may be full.
+            // Disables disk eviction, because the test machine's disk may be nearly full.
             .args(["--eviction-hard", "memory.available<100Mi"])
             .args(["--image-gc-high-threshold", "100"]),
     };
@@ -262,7 +264,7 @@ fn spawn(program: &Path, role: Role, dir: &Path) -> Result<Child> {
         .with_context(|| format!("cannot run {}", program.display()))
 }
 
-/// Nodes on one machine share its control groups: each gets a root of its own.
+/// All nodes on a machine share its cgroup hierarchy, so each gets its own root cgroup.
 fn cgroup_root(dir: &Path) -> [String; 2] {
     let name = dir
         .file_name()

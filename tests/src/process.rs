@@ -1,4 +1,5 @@
-//! Child processes and their entries in `/proc`.
+//! Test helpers for processes: runs programs, sends signals, and reads CPU time and memory from
+//! `/proc`.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -8,7 +9,8 @@ use anyhow::{Context, Result, bail};
 
 /// Lines of a log that are shown after a failure.
 const LOG_LINES: usize = 40;
-/// The options of `kontiki` for its directories, and the names that these have below the directory of a test.
+/// The directory options of `kontiki`, each with the name of its subdirectory in a test's
+/// directory.
 pub const DIRECTORY_OPTIONS: [(&str, &str); 4] = [
     ("--data-dir", "data"),
     ("--config-dir", "config"),
@@ -23,10 +25,10 @@ pub fn log_tail(log: &Path) -> String {
     lines[lines.len().saturating_sub(LOG_LINES)..].join("\n")
 }
 
-/// Runs a program to its end and returns its standard output.
+/// Runs a program to completion and returns its standard output.
 ///
 /// # Errors
-/// It cannot be started, or fails; the message has what it wrote to standard error.
+/// The program cannot be started, or fails; the message has its standard error.
 pub fn run(program: &str, args: &[&str]) -> Result<String> {
     let out = output(program, args)?;
     if !out.status.success() {
@@ -40,10 +42,10 @@ pub fn run(program: &str, args: &[&str]) -> Result<String> {
     Ok(String::from_utf8_lossy(&out.stdout).into_owned())
 }
 
-/// Runs a program to its end.
+/// Runs a program to completion.
 ///
 /// # Errors
-/// It cannot be started.
+/// The program cannot be started.
 pub fn output(program: &str, args: &[&str]) -> Result<Output> {
     Command::new(program)
         .args(args)
@@ -103,10 +105,10 @@ pub fn rss_kib(pid: u32) -> Result<u64> {
         .context("VmRSS is a number")
 }
 
-/// The memory of the machine that processes can still get, in KiB.
+/// The machine's available memory, in KiB.
 ///
 /// # Errors
-/// `/proc/meminfo` does not have it.
+/// `/proc/meminfo` has no `MemAvailable`.
 pub fn available_memory_kib() -> Result<u64> {
     let info = std::fs::read_to_string("/proc/meminfo")?;
     let amount = info.lines().find_map(|l| l.strip_prefix("MemAvailable:"));
@@ -114,7 +116,7 @@ pub fn available_memory_kib() -> Result<u64> {
     kib.context("/proc/meminfo has MemAvailable")
 }
 
-/// The first process for whose parent's id and command line `is_wanted` holds.
+/// The first process for which `is_wanted(parent id, command line)` is true.
 pub fn find(is_wanted: impl Fn(u32, &str) -> bool) -> Option<u32> {
     std::fs::read_dir("/proc")
         .ok()?
@@ -128,7 +130,7 @@ pub fn find(is_wanted: impl Fn(u32, &str) -> bool) -> Option<u32> {
         })
 }
 
-/// Whether a process is there.
+/// Whether a process is running.
 pub fn is_alive(pid: u32) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|s| {
         s.rsplit_once(") ")
@@ -148,11 +150,11 @@ pub fn signal(pid: u32, signal: rustix::process::Signal) -> Result<()> {
     Ok(rustix::process::kill_process(pid, signal)?)
 }
 
-/// The program under test: `KONTIKI_BIN`, else the debug build beside the test binary, which `cargo nextest run --workspace` makes
-/// for the program's own tests.
+/// The program under test: `KONTIKI_BIN`, or else the debug build next to the test binary, which
+/// `cargo nextest run --workspace` builds.
 ///
 /// # Errors
-/// It is not there; the message says how to build it.
+/// The program does not exist; the message says how to build it.
 pub fn kontiki() -> Result<std::path::PathBuf> {
     let path = match std::env::var_os("KONTIKI_BIN") {
         Some(p) => p.into(),

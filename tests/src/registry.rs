@@ -1,6 +1,7 @@
-//! [`Registry`]: a registry of container images for tests, which serves the images of an archive and stores nothing.
+//! [`Registry`]: a read-only container image registry for tests, which serves the images of a
+//! `docker save` archive over HTTP.
 //!
-//! It can ask for a password, and break off in the middle of a layer.
+//! It can require a password, and can drop connections in the middle of a layer.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -46,7 +47,7 @@ struct Section {
 
 #[derive(Clone, Debug)]
 enum Blob {
-    /// A manifest, which the archive does not have.
+    /// A generated manifest; the archive has none in this form.
     Manifest(Bytes),
     /// The configuration of an image, or a layer.
     InArchive(Section),
@@ -56,7 +57,7 @@ enum Blob {
 #[derive(Debug)]
 pub struct Images {
     archive: PathBuf,
-    /// By digest.
+    /// The blobs by digest.
     blobs: HashMap<String, Blob>,
     /// The digests of manifests by `REPOSITORY:TAG`, without the registry.
     tags: HashMap<String, String>,
@@ -75,7 +76,7 @@ impl Images {
     /// Reads the index of an archive.
     ///
     /// # Errors
-    /// It is no such archive.
+    /// The file is not a `docker save` archive.
     pub fn open(archive: &Path) -> Result<Images> {
         let file =
             File::open(archive).with_context(|| format!("cannot open {}", archive.display()))?;
@@ -204,7 +205,7 @@ impl Registry {
                     async move { answer(&state, &request) }
                 });
                 let server = hyper::server::conn::http1::Builder::new();
-                // A client that goes away is no error of the registry.
+                // Errors of single connections, such as a client disconnect, are ignored.
                 tokio::spawn(server.serve_connection(TokioIo::new(stream), service));
             }
         });
@@ -220,13 +221,13 @@ impl Registry {
         self.address
     }
 
-    /// Asks for these credentials from now on.
+    /// Requires these credentials from now on.
     pub fn protect(&self, user: &str, password: &str) {
         let expected = format!("Basic {}", BASE64.encode(format!("{user}:{password}")));
         *self.state.authorization.lock() = Some(expected);
     }
 
-    /// Whether connections end in the middle of a blob from now on.
+    /// Sets whether connections are dropped in the middle of a blob.
     pub fn break_off(&self, breaks_off: bool) {
         self.state.breaks_off.store(breaks_off, Ordering::Relaxed);
     }

@@ -1,4 +1,4 @@
-//! Waiting for conditions with a deadline.
+//! Polls a condition until it holds or a deadline passes. Tests use it instead of fixed sleeps.
 
 use std::time::{Duration, Instant};
 
@@ -7,10 +7,10 @@ use anyhow::{Result, bail};
 /// Interval between two checks of a condition.
 const INTERVAL: Duration = Duration::from_millis(50);
 
-/// Waits until the condition gives a value. `what` names it in the error.
+/// Waits until the condition returns a value. `what` describes it in the error.
 ///
 /// # Errors
-/// The deadline passed; the message has the condition's last reason.
+/// The deadline passed; the message has the condition's last error.
 pub fn until<T>(
     what: &str,
     deadline: Duration,

@@ -1,4 +1,5 @@
-//! [`TestWorker`]: a `kontiki join` or `kontiki agent` with an address and a disk of its own, on the test host of its masters.
+//! [`TestWorker`]: runs `kontiki join` or `kontiki agent` with its own address and directories, on
+//! the test host (a network namespace) of its masters.
 
 use std::net::Ipv4Addr;
 use std::ops::{Deref, DerefMut};
@@ -13,28 +14,29 @@ use crate::master::TestMaster;
 /// Deadline for a worker to become ready.
 const START_DEADLINE: Duration = Duration::from_secs(60);
 
-/// The machine of a worker. Dropping it removes everything that its node made.
+/// The machine of a worker. Dropping it removes everything that its node created.
 #[derive(Debug)]
 pub struct TestWorker(TestMachine);
 
 impl TestWorker {
-    /// A machine on the calling thread's test host, with an empty disk. Its name and address end with `n`. Only one worker of a
-    /// host may run, because workers would share the kernel's tables.
+    /// A machine on the calling thread's test host, with empty directories. Its name and address
+    /// end with `n`. Only one worker per host may run, because workers would share routes and
+    /// firewall rules.
     ///
     /// # Errors
-    /// The address cannot be given to the host.
+    /// The address cannot be added to the host.
     pub fn new(program: &Path, n: u8) -> Result<TestWorker> {
         let address = Ipv4Addr::new(192, 0, 2, 150 + n);
         let mut machine = TestWorker(TestMachine::new(program, &format!("w{n}"), address)?);
         let cgroup_root = machine.cgroup_root();
         machine.add_option("--cgroup-root", &cgroup_root);
-        // The disk of the test's machine may be full.
+        // Disables disk eviction, because the test machine's disk may be nearly full.
         machine.add_option("--eviction-hard", "memory.available<100Mi");
         machine.add_option("--image-gc-high-threshold", "100");
         Ok(machine)
     }
 
-    /// The control group of its pods. All nodes share the control groups of the machine.
+    /// The parent cgroup of the worker's pods. All nodes share the machine's cgroup hierarchy.
     pub fn cgroup_root(&self) -> String {
         let own = self.path("");
         let own = own.file_name().map(|n| n.to_string_lossy().to_lowercase());
@@ -87,7 +89,7 @@ impl DerefMut for TestWorker {
 
 impl Drop for TestWorker {
     fn drop(&mut self) {
-        // The process may have ended already; what it made is removed all the same.
+        // The process may have exited already; its state is removed in any case.
         let _ = self.0.kill();
         if let Err(e) = self.0.run(&["reset"]) {
             report(&format!("{e:#}"));

@@ -1,6 +1,6 @@
-//! Clients of a cluster during faults: writers that swap the values that they have read, readers, and watchers that
-//! continue at another master. Each writer and reader stays with one master, so that masters without a quorum get
-//! requests too.
+//! The API clients of a fault run, which record their history: writers that compare-and-swap
+//! ConfigMaps, readers, and watchers that resume at another master. Each writer and reader stays
+//! with one master, so that masters without a quorum get requests too.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -29,7 +29,7 @@ use crate::history::{
 
 /// The namespace of the workload's objects.
 const NAMESPACE: &str = "faults";
-/// The prefix of their names. Other objects in the namespace are ignored.
+/// The name prefix of the workload's objects. Other objects in the namespace are ignored.
 const PREFIX: &str = "f-";
 /// How long a set of objects is used. Then new ones follow, so that the history of each object stays short enough to be
 /// checked.
@@ -40,7 +40,7 @@ const KEYS: u64 = 6;
 const WRITERS: usize = 2;
 /// Readers at each master.
 const READERS: usize = 2;
-/// Watchers in all, as a multiple of the masters.
+/// The number of watchers per master.
 const WATCHERS: usize = 2;
 /// How long a client waits for an answer.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -50,9 +50,9 @@ const PAUSE_MS_MAX: u64 = 25;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The longest time that a watcher stays at one master.
 const WATCH_MS_MAX: u64 = 8000;
-/// An object that is written again and again to fill disks.
+/// The name of an object that is written repeatedly to fill disks.
 const BALLAST: &str = "fill_disks";
-/// Its size; an object has at most a mebibyte.
+/// The size of that object; the limit is one mebibyte.
 const BALLAST_BYTES: usize = 700 * 1024;
 /// How long an operation may take after all faults are healed.
 const HEALTHY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -102,12 +102,12 @@ struct WorkloadState {
     values: AtomicU64,
     operations: Mutex<Vec<Operation>>,
     watched: Vec<Mutex<WatchHistory>>,
-    /// Other answers than successes and failed preconditions, counted by their text.
+    /// Responses other than successes and failed preconditions, counted by their text.
     unexpected: Mutex<BTreeMap<String, u64>>,
     stop: watch::Sender<StopLevel>,
 }
 
-/// Which clients have to stop.
+/// The stage of shutdown, which says which clients have to stop.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum StopLevel {
     None,
@@ -175,8 +175,8 @@ impl Workload {
         self.state.now_ns()
     }
 
-    /// Writes big objects through all masters for so long. A full disk still accepts writes until RocksDB's
-    /// preallocated files are used up.
+    /// Writes large objects through all masters for this long. A full disk still accepts writes
+    /// until RocksDB's preallocated files are used up.
     pub async fn fill_disks(&self, time: Duration) {
         let end = Instant::now() + time;
         let data = "x".repeat(BALLAST_BYTES);
@@ -193,7 +193,7 @@ impl Workload {
                 .call(master, Method::PUT, &one, object.clone())
                 .await;
             if put.is_err_and(|e| e.is_not_found()) {
-                // The object does not exist yet. A failure to create it is part of the test.
+                // The object may not exist yet. Creating it may fail, as the disks fill.
                 let _made = self
                     .state
                     .call(master, Method::POST, &collection, object.clone())
@@ -202,7 +202,7 @@ impl Workload {
         }
     }
 
-    /// When writes were acknowledged since a time, in order.
+    /// The times of the writes that were acknowledged since `from_ns`, in order.
     pub fn writes_since(&self, from_ns: u64) -> Vec<u64> {
         let operations = self.state.operations.lock();
         let mut ends: Vec<u64> = operations
@@ -215,15 +215,16 @@ impl Workload {
         ends
     }
 
-    /// Other answers than successes and failed preconditions, with their counts.
+    /// Responses other than successes and failed preconditions, with their counts.
     pub fn unexpected_answers(&self) -> BTreeMap<String, u64> {
         self.state.unexpected.lock().clone()
     }
 
-    /// Stops the clients, the watchers after they have received the last event, and returns the history.
+    /// Stops the clients and returns the history. Watchers stop only after they have received the
+    /// last event.
     ///
     /// # Errors
-    /// The cluster does not answer, or a client panicked.
+    /// The cluster does not respond, or a client panicked.
     pub async fn end(mut self) -> Result<History> {
         let state = self.state.clone();
         state.stop.send_replace(StopLevel::Callers);
@@ -527,7 +528,7 @@ impl WorkloadState {
                         value: v.value,
                     });
                 }),
-                // The namespace also has an object of the control plane.
+                // Ignores an object that the control plane has created in the namespace.
                 _ => {}
             }
         }
@@ -611,7 +612,7 @@ impl WorkloadState {
         first.context("the cluster has no masters")
     }
 
-    /// Retries an operation until it succeeds: all faults are healed.
+    /// Retries an operation until it succeeds. It is used only after all faults are healed.
     async fn retry<T>(&self, what: &str, mut attempt: impl AsyncFnMut() -> Result<T>) -> Result<T> {
         let end = Instant::now() + HEALTHY_TIMEOUT;
         loop {

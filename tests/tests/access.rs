@@ -1,5 +1,6 @@
-//! Access control from outside: a user gets a certificate and rights with the commands of `docs/operating-access.md`; the certificate of
-//! a worker gives access to the objects of that worker.
+//! Cluster tests of access control: a user gets a certificate and permissions with the commands of
+//! `docs/operating-access.md`, and a worker's certificate gives access only to that worker's
+//! objects.
 
 #[path = "access/teams.rs"]
 mod teams;
@@ -29,7 +30,8 @@ fn file(m: &TestMaster, name: &str) -> String {
     m.path(name).display().to_string()
 }
 
-/// Makes a key for the user jane, has the cluster sign a certificate for it, and returns a kubeconfig.
+/// Generates a key for the user jane, has the cluster sign a certificate for it, and returns a
+/// kubeconfig.
 fn kubeconfig(m: &TestMaster) -> Result<String> {
     let (key, csr, cert) = (
         file(m, "jane.key"),
@@ -172,7 +174,7 @@ fn a_user_has_the_rights_of_her_role_bindings() -> Result<()> {
     Ok(())
 }
 
-/// Objects of two nodes: the worker `w1`, and one that exists as objects only.
+/// The objects of two nodes: the running worker `w1`, and a node that exists only in the API.
 fn belongings() -> String {
     let of = |node: &str| {
         let metadata = json!({"name": node});
@@ -226,7 +228,7 @@ fn token_request(m: &TestMaster, pod: &str) -> Result<Value> {
     )
 }
 
-/// Service accounts read the metrics of a node from its kubelet, if they have the right.
+/// A service account can read a node's metrics from its kubelet only if RBAC allows it.
 fn metrics_of_nodes_take_rights(m: &TestMaster, w: &TestWorker) -> Result<()> {
     for account in ["scraper", "other"] {
         m.kubectl(&["create", "serviceaccount", account])?;
@@ -333,7 +335,7 @@ fn a_worker_reaches_its_own_objects_and_no_others() -> Result<()> {
         }
     };
 
-    // Each request for its own object and for that of the other node.
+    // Each request is sent for the worker's own object and for the other node's object.
     let (nothing, label) = (Value::Null, json!({"metadata": {"labels": {"a": "b"}}}));
     let status = json!({"status": {"message": "by its node"}});
     let (pods, leases) = (
@@ -365,7 +367,7 @@ fn a_worker_reaches_its_own_objects_and_no_others() -> Result<()> {
         }
     }
 
-    // Network policies select the pods of all nodes.
+    // A worker may list all pods, because network policies select pods on all nodes.
     ensure!(
         may(Method::GET, "/api/v1/pods", &nothing)?,
         "a node reads all pods"

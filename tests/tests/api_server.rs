@@ -1,4 +1,5 @@
-//! The API server alone, over its real store, with the `kube` client.
+//! Tests of a real API server process with its store but without controllers, through the `kube`
+//! client, in a network namespace.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Snapshots, restores and recoveries with the commands of the manual.
+//! Cluster tests of snapshots, restores and recoveries, with the documented `kontiki` commands and
+//! real master processes.
 
 use anyhow::{Context, Result, ensure};
 use kontiki_tests::host::TestHost;
@@ -6,7 +7,7 @@ use kontiki_tests::master::TestMaster;
 use kontiki_tests::process;
 use serde_json::Value;
 
-/// An operator's command with all of a master's directories, and its address.
+/// Runs an administrative command with a master's directories and address.
 fn run(m: &TestMaster, address: &str, args: &[&str]) -> Result<String> {
     let (data, dir, pods) = (m.path("data"), m.path("run"), m.path("pods"));
     let paths = [data, dir, pods].map(|p| p.display().to_string());
@@ -41,7 +42,7 @@ fn address(n: u8) -> String {
     format!("192.0.2.{}", 100 + n)
 }
 
-/// Objects of several kinds, and a token of a service account.
+/// Creates objects of several kinds, and returns a service account token.
 fn fill(m: &TestMaster) -> Result<String> {
     m.kubectl(&["create", "namespace", "shop"])?;
     m.kubectl(&[
@@ -83,7 +84,7 @@ fn check(m: &TestMaster, token: &str) -> Result<()> {
     ensure!(prices["data"]["apple"] == "1", "{prices}");
     let till = json(m, "/api/v1/namespaces/shop/secrets/till")?;
     ensure!(till["data"]["pin"] == "MTIzNA==", "{till}");
-    // The token was signed by the old cluster, with the key that the new one has.
+    // The old cluster signed the token; it is valid because the new cluster has the same key.
     let who = m.kubectl(&["auth", "whoami", "-o", "json", "--token", token])?;
     ensure!(
         who.contains("kubernetes-admin") || who.contains("system:serviceaccount:shop:clerk"),
@@ -110,7 +111,7 @@ fn version(list: &Value) -> Result<u64> {
     Ok(text.parse()?)
 }
 
-/// A watch from a resourceVersion of before the restore gets 410 Gone.
+/// A watch from a resourceVersion before the restore gets 410 Gone.
 fn check_gone(m: &TestMaster, version: u64) -> Result<()> {
     for old in [version, version + 500] {
         let path = format!("/api/v1/configmaps?watch=1&timeoutSeconds=2&resourceVersion={old}");
@@ -148,7 +149,8 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
     let _host = TestHost::enter()?;
     let mut old = TestMaster::new(&program, 1)?;
     old.start(&["server"])?;
-    // Each start is an election: the restored cluster starts with an earlier term than that of the leader in its data.
+    // Each restart raises the term, so the restored cluster starts with a lower term than the one
+    // recorded in its data.
     for _ in 0..3 {
         old.stop()?;
         old.start(&["server"])?;
@@ -225,7 +227,7 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
     check_endpoints(&new, &address(2))?;
     let e = refused(&new, &address(2), &["snapshot", "restore", &file])?;
     ensure!(e.contains("a node runs already"), "{e}");
-    // It accepts writes and can be restarted.
+    // The restored cluster accepts writes and can be restarted.
     new.kubectl(&[
         "-n",
         "shop",

@@ -1,4 +1,5 @@
-//! Requests without credentials, broken clients and foreign disks get a clear error and do not affect other clients.
+//! Tests with a real API server process: unauthenticated requests, broken clients and foreign data
+//! directories get a clear error and do not affect other clients.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -23,7 +24,8 @@ fn address() -> SocketAddr {
     (host::ADDRESS, 6443).into()
 }
 
-/// Sends one HTTP/1.1 request over TLS, with a certificate or without, and gives the answer, or why there is none.
+/// Sends one HTTP/1.1 request over TLS, with or without a client certificate. Returns the response,
+/// or the reason why there is none.
 fn request(
     node: &TestNode,
     identity: Option<&kontiki_pki::Identity>,
@@ -107,7 +109,7 @@ fn connections_of_clients_that_never_finish_are_closed() -> Result<()> {
         }
         idle.push(tcp);
     }
-    // Behind a handshake, headers that never end.
+    // A completed handshake, followed by headers that never end.
     let ca = std::fs::read_to_string(node.path("config/pki/ca.crt"))?;
     let config = Arc::new(tls::client(&ca, None, &["http/1.1"])?);
     let mut slow = Vec::new();

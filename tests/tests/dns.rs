@@ -1,4 +1,4 @@
-//! DNS of a node while its agent restarts, and while there is no master.
+//! Cluster test: a node's DNS keeps answering while its agent restarts, and while no master runs.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -23,7 +23,8 @@ const ATTEMPTS: usize = 2;
 /// Interval between two look-ups.
 const INTERVAL: Duration = Duration::from_millis(20);
 
-/// Looks a name up as the C library does: with two attempts, of which a refusal uses up one.
+/// Resolves a name as the C library does: with two attempts, where a refused connection uses up
+/// one.
 fn look_up(name: &str) -> Result<()> {
     let mut last = String::new();
     for _ in 0..ATTEMPTS {
@@ -73,7 +74,8 @@ impl Clients {
         Clients { ended, thread }
     }
 
-    /// Stops them and returns the duration of the longest look-up. None may have failed.
+    /// Stops the clients and returns the duration of the longest lookup. Fails if any lookup
+    /// failed.
     fn end(self) -> Result<Duration> {
         self.ended.store(true, Ordering::Relaxed);
         self.thread.join().ok().context("the clients panicked")?
@@ -96,7 +98,7 @@ fn no_look_up_fails_while_the_agent_restarts_and_without_masters() -> Result<()>
     worker.kill()?;
     worker.start(&["agent"], &master)?;
     let longest = clients.end()?;
-    // One attempt that was lost, and one that waited until the node had the cluster's Services.
+    // The limit allows one lost attempt, and one that waits until the node has synced the Services.
     ensure!(longest < TIMEOUT + Duration::from_secs(3), "{longest:?}");
 
     let state = worker.path("data/dns/cluster.json");

@@ -1,4 +1,5 @@
-//! A short fault run. Modified copies of its history prove that the checks find violations.
+//! Cluster test: a short fault run on a lab (a local cluster of `kontiki lab`) loses no write and
+//! no watch event. Corrupted copies of its history prove that the checks find violations.
 
 use std::time::Duration;
 
@@ -6,7 +7,8 @@ use anyhow::{Context, Result, ensure};
 use kontiki_tests::faults::{Fault, FaultPlan, run};
 use kontiki_tests::history::{Call, History, Version};
 
-/// The faults that find most in little time. `make faults` injects all of them, for any length of time.
+/// The faults that find the most bugs in little time. `make faults` injects all faults, for any
+/// length of time.
 const SHORT: [Fault; 7] = [
     Fault::KillLeader,
     Fault::RestartLeader,

@@ -1,4 +1,5 @@
-//! The kubelet's server with a real containerd: exec, attach, port-forward, logs and statistics.
+//! Tests of the kubelet's HTTPS server with a real containerd: exec, attach, port-forward, logs and
+//! statistics.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -38,7 +39,7 @@ const BUSYBOX: &str = "/bin/busybox";
 const LOG_BYTES_MAX: u64 = 4096;
 const WEB_PORT: u16 = 8123;
 
-/// The pods of a kubelet that has not reached the API server.
+/// The pod source of a kubelet that has not synced with the API server yet.
 struct UnsyncedPods;
 
 impl PodLister for UnsyncedPods {

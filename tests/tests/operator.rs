@@ -1,4 +1,5 @@
-//! An operator written with `kube`'s runtime, on three masters whose leader is killed while it works.
+//! Cluster test: an operator written with `kube`'s runtime reconciles each change exactly once, on
+//! three masters whose leader is killed meanwhile.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,7 +23,8 @@ use serde_json::{Value, json};
 const OBJECTS: usize = 20;
 const DEADLINE: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(50);
-/// How long an instance works after it has renewed its Lease, and after which time the other one takes over.
+/// How long an instance may work after renewing its Lease, and the time after which the other
+/// instance takes over.
 const WORKS_FOR: Duration = Duration::from_secs(3);
 const LEASE: Duration = Duration::from_secs(5);
 const FINALIZER: &str = "example.com/cleanup";
@@ -43,7 +45,7 @@ async fn client(master: &TestMaster) -> Result<kube::Client> {
     let config = Kubeconfig::read_from(master.path("config/admin.kubeconfig"))?;
     let options = KubeConfigOptions::default();
     let mut config = kube::Config::from_custom_kubeconfig(config, &options).await?;
-    // Requests to a master that was killed are not waited for.
+    // Short timeouts, so that requests to a killed master fail quickly.
     config.connect_timeout = Some(Duration::from_secs(1));
     Ok(kube::Client::try_from(config)?)
 }
@@ -60,7 +62,7 @@ async fn until<T>(what: &str, action: impl AsyncFn() -> Result<T>) -> Result<T> 
     }
 }
 
-/// The Lease as one instance sees it.
+/// One operator instance's view of the leader election Lease.
 struct Election {
     leases: Api<DynamicObject>,
     name: &'static str,
@@ -69,7 +71,7 @@ struct Election {
 }
 
 impl Election {
-    /// Takes or renews the Lease. False while another instance has it.
+    /// Acquires or renews the Lease. Returns false while another instance holds it.
     async fn hold(&mut self) -> Result<bool> {
         let now = micro_time_text(SystemClock.now());
         let spec = json!({"holderIdentity": self.name, "leaseDurationSeconds": LEASE.as_secs(), "renewTime": now});
@@ -99,7 +101,7 @@ impl Election {
     }
 }
 
-/// Runs one instance of the operator. It works while it has the Lease.
+/// Runs one instance of the operator. It reconciles only while it holds the Lease.
 async fn run_with_kubeconfig(client: kube::Client, name: &'static str) {
     let mut election = Election {
         leases: api(&client, "coordination.k8s.io", "v1", "Lease"),
@@ -155,7 +157,8 @@ async fn reconcile(
     finalizer(&api, FINALIZER, object, handle).await
 }
 
-/// Counts each change of the object in its status. Another instance, or a retry, cannot count it again: the version is a precondition.
+/// Counts each change of the object in its status. The resourceVersion is a precondition, so
+/// neither a retry nor the other instance counts it twice.
 async fn greet(api: &Api<DynamicObject>, object: &DynamicObject) -> Result<Action, kube::Error> {
     let (metadata, status) = (&object.metadata, &object.data["status"]);
     if status["observedGeneration"].as_i64() != metadata.generation {
@@ -171,7 +174,7 @@ async fn greet(api: &Api<DynamicObject>, object: &DynamicObject) -> Result<Actio
     Ok(Action::await_change())
 }
 
-/// Leaves a ConfigMap in the place of the object.
+/// The finalizer's cleanup: creates a ConfigMap that records the deleted object.
 async fn clean_up(client: &kube::Client, object: &DynamicObject) -> Result<Action, kube::Error> {
     let name = object.metadata.name.as_deref().unwrap_or_default();
     let left = DynamicObject::new(name, &resource("", "v1", "ConfigMap"));
@@ -298,7 +301,7 @@ fn an_operator_reconciles_each_change_once_while_the_leader_is_lost() -> Result<
             ensure!(cleaned == OBJECTS, "{cleaned} objects were cleaned up");
             Ok(())
         };
-        // The instance at the leader is the first to have the Lease.
+        // The instance connected to the leader acquires the Lease first.
         let instances = async {
             tokio::join!(run_with_kubeconfig(at_leader, "a"), async {
                 let leases = self::api(&other, "coordination.k8s.io", "v1", "Lease");

@@ -1,4 +1,5 @@
-//! A whole node, driven with kubectl: the sample answers through its Services, and everyday commands work.
+//! End-to-end tests of a single-node cluster (`kontiki up`) with kubectl: the nginx sample responds
+//! through its Services, and everyday commands work.
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -125,7 +126,7 @@ fn scaling(node: &TestNode) -> Result<()> {
 }
 
 fn rollouts(node: &TestNode) -> Result<()> {
-    // The same image under its full name is another template, and needs no second image.
+    // The same image under its full name changes the pod template, and needs no second image.
     node.kubectl(&[
         "set",
         "image",
@@ -151,7 +152,8 @@ fn rollouts(node: &TestNode) -> Result<()> {
     ensure!(node.kubectl(&image)? == "nginx:stable");
     node.kubectl(&["rollout", "restart", "deployment/nginx"])?;
     node.kubectl(&ROLLOUT)?;
-    // An image that does not exist: the rollout makes no progress, and the old pods go on running.
+    // With an image that does not exist, the rollout makes no progress and the old pods keep
+    // running.
     node.kubectl(&[
         "set",
         "image",
@@ -224,7 +226,7 @@ fn logs_and_exec(node: &TestNode) -> Result<()> {
         out.stdout == b"out\n" && String::from_utf8_lossy(&out.stderr).contains("err"),
         "{out:?}"
     );
-    // A terminal: script(1) gives kubectl one.
+    // script(1) gives kubectl a terminal.
     let kubectl = node.kubectl_command(&[
         "exec",
         "-it",
@@ -264,7 +266,7 @@ fn describing_and_explaining(node: &TestNode) -> Result<()> {
     node.kubectl(&["label", "deployment", "nginx", "tier=web"])?;
     let text = node.kubectl(&["get", "deploy", "-l", "tier=web", "-o", "name"])?;
     ensure!(text == "deployment.apps/nginx\n", "{text}");
-    // What a second apply must not change, it does not.
+    // A second apply changes nothing.
     let text = node.kubectl(&["apply", "-f", SAMPLE])?;
     ensure!(text.matches("unchanged").count() == 3, "{text}");
     Ok(())
@@ -367,7 +369,7 @@ fn containers_survive_sigkill_of_kontiki_and_down_removes_everything() -> Result
     node.kubectl(&["delete", "pods", "-l", "app=nginx", "--timeout=60s"])?;
     node.kubectl(&ROLLOUT)?;
 
-    // `kontiki down` while the process runs, and again when nothing is left.
+    // `kontiki reset` works while the process runs, and again when nothing is left.
     node.kontiki(&["reset"])?;
     node.kontiki(&["reset"])?;
     let links = process::run("ip", &["-br", "link"])?;

@@ -1,4 +1,5 @@
-//! Clients that write and read.
+//! Simulated clients: they send random reads and writes to the stores of a simulated cluster, and
+//! record each operation for the linearizability check.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,7 +27,7 @@ pub(crate) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 #[derive(Default)]
 pub(crate) struct ClientHistory {
     operations: Mutex<Vec<Operation>>,
-    /// The newest revision of all answers.
+    /// The newest revision that any response has contained.
     newest: AtomicU64,
     /// The number of written values.
     values: AtomicU64,
@@ -37,7 +38,7 @@ impl ClientHistory {
         self.newest.load(Ordering::Relaxed)
     }
 
-    /// A value that is written only once.
+    /// Returns a value that no other write uses.
     pub(crate) fn unique_value(&self) -> Bytes {
         let number = self.values.fetch_add(1, Ordering::Relaxed);
         Bytes::from(format!("value {number}"))
@@ -165,7 +166,7 @@ impl Client {
         }
     }
 
-    /// Writes, and returns whether the master answered with an outcome.
+    /// Writes, and returns whether the master responded with an outcome.
     pub(crate) async fn write(
         &mut self,
         master: &RunningMaster,

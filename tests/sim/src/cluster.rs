@@ -1,4 +1,5 @@
-//! The cluster of a run: its masters are simulated machines with stores.
+//! The cluster of a simulation run: starts, stops, crashes and replaces its masters, each a
+//! simulated machine with a Raft store.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -31,7 +32,7 @@ pub(crate) struct SimulatedCluster {
     changing: AtomicBool,
 }
 
-/// Counts of what happened, which show whether a run has tested anything.
+/// Counts of events, which show whether a run has tested anything.
 #[derive(Debug, Default)]
 pub(crate) struct Counts {
     pub(crate) crashes: AtomicU64,
@@ -62,10 +63,10 @@ struct MasterState {
     store: Option<Arc<RaftStore>>,
     /// The member id, after the first start.
     id: Option<u64>,
-    /// Is cancelled when the machine stops.
+    /// Cancelled when the machine stops.
     life: CancellationToken,
     started: bool,
-    /// Retired masters are never started again.
+    /// Whether the master was removed from the cluster. It is never started again.
     retired: bool,
 }
 
@@ -227,7 +228,7 @@ impl SimulatedCluster {
 
     async fn open(&self, master: &SimulatedMaster, bootstrap: bool) -> Option<Arc<RaftStore>> {
         loop {
-            // Some of these may be retired, or do not exist.
+            // Some of these addresses may be retired or may not exist.
             let seeds = (1..=MASTERS_MAX)
                 .map(master_name)
                 .filter(|seed| seed != master.name());
@@ -249,7 +250,8 @@ impl SimulatedCluster {
                     return None;
                 }
                 Ok(Err(error)) => {
-                    // The rest contains the name of a temporary directory, which differs between runs.
+                    // Only the start of the error is traced: the rest has a temporary path, which
+                    // differs between runs.
                     let reason = format!("{error:?}");
                     let reason = reason.split([' ', '(']).next().unwrap_or_default();
                     self.trace(master.name(), &("does not start", reason));

@@ -1,4 +1,5 @@
-//! Injects faults.
+//! Injects a scenario's faults (crashes, partitions, disk faults, membership changes) into the
+//! simulated cluster.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,7 +23,7 @@ const ATTEMPTS_MAX: usize = 40;
 /// How long after its stop a master may still be admitted to the cluster, because of delayed messages.
 const ADMISSION_MAX: Duration = Duration::from_secs(15);
 
-/// Consequences of faults that take time, for example restarts.
+/// Tasks for the delayed parts of faults, for example restarts.
 pub(crate) type Pending = JoinSet<()>;
 
 /// Injects a fault. Its later consequences are added to `pending`.
@@ -160,8 +161,8 @@ fn crash(
     }
 }
 
-/// Kills the leader and then the first master that votes for another one, whose candidate is isolated. The remaining
-/// masters have to elect again.
+/// Kills the leader, then kills the first master that votes for a candidate, and isolates that
+/// candidate. The remaining masters have to elect again.
 async fn crash_voter(cluster: &Arc<SimulatedCluster>, after: Duration, back: Duration) {
     let Some(leader) = cluster.choose(Target::Leader) else {
         return;
@@ -303,8 +304,9 @@ async fn replace(cluster: &Arc<SimulatedCluster>, master: &Arc<SimulatedMaster>)
     }
 }
 
-/// Requests the removal of a member from one master after another. `Some(false)` if it was refused, `None` if the
-/// outcome is unknown. With `retry_refusals`, refused requests are repeated.
+/// Requests the removal of a member, trying one master after another. Returns `Some(false)` if it
+/// was refused, `None` if the outcome is unknown. With `retry_refusals`, refused requests are
+/// repeated.
 async fn remove_member(
     cluster: &Arc<SimulatedCluster>,
     id: u64,

@@ -1,5 +1,5 @@
-//! The guarantees of the store, one per file. They are checked against the data that machines write to disk and the
-//! answers that clients receive.
+//! The invariants that the simulation checks, one per submodule. They are checked against the
+//! simulated machines' disk writes and the responses that clients receive.
 
 pub(crate) mod committed_is_never_lost;
 pub(crate) mod linearizable;
@@ -81,9 +81,9 @@ impl MachineLog {
 #[derive(Default)]
 pub(crate) struct Checks {
     inner: Mutex<Inner>,
-    /// Is cancelled by the first violation, which ends the run.
+    /// Cancelled by the first violation, which ends the run.
     pub(crate) violated: CancellationToken,
-    /// Receivers of all votes.
+    /// The subscribers to votes.
     votes: Mutex<Vec<UnboundedSender<ObservedVote>>>,
 }
 

@@ -1,5 +1,6 @@
-//! Liveness: after the faults all members run and serve, have the same state, and know the right membership and number
-//! of voters. All watchers are up to date.
+//! Checks liveness at the end of a simulation run: after the faults, all members serve, have the
+//! same state, and report the right membership and number of voters, and all watchers are up to
+//! date.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::scenario::Scenario;
 
 /// How long the cluster may take to become healthy.
 const LIVE_MAX: Duration = Duration::from_secs(60);
-/// The most voters of a cluster.
+/// The maximum number of voters in a cluster.
 const VOTERS_MAX: usize = 5;
 /// The time between two checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
@@ -56,7 +57,7 @@ pub(crate) async fn check(
     Ok(())
 }
 
-/// Returns the first problem.
+/// Checks the cluster once, and returns the first problem.
 async fn check_once(
     cluster: &Arc<SimulatedCluster>,
     probe: &mut Client,

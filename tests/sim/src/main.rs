@@ -1,9 +1,9 @@
-//! The simulation: the real store on simulated machines, with faults that follow from a seed, and checks of its
-//! guarantees.
+//! Deterministic simulation of the Raft store: runs the real store on simulated machines, injects
+//! faults derived from a seed, and checks its invariants.
 //!
-//! `sim --seeds 1..1000` runs seeds and prints those that violate an invariant. `sim --seed 17 --trace` replays one and
-//! prints all of its events. A seed always gives exactly the same run, which is checked too. The faults are in
-//! [`scenario`], the guarantees in [`invariants`].
+//! `sim --seeds 1..1000` runs seeds and prints the seeds that violate an invariant. `sim --seed 17
+//! --trace` replays one and prints all of its events. A seed always gives exactly the same run,
+//! which is checked too. The faults are in [`scenario`], the checks in [`invariants`].
 
 mod clients;
 mod cluster;
@@ -148,11 +148,12 @@ fn run_seed(seed: u64, args: &Args) -> Report {
 mod tests {
     use super::*;
 
-    /// These seeds have each kind of fault several times.
+    /// These seeds cover each kind of fault several times.
     const FIXED_SEEDS: std::ops::RangeInclusive<u64> = 1..=8;
-    /// These have found bugs, for example a new master that leads before its request to join is answered.
+    /// Seeds that have found bugs, for example a new master that leads before its join request is
+    /// answered.
     const REGRESSION_SEEDS: [u64; 2] = [206, 5523];
-    /// These are run twice and compared.
+    /// Seeds that are run twice and compared.
     const REPEATED_SEEDS: std::ops::RangeInclusive<u64> = 1..=2;
 
     #[test]

@@ -1,4 +1,5 @@
-//! A run: a cluster is formed, faults happen while clients use it, and in the end it has to be healthy again.
+//! One simulation run: forms a cluster, injects faults while clients use it, heals them, and checks
+//! that the cluster recovers. Writes only small files in a temporary directory.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -31,7 +32,7 @@ mod failover;
 const FORM_MAX: Duration = Duration::from_secs(60);
 /// How long the consequences of the last faults may take.
 const PENDING_MAX: Duration = Duration::from_secs(300);
-/// Small files are fastest in memory.
+/// The tmpfs for the simulated disks' small files, for speed.
 const TMPFS: &str = "/dev/shm";
 
 thread_local! {
@@ -47,7 +48,7 @@ pub(crate) struct Report {
     pub(crate) counts: BTreeMap<&'static str, u64>,
 }
 
-/// Makes panics during a run its violations. The runtime would hide them.
+/// Records panics during a run as violations. The runtime would otherwise hide them.
 pub(crate) fn record_panics() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {

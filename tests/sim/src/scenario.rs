@@ -1,4 +1,5 @@
-//! The scenario of a seed: masters, clients, and faults with their times.
+//! Derives the scenario of a simulation run from its seed: the numbers of masters and clients, and
+//! the faults with their times. No I/O.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use rand::{Rng, SeedableRng};
 
 /// How long faults are injected.
 const FAULTS_SECONDS: std::ops::RangeInclusive<u64> = 6..=16;
-/// Masters in a run, including removed ones.
+/// The maximum number of masters in a run, including removed ones.
 pub(crate) const MASTERS_MAX: usize = 7;
 
 /// The parameters of a run.
@@ -46,9 +47,9 @@ pub(crate) enum Fault {
     PowerLoss(Target, Duration),
     /// All machines lose power, and start again one after the other.
     PowerLossOfAll(Duration),
-    /// The leader is killed, and then the first master that votes for a new one. The candidate is isolated, so that the
-    /// others elect again: a voter that loses its vote would vote twice. The times are those until the second crash
-    /// and until the restart.
+    /// The leader is killed, and then the first master that votes for a new one. The candidate is
+    /// isolated, so that the others elect again: a voter that had not persisted its vote would vote
+    /// twice. The durations are the delays until the second crash and until the restart.
     CrashVoter(Duration, Duration),
     /// The store transfers its leadership, shuts down, and starts again.
     Restart(Target),
@@ -66,22 +67,22 @@ pub(crate) enum Fault {
     Heal,
     /// Messages are lost, delayed and duplicated.
     DegradeNetwork {
-        /// Of a thousand messages.
+        /// Lost messages per thousand.
         lost_permille: u64,
-        /// Of a thousand messages.
+        /// Delayed messages per thousand.
         late_permille: u64,
-        /// Of a thousand messages.
+        /// Duplicated messages per thousand.
         duplicated_permille: u64,
     },
     /// Messages are delivered normally again.
     RestoreNetwork,
-    /// Of a thousand fsyncs of a disk, so many are slow.
+    /// A disk's fsyncs are slow, at this rate per thousand.
     SlowDisk(Target, u64),
     /// A disk completes no fsync for a time.
     FreezeDisk(Target, Duration),
     /// A disk fails. Later the machine is restarted with a working disk.
     FailDisk(Target, Duration),
-    /// The clock of a machine is wrong by so many milliseconds.
+    /// A machine's clock is skewed by this many milliseconds.
     SkewClock(Target, i64),
     /// A new master joins.
     Join,
@@ -123,7 +124,8 @@ impl Scenario {
     }
 }
 
-/// The kinds of faults in a run. With all kinds at once, runs would seldom get far.
+/// The kinds of faults enabled in a run. With all kinds at once, a cluster would seldom make
+/// progress.
 struct FaultKinds(Vec<FaultKind>);
 
 #[derive(Clone, Copy)]

@@ -1,4 +1,5 @@
-//! Records the events of a run: always their hash, and optionally a line for each.
+//! Records the events of a simulation run: always as a hash, to check determinism, and optionally
+//! as printed lines.
 
 use std::cell::Cell;
 use std::fmt::Debug;

@@ -1,5 +1,5 @@
-//! Clients that watch all changes, as the cache of the API server does: an observer for new changes, and the history
-//! for missed ones.
+//! Simulated clients that watch all changes as the API server's watch cache does: with a store
+//! observer for new changes, and by reading the history for missed changes.
 
 use std::sync::Arc;
 use std::time::Duration;

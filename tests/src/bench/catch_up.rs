@@ -1,4 +1,6 @@
-//! Three masters' stores with 1 GB of state: a wiped one catches up while the leader is written to, and stores start again.
+//! Benchmark of three Raft stores with 1 GB of state: how long a wiped member takes to catch up
+//! during writes, and how long stores take to restart. Runs child processes with data directories
+//! on disk.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

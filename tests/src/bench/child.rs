@@ -1,4 +1,5 @@
-//! Child processes of the benchmark's own program: each takes a request as one line of JSON and answers with one.
+//! Runs the benchmark program itself as a child process. Parent and child exchange requests and
+//! responses as lines of JSON over standard input and output.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
@@ -97,10 +98,10 @@ impl Child {
         self.receive()
     }
 
-    /// Ends the process with SIGKILL.
+    /// Kills the process with SIGKILL.
     ///
     /// # Errors
-    /// It cannot be ended.
+    /// The signal cannot be sent.
     pub fn kill(&mut self) -> Result<()> {
         self.process.kill()?;
         self.process.wait()?;
@@ -110,7 +111,7 @@ impl Child {
 
 impl Drop for Child {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.kill();
     }
 }
@@ -127,10 +128,10 @@ pub trait ServeRequests {
     ) -> impl Future<Output = Result<Value>>;
 }
 
-/// Answers requests until standard input ends, which it does when the parent process ends.
+/// Serves requests until standard input is closed, which happens when the parent exits.
 ///
 /// # Errors
-/// Standard input or output breaks.
+/// Reading standard input or writing standard output fails.
 pub async fn run(mut child: impl ServeRequests) -> Result<()> {
     let mut lines = tokio::io::BufReader::new(tokio::io::stdin()).lines();
     while let Some(line) = lines.next_line().await? {

@@ -1,4 +1,5 @@
-//! The disk that stores are measured on.
+//! Measures the fsync latency of the disk that the store benchmarks use, by writing a temporary
+//! file.
 
 use std::fs::File;
 use std::io::Write;

@@ -1,4 +1,4 @@
-//! The DNS of a node on one core: queries per second and latencies, over loopback.
+//! Benchmark of a node's DNS server on one core: queries per second and latencies, over loopback.
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, UdpSocket};
@@ -75,7 +75,7 @@ const ANSWERS_BYTES_MAX: usize = 4 << 20;
 /// A DNS query for the A records of a name.
 ///
 /// # Panics
-/// A label of it is too long.
+/// Panics if a label of the name is too long.
 pub fn question(name: &str) -> Vec<u8> {
     // Recursion desired, one question.
     let mut bytes = vec![0, 0, 1, 0, 0, 1, 0, 0, 0, 0, 0, 0];
@@ -212,7 +212,7 @@ impl FixedResolver {
                 let Ok((n, peer)) = socket.recv_from(&mut buffer) else {
                     continue;
                 };
-                // The client has gone.
+                // The client may have closed its socket.
                 let _ = socket.send_to(&answer(&buffer[..n]), peer);
             }
         });
@@ -228,7 +228,7 @@ impl Drop for FixedResolver {
     fn drop(&mut self) {
         self.ended.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // A panic of the resolver has been printed.
+            // A panic of the resolver thread has already been printed.
             let _ = thread.join();
         }
     }

@@ -1,4 +1,5 @@
-//! The DNS of a node in a process of its own, on one thread, for a cluster that is only data.
+//! The child process of the DNS benchmark: runs a node's DNS server on one thread, with generated
+//! Services instead of an API server.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -12,7 +13,7 @@ use serde_json::{Value, json};
 
 use super::child::{ChildRequest, ServeRequests};
 
-/// The child's kind.
+/// The name with which the parent starts this kind of child process.
 pub const KIND: &str = "dns";
 /// Number of Services in the cluster.
 pub const SERVICES: usize = 1000;
@@ -27,7 +28,7 @@ pub enum DnsServerRequest {
     },
 }
 
-/// The child.
+/// The request handler of the child process.
 #[derive(Debug, Default)]
 pub struct DnsServer;
 
@@ -39,7 +40,7 @@ impl ServeRequests for DnsServer {
             bail!("a DNS server makes no load");
         };
         let (started, address) = tokio::sync::oneshot::channel();
-        // One thread is one core. It ends with the process.
+        // A single thread limits the server to one core. It runs until the process exits.
         std::thread::spawn(move || serve(upstream, started));
         let address = address.await.context("the DNS server has ended")??;
         Ok(json!(address))
@@ -57,7 +58,7 @@ fn serve(upstream: SocketAddr, started: tokio::sync::oneshot::Sender<Result<Sock
     runtime.block_on(async {
         let tasks = Tasks::default();
         let dns = start(upstream, &tasks).await;
-        // If this fails the parent has gone, and the process ends.
+        // If this fails the parent has exited, and this process exits too.
         let _ = started.send(dns.map(|d| d.addresses()[0]));
         tasks.token().cancelled().await;
     });

@@ -1,4 +1,5 @@
-//! Members of Debian's etcd on loopback, for comparison.
+//! Runs a cluster of Debian's etcd on loopback, with temporary data directories, for comparison in
+//! benchmarks.
 
 use std::fs::File;
 use std::net::SocketAddr;
@@ -34,7 +35,7 @@ struct Member {
 
 impl Drop for Member {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }

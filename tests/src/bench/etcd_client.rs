@@ -1,4 +1,5 @@
-//! A load generator for etcd in a process of its own, as etcd's `benchmark put` and `benchmark range --consistency=l`.
+//! A child process that generates load on etcd, like etcd's `benchmark put` and `benchmark range
+//! --consistency=l`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,10 +26,10 @@ mod proto {
     tonic::include_proto!("etcdserverpb");
 }
 
-/// The child's kind.
+/// The name with which the parent starts this kind of child process.
 pub const KIND: &str = "etcd-client";
 
-/// Requests to this client alone.
+/// The requests that only this kind of child supports.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum EtcdClientRequest {
     /// Connect to these members, each `HOST:PORT`, with this many connections in all.
@@ -56,7 +57,7 @@ pub struct MemberState {
     pub leader: bool,
 }
 
-/// The child.
+/// The request handler of the child process.
 #[derive(Debug, Default)]
 pub struct EtcdClient {
     channels: Vec<Channel>,

@@ -1,4 +1,5 @@
-//! The leader is killed under load: for how long no write is accepted at the other masters, and when scheduler and controllers act again.
+//! Benchmark of a failover: kills the leader of three master processes under load, and measures how
+//! long writes fail at the other masters, and when the scheduler and controllers resume.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -170,7 +171,7 @@ impl LoadedCluster {
         let begun = Instant::now();
         self.masters.signal(leader, signal)?;
         if signal == Signal::KILL {
-            // Only the next leader can accept what is created now.
+            // The old leader must be gone, so that only the new leader can accept the next write.
             self.wait_ended(leader)?;
         }
         let bound_after = self.trial(survivor)?;
@@ -191,7 +192,7 @@ impl LoadedCluster {
         })
     }
 
-    /// Waits while the writers run.
+    /// Waits until a master's process has exited, while the writers keep running.
     fn wait_ended(&mut self, n: usize) -> Result<()> {
         let begun = Instant::now();
         while !self.masters.has_ended(n)? {
@@ -230,7 +231,7 @@ fn longest_gap(accepted: &[Instant], from: Instant) -> Option<Duration> {
     after.map(|pair| pair[1] - pair[0]).max()
 }
 
-/// Replaces one object again and again at one master, also after that master has restarted.
+/// Updates one object repeatedly at one master, also after that master has restarted.
 async fn write(access: Access, master: usize, name: String, accepted_writes: AcceptedWrites) {
     let path = format!("{CONFIG_MAPS}/{name}");
     let mut connection = None;
@@ -257,7 +258,7 @@ async fn write(access: Access, master: usize, name: String, accepted_writes: Acc
     }
 }
 
-/// A request over a connection that is kept as long as it works.
+/// Sends a request, reusing the connection as long as it works.
 async fn call(
     connection: &mut Option<Connection>,
     access: &Access,

@@ -1,4 +1,5 @@
-//! A load generator's HTTP/2 connection over TLS 1.3, with a client certificate or a token.
+//! The HTTP/2 client of the load generators: connects to an API server over TLS 1.3, with a client
+//! certificate or a token.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -30,7 +31,7 @@ impl Access {
     /// Reads a kubeconfig with embedded credentials.
     ///
     /// # Errors
-    /// It is not a kubeconfig.
+    /// The file is not a valid kubeconfig.
     pub fn from_kubeconfig(path: &std::path::Path) -> Result<Access> {
         let config: Value = serde_yaml_ng::from_str(&std::fs::read_to_string(path)?)?;
         let text = |p: &str| -> Result<String> {
@@ -73,7 +74,7 @@ impl Access {
         })
     }
 
-    /// The same with a bearer token instead of the certificate.
+    /// A copy that uses a bearer token instead of the certificate.
     ///
     /// # Errors
     /// The token cannot be sent in a header.
@@ -85,7 +86,7 @@ impl Access {
         })
     }
 
-    /// The same with responses of this media type.
+    /// A copy that requests responses of this media type.
     pub fn accepting(&self, accept: &'static str) -> Access {
         Access {
             accept,
@@ -93,7 +94,7 @@ impl Access {
         }
     }
 
-    /// The same with another master.
+    /// A copy that connects to another master.
     pub fn at(&self, address: SocketAddr) -> Access {
         Access {
             address,
@@ -115,7 +116,7 @@ impl Access {
         let (sender, connection) =
             http2::handshake(TokioExecutor::new(), TokioIo::new(tls)).await?;
         let driver = tokio::spawn(async move {
-            // The end of the server ends the connection; the request under way reports it.
+            // If the server exits, the request in flight reports the error.
             let _ = connection.await;
         });
         Ok(Connection {
@@ -144,7 +145,7 @@ pub struct Connection {
 }
 
 impl Connection {
-    /// Sends a request and returns the response with its body still to come.
+    /// Sends a request and returns the response without reading its body.
     ///
     /// # Errors
     /// The connection broke, or the status is not a success.

@@ -1,4 +1,5 @@
-//! The node image in virtual machines: its size, how long a worker takes from power to ready, and what memory it needs when idle.
+//! Benchmark of the node image in virtual machines: its size, a worker's time from power-on to
+//! Ready, and its idle memory.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -71,7 +72,7 @@ pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
     let &[_available, all, in_use] = &numbers[..] else {
         bail!("{status}");
     };
-    // The difference to the machine's memory is used by the kernel.
+    // The memory that the guest does not report as its total is used by the kernel.
     let used = MEMORY_MIB - all + in_use;
     print(&format!(
         "  idle worker: {used} MiB in use, {} of them by the kernel for itself (goal 150)",

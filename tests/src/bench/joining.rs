@@ -1,4 +1,5 @@
-//! From `kontiki join --server` to a member of the cluster.
+//! Benchmark of joining: starts master processes, and measures the time from `kontiki join
+//! --server` to Raft membership.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,4 +1,5 @@
-//! The kubelet of a worker with a real containerd: starts of pods, claims, exec, logs, and what idle pods cost.
+//! Benchmark of a worker's kubelet with a real containerd: pod starts, volume claims, exec, logs,
+//! and the cost of idle pods.
 
 mod cluster;
 mod runtime_alone;
@@ -25,11 +26,11 @@ use cluster::{BenchCluster, pod};
 const IMAGE: &str = "docker.io/library/nginx:stable";
 const PODS_AT_ONCE: usize = 50;
 const IDLE_PODS: usize = 110;
-/// How often what takes little time is measured.
+/// The number of samples for quick operations.
 const SAMPLES: usize = 5;
 const EXECS: usize = 20;
 const LOG_LINES: usize = 1_000_000;
-/// With the newline.
+/// The length of a log line, including the newline.
 const LOG_LINE_BYTES: usize = 100;
 /// The kubelet's slowest periodic work is done once a minute.
 const IDLE_SPAN: Duration = Duration::from_secs(60);
@@ -61,7 +62,7 @@ pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
     })
 }
 
-/// The time that this part of the samples, in percent, has not exceeded.
+/// The given percentile of the times, in milliseconds.
 fn percentile_ms(times: &mut [Duration], percent: usize) -> u128 {
     times.sort_unstable();
     times[(times.len() * percent).div_ceil(100) - 1].as_millis()
@@ -75,7 +76,7 @@ async fn starts(
 ) -> Result<()> {
     // The first pod also sets up the node's network.
     cluster.start(&[pod("first")]).await?;
-    // A running kubelet would remove the sandboxes, which are not of its pods.
+    // The kubelet is paused, because it would remove sandboxes that do not belong to its pods.
     process::signal(worker.pid()?, Signal::STOP)?;
     let alone = runtime_alone::measure(runtime, worker, SAMPLES, PODS_AT_ONCE).await;
     process::signal(worker.pid()?, Signal::CONT)?;
@@ -165,7 +166,7 @@ async fn logs(
     worker: &TestWorker,
     print: &mut dyn FnMut(&str),
 ) -> Result<()> {
-    // The log of a container that runs would be rotated.
+    // The container exits, because the log of a running container would be rotated.
     let mut ended = pod("logs");
     ended["spec"]["restartPolicy"] = "Never".into();
     ended["spec"]["containers"][0]["command"] = json!(["true"]);

@@ -1,4 +1,5 @@
-//! Load of many workers in closed loops, with its rate, latencies and CPU time per operation.
+//! A closed-loop load generator for the store benchmarks: runs many worker tasks in child
+//! processes, and measures rate, latencies and CPU time per operation.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -24,9 +25,9 @@ const WARM_UP: Duration = Duration::from_secs(2);
 /// The operation of the workers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LoadOperation {
-    /// Each writes one key after the other.
+    /// Each worker writes one key after the other.
     Put,
-    /// Each reads the same key, linearizably.
+    /// Each worker reads the same key, linearizably.
     Get,
 }
 
@@ -35,14 +36,14 @@ pub enum LoadOperation {
 pub enum LoadRequest {
     /// Start workers.
     Start {
-        /// Their operation.
+        /// The operation that the workers repeat.
         work: LoadOperation,
-        /// How many.
+        /// The number of workers.
         workers: usize,
     },
     /// Return the counts since they were started.
     Sample,
-    /// End them.
+    /// Stop the workers.
     Stop,
 }
 
@@ -54,11 +55,12 @@ pub struct Sample {
     buckets: Vec<u64>,
     /// Number of failed operations; each was tried again.
     failed: u64,
-    /// The error of the last one.
+    /// The error of the last failed operation.
     error: Option<String>,
 }
 
-/// Up to this many microseconds each has a bucket; above, a power of two has [`PER_OCTAVE`].
+/// Latencies up to this many microseconds have one bucket each; above it, each power of two has
+/// [`PER_OCTAVE`] buckets.
 const EXACT_US: u64 = 16;
 const PER_OCTAVE: u64 = 8;
 const BUCKETS: usize = 256;
@@ -139,7 +141,8 @@ pub struct Workers {
 }
 
 impl Workers {
-    /// Starts workers; each repeats the operation that `make` returns for its number, until they are halted.
+    /// Starts workers. Each repeats the operation that `make` returns for its number, until it is
+    /// stopped.
     pub fn start<F, O>(count: usize, make: impl Fn(usize) -> F) -> Workers
     where
         F: FnMut() -> O + Send + 'static,
@@ -182,10 +185,10 @@ impl Workers {
         }
     }
 
-    /// Handles the requests to a load generator. `start` starts workers.
+    /// Handles a request to a load generator. `start` starts workers.
     ///
     /// # Errors
-    /// There are none.
+    /// The request needs running workers, and there are none.
     pub async fn serve(
         running: &mut Option<Workers>,
         request: LoadRequest,

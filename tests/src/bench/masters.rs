@@ -1,4 +1,5 @@
-//! Masters of one cluster, each a `kontiki` process with an address of its own in the calling thread's network namespace.
+//! Runs a cluster of masters for benchmarks: each is a `kontiki` process with its own address in
+//! the calling thread's network namespace.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,11 +18,11 @@ use crate::{host, process};
 const API_PORT: u16 = 6443;
 /// Deadline for masters to become ready.
 const DEADLINE: Duration = Duration::from_secs(90);
-/// Interval between two checks of a condition, which is the error of the measured time.
+/// The interval between two checks of a condition, which is the resolution of the measured time.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Time limit of one check.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(2);
-/// Members that are fewer entries behind have caught up; under load there are always some.
+/// A member that lags by fewer entries counts as caught up; under load there is always some lag.
 const CAUGHT_UP_ENTRIES: u64 = 100;
 
 /// A member, as `kontiki members` shows it.
@@ -73,7 +74,7 @@ struct MasterProcess {
 
 impl Drop for MasterProcess {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
@@ -83,7 +84,7 @@ impl Masters {
     /// Starts the first master, with files below a directory, and waits until it is ready.
     ///
     /// # Errors
-    /// It does not become ready; the message has the end of its log.
+    /// The master does not become ready; the message has the end of its log.
     pub fn start(program: &Path, below: &Path) -> Result<Masters> {
         let dir = tempfile::Builder::new()
             .prefix("kontiki-bench-")
@@ -105,7 +106,7 @@ impl Masters {
         Ok(masters)
     }
 
-    /// What runs the clients.
+    /// The async runtime for clients.
     pub fn runtime(&self) -> &Runtime {
         &self.runtime
     }
@@ -115,16 +116,16 @@ impl Masters {
         self.processes[n].process.id()
     }
 
-    /// The administrator's access to one of them.
+    /// The administrator's access to master `n`.
     ///
     /// # Errors
-    /// The first master has not written it yet.
+    /// The first master has not written its kubeconfig yet.
     pub fn access(&self, n: usize) -> Result<Access> {
         let path = self.path(0, "config").join("admin.kubeconfig");
         Ok(Access::from_kubeconfig(&path)?.at(SocketAddr::new(address(n).into(), API_PORT)))
     }
 
-    /// Starts a master that joins, without waiting, and gives its number.
+    /// Starts a joining master without waiting, and returns its number.
     ///
     /// # Errors
     /// There is no token, or the process cannot be started.
@@ -152,10 +153,10 @@ impl Masters {
         Ok(n)
     }
 
-    /// A token that a master joins with.
+    /// Creates a join token for a master.
     ///
     /// # Errors
-    /// The first master makes none.
+    /// The first master fails to create it.
     pub fn token(&self) -> Result<String> {
         let config = self.path(0, "config").display().to_string();
         let args = [
@@ -197,7 +198,7 @@ impl Masters {
     /// Sends a signal to a master.
     ///
     /// # Errors
-    /// It has ended.
+    /// The process has exited.
     pub fn signal(&self, n: usize, signal: rustix::process::Signal) -> Result<()> {
         process::signal(self.pid(n), signal)
     }
@@ -210,10 +211,10 @@ impl Masters {
         Ok(self.processes[n].process.try_wait()?.is_some())
     }
 
-    /// The leader, as one of them reports it.
+    /// The leader, as reported by master `asked`.
     ///
     /// # Errors
-    /// It knows no leader.
+    /// That master knows no leader.
     pub fn leader(&self, asked: usize) -> Result<usize> {
         let seen = self.runtime.block_on(members(&self.access(asked)?))?;
         let leader = seen
@@ -224,10 +225,10 @@ impl Masters {
         position.context("the leader is one of these")
     }
 
-    /// Waits until the members, as one of them reports them, satisfy a condition.
+    /// Waits until the member list that one master reports satisfies a condition.
     ///
     /// # Errors
-    /// They do not in time.
+    /// The deadline passes.
     pub fn wait_members(
         &mut self,
         asked: usize,
@@ -252,7 +253,7 @@ impl Masters {
     /// Waits until a master reports that it is ready.
     ///
     /// # Errors
-    /// It does not; the message has the end of its log.
+    /// The deadline passes; the message has the end of the master's log.
     pub fn wait_ready(&mut self, n: usize) -> Result<()> {
         let begun = Instant::now();
         loop {
@@ -312,7 +313,8 @@ fn name(n: usize) -> String {
     format!("master-{}", n + 1)
 }
 
-/// The first master has the test host's address, the others those that follow.
+/// The address of master `n`: the test host's address for the first, and consecutive addresses for
+/// the others.
 fn address(n: usize) -> Ipv4Addr {
     let first = u32::from(host::ADDRESS);
     Ipv4Addr::from(first + u32::try_from(n).unwrap_or(0))
@@ -321,7 +323,7 @@ fn address(n: usize) -> Ipv4Addr {
 /// The members, as a master reports them.
 ///
 /// # Errors
-/// It does not answer.
+/// The request fails.
 pub async fn members(access: &Access) -> Result<Vec<MemberStatus>> {
     let body = get(access, "/kontiki/v1/members").await?;
     Ok(serde_json::from_slice::<MemberList>(&body)?.members)

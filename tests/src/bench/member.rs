@@ -1,4 +1,5 @@
-//! A master's store in a process of its own, with writers and readers in the same process, as in the API server.
+//! A child process of the store benchmarks: runs one Raft member, with writers and readers in the
+//! same process, as in the API server.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -17,7 +18,7 @@ use serde_json::{Value, json};
 use super::child::{ChildRequest, ServeRequests};
 use super::load::{KEYS, LoadOperation, VALUE_BYTES, Workers, value};
 
-/// The child's kind.
+/// The name with which the parent starts this kind of child process.
 pub const KIND: &str = "member";
 /// Writes of [`MemberRequest::Fill`] in one transaction.
 const FILL_OPS: u64 = 128;
@@ -30,7 +31,7 @@ const REPLACE_RETRY: Duration = Duration::from_millis(50);
 const READ_WAIT: Duration = Duration::from_secs(30);
 const READ_RETRY: Duration = Duration::from_millis(5);
 
-/// Requests to a store alone.
+/// The requests that only this kind of child supports.
 #[derive(Debug, Serialize, Deserialize)]
 pub enum MemberRequest {
     /// Open the store.
@@ -51,25 +52,25 @@ pub enum MemberRequest {
 /// The configuration of a store.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct StoreSettings {
-    /// Where it is.
+    /// The data directory.
     pub data_dir: PathBuf,
     /// The member's name.
     pub name: String,
-    /// Where it listens.
+    /// The address of the peer port.
     pub listen: SocketAddr,
     /// The members that it joins if its disk is empty; without any it creates a cluster.
     pub join: Vec<String>,
     /// The cluster that it joins.
     pub cluster: Option<String>,
-    /// The authority of peers.
+    /// The CA of the peer certificates.
     pub ca_pem: String,
-    /// Its certificate.
+    /// The member's certificate.
     pub cert_pem: String,
-    /// The key of that.
+    /// The certificate's private key.
     pub key_pem: String,
 }
 
-/// The answer of a store that is open.
+/// The response to [`MemberRequest::Open`].
 #[derive(Debug, Serialize, Deserialize)]
 pub struct OpenedStore {
     /// The cluster's id.
@@ -93,7 +94,7 @@ pub struct MemberStatus {
     pub healthy: bool,
 }
 
-/// The child.
+/// The request handler of the child process.
 #[derive(Default)]
 pub struct StoreChild {
     store: Option<Arc<RaftStore>>,
@@ -185,7 +186,8 @@ async fn open_store(settings: &StoreSettings) -> Result<RaftStore> {
     }
 }
 
-/// A linearizable read, as soon as there is a leader: there is none at first when all stores are opened at once.
+/// Does a linearizable read, retrying until there is a leader. There is none at first when all
+/// stores are opened at once.
 async fn read_index(store: &RaftStore) -> Result<Revision> {
     let begun = tokio::time::Instant::now();
     loop {
@@ -246,7 +248,7 @@ async fn put(store: &RaftStore, pairs: Vec<(Vec<u8>, bytes::Bytes)>) -> Result<(
     }
 }
 
-/// Writes keys after those of the workers, and the one that readers read.
+/// Writes keys beyond the workers' key range, and the key that readers read.
 async fn fill(store: &Arc<RaftStore>, keys: u64, value_bytes: usize) -> Result<()> {
     put(store, vec![(key(0).to_vec(), value(0, VALUE_BYTES))]).await?;
     let lanes = (0..FILL_TXNS_AT_ONCE).map(|lane| async move {

@@ -1,4 +1,5 @@
-//! A cluster of stores, each in a process of its own, connected over loopback as masters are: gRPC with mutual TLS.
+//! Runs a cluster of Raft stores for benchmarks: each in a child process, connected over loopback
+//! by gRPC with mutual TLS, as masters are.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
@@ -13,7 +14,7 @@ use crate::wait;
 
 /// Deadline for the members to form a cluster.
 const VOTERS_DEADLINE: Duration = Duration::from_secs(60);
-/// Members that are fewer entries behind have caught up; under load there are always some.
+/// A member that lags by fewer entries counts as caught up; under load there is always some lag.
 const CAUGHT_UP_ENTRIES: u64 = 100;
 
 /// A running cluster. Dropping it ends the processes and removes their files.
@@ -100,7 +101,7 @@ impl Members {
         &mut self.processes[n].child
     }
 
-    /// The members, as one of them gets them from the leader.
+    /// The members, as member `n` gets them from the leader.
     ///
     /// # Errors
     /// There is no leader.
@@ -109,7 +110,7 @@ impl Members {
             .request(&ChildRequest::Specific(MemberRequest::Members))
     }
 
-    /// The leader, as one of them reports it.
+    /// The leader, as reported by member `asked`.
     ///
     /// # Errors
     /// There is no leader.
@@ -129,15 +130,15 @@ impl Members {
     /// Waits until `count` members vote and have caught up.
     ///
     /// # Errors
-    /// They do not in time.
+    /// The deadline passes.
     pub fn wait_for_voters(&mut self, count: usize) -> Result<()> {
         self.wait_at(0, count)
     }
 
-    /// As [`Members::wait_for_voters`], with the list of a certain member.
+    /// Like [`Members::wait_for_voters`], but queries member `asked`.
     ///
     /// # Errors
-    /// They do not in time.
+    /// The deadline passes.
     pub fn wait_at(&mut self, asked: usize, count: usize) -> Result<()> {
         wait::until("enough members vote", VOTERS_DEADLINE, || {
             let seen = self.members_of(asked)?;
@@ -151,10 +152,10 @@ impl Members {
         })
     }
 
-    /// Writes keys through one of them.
+    /// Writes keys through member `at`.
     ///
     /// # Errors
-    /// It refuses them.
+    /// The member refuses the writes.
     pub fn fill(&mut self, at: usize, keys: u64, value_bytes: usize) -> Result<()> {
         self.child(at)
             .request(&ChildRequest::Specific(MemberRequest::Fill {
@@ -163,10 +164,10 @@ impl Members {
             }))
     }
 
-    /// Ends a member's process with SIGKILL.
+    /// Kills a member's process with SIGKILL.
     ///
     /// # Errors
-    /// It cannot be ended.
+    /// The signal cannot be sent.
     pub fn kill(&mut self, n: usize) -> Result<()> {
         self.child(n).kill()
     }
@@ -174,7 +175,7 @@ impl Members {
     /// Shuts a member down.
     ///
     /// # Errors
-    /// It has ended.
+    /// The process has already exited.
     pub fn close(&mut self, n: usize) -> Result<()> {
         let () = self
             .child(n)
@@ -182,10 +183,10 @@ impl Members {
         self.child(n).kill()
     }
 
-    /// Empties the disk of a stopped member.
+    /// Removes the data directory of a stopped member.
     ///
     /// # Errors
-    /// It cannot be removed.
+    /// The directory cannot be removed.
     pub fn wipe(&mut self, n: usize) -> Result<()> {
         let dir = self.data_dir(n);
         std::fs::remove_dir_all(&dir).with_context(|| format!("cannot remove {}", dir.display()))

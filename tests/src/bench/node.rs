@@ -1,4 +1,5 @@
-//! A whole node: start to Ready, apply to the first answer through the Service, idle memory and CPU.
+//! Benchmark of a single-node cluster (`kontiki up`): the time from start to Ready, the time from
+//! applying a sample to its first response through a Service, and idle memory and CPU.
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -11,12 +12,13 @@ use crate::host::TestHost;
 use crate::node::{Role, TestNode};
 use crate::{process, wait};
 
-/// The time between the start of the sample and the idle measurement, for what follows a start.
+/// The wait between starting the sample and the idle measurement, so that startup work has
+/// finished.
 const START_WORK_TIME: Duration = Duration::from_secs(20);
 /// How long the CPU time of the idle node is counted.
 const IDLE_SPAN: Duration = Duration::from_secs(30);
 const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
-/// The kernel sends a lost first packet of a connection again after one second.
+/// Longer than one second, after which the kernel retransmits a lost SYN.
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sample: the nginx Deployment with its Services.
@@ -58,8 +60,8 @@ pub fn run(kontiki: &Path, print: &mut dyn FnMut(&str)) -> Result<()> {
     Ok(())
 }
 
-/// Builds the archive with the sample's image, unless it is in the cache, and returns its path. Call it before a test host is
-/// entered, which reaches no package.
+/// Builds the archive with the sample's image, unless it is in the cache, and returns its path.
+/// Call it before entering a test host, whose network cannot reach package mirrors.
 ///
 /// # Errors
 /// The packages cannot be downloaded.
@@ -103,7 +105,7 @@ pub fn deploy_sample(node: &TestNode) -> Result<Duration> {
     Ok(start.elapsed())
 }
 
-/// A plain HTTP GET; the answer with its head.
+/// Sends a plain HTTP GET, and returns the response including its headers.
 ///
 /// # Errors
 /// The server does not respond within [`HTTP_TIMEOUT`], or closes the connection early.

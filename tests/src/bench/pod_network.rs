@@ -1,4 +1,5 @@
-//! Throughput from a pod to a pod on another node: VXLAN beside plain routes, between network namespaces.
+//! Benchmark of the throughput between pods on different nodes, with VXLAN and with plain routes.
+//! Nodes and pods are network namespaces.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};

@@ -1,4 +1,5 @@
-//! The restart of a master with 1 GB of objects after a SIGKILL.
+//! Benchmark of a restart: fills a master process with 1 GB of objects, kills it with SIGKILL, and
+//! measures the time until it serves again.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -15,7 +16,7 @@ use crate::host::TestHost;
 use crate::process;
 
 const VALUE_BYTES: usize = 4096;
-/// Raw bytes; base64 makes a third more of them.
+/// The size before base64, which adds a third.
 const PAYLOAD_BYTES: usize = VALUE_BYTES / 4 * 3;
 const CONNECTIONS: usize = 64;
 const ROUNDS: usize = 3;

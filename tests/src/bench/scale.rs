@@ -1,7 +1,8 @@
-//! One master with many fake nodes: rates through the whole chain from a workload to its running pods, and the cost of a large cluster.
+//! Benchmark of one master with many fake nodes (simulated kubelets): the rate from creating a
+//! workload to its running pods, and the cost of a large cluster.
 //!
-//! Every step has a time limit, and says how far it got. The fake nodes share the machine's cores with the master, so the CPU time of
-//! both is printed.
+//! Every step has a time limit, and reports its progress. The fake nodes share the machine's cores
+//! with the master, so the CPU time of both is printed.
 
 mod cluster;
 mod lease_probe;
@@ -16,7 +17,7 @@ use self::cluster::{FakeCluster, Progress};
 use self::lease_probe::LeaseProbe;
 use crate::process;
 
-/// The steps that run unless others are named. The further step `limit` takes all that the machine has.
+/// The default steps. The additional step `limit` uses all resources of the machine.
 pub const STEPS_DEFAULT: [&str; 4] = ["deployment", "job", "namespace", "cluster"];
 
 /// The pods of the Deployment and the Job, and the objects of the namespace.
@@ -29,7 +30,8 @@ const PODS_PER_NODE: u64 = 30;
 const SPANS_MAX: u32 = 6;
 /// The step `limit` ends when the machine has less free memory.
 const AVAILABLE_KIB_MIN: u64 = 2 << 20;
-/// The time for which paused nodes do not count as lost is 40 seconds, less the age of their Leases.
+/// Paused nodes count as lost after 40 seconds minus the age of their Leases, so the pause must be
+/// shorter.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 
 type Print<'a> = &'a mut dyn FnMut(&str);
@@ -137,7 +139,7 @@ fn namespace(cluster: &FakeCluster, span: Duration, print: Print<'_>) -> Result<
         if all["items"][0].is_null() {
             return Ok(OBJECTS);
         }
-        // The namespace itself is left.
+        // The count of remaining objects includes the namespace itself.
         let mut left = 1;
         for plural in kinds {
             let page = cluster.get(&format!("{path}/{plural}?limit=1"))?;
@@ -151,7 +153,7 @@ fn namespace(cluster: &FakeCluster, span: Duration, print: Print<'_>) -> Result<
     Ok(())
 }
 
-/// Adds pods, with Lease renewals beside. Returns whether all have become ready.
+/// Adds pods while measuring Lease renewals. Returns whether all pods have become ready.
 fn grow(cluster: &FakeCluster, pods: u64, span: Duration, print: Print<'_>) -> Result<bool> {
     let probe = LeaseProbe::start(cluster)?;
     let progress = start_pods(cluster, pods, REPLICAS, span)?;
@@ -194,7 +196,7 @@ fn large_cluster(cluster: &FakeCluster, span: Duration, print: Print<'_>) -> Res
         return Ok(());
     }
     at_rest(cluster, span, print)?;
-    // Without requests of nodes, what is left is the work of the controllers and the store.
+    // With the nodes paused, the remaining load comes from the controllers and the store.
     let load = cluster.with_paused_nodes(|| master_load(cluster, span.min(PAUSE_MAX)))?;
     print(&format!(
         "  with the nodes paused: master {load:.1} % of a core (goal 2 %)"
@@ -210,7 +212,7 @@ fn large_cluster(cluster: &FakeCluster, span: Duration, print: Print<'_>) -> Res
     Ok(())
 }
 
-/// Adds pods until nodes are lost, pods do not start in time, or the memory ends.
+/// Adds pods until nodes are lost, pods do not start in time, or memory runs low.
 fn limit(cluster: &FakeCluster, span: Duration, print: Print<'_>) -> Result<()> {
     at_rest(cluster, span, print)?;
     let mut pods = 0;

@@ -1,5 +1,6 @@
-//! The API server under load, beside upstream's if there is one: start-up, CPU per operation with each kind of credential, custom resources,
-//! admission, authorization, memory, and 1,000 definitions.
+//! Benchmark of the API server, compared with upstream's if that is available: startup, CPU per
+//! operation with each kind of credential, custom resources, admission, authorization, memory, and
+//! 1,000 CRDs.
 
 use std::path::Path;
 use std::time::Duration;
@@ -23,7 +24,8 @@ mod watchers;
 
 pub use definitions::run as run_definitions;
 
-/// Each figure is the median of so many rounds. The servers take turns, so that a machine that changes its speed affects both.
+/// Each figure is the median of this many rounds. The servers alternate, so that changes in machine
+/// speed affect both.
 const ROUNDS: usize = 3;
 const STARTS: usize = 5;
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
@@ -33,7 +35,7 @@ type Print<'a> = &'a mut dyn FnMut(&str);
 /// The figures of a round, by operation.
 type Round = Vec<(&'static str, Figures)>;
 
-/// Which operations a round has.
+/// The set of operations in a round.
 #[derive(Clone, Copy, PartialEq)]
 enum Operations {
     All,

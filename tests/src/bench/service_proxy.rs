@@ -1,4 +1,5 @@
-//! The service proxy of a node in a process of its own. The objects of its cluster are generated as they are read, and take no memory.
+//! The child process of the Services benchmark: runs a node's service proxy, which programs the
+//! kernel. Services and EndpointSlices are generated on demand, so they take no memory.
 
 use std::net::Ipv4Addr;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ use serde_json::{Value, json};
 
 use super::child::{ChildRequest, ServeRequests};
 
-/// The child's kind.
+/// The name with which the parent starts this kind of child process.
 pub const KIND: &str = "service-proxy";
 /// Number of Services in the cluster, each with two endpoints.
 pub const SERVICES: usize = 10_000;
@@ -48,16 +49,16 @@ pub enum ServiceProxyRequest {
     },
     /// Change the endpoints of a Service.
     Set {
-        /// Its number.
+        /// The Service's number.
         service: usize,
-        /// Pods that serve.
+        /// The addresses of ready pods.
         ready: Vec<Ipv4Addr>,
-        /// Pods that end.
+        /// The addresses of terminating pods.
         terminating: Vec<Ipv4Addr>,
     },
 }
 
-/// The child.
+/// The request handler of the child process.
 #[derive(Debug, Default)]
 pub struct ServiceProxy {
     tasks: Tasks,
@@ -117,7 +118,7 @@ pub fn service_ip(service: usize) -> Ipv4Addr {
     address([10, 100], service)
 }
 
-/// The first endpoints of a Service.
+/// The initial endpoints of a Service.
 pub fn endpoints_of(service: usize) -> [Ipv4Addr; 2] {
     [2 * service, 2 * service + 1].map(|pod| address([10, 244], pod))
 }
@@ -168,7 +169,7 @@ fn first_slice(service: usize) -> Value {
     slice(service, &endpoints, FIRST_REVISION)
 }
 
-/// The cluster.
+/// A fake API that lists and watches the generated objects.
 struct Cluster {
     /// Changes of the slices after the first list, for watches.
     changes: Mutex<Option<UnboundedReceiver<WatchEvent>>>,

@@ -1,5 +1,6 @@
-//! The service proxy with 10,000 Services: time to program them, time until a change takes effect for clients, and failed
-//! connections while endpoints are replaced.
+//! Benchmark of the service proxy with 10,000 Services, in network namespaces: the time to program
+//! them, the time until a change takes effect for clients, and failed connections while endpoints
+//! are replaced.
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
@@ -17,14 +18,14 @@ use super::service_proxy::{
 };
 use crate::process;
 
-/// Number of Services that lose their endpoints and get them back; each of the two is a change.
+/// The number of Services that lose their endpoints and get them back, which counts as two changes.
 const CHANGED_SERVICES: usize = 100;
 /// Longer than the tenth of a second within which the proxy batches changes.
 const PAUSE: Duration = Duration::from_millis(110);
 /// Time after which a change or a connection counts as failed.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const CONNECTIONS_PER_SECOND: u32 = 1000;
-/// Number of endpoints that are replaced; as many stay.
+/// The number of endpoints that are replaced. The same number of endpoints is kept.
 const REPLACED_ENDPOINTS: u8 = 100;
 /// Time for which a terminating pod still accepts connections. The default grace period of Kubernetes is 30 s.
 const GRACE_PERIOD: Duration = Duration::from_millis(500);
@@ -126,7 +127,7 @@ impl ProxiedNode {
             other.ip(&format!("route add default via {near}"));
         }
         node.inside(|| std::fs::write("/proc/sys/net/ipv4/ip_forward", "1"))?;
-        // All pods but the client's are one namespace with all of their addresses.
+        // One network namespace holds the addresses of all pods except the client.
         node.ip("route add 10.244.0.0/17 via 192.0.2.2");
         pods.ip("route add local 10.244.0.0/17 dev lo");
         let listener = pods.inside(|| TcpListener::bind((Ipv4Addr::UNSPECIFIED, ENDPOINT_PORT)))?;
@@ -207,7 +208,7 @@ impl ProxiedNode {
             let mut times = 0;
             while !connecting.is_finished() {
                 set(&stay, &leave)?;
-                // Connections that are still sent there get no answer.
+                // Connections that are still sent to the removed addresses get no response.
                 pods.ip(&format!(
                     "route add blackhole {REPLACED_NETWORK} table local"
                 ));
@@ -239,7 +240,7 @@ fn set(
     proxy.request(&ChildRequest::Specific(change))
 }
 
-/// Makes connections at a steady rate, however long each takes.
+/// Opens connections at a steady rate, however long each takes.
 async fn connect(to: SocketAddr, span: Duration) -> Connections {
     let begun = Instant::now();
     let mut ticks = tokio::time::interval(Duration::from_secs(1) / CONNECTIONS_PER_SECOND);

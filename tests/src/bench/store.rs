@@ -1,7 +1,8 @@
-//! Writes and linearizable reads of three masters' stores on this machine, and the same of three members of etcd.
+//! Benchmark of writes and linearizable reads on three Raft stores, compared with three etcd
+//! members, all on this machine.
 //!
-//! The writers and readers run in the processes of the masters, as Kontiki's API servers do. etcd's
-//! run in a client process of their own, as upstream's API server does. CPU time is that of all processes together.
+//! Kontiki's writers and readers run in the stores' processes, as its API servers do. etcd's run in
+//! a separate client process, as upstream's API server does. CPU time is summed over all processes.
 
 use std::path::Path;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Time from `kontiki join` on an empty machine to a Ready node, and to its first running pod.
+//! Benchmark of joining a worker: the time from `kontiki join` on an empty machine to a Ready node,
+//! and to its first running pod.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -17,7 +18,7 @@ use crate::worker::TestWorker;
 
 const JOINS: u8 = 5;
 const DEADLINE: Duration = Duration::from_secs(60);
-/// Interval between two checks, which is the error of the measured time.
+/// The interval between two checks, which is the resolution of the measured time.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const PODS: &str = "/api/v1/namespaces/default/pods";
 

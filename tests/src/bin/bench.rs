@@ -1,8 +1,9 @@
-//! `make bench` and `make bench-ha`: speed, memory, start-up and failover of a release build, printed with the machine's load and, where
-//! one is given or installed, beside the program that Kontiki replaces.
+//! The program behind `make bench` and `make bench-ha`: measures speed, memory, startup and
+//! failover of a release build. Results are printed with the machine's load and, if available, next
+//! to those of the program that Kontiki replaces.
 //!
-//! Clients and servers share the machine's cores, so a rate says little where there is no other one beside it; CPU time per operation
-//! says most.
+//! Clients and servers share the machine's cores, so a rate means little without a comparison; CPU
+//! time per operation is the most reliable figure.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,11 +15,11 @@ use kontiki_tests::bench::{
     pod_network, restart, scale, server, service_proxy, services, store, worker,
 };
 
-/// As the program itself has it.
+/// The same allocator as in `kontiki`.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
-/// What `make bench` measures, as `--only` names it.
+/// The parts of `make bench`, by their names for `--only`.
 const PARTS: &[&str] = &[
     "server",
     "definitions",
@@ -35,7 +36,7 @@ const PARTS: &[&str] = &[
     "scale",
     "gateway",
 ];
-/// What `make bench-ha` measures.
+/// The parts of `make bench-ha`.
 const HA_PARTS: &[&str] = &["store", "catch-up", "restart", "join", "failover"];
 
 struct Options {
@@ -45,12 +46,12 @@ struct Options {
     dir: PathBuf,
     /// For how long a rate is measured.
     span: Duration,
-    /// How big a big state is.
+    /// The size of the state in benchmarks with a large state.
     megabytes: u64,
     parts: Vec<String>,
     /// The steps of the part `scale`.
     steps: Vec<String>,
-    /// The number of fake nodes, in place of that of each step.
+    /// Overrides each step's number of fake nodes.
     nodes: Option<u64>,
 }
 
@@ -155,7 +156,8 @@ fn measure(part: &str, o: &Options) -> Result<()> {
     }
 }
 
-/// Runs a measurement that needs the inside of a crate. It is an example of that crate, which `make bench` builds beside this program.
+/// Runs a benchmark that needs a crate's internals. It is a cargo example of that crate, which
+/// `make bench` builds next to this program.
 fn run_example(name: &str) -> Result<()> {
     let program = std::env::current_exe()?
         .with_file_name("examples")
@@ -166,7 +168,7 @@ fn run_example(name: &str) -> Result<()> {
     Ok(())
 }
 
-/// What a child process does.
+/// The main function of a child process.
 fn serve(kind: &str) -> Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)

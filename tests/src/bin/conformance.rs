@@ -1,4 +1,5 @@
-//! `make conformance`: upstream's end-to-end specs against a lab.
+//! The program behind `make conformance`: runs upstream's end-to-end specs against a lab (a local
+//! cluster of `kontiki lab`), and writes the results.
 
 #![allow(clippy::print_stdout, reason = "the run's own output")]
 
@@ -9,11 +10,11 @@ use anyhow::{Context, Result, bail};
 use kontiki_tests::conformance::{Options, SERVE_IMAGES, run, serve_images};
 
 const USAGE: &str = "conformance --e2e FILE [--images ARCHIVE] [--features REGEX] [--only REGEX] [--masters N] [--jobs N] [--minutes N] [--logs DIR] [--document FILE]";
-/// With three, the specs also cover replication and the requests that a follower serves.
+/// With three masters, the specs also cover replication and the requests that a follower serves.
 const MASTERS: usize = 3;
-/// Specs mostly wait, so that a core runs several.
+/// Specs mostly wait, so one core can run several.
 const JOBS_PER_CORE: usize = 4;
-/// A spec watches for ten minutes that a pod is not scheduled.
+/// The slowest spec watches for ten minutes that a pod is not scheduled.
 const MINUTES_MAX: u64 = 13;
 
 struct Args {

@@ -1,4 +1,5 @@
-//! `make faults`: clients use a cluster while faults happen.
+//! The program behind `make faults`: injects faults into a lab (a local cluster of `kontiki lab`)
+//! while clients use it, and checks their history.
 
 #![allow(clippy::print_stdout, reason = "the program's output")]
 

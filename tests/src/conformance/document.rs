@@ -1,4 +1,4 @@
-//! The results as a page, and as a few lines.
+//! Formats conformance results as a Markdown page and as a short summary. No I/O.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -76,7 +76,8 @@ fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{plural}")
 }
 
-/// A spec's name without the tags that all of its list have, and without what Markdown would take for markup.
+/// A spec's name without the tags that all listed specs share, and without Markdown markup
+/// characters.
 fn plain(spec: &str) -> String {
     let name = spec.split_once("] ").map_or(spec, |(_, name)| name);
     let name = name.trim_end_matches(" [Conformance]");

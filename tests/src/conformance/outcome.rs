@@ -1,18 +1,18 @@
-//! The outcome of a spec, read from the output of the test binary.
+//! Parses the outcome of a conformance spec from the output of upstream's `e2e.test`. No I/O.
 
 use std::time::Duration;
 
-/// Events that are shown for a failure: the last ones.
+/// The number of most recent events that are shown for a failure.
 const EVENTS_MAX: usize = 12;
-/// Lines of output that are shown for a spec that made no report.
+/// The number of output lines that are shown for a spec without a report.
 const LINES_MAX: usize = 5;
 
 /// The outcome of a spec.
 #[derive(Clone, Debug, Eq, PartialEq)]
 pub enum Outcome {
-    /// It passed.
+    /// The spec passed.
     Passed,
-    /// It failed, or skipped itself.
+    /// The spec failed or skipped itself.
     Failed {
         /// The reason that the test binary gives.
         reason: String,
@@ -22,7 +22,7 @@ pub enum Outcome {
 }
 
 impl Outcome {
-    /// Reads the verbose output of a run with one spec. Nothing if it has no report of the spec's end.
+    /// Parses the verbose output of a run with one spec; `None` if it has no final report.
     pub(super) fn read(output: &str) -> Option<Outcome> {
         let mut lines = output.lines();
         // `• [1.234 seconds]`, `• [FAILED] [1.234 seconds]`, `S [SKIPPED] [1.234 seconds]`, `[SynchronizedBeforeSuite] [FAILED] [1.234 seconds]`
@@ -65,7 +65,7 @@ impl Outcome {
         }
     }
 
-    /// The line that is printed for it.
+    /// The line that is printed for the outcome.
     pub(super) fn line(&self, name: &str, took: Duration) -> String {
         let seconds = took.as_secs_f64();
         match self {
@@ -83,7 +83,7 @@ impl Outcome {
     }
 }
 
-/// The events that the test binary shows after a failure; what is repeated is shown once.
+/// The events that the test binary prints after a failure, without duplicates.
 fn events(output: &str) -> Vec<String> {
     let mut events: Vec<String> = Vec::new();
     for line in output.lines() {

@@ -1,4 +1,4 @@
-//! The list of specs in upstream's test binary.
+//! Lists the specs of upstream's `e2e.test`, by running it and parsing Ginkgo's report.
 
 use std::path::Path;
 use std::process::Command;
@@ -27,7 +27,7 @@ impl Suite {
     /// Reads the specs of a test binary.
     ///
     /// # Errors
-    /// It does not run, or is not upstream's.
+    /// The binary does not run, or is not upstream's.
     pub fn read(e2e: &Path) -> Result<Suite> {
         let specs = answer(e2e, &["--list-conformance-tests"])?;
         let specs = serde_yaml_ng::from_str(&specs)
@@ -35,7 +35,8 @@ impl Suite {
         Suite::new(e2e, specs)
     }
 
-    /// Reads the specs, also of features that conformance does not include, whose names match a regular expression of Go.
+    /// Reads the specs whose names match a Go regular expression, including features outside of
+    /// conformance.
     ///
     /// # Errors
     /// The test binary does not run, or is not upstream's.
@@ -119,7 +120,7 @@ impl Spec {
         self.name.contains("[Slow]")
     }
 
-    /// A regular expression of Go that matches this spec alone.
+    /// A Go regular expression that matches only this spec.
     pub(super) fn focus(&self) -> String {
         format!("{}$", regex::escape(&self.name))
     }

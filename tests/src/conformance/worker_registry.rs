@@ -1,4 +1,5 @@
-//! A registry on the loopback address of each worker, which has the images that the specs pull.
+//! Runs an image registry on the loopback address of each lab worker, and configures containerd to
+//! pull the conformance specs' images from it.
 
 use std::io::{BufRead, BufReader};
 use std::net::SocketAddr;
@@ -13,10 +14,10 @@ use crate::registry::{Images, Registry};
 /// The first argument of a process that is such a registry.
 pub const SERVE_IMAGES: &str = "serve-images";
 const ADDRESS: &str = "127.0.0.1:5000";
-/// containerd's configuration of registries that have none of their own.
+/// containerd's default registry configuration.
 const CONFIG_DIR: &str = "/etc/kontiki/registries/_default";
 
-/// The registry of a worker. It ends with this value.
+/// The registry process of a worker. It is killed on drop.
 #[derive(Debug)]
 pub(super) struct WorkerRegistry(Child);
 
@@ -46,7 +47,7 @@ impl WorkerRegistry {
 
 impl Drop for WorkerRegistry {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

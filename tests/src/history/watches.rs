@@ -1,4 +1,5 @@
-//! Checks the events of the watchers against each other, against the writes and against the final objects.
+//! Checks the watch events of a fault run against each other, against the writes and against the
+//! final objects. No I/O.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -30,7 +31,8 @@ pub struct Event {
     pub value: u64,
 }
 
-/// Consecutive events: from a list on, over all masters that continued the watch.
+/// An uninterrupted sequence of events after one list, across all masters at which the watch was
+/// resumed.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Segment {
     /// The revision of the list.
@@ -50,7 +52,7 @@ pub struct WatchHistory {
     pub segments: Vec<Segment>,
     /// How often the watch was continued at another master.
     pub resumed: u64,
-    /// How often the revision had expired there.
+    /// How often a master refused to resume the watch because the revision had expired.
     pub expired: u64,
 }
 

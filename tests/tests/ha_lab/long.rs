@@ -1,4 +1,5 @@
-//! Workloads of every kind on three masters, whose leader is killed while they start and again during a drain.
+//! Long cluster test: workloads of every kind run on a lab (a local cluster of `kontiki lab`) with
+//! three masters, whose leader is killed while they start and again during a drain.
 
 mod databases;
 
@@ -14,15 +15,15 @@ use super::another_leader;
 const WORKLOADS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/workloads.yaml");
 /// A CronJob waits for the next minute, an autoscaler for two measurements.
 const DEADLINE: Duration = Duration::from_secs(180);
-/// Between two runs of kubectl, which take more processor time than the cluster.
+/// The interval between two runs of kubectl, which uses more CPU time than the cluster.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Runs kubectl with the words of a line.
+/// Runs kubectl with the space-separated arguments in `line`.
 fn kubectl(lab: &TestLab, line: &str) -> Result<String> {
     lab.kubectl("lab", &line.split_whitespace().collect::<Vec<_>>())
 }
 
-/// Waits until the words of kubectl's output are good, and returns them.
+/// Waits until the words of kubectl's output satisfy `is_good`, and returns the output.
 fn wait_for(lab: &TestLab, line: &str, is_good: impl Fn(&[&str]) -> bool) -> Result<String> {
     let waited = wait::until(line, DEADLINE, || {
         let output = kubectl(lab, line)?;
@@ -62,7 +63,7 @@ fn kill_leader(lab: &TestLab) -> Result<String> {
     Ok(leader)
 }
 
-/// Each pod has a volume of its own, and finds it again after its deletion.
+/// Each pod has its own volume, and gets it again when it is recreated.
 fn check_statefulset(lab: &TestLab) -> Result<()> {
     wait_for_values(lab, "statefulset db", ".status.readyReplicas", &["3"])?;
     let claims = ["data-db-0", "data-db-1", "data-db-2"];
@@ -87,7 +88,8 @@ fn check_job(lab: &TestLab) -> Result<()> {
     wait_for_values(lab, pods, ".items[*].status.phase", &["Succeeded"; 4])
 }
 
-/// The budget holds the last pod until a new node has room for a replacement, which also gets the DaemonSet's pod.
+/// The PodDisruptionBudget blocks the last eviction until a new node has room for a replacement.
+/// The new node also gets the DaemonSet's pod.
 fn check_drain_and_new_node(lab: &TestLab) -> Result<()> {
     let drain = "drain worker-1 --ignore-daemonsets --timeout";
     let (guarded, nodes) = ("pods -l app=guarded", ".items[*].spec.nodeName");
@@ -121,7 +123,7 @@ fn check_metrics_and_autoscaler(lab: &TestLab) -> Result<()> {
 #[test]
 fn workloads_of_every_kind_outlast_two_leaders() -> Result<()> {
     let lab = TestLab::up(3, &["--workers", "3"])?;
-    // It joins again later, as a new node.
+    // This worker joins again later, as a new node.
     lab.run("wipe", &["worker-3"])?;
     kubectl(&lab, "delete node worker-3")?;
     prepare_worker(&lab, "worker-1", "drained")?;

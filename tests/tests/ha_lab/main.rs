@@ -1,4 +1,5 @@
-//! The lab itself: it starts with three and five masters, each fault has its effect, and `lab down` removes everything.
+//! Tests of `kontiki lab`, which runs a multi-node cluster in namespaces: it starts with three and
+//! five masters, each injected fault has its effect, and `lab down` removes everything.
 
 mod long;
 
@@ -40,7 +41,7 @@ fn create(lab: &TestLab, context: &str, name: &str) -> Result<String> {
     lab.kubectl(context, &["create", "configmap", name])
 }
 
-/// Waits until a master other than that one leads.
+/// Waits until a master other than `than` leads.
 fn another_leader(lab: &TestLab, than: &str) -> Result<String> {
     wait::until("another master leads", ELECTION_DEADLINE, || {
         let leader = lab.leader()?;
@@ -56,13 +57,14 @@ fn three_masters_start_survive_every_kind_of_kill_and_are_removed() -> Result<()
     let traces_of_a_lab = traces(&at)?;
     ensure!(traces_of_a_lab.contains("disk.img"), "{traces_of_a_lab}");
 
-    // Every master serves what was written through another one.
+    // Every master serves an object that was written through another master.
     create(&lab, "master-1", "a")?;
     for context in ["lab", "master-1", "master-2", "master-3"] {
         lab.kubectl(context, &["get", "configmap", "a"])?;
     }
 
-    // After a kill another master leads; the killed one has all writes when it is back, those of the meantime too.
+    // After a kill another master leads. When the killed master is back it has all writes,
+    // including those it missed.
     let leader = lab.leader()?;
     lab.run("kill", &[&leader])?;
     ensure!(lab.node(&leader)?.power == Power::Off);
@@ -74,7 +76,7 @@ fn three_masters_start_survive_every_kind_of_kill_and_are_removed() -> Result<()
     let twice = lab.run("start", &[&leader]).expect_err("it runs");
     ensure!(twice.to_string().contains("runs already"), "{twice}");
 
-    // All masters at once: acknowledged writes are on the disks.
+    // After all masters are killed at once, acknowledged writes are still on the disks.
     lab.run("kill", &["master-1", "master-2", "master-3"])?;
     lab.run("heal", &[])?;
     lab.kubectl("lab", &["get", "configmap", "a", "b"])?;
@@ -115,7 +117,7 @@ fn pauses_and_cuts_last_until_they_are_healed() -> Result<()> {
     lab.wait_ready()?;
     lab.kubectl(&leader, &["get", "configmap", "a", "b"])?;
 
-    // A leader without a quorum that clients still reach: it answers neither reads nor writes.
+    // A leader without a quorum that clients still reach serves neither reads nor writes.
     for (direction, word) in [
         ("both", "cut (both)"),
         ("in", "cut (in)"),
@@ -133,7 +135,8 @@ fn pauses_and_cuts_last_until_they_are_healed() -> Result<()> {
         create(&lab, &next, &name)?;
         let start = Instant::now();
         let stale = lab.kubectl(&leader, &["get", "configmap", &name]);
-        // It may answer correctly where packets still pass in one direction, but it must not answer that the object does not exist.
+        // The old leader may respond correctly if packets still pass in one direction, but must
+        // never say that the object does not exist.
         if let Err(e) = stale {
             ensure!(!e.to_string().contains("NotFound"), "{direction}: {e}");
         }
@@ -183,7 +186,7 @@ fn the_virtual_ip_moves_to_a_healthy_master() -> Result<()> {
     let has_moved = || wait::until("the leader has it", ELECTION_DEADLINE, held_by_the_leader);
     create(&lab, "lab", "a")?;
     let mut leader = has_moved()?;
-    // A master that hangs cannot remove the address, and one without power has none.
+    // A paused master cannot remove the address itself; a killed master loses it.
     for fault in ["pause", "kill"] {
         let failed = leader;
         lab.run(fault, &[&failed])?;
@@ -213,7 +216,8 @@ fn slow_and_full_disks_affect_writes_until_they_are_healed() -> Result<()> {
     write("first")?;
     lab.run("slow-disk", &["master-1", "--latency", "1s"])?;
     ensure!(lab.node("master-1")?.faults == ["slow disk (1000 ms)"]);
-    // A write can fall anywhere into the second for which the disk is blocked; of five, one falls into the first half.
+    // A write can start at any point of the second for which the disk is blocked, so the slowest of
+    // five is used.
     let mut slowest = Duration::ZERO;
     for n in 0..5 {
         slowest = slowest.max(write(&format!("slow-{n}"))?);
@@ -263,7 +267,7 @@ fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()>
     let running = up().expect_err("it runs");
     ensure!(running.to_string().contains("runs in"), "{running}");
 
-    // Not even a node that waits for a frozen disk is left behind.
+    // `lab down` also removes a node that is blocked on a frozen disk.
     lab.run("slow-disk", &["master-1", "--latency", "60s"])?;
     lab.run("down", &[])?;
     ensure!(traces(&lab.path())?.is_empty(), "{}", traces(&lab.path())?);

@@ -1,4 +1,5 @@
-//! Machines join and leave with the commands of the manual, and get clear errors.
+//! Cluster tests of joining and leaving with the documented `kontiki` commands, and their shared
+//! helpers. Masters and workers are real processes in a network namespace.
 
 mod masters;
 mod refusals;

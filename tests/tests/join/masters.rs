@@ -1,4 +1,4 @@
-//! Masters join and leave.
+//! Cluster tests: masters join, are replaced and leave, as real processes in a network namespace.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ fn a_master_of_another_version_or_cluster_is_refused() -> Result<()> {
     let _host = TestHost::enter()?;
     let first = master(1, &[])?;
     let line = join_line(&first, "server")?;
-    // The cluster refuses, whatever version the joining master claims.
+    // The cluster checks the version too, and does not rely on the joining master's own check.
     let body = r#"{"name": "m2", "version": "v1.99.0", "peerAddress": "192.0.2.102:2380"}"#;
     std::fs::write(first.path("body.json"), body)?;
     let ca = first.path("config/pki/ca.crt").display().to_string();
@@ -57,7 +57,7 @@ fn a_cluster_grows_is_replaced_and_shrinks() -> Result<()> {
     let mut m2 = TestMaster::new(&program, 2)?;
     let line = join_line(&m1, "server")?;
     m2.start(&strs(&line))?;
-    // Two voters tolerate no failure, as one does, and fail more often.
+    // The second master stays a learner: two voters tolerate no more failures than one.
     m1.wait_members(&["m1 voter", "m2 learner"])?;
     m1.kubectl(&["create", "configmap", "before", "--from-literal=a=b"])?;
     assert!(
@@ -66,7 +66,7 @@ fn a_cluster_grows_is_replaced_and_shrinks() -> Result<()> {
     );
 
     let mut m3 = TestMaster::new(&program, 3)?;
-    // Any member answers, and unreachable ones are skipped.
+    // Any member can serve the join, and unreachable addresses are skipped.
     let another = join_line(&m2, "server")?;
     let (token, pin) = (value(&another, "--token"), value(&another, HASH));
     let at2 = m2.endpoint();
@@ -104,7 +104,8 @@ fn a_cluster_grows_is_replaced_and_shrinks() -> Result<()> {
         assert!(document.contains("example.test"), "{document}");
     }
 
-    // A master that has joined starts with the same command, although the token is deleted, or with `server`.
+    // A joined master restarts with the same command even after the token is deleted, or with
+    // `server`.
     let id = value(&line, "--token")
         .split_once('.')
         .context("a token")?
@@ -230,7 +231,7 @@ fn leader(m: &TestMaster) -> Result<String> {
 fn masters_reach_the_pods_of_one_that_runs_some_by_tunnel() -> Result<()> {
     let program = process::kontiki()?;
     let _host = TestHost::enter()?;
-    // Removed with everything that its pods have made.
+    // Dropping the worker removes everything that its pods have created.
     let mut first = TestWorker::new(&program, 1)?;
     first.spawn(&["up"])?;
     let config = first.path("config").display().to_string();

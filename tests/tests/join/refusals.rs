@@ -1,4 +1,5 @@
-//! Refused joins of masters and workers say why in a line or two, and leave nothing behind.
+//! Cluster test: a refused join of a master or worker prints a short reason, and leaves no files
+//! behind.
 
 use anyhow::{Result, ensure};
 use kontiki_pki::bootstrap::SERVER_GROUP;
@@ -14,7 +15,7 @@ use super::{HASH, files, join_line, master, strs, value};
 /// Options with which a join is refused, and the reason that is given.
 type OptionsAndReason<'a> = (&'a [&'a str], &'a str);
 
-/// The command with other values of these options; those that it does not have are appended.
+/// The command with these options replaced, or appended if it lacks them.
 fn with(line: &[String], options: &[&str]) -> Vec<String> {
     let mut line = line.to_vec();
     for pair in options.chunks(2) {

@@ -1,4 +1,5 @@
-//! Workers join, stay and leave.
+//! Cluster tests: workers join, restart, renew certificates and leave, as real processes in a
+//! network namespace.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use super::{join_line, master, strs};
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
-/// The links and rules that a node makes in its network namespace.
+/// The network links and firewall rules that a node creates in its network namespace.
 fn traces() -> Result<String> {
     let links = process::run("ip", &["-brief", "link"])?;
     let tables = process::run("nft", &["list", "tables"])?;
@@ -66,14 +67,15 @@ fn a_worker_joins_restarts_without_its_token_and_leaves() -> Result<()> {
     let document = std::fs::read_to_string(w.path("data/cluster.json"))?;
     ensure!(document.contains("example.test"), "{document}");
 
-    // The masters reach its kubelet and trust its certificate.
+    // The masters reach the worker's kubelet and trust its certificate.
     run_pod(&m, "w1", "pause")?;
     wait::until("logs through the API", DEADLINE, || {
         m.kubectl(&["logs", "pause"])
     })?;
     run_static_pod(&m, &w)?;
 
-    // A worker that has joined starts with the same command, although the token is deleted, or with `agent`.
+    // A joined worker restarts with the same command even after the token is deleted, or with
+    // `agent`.
     let id = line[3].split_once('.').context("a token")?.0;
     m.kontiki(&["token", "delete", id])?;
     w.kill()?;
@@ -88,7 +90,7 @@ fn a_worker_joins_restarts_without_its_token_and_leaves() -> Result<()> {
         "nothing was asked for again: {requests}"
     );
 
-    // A pod without a controller keeps it from leaving until it is deleted.
+    // A pod without a controller blocks `leave` until the pod is deleted.
     let text = w.run_failing(&["leave"])?;
     ensure!(text.contains("default/pause would be lost"), "{text}");
     let nodes = m.kubectl(&["get", "nodes"])?;
@@ -149,7 +151,8 @@ fn an_interrupted_join_starts_over_and_a_discovery_file_replaces_the_ca_hash() -
     std::fs::remove_file(w.path("data/cluster.json"))?;
     let text = w.run_failing(&["agent"])?;
     ensure!(text.contains("is no worker yet"), "{text}");
-    // Its Node was Ready a moment ago: the cluster waits until its Lease is not renewed.
+    // The Node was Ready a moment ago, so the cluster first waits until its Lease is no longer
+    // renewed.
     w.start(&join, &m)?;
     w.kill()?;
     w.run(&["reset"])?;
@@ -175,7 +178,7 @@ fn certificates_are_renewed_while_everything_runs() -> Result<()> {
         first.push(wait::until("a certificate", DEADLINE, || ends(name))?);
     }
     for (name, first) in names.into_iter().zip(first) {
-        // Longer than the first one is valid.
+        // Waits beyond the validity of the first certificate.
         wait::until("certificates of later", 2 * DEADLINE, || {
             let now = ends(name)?;
             ensure!(

@@ -1,4 +1,5 @@
-//! Images that come from a registry on loopback, with credentials.
+//! Kubelet test with a real containerd: pulls images from a registry on loopback, with and without
+//! credentials.
 
 use std::net::Ipv4Addr;
 
@@ -42,14 +43,14 @@ fn refused(node: &TestNode, image: &str, name: &str) -> Result<()> {
 }
 
 pub(super) fn images_are_pulled(node: &TestNode) -> Result<()> {
-    // containerd does not fetch layers that it has: this image has one of its own.
+    // containerd does not fetch layers that it already has, so this image gets a unique layer.
     let dir = node.dir.path().join("registry");
     std::fs::create_dir_all(dir.join("image/root"))?;
     std::fs::write(dir.join("image/root/pulled"), "from the registry")?;
     let images = Images::open(&busybox_image(&dir)?)?;
     let serve = Registry::serve(images, (Ipv4Addr::LOCALHOST, 0).into());
     let registry = node.executor.block_on(serve)?;
-    // containerd speaks HTTP with registries on loopback.
+    // containerd uses plain HTTP for registries on loopback.
     let address = registry.address().to_string();
     let image = IMAGE.replace("localhost", &address);
     registry.protect("robot", "sesame");
@@ -69,7 +70,7 @@ pub(super) fn images_are_pulled(node: &TestNode) -> Result<()> {
     registry.break_off(false);
     put_pod(node, &image, "allowed", "Always", Some("registry"));
     node.wait("allowed", "became ready", is_ready)?;
-    // The image is on the node now, but not for everyone.
+    // The image is on the node now, but a pod without the credentials must not use it.
     put_pod(node, &image, "stranger", "IfNotPresent", None);
     refused(node, &image, "stranger")?;
     put_pod(node, &image, "second", "IfNotPresent", Some("registry"));

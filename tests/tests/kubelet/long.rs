@@ -1,4 +1,5 @@
-//! A worker of a lab whose disk fills.
+//! Long cluster test: when the disk of a lab's worker fills up, the kubelet evicts the right pod
+//! and recovers.
 
 use std::time::Duration;
 
@@ -54,7 +55,7 @@ fn a_node_whose_disk_fills_evicts_the_right_pod_cleans_up_and_goes_on() -> Resul
     run(&lab, "modest", "cat /bin/busybox > /copy; exec sleep 1000")?;
     wait(&lab, "pod/modest", state, "Running 0")?;
 
-    // It writes until the disk has no block left.
+    // This pod writes until the disk is full.
     run(&lab, "greedy", "cat /dev/zero > /zeros; exec sleep 1000")?;
     wait(
         &lab,

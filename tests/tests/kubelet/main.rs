@@ -1,4 +1,5 @@
-//! The kubelet with a real containerd in its own network namespace, and an API server in memory.
+//! Tests of the kubelet with a real containerd in its own network namespace, and an in-memory API
+//! server.
 
 mod image_pulls;
 mod long;
@@ -40,7 +41,7 @@ struct TestNode {
 impl TestNode {
     fn start() -> Result<TestNode> {
         let host = TestHost::enter()?;
-        // Its threads are created here, so they are in the host's network namespace.
+        // The runtime's threads are created here, so they are in the test host's network namespace.
         let executor = tokio::runtime::Builder::new_multi_thread()
             .enable_all()
             .build()?;
@@ -87,7 +88,7 @@ impl TestNode {
         config.cri_socket.clone_from(&self.runtime.socket);
         config.cgroup_root.clone_from(&self.cgroup);
         config.listen = (ADDRESS, 0).into();
-        // The disk of the test's machine may be full.
+        // Disables eviction, because the test machine's disk may be nearly full.
         config.eviction.thresholds.clear();
         config.image_gc.high_threshold_percent = 100;
         let tasks = Tasks::default();
@@ -372,7 +373,8 @@ fn exits_are_noticed_by_events(node: &TestNode) -> Result<()> {
 }
 
 fn kernel_settings_are_read_only(node: &TestNode) -> Result<()> {
-    // If the file is writable after all, its value does not change.
+    // The script writes back the current value, so the host is unchanged even if the file is
+    // writable.
     let write = "f=/proc/sys/kernel/core_pattern; v=$(cat $f); test -n \"$v\" && ! echo \"$v\" > $f && ! test -s /proc/keys";
     let container = json!({"name": "c", "command": ["sh", "-c", write]});
     node.put_pod(
@@ -475,7 +477,7 @@ fn pods_survive_a_restart_of_the_kubelet(node: &TestNode, kubelet: &Tasks) -> Re
         http_get(&format!("{address}:8080"))?.ends_with("good day"),
         "no response without a kubelet"
     );
-    // A pod that is deleted meanwhile is terminated by the next kubelet.
+    // A pod that is deleted while the kubelet is down is terminated after the restart.
     node.put_pod("orphan", &json!({"terminationGracePeriodSeconds": 1, "containers": [{"name": "c", "command": ["sleep", "1000"]}]}));
     let kubelet = node.start_kubelet()?;
     node.wait("orphan", "became ready", is_ready)?;

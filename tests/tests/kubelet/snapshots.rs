@@ -1,4 +1,5 @@
-//! A snapshot and a clone of a local volume on XFS, while a pod writes to it.
+//! Single-node test: takes a snapshot and a clone of a local volume on XFS while a pod writes to
+//! it, and checks that each is a point-in-time copy.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,7 +16,7 @@ const DEADLINE: Duration = Duration::from_secs(90);
 /// Appends a line to each of 100 files in turn, for ever.
 const WRITE: &str = "while true; do i=100; while [ $i -lt 200 ]; do echo >>/data/$i; i=$((i+1)); done; sleep 0.001; done";
 
-/// An XFS on the directory of the node's local volumes.
+/// An XFS file system mounted on the node's directory for local volumes.
 struct XfsMount(PathBuf);
 
 impl XfsMount {
@@ -31,7 +32,7 @@ impl XfsMount {
 
 impl Drop for XfsMount {
     fn drop(&mut self) {
-        // The test has failed already if it is not mounted.
+        // If the file system is not mounted, the test has failed already.
         let _ = process::run("umount", &["--lazy", &self.0.display().to_string()]);
     }
 }
@@ -42,7 +43,7 @@ fn apply(node: &TestNode, objects: &[Value]) -> Result<()> {
         &path,
         json!({"apiVersion": "v1", "kind": "List", "items": objects}).to_string(),
     )?;
-    // The definitions and the service account come a moment after the start.
+    // The CRDs and the service account are created shortly after the start.
     wait::until("applied", DEADLINE, || {
         node.kubectl(&["apply", "-f", &path.display().to_string()])
     })

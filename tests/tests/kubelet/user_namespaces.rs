@@ -1,4 +1,5 @@
-//! A pod with `hostUsers: false`: it has a user namespace with containerd 2, and does not start with an older one.
+//! Kubelet test: a pod with `hostUsers: false` gets a user namespace with containerd 2, and does
+//! not start with an older containerd.
 
 use std::os::unix::fs::MetadataExt;
 
@@ -50,7 +51,7 @@ fn has_other_ids(node: &TestNode) -> Result<()> {
         matches!(words[..], ["sesame", "0", first, "65536"] if first != "0"),
         "{seen}"
     );
-    // The mount is idmapped: the files of the pod's root belong to root on the disk.
+    // The mount is idmapped: files of the pod's root user belong to root on the disk.
     ensure!(std::fs::metadata(path)?.uid() == 0);
     Ok(())
 }

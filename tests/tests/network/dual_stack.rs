@@ -1,4 +1,5 @@
-//! A cluster with two address families: pods, a Service, a host port and DNS across two workers.
+//! Cluster test of dual-stack networking: pods, a Service, a host port and DNS across two workers
+//! of a lab.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -17,7 +18,7 @@ const PORT: u16 = 8080;
 const HOST_PORT: u16 = 8081;
 const NODE_PORT: u16 = 30080;
 
-/// The addresses at a path of an object: one of IPv6, which is the primary family, and one of IPv4.
+/// The two addresses at a JSONPath of an object: IPv6 (the primary family), then IPv4.
 fn addresses(lab: &TestLab, object: &str, path: &str) -> Result<[IpAddr; 2]> {
     let text = lab.kubectl(
         "lab",

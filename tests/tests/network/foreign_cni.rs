@@ -1,4 +1,5 @@
-//! `--cni none`: the node waits for the configuration of an installed CNI plugin, and uses it.
+//! Cluster test of `--cni none`: the node waits for the configuration of a third-party CNI plugin,
+//! and uses it.
 
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use serde_json::json;
 const DEADLINE: Duration = Duration::from_secs(60);
 const NODE: &str = "worker-1";
 const PORT: u16 = 8080;
-/// A range other than the default, which shows which plugin has connected a pod.
+/// A bridge other than the default, which shows which plugin has connected a pod.
 const BRIDGE: &str = "foreign0";
 
 /// Runs a line of shell in the node.
@@ -30,7 +31,7 @@ fn ready(lab: &TestLab) -> Result<String> {
 #[test]
 fn a_node_without_our_pod_network_uses_the_installed_cni_plugin() -> Result<()> {
     let lab = TestLab::up(1, &["--workers", "1"])?;
-    // The directory of Debian's packages; installers use /opt/cni/bin.
+    // Debian installs CNI plugins here; other installers use /opt/cni/bin.
     let options = "{cni: none, cniBinDir: /usr/lib/cni}";
     shell(
         &lab,

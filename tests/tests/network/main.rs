@@ -1,4 +1,5 @@
-//! The network of a whole cluster, in a lab: pods, Services, and a foreign pod network.
+//! Network tests of a whole cluster in a lab (a local cluster of `kontiki lab`): pods, Services,
+//! dual-stack, and a third-party CNI plugin.
 
 mod dual_stack;
 mod foreign_cni;

@@ -1,4 +1,5 @@
-//! Two workers of a lab: their pods reach each other, and masters reach both through tunnels that the workers have opened.
+//! Cluster test with two workers: their pods reach each other, and masters reach both through
+//! tunnels that the workers have opened.
 
 use std::time::Duration;
 

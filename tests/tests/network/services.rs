@@ -1,5 +1,5 @@
-//! Services of every type, called from pods, nodes and a machine outside of the cluster: before, during and after the loss of a master
-//! and a worker.
+//! Cluster test: Services of every type are called from pods, nodes and a machine outside of the
+//! cluster, before, during and after the loss of a master and a worker.
 
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -26,7 +26,8 @@ const BALANCED_PORT: u16 = 8081;
 const EXTERNAL_PORT: u16 = 8082;
 
 const DEADLINE: Duration = Duration::from_secs(30);
-/// A node counts as lost when its Lease is not renewed for 40 seconds; a new leader starts to count again.
+/// A node counts as lost when its Lease is not renewed for 40 seconds; a new leader restarts that
+/// timer.
 const NODE_LOSS_DEADLINE: Duration = Duration::from_secs(75);
 /// The chance that one of two endpoints gets none of this many connections is one in a billion.
 const CALLS_MAX: usize = 30;
@@ -121,7 +122,8 @@ fn check_servers(
     Ok(())
 }
 
-/// Connects to every Service from all nodes, from all pods and from the machine outside. `workers` are those that run.
+/// Connects to every Service from all nodes, from all pods and from the outside machine. `workers`
+/// lists the running workers.
 fn check_services(lab: &TestLab, workers: &[&LabWorker], outside: &OutsideMachine) -> Result<()> {
     let pods: BTreeSet<&str> = workers.iter().map(|w| w.pod.name()).collect();
     let nodes: BTreeSet<Ipv4Addr> = workers.iter().map(|w| w.address).collect();

@@ -1,4 +1,5 @@
-//! Detects whether KVM works on this host.
+//! Detects whether KVM works on this host, by booting a minimal virtual machine, and caches the
+//! result in a file.
 
 use std::fs;
 use std::path::Path;

@@ -1,4 +1,5 @@
-//! Finds binaries that cargo has built for this workspace.
+//! Finds the test binaries and programs that cargo has built for this workspace, and checks that
+//! they are up to date.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,5 @@
-//! [`ClusterConfigs`]: the machine configs of a test cluster.
+//! [`ClusterConfigs`]: generates the machine configs of a test cluster with `kontiki machine init`,
+//! in a temporary directory.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

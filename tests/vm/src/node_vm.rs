@@ -1,4 +1,5 @@
-//! Virtual machines that boot the node image, either alone or several on one network.
+//! Runs QEMU virtual machines that boot the node image, either alone or several on an isolated
+//! network.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -30,8 +31,8 @@ const FIRMWARE: [&str; 2] = [
     "/usr/share/OVMF/OVMF_VARS_4M.fd",
 ];
 
-/// Builds the files with which a machine boots this program, unless they are up to date. They are less compressed than those of a
-/// release.
+/// Builds the boot files of an image with this program, unless they are up to date. They are less
+/// compressed than in a release.
 ///
 /// # Errors
 /// The image cannot be built.
@@ -108,10 +109,10 @@ impl Lan {
     /// Creates the network. Needs root.
     ///
     /// # Panics
-    /// If it cannot be created.
+    /// Panics if the network namespace cannot be created.
     pub fn new() -> Lan {
         let network = NetworkNamespace::new("lan");
-        // Without a fixed MAC address the bridge would take that of a connected machine.
+        // Without a fixed MAC address the bridge would adopt the address of a connected machine.
         network.ip("link add lan address 52:54:00:00:01:00 type bridge");
         network.ip("addr add 192.0.2.254/24 dev lan");
         network.ip("link set lan up");

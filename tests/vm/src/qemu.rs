@@ -1,4 +1,4 @@
-//! [`QemuConfig`] and [`QemuProcess`]: a virtual machine of QEMU.
+//! [`QemuConfig`] and [`QemuProcess`]: starts a QEMU virtual machine and reads its serial console.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -25,8 +25,9 @@ pub enum Accelerator {
 }
 
 impl Accelerator {
-    /// The arguments of QEMU that select it and the processor. Where a processor has `erms` or `fsrm`, Linux copies and clears memory
-    /// with `rep movsb` and `rep stosb`, which TCG executes byte by byte.
+    /// The QEMU arguments that select the accelerator and the CPU model. With the CPU flags `erms`
+    /// or `fsrm`, Linux copies and clears memory with `rep movsb` and `rep stosb`, which TCG
+    /// executes byte by byte.
     fn arguments(self) -> [&'static str; 4] {
         match self {
             Accelerator::Kvm => ["-accel", "kvm", "-cpu", "max"],
@@ -66,8 +67,8 @@ impl QemuConfig {
         }
     }
 
-    /// The same, but booted by firmware from a disk. A reboot does not end it. Disk and firmware are set with
-    /// [`QemuConfig::with_arguments`].
+    /// Like [`QemuConfig::new`], but booted by firmware from a disk. A reboot does not stop QEMU.
+    /// Disk and firmware are set with [`QemuConfig::with_arguments`].
     pub fn with_firmware(accelerator: Accelerator) -> QemuConfig {
         QemuConfig {
             kernel: None,
@@ -79,7 +80,7 @@ impl QemuConfig {
         }
     }
 
-    /// Runs QEMU in the network namespace of this file, or in that of this process.
+    /// Runs QEMU in the network namespace of this file, or with `None` in this process's namespace.
     #[must_use]
     pub fn with_network(mut self, namespace: Option<&str>) -> QemuConfig {
         self.network = namespace.map(str::to_owned);

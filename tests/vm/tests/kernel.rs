@@ -1,5 +1,6 @@
-//! Runs tests that need a kernel with IPVS in a virtual machine: those of `ipvs-rs`, and the network tests of the service proxy. The
-//! tests of WireGuard and of project quotas run there, too.
+//! Runs tests that need kernel features which the host may lack in a virtual machine: the tests of
+//! `ipvs-rs`, the service proxy's network tests with IPVS, and the tests of WireGuard and of
+//! project quotas.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Tests of [`Vm`] itself.
+//! Tests of [`Vm`], the runner of programs in a virtual machine: exit codes and timeouts.
 
 use std::path::Path;
 use std::time::{Duration, Instant};

@@ -1,8 +1,9 @@
-//! Leader completeness and state machine safety: committed entries are in the log of every later leader, and all
-//! machines apply the same entry at an index. Here an entry counts as committed when a machine has applied it.
+//! Checks Raft's leader completeness and state machine safety in the simulation: committed entries
+//! are in the log of every later leader, and all machines apply the same entry at an index. An
+//! entry counts as committed once a machine has applied it.
 //!
-//! A state may be ahead of the log on the same disk, because committed entries are applied before they are written
-//! locally. After a crash such a log continues after the state.
+//! A state may be ahead of the log on the same disk, because committed entries can be applied
+//! before they are written locally. After a crash such a log resumes after the applied position.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +15,7 @@ use super::{MachineLog, Violation};
 #[derive(Debug, Default)]
 pub(crate) struct CommittedIsNeverLost {
     entries: BTreeMap<u64, LoggedEntry>,
-    /// The position of the newest one.
+    /// The position of the newest applied entry.
     last: Option<LogPosition>,
     /// Terms whose leader was checked.
     terms: BTreeSet<u64>,

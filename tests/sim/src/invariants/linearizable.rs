@@ -1,6 +1,6 @@
-//! Linearizability: every operation takes effect at a single point between its call and its answer. Answers contain the
-//! revision of that point. It has to match the applied history, and must not be older than a revision that was known
-//! before the call.
+//! Checks linearizability in the simulation: every operation takes effect at a single point between
+//! its call and its response. A response contains the revision of that point, which must match the
+//! applied history and must not be older than any revision known before the call.
 
 use std::collections::HashMap;
 
@@ -15,7 +15,7 @@ use super::states_are_equal::AppliedStates;
 pub(crate) struct Operation {
     /// The client, the master and the time.
     pub(crate) description: String,
-    /// The newest revision of all answers before the call.
+    /// The newest revision of any response before the call.
     pub(crate) revision_min: u64,
     pub(crate) kind: OperationKind,
 }

@@ -1,5 +1,6 @@
-//! Log matching: if two logs have an entry with the same index and term, they are equal up to it. By induction it is
-//! enough to check that these entries are equal and that their predecessors have the same term.
+//! Checks Raft's log matching in the simulation: if two logs have an entry with the same index and
+//! term, they are equal up to it. By induction it is enough to check that these entries are equal
+//! and that their predecessors have the same term.
 
 use std::collections::HashMap;
 

@@ -1,4 +1,5 @@
-//! Election safety: a term has at most one leader. This requires that votes survive crashes.
+//! Checks Raft's election safety in the simulation: a term has at most one leader. This requires
+//! that votes survive crashes.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,6 @@
-//! Deterministic state machines: machines that have applied the same entries have the same state, and every revision
-//! has the same changes on all machines. Revisions have no gaps.
+//! Checks in the simulation that the state machine is deterministic: machines that have applied the
+//! same entries have the same state, every revision has the same changes on all machines, and
+//! revisions have no gaps.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,12 +12,12 @@ use super::Violation;
 /// A key and its new value.
 pub(crate) type Changed = (Bytes, Option<Bytes>);
 
-/// The applied history, as the first machine has written it.
+/// The applied history, as written by the first machine that applied each entry.
 #[derive(Debug, Default)]
 pub(crate) struct AppliedStates {
     /// The changes of each revision.
     revisions: BTreeMap<u64, Vec<Changed>>,
-    /// The hash of the state after each entry, and the machine that it is from.
+    /// The hash of the state after each entry, and the machine that reported it.
     states: HashMap<u64, (u64, String)>,
     /// The changes that each machine is writing.
     machines: BTreeMap<String, Applying>,

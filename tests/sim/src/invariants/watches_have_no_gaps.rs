@@ -1,5 +1,5 @@
-//! Watchers receive every change exactly once and in order, also when they continue at another master. Only a
-//! compaction can make them skip changes.
+//! Checks in the simulation that watchers receive every change exactly once and in order, also when
+//! they resume at another master. Only a compaction can make them skip changes.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! How long writes fail after a network fault of the leader. The time is simulated, so a busy machine does not affect
-//! it.
+//! Tests in the simulation how long writes fail after a network fault of the leader. The time is
+//! simulated, so a busy machine does not affect the result.
 
 use bytes::Bytes;
 use kontiki_raft::{Op, Store, Txn};
@@ -15,8 +15,8 @@ use crate::scenario::{Fault, Target};
 const WRITE_INTERVAL: Duration = Duration::from_millis(20);
 /// How long the fault lasts.
 const FAULT_TIME: Duration = Duration::from_secs(3);
-/// The faults, and the longest time without writes after each. A leader that can still send is followed until it steps
-/// down.
+/// The faults, each with the longest allowed time without writes. A leader that can still send
+/// keeps its followers until it steps down.
 const FAULTS: [(Fault, Duration); 3] = [
     (Fault::Isolate(Target::Leader), Duration::from_millis(800)),
     (

@@ -1,4 +1,5 @@
-//! [`BenchCluster`]: creates pods, and notes when a watch shows them ready.
+//! [`BenchCluster`]: the API client of the kubelet benchmark. It creates pods, and records when a
+//! watch first shows them ready.
 
 use std::collections::HashMap;
 use std::sync::Arc;

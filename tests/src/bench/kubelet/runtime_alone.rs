@@ -1,4 +1,5 @@
-//! The time that containerd needs for a pod: a sandbox with its network, and one container.
+//! The baseline of the kubelet benchmark: starts pods (a sandbox with its network, and one
+//! container) directly in containerd over CRI, and measures the time.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +10,8 @@ use kontiki_kubelet::cri::{Runtime, v1 as cri};
 use super::IMAGE;
 use crate::worker::TestWorker;
 
-/// Starts pods one after the other, and then others at once. Returns the times of both, and removes the pods.
+/// Starts some pods sequentially and others concurrently. Returns the times of both groups, and
+/// removes the pods.
 pub(super) async fn measure(
     runtime: &Runtime,
     worker: &TestWorker,

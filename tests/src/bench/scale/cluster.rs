@@ -1,4 +1,5 @@
-//! [`FakeCluster`]: a lab with fake nodes, a client for it, and the use of its two processes.
+//! [`FakeCluster`]: a lab (a local cluster of `kontiki lab`) with one master and fake nodes, an API
+//! client for it, and the CPU and memory usage of its two processes.
 
 use std::fmt;
 use std::path::Path;
@@ -17,7 +18,7 @@ use tokio::runtime::Runtime;
 use crate::lab::TestLab;
 use crate::{process, wait};
 
-/// Between two checks of the progress, which is the error of the measured time.
+/// The interval between two checks of the progress, which is the resolution of the measured time.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Objects that are created at the same time.
 const CREATIONS_MAX: usize = 32;
@@ -32,7 +33,7 @@ pub(super) struct Usage {
     nodes: Duration,
 }
 
-/// How far a step has got, and at what cost.
+/// The progress of a step, and its cost.
 pub(super) struct Progress {
     done: u64,
     wanted: u64,
@@ -112,7 +113,8 @@ impl FakeCluster {
         Ok(serde_json::from_slice(&answer.body)?)
     }
 
-    /// An overloaded master loses connections, which is to show in the figures and not to end the step.
+    /// Gets a path with retries: an overloaded master drops connections, which should show in the
+    /// figures but not end the step.
     pub(super) fn get(&self, path: &str) -> Result<Value> {
         wait::until("an answer", ANSWER_DEADLINE, || {
             let call = self.call(Method::GET, path, Bytes::new());

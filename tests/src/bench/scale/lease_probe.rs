@@ -12,7 +12,7 @@ use super::cluster::FakeCluster;
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 const MERGE_PATCH: &str = "application/merge-patch+json";
-/// As many renewals as 100 nodes make.
+/// The renewal interval that equals the rate of 100 nodes.
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Renewals in the background.
@@ -31,7 +31,7 @@ impl<'a> LeaseProbe<'a> {
         let stopped = stop.clone();
         let task = cluster.runtime.spawn(async move {
             let (path, mut took, mut failed) = (format!("{LEASES}/{name}"), Vec::new(), 0);
-            // The first call opens the connection. If it fails, the first renewal does.
+            // This call opens the connection. If it fails, the first renewal opens it.
             let _ = api.raw(Method::GET, &path, "", "".into()).await;
             while !stopped.is_cancelled() {
                 let patch = json!({"spec": {"leaseTransitions": took.len() + 1}}).to_string();

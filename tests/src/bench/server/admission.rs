@@ -1,4 +1,5 @@
-//! The time that admission takes without webhooks, as the servers report it in their metrics.
+//! Benchmark of admission without webhooks: creates objects, and reads the admission time from the
+//! API servers' metrics.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use crate::bench::http::Connection;
 const WRITES: usize = 100;
 const METRIC: &str = "apiserver_admission_step_admission_duration_seconds_sum{";
 
-/// Prints the time of both phases together for the creation of a ConfigMap and of a pod, which most plugins handle.
+/// Prints the time of mutating plus validating admission for creating a ConfigMap, and a pod (which
+/// most plugins handle).
 pub(super) async fn compare(servers: &[ServerUnderTest], print: Print<'_>) -> Result<()> {
     print("admission without webhooks, one client (goal 20 us):");
     let [config_map, pod]: [fn(usize) -> Bytes; 2] = [|n| CONFIG_MAPS.object(n, ""), pod];

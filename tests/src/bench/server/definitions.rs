@@ -1,4 +1,5 @@
-//! 1,000 CustomResourceDefinitions: the time to install them, the time of a restart, and their memory.
+//! Benchmark of an API server with 1,000 CustomResourceDefinitions: the time to install them, the
+//! time of a restart, and their memory.
 
 use std::path::Path;
 use std::time::Instant;
@@ -14,7 +15,7 @@ use crate::host::TestHost;
 
 const COUNT: usize = 1000;
 const KINDS_PER_GROUP: usize = 20;
-/// With them a definition has about 10 KB, as those of cloud providers' operators do.
+/// With this many fields a CRD has about 10 KB, like the CRDs of cloud providers' operators.
 const FIELDS: usize = 60;
 const READERS: usize = 16;
 
@@ -28,7 +29,7 @@ pub fn run(kontiki: &Path, reference: Option<&Path>, print: Print<'_>) -> Result
     let servers = under_test::start(kontiki, reference, &runtime, print)?;
     let mut figures = Vec::new();
     for (i, mut server) in servers.into_iter().enumerate() {
-        // Upstream takes too long for several.
+        // Upstream's server is restarted only once, because it takes long.
         let restarts = if i == 0 { ROUNDS } else { 1 };
         figures.push(runtime.block_on(measure(&mut server, restarts))?);
     }
@@ -77,7 +78,7 @@ async fn measure(server: &mut ServerUnderTest, restarts: usize) -> Result<[f64; 
     ])
 }
 
-/// A server may set a kind up when it is first requested.
+/// Lists each kind once, because a server may initialize a kind on its first request.
 async fn list_each(server: &ServerUnderTest) -> Result<()> {
     let lists =
         stream::iter(0..COUNT).map(|n| async move { wait_for(&server.admin, &path(n)).await });

@@ -1,4 +1,5 @@
-//! The objects of the measurements, and what has to exist before them.
+//! Creates the API objects for the API server benchmark: namespaces, ConfigMaps, a CRD with its
+//! objects, and RBAC objects.
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -26,7 +27,7 @@ pub(super) struct Collection {
     api_version: &'static str,
     plural: &'static str,
     kind: &'static str,
-    /// The member that has the data.
+    /// The top-level field that holds the data.
     member: &'static str,
 }
 
@@ -57,7 +58,8 @@ impl Collection {
         format!("{}/bench-{n}", self.path(namespace))
     }
 
-    /// The object of this number: a new one with an empty `revision`, otherwise a change of that revision.
+    /// The object with this number: for a create if `revision` is empty, otherwise for an update of
+    /// that resourceVersion.
     pub(super) fn object(&self, n: usize, revision: &str) -> Bytes {
         let Collection {
             api_version,

@@ -1,4 +1,5 @@
-//! Upstream's `kube-apiserver` with one member of etcd, for comparison.
+//! Runs upstream's `kube-apiserver` with a single etcd member as child processes, as the reference
+//! for the API server benchmark.
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -12,7 +13,7 @@ use crate::bench::etcd::Etcd;
 use crate::bench::http::Access;
 use crate::{host, process};
 
-/// The test host has no other server on it.
+/// No other server on the test host uses this port.
 const PORT: u16 = 7443;
 
 /// The running processes. Dropping it ends them and removes their files.
@@ -25,8 +26,8 @@ pub(super) struct Reference {
 }
 
 impl Reference {
-    /// Starts both with the authorization and admission that Kontiki has, and returns the access of an administrator. The server is
-    /// not ready yet.
+    /// Starts etcd and the API server, with the same authorization and admission as Kontiki, and
+    /// returns an administrator's access. The server is not ready yet.
     pub(super) fn start(program: &Path) -> Result<(Reference, Access)> {
         let dir = tempfile::Builder::new()
             .prefix("kontiki-bench-reference-")
@@ -108,7 +109,7 @@ impl Reference {
 
 impl Drop for Reference {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.kill();
     }
 }

@@ -1,4 +1,5 @@
-//! Clients in closed loops, and the CPU time that the server needs for their requests.
+//! Closed-loop clients for the API server benchmark: they send requests, and measure rate, latency
+//! and the server's CPU time.
 
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
@@ -12,15 +13,15 @@ use super::under_test::ServerUnderTest;
 use crate::bench::http::{Access, Connection};
 
 pub(super) const CLIENTS: usize = 16;
-/// Fewer, so that a round of a slow server stays short.
+/// Lists use fewer clients, so that a round of a slow server stays short.
 const LISTING_CLIENTS: usize = 4;
-/// For how long requests of one kind are begun. A fast server gets more of them than a slow one.
+/// How long new requests of one kind are sent. A fast server handles more of them than a slow one.
 pub(super) const SPAN: Duration = Duration::from_millis(700);
 
 /// The result of measuring one operation.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Figures {
-    /// The server's, for one operation.
+    /// The server's CPU time for one operation.
     pub(super) cpu: Duration,
     /// Requests a second.
     pub(super) rate: f64,
@@ -28,7 +29,7 @@ pub(super) struct Figures {
 }
 
 impl Figures {
-    /// The figures of requests that took these times, and `elapsed` and `cpu` together.
+    /// Computes the figures from the requests' latencies, and the total `elapsed` and `cpu` times.
     pub(super) fn new(
         mut latencies: Vec<Duration>,
         elapsed: Duration,
@@ -68,7 +69,7 @@ impl<'a> Load<'a> {
     ) -> Result<Load<'a>> {
         let connected = (0..CLIENTS).map(|_| async move {
             let mut connection = client.connect().await?;
-            // The server has finished the handshake when it has answered.
+            // A first request ensures that the server has finished the handshake.
             connection
                 .call("GET", &collection.path_of(READ, 0), Bytes::new())
                 .await?;
@@ -121,7 +122,7 @@ impl<'a> Load<'a> {
         Ok([("create", create), ("update", update), ("delete", delete)])
     }
 
-    /// Sends the requests with the numbers from 0 on, and shows their responses to `answered`.
+    /// Sends requests numbered from 0, and passes their responses to `answered`.
     async fn run(
         &mut self,
         clients: usize,

@@ -1,4 +1,5 @@
-//! [`ServerUnderTest`]: Kontiki, or upstream's API server with etcd, behind the same methods.
+//! [`ServerUnderTest`]: a common interface for benchmarking Kontiki's API server, or upstream's
+//! with etcd.
 
 use std::path::Path;
 use std::time::{Duration, Instant};
@@ -18,7 +19,7 @@ const POLL: Duration = Duration::from_millis(10);
 
 /// A running API server without controllers.
 pub(super) struct ServerUnderTest {
-    /// With a certificate of `system:masters`.
+    /// Access with a certificate of `system:masters`.
     pub(super) admin: Access,
     processes: Processes,
 }
@@ -28,7 +29,7 @@ enum Processes {
     Reference(Box<Reference>),
 }
 
-/// Starts Kontiki and, behind it, the reference; returns when they are ready.
+/// Starts Kontiki and then the reference (upstream's server); returns when they are ready.
 pub(super) fn start(
     kontiki: &Path,
     reference: Option<&Path>,

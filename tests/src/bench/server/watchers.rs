@@ -1,4 +1,5 @@
-//! One write at a time with many watches: CPU per delivery, and the time until the last watch has the event.
+//! Benchmark of watch fan-out: one write at a time with many watches. Measures CPU per delivered
+//! event, and the time until the last watch has the event.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +17,8 @@ use crate::bench::http::Access;
 const WATCHERS: u32 = 200;
 const EVENT_DEADLINE: Duration = Duration::from_secs(10);
 
-/// The CPU time is that of a delivery, with its share of the write. Rate and latency are those of writes that all watches have seen.
+/// Measures deliveries. The CPU time is per delivery, including its share of the write. Rate and
+/// latency are per write, until all watches have received it.
 pub(super) async fn deliveries(
     server: &ServerUnderTest,
     client: &Access,
@@ -55,7 +57,7 @@ pub(super) async fn deliveries(
     Figures::new(latencies, elapsed, cpu / WATCHERS)
 }
 
-/// Reads the only event that is under way: a line of JSON, or protobuf behind its length in four bytes.
+/// Reads the one pending event: a line of JSON, or protobuf with a four-byte length prefix.
 async fn next_event(events: &mut Incoming) -> Result<()> {
     let mut event = Vec::new();
     loop {

@@ -1,4 +1,5 @@
-//! PostgreSQL and ZooKeeper, in the shape of their charts, keep every acknowledged write through faults of their nodes.
+//! Long cluster test: PostgreSQL and ZooKeeper, deployed as their Helm charts do, keep every
+//! acknowledged write through node faults in a lab (a local cluster of `kontiki lab`).
 
 use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
@@ -16,7 +17,8 @@ const IMAGE_SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/databas
 const NODES: [&str; 4] = ["master-1", "worker-1", "worker-2", "worker-3"];
 const ZOOKEEPERS: [&str; 3] = ["zookeeper-0", "zookeeper-1", "zookeeper-2"];
 const DEADLINE: Duration = Duration::from_secs(240);
-/// The rows that PostgreSQL has acknowledged when a fault begins, and those that it is sent at most.
+/// The number of rows that PostgreSQL has acknowledged when a fault begins, and the maximum number
+/// that it is sent.
 const ROWS_BEFORE_FAULT: usize = 200;
 const ROWS_MAX: usize = 100_000;
 
@@ -103,7 +105,7 @@ impl Databases {
         self.wait_ready()?;
         let started = self.sql("select pg_postmaster_start_time()")?;
         self.wait("ZooKeeper has the node", || {
-            // An attempt that has failed may have created it.
+            // A failed attempt may still have created the znode.
             let created = self.zookeeper(ZOOKEEPERS[0], &format!("create /{name}"));
             created.or_else(|_| self.zookeeper(ZOOKEEPERS[0], &format!("stat /{name}")))
         })?;
@@ -161,7 +163,7 @@ impl Databases {
             pids.extend(descendants(self.lab.lab().host_pid(node)?));
         }
         for pid in pids {
-            // It may have ended with its parent.
+            // The process may have exited with its parent.
             let _ = process::signal(pid, Signal::KILL);
         }
         self.lab.wait_ready()
@@ -172,7 +174,8 @@ impl Databases {
         self.lab.run("heal", &[]).map(drop)
     }
 
-    /// The pods wait for the node that has their volumes, and the budget protects the quorum meanwhile.
+    /// During a drain, pods wait for the node that has their volumes, and the PodDisruptionBudget
+    /// protects the quorum.
     fn drain(&self) -> Result<()> {
         self.kubectl(&[
             "drain",

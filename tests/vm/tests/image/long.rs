@@ -1,4 +1,5 @@
-//! Tests with many boots or many machines, which take ten minutes and more without KVM.
+//! Long tests of the node image, with many boots or many virtual machines. They take ten minutes
+//! and more without KVM.
 
 use std::path::Path;
 use std::time::Duration;

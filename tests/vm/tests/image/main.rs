@@ -27,7 +27,8 @@ struct SingleNode {
 }
 
 impl SingleNode {
-    /// Boots the machine with these kernel arguments, and waits until its node is ready. With any it reboots first.
+    /// Boots the machine and waits until its node is ready. With extra kernel arguments, the
+    /// machine first reboots to apply them.
     fn start(kernel_arguments: &str) -> Result<SingleNode> {
         let kontiki = kontiki_vm::program("kontiki")?;
         let image = node_vm::image(&kontiki)?;
@@ -105,7 +106,8 @@ fn a_machine_boots_from_its_disk_and_is_managed_through_the_machine_api() -> Res
     assert!(size_mib > Some(6 << 10), "{status}");
     assert!(!node.machine_command(&["logs"])?.is_empty());
 
-    // A config change that requires a reboot. With this one the machine boots faster.
+    // A config change that requires a reboot. The added kernel argument also makes later boots
+    // faster.
     let path = node.configs.dir().join("changed.yaml");
     std::fs::write(&path, machine_config(&node.configs, "init_on_alloc=0")?)?;
     let changes = node.machine_command(&["apply", "--filename", &path.to_string_lossy()])?;
