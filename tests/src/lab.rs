@@ -18,7 +18,7 @@ pub const READY_DEADLINE: Duration = Duration::from_secs(60);
 #[derive(Debug)]
 pub struct TestLab {
     program: PathBuf,
-    // Declared after the lab, so that the lab is dropped before its directory.
+    // Removed only after `drop` has shut the lab down.
     dir: tempfile::TempDir,
     lab: Lab,
     /// The time from the start of the command until all nodes were ready.

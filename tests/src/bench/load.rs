@@ -188,7 +188,7 @@ impl Workers {
     /// Handles a request to a load generator. `start` starts workers.
     ///
     /// # Errors
-    /// The request needs running workers, and there are none.
+    /// Workers are already running for a start, or none are running for another request.
     pub async fn serve(
         running: &mut Option<Workers>,
         request: LoadRequest,

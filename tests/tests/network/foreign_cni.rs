@@ -13,7 +13,7 @@ use serde_json::json;
 const DEADLINE: Duration = Duration::from_secs(60);
 const NODE: &str = "worker-1";
 const PORT: u16 = 8080;
-/// A bridge other than the default, which shows which plugin has connected a pod.
+/// A bridge other than the default, so that it shows which plugin has connected a pod.
 const BRIDGE: &str = "foreign0";
 
 /// Runs a line of shell in the node.
