@@ -222,8 +222,8 @@ impl fmt::Display for Error {
 }
 
 /// Upstream prints strings quoted, numbers bare and everything else as JSON.
-fn show(v: &Value) -> String {
-    match v {
+fn show(value: &Value) -> String {
+    match value {
         Value::Null => "null".into(),
         Value::String(s) => format!("{s:?}"),
         other => other.to_string(),

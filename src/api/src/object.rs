@@ -8,30 +8,30 @@ pub fn get<'a>(v: &'a Value, path: &[&str]) -> Option<&'a Value> {
 }
 
 /// The text at this path; empty if there is none.
-pub fn text<'a>(v: &'a Value, path: &[&str]) -> &'a str {
-    get(v, path).and_then(Value::as_str).unwrap_or_default()
+pub fn text<'a>(value: &'a Value, path: &[&str]) -> &'a str {
+    get(value, path).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// The integer at this path.
-pub fn int(v: &Value, path: &[&str]) -> Option<i64> {
-    get(v, path).and_then(Value::as_i64)
+pub fn int(value: &Value, path: &[&str]) -> Option<i64> {
+    get(value, path).and_then(Value::as_i64)
 }
 
 /// Whether the value at this path is `true`.
-pub fn is_true(v: &Value, path: &[&str]) -> bool {
-    get(v, path).and_then(Value::as_bool).unwrap_or(false)
+pub fn is_true(value: &Value, path: &[&str]) -> bool {
+    get(value, path).and_then(Value::as_bool).unwrap_or(false)
 }
 
 /// The list at this path; empty if there is none.
-pub fn list<'a>(v: &'a Value, path: &[&str]) -> &'a [Value] {
-    get(v, path)
+pub fn list<'a>(value: &'a Value, path: &[&str]) -> &'a [Value] {
+    get(value, path)
         .and_then(Value::as_array)
         .map_or(&[], Vec::as_slice)
 }
 
 /// The object at this path; created if it is missing or not an object.
-pub fn map_mut<'a>(v: &'a mut Value, path: &[&str]) -> &'a mut Map<String, Value> {
-    let mut at = v;
+pub fn map_mut<'a>(value: &'a mut Value, path: &[&str]) -> &'a mut Map<String, Value> {
+    let mut at = value;
     for k in path {
         // Avoids `entry`, which would allocate the key even if it exists.
         let fields = object_of(at);
@@ -43,26 +43,26 @@ pub fn map_mut<'a>(v: &'a mut Value, path: &[&str]) -> &'a mut Map<String, Value
     object_of(at)
 }
 
-fn object_of(v: &mut Value) -> &mut Map<String, Value> {
-    if !v.is_object() {
-        *v = Value::Object(Map::new());
+fn object_of(value: &mut Value) -> &mut Map<String, Value> {
+    if !value.is_object() {
+        *value = Value::Object(Map::new());
     }
-    v.as_object_mut().expect("it was just made an object")
+    value.as_object_mut().expect("it was just made an object")
 }
 
 /// The object's name.
-pub fn name(v: &Value) -> &str {
-    text(v, &["metadata", "name"])
+pub fn name(value: &Value) -> &str {
+    text(value, &["metadata", "name"])
 }
 
 /// The object's namespace, or empty.
-pub fn namespace(v: &Value) -> &str {
-    text(v, &["metadata", "namespace"])
+pub fn namespace(value: &Value) -> &str {
+    text(value, &["metadata", "namespace"])
 }
 
 /// The object's uid, or empty.
-pub fn uid(v: &Value) -> &str {
-    text(v, &["metadata", "uid"])
+pub fn uid(value: &Value) -> &str {
+    text(value, &["metadata", "uid"])
 }
 
 /// A time in the format of `metav1.Time`: RFC 3339 with seconds, in UTC.

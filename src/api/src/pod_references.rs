@@ -106,24 +106,24 @@ impl ReferenceSet {
         }
     }
 
-    fn volume(&mut self, pod: &str, v: &Value) {
+    fn volume(&mut self, pod: &str, value: &Value) {
         for (kind, field) in VOLUME_SECRETS {
             // The field is either the name itself or a reference with a `name`.
-            self.add("secrets", text(v, &[kind, field]));
-            self.add("secrets", text(v, &[kind, field, "name"]));
+            self.add("secrets", text(value, &[kind, field]));
+            self.add("secrets", text(value, &[kind, field, "name"]));
         }
         for kind in SECRET_REF_VOLUMES {
-            self.add("secrets", text(v, &[kind, "secretRef", "name"]));
+            self.add("secrets", text(value, &[kind, "secretRef", "name"]));
         }
-        self.add("configmaps", text(v, &["configMap", "name"]));
-        for source in list(v, &["projected", "sources"]) {
+        self.add("configmaps", text(value, &["configMap", "name"]));
+        for source in list(value, &["projected", "sources"]) {
             self.add("secrets", text(source, &["secret", "name"]));
             self.add("configmaps", text(source, &["configMap", "name"]));
         }
         let claims = "persistentvolumeclaims";
-        self.add(claims, text(v, &["persistentVolumeClaim", "claimName"]));
-        if v.get("ephemeral").is_some() {
-            self.add(claims, &format!("{pod}-{}", text(v, &["name"])));
+        self.add(claims, text(value, &["persistentVolumeClaim", "claimName"]));
+        if value.get("ephemeral").is_some() {
+            self.add(claims, &format!("{pod}-{}", text(value, &["name"])));
         }
     }
 }

@@ -110,12 +110,14 @@ impl Scope {
 }
 
 /// Whether the object matches all scopes. Objects other than pods and claims match none.
-pub fn matches_scopes(r: &Resource, object: &Value, scopes: &[Scope]) -> bool {
-    scopes.iter().all(|s| match (r.group, r.plural) {
-        ("", "pods") => s.has_pod(object),
-        ("", "persistentvolumeclaims") => s.has_claim(object),
-        _ => false,
-    })
+pub fn matches_scopes(resource: &Resource, object: &Value, scopes: &[Scope]) -> bool {
+    scopes
+        .iter()
+        .all(|s| match (resource.group, resource.plural) {
+            ("", "pods") => s.has_pod(object),
+            ("", "persistentvolumeclaims") => s.has_claim(object),
+            _ => false,
+        })
 }
 
 /// Whether a pod has the scope `Terminating`, because it has a deadline.
@@ -138,17 +140,17 @@ fn uses_cross_namespace_affinity(pod: &Value) -> bool {
 }
 
 /// Whether quotas support this resource.
-pub fn is_counted(r: &Resource) -> bool {
+pub fn is_counted(resource: &Resource) -> bool {
     let verbs = ["create", "delete", "list", "watch"];
-    r.namespaced && r.plural != "events" && verbs.iter().all(|v| r.has_verb(v))
+    resource.namespaced && resource.plural != "events" && verbs.iter().all(|v| resource.has_verb(v))
 }
 
 /// Whether a limit of this name in a quota is about this resource.
-pub fn tracks(r: &Resource, name: &str) -> bool {
-    if name.strip_prefix("count/") == Some(&r.group_resource()) {
+pub fn tracks(resource: &Resource, name: &str) -> bool {
+    if name.strip_prefix("count/") == Some(&resource.group_resource()) {
         return true;
     }
-    match (r.group, r.plural) {
+    match (resource.group, resource.plural) {
         ("", "pods") => {
             let plain = name.strip_prefix(REQUESTS).unwrap_or(name);
             let plain = name.strip_prefix(LIMITS).unwrap_or(plain);
@@ -179,10 +181,10 @@ fn is_extended(name: &str) -> bool {
 }
 
 /// The usage of an object.
-pub fn usage(r: &Resource, object: &Value, now: Timestamp) -> ResourceList {
+pub fn usage(resource: &Resource, object: &Value, now: Timestamp) -> ResourceList {
     let one = Quantity::from_units(1);
-    let mut out = ResourceList::from([(format!("count/{}", r.group_resource()), one)]);
-    match (r.group, r.plural) {
+    let mut out = ResourceList::from([(format!("count/{}", resource.group_resource()), one)]);
+    match (resource.group, resource.plural) {
         ("", "pods") if is_alive(object, now) => {
             let requests = resource_list::of_pod(object, ResourceField::Requests);
             out.extend(compute(
@@ -348,9 +350,9 @@ mod tests {
         all.collect::<Vec<_>>().join(" ")
     }
 
-    fn used(r: &Resource, o: &Value) -> String {
+    fn used(resource: &Resource, o: &Value) -> String {
         shown(&usage(
-            r,
+            resource,
             o,
             "2026-01-01T00:01:00Z".parse().expect("a time"),
         ))

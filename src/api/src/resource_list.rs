@@ -22,8 +22,8 @@ pub fn read(v: Option<&Value>) -> ResourceList {
         .collect()
 }
 
-fn quantity(v: &Value) -> Option<Quantity> {
-    match v {
+fn quantity(value: &Value) -> Option<Quantity> {
+    match value {
         Value::String(s) => s.parse().ok(),
         Value::Number(n) => n.to_string().parse().ok(),
         _ => None,

@@ -273,48 +273,48 @@ impl ApiError {
         }))
     }
 
-    fn about(mut self, r: &Resource, name: &str) -> ApiError {
+    fn about(mut self, resource: &Resource, name: &str) -> ApiError {
         self.0.name = name.into();
-        self.0.group = r.group.into();
-        self.0.kind = r.plural.into();
+        self.0.group = resource.group.into();
+        self.0.kind = resource.plural.into();
         self
     }
 
     /// 404: there is no such object.
-    pub fn not_found(r: &Resource, name: &str) -> ApiError {
+    pub fn not_found(resource: &Resource, name: &str) -> ApiError {
         ApiError::new(
             Reason::NotFound,
-            format!("{} {name:?} not found", r.group_resource()),
+            format!("{} {name:?} not found", resource.group_resource()),
         )
-        .about(r, name)
+        .about(resource, name)
     }
 
     /// 409: an object with this name exists.
-    pub fn already_exists(r: &Resource, name: &str) -> ApiError {
+    pub fn already_exists(resource: &Resource, name: &str) -> ApiError {
         ApiError::new(
             Reason::AlreadyExists,
-            format!("{} {name:?} already exists", r.group_resource()),
+            format!("{} {name:?} already exists", resource.group_resource()),
         )
-        .about(r, name)
+        .about(resource, name)
     }
 
     /// 409: a precondition does not hold; `why` says which.
-    pub fn conflict(r: &Resource, name: &str, why: impl fmt::Display) -> ApiError {
+    pub fn conflict(resource: &Resource, name: &str, why: impl fmt::Display) -> ApiError {
         let message = format!(
             "Operation cannot be fulfilled on {} {name:?}: {why}",
-            r.group_resource()
+            resource.group_resource()
         );
-        ApiError::new(Reason::Conflict, message).about(r, name)
+        ApiError::new(Reason::Conflict, message).about(resource, name)
     }
 
     /// 403 for an object.
-    pub fn forbidden(r: &Resource, name: &str, why: impl fmt::Display) -> ApiError {
+    pub fn forbidden(resource: &Resource, name: &str, why: impl fmt::Display) -> ApiError {
         let message = if name.is_empty() {
-            format!("{} is forbidden: {why}", r.group_resource())
+            format!("{} is forbidden: {why}", resource.group_resource())
         } else {
-            format!("{} {name:?} is forbidden: {why}", r.group_resource())
+            format!("{} {name:?} is forbidden: {why}", resource.group_resource())
         };
-        ApiError::new(Reason::Forbidden, message).about(r, name)
+        ApiError::new(Reason::Forbidden, message).about(resource, name)
     }
 
     /// 422 with a cause for each field error, up to [`ERRORS_SHOWN_MAX`]; details carry the kind, as upstream's do.

@@ -225,14 +225,17 @@ fn resource_list(g: &str, v: &str, kinds: &[&Arc<Kind>]) -> Value {
     list
 }
 
-fn subresource(r: &Resource, s: &Subresource) -> Value {
+fn subresource(resource: &Resource, s: &Subresource) -> Value {
     let mut m = Map::new();
-    m.insert("name".into(), format!("{}/{}", r.plural, s.name).into());
+    m.insert(
+        "name".into(),
+        format!("{}/{}", resource.plural, s.name).into(),
+    );
     m.insert("singularName".into(), "".into());
-    m.insert("namespaced".into(), r.namespaced.into());
+    m.insert("namespaced".into(), resource.namespaced.into());
     m.insert("kind".into(), s.kind.into());
     m.insert("verbs".into(), verbs(&s.verbs, s.name).into());
-    if !s.version.is_empty() && (s.group, s.version) != (r.group, r.version) {
+    if !s.version.is_empty() && (s.group, s.version) != (resource.group, resource.version) {
         if !s.group.is_empty() {
             m.insert("group".into(), s.group.into());
         }

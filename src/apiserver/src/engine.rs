@@ -338,39 +338,44 @@ impl Engine {
 
     /// Whether an entry is the newest revision of its object. Rejected and no-op writes need this check, because they never reach the
     /// store, which would detect a stale entry.
-    async fn is_latest(&self, t: Target<'_>, entry: &Entry) -> Result<bool, ApiError> {
+    async fn is_latest(&self, target: Target<'_>, entry: &Entry) -> Result<bool, ApiError> {
         self.catch_up().await?;
-        let now = t.kind.cache.get(&entry.namespace, &entry.name);
+        let now = target.kind.cache.get(&entry.namespace, &entry.name);
         Ok(now.is_some_and(|e| e.revision == entry.revision))
     }
 
     /// The object in the cache. A missing one is looked up again after the cache has caught up.
-    pub(crate) async fn current(&self, t: Target<'_>) -> Result<Arc<Entry>, ApiError> {
-        if t.kind.cache.get(t.namespace, t.name).is_none() {
+    pub(crate) async fn current(&self, target: Target<'_>) -> Result<Arc<Entry>, ApiError> {
+        if target
+            .kind
+            .cache
+            .get(target.namespace, target.name)
+            .is_none()
+        {
             self.catch_up().await?;
         }
-        self.cached(t).await
+        self.cached(target).await
     }
 
     /// The object in the cache, in the version of the request.
-    async fn cached(&self, t: Target<'_>) -> Result<Arc<Entry>, ApiError> {
-        let entry = t.kind.cache.get(t.namespace, t.name);
-        let entry = entry.ok_or_else(|| self.missing(t))?;
-        self.converter.convert_one(t.kind, entry).await
+    async fn cached(&self, target: Target<'_>) -> Result<Arc<Entry>, ApiError> {
+        let entry = target.kind.cache.get(target.namespace, target.name);
+        let entry = entry.ok_or_else(|| self.missing(target))?;
+        self.converter.convert_one(target.kind, entry).await
     }
 
     /// The error for an object that is not in the cache: it does not exist, or it is stored and cannot be decrypted.
-    fn missing(&self, t: Target<'_>) -> ApiError {
-        let prefix = t.kind.cache.prefix();
+    fn missing(&self, target: Target<'_>) -> ApiError {
+        let prefix = target.kind.cache.prefix();
         if encryption::is_resource_encrypted(prefix) {
-            let key = keys::object(prefix, t.namespace, t.name);
+            let key = keys::object(prefix, target.namespace, target.name);
             let stored = self.store.get(&key, None).ok().flatten();
             if let Some(Err(e)) = stored.map(|kv| stored::json(&kv.value).map(drop)) {
                 let key = String::from_utf8_lossy(&key);
                 return ApiError::internal(format!("unable to transform key {key:?}: {e}"));
             }
         }
-        ApiError::not_found(t.kind.resource, t.name)
+        ApiError::not_found(target.kind.resource, target.name)
     }
 
     fn context<'a>(
@@ -461,14 +466,19 @@ impl ObjectReader for Engine {
 }
 
 /// The resourceVersion of an object; 0 if it has none.
-fn stated_revision(v: &Value) -> Result<u64, ApiError> {
-    match object::text(v, &["metadata", "resourceVersion"]) {
+fn stated_revision(value: &Value) -> Result<u64, ApiError> {
+    match object::text(value, &["metadata", "resourceVersion"]) {
         "" | "0" => Ok(0),
         s => s.parse().map_err(|_| {
             let why = format!("strconv.ParseUint: parsing {s:?}: invalid syntax");
             let path = kontiki_api::field::Path::new("metadata").child("resourceVersion");
             let e = kontiki_api::field::Error::invalid(&path, s, why);
-            ApiError::invalid("", object::text(v, &["kind"]), object::name(v), &[e])
+            ApiError::invalid(
+                "",
+                object::text(value, &["kind"]),
+                object::name(value),
+                &[e],
+            )
         }),
     }
 }

@@ -222,7 +222,7 @@ pub(crate) fn paths() -> impl Iterator<Item = String> {
 /// Serves a health endpoint; `None` if the check does not exist.
 pub(crate) async fn answer(
     path: &str,
-    q: &Query,
+    query: &Query,
     engine: &Engine,
     health: &Health,
 ) -> Option<Response<Body>> {
@@ -247,7 +247,7 @@ pub(crate) async fn answer(
             ),
         });
     }
-    let excluded: Vec<&str> = q.all("exclude").collect();
+    let excluded: Vec<&str> = query.all("exclude").collect();
     let (mut lines, mut failed) = (String::new(), Vec::new());
     for &check in &all {
         if excluded.contains(&check) {
@@ -272,7 +272,7 @@ pub(crate) async fn answer(
         ));
     }
     Some(if failed.is_empty() {
-        if q.has("verbose") {
+        if query.has("verbose") {
             respond::text(StatusCode::OK, format!("{lines}{endpoint} check passed\n"))
         } else {
             respond::text(StatusCode::OK, "ok")

@@ -20,8 +20,8 @@ fn reset_fields(kind: &Kind, subresource: &str) -> Option<FieldSet> {
 }
 
 /// Sets the managed fields of a new object.
-pub(crate) fn on_create(kind: &Kind, v: &mut Value, manager: &str, now: &str) {
-    on_write(kind, None, v, (manager, "", now), &[]);
+pub(crate) fn on_create(kind: &Kind, value: &mut Value, manager: &str, now: &str) {
+    on_write(kind, None, value, (manager, "", now), &[]);
 }
 
 /// Returns the fields that a write changes. `old` and `new` are in the version of `kind`.

@@ -311,17 +311,17 @@ pub(crate) fn subsets(addresses: &[SocketAddr]) -> Value {
 /// Creates the object, or replaces it if it has not changed since it was read.
 async fn write(
     client: &Client,
-    r: &'static Resource,
+    resource: &'static Resource,
     existing: Option<&ObjectMeta>,
     mut body: Value,
 ) -> Result<Value, CallError> {
-    body["apiVersion"] = r.api_version().into();
-    body["kind"] = r.kind.into();
+    body["apiVersion"] = resource.api_version().into();
+    body["kind"] = resource.kind.into();
     match existing {
-        None => client.create(r, NAMESPACE, &body).await,
+        None => client.create(resource, NAMESPACE, &body).await,
         Some(m) => {
             body["metadata"]["resourceVersion"] = m.resource_version.as_str().into();
-            client.update(r, (NAMESPACE, NAME), "", &body).await
+            client.update(resource, (NAMESPACE, NAME), "", &body).await
         }
     }
 }

@@ -195,8 +195,8 @@ impl ServerMetrics {
     }
 
     /// Records a finished request.
-    pub(crate) fn observe(&self, o: &Observation) {
-        self.requests.observe(o);
+    pub(crate) fn observe(&self, observation: &Observation) {
+        self.requests.observe(observation);
     }
 
     /// Records whether a credential was valid.
@@ -217,21 +217,21 @@ impl ServerMetrics {
     }
 
     /// Records a transaction of the store.
-    pub(crate) fn stored(&self, operation: &'static str, r: &Resource, duration: Duration) {
+    pub(crate) fn stored(&self, operation: &'static str, resource: &Resource, duration: Duration) {
         let labels = TransactionLabels {
             operation,
-            group: r.group,
-            resource: r.plural,
+            group: resource.group,
+            resource: resource.plural,
         };
         self.transactions.get_or_create(&labels).observe(duration);
     }
 
     /// The metrics of the events of a watch.
-    pub(crate) fn watch(&self, r: &Resource) -> WatchMetrics {
+    pub(crate) fn watch(&self, resource: &Resource) -> WatchMetrics {
         let labels = VersionLabels {
-            group: r.group,
-            version: r.version,
-            resource: r.plural,
+            group: resource.group,
+            version: resource.version,
+            resource: resource.plural,
         };
         WatchMetrics {
             events: self.watch_events.get_or_create_owned(&labels),

@@ -123,12 +123,12 @@ fn format_of(media: &str) -> Option<Format> {
 /// 406 if the client accepts no supported representation.
 pub(crate) fn negotiate(
     accept: &str,
-    q: &Query,
+    query: &Query,
     tables: bool,
     protobuf: bool,
 ) -> Result<Accepted, ApiError> {
     let mut a = Accepted::JSON;
-    a.include = match q.get("includeObject") {
+    a.include = match query.get("includeObject") {
         "None" => Include::None,
         "Object" => Include::Object,
         _ => Include::Metadata,

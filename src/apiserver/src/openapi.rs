@@ -248,7 +248,7 @@ impl OpenApi {
         &self,
         kinds: &ServedKinds,
         name: &str,
-        q: &Query,
+        query: &Query,
         headers: &HeaderMap,
     ) -> Response<Body> {
         let Some(d) = self.v3_document(kinds, name) else {
@@ -256,7 +256,7 @@ impl OpenApi {
             *r.status_mut() = StatusCode::NOT_FOUND;
             return r;
         };
-        let hash = q.get("hash");
+        let hash = query.get("hash");
         if !hash.is_empty() && hash != d.etag {
             let mut r = Response::new(Body::empty());
             *r.status_mut() = StatusCode::MOVED_PERMANENTLY;
@@ -306,13 +306,13 @@ impl OpenApi {
         r
     }
 
-    fn dated(&self, r: &mut Response<Body>) {
-        r.headers_mut().insert(
+    fn dated(&self, response: &mut Response<Body>) {
+        response.headers_mut().insert(
             HeaderName::from_static("accept-ranges"),
             HeaderValue::from_static("bytes"),
         );
         if let Ok(v) = HeaderValue::from_str(&http_date(self.started)) {
-            r.headers_mut().insert(LAST_MODIFIED, v);
+            response.headers_mut().insert(LAST_MODIFIED, v);
         }
     }
 }

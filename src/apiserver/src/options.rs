@@ -59,13 +59,13 @@ impl WriteVerb {
 impl WriteOptions {
     /// Parses the options. Without a `fieldManager` the User-Agent names it.
     pub(crate) fn from_query(
-        q: &Query,
+        query: &Query,
         verb: WriteVerb,
         user_agent: &str,
     ) -> Result<WriteOptions, ApiError> {
         let mut errors = Vec::new();
-        let dry_run = check_dry_run(q.all("dryRun"), &mut errors);
-        let given = q.get("fieldManager");
+        let dry_run = check_dry_run(query.all("dryRun"), &mut errors);
+        let given = query.get("fieldManager");
         let path = Path::new("fieldManager");
         if verb == WriteVerb::Apply && given.is_empty() {
             errors.push(Error::required(&path, "is required for apply patch"));
@@ -77,7 +77,7 @@ impl WriteOptions {
             let detail = format!("invalid character {c:?} (at position {i})");
             errors.push(Error::invalid(&path, given, detail));
         }
-        let field_validation = match q.get("fieldValidation") {
+        let field_validation = match query.get("fieldValidation") {
             "Ignore" => FieldValidation::Ignore,
             "" | "Warn" => FieldValidation::Warn,
             "Strict" => FieldValidation::Strict,
@@ -91,7 +91,7 @@ impl WriteOptions {
                 FieldValidation::Strict
             }
         };
-        if q.has("force") && verb != WriteVerb::Apply && verb.options_kind() == "PatchOptions" {
+        if query.has("force") && verb != WriteVerb::Apply && verb.options_kind() == "PatchOptions" {
             errors.push(Error::forbidden(
                 &Path::new("force"),
                 "may not be specified for non-apply patch",
@@ -114,7 +114,7 @@ impl WriteOptions {
             dry_run,
             field_manager,
             field_validation,
-            force: q.flag("force"),
+            force: query.flag("force"),
             skips_webhooks: false,
         })
     }
@@ -162,9 +162,9 @@ pub(crate) struct DeleteOptions {
 
 impl DeleteOptions {
     /// Options from the query, used where there is no body.
-    pub(crate) fn from_query(q: &Query) -> Result<DeleteOptions, ApiError> {
+    pub(crate) fn from_query(query: &Query) -> Result<DeleteOptions, ApiError> {
         let mut v = serde_json::Map::new();
-        let grace = q.get("gracePeriodSeconds");
+        let grace = query.get("gracePeriodSeconds");
         if !grace.is_empty() {
             let n: i64 = grace.parse().map_err(|_| {
                 ApiError::bad_request(format!(
@@ -173,16 +173,19 @@ impl DeleteOptions {
             })?;
             v.insert("gracePeriodSeconds".into(), n.into());
         }
-        if q.has("orphanDependents") {
-            v.insert("orphanDependents".into(), q.flag("orphanDependents").into());
-        }
-        if q.has("propagationPolicy") {
+        if query.has("orphanDependents") {
             v.insert(
-                "propagationPolicy".into(),
-                q.get("propagationPolicy").into(),
+                "orphanDependents".into(),
+                query.flag("orphanDependents").into(),
             );
         }
-        let dry: Vec<&str> = q.all("dryRun").collect();
+        if query.has("propagationPolicy") {
+            v.insert(
+                "propagationPolicy".into(),
+                query.get("propagationPolicy").into(),
+            );
+        }
+        let dry: Vec<&str> = query.all("dryRun").collect();
         if !dry.is_empty() {
             v.insert("dryRun".into(), Value::from(dry));
         }
@@ -190,10 +193,10 @@ impl DeleteOptions {
     }
 
     /// Options from a body.
-    pub(crate) fn from_value(v: &Value) -> Result<DeleteOptions, ApiError> {
+    pub(crate) fn from_value(value: &Value) -> Result<DeleteOptions, ApiError> {
         let mut errors = Vec::new();
-        let policy = v.get("propagationPolicy").and_then(Value::as_str);
-        let orphan_dependents = v.get("orphanDependents").and_then(Value::as_bool);
+        let policy = value.get("propagationPolicy").and_then(Value::as_str);
+        let orphan_dependents = value.get("orphanDependents").and_then(Value::as_bool);
         let path = Path::new("propagationPolicy");
         if policy.is_some() && orphan_dependents.is_some() {
             let detail = "orphanDependents and deletionPropagation cannot be both set";
@@ -213,7 +216,7 @@ impl DeleteOptions {
                 None
             }
         };
-        let dry = object::list(v, &["dryRun"])
+        let dry = object::list(value, &["dryRun"])
             .iter()
             .filter_map(Value::as_str);
         let dry_run = check_dry_run(dry, &mut errors);
@@ -226,13 +229,13 @@ impl DeleteOptions {
             ));
         }
         let text = |k: &str| {
-            object::get(v, &["preconditions", k])
+            object::get(value, &["preconditions", k])
                 .and_then(Value::as_str)
                 .map(str::to_owned)
         };
         Ok(DeleteOptions {
             dry_run,
-            grace_period_seconds: object::int(v, &["gracePeriodSeconds"]),
+            grace_period_seconds: object::int(value, &["gracePeriodSeconds"]),
             propagation,
             orphan_dependents,
             uid: text("uid"),

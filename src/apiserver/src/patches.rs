@@ -68,7 +68,7 @@ pub(crate) fn apply_to_unstored(
 /// The patched object, which is not checked yet.
 fn patched(
     schema: &Schema,
-    mut v: Value,
+    mut value: Value,
     patch: &Patch,
     validation: FieldValidation,
 ) -> Result<(Value, Vec<String>), ApiError> {
@@ -79,18 +79,21 @@ fn patched(
             if validation != FieldValidation::Ignore {
                 warnings.clone_from(&p.warnings);
             }
-            json::apply(&mut v, p).map_err(|e| refused(&e))?;
+            json::apply(&mut value, p).map_err(|e| refused(&e))?;
         }
         Patch::Merge(body) => {
-            merge::apply(&mut v, merge::parse_patch(body).map_err(|e| refused(&e))?);
+            merge::apply(
+                &mut value,
+                merge::parse_patch(body).map_err(|e| refused(&e))?,
+            );
         }
         Patch::Strategic(body) => {
             let p = strategic::parse_patch(body).map_err(|e| refused(&e))?;
-            strategic::apply(schema, &mut v, p).map_err(|e| refused(&e))?;
+            strategic::apply(schema, &mut value, p).map_err(|e| refused(&e))?;
         }
-        Patch::Apply(config) => merge::apply(&mut v, config.clone()),
+        Patch::Apply(config) => merge::apply(&mut value, config.clone()),
     }
-    Ok((v, warnings))
+    Ok((value, warnings))
 }
 
 /// Checks a patched object, and returns warnings.

@@ -47,8 +47,8 @@ pub(crate) fn typed(
 }
 
 /// A JSON response.
-pub(crate) fn json_value(status: StatusCode, v: &Value) -> Response<Body> {
-    let mut text = v.to_string();
+pub(crate) fn json_value(status: StatusCode, value: &Value) -> Response<Body> {
+    let mut text = value.to_string();
     text.push('\n');
     typed(status, "application/json", text)
 }
@@ -80,11 +80,11 @@ pub(crate) fn refusal(e: &ApiError) -> Response<Body> {
 }
 
 /// Adds a `Warning` header for each warning.
-pub(crate) fn warn(r: &mut Response<Body>, warnings: &[String]) {
+pub(crate) fn warn(response: &mut Response<Body>, warnings: &[String]) {
     for w in warnings {
         let escaped = w.replace('\\', "\\\\").replace('"', "\\\"");
         if let Ok(v) = HeaderValue::from_str(&format!("299 - \"{escaped}\"")) {
-            r.headers_mut().append(WARNING, v);
+            response.headers_mut().append(WARNING, v);
         }
     }
 }
@@ -105,14 +105,18 @@ pub(crate) fn object(
 }
 
 /// A value in the negotiated format.
-pub(crate) fn encoded(status: StatusCode, v: &Value, format: &ResponseFormat) -> Response<Body> {
+pub(crate) fn encoded(
+    status: StatusCode,
+    value: &Value,
+    format: &ResponseFormat,
+) -> Response<Body> {
     let media = format.accepted.format;
     let body: Bytes = match media {
-        Format::Json => v.to_string().into(),
-        Format::Yaml => serde_yaml_ng::to_string(v)
+        Format::Json => value.to_string().into(),
+        Format::Yaml => serde_yaml_ng::to_string(value)
             .expect("a JSON value can be written as YAML")
             .into(),
-        Format::Protobuf => match schemas::protobuf(v) {
+        Format::Protobuf => match schemas::protobuf(value) {
             Ok(b) => b.into(),
             Err(e) => return refusal(&e),
         },
@@ -121,11 +125,11 @@ pub(crate) fn encoded(status: StatusCode, v: &Value, format: &ResponseFormat) ->
 }
 
 /// Compresses large bodies for clients that accept it.
-fn finish(mut r: Response<Body>, format: &ResponseFormat) -> Response<Body> {
+fn finish(mut response: Response<Body>, format: &ResponseFormat) -> Response<Body> {
     if !format.gzip {
-        return r;
+        return response;
     }
-    let compressed = match r.body_mut() {
+    let compressed = match response.body_mut() {
         Body::Full(Some(b)) if b.len() >= GZIP_BYTES_MIN => {
             let mut e = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
             std::io::Write::write_all(&mut e, b).expect("memory takes all");
@@ -139,12 +143,14 @@ fn finish(mut r: Response<Body>, format: &ResponseFormat) -> Response<Body> {
         _ => false,
     };
     if compressed {
-        r.headers_mut()
+        response
+            .headers_mut()
             .insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-        r.headers_mut()
+        response
+            .headers_mut()
             .insert(VARY, HeaderValue::from_static("Accept-Encoding"));
     }
-    r
+    response
 }
 
 /// The response with a list.

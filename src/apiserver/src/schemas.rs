@@ -7,8 +7,8 @@ use serde_json::Value;
 use crate::options::FieldValidation;
 
 /// The schema of a resource's kind.
-pub(crate) fn for_resource(r: &Resource) -> &'static Schema {
-    for_kind(r.group, r.version, r.kind)
+pub(crate) fn for_resource(resource: &Resource) -> &'static Schema {
+    for_kind(resource.group, resource.version, resource.kind)
 }
 
 /// The schema of a built-in kind.
@@ -18,11 +18,11 @@ pub(crate) fn for_kind(group: &str, version: &str, kind: &str) -> &'static Schem
         .unwrap_or_else(|| panic!("there is no schema of {group}/{version} {kind}"))
 }
 
-pub(crate) fn expected(r: &'static Resource) -> Expected<'static> {
+pub(crate) fn expected(resource: &'static Resource) -> Expected<'static> {
     Expected {
-        group: r.group,
-        version: r.version,
-        kind: r.kind,
+        group: resource.group,
+        version: resource.version,
+        kind: resource.kind,
     }
 }
 
@@ -46,19 +46,19 @@ pub(crate) fn delete_options() -> &'static Schema {
 }
 
 /// Encodes an object as protobuf; 406 if its kind has no such form.
-pub(crate) fn protobuf(v: &Value) -> Result<Vec<u8>, ApiError> {
-    let text = |k: &str| v.get(k).and_then(Value::as_str).unwrap_or_default();
-    kontiki_schema::protobuf::encode(text("apiVersion"), text("kind"), v)
+pub(crate) fn protobuf(value: &Value) -> Result<Vec<u8>, ApiError> {
+    let text = |k: &str| value.get(k).and_then(Value::as_str).unwrap_or_default();
+    kontiki_schema::protobuf::encode(text("apiVersion"), text("kind"), value)
         .map_err(|e| ApiError::new(Reason::NotAcceptable, e.to_string()))
 }
 
 /// Encodes a list of a resource's objects as protobuf; 406 if its kind has no such form.
 pub(crate) fn protobuf_list(
-    r: &Resource,
+    resource: &Resource,
     metadata: Value,
     items: impl Iterator<Item = Value>,
 ) -> Result<Vec<u8>, ApiError> {
-    let kind = format!("{}List", r.kind);
-    kontiki_schema::protobuf::encode_list(&r.api_version(), &kind, metadata, items)
+    let kind = format!("{}List", resource.kind);
+    kontiki_schema::protobuf::encode_list(&resource.api_version(), &kind, metadata, items)
         .map_err(|e| ApiError::new(Reason::NotAcceptable, e.to_string()))
 }

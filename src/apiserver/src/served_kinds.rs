@@ -27,8 +27,8 @@ pub(crate) struct ServedKinds {
 }
 
 /// Alpha and beta versions are disabled, as by default in Kubernetes.
-fn is_served(r: &Resource) -> bool {
-    !r.version.contains("alpha") && !r.version.contains("beta")
+fn is_served(resource: &Resource) -> bool {
+    !resource.version.contains("alpha") && !resource.version.contains("beta")
 }
 
 impl ServedKinds {
@@ -145,8 +145,8 @@ impl ServedKinds {
     }
 
     /// The served resource for an entry of the catalogue.
-    pub(crate) fn for_resource(&self, r: &Resource) -> Option<Arc<Kind>> {
-        self.get(r.group, r.version, r.plural)
+    pub(crate) fn for_resource(&self, resource: &Resource) -> Option<Arc<Kind>> {
+        self.get(resource.group, resource.version, resource.plural)
     }
 
     /// The caches of the built-in kinds.

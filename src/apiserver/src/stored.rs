@@ -131,9 +131,9 @@ fn key(out: &mut Vec<u8>, key: &str) {
     out.push(b':');
 }
 
-fn write_field(out: &mut Vec<u8>, name: &str, v: &Value) {
+fn write_field(out: &mut Vec<u8>, name: &str, value: &Value) {
     key(out, name);
-    serde_json::to_writer(&mut *out, v).expect("a value is written to memory");
+    serde_json::to_writer(&mut *out, value).expect("a value is written to memory");
 }
 
 /// Splits a stored value into the offset of the body and the JSON.

@@ -105,8 +105,11 @@ pub(crate) type UpstreamConnection = SendRequest<BoxBody<bytes::Bytes, BodyError
 
 impl StreamProxy {
     /// Opens an HTTP connection, which lasts as long as it is held.
-    pub(crate) async fn connect(&self, up: &Upstream) -> Result<UpstreamConnection, ApiError> {
-        let io = dial::dial(self, up).await?;
+    pub(crate) async fn connect(
+        &self,
+        upstream: &Upstream,
+    ) -> Result<UpstreamConnection, ApiError> {
+        let io = dial::dial(self, upstream).await?;
         let (sender, connection) = http1::handshake(TokioIo::new(io))
             .await
             .map_err(not_forwarded)?;
@@ -135,24 +138,24 @@ impl StreamProxy {
 
 async fn answer_from(
     proxy: &StreamProxy,
-    up: Upstream,
+    upstream: Upstream,
     path: &ResourcePath,
     mut req: Request<Incoming>,
 ) -> Result<Response<Body>, ApiError> {
     let upgrade = req.headers().contains_key(UPGRADE);
     match path.subresource.as_str() {
         "log" if log_socket::is_websocket(req.headers()) => {
-            log_socket::answer(proxy, up, req).await
+            log_socket::answer(proxy, upstream, req).await
         }
         "proxy" if !upgrade => {
             if let Some(redirect) = pages::to_root(&path.rest, &req) {
                 return Ok(redirect);
             }
-            let links = pages::Links::new(&path.rest, &up, &mut req);
-            let answer = forward(proxy, up, req).await.map_err(unavailable)?;
+            let links = pages::Links::new(&path.rest, &upstream, &mut req);
+            let answer = forward(proxy, upstream, req).await.map_err(unavailable)?;
             Ok(links.answer(answer))
         }
-        _ => forward(proxy, up, req).await,
+        _ => forward(proxy, upstream, req).await,
     }
 }
 
@@ -207,14 +210,14 @@ fn not_forwarded(e: hyper::Error) -> ApiError {
 
 async fn forward(
     proxy: &StreamProxy,
-    up: Upstream,
+    upstream: Upstream,
     mut req: Request<Incoming>,
 ) -> Result<Response<Body>, ApiError> {
     let upgrade = req.headers().contains_key(UPGRADE);
-    let mut sender = proxy.connect(&up).await?;
+    let mut sender = proxy.connect(&upstream).await?;
     let client = upgrade.then(|| hyper::upgrade::on(&mut req));
     let (head, body) = req.into_parts();
-    let target = up
+    let target = upstream
         .path
         .parse::<PathAndQuery>()
         .map_err(|e| ApiError::bad_request(e.to_string()))?;
@@ -227,7 +230,7 @@ async fn forward(
     *out.method_mut() = head.method;
     *out.uri_mut() = Uri::from(target);
     *out.headers_mut() = forwarded_headers(&head.headers, upgrade);
-    if let Ok(host) = HeaderValue::from_str(&up.authority()) {
+    if let Ok(host) = HeaderValue::from_str(&upstream.authority()) {
         out.headers_mut().insert(HOST, host);
     }
     let answer = sender.send_request(out).await.map_err(not_forwarded)?;

@@ -22,14 +22,14 @@ pub(crate) fn table(
     strategy: &dyn Strategy,
     objects: impl IntoIterator<Item = Value>,
     meta: &Value,
-    a: &Accepted,
+    accepted: &Accepted,
     now: jiff::Timestamp,
     with_columns: bool,
 ) -> Value {
-    let rows = objects.into_iter().map(|o| row(strategy, o, a, now));
+    let rows = objects.into_iter().map(|o| row(strategy, o, accepted, now));
     let table = json!({
         "kind": "Table",
-        "apiVersion": format!("meta.k8s.io/{}", a.version),
+        "apiVersion": format!("meta.k8s.io/{}", accepted.version),
         "metadata": meta,
         "columnDefinitions": if with_columns { columns(strategy) } else { Value::Null },
     });
@@ -42,29 +42,29 @@ fn with_field(mut object: Value, name: &str, value: Value) -> Value {
     object
 }
 
-fn row(strategy: &dyn Strategy, o: Value, a: &Accepted, now: jiff::Timestamp) -> Value {
+fn row(strategy: &dyn Strategy, o: Value, accepted: &Accepted, now: jiff::Timestamp) -> Value {
     let cells = strategy.row(&o, now);
     let mut row = with_field(json!({}), "cells", cells.into());
     let conditions = strategy.row_conditions(&o);
     if !conditions.is_empty() {
         row["conditions"] = conditions.into();
     }
-    match a.include {
+    match accepted.include {
         Include::None => row["object"] = Value::Null,
-        Include::Metadata => row["object"] = partial_metadata(strategy, o, a),
+        Include::Metadata => row["object"] = partial_metadata(strategy, o, accepted),
         Include::Object => row["object"] = o,
     }
     row
 }
 
 /// The object's metadata alone.
-fn partial_metadata(strategy: &dyn Strategy, mut o: Value, a: &Accepted) -> Value {
+fn partial_metadata(strategy: &dyn Strategy, mut o: Value, accepted: &Accepted) -> Value {
     let meta = o.get_mut("metadata");
     let mut meta = meta.map_or_else(|| Value::Object(Map::new()), Value::take);
     for annotation in strategy.encoded_annotations() {
         remove_annotation(&mut meta, annotation);
     }
-    let partial = json!({"kind": "PartialObjectMetadata", "apiVersion": format!("meta.k8s.io/{}", a.version)});
+    let partial = json!({"kind": "PartialObjectMetadata", "apiVersion": format!("meta.k8s.io/{}", accepted.version)});
     with_field(partial, "metadata", meta)
 }
 
@@ -84,12 +84,12 @@ fn remove_annotation(meta: &mut Value, key: &str) {
 pub(crate) fn transformed(
     strategy: &dyn Strategy,
     o: Value,
-    a: &Accepted,
+    accepted: &Accepted,
     now: jiff::Timestamp,
 ) -> Value {
-    match a.transform {
+    match accepted.transform {
         Transform::None => o,
-        Transform::Partial | Transform::PartialList => partial_metadata(strategy, o, a),
+        Transform::Partial | Transform::PartialList => partial_metadata(strategy, o, accepted),
         Transform::Table => {
             let revision = object::text(&o, &["metadata", "resourceVersion"]);
             let meta = if revision.is_empty() {
@@ -97,7 +97,7 @@ pub(crate) fn transformed(
             } else {
                 json!({"resourceVersion": revision})
             };
-            table(strategy, [o], &meta, a, now, true)
+            table(strategy, [o], &meta, accepted, now, true)
         }
     }
 }
@@ -107,14 +107,14 @@ pub(crate) fn transformed_list(
     kind: &Kind,
     objects: impl Iterator<Item = Value>,
     meta: &Value,
-    a: &Accepted,
+    accepted: &Accepted,
     now: jiff::Timestamp,
 ) -> Value {
-    match a.transform {
-        Transform::Table => table(&*kind.strategy, objects, meta, a, now, true),
+    match accepted.transform {
+        Transform::Table => table(&*kind.strategy, objects, meta, accepted, now, true),
         Transform::Partial | Transform::PartialList => {
             let items: Vec<Value> = objects
-                .map(|o| partial_metadata(&*kind.strategy, o, a))
+                .map(|o| partial_metadata(&*kind.strategy, o, accepted))
                 .collect();
             // Upstream encodes an empty list as null here.
             let items = if items.is_empty() {
@@ -122,7 +122,7 @@ pub(crate) fn transformed_list(
             } else {
                 Value::Array(items)
             };
-            let list = json!({"kind": "PartialObjectMetadataList", "apiVersion": format!("meta.k8s.io/{}", a.version), "metadata": meta});
+            let list = json!({"kind": "PartialObjectMetadataList", "apiVersion": format!("meta.k8s.io/{}", accepted.version), "metadata": meta});
             with_field(list, "items", items)
         }
         Transform::None => {

@@ -84,18 +84,18 @@ impl Authorizer {
     pub async fn authorize(
         &self,
         user: &UserInfo,
-        a: &Attributes<'_>,
+        attributes: &Attributes<'_>,
         objects: &dyn ConsistentReader,
     ) -> Decision {
         let known = objects.applied_revision();
-        let decision = self.decide(user, a, objects);
+        let decision = self.decide(user, attributes, objects);
         // Anonymous requests must not trigger Raft quorum reads.
         if decision.is_allowed() || user.is_in(UNAUTHENTICATED) {
             return decision;
         }
         let newest = tokio::time::timeout(READ_INDEX_TIME_MAX, objects.read_index()).await;
         if matches!(newest, Ok(Ok(revision)) if revision > known) {
-            return self.decide(user, a, objects);
+            return self.decide(user, attributes, objects);
         }
         decision
     }
@@ -104,11 +104,11 @@ impl Authorizer {
     pub fn decide(
         &self,
         user: &UserInfo,
-        a: &Attributes<'_>,
+        attributes: &Attributes<'_>,
         objects: &dyn ObjectReader,
     ) -> Decision {
-        if a.path.starts_with(ENDPOINTS_PATH) {
-            return if is_endpoint_allowed(user, a) {
+        if attributes.path.starts_with(ENDPOINTS_PATH) {
+            return if is_endpoint_allowed(user, attributes) {
                 Decision::Allowed(None)
             } else {
                 Decision::Denied(String::new())
@@ -119,12 +119,12 @@ impl Authorizer {
         }
         let mut reasons = Vec::new();
         if let Some(node) = node::node_identity(user) {
-            match node::authorize(node, a, objects) {
+            match node::authorize(node, attributes, objects) {
                 Ok(()) => return Decision::Allowed(None),
                 Err(reason) => reasons.push(reason),
             }
         }
-        match self.rbac.authorize(user, a) {
+        match self.rbac.authorize(user, attributes) {
             Ok(binding) => return Decision::Allowed(Some(binding)),
             Err(missing) if missing.is_empty() => {}
             Err(missing) => reasons.push(format!("RBAC: {missing}")),
@@ -136,8 +136,8 @@ impl Authorizer {
 
 /// Authorizes Kontiki's own endpoints: bootstrap tokens for masters may add a master; everything else requires `system:masters`. RBAC does
 /// not apply, because a role that allows reading all paths would expose the cluster's keys.
-fn is_endpoint_allowed(user: &UserInfo, a: &Attributes<'_>) -> bool {
-    if a.path == SERVERS_PATH && a.verb == "post" {
+fn is_endpoint_allowed(user: &UserInfo, attributes: &Attributes<'_>) -> bool {
+    if attributes.path == SERVERS_PATH && attributes.verb == "post" {
         user.is_in(SERVER_GROUP)
     } else {
         user.is_in(MASTERS)
@@ -150,54 +150,54 @@ pub fn path_verb(method: &Method) -> String {
 }
 
 /// The `Forbidden` error of a denied request, with upstream's text.
-pub fn forbidden(user: &UserInfo, a: &Attributes<'_>, reason: &str) -> ApiError {
+pub fn forbidden(user: &UserInfo, attributes: &Attributes<'_>, reason: &str) -> ApiError {
     let username = &user.name;
     let reason = match reason {
         "" => String::new(),
         reason => format!(": {reason}"),
     };
-    if a.resource.is_empty() {
+    if attributes.resource.is_empty() {
         let mut message = format!(
             "forbidden: User {username:?} cannot {} path {:?}{reason}",
-            a.verb, a.path
+            attributes.verb, attributes.path
         );
-        if a.path == SERVERS_PATH && user.is_in(BOOTSTRAPPERS) {
+        if attributes.path == SERVERS_PATH && user.is_in(BOOTSTRAPPERS) {
             message += ": this token adds workers; make one for masters with `kontiki token create --role server`";
         }
         let mut e = ApiError::new(Reason::Forbidden, message);
         e.0.with_details = true;
         return e;
     }
-    let resource = if a.subresource.is_empty() {
-        a.resource.to_owned()
+    let resource = if attributes.subresource.is_empty() {
+        attributes.resource.to_owned()
     } else {
-        format!("{}/{}", a.resource, a.subresource)
+        format!("{}/{}", attributes.resource, attributes.subresource)
     };
-    let scope = if a.namespace.is_empty() {
+    let scope = if attributes.namespace.is_empty() {
         "at the cluster scope".to_owned()
     } else {
-        format!("in the namespace {:?}", a.namespace)
+        format!("in the namespace {:?}", attributes.namespace)
     };
-    let group_resource = if a.group.is_empty() {
-        a.resource.to_owned()
+    let group_resource = if attributes.group.is_empty() {
+        attributes.resource.to_owned()
     } else {
-        format!("{}.{}", a.resource, a.group)
+        format!("{}.{}", attributes.resource, attributes.group)
     };
-    let object = if a.name.is_empty() {
+    let object = if attributes.name.is_empty() {
         group_resource
     } else {
-        format!("{group_resource} {:?}", a.name)
+        format!("{group_resource} {:?}", attributes.name)
     };
     let mut e = ApiError::new(
         Reason::Forbidden,
         format!(
             "{object} is forbidden: User {username:?} cannot {} resource {resource:?} in API group {:?} {scope}{reason}",
-            a.verb, a.group
+            attributes.verb, attributes.group
         ),
     );
-    e.0.name = a.name.into();
-    e.0.group = a.group.into();
-    e.0.kind = a.resource.into();
+    e.0.name = attributes.name.into();
+    e.0.group = attributes.group.into();
+    e.0.kind = attributes.resource.into();
     e
 }
 

@@ -67,8 +67,8 @@ impl Names {
     }
 }
 
-fn strings(v: &Value, key: &str) -> Vec<String> {
-    let items = list(v, &[key]).iter().filter_map(Value::as_str);
+fn strings(value: &Value, key: &str) -> Vec<String> {
+    let items = list(value, &[key]).iter().filter_map(Value::as_str);
     items.map(str::to_owned).collect()
 }
 
@@ -83,18 +83,18 @@ enum Subject {
 
 impl Subject {
     /// Parses a subject; `None` if it is incomplete and so matches no user.
-    fn new(v: &Value) -> Option<Subject> {
-        Some(match text(v, &["kind"]) {
-            "User" => match text(get(v, &["user"])?, &["name"]) {
+    fn new(value: &Value) -> Option<Subject> {
+        Some(match text(value, &["kind"]) {
+            "User" => match text(get(value, &["user"])?, &["name"]) {
                 "*" => Subject::Everybody,
                 name => Subject::User(name.to_owned()),
             },
-            "Group" => match text(get(v, &["group"])?, &["name"]) {
+            "Group" => match text(get(value, &["group"])?, &["name"]) {
                 "*" => Subject::Everybody,
                 name => Subject::Group(name.to_owned()),
             },
             "ServiceAccount" => {
-                let account = get(v, &["serviceAccount"])?;
+                let account = get(value, &["serviceAccount"])?;
                 let prefix = format!("system:serviceaccount:{}:", text(account, &["namespace"]));
                 match text(account, &["name"]) {
                     "*" => Subject::UserPrefix(prefix),

@@ -215,14 +215,14 @@ impl Event {
 
 impl ObjectReference {
     /// The reference to the object that the request path names.
-    pub(crate) fn new(a: &Attributes<'_>, api_version: &str) -> ObjectReference {
+    pub(crate) fn new(attributes: &Attributes<'_>, api_version: &str) -> ObjectReference {
         ObjectReference {
-            resource: a.resource.to_owned(),
-            namespace: a.namespace.to_owned(),
-            name: a.name.to_owned(),
-            api_group: a.group.to_owned(),
+            resource: attributes.resource.to_owned(),
+            namespace: attributes.namespace.to_owned(),
+            name: attributes.name.to_owned(),
+            api_group: attributes.group.to_owned(),
             api_version: api_version.to_owned(),
-            subresource: a.subresource.to_owned(),
+            subresource: attributes.subresource.to_owned(),
             ..ObjectReference::default()
         }
     }

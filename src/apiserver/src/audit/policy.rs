@@ -145,8 +145,12 @@ impl AuditPolicy {
     }
 
     /// Evaluates the policy for a request. `user` is `None` if the request has an invalid credential.
-    pub(super) fn evaluate(&self, user: Option<&UserInfo>, a: &Attributes<'_>) -> Decision {
-        let rule = self.rules.iter().find(|r| r.matches(user, a));
+    pub(super) fn evaluate(
+        &self,
+        user: Option<&UserInfo>,
+        attributes: &Attributes<'_>,
+    ) -> Decision {
+        let rule = self.rules.iter().find(|r| r.matches(user, attributes));
         let omitted = rule.map_or(&[][..], |r| r.omit_stages.as_slice()).iter();
         let omitted = omitted.chain(&self.omit_stages);
         Decision {
@@ -198,47 +202,56 @@ impl Rule {
         }
     }
 
-    fn matches(&self, user: Option<&UserInfo>, a: &Attributes<'_>) -> bool {
+    fn matches(&self, user: Option<&UserInfo>, attributes: &Attributes<'_>) -> bool {
         let has_user = |u: &UserInfo| self.users.contains(&u.name);
         let has_group = |u: &UserInfo| u.groups.iter().any(|g| self.user_groups.contains(g));
-        let is_resource = !a.resource.is_empty();
+        let is_resource = !attributes.resource.is_empty();
         (self.users.is_empty() || user.is_some_and(has_user))
             && (self.user_groups.is_empty() || user.is_some_and(has_group))
-            && (self.verbs.is_empty() || contains(&self.verbs, a.verb))
+            && (self.verbs.is_empty() || contains(&self.verbs, attributes.verb))
             && if !self.namespaces.is_empty() || !self.resources.is_empty() {
                 // Cluster-scoped objects are in the namespace "".
                 is_resource
-                    && (self.namespaces.is_empty() || contains(&self.namespaces, a.namespace))
-                    && (self.resources.is_empty() || self.resources.iter().any(|r| r.matches(a)))
+                    && (self.namespaces.is_empty()
+                        || contains(&self.namespaces, attributes.namespace))
+                    && (self.resources.is_empty()
+                        || self.resources.iter().any(|r| r.matches(attributes)))
             } else {
                 self.non_resource_urls.is_empty()
-                    || !is_resource && self.non_resource_urls.iter().any(|u| has_path(u, a.path))
+                    || !is_resource
+                        && self
+                            .non_resource_urls
+                            .iter()
+                            .any(|u| has_path(u, attributes.path))
             }
     }
 }
 
 impl GroupResources {
-    fn matches(&self, a: &Attributes<'_>) -> bool {
-        if self.group != "*" && self.group != a.group {
+    fn matches(&self, attributes: &Attributes<'_>) -> bool {
+        if self.group != "*" && self.group != attributes.group {
             return false;
         }
         if self.resources.is_empty() {
             return true;
         }
-        let has_name = self.resource_names.is_empty() || contains(&self.resource_names, a.name);
-        has_name && self.resources.iter().any(|r| names_resource(r, a))
+        let has_name =
+            self.resource_names.is_empty() || contains(&self.resource_names, attributes.name);
+        has_name && self.resources.iter().any(|r| names_resource(r, attributes))
     }
 }
 
 /// Whether `pods`, `pods/log`, `pods/*`, `*/log` or `*` names the resource of a request.
-fn names_resource(pattern: &str, a: &Attributes<'_>) -> bool {
+fn names_resource(pattern: &str, attributes: &Attributes<'_>) -> bool {
     match pattern.split_once('/') {
         _ if pattern == "*" => true,
         // `pods/*` matches the pods themselves, too, as upstream does it.
-        Some((resource, "*")) => resource == a.resource,
-        Some(("*", subresource)) => subresource == a.subresource,
-        Some((resource, subresource)) => (resource, subresource) == (a.resource, a.subresource),
-        None => pattern == a.resource && a.subresource.is_empty(),
+        Some((resource, "*")) => resource == attributes.resource,
+        Some(("*", subresource)) => subresource == attributes.subresource,
+        Some((resource, subresource)) => {
+            (resource, subresource) == (attributes.resource, attributes.subresource)
+        }
+        None => pattern == attributes.resource && attributes.subresource.is_empty(),
     }
 }
 

@@ -81,16 +81,16 @@ impl Engine {
     /// The refusal.
     pub(crate) async fn admit_subresource(
         &self,
-        t: Target<'_>,
+        target: Target<'_>,
         subresource: &str,
         body: &Value,
         call: &RequestContext<'_>,
     ) -> Result<Value, ApiError> {
         let request = || AdmissionRequest {
             subresource,
-            name: t.name,
+            name: target.name,
             object: Some(body.clone()),
-            ..call.admission(Operation::Create, t.kind, t.namespace)
+            ..call.admission(Operation::Create, target.kind, target.namespace)
         };
         let admitted = self.admit_and_validate(request(), call).await;
         if admitted.is_ok() || call.is_refused_by_webhook() {
@@ -107,16 +107,16 @@ impl Engine {
     /// The refusal.
     pub(crate) async fn admit_connection(
         &self,
-        t: Target<'_>,
+        target: Target<'_>,
         subresource: &str,
         options: Value,
         call: &RequestContext<'_>,
     ) -> Result<(), ApiError> {
         let request = AdmissionRequest {
             subresource,
-            name: t.name,
+            name: target.name,
             object: Some(options),
-            ..call.admission(Operation::Connect, t.kind, t.namespace)
+            ..call.admission(Operation::Connect, target.kind, target.namespace)
         };
         self.admit_and_validate(request, call).await.map(drop)
     }
@@ -195,14 +195,14 @@ impl Engine {
     }
 }
 
-fn key(r: &Resource, object: &Value) -> bytes::Bytes {
-    let prefix = keys::resource(r.group, r.plural);
+fn key(resource: &Resource, object: &Value) -> bytes::Bytes {
+    let prefix = keys::resource(resource.group, resource.plural);
     keys::object(&prefix, object::namespace(object), object::name(object))
 }
 
-fn unchanged(r: &Resource, object: &Value) -> Result<Precondition, ApiError> {
+fn unchanged(resource: &Resource, object: &Value) -> Result<Precondition, ApiError> {
     Ok(Precondition::ModRevision {
-        key: key(r, object),
+        key: key(resource, object),
         revision: Revision(stated_revision(object)?),
     })
 }

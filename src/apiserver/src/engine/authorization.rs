@@ -65,8 +65,8 @@ impl Engine {
     }
 
     /// Whether the request is authorized, according to this master's cache.
-    pub(crate) fn allows(&self, user: &UserInfo, a: &Attributes<'_>) -> bool {
-        self.authorizer.decide(user, a, self).is_allowed()
+    pub(crate) fn allows(&self, user: &UserInfo, attributes: &Attributes<'_>) -> bool {
+        self.authorizer.decide(user, attributes, self).is_allowed()
     }
 
     /// Authorizes a request, and records the decision for the audit log.
@@ -76,17 +76,17 @@ impl Engine {
     pub(crate) async fn authorize(
         &self,
         user: &UserInfo,
-        a: &Attributes<'_>,
+        attributes: &Attributes<'_>,
         audit: Option<&RequestAudit>,
     ) -> Result<(), ApiError> {
-        let decision = self.authorizer.authorize(user, a, self).await;
+        let decision = self.authorizer.authorize(user, attributes, self).await;
         self.metrics.authorized(decision.is_allowed());
         if let Some(audit) = audit {
             audit.authorized(user, &decision);
         }
         match decision {
             Decision::Allowed(_) => Ok(()),
-            Decision::Denied(reason) => Err(forbidden(user, a, &reason)),
+            Decision::Denied(reason) => Err(forbidden(user, attributes, &reason)),
         }
     }
 
@@ -96,15 +96,15 @@ impl Engine {
     /// `Forbidden`
     pub(super) async fn authorize_creation(
         &self,
-        t: Target<'_>,
+        target: Target<'_>,
         call: &RequestContext<'_>,
     ) -> Result<(), ApiError> {
         let a = Attributes {
             verb: "create",
-            group: t.kind.resource.group,
-            namespace: t.namespace,
-            resource: t.kind.resource.plural,
-            name: t.name,
+            group: target.kind.resource.group,
+            namespace: target.namespace,
+            resource: target.kind.resource.plural,
+            name: target.name,
             ..Attributes::default()
         };
         self.authorize(call.user, &a, call.audit).await

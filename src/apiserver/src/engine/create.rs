@@ -45,12 +45,12 @@ impl Engine {
     /// Creates the result of an apply, whose managed fields are complete.
     pub(super) async fn create_applied(
         &self,
-        t: Target<'_>,
-        v: Value,
+        target: Target<'_>,
+        object: Value,
         call: &RequestContext<'_>,
     ) -> Result<Written, ApiError> {
         let now = object::time_text(self.now());
-        self.store_with_retries(t.kind, t.namespace, &v, call, &now)
+        self.store_with_retries(target.kind, target.namespace, &object, call, &now)
             .await
     }
 
@@ -62,12 +62,12 @@ impl Engine {
         &self,
         kind: &Kind,
         namespace: &str,
-        v: &mut Value,
+        object: &mut Value,
         call: &RequestContext<'_>,
     ) -> Result<(), ApiError> {
         let now = object::time_text(self.now());
-        match_namespace(v, kind, namespace)?;
-        managed_fields::on_create(kind, v, &call.options.field_manager, &now);
+        match_namespace(object, kind, namespace)?;
+        managed_fields::on_create(kind, object, &call.options.field_manager, &now);
         Ok(())
     }
 
@@ -75,13 +75,13 @@ impl Engine {
         &self,
         kind: &Kind,
         namespace: &str,
-        mut v: Value,
+        mut object: Value,
         call: &RequestContext<'_>,
     ) -> Result<Written, ApiError> {
         let now = object::time_text(self.now());
-        match_namespace(&mut v, kind, namespace)?;
-        managed_fields::on_create(kind, &mut v, &call.options.field_manager, &now);
-        self.store_with_retries(kind, namespace, &v, call, &now)
+        match_namespace(&mut object, kind, namespace)?;
+        managed_fields::on_create(kind, &mut object, &call.options.field_manager, &now);
+        self.store_with_retries(kind, namespace, &object, call, &now)
             .await
     }
 
@@ -90,7 +90,7 @@ impl Engine {
         &self,
         kind: &Kind,
         namespace: &str,
-        v: &Value,
+        object: &Value,
         call: &RequestContext<'_>,
         now: &str,
     ) -> Result<Written, ApiError> {
@@ -98,7 +98,10 @@ impl Engine {
         let mut is_latest = false;
         for _ in 0..CONFLICT_RETRIES_MAX {
             let known = self.store.applied_revision().0;
-            match self.try_store(kind, namespace, v.clone(), call, now).await {
+            match self
+                .try_store(kind, namespace, object.clone(), call, now)
+                .await
+            {
                 Ok(Some(written)) => return Ok(written),
                 Ok(None) => drop(self.catch_up().await?),
                 // The rejection may be based on a stale cache.
@@ -111,7 +114,7 @@ impl Engine {
                 Err(e) => return Err(e),
             }
         }
-        let name = object::name(v);
+        let name = object::name(object);
         Err(ApiError::conflict(kind.resource, name, MODIFIED))
     }
 
@@ -209,8 +212,12 @@ fn is_from_cache(e: &ApiError) -> bool {
 }
 
 /// Sets the namespace of the request in the object, which may leave it out but not name another.
-pub(super) fn match_namespace(v: &mut Value, kind: &Kind, namespace: &str) -> Result<(), ApiError> {
-    let meta = metadata::get_mut(v);
+pub(super) fn match_namespace(
+    object: &mut Value,
+    kind: &Kind,
+    namespace: &str,
+) -> Result<(), ApiError> {
+    let meta = metadata::get_mut(object);
     let own = meta
         .get("namespace")
         .and_then(Value::as_str)

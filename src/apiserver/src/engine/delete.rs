@@ -53,23 +53,26 @@ impl Engine {
     /// Deletes an object, or sets its deletionTimestamp.
     pub(crate) async fn delete(
         &self,
-        t: Target<'_>,
+        target: Target<'_>,
         options: &DeleteOptions,
         call: &RequestContext<'_>,
     ) -> Result<Deleted, ApiError> {
-        let r = t.kind.resource;
-        if let Some(why) = t.kind.strategy.forbids_deletion(t.name) {
-            return Err(ApiError::forbidden(r, t.name, why));
+        let r = target.kind.resource;
+        if let Some(why) = target.kind.strategy.forbids_deletion(target.name) {
+            return Err(ApiError::forbidden(r, target.name, why));
         }
-        warn_of_default_propagation(t.kind, options, call);
+        warn_of_default_propagation(target.kind, options, call);
         for _ in 0..CONFLICT_RETRIES_MAX {
-            let entry = self.current(t).await?;
-            if let Some(done) = self.delete_entry(t.kind, &entry, options, call).await? {
+            let entry = self.current(target).await?;
+            if let Some(done) = self
+                .delete_entry(target.kind, &entry, options, call)
+                .await?
+            {
                 return Ok(done);
             }
             self.catch_up().await?;
         }
-        Err(ApiError::conflict(r, t.name, MODIFIED))
+        Err(ApiError::conflict(r, target.name, MODIFIED))
     }
 
     /// Deletes an object at this revision; `None` if it has changed meanwhile.
@@ -207,10 +210,11 @@ fn warn_of_default_propagation(kind: &Kind, options: &DeleteOptions, call: &Requ
 }
 
 /// The `Status` of a deletion.
-fn success(r: &Resource, old: &Value) -> Value {
-    let mut details = json!({"name": object::name(old), "kind": r.plural, "uid": object::uid(old)});
-    if !r.group.is_empty() {
-        details["group"] = r.group.into();
+fn success(resource: &Resource, old: &Value) -> Value {
+    let mut details =
+        json!({"name": object::name(old), "kind": resource.plural, "uid": object::uid(old)});
+    if !resource.group.is_empty() {
+        details["group"] = resource.group.into();
     }
     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details})
 }
@@ -334,12 +338,12 @@ fn mark_definition(mut definition: Value, finalizer: &str, now: jiff::Timestamp)
 
 /// Sets the deletionTimestamp and the grace period.
 pub(super) fn set_deletion_timestamp(
-    v: &mut Value,
+    object: &mut Value,
     grace_seconds: i64,
     now: jiff::Timestamp,
     again: bool,
 ) {
-    let meta = metadata::get_mut(v);
+    let meta = metadata::get_mut(object);
     // A time that overflows is capped.
     let deletion_time = now
         .checked_add(jiff::SignedDuration::from_secs(grace_seconds))

@@ -30,11 +30,11 @@ impl Engine {
     /// Deletes a pod unless a disruption budget forbids it.
     pub(crate) async fn evict(
         &self,
-        t: Target<'_>,
+        target: Target<'_>,
         eviction: &Value,
         call: &RequestContext<'_>,
     ) -> Result<(), ApiError> {
-        if object::name(eviction) != t.name {
+        if object::name(eviction) != target.name {
             let why = "name in URL does not match name in Eviction object";
             return Err(ApiError::bad_request(why));
         }
@@ -54,9 +54,9 @@ impl Engine {
         for _ in 0..CONFLICT_RETRIES_MAX {
             // Another master may have used up the budget.
             self.catch_up().await?;
-            let entry = self.current(t).await?;
+            let entry = self.current(target).await?;
             let pod = entry.decode();
-            check_preconditions(t.kind, &pod, &options)?;
+            check_preconditions(target.kind, &pod, &options)?;
             // The decision applies only to this pod, not to a later pod of the same name.
             options
                 .uid
@@ -64,17 +64,17 @@ impl Engine {
             if !matches!(grounds, Some(EvictionGrounds::Budget)) {
                 let request = AdmissionRequest {
                     subresource: "eviction",
-                    name: t.name,
+                    name: target.name,
                     object: Some(eviction.clone()),
                     old_object: Some(&pod),
-                    ..call.admission(Operation::Create, t.kind, t.namespace)
+                    ..call.admission(Operation::Create, target.kind, target.namespace)
                 };
                 self.admit_and_validate(request, call).await?;
-                grounds = Some(self.decide_eviction(t, &pod, call).await?);
+                grounds = Some(self.decide_eviction(target, &pod, call).await?);
             }
             let state = matches!(grounds, Some(EvictionGrounds::State));
             if self
-                .delete_evicted(t, &entry, &options, state, call)
+                .delete_evicted(target, &entry, &options, state, call)
                 .await?
             {
                 return Ok(());
@@ -86,7 +86,7 @@ impl Engine {
     /// Sets the condition `DisruptionTarget` and deletes the pod. Returns false if it has changed meanwhile.
     async fn delete_evicted(
         &self,
-        t: Target<'_>,
+        target: Target<'_>,
         entry: &Entry,
         options: &DeleteOptions,
         in_this_state: bool,
@@ -97,9 +97,9 @@ impl Engine {
         if !options.dry_run {
             let mut marked = without_revision(&entry.decode());
             set_condition(&mut marked, &object::time_text(self.now()));
-            let place = (t.namespace, t.name);
+            let place = (target.namespace, target.name);
             let Some(revision) = self
-                .put_existing(t.kind, place, &marked, entry.revision, call)
+                .put_existing(target.kind, place, &marked, entry.revision, call)
                 .await?
             else {
                 return Ok(false);
@@ -108,7 +108,7 @@ impl Engine {
                 options.resource_version = Some(revision.to_string());
             }
         }
-        match self.delete(t, &options, call).await {
+        match self.delete(target, &options, call).await {
             Ok(_) => Ok(true),
             Err(e) if in_this_state && !stated && e.code() == 409 => Ok(false),
             Err(e) => Err(e),

@@ -51,10 +51,13 @@ pub(crate) struct List {
 
 impl ListOptions {
     /// Parses the options of a list.
-    pub(crate) fn from_query(q: &Query, kind: &Kind) -> Result<ListOptions, ApiError> {
+    pub(crate) fn from_query(query: &Query, kind: &Kind) -> Result<ListOptions, ApiError> {
         let mut errors = Vec::new();
-        let (revision, matching) = (q.get("resourceVersion"), q.get("resourceVersionMatch"));
-        let token = q.get("continue");
+        let (revision, matching) = (
+            query.get("resourceVersion"),
+            query.get("resourceVersionMatch"),
+        );
+        let token = query.get("continue");
         let path = Path::new("resourceVersionMatch");
         let parsed = match matching {
             "" => ResourceVersionMatch::Unset,
@@ -88,7 +91,7 @@ impl ListOptions {
                 errors.push(Error::forbidden(&path, detail));
             }
         }
-        if q.has("sendInitialEvents") {
+        if query.has("sendInitialEvents") {
             errors.push(Error::forbidden(
                 &Path::new("sendInitialEvents"),
                 "sendInitialEvents is forbidden for list",
@@ -97,13 +100,13 @@ impl ListOptions {
         if !errors.is_empty() {
             return Err(ApiError::invalid("meta.k8s.io", "ListOptions", "", &errors));
         }
-        let (labels, fields) = selectors(q, kind)?;
+        let (labels, fields) = selectors(query, kind)?;
         if !token.is_empty() && !revision.is_empty() && revision != "0" {
             return Err(ApiError::bad_request(
                 "specifying resource version is not allowed when using continue",
             ));
         }
-        let limit = match q.get("limit") {
+        let limit = match query.get("limit") {
             "" => 0,
             n => n.parse::<i64>().map_err(|_| not_a_number(n))?,
         };
@@ -136,12 +139,13 @@ pub(super) fn parse_revision(text: &str) -> Result<Option<u64>, ApiError> {
 
 /// Parses the selectors of a query and checks that the kind has the fields.
 pub(super) fn selectors(
-    q: &Query,
+    query: &Query,
     kind: &Kind,
 ) -> Result<(labels::Selector, fields::Selector), ApiError> {
-    let labels = labels::Selector::parse(q.get("labelSelector")).map_err(ApiError::bad_request)?;
+    let labels =
+        labels::Selector::parse(query.get("labelSelector")).map_err(ApiError::bad_request)?;
     let mut fields =
-        fields::Selector::parse(q.get("fieldSelector")).map_err(ApiError::bad_request)?;
+        fields::Selector::parse(query.get("fieldSelector")).map_err(ApiError::bad_request)?;
     fields
         .terms
         .retain(|t| !(t.field.is_empty() && t.value.is_empty()));
@@ -229,20 +233,20 @@ impl Engine {
         &self,
         kind: &Kind,
         namespace: &str,
-        o: &ListOptions,
+        options: &ListOptions,
     ) -> Result<List, ApiError> {
         let filter = Filter::new(
             namespace,
-            o.labels.clone(),
-            o.fields.clone(),
+            options.labels.clone(),
+            options.fields.clone(),
             !kind.resource.namespaced,
         );
-        if !o.token.is_empty() {
-            return self.continue_list(kind, namespace, &filter, o).await;
+        if !options.token.is_empty() {
+            return self.continue_list(kind, namespace, &filter, options).await;
         }
-        let exact = o.matching == ResourceVersionMatch::Exact
-            || (o.matching == ResourceVersionMatch::Unset && o.limit > 0);
-        match o.revision {
+        let exact = options.matching == ResourceVersionMatch::Exact
+            || (options.matching == ResourceVersionMatch::Unset && options.limit > 0);
+        match options.revision {
             Some(r) if r > 0 && exact => {
                 self.wait_for_revision(r).await?;
                 let place = PageStart {
@@ -250,19 +254,23 @@ impl Engine {
                     namespace,
                     start: String::new(),
                 };
-                let page = self.page(&place, &filter, o.limit, Some(r)).await;
+                let page = self.page(&place, &filter, options.limit, Some(r)).await;
                 return page.map_err(ApiError::from);
             }
             Some(r) => self.wait_for_revision(r).await?,
             None => {}
         }
-        let now = match o.revision {
+        let now = match options.revision {
             None => self.catch_up().await?,
             Some(_) => self.store.applied_revision().0,
         };
         // Upstream's watch cache ignores the limit for revision 0.
-        let is_limited = o.limit > 0 && o.revision != Some(0);
-        let limit = if is_limited { o.limit } else { usize::MAX };
+        let is_limited = options.limit > 0 && options.revision != Some(0);
+        let limit = if is_limited {
+            options.limit
+        } else {
+            usize::MAX
+        };
         let (entries, rest, revision) = self.snapshot(kind, &filter, limit).await?;
         let revision = revision.max(now);
         let Some(last) = entries.last().filter(|_| rest > 0) else {
@@ -290,9 +298,9 @@ impl Engine {
         kind: &Kind,
         namespace: &str,
         filter: &Filter,
-        o: &ListOptions,
+        options: &ListOptions,
     ) -> Result<List, ApiError> {
-        let token = ContinueToken::decode(&o.token)?;
+        let token = ContinueToken::decode(&options.token)?;
         let place = PageStart {
             kind,
             namespace,
@@ -300,11 +308,13 @@ impl Engine {
         };
         let Ok(revision) = u64::try_from(token.revision) else {
             self.catch_up().await?;
-            let page = self.page(&place, filter, o.limit, None).await;
+            let page = self.page(&place, filter, options.limit, None).await;
             return page.map_err(ApiError::from);
         };
         self.wait_for_revision(revision).await?;
-        let page = self.page(&place, filter, o.limit, Some(revision)).await;
+        let page = self
+            .page(&place, filter, options.limit, Some(revision))
+            .await;
         page.map_err(|e| match e {
             PageError::Store(StoreError::Compacted { .. }) => {
                 let mut e = ApiError::expired(

@@ -11,13 +11,13 @@ use crate::kind::Kind;
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 
 /// Returns the metadata of an object, creating it if it is missing.
-pub(crate) fn get_mut(v: &mut Value) -> &mut Map<String, Value> {
-    object::map_mut(v, &["metadata"])
+pub(crate) fn get_mut(object: &mut Value) -> &mut Map<String, Value> {
+    object::map_mut(object, &["metadata"])
 }
 
 /// Sets the system fields of a new object.
-pub(super) fn set_system_fields(v: &mut Value, kind: &Kind, now: &str) {
-    let meta = get_mut(v);
+pub(super) fn set_system_fields(object: &mut Value, kind: &Kind, now: &str) {
+    let meta = get_mut(object);
     for key in [
         "deletionTimestamp",
         "deletionGracePeriodSeconds",
@@ -67,16 +67,16 @@ pub(super) fn update_generation(new: &mut Value, old: &Value, kind: &Kind) {
 }
 
 /// The top-level fields whose changes increment the generation, sorted by name.
-fn desired_state(v: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    let fields = v.as_object().into_iter().flatten();
+fn desired_state(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
+    let fields = object.as_object().into_iter().flatten();
     fields.filter(|(k, _)| !matches!(k.as_str(), "metadata" | "status" | "kind" | "apiVersion"))
 }
 
 /// Validates the metadata of a new object.
-pub(super) fn validate(v: &Value, kind: &Kind) -> Vec<Error> {
+pub(super) fn validate(object: &Value, kind: &Kind) -> Vec<Error> {
     let meta = Path::new("metadata");
     let mut errors = Vec::new();
-    let generate = object::text(v, &["metadata", "generateName"]);
+    let generate = object::text(object, &["metadata", "generateName"]);
     if !generate.is_empty() {
         let path = meta.child("generateName");
         errors.extend(
@@ -86,7 +86,7 @@ pub(super) fn validate(v: &Value, kind: &Kind) -> Vec<Error> {
                 .map(|m| Error::invalid(&path, generate, m)),
         );
     }
-    let name = object::name(v);
+    let name = object::name(object);
     let path = meta.child("name");
     if name.is_empty() {
         errors.push(Error::required(&path, "name or generateName is required"));
@@ -98,7 +98,7 @@ pub(super) fn validate(v: &Value, kind: &Kind) -> Vec<Error> {
                 .map(|m| Error::invalid(&path, name, m)),
         );
     }
-    let namespace = object::namespace(v);
+    let namespace = object::namespace(object);
     let path = meta.child("namespace");
     if !kind.resource.namespaced && !namespace.is_empty() {
         errors.push(Error::forbidden(&path, "not allowed on this type"));
@@ -111,22 +111,22 @@ pub(super) fn validate(v: &Value, kind: &Kind) -> Vec<Error> {
                 .map(|m| Error::invalid(&path, namespace, m)),
         );
     }
-    if object::int(v, &["metadata", "generation"]).is_some_and(|g| g < 0) {
-        let g = object::int(v, &["metadata", "generation"]);
+    if object::int(object, &["metadata", "generation"]).is_some_and(|g| g < 0) {
+        let g = object::int(object, &["metadata", "generation"]);
         errors.push(Error::invalid(
             &meta.child("generation"),
             g,
             "must be greater than or equal to 0",
         ));
     }
-    common(v, &meta, kind, &mut errors);
+    common(object, &meta, kind, &mut errors);
     errors
 }
 
 /// Validates labels, annotations, owner references and finalizers.
-fn common(v: &Value, meta: &Path, kind: &Kind, errors: &mut Vec<Error>) {
+fn common(object: &Value, meta: &Path, kind: &Kind, errors: &mut Vec<Error>) {
     let entries = |key: &str| {
-        object::get(v, &["metadata", key])
+        object::get(object, &["metadata", key])
             .and_then(Value::as_object)
             .into_iter()
             .flatten()
@@ -160,12 +160,12 @@ fn common(v: &Value, meta: &Path, kind: &Kind, errors: &mut Vec<Error>) {
         errors.push(Error::too_long(&path, ANNOTATIONS_BYTES_MAX));
     }
     owners(
-        object::list(v, &["metadata", "ownerReferences"]),
+        object::list(object, &["metadata", "ownerReferences"]),
         &meta.child("ownerReferences"),
         errors,
     );
     let path = meta.child("finalizers");
-    for f in object::list(v, &["metadata", "finalizers"])
+    for f in object::list(object, &["metadata", "finalizers"])
         .iter()
         .filter_map(Value::as_str)
     {
@@ -183,12 +183,12 @@ fn common(v: &Value, meta: &Path, kind: &Kind, errors: &mut Vec<Error>) {
         }
     }
     let has = |f: &str| {
-        object::list(v, &["metadata", "finalizers"])
+        object::list(object, &["metadata", "finalizers"])
             .iter()
             .any(|x| x == f)
     };
     if has("orphan") && has("foregroundDeletion") {
-        let all = object::get(v, &["metadata", "finalizers"])
+        let all = object::get(object, &["metadata", "finalizers"])
             .cloned()
             .unwrap_or_default();
         errors.push(Error::invalid(

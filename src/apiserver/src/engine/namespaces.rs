@@ -43,15 +43,15 @@ impl NamespaceReader for Engine {
 /// The namespace after a request to delete it, and whether it can be removed at once. It is `Terminating` until its content and
 /// finalizers are gone. `None` if it is being deleted already.
 pub(super) fn plan_deletion(
-    mut v: Value,
+    mut value: Value,
     _options: &DeleteOptions,
     now: jiff::Timestamp,
 ) -> Option<(Value, bool)> {
-    let before = v.clone();
-    let meta = metadata::get_mut(&mut v);
+    let before = value.clone();
+    let meta = metadata::get_mut(&mut value);
     meta.entry("deletionTimestamp")
         .or_insert_with(|| object::time_text(now).into());
-    object::map_mut(&mut v, &["status"]).insert("phase".into(), "Terminating".into());
-    let is_removable = is_gone(&v);
-    (is_removable || v != before).then_some((v, is_removable))
+    object::map_mut(&mut value, &["status"]).insert("phase".into(), "Terminating".into());
+    let is_removable = is_gone(&value);
+    (is_removable || v != before).then_some((value, is_removable))
 }

@@ -12,54 +12,54 @@ impl Engine {
     /// Patches an object or one of its subresources.
     pub(crate) async fn patch(
         &self,
-        t: Target<'_>,
+        target: Target<'_>,
         part: Part,
         patch: &Patch,
         call: &RequestContext<'_>,
     ) -> Result<Written, ApiError> {
         if let Patch::Apply(config) = patch {
-            return self.apply(t, part, config, call).await;
+            return self.apply(target, part, config, call).await;
         }
         let mut make = |old: &Value| {
             let (new, warnings) =
-                patches::apply(t.kind, old, patch, call.options.field_validation)?;
+                patches::apply(target.kind, old, patch, call.options.field_validation)?;
             call.warn(warnings);
             Ok(new)
         };
-        self.modify(t, part, call, UpdateSource::Patch, &mut make)
+        self.modify(target, part, call, UpdateSource::Patch, &mut make)
             .await
     }
 
     /// Applies a configuration, and creates the object if it is missing.
     async fn apply(
         &self,
-        t: Target<'_>,
+        target: Target<'_>,
         part: Part,
         config: &Value,
         call: &RequestContext<'_>,
     ) -> Result<Written, ApiError> {
         let now = object::time_text(self.now());
         let named = object::name(config);
-        if !named.is_empty() && named != t.name {
+        if !named.is_empty() && named != target.name {
             return Err(ApiError::bad_request(format!(
                 "the name of the object ({named}) does not match the name on the URL ({})",
-                t.name
+                target.name
             )));
         }
         let mut config = config.clone();
-        metadata::get_mut(&mut config).insert("name".into(), t.name.into());
-        super::create::match_namespace(&mut config, t.kind, t.namespace)?;
+        metadata::get_mut(&mut config).insert("name".into(), target.name.into());
+        super::create::match_namespace(&mut config, target.kind, target.namespace)?;
         let manager = (
             call.options.field_manager.as_str(),
             part.subresource(),
             now.as_str(),
         );
-        match self.current(t).await {
+        match self.current(target).await {
             Err(e) if e.is_not_found() && part == Part::Object => {
-                self.authorize_creation(t, call).await?;
+                self.authorize_creation(target, call).await?;
                 let force = call.options.force;
-                let new = managed_fields::apply(t.kind, None, &config, manager, force, &[])?;
-                match self.create_applied(t, new, call).await {
+                let new = managed_fields::apply(target.kind, None, &config, manager, force, &[])?;
+                match self.create_applied(target, new, call).await {
                     // Another client has created the object meanwhile: the configuration is applied to it.
                     Err(e) if e.reason() == Reason::AlreadyExists => {}
                     other => return other,
@@ -70,11 +70,15 @@ impl Engine {
         }
         let force = call.options.force;
         // With a conversion webhook, conflict detection first needs the changes in the other versions.
-        let has_webhook = t.kind.form.as_ref().is_some_and(|f| f.webhook.is_some());
+        let has_webhook = target
+            .kind
+            .form
+            .as_ref()
+            .is_some_and(|f| f.webhook.is_some());
         let (live, versions) = if has_webhook {
-            let live = self.current(t).await?.decode();
-            let new = managed_fields::apply(t.kind, Some(&live), &config, manager, true, &[])?;
-            let versions = self.changes_in_versions(t.kind, &live, &new, part.subresource());
+            let live = self.current(target).await?.decode();
+            let new = managed_fields::apply(target.kind, Some(&live), &config, manager, true, &[])?;
+            let versions = self.changes_in_versions(target.kind, &live, &new, part.subresource());
             let versions = versions.await?;
             (live, versions)
         } else {
@@ -82,11 +86,15 @@ impl Engine {
         };
         let mut make = |old: &Value| {
             if !versions.is_empty() && *old != live {
-                return Err(ApiError::conflict(t.kind.resource, t.name, MODIFIED));
+                return Err(ApiError::conflict(
+                    target.kind.resource,
+                    target.name,
+                    MODIFIED,
+                ));
             }
-            managed_fields::apply(t.kind, Some(old), &config, manager, force, &versions)
+            managed_fields::apply(target.kind, Some(old), &config, manager, force, &versions)
         };
-        self.modify(t, part, call, UpdateSource::Apply, &mut make)
+        self.modify(target, part, call, UpdateSource::Apply, &mut make)
             .await
     }
 }

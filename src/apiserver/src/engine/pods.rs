@@ -102,22 +102,24 @@ impl Engine {
     /// Stores a change that the engine makes itself, without the checks of the strategy.
     async fn modify_whole(
         &self,
-        t: Target<'_>,
+        target: Target<'_>,
         call: &RequestContext<'_>,
         make: &mut (dyn FnMut(&Value) -> Result<Value, ApiError> + Send),
     ) -> Result<(), ApiError> {
         for _ in 0..super::CONFLICT_RETRIES_MAX {
-            let entry = self.current(t).await?;
+            let entry = self.current(target).await?;
             let modified = make(&entry.decode());
-            if (modified.is_err() || call.options.dry_run) && !self.is_latest(t, &entry).await? {
+            if (modified.is_err() || call.options.dry_run)
+                && !self.is_latest(target, &entry).await?
+            {
                 continue;
             }
             let mut new = modified?;
             metadata::get_mut(&mut new).remove("resourceVersion");
-            let (place, before) = ((t.namespace, t.name), entry.revision);
+            let (place, before) = ((target.namespace, target.name), entry.revision);
             if call.options.dry_run
                 || self
-                    .put_existing(t.kind, place, &new, before, call)
+                    .put_existing(target.kind, place, &new, before, call)
                     .await?
                     .is_some()
             {
@@ -125,7 +127,11 @@ impl Engine {
             }
             self.catch_up().await?;
         }
-        Err(ApiError::conflict(t.kind.resource, t.name, super::MODIFIED))
+        Err(ApiError::conflict(
+            target.kind.resource,
+            target.name,
+            super::MODIFIED,
+        ))
     }
 }
 

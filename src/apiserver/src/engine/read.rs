@@ -19,14 +19,14 @@ impl Engine {
     /// The object, at least as new as `revision`; with `None` the newest.
     pub(crate) async fn get(
         &self,
-        t: Target<'_>,
+        target: Target<'_>,
         revision: Option<u64>,
     ) -> Result<Arc<Entry>, ApiError> {
         match revision {
             None => drop(self.catch_up().await?),
             Some(r) => self.wait_for_revision(r).await?,
         }
-        self.cached(t).await
+        self.cached(target).await
     }
 
     /// Waits until this master has applied the revision.

@@ -16,10 +16,10 @@ use crate::schemas;
 
 impl Engine {
     /// The scale of a workload.
-    pub(crate) async fn get_scale(&self, t: Target<'_>) -> Result<Value, ApiError> {
-        let workload = self.get(t, None).await?.decode();
-        let scale = scale_of(t.kind, &workload);
-        if let (Some(paths), None) = (custom_scale(t.kind), replicas_of(&scale)) {
+    pub(crate) async fn get_scale(&self, target: Target<'_>) -> Result<Value, ApiError> {
+        let workload = self.get(target, None).await?.decode();
+        let scale = scale_of(target.kind, &workload);
+        if let (Some(paths), None) = (custom_scale(target.kind), replicas_of(&scale)) {
             let path = &paths.spec_replicas.text;
             return Err(ApiError::internal(format!(
                 "the spec replicas field {path:?} does not exist"
@@ -31,21 +31,21 @@ impl Engine {
     /// Sets the replicas of a workload from a `Scale`.
     pub(crate) async fn update_scale(
         &self,
-        t: Target<'_>,
+        target: Target<'_>,
         scale: Value,
         call: &RequestContext<'_>,
     ) -> Result<Value, ApiError> {
-        check_name(&scale, t)?;
+        check_name(&scale, target)?;
         let mut scale = scale;
-        match_namespace(&mut scale, t.kind, t.namespace)?;
+        match_namespace(&mut scale, target.kind, target.namespace)?;
         let mut make = |_: &Value| Ok(scale.clone());
-        self.modify_scale(t, call, &mut make).await
+        self.modify_scale(target, call, &mut make).await
     }
 
     /// Patches the scale of a workload.
     pub(crate) async fn patch_scale(
         &self,
-        t: Target<'_>,
+        target: Target<'_>,
         patch: &Patch,
         call: &RequestContext<'_>,
     ) -> Result<Value, ApiError> {
@@ -53,18 +53,18 @@ impl Engine {
         let mut make = |old: &Value| {
             patches::apply_to_unstored(schema, SCALE, old, patch, call.options.field_validation)
         };
-        self.modify_scale(t, call, &mut make).await
+        self.modify_scale(target, call, &mut make).await
     }
 
     async fn modify_scale(
         &self,
-        t: Target<'_>,
+        target: Target<'_>,
         call: &RequestContext<'_>,
         make: &mut (dyn FnMut(&Value) -> Result<Value, ApiError> + Send),
     ) -> Result<Value, ApiError> {
         let mut outer = |old: &Value| {
-            let scale = make(&scale_of(t.kind, old))?;
-            if let (Some(paths), None) = (custom_scale(t.kind), replicas_of(&scale)) {
+            let scale = make(&scale_of(target.kind, old))?;
+            if let (Some(paths), None) = (custom_scale(target.kind), replicas_of(&scale)) {
                 let path = &paths.spec_replicas.text;
                 return Err(ApiError::bad_request(format!(
                     "the spec replicas field {path:?} cannot be empty"
@@ -72,10 +72,10 @@ impl Engine {
             }
             let replicas = replicas_of(&scale).unwrap_or(0);
             // The replicas of a custom resource are validated with the rest of the object.
-            if replicas < 0 && t.kind.custom().is_none() {
+            if replicas < 0 && target.kind.custom().is_none() {
                 let path = Path::new("spec").child("replicas");
                 let e = Error::invalid(&path, replicas, "must be greater than or equal to 0");
-                return Err(ApiError::invalid("autoscaling", "Scale", t.name, &[e]));
+                return Err(ApiError::invalid("autoscaling", "Scale", target.name, &[e]));
             }
             let mut new = old.clone();
             let revision = object::text(&scale, &["metadata", "resourceVersion"]);
@@ -86,14 +86,14 @@ impl Engine {
             if !uid.is_empty() {
                 metadata::get_mut(&mut new).insert("uid".into(), uid.into());
             }
-            set_replicas(t.kind, &mut new, replicas);
+            set_replicas(target.kind, &mut new, replicas);
             Ok(new)
         };
         let written = self
-            .modify(t, Part::Object, call, UpdateSource::Scale, &mut outer)
+            .modify(target, Part::Object, call, UpdateSource::Scale, &mut outer)
             .await?;
         let v: Value = serde_json::from_slice(&written.object).expect("the engine gives JSON");
-        Ok(without_zero(scale_of(t.kind, &v)))
+        Ok(without_zero(scale_of(target.kind, &v)))
     }
 
     /// Runs both admission phases on the `Scale` of a workload that is updated. Plugins see only the `Scale`, not the workload.
@@ -175,18 +175,25 @@ fn replicas_of(scale: &Value) -> Option<i64> {
 }
 
 /// Builds the `Scale` of a workload. For a custom resource it may lack the replicas.
-fn scale_of(kind: &Kind, v: &Value) -> Value {
+fn scale_of(kind: &Kind, value: &Value) -> Value {
     let (replicas, observed, selector) = match custom_scale(kind) {
         None => (
-            object::int(v, &["spec", "replicas"]),
-            object::int(v, &["status", "replicas"]),
-            selector(v.pointer("/spec/selector")),
+            object::int(value, &["spec", "replicas"]),
+            object::int(value, &["status", "replicas"]),
+            selector(value.pointer("/spec/selector")),
         ),
         Some(paths) => {
-            let replicas = paths.spec_replicas.path.first(v).and_then(Value::as_i64);
-            let selector = paths.label_selector.as_ref().and_then(|path| path.first(v));
+            let replicas = paths
+                .spec_replicas
+                .path
+                .first(value)
+                .and_then(Value::as_i64);
+            let selector = paths
+                .label_selector
+                .as_ref()
+                .and_then(|path| path.first(value));
             let selector = selector.and_then(Value::as_str).unwrap_or_default();
-            let observed = paths.status_replicas.path.first(v);
+            let observed = paths.status_replicas.path.first(value);
             let observed = observed.and_then(Value::as_i64);
             (replicas, observed, selector.to_owned())
         }
@@ -199,7 +206,7 @@ fn scale_of(kind: &Kind, v: &Value) -> Value {
         "resourceVersion",
         "creationTimestamp",
     ] {
-        if let Some(x) = object::get(v, &["metadata", key]) {
+        if let Some(x) = object::get(value, &["metadata", key]) {
             meta.insert(key.into(), x.clone());
         }
     }

@@ -38,19 +38,22 @@ impl Engine {
     /// Replaces an object or a part of it. `new` is decoded, checked and defaulted.
     pub(crate) async fn update(
         &self,
-        t: Target<'_>,
+        target: Target<'_>,
         part: Part,
         new: Value,
         call: &RequestContext<'_>,
     ) -> Result<Written, ApiError> {
-        check_name(&new, t)?;
-        if t.kind.options.allow_create_on_update && part == Part::Object {
-            match self.current(t).await {
+        check_name(&new, target)?;
+        if target.kind.options.allow_create_on_update && part == Part::Object {
+            match self.current(target).await {
                 Err(e) if e.is_not_found() => {
-                    self.authorize_creation(t, call).await?;
+                    self.authorize_creation(target, call).await?;
                     let mut first = new.clone();
                     metadata::get_mut(&mut first).remove("resourceVersion");
-                    match self.create(t.kind, t.namespace, first, call).await {
+                    match self
+                        .create(target.kind, target.namespace, first, call)
+                        .await
+                    {
                         // Another client has created it meanwhile.
                         Err(e) if e.reason() == Reason::AlreadyExists => {}
                         other => return other,
@@ -60,31 +63,31 @@ impl Engine {
             }
         }
         let mut make = |_: &Value| Ok(new.clone());
-        self.modify(t, part, call, UpdateSource::Replace, &mut make)
+        self.modify(target, part, call, UpdateSource::Replace, &mut make)
             .await
     }
 
     /// Computes a new object from the stored one and writes it. Retries both steps if another client writes in between.
     pub(super) async fn modify(
         &self,
-        t: Target<'_>,
+        target: Target<'_>,
         part: Part,
         call: &RequestContext<'_>,
         source: UpdateSource,
         make: &mut (dyn FnMut(&Value) -> Result<Value, ApiError> + Send),
     ) -> Result<Written, ApiError> {
-        let _service_lock = self.lock_services(t.kind).await;
+        let _service_lock = self.lock_services(target.kind).await;
         let mut is_retried = false;
         for _ in 0..CONFLICT_RETRIES_MAX {
             let known = self.store.applied_revision();
-            let entry = self.current(t).await?;
+            let entry = self.current(target).await?;
             let old = entry.decode();
             let plan = match make(&old) {
-                Ok(new) => self.plan(t, part, call, source, &old, new).await,
+                Ok(new) => self.plan(target, part, call, source, &old, new).await,
                 Err(e) => Err(e),
             };
             let writes = matches!(plan, Ok(UpdatePlan::Put(..) | UpdatePlan::Remove(_)));
-            if (!writes || call.options.dry_run) && !self.is_latest(t, &entry).await? {
+            if (!writes || call.options.dry_run) && !self.is_latest(target, &entry).await? {
                 continue;
             }
             // The rejection may be based on stale cached objects.
@@ -98,16 +101,16 @@ impl Engine {
                 object,
                 created: false,
             };
-            let place = (t.namespace, t.name);
+            let place = (target.namespace, target.name);
             match plan {
                 UpdatePlan::Unchanged(v) => {
                     let is_stored_so = call.options.dry_run
-                        || !self.is_stored_differently(t.kind, place, &v).await?;
+                        || !self.is_stored_differently(target.kind, place, &v).await?;
                     if is_stored_so {
                         return Ok(written(entry.bytes().clone()));
                     }
                     let extras = TxnExtras::default();
-                    let put = self.put(t.kind, place, &v, entry.revision, extras, call);
+                    let put = self.put(target.kind, place, &v, entry.revision, extras, call);
                     if let Some(object) = put.await?.done() {
                         return Ok(written(object));
                     }
@@ -117,7 +120,7 @@ impl Engine {
                 }
                 UpdatePlan::Put(v, extras) => {
                     let put = self
-                        .put(t.kind, place, &v, entry.revision, extras, call)
+                        .put(target.kind, place, &v, entry.revision, extras, call)
                         .await?;
                     if let Some(object) = put.done() {
                         return Ok(written(object));
@@ -125,7 +128,9 @@ impl Engine {
                 }
                 UpdatePlan::Remove(v) => {
                     if call.options.dry_run
-                        || self.remove(t.kind, place, entry.revision, call).await?
+                        || self
+                            .remove(target.kind, place, entry.revision, call)
+                            .await?
                     {
                         return Ok(written(encode_unstored(v, entry.revision)));
                     }
@@ -133,27 +138,31 @@ impl Engine {
             }
             self.catch_up().await?;
         }
-        Err(ApiError::conflict(t.kind.resource, t.name, MODIFIED))
+        Err(ApiError::conflict(
+            target.kind.resource,
+            target.name,
+            MODIFIED,
+        ))
     }
 
     async fn plan(
         &self,
-        t: Target<'_>,
+        target: Target<'_>,
         part: Part,
         call: &RequestContext<'_>,
         source: UpdateSource,
         old: &Value,
         mut new: Value,
     ) -> Result<UpdatePlan, ApiError> {
-        let kind = t.kind;
+        let kind = target.kind;
         let now = object::time_text(self.now());
-        let cx = self.context(t.namespace, part.subresource(), call, &now);
-        check_name(&new, t)?;
-        create::match_namespace(&mut new, kind, t.namespace)?;
+        let cx = self.context(target.namespace, part.subresource(), call, &now);
+        check_name(&new, target)?;
+        create::match_namespace(&mut new, kind, target.namespace)?;
         if matches!(source, UpdateSource::Replace | UpdateSource::Scale) {
-            check_uid(&new, old, t)?;
+            check_uid(&new, old, target)?;
         }
-        check_revision(&new, old, t)?;
+        check_revision(&new, old, target)?;
         // As in upstream, these subresources make the client the manager of whatever it has sent.
         let manages_all = matches!(part, Part::EphemeralContainers | Part::Resize);
         if !manages_all {
@@ -179,10 +188,10 @@ impl Engine {
         metadata::keep_system_fields(&mut new, old);
         let mut request = AdmissionRequest {
             subresource: part.subresource(),
-            name: t.name,
+            name: target.name,
             object: Some(new),
             old_object: Some(old),
-            ..call.admission(Operation::Update, kind, t.namespace)
+            ..call.admission(Operation::Update, kind, target.namespace)
         };
         let admitted = match source {
             UpdateSource::Scale => self.admit_scale(kind, &mut request, call).await?,
@@ -213,7 +222,7 @@ impl Engine {
             return Err(ApiError::invalid(
                 kind.storage.group,
                 kind.resource.kind,
-                t.name,
+                target.name,
                 &errors,
             ));
         }
@@ -239,12 +248,12 @@ impl Engine {
 }
 
 /// Whether a deleted object has neither a grace period nor finalizers left.
-pub(super) fn is_gone(v: &Value) -> bool {
-    let held = |path: &[&str]| !object::list(v, path).is_empty();
-    object::get(v, &["metadata", "deletionTimestamp"]).is_some()
-        && object::int(v, &["metadata", "deletionGracePeriodSeconds"]).unwrap_or(0) == 0
+pub(super) fn is_gone(object: &Value) -> bool {
+    let held = |path: &[&str]| !object::list(object, path).is_empty();
+    object::get(object, &["metadata", "deletionTimestamp"]).is_some()
+        && object::int(object, &["metadata", "deletionGracePeriodSeconds"]).unwrap_or(0) == 0
         && !held(&["metadata", "finalizers"])
-        && !(object::text(v, &["kind"]) == "Namespace" && held(&["spec", "finalizers"]))
+        && !(object::text(object, &["kind"]) == "Namespace" && held(&["spec", "finalizers"]))
 }
 
 pub(super) fn without_revision(v: &Value) -> Value {
@@ -254,44 +263,44 @@ pub(super) fn without_revision(v: &Value) -> Value {
 }
 
 /// The served form of an object that is not stored.
-pub(super) fn encode_unstored(mut v: Value, revision: u64) -> bytes::Bytes {
-    metadata::get_mut(&mut v).insert("resourceVersion".into(), revision.to_string().into());
-    serde_json::to_vec(&v)
+pub(super) fn encode_unstored(mut object: Value, revision: u64) -> bytes::Bytes {
+    metadata::get_mut(&mut object).insert("resourceVersion".into(), revision.to_string().into());
+    serde_json::to_vec(&object)
         .expect("a value is written to memory")
         .into()
 }
 
-pub(super) fn check_name(v: &Value, t: Target<'_>) -> Result<(), ApiError> {
-    let name = object::name(v);
+pub(super) fn check_name(object: &Value, target: Target<'_>) -> Result<(), ApiError> {
+    let name = object::name(object);
     if name.is_empty() {
         return Err(ApiError::bad_request(format!(
             "the name of the object ({} based on URL) was undeterminable: name must be provided",
-            t.name
+            target.name
         )));
     }
-    if name != t.name {
+    if name != target.name {
         return Err(ApiError::bad_request(format!(
             "the name of the object ({name}) does not match the name on the URL ({})",
-            t.name
+            target.name
         )));
     }
     Ok(())
 }
 
-fn check_uid(new: &Value, old: &Value, t: Target<'_>) -> Result<(), ApiError> {
+fn check_uid(new: &Value, old: &Value, target: Target<'_>) -> Result<(), ApiError> {
     let (wanted, have) = (object::uid(new), object::uid(old));
     if wanted.is_empty() || wanted == have {
         return Ok(());
     }
     let key = format!(
         "{}{}",
-        t.kind.cache.prefix(),
-        crate::keys::place(t.namespace, t.name)
+        target.kind.cache.prefix(),
+        crate::keys::place(target.namespace, target.name)
     );
     let revision = object::text(old, &["metadata", "resourceVersion"]);
     Err(ApiError::conflict(
-        t.kind.resource,
-        t.name,
+        target.kind.resource,
+        target.name,
         format!(
             "StorageError: invalid object, Code: 4, Key: {key}, ResourceVersion: {revision}, AdditionalErrorMsg: \
              Precondition failed: UID in precondition: {wanted}, UID in object meta: {have}"
@@ -299,24 +308,28 @@ fn check_uid(new: &Value, old: &Value, t: Target<'_>) -> Result<(), ApiError> {
     ))
 }
 
-fn check_revision(new: &Value, old: &Value, t: Target<'_>) -> Result<(), ApiError> {
+fn check_revision(new: &Value, old: &Value, target: Target<'_>) -> Result<(), ApiError> {
     let stated = stated_revision(new)?;
     if stated == 0 {
-        if t.kind.options.allow_unconditional_update {
+        if target.kind.options.allow_unconditional_update {
             return Ok(());
         }
         let path = Path::new("metadata").child("resourceVersion");
         let e = Error::invalid(&path, 0, "must be specified for an update");
         // Upstream puts the resource where the kind belongs.
         return Err(ApiError::invalid(
-            t.kind.resource.group,
-            t.kind.resource.plural,
-            t.name,
+            target.kind.resource.group,
+            target.kind.resource.plural,
+            target.name,
             &[e],
         ));
     }
     if stated == stated_revision(old)? {
         return Ok(());
     }
-    Err(ApiError::conflict(t.kind.resource, t.name, MODIFIED))
+    Err(ApiError::conflict(
+        target.kind.resource,
+        target.name,
+        MODIFIED,
+    ))
 }

@@ -42,13 +42,13 @@ pub(crate) struct WatchOptions {
 
 impl WatchOptions {
     /// Parses the options of a watch.
-    pub(crate) fn from_query(q: &Query, kind: &Kind) -> Result<WatchOptions, ApiError> {
+    pub(crate) fn from_query(query: &Query, kind: &Kind) -> Result<WatchOptions, ApiError> {
         let mut errors = Vec::new();
-        let matching = q.get("resourceVersionMatch");
+        let matching = query.get("resourceVersionMatch");
         let path = Path::new("resourceVersionMatch");
-        let initial = q
+        let initial = query
             .has("sendInitialEvents")
-            .then(|| q.flag("sendInitialEvents"));
+            .then(|| query.flag("sendInitialEvents"));
         match initial {
             Some(_) if matching != "NotOlderThan" => {
                 let detail =
@@ -64,8 +64,8 @@ impl WatchOptions {
         if !errors.is_empty() {
             return Err(ApiError::invalid("meta.k8s.io", "ListOptions", "", &errors));
         }
-        let (labels, fields) = selectors(q, kind)?;
-        let timeout = q
+        let (labels, fields) = selectors(query, kind)?;
+        let timeout = query
             .get("timeoutSeconds")
             .parse()
             .ok()
@@ -74,8 +74,8 @@ impl WatchOptions {
         Ok(WatchOptions {
             labels,
             fields,
-            revision: parse_revision(q.get("resourceVersion"))?,
-            bookmarks: q.flag("allowWatchBookmarks"),
+            revision: parse_revision(query.get("resourceVersion"))?,
+            bookmarks: query.flag("allowWatchBookmarks"),
             initial_events: initial,
             timeout,
         })
@@ -125,22 +125,27 @@ impl Engine {
         &self,
         kind: &Arc<Kind>,
         namespace: &str,
-        o: WatchOptions,
+        options: WatchOptions,
     ) -> Result<Watch, ApiError> {
-        let mut filter = Filter::new(namespace, o.labels, o.fields, !kind.resource.namespaced);
+        let mut filter = Filter::new(
+            namespace,
+            options.labels,
+            options.fields,
+            !kind.resource.namespaced,
+        );
         let mut conversion = WatchConversion::new(&self.converter, kind, filter.clone());
         if conversion.is_some() {
             // Labels and fields can differ between versions: objects are selected after their conversion.
             filter = filter.location();
         }
-        let now = match o.revision {
+        let now = match options.revision {
             None => self.catch_up().await?,
             Some(r) => {
                 self.wait_for_revision(r).await?;
                 self.store.applied_revision().0
             }
         };
-        let start = match (o.revision, o.initial_events) {
+        let start = match (options.revision, options.initial_events) {
             (_, Some(true)) | (None | Some(0), None) => WatchStart::State,
             (None | Some(0), Some(false)) => WatchStart::After(now),
             (Some(r), _) => WatchStart::After(r),
@@ -156,10 +161,10 @@ impl Engine {
             backlog = conversion.convert_state(backlog).await?;
         }
         let backlog = backlog.into_iter();
-        let timeout = o
+        let timeout = options
             .timeout
             .unwrap_or_else(|| WATCH_TIME_MIN.mul_f64(1.0 + rand::random::<f64>()));
-        let bookmarks = o.bookmarks.then(|| {
+        let bookmarks = options.bookmarks.then(|| {
             let mut i = tokio::time::interval_at(
                 tokio::time::Instant::now() + BOOKMARK_INTERVAL,
                 BOOKMARK_INTERVAL,
@@ -167,8 +172,8 @@ impl Engine {
             i.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
             i
         });
-        let initial_end =
-            (o.initial_events == Some(true) && o.bookmarks).then_some(subscription.revision);
+        let initial_end = (options.initial_events == Some(true) && options.bookmarks)
+            .then_some(subscription.revision);
         let sent = subscription.revision;
         let deadline = Box::pin(tokio::time::sleep(timeout));
         Ok(Watch {

@@ -42,9 +42,9 @@ fn refused(status: StatusCode, body: &[u8]) -> CallError {
 
 impl InProcessApi {
     /// The APIService of the extension server that serves a resource.
-    pub(super) fn extension(&self, r: &Resource) -> Option<Arc<ApiService>> {
+    pub(super) fn extension(&self, resource: &Resource) -> Option<Arc<ApiService>> {
         let services = self.dispatcher.engine.kinds().api_services();
-        services.extension(r.group, r.version)
+        services.extension(resource.group, resource.version)
     }
 
     async fn call_extension(

@@ -126,32 +126,38 @@ impl WebhookMetrics {
     }
 
     /// Records a call.
-    pub(crate) fn observe(&self, o: &WebhookObservation<'_>) {
+    pub(crate) fn observe(&self, observation: &WebhookObservation<'_>) {
         let (name, kind) = (
-            o.name.to_owned(),
-            if o.is_mutating { "admit" } else { "validating" },
+            observation.name.to_owned(),
+            if observation.is_mutating {
+                "admit"
+            } else {
+                "validating"
+            },
         );
-        let (operation, code) = (o.operation, o.code.min(CODE_MAX));
+        let (operation, code) = (observation.operation, observation.code.min(CODE_MAX));
         let step = StepLabels {
             r#type: kind,
             operation,
-            rejected: text(o.is_rejected),
+            rejected: text(observation.is_rejected),
         };
         let webhook = WebhookLabels { name, step };
-        self.durations.get_or_create(&webhook).observe(o.duration);
+        self.durations
+            .get_or_create(&webhook)
+            .observe(observation.duration);
         let name = webhook.name.clone();
         let request = WebhookRequestLabels { webhook, code };
         self.requests.get_or_create(&request).inc();
-        if o.is_rejected {
+        if observation.is_rejected {
             let rejection = RejectionLabels {
                 name,
                 r#type: kind,
                 operation,
-                error_type: o.error_type,
+                error_type: observation.error_type,
                 rejection_code: code,
             };
             self.rejections.get_or_create(&rejection).inc();
-        } else if !o.error_type.is_empty() {
+        } else if !observation.error_type.is_empty() {
             let skipped = SkippedLabels { name, r#type: kind };
             self.skipped.get_or_create(&skipped).inc();
         }

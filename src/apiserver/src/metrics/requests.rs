@@ -77,15 +77,15 @@ struct RequestSeries {
 }
 
 impl RequestSeries {
-    fn record(&self, o: &Observation) {
+    fn record(&self, observation: &Observation) {
         self.count.inc();
         if let Some(duration) = &self.duration {
-            duration.observe(o.duration);
+            duration.observe(observation.duration);
         }
         if let Some(service_level) = &self.service_level {
-            service_level.observe(o.duration.saturating_sub(o.excluded));
+            service_level.observe(observation.duration.saturating_sub(observation.excluded));
         }
-        if let (Some(size), Some(bytes)) = (&self.size, o.bytes) {
+        if let (Some(size), Some(bytes)) = (&self.size, observation.bytes) {
             size.observe_whole(bytes);
         }
     }
@@ -119,9 +119,12 @@ impl RequestMetrics {
         }
     }
 
-    pub(super) fn observe(&self, o: &Observation) {
-        let [verb, group, version, resource, subresource, scope] = o.labels.addresses();
-        let (dry_run, code) = (address(o.dry_run), usize::from(o.code.as_u16()));
+    pub(super) fn observe(&self, observation: &Observation) {
+        let [verb, group, version, resource, subresource, scope] = observation.labels.addresses();
+        let (dry_run, code) = (
+            address(observation.dry_run),
+            usize::from(observation.code.as_u16()),
+        );
         let key = [
             resource,
             verb,
@@ -132,22 +135,26 @@ impl RequestMetrics {
             version,
             dry_run,
         ];
-        if o.is_terminated {
-            let (request, code) = (o.labels, o.code.as_u16());
+        if observation.is_terminated {
+            let (request, code) = (observation.labels, observation.code.as_u16());
             let ended = CodeLabels { request, code };
             self.terminations.get_or_create(&ended).inc();
         }
         if let Some(series) = self.known.read().get(&key) {
-            series.record(o);
+            series.record(observation);
             return;
         }
-        let series = self.series(o);
-        series.record(o);
+        let series = self.series(observation);
+        series.record(observation);
         self.known.write().insert(key, series);
     }
 
-    fn series(&self, o: &Observation) -> RequestSeries {
-        let (request, dry_run, code) = (o.labels, o.dry_run, o.code.as_u16());
+    fn series(&self, observation: &Observation) -> RequestSeries {
+        let (request, dry_run, code) = (
+            observation.labels,
+            observation.dry_run,
+            observation.code.as_u16(),
+        );
         let count = CountLabels {
             request,
             dry_run,

@@ -126,14 +126,14 @@ pub(super) fn accept(
         let why = "invalid kind";
         return Err(format!("{why} (expected {expected}, received {kind})"));
     }
-    for (what, entries_in) in [
+    for (what, read_field) in [
         ("name", name as fn(&Value) -> &str),
         ("namespace", namespace),
         ("UID", uid),
     ] {
-        let (had, has) = (entries_in(original), entries_in(&converted));
-        if had != has {
-            return Err(format!("must have the same {what}: {had} != {has}"));
+        let (before, after) = (read_field(original), read_field(&converted));
+        if before != after {
+            return Err(format!("must have the same {what}: {before} != {after}"));
         }
     }
     let mut metadata = original["metadata"]

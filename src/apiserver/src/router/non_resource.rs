@@ -23,14 +23,14 @@ impl Router {
     pub(super) async fn answer_non_resource(
         &self,
         path: &str,
-        q: &Query,
+        query: &Query,
         req: &Request<Incoming>,
     ) -> Response<Body> {
         let parts: Vec<&str> = path.trim_matches('/').split('/').collect();
         match parts[..] {
             ["healthz" | "livez" | "readyz", ..] => {
                 let engine = &self.dispatcher.engine;
-                let r = health::answer(path, q, engine, &self.health).await;
+                let r = health::answer(path, query, engine, &self.health).await;
                 return r.unwrap_or_else(respond::page_not_found);
             }
             ["metrics", ref rest @ ..] if req.method() == Method::GET => {
@@ -51,10 +51,10 @@ impl Router {
                 return respond::typed(StatusCode::OK, content_type, body);
             }
             ["openapi", "v2" | "v3", ..] => {
-                return self.answer_openapi(path, q, req.headers()).await;
+                return self.answer_openapi(path, query, req.headers()).await;
             }
             ["debug", "api_priority_and_fairness", table] => {
-                let dump = self.flow_control.dump(table, q, self.clock.now());
+                let dump = self.flow_control.dump(table, query, self.clock.now());
                 let page = |text| respond::typed(StatusCode::OK, "text/plain; charset=utf-8", text);
                 return dump.map_or_else(respond::page_not_found, page);
             }
@@ -231,8 +231,8 @@ fn cached(mut response: Response<Body>) -> Response<Body> {
     response
 }
 
-fn fingerprint(v: &Value) -> u64 {
+fn fingerprint(value: &Value) -> u64 {
     use sha2::Digest;
-    let d = sha2::Sha256::digest(v.to_string());
+    let d = sha2::Sha256::digest(value.to_string());
     u64::from_be_bytes(d[..8].try_into().expect("a digest has 32 bytes"))
 }

@@ -33,21 +33,24 @@ pub(super) const FAILED: &str = "error dialing backend: ";
 type ConnectResult = Result<Box<dyn Stream>, String>;
 
 /// Connects to the server that a request is forwarded to.
-pub(super) async fn dial(proxy: &StreamProxy, up: &Upstream) -> Result<Box<dyn Stream>, ApiError> {
+pub(super) async fn dial(
+    proxy: &StreamProxy,
+    upstream: &Upstream,
+) -> Result<Box<dyn Stream>, ApiError> {
     let failed = |e: &dyn Display| {
-        let why = format!("{FAILED}dial tcp {}: {e}", up.authority());
+        let why = format!("{FAILED}dial tcp {}: {e}", upstream.authority());
         ApiError::internal(why)
     };
     let connect = async {
-        let stream = reach(&proxy.tunnels, proxy.tunnels_only, up).await;
+        let stream = reach(&proxy.tunnels, proxy.tunnels_only, upstream).await;
         let stream = stream.map_err(|e| failed(&e))?;
-        if !up.tls {
+        if !upstream.tls {
             return Ok(stream);
         }
         // A kubelet's certificate is checked against the node name, because the node itself reports its address.
-        let (connector, name) = match up.backend {
-            Backend::Kubelet => (proxy.connectors.kubelets.as_ref(), &up.node),
-            Backend::Node | Backend::Pod => (Some(&proxy.connectors.others), &up.host),
+        let (connector, name) = match upstream.backend {
+            Backend::Kubelet => (proxy.connectors.kubelets.as_ref(), &upstream.node),
+            Backend::Node | Backend::Pod => (Some(&proxy.connectors.others), &upstream.host),
         };
         let Some(connector) = connector else {
             return Err(ApiError::new(
@@ -86,21 +89,21 @@ impl EndpointDialer for PodDialer {
     }
 }
 
-async fn reach(tunnels: &Tunnels, tunnels_only: bool, up: &Upstream) -> ConnectResult {
-    let Some(tunnel) = tunnels.newest_for(&up.node) else {
-        return directly(up).await;
+async fn reach(tunnels: &Tunnels, tunnels_only: bool, upstream: &Upstream) -> ConnectResult {
+    let Some(tunnel) = tunnels.newest_for(&upstream.node) else {
+        return directly(upstream).await;
     };
     // A master may have no route to pods, and its default route would lead elsewhere.
-    if up.backend == Backend::Pod || tunnels_only {
-        return through(&tunnel, up).await;
+    if upstream.backend == Backend::Pod || tunnels_only {
+        return through(&tunnel, upstream).await;
     }
     if tunnel.is_needed() {
-        let routes = (Route::Tunnel, through(&tunnel, up));
-        return first(routes, (Route::Direct, directly(up))).await.1;
+        let routes = (Route::Tunnel, through(&tunnel, upstream));
+        return first(routes, (Route::Direct, directly(upstream))).await.1;
     }
     let (route, reached) = first(
-        (Route::Direct, directly(up)),
-        (Route::Tunnel, through(&tunnel, up)),
+        (Route::Direct, directly(upstream)),
+        (Route::Tunnel, through(&tunnel, upstream)),
     )
     .await;
     if route == Route::Tunnel && reached.is_ok() {
@@ -109,10 +112,10 @@ async fn reach(tunnels: &Tunnels, tunnels_only: bool, up: &Upstream) -> ConnectR
     reached
 }
 
-async fn directly(up: &Upstream) -> ConnectResult {
-    let found = tokio::net::lookup_host((up.host.as_str(), up.port)).await;
+async fn directly(upstream: &Upstream) -> ConnectResult {
+    let found = tokio::net::lookup_host((upstream.host.as_str(), upstream.port)).await;
     let mut addresses: Vec<SocketAddr> = found.map_err(|e| e.to_string())?.collect();
-    if up.backend != Backend::Kubelet {
+    if upstream.backend != Backend::Kubelet {
         addresses.retain(|a| is_remote(a.ip()));
         if addresses.is_empty() {
             return Err("address not allowed".into());
@@ -136,8 +139,8 @@ fn is_remote(ip: IpAddr) -> bool {
     !is_local && !metadata_services::has(ip)
 }
 
-async fn through(tunnel: &Arc<Tunnel>, up: &Upstream) -> ConnectResult {
-    let stream = tunnel.dial(&up.host, up.port).await;
+async fn through(tunnel: &Arc<Tunnel>, upstream: &Upstream) -> ConnectResult {
+    let stream = tunnel.dial(&upstream.host, upstream.port).await;
     stream
         .map(|s| Box::new(s) as Box<dyn Stream>)
         .map_err(|e| kontiki_base::chain(&e))

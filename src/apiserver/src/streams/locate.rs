@@ -35,7 +35,7 @@ pub(crate) async fn locate(
     engine: &Engine,
     kind: &Arc<Kind>,
     path: &ResourcePath,
-    q: &Query,
+    query: &Query,
 ) -> Result<Upstream, ApiError> {
     let (scheme, name, port_asked) = match path.subresource.as_str() {
         "proxy" => split_name(&path.name).ok_or_else(|| invalid(kind, &path.name))?,
@@ -103,7 +103,7 @@ pub(crate) async fn locate(
                 tls: scheme == "https",
             })
         }
-        (_, subresource) => pod_stream(engine, &v, subresource, q),
+        (_, subresource) => pod_stream(engine, &v, subresource, query),
     }
 }
 
@@ -178,14 +178,14 @@ fn pod_stream(
     engine: &Engine,
     pod: &Value,
     subresource: &str,
-    q: &Query,
+    query: &Query,
 ) -> Result<Upstream, ApiError> {
     let (namespace, name) = (object::namespace(pod), object::name(pod));
     let node_name = object::text(pod, &["spec", "nodeName"]);
     let container = if subresource == "portforward" {
         String::new()
     } else {
-        container(pod, q, subresource)?
+        container(pod, query, subresource)?
     };
     if node_name.is_empty() {
         if subresource == "log" {
@@ -201,7 +201,7 @@ fn pod_stream(
         .ok_or_else(|| ApiError::not_found(catalogue::known::nodes(), node_name))?;
     let (host, port) = kubelet(&node)?;
     let flag = |from: &str, to: &str| {
-        if q.flag(from) {
+        if query.flag(from) {
             format!("{to}=1&")
         } else {
             String::new()
@@ -211,15 +211,15 @@ fn pod_stream(
         "log" => {
             let pairs = LOG_PARAMETERS
                 .iter()
-                .filter(|p| q.has(p))
-                .map(|p| format!("{p}={}&", escape(q.get(p))));
+                .filter(|p| query.has(p))
+                .map(|p| format!("{p}={}&", escape(query.get(p))));
             format!(
                 "/containerLogs/{namespace}/{name}/{container}?{}",
                 pairs.collect::<String>()
             )
         }
         "portforward" => {
-            let ports: String = q
+            let ports: String = query
                 .all("ports")
                 .map(|p| format!("port={}&", escape(p)))
                 .collect();
@@ -235,7 +235,7 @@ fn pod_stream(
             .iter()
             .map(|(from, to)| flag(from, to))
             .collect();
-            let command: String = q
+            let command: String = query
                 .all("command")
                 .map(|c| format!("command={}&", escape(c)))
                 .collect();
@@ -255,7 +255,7 @@ fn pod_stream(
 }
 
 /// The container that the request names, or the only one.
-fn container(pod: &Value, q: &Query, subresource: &str) -> Result<String, ApiError> {
+fn container(pod: &Value, query: &Query, subresource: &str) -> Result<String, ApiError> {
     let name = object::name(pod);
     let names = |key: &str| -> Vec<String> {
         object::list(pod, &["spec", key])
@@ -268,7 +268,7 @@ fn container(pod: &Value, q: &Query, subresource: &str) -> Result<String, ApiErr
         names("initContainers"),
         names("ephemeralContainers"),
     );
-    let requested = q.get("container");
+    let requested = query.get("container");
     if !requested.is_empty() {
         if [&regular, &init, &ephemeral]
             .iter()

@@ -61,7 +61,7 @@ fn protocol(headers: &HeaderMap) -> Result<Option<(&'static str, bool)>, ApiErro
 /// Serves a log request over WebSocket. Errors of the kubelet are forwarded.
 pub(super) async fn answer(
     proxy: &StreamProxy,
-    up: Upstream,
+    upstream: Upstream,
     mut req: Request<Incoming>,
 ) -> Result<Response<Body>, ApiError> {
     let protocol = protocol(req.headers())?;
@@ -82,7 +82,7 @@ pub(super) async fn answer(
     }
     // Keeps the request's audit record alive until the stream ends.
     let held = req.extensions().clone();
-    let log = forward(proxy, up, req).await?;
+    let log = forward(proxy, upstream, req).await?;
     if log.status() != StatusCode::OK {
         return Ok(log);
     }

@@ -48,11 +48,14 @@ pub(super) struct Links {
 
 impl Links {
     /// Prepares the request, whose path ends with `rest`.
-    pub(super) fn new<B>(rest: &str, up: &Upstream, req: &mut Request<B>) -> Links {
+    pub(super) fn new<B>(rest: &str, upstream: &Upstream, req: &mut Request<B>) -> Links {
         let path = req.uri().path().to_owned();
         let request_host = req.headers().get(HOST).and_then(|h| h.to_str().ok());
         let request_host = request_host.or_else(|| req.uri().authority().map(Authority::as_str));
-        let hosts = [up.authority(), request_host.unwrap_or_default().to_owned()];
+        let hosts = [
+            upstream.authority(),
+            request_host.unwrap_or_default().to_owned(),
+        ];
         let headers = req.headers_mut();
         // Links in compressed pages cannot be rewritten.
         headers.remove(ACCEPT_ENCODING);
@@ -101,8 +104,8 @@ impl Links {
     }
 
     /// Rewrites the response.
-    pub(super) fn answer(self, mut r: Response<Body>) -> Response<Body> {
-        let h = r.headers_mut();
+    pub(super) fn answer(self, mut response: Response<Body>) -> Response<Body> {
+        let h = response.headers_mut();
         // CORS headers would apply to this server, not to the one behind the proxy.
         for name in [
             ACCESS_CONTROL_ALLOW_CREDENTIALS,
@@ -118,15 +121,15 @@ impl Links {
             if let Some(Ok(l)) = through.map(|l| HeaderValue::from_str(&l)) {
                 h.insert(LOCATION, l);
             }
-            return r;
+            return response;
         }
         let media = text(CONTENT_TYPE).unwrap_or_default().split(';').next();
         let is_html = media.is_some_and(|m| m.trim().eq_ignore_ascii_case("text/html"));
         if !is_html || h.contains_key(CONTENT_ENCODING) {
-            return r;
+            return response;
         }
         h.remove(CONTENT_LENGTH);
-        r.map(|body| match body {
+        response.map(|body| match body {
             Body::Stream(page) => Body::Stream(
                 Rewritten {
                     page,

@@ -64,32 +64,44 @@ pub(super) fn authorize(
     }
 }
 
-fn read_one(node: &str, a: &Attributes<'_>, objects: &dyn ObjectReader) -> Result<(), String> {
-    if !matches!(a.verb, "get" | "list" | "watch") {
+fn read_one(
+    node: &str,
+    attributes: &Attributes<'_>,
+    objects: &dyn ObjectReader,
+) -> Result<(), String> {
+    if !matches!(attributes.verb, "get" | "list" | "watch") {
         return Err("can only read resources of this type".into());
     }
-    if !a.subresource.is_empty() {
+    if !attributes.subresource.is_empty() {
         return Err("cannot read subresource".into());
     }
-    if a.namespace.is_empty() {
+    if attributes.namespace.is_empty() {
         return Err("can only read namespaced object of this type".into());
     }
-    related(node, a, objects)
+    related(node, attributes, objects)
 }
 
-fn get_one(node: &str, a: &Attributes<'_>, objects: &dyn ObjectReader) -> Result<(), String> {
-    if a.verb != "get" {
+fn get_one(
+    node: &str,
+    attributes: &Attributes<'_>,
+    objects: &dyn ObjectReader,
+) -> Result<(), String> {
+    if attributes.verb != "get" {
         return Err("can only get individual resources of this type".into());
     }
-    if !a.subresource.is_empty() {
+    if !attributes.subresource.is_empty() {
         return Err("cannot get subresource".into());
     }
-    related(node, a, objects)
+    related(node, attributes, objects)
 }
 
 /// Allows requests for objects that the node or one of its pods uses.
-fn related(node: &str, a: &Attributes<'_>, objects: &dyn ObjectReader) -> Result<(), String> {
-    if a.name.is_empty() {
+fn related(
+    node: &str,
+    attributes: &Attributes<'_>,
+    objects: &dyn ObjectReader,
+) -> Result<(), String> {
+    if attributes.name.is_empty() {
         return Err("No Object name found".into());
     }
     let is_used = |plural: &str, namespace: &str, name: &str| {
@@ -97,9 +109,16 @@ fn related(node: &str, a: &Attributes<'_>, objects: &dyn ObjectReader) -> Result
             p.namespace == namespace && p.names_of(plural).any(|n| n == name)
         })
     };
-    let object = || objects.get(a.group, a.resource, a.namespace, a.name);
+    let object = || {
+        objects.get(
+            attributes.group,
+            attributes.resource,
+            attributes.namespace,
+            attributes.name,
+        )
+    };
     let is_on_node = |path: &[&str]| object().is_some_and(|o| text(&o, path) == node);
-    let is_related = match a.resource {
+    let is_related = match attributes.resource {
         "persistentvolumes" => object().is_some_and(|v| {
             let claim = |key| text(&v, &["spec", "claimRef", key]);
             is_used("persistentvolumeclaims", claim("namespace"), claim("name"))
@@ -107,18 +126,18 @@ fn related(node: &str, a: &Attributes<'_>, objects: &dyn ObjectReader) -> Result
         "volumeattachments" => is_on_node(&["spec", "nodeName"]),
         "resourceslices" => is_on_node(&["spec", "nodeName"]),
         "pods" => objects.any_pod_on(node, &mut |p| {
-            (p.namespace, p.name) == (a.namespace, a.name)
+            (p.namespace, p.name) == (attributes.namespace, attributes.name)
         }),
         "secrets" => {
-            is_used(a.resource, a.namespace, a.name)
-                || is_volume_secret(node, a.namespace, a.name, objects)
-                || gateway_references::is_secret(a.namespace, a.name, objects)
+            is_used(attributes.resource, attributes.namespace, attributes.name)
+                || is_volume_secret(node, attributes.namespace, attributes.name, objects)
+                || gateway_references::is_secret(attributes.namespace, attributes.name, objects)
         }
         "configmaps" => {
-            is_used(a.resource, a.namespace, a.name)
-                || gateway_references::is_config_map(a.namespace, a.name, objects)
+            is_used(attributes.resource, attributes.namespace, attributes.name)
+                || gateway_references::is_config_map(attributes.namespace, attributes.name, objects)
         }
-        plural => is_used(plural, a.namespace, a.name),
+        plural => is_used(plural, attributes.namespace, attributes.name),
     };
     is_related
         .then_some(())
@@ -164,26 +183,29 @@ fn references_secret(volume: &Value, claim_namespace: &str, namespace: &str, nam
     })
 }
 
-fn node_lease(node: &str, a: &Attributes<'_>) -> Result<(), String> {
-    if a.namespace != NODE_LEASE_NAMESPACE {
+fn node_lease(node: &str, attributes: &Attributes<'_>) -> Result<(), String> {
+    if attributes.namespace != NODE_LEASE_NAMESPACE {
         return Err(format!(
             "can only access leases in the {NODE_LEASE_NAMESPACE:?} system namespace"
         ));
     }
-    same_name(node, a, "node lease")
+    same_name(node, attributes, "node lease")
 }
 
 /// Allows requests for the object with the node's name. The name of a new object is not known yet.
-fn same_name(node: &str, a: &Attributes<'_>, what: &str) -> Result<(), String> {
-    if !matches!(a.verb, "get" | "create" | "update" | "patch" | "delete") {
+fn same_name(node: &str, attributes: &Attributes<'_>, what: &str) -> Result<(), String> {
+    if !matches!(
+        attributes.verb,
+        "get" | "create" | "update" | "patch" | "delete"
+    ) {
         return Err(format!(
             "can only get, create, update, patch, or delete a {what}"
         ));
     }
-    if !a.subresource.is_empty() {
+    if !attributes.subresource.is_empty() {
         return Err(format!("cannot authorize {what} subresources"));
     }
-    if a.verb != "create" && a.name != node {
+    if attributes.verb != "create" && attributes.name != node {
         return Err(format!(
             "can only access {what} with the same name as the requesting node"
         ));
@@ -193,14 +215,18 @@ fn same_name(node: &str, a: &Attributes<'_>, what: &str) -> Result<(), String> {
 
 fn resource_slice(
     node: &str,
-    a: &Attributes<'_>,
+    attributes: &Attributes<'_>,
     objects: &dyn ObjectReader,
 ) -> Result<(), String> {
-    match a.verb {
-        _ if !a.subresource.is_empty() => Err("cannot authorize ResourceSlice subresources".into()),
+    match attributes.verb {
+        _ if !attributes.subresource.is_empty() => {
+            Err("cannot authorize ResourceSlice subresources".into())
+        }
         "create" => Ok(()),
-        "get" | "update" | "patch" | "delete" => related(node, a, objects),
-        "list" | "watch" | "deletecollection" if selects(a, "spec.nodeName", node) => Ok(()),
+        "get" | "update" | "patch" | "delete" => related(node, attributes, objects),
+        "list" | "watch" | "deletecollection" if selects(attributes, "spec.nodeName", node) => {
+            Ok(())
+        }
         _ => Err(
             "can only list/watch/deletecollection resourceslices with nodeName field selector"
                 .into(),
@@ -208,26 +234,26 @@ fn resource_slice(
     }
 }
 
-fn node_object(node: &str, a: &Attributes<'_>) -> Result<(), String> {
-    match (a.subresource, a.verb) {
+fn node_object(node: &str, attributes: &Attributes<'_>) -> Result<(), String> {
+    match (attributes.subresource, attributes.verb) {
         ("", "create" | "update" | "patch") | ("status", "update" | "patch") => Ok(()),
-        ("", "get" | "list" | "watch") if a.name == node => Ok(()),
-        ("", "get" | "list" | "watch") if a.name.is_empty() => Err(format!(
+        ("", "get" | "list" | "watch") if attributes.name == node => Ok(()),
+        ("", "get" | "list" | "watch") if attributes.name.is_empty() => Err(format!(
             "node '{node}' cannot read all nodes, only its own Node object"
         )),
         ("", "get" | "list" | "watch") => Err(format!(
             "node '{node}' cannot read '{}', only its own Node object",
-            a.name
+            attributes.name
         )),
         _ => Err(String::new()),
     }
 }
 
-fn pod(node: &str, a: &Attributes<'_>, objects: &dyn ObjectReader) -> Result<(), String> {
-    match (a.subresource, a.verb) {
-        ("", "get") => get_one(node, a, objects),
-        ("", "list" | "watch") if selects(a, "spec.nodeName", node) => Ok(()),
-        ("", "list" | "watch") if !a.name.is_empty() => related(node, a, objects),
+fn pod(node: &str, attributes: &Attributes<'_>, objects: &dyn ObjectReader) -> Result<(), String> {
+    match (attributes.subresource, attributes.verb) {
+        ("", "get") => get_one(node, attributes, objects),
+        ("", "list" | "watch") if selects(attributes, "spec.nodeName", node) => Ok(()),
+        ("", "list" | "watch") if !attributes.name.is_empty() => related(node, attributes, objects),
         ("", "list" | "watch") => {
             Err("can only list/watch pods with spec.nodeName field selector".into())
         }
@@ -239,8 +265,8 @@ fn pod(node: &str, a: &Attributes<'_>, objects: &dyn ObjectReader) -> Result<(),
 }
 
 /// Whether the field selector of the request selects this value.
-fn selects(a: &Attributes<'_>, field: &str, value: &str) -> bool {
-    let selector = fields::Selector::parse(a.field_selector).unwrap_or_default();
+fn selects(attributes: &Attributes<'_>, field: &str, value: &str) -> bool {
+    let selector = fields::Selector::parse(attributes.field_selector).unwrap_or_default();
     selector.exact(field) == Some(value)
 }
 

@@ -40,13 +40,13 @@ impl MatchCriteria {
         )
     }
 
-    fn new(v: &Value, rules: Option<Vec<Rule>>, excluded: Vec<Rule>) -> MatchCriteria {
+    fn new(value: &Value, rules: Option<Vec<Rule>>, excluded: Vec<Rule>) -> MatchCriteria {
         MatchCriteria {
             rules,
             excluded,
-            matches_equivalents: text(v, &["matchPolicy"]) != "Exact",
-            namespace_selector: read_selector(v.get("namespaceSelector")),
-            object_selector: read_selector(v.get("objectSelector")),
+            matches_equivalents: text(value, &["matchPolicy"]) != "Exact",
+            namespace_selector: read_selector(value.get("namespaceSelector")),
+            object_selector: read_selector(value.get("objectSelector")),
         }
     }
 
@@ -144,8 +144,8 @@ impl MatchCriteria {
     }
 }
 
-fn rules(v: &Value, key: &str) -> Vec<Rule> {
-    list(v, &[key]).iter().map(Rule::new).collect()
+fn rules(value: &Value, key: &str) -> Vec<Rule> {
+    list(value, &[key]).iter().map(Rule::new).collect()
 }
 
 /// Parses a label selector. A missing one matches everything.

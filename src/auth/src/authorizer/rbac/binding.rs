@@ -84,8 +84,8 @@ impl RoleRef {
 
 impl Subject {
     /// Reads a subject of a binding in this namespace; `None` if it can match no user.
-    fn parse(v: &Value, binding_namespace: &str) -> Option<Subject> {
-        let (kind, name) = (text(v, &["kind"]), text(v, &["name"]));
+    fn parse(value: &Value, binding_namespace: &str) -> Option<Subject> {
+        let (kind, name) = (text(value, &["kind"]), text(value, &["name"]));
         let plain = |is_group| Subject {
             is_group,
             name: name.into(),
@@ -95,7 +95,7 @@ impl Subject {
             "User" => Some(plain(false)),
             "Group" => Some(plain(true)),
             "ServiceAccount" => {
-                let namespace = match text(v, &["namespace"]) {
+                let namespace = match text(value, &["namespace"]) {
                     "" => binding_namespace,
                     own => own,
                 };

@@ -87,25 +87,25 @@ pub fn check(
 
 /// Checks that the user has all permissions of these rules.
 fn check_covered(
-    w: &RoleWrite<'_>,
+    write: &RoleWrite<'_>,
     rbac: &RbacAuthorizer,
     requested: &[PolicyRule],
 ) -> Result<(), ApiError> {
-    let (owned, missing_roles) = rbac.rules_for(w.user, w.namespace);
+    let (owned, missing_roles) = rbac.rules_for(write.user, write.namespace);
     let uncovered = uncovered(&owned, requested);
     if uncovered.is_empty() {
         return Ok(());
     }
     let mut why = format!(
         "user {:?} (groups={}) is attempting to grant RBAC permissions not currently held:\n{}",
-        w.user.name,
-        quoted(&w.user.groups),
+        write.user.name,
+        quoted(&write.user.groups),
         describe(uncovered)
     );
     if !missing_roles.is_empty() {
         why += &format!("; resolution errors: [{missing_roles}]");
     }
-    Err(ApiError::forbidden(w.resource, w.name, why))
+    Err(ApiError::forbidden(write.resource, write.name, why))
 }
 
 /// Whether only fields differ that the garbage collector writes.

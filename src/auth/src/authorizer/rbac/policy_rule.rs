@@ -26,9 +26,9 @@ pub struct PolicyRule {
 
 impl PolicyRule {
     /// Reads a rule of a role.
-    pub fn parse(v: &Value) -> PolicyRule {
+    pub fn parse(value: &Value) -> PolicyRule {
         let texts = |key| {
-            let all = list(v, &[key]).iter();
+            let all = list(value, &[key]).iter();
             all.filter_map(Value::as_str).map(str::to_owned).collect()
         };
         PolicyRule {
@@ -74,19 +74,23 @@ impl PolicyRule {
     }
 
     /// Whether the rule allows the request.
-    pub fn allows(&self, a: &Attributes<'_>) -> bool {
-        if !has(&self.verbs, a.verb) {
+    pub fn allows(&self, attributes: &Attributes<'_>) -> bool {
+        if !has(&self.verbs, attributes.verb) {
             return false;
         }
-        if a.resource.is_empty() {
+        if attributes.resource.is_empty() {
             return self
                 .non_resource_urls
                 .iter()
-                .any(|u| url_matches(u, a.path));
+                .any(|u| url_matches(u, attributes.path));
         }
-        has(&self.api_groups, a.group)
-            && self.resources.iter().any(|r| resource_matches(r, a))
-            && (self.resource_names.is_empty() || self.resource_names.iter().any(|n| n == a.name))
+        has(&self.api_groups, attributes.group)
+            && self
+                .resources
+                .iter()
+                .any(|r| resource_matches(r, attributes))
+            && (self.resource_names.is_empty()
+                || self.resource_names.iter().any(|n| n == attributes.name))
     }
 
     /// Whether it allows everything that the other rule allows, which comes from [`PolicyRule::split`].
@@ -203,14 +207,15 @@ fn has(list: &[String], one: &str) -> bool {
     list.iter().any(|x| x == ALL || x == one)
 }
 
-fn resource_matches(rule_resource: &str, a: &Attributes<'_>) -> bool {
+fn resource_matches(rule_resource: &str, attributes: &Attributes<'_>) -> bool {
     if rule_resource == ALL {
         return true;
     }
     match rule_resource.split_once('/') {
-        None => a.subresource.is_empty() && rule_resource == a.resource,
+        None => attributes.subresource.is_empty() && rule_resource == attributes.resource,
         Some((resource, subresource)) => {
-            subresource == a.subresource && (resource == ALL || resource == a.resource)
+            subresource == attributes.subresource
+                && (resource == ALL || resource == attributes.resource)
         }
     }
 }
