@@ -9,7 +9,7 @@
 //! and renamed, and objects appear when their last part is confirmed. Only snapshots with such a name, of the right
 //! cluster, are ever deleted. Files are readable only by their owner: a snapshot contains the cluster's keys.
 //!
-//! **What it must never know.** The contents of a snapshot: it moves bytes.
+//! **Out of scope.** This crate treats snapshots as opaque bytes, and never parses them.
 
 mod bucket;
 mod credentials;

@@ -2,7 +2,7 @@
 //!
 //! Entry point: [`Dns::start`]. The records follow the Kubernetes DNS specification (schema version 1.1.0): services, their ports
 //! and endpoints, pods by address, reverse lookups. Other names are forwarded to the resolvers in the ConfigMap
-//! `kube-system/kube-dns`, or to those of the host.
+//! `kube-system/kube-dns`, or to the host's resolvers.
 //!
 //! A request goes from `server` (UDP, TCP) to `resolver`, which has three sources: `records` (the cluster's zone), `static_hosts`
 //! (names with fixed addresses) and `forward` (other resolvers, with a cache).
@@ -10,8 +10,8 @@
 //! Invariants:
 //! - A name in the cluster's zone is never forwarded. Until the caches are synced, or loaded from disk, such a name is answered late
 //!   or with SERVFAIL, never with a wrong NXDOMAIN.
-//! - No request can make the server panic, wait without end or grow: requests in flight, connections and the cache have limits.
-//! - The server never queries itself, nor a resolver that forwards to it. It does not know how its addresses got onto the node.
+//! - No request can make the server panic, hang or grow without bound: requests in flight, connections and the cache have limits.
+//! - The server never queries itself, nor a resolver that forwards to it. The caller assigns its addresses to the node.
 
 mod cache;
 mod cluster;

@@ -1,4 +1,4 @@
-//! `kontiki down` and `kontiki reset`: stops the node of a run directory, and removes what it has created on the machine.
+//! `kontiki down` and `kontiki reset`: stops the node process, and removes its containers, links, rules, mounts, cgroups and files.
 
 use std::path::Path;
 

@@ -27,7 +27,7 @@ pub(crate) async fn load_private_key(
     key.map_err(|e| NetworkError::WireGuardKey(path.clone(), e))
 }
 
-/// The underlay of each family, and the MTU of pods that all of them allow.
+/// Returns the underlay (the link for traffic between nodes) of each family, and the pod MTU that all of them allow.
 pub(crate) async fn find_underlays(
     config: &NetworkConfig,
     links: &dyn Links,

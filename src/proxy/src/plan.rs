@@ -93,14 +93,14 @@ pub enum Masquerade {
     All,
 }
 
-/// What the node does with packets for a [`Frontend`].
+/// The forwarding rule for the packets to a [`Frontend`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceRoute {
     /// The Service that the route belongs to.
     pub service: Arc<ServiceName>,
     /// Whether the frontend is a cluster IP of the node's Service range. Other Services cannot claim it.
     pub internal: bool,
-    /// Where packets are sent.
+    /// The target of the packets.
     pub target: Target,
     /// Which packets get the node's address as their source.
     pub masquerade: Masquerade,

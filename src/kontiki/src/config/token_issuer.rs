@@ -1,4 +1,4 @@
-//! The options for the issuer of the tokens of service accounts.
+//! Resolves and validates the issuer URLs of service account tokens. No I/O.
 
 use anyhow::{Result, ensure};
 use kontiki_apiserver::TokenIssuer;
