@@ -188,7 +188,7 @@ async fn reconcile(
         .filter(|l| plan.stale_leases.contains(&l.metadata.name))
     {
         let m = &lease.metadata;
-        let options = DeleteOptions::of_uid(&m.uid).at_revision(&m.resource_version);
+        let options = DeleteOptions::for_uid(&m.uid).at_revision(&m.resource_version);
         match client
             .delete(known::leases(), LEASES, &m.name, &options)
             .await

@@ -161,8 +161,8 @@ mod tests {
     use super::*;
 
     fn uris(names: &[&str]) -> Vec<http::Uri> {
-        let of = |n: &&str| parse_address(&format!("https://{n}:6443")).expect("an address");
-        names.iter().map(of).collect()
+        let to_uri = |n: &&str| parse_address(&format!("https://{n}:6443")).expect("an address");
+        names.iter().map(to_uri).collect()
     }
 
     #[test]

@@ -247,9 +247,9 @@ fn unavailable(
     impl Fn(&http::Request<Incoming>, &str) -> http::Response<Body> + Clone + Send + Sync + 'static,
 ) {
     let count = Arc::new(AtomicUsize::new(0));
-    let asked = count.clone();
+    let requests = count.clone();
     let answer = move |_: &http::Request<Incoming>, _: &str| {
-        if asked.fetch_add(1, Ordering::SeqCst) >= calls {
+        if requests.fetch_add(1, Ordering::SeqCst) >= calls {
             return full(201, &json!({"metadata": {"name": "made"}}));
         }
         let mut r = full(status, &json!({}));
@@ -269,7 +269,7 @@ async fn requests_are_retried_after_retry_after() {
             .await
     };
     for status in [429, 503] {
-        let (asked, busy) = unavailable(2, status);
+        let (requests, busy) = unavailable(2, status);
         let (other_asked, good) = unavailable(0, status);
         let url = |at: SocketAddr| format!("https://{at}");
         let busy = url(serve_with(&ca, busy).await);
@@ -278,7 +278,7 @@ async fn requests_are_retried_after_retry_after() {
         create(both).await.expect("the other master is available");
         let counts = || {
             (
-                asked.load(Ordering::SeqCst),
+                requests.load(Ordering::SeqCst),
                 other_asked.load(Ordering::SeqCst),
             )
         };
@@ -288,19 +288,19 @@ async fn requests_are_retried_after_retry_after() {
         assert_eq!(counts().0, 3);
     }
     // The number of retries is limited, and a write that may have had an effect is not retried.
-    let (asked, never) = unavailable(usize::MAX, 503);
+    let (requests, never) = unavailable(usize::MAX, 503);
     let never = format!("https://{}", serve_with(&ca, never).await);
     let client = RestClient::new(&config(&ca, vec![never])).expect("a client");
     let e = create(client)
         .await
         .expect_err("the master stays unavailable");
     assert!(matches!(e, CallError::Refused(_)), "{e:?}");
-    assert_eq!(asked.load(Ordering::SeqCst), 6);
-    let (asked, unknown) = unavailable(usize::MAX, 504);
+    assert_eq!(requests.load(Ordering::SeqCst), 6);
+    let (requests, unknown) = unavailable(usize::MAX, 504);
     let unknown = format!("https://{}", serve_with(&ca, unknown).await);
     let client = RestClient::new(&config(&ca, vec![unknown])).expect("a client");
     create(client).await.expect_err("the outcome is unknown");
-    assert_eq!(asked.load(Ordering::SeqCst), 1);
+    assert_eq!(requests.load(Ordering::SeqCst), 1);
 }
 
 #[tokio::test]

@@ -25,7 +25,7 @@ use sha2::{Digest, Sha256};
 use crate::context::ControllerContext;
 use crate::controller_utils::{add_claim_indexer, add_node_indexer, pods_of_claim, pods_on_node};
 use crate::views::{
-    CsiDriver, Node, PersistentVolume, PersistentVolumeClaim, Pod, VolumeAttachment,
+    CsiDriver, NodeView, PersistentVolume, PersistentVolumeClaim, Pod, VolumeAttachment,
 };
 use crate::writes::{delete_if_unchanged, patch_if_unchanged};
 use plan::{Attachment, AttachmentPlan, PlanInput, WantedVolume, plan, unique_name};
@@ -46,7 +46,7 @@ struct NodeMemory {
 }
 
 struct AttachDetachController {
-    nodes: Informer<Node>,
+    nodes: Informer<NodeView>,
     pods: Informer<Pod>,
     claims: Informer<PersistentVolumeClaim>,
     volumes: Informer<PersistentVolume>,
@@ -259,7 +259,7 @@ impl AttachDetachController {
     async fn execute(
         &self,
         node_name: &str,
-        node: Option<&Node>,
+        node: Option<&NodeView>,
         plan: &AttachmentPlan<'_>,
         wanted: &[WantedVolume],
     ) -> Result<(), CallError> {
@@ -343,10 +343,10 @@ impl AttachDetachController {
         }
         for w in wanted {
             let name = &w.volume.metadata.name;
-            let mut of_volume = attachments
+            let mut volume_attachments = attachments
                 .iter()
                 .filter(|a| a.object.spec.source.persistent_volume_name.as_ref() == Some(name));
-            let error = of_volume.find_map(|a| a.object.status.attach_error.as_ref());
+            let error = volume_attachments.find_map(|a| a.object.status.attach_error.as_ref());
             if let Some(e) = error {
                 let why = &e.message;
                 let text = format!("AttachVolume.Attach failed for volume {name:?} : {why}");

@@ -121,7 +121,7 @@ impl CronJobController {
         let m = &job.metadata;
         let options = DeleteOptions {
             propagation_policy: Some("Background"),
-            ..DeleteOptions::of_uid(&m.uid)
+            ..DeleteOptions::for_uid(&m.uid)
         };
         let about = ObjectRef::new(known::cronjobs(), &cron_job.metadata);
         let deleted = self

@@ -24,7 +24,9 @@ use serde_json::json;
 
 use crate::context::ControllerContext;
 use crate::signers::{NODE_USER_PREFIX, Signer};
-use crate::views::{CertificateSigningRequest, Condition, CsrState, EndpointSlice, Lease, Node};
+use crate::views::{
+    CertificateSigningRequest, Condition, CsrState, EndpointSlice, Lease, NodeView,
+};
 use crate::writes::patch_if_unchanged;
 use serving::ServingDecision;
 
@@ -52,7 +54,7 @@ impl CsrKey {
 
 struct CsrApprovingController {
     requests: Informer<CertificateSigningRequest>,
-    nodes: Informer<Node>,
+    nodes: Informer<NodeView>,
     leases: Informer<Lease>,
     slices: Informer<EndpointSlice>,
     queue: WorkQueue<CsrKey>,
@@ -66,7 +68,7 @@ struct CsrApprovingController {
 pub fn start(context: &ControllerContext, reserved_names: SubjectAltNames) {
     let requests =
         context.informer::<CertificateSigningRequest>(known::certificatesigningrequests());
-    let nodes = context.informer::<Node>(known::nodes());
+    let nodes = context.informer::<NodeView>(known::nodes());
     let selection = Selection {
         namespace: LEASE_NAMESPACE.into(),
         ..Selection::default()
@@ -163,8 +165,8 @@ enum NodeLiveness {
     Alive,
 }
 
-fn liveness(node: Option<&Node>, lease: Option<&Lease>, before: Option<&str>) -> NodeLiveness {
-    let ready = |n: &&Node| n.condition("Ready").is_some_and(|c| c.status == "True");
+fn liveness(node: Option<&NodeView>, lease: Option<&Lease>, before: Option<&str>) -> NodeLiveness {
+    let ready = |n: &&NodeView| n.condition("Ready").is_some_and(|c| c.status == "True");
     if node.filter(ready).is_none() {
         return NodeLiveness::Dead;
     }
@@ -364,7 +366,7 @@ mod tests {
 
     #[test]
     fn a_node_is_alive_while_it_renews_its_lease() {
-        let node = |ready: &str| -> Node {
+        let node = |ready: &str| -> NodeView {
             let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
             serde_json::from_value(json!({"metadata": {"name": "n1"}, "status": status}))
                 .expect("a node")

@@ -93,8 +93,8 @@ fn plan(csr: &CertificateSigningRequest, duration: Duration, now: Timestamp) -> 
 }
 
 /// The validity of a certificate: the requested duration, within limits.
-fn requested_duration(asked_seconds: Option<i64>, longest: Duration) -> Duration {
-    match asked_seconds {
+fn requested_duration(requested_seconds: Option<i64>, longest: Duration) -> Duration {
+    match requested_seconds {
         None => longest,
         Some(s) => Duration::from_secs(u64::try_from(s).unwrap_or_default())
             .max(CERTIFICATE_DURATION_MIN)

@@ -26,7 +26,7 @@ use crate::controller_utils::{
     RevisionHistory, add_pod_indexers, enqueue_controllers_of, orphan_pods, pod_from_template,
     pods_controlled_by, slow_start_batch,
 };
-use crate::views::{DaemonSet, Node, Pod};
+use crate::views::{DaemonSet, NodeView, Pod};
 use crate::writes::{is_namespace_terminating, patch_if_unchanged};
 
 use placement::{assign_to_node, with_tolerations};
@@ -53,7 +53,7 @@ struct NodeBackoff {
 struct DaemonSetController {
     sets: Informer<DaemonSet>,
     pods: Informer<Pod>,
-    nodes: Informer<Node>,
+    nodes: Informer<NodeView>,
     history: RevisionHistory,
     client: Client,
     recorder: EventRecorder,
@@ -73,7 +73,7 @@ fn daemonsets() -> &'static Resource {
 pub fn start(context: &ControllerContext) {
     let sets = context.informer::<DaemonSet>(daemonsets());
     let pods = context.informer::<Pod>(known::pods());
-    let nodes = context.informer::<Node>(known::nodes());
+    let nodes = context.informer::<NodeView>(known::nodes());
     add_pod_indexers(&pods);
     let expectations = DeletionExpectations::new(&pods);
     let queue: WorkQueue<Key> = WorkQueue::default();
@@ -234,11 +234,13 @@ impl DaemonSetController {
             );
             self.recorder.warning(about, "FailedDaemonPod", text);
             let mut backoffs = self.backoffs.lock();
-            let of_set = backoffs.entry(set.metadata.uid.clone()).or_default();
-            let entry = of_set.entry(node.clone()).or_insert_with(|| NodeBackoff {
-                backoff: Backoff::new(FAILED_POD_BACKOFF_INITIAL, FAILED_POD_BACKOFF_MAX),
-                until: Instant::now(),
-            });
+            let node_backoffs = backoffs.entry(set.metadata.uid.clone()).or_default();
+            let entry = node_backoffs
+                .entry(node.clone())
+                .or_insert_with(|| NodeBackoff {
+                    backoff: Backoff::new(FAILED_POD_BACKOFF_INITIAL, FAILED_POD_BACKOFF_MAX),
+                    until: Instant::now(),
+                });
             entry.until = Instant::now() + entry.backoff.next_delay();
         }
     }

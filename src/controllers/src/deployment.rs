@@ -62,8 +62,8 @@ pub fn start(context: &ControllerContext) {
         }
         let owner = pod.metadata.controller().filter(|o| o.kind == "ReplicaSet");
         let set = owner.and_then(|o| s.get(&pod.metadata.namespace, &o.name));
-        if let Some(d) = set.as_ref().and_then(|s| s.metadata.controller()) {
-            q.add((pod.metadata.namespace.clone(), d.name.clone()));
+        if let Some(deployment) = set.as_ref().and_then(|s| s.metadata.controller()) {
+            q.add((pod.metadata.namespace.clone(), deployment.name.clone()));
         }
     });
     let controller = DeploymentController {
@@ -89,23 +89,23 @@ impl Reconciler<Key> for DeploymentController {
             self.sets.wait_for_sync(),
             self.pods.wait_for_sync()
         );
-        let Some(d) = self.deployments.get(&key.0, &key.1) else {
+        let Some(deployment) = self.deployments.get(&key.0, &key.1) else {
             return Ok(Action::AwaitChange);
         };
-        if d.selector().is_everything() {
-            let about = ObjectRef::new(known::deployments(), &d.metadata);
+        if deployment.selector().is_everything() {
+            let about = ObjectRef::new(known::deployments(), &deployment.metadata);
             let text = "This deployment is selecting all pods. A non-empty selector is required.";
             self.recorder.warning(about, "SelectingAll", text);
             return Ok(Action::AwaitChange);
         }
-        let sets = self.claim_replica_sets(&d).await?;
+        let sets = self.claim_replica_sets(&deployment).await?;
         let plan = plan(
-            &d,
+            &deployment,
             &sets,
             |new| self.has_old_pods(&sets, new),
             self.context.clock.now(),
         );
-        let mut current = (*d).clone();
+        let mut current = (*deployment).clone();
         for command in plan.commands {
             self.execute(&mut current, command).await?;
         }
@@ -117,11 +117,14 @@ impl Reconciler<Key> for DeploymentController {
 
 impl DeploymentController {
     /// The ReplicaSets that a Deployment controls, after adoption and release.
-    async fn claim_replica_sets(&self, d: &Deployment) -> Result<Vec<Arc<ReplicaSet>>, CallError> {
-        let (selector, r) = (d.selector(), known::replicasets());
-        let owner = Owner::new(known::deployments(), &d.metadata);
+    async fn claim_replica_sets(
+        &self,
+        deployment: &Deployment,
+    ) -> Result<Vec<Arc<ReplicaSet>>, CallError> {
+        let (selector, r) = (deployment.selector(), known::replicasets());
+        let owner = Owner::new(known::deployments(), &deployment.metadata);
         let refs = ControllerRefManager::new(owner, &self.client, r, &self.sets);
-        let all = self.sets.in_namespace(&d.metadata.namespace);
+        let all = self.sets.in_namespace(&deployment.metadata.namespace);
         refs.claim(all, |s| selector.matches(&s.metadata.labels))
             .await
     }
@@ -136,13 +139,17 @@ impl DeploymentController {
         sets.iter().any(|s| is_old(s) && has_pods(s))
     }
 
-    async fn execute(&self, d: &mut Deployment, command: Command) -> Result<(), CallError> {
+    async fn execute(
+        &self,
+        deployment: &mut Deployment,
+        command: Command,
+    ) -> Result<(), CallError> {
         match command {
             Command::CreateReplicaSet {
                 hash,
                 replicas,
                 annotations,
-            } => self.create(d, &hash, replicas, &annotations).await,
+            } => self.create(deployment, &hash, replicas, &annotations).await,
             Command::Scale {
                 set,
                 replicas,
@@ -152,19 +159,19 @@ impl DeploymentController {
                 let patch = json!({"metadata": metadata, "spec": {"replicas": replicas}});
                 self.patch_replica_set(&set, patch).await?;
                 if replicas != set.replicas() {
-                    self.record_scaling(d, &set.metadata.name, set.replicas(), replicas);
+                    self.record_scaling(deployment, &set.metadata.name, set.replicas(), replicas);
                 }
                 Ok(())
             }
             Command::SyncReplicaSet { set, annotations } => {
                 let metadata = json!({ "annotations": annotations });
-                let spec = json!({"minReadySeconds": d.spec.min_ready_seconds});
+                let spec = json!({"minReadySeconds": deployment.spec.min_ready_seconds});
                 let patch = json!({"metadata": metadata, "spec": spec});
                 self.patch_replica_set(&set, patch).await
             }
             Command::DeleteReplicaSet(set) => {
                 let m = &set.metadata;
-                let options = DeleteOptions::of_uid(&m.uid).at_revision(&m.resource_version);
+                let options = DeleteOptions::for_uid(&m.uid).at_revision(&m.resource_version);
                 let r = known::replicasets();
                 match self.client.delete(r, &m.namespace, &m.name, &options).await {
                     Err(e) if !e.is_not_found() => Err(e),
@@ -173,41 +180,42 @@ impl DeploymentController {
             }
             Command::SetRevision(revision) => {
                 let patch = json!({"metadata": {"annotations": {REVISION: revision}}});
-                self.patch_deployment(d, "", patch).await
+                self.patch_deployment(deployment, "", patch).await
             }
             Command::SetStatus(status) => {
                 let patch = json!({ "status": status });
-                self.patch_deployment(d, "status", patch).await
+                self.patch_deployment(deployment, "status", patch).await
             }
         }
     }
 
     async fn create(
         &self,
-        d: &mut Deployment,
+        deployment: &mut Deployment,
         hash: &str,
         replicas: i32,
         annotations: &BTreeMap<String, String>,
     ) -> Result<(), CallError> {
-        let set = new_replica_set(d, hash, replicas, annotations);
+        let set = new_replica_set(deployment, hash, replicas, annotations);
         match self
             .client
-            .create(known::replicasets(), &d.metadata.namespace, &set)
+            .create(known::replicasets(), &deployment.metadata.namespace, &set)
             .await
         {
             Ok(created) => {
                 self.sets.observe_write(&created);
                 if replicas > 0 {
-                    self.record_scaling(d, object::name(&created), 0, replicas);
+                    self.record_scaling(deployment, object::name(&created), 0, replicas);
                 }
                 Ok(())
             }
             Err(e) if e.is_already_exists() => {
-                self.resolve_collision(d, object::name(&set), e).await
+                self.resolve_collision(deployment, object::name(&set), e)
+                    .await
             }
             Err(e) if is_namespace_terminating(&e) => Ok(()),
             Err(e) => {
-                let about = ObjectRef::new(known::deployments(), &d.metadata);
+                let about = ObjectRef::new(known::deployments(), &deployment.metadata);
                 let text = format!(
                     "Failed to create new replica set {:?}: {e}",
                     object::name(&set)
@@ -222,25 +230,25 @@ impl DeploymentController {
     /// second case the collision count is incremented, which changes the next hash.
     async fn resolve_collision(
         &self,
-        d: &mut Deployment,
+        deployment: &mut Deployment,
         name: &str,
         e: CallError,
     ) -> Result<(), CallError> {
         let existing: Value = self
             .client
-            .get(known::replicasets(), &d.metadata.namespace, name)
+            .get(known::replicasets(), &deployment.metadata.namespace, name)
             .await?;
         if let Ok(set) = serde_json::from_value::<ReplicaSet>(existing.clone()) {
             let owner = set.metadata.controller();
-            let is_owned = owner.is_some_and(|o| o.uid == d.metadata.uid);
-            if is_owned && find_new_replica_set(d, &[Arc::new(set)]).is_some() {
+            let is_owned = owner.is_some_and(|o| o.uid == deployment.metadata.uid);
+            if is_owned && find_new_replica_set(deployment, &[Arc::new(set)]).is_some() {
                 self.sets.observe_write(&existing);
                 return Ok(());
             }
         }
-        let count = d.status.collision_count.unwrap_or(0) + 1;
+        let count = deployment.status.collision_count.unwrap_or(0) + 1;
         let patch = json!({"status": {"collisionCount": count}});
-        self.patch_deployment(d, "status", patch).await?;
+        self.patch_deployment(deployment, "status", patch).await?;
         Err(e)
     }
 
@@ -254,25 +262,25 @@ impl DeploymentController {
     /// Patches a Deployment and updates the resourceVersion of the local copy, so that further patches do not conflict.
     async fn patch_deployment(
         &self,
-        d: &mut Deployment,
+        deployment: &mut Deployment,
         subresource: &'static str,
         patch: Value,
     ) -> Result<(), CallError> {
         let (informer, r) = (&self.deployments, known::deployments());
         let written =
-            patch_if_unchanged(&self.client, informer, r, &*d, subresource, patch).await?;
+            patch_if_unchanged(&self.client, informer, r, &*deployment, subresource, patch).await?;
         if let Some(written) = written {
             object::text(&written, &["metadata", "resourceVersion"])
-                .clone_into(&mut d.metadata.resource_version);
+                .clone_into(&mut deployment.metadata.resource_version);
         }
         Ok(())
     }
 
-    fn record_scaling(&self, d: &Deployment, set: &str, from: i32, to: i32) {
+    fn record_scaling(&self, deployment: &Deployment, set: &str, from: i32, to: i32) {
         let direction = if to > from { "up" } else { "down" };
         let text = format!("Scaled {direction} replica set {set} from {from} to {to}");
         self.recorder.normal(
-            ObjectRef::new(known::deployments(), &d.metadata),
+            ObjectRef::new(known::deployments(), &deployment.metadata),
             "ScalingReplicaSet",
             text,
         );
@@ -281,26 +289,26 @@ impl DeploymentController {
 
 /// The ReplicaSet for the current template of a Deployment.
 fn new_replica_set(
-    d: &Deployment,
+    deployment: &Deployment,
     hash: &str,
     replicas: i32,
     annotations: &BTreeMap<String, String>,
 ) -> Value {
-    let mut template = d.template();
+    let mut template = deployment.template();
     object::map_mut(&mut template, &["metadata", "labels"])
         .insert(POD_TEMPLATE_HASH.into(), hash.into());
-    let mut selector = json!(d.spec.selector);
+    let mut selector = json!(deployment.spec.selector);
     object::map_mut(&mut selector, &["matchLabels"]).insert(POD_TEMPLATE_HASH.into(), hash.into());
-    let owner = Owner::new(known::deployments(), &d.metadata);
+    let owner = Owner::new(known::deployments(), &deployment.metadata);
     json!({
         "apiVersion": known::replicasets().api_version(), "kind": known::replicasets().kind,
         "metadata": {
-            "namespace": d.metadata.namespace, "name": format!("{}-{hash}", d.metadata.name),
+            "namespace": deployment.metadata.namespace, "name": format!("{}-{hash}", deployment.metadata.name),
             "labels": template["metadata"]["labels"], "annotations": annotations,
             "ownerReferences": [owner.controller_ref()],
         },
         "spec": {
-            "replicas": replicas, "minReadySeconds": d.spec.min_ready_seconds,
+            "replicas": replicas, "minReadySeconds": deployment.spec.min_ready_seconds,
             "selector": selector, "template": template,
         },
     })

@@ -17,7 +17,7 @@ use crate::endpoint_utils::{
     enqueue_services_of, enqueue_services_of_pods, has_endpoints, is_endpoint, selects,
 };
 use crate::managed_endpointslices::ManagedEndpointSlices;
-use crate::views::{Node, Pod, Service};
+use crate::views::{NodeView, Pod, Service};
 use crate::writes::is_namespace_terminating;
 
 use plan::{Command, MANAGER, labels, zone};
@@ -27,7 +27,7 @@ const WORKERS: usize = 5;
 struct EndpointSliceController {
     services: Informer<Service>,
     pods: Informer<Pod>,
-    nodes: Informer<Node>,
+    nodes: Informer<NodeView>,
     slices: ManagedEndpointSlices,
     recorder: EventRecorder,
     intervals: ReconcileIntervals<Key>,
@@ -37,7 +37,7 @@ struct EndpointSliceController {
 pub fn start(context: &ControllerContext) {
     let services = context.informer::<Service>(known::services());
     let pods = context.informer::<Pod>(known::pods());
-    let nodes = context.informer::<Node>(known::nodes());
+    let nodes = context.informer::<NodeView>(known::nodes());
     let client = context.client("endpointslice-controller");
     let slices = ManagedEndpointSlices::new(context, MANAGER, &client);
     let queue: WorkQueue<Key> = WorkQueue::default();
@@ -94,7 +94,7 @@ impl Reconciler<Key> for EndpointSliceController {
         self.intervals.begin(key, pods.len());
         pods.retain(|p| selects(&service, p) && is_endpoint(p));
         let zone_of = |node: &str| self.nodes.get("", node).as_deref().and_then(zone);
-        for command in plan::plan(&service, &pods, &zone_of, &self.slices.of_service(key)) {
+        for command in plan::plan(&service, &pods, &zone_of, &self.slices.for_service(key)) {
             match self.execute(&service, command).await {
                 Ok(()) => {}
                 Err(e) if is_namespace_terminating(&e) => return Ok(Action::AwaitChange),

@@ -62,7 +62,7 @@ impl Reconciler<Key> for EndpointSliceMirroringController {
             self.endpoints.wait_for_sync(),
             self.slices.wait_for_sync()
         );
-        let slices = self.slices.of_service(key);
+        let slices = self.slices.for_service(key);
         let service = self.services.get(&key.0, &key.1);
         let endpoints = self.endpoints.get(&key.0, &key.1).filter(|e| {
             plan::is_mirrored(e) && service.is_some_and(|s| s.spec.selector.is_empty())

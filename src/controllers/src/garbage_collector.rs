@@ -318,7 +318,7 @@ impl GarbageCollector {
         );
         let options = DeleteOptions {
             propagation_policy: Some(policy),
-            ..DeleteOptions::of_uid(&node.uid).at_revision(&node.resource_version)
+            ..DeleteOptions::for_uid(&node.uid).at_revision(&node.resource_version)
         };
         let deleted = self
             .client

@@ -242,10 +242,14 @@ impl HorizontalController {
 
     /// The resource of a metric's `describedObject`.
     fn described(&self, metric: &Value) -> Result<String, String> {
-        let of = |key| text(metric, &["object", "describedObject", key]);
-        let resource = scale_target::resource(&self.definitions, of("apiVersion"), of("kind"));
+        let described_field = |key| text(metric, &["object", "describedObject", key]);
+        let resource = scale_target::resource(
+            &self.definitions,
+            described_field("apiVersion"),
+            described_field("kind"),
+        );
         let resource = resource.map_err(|why| {
-            let kind = of("kind");
+            let kind = described_field("kind");
             format!("unable to fetch metrics from custom metrics API: unable to map kind {kind} to resource: {why}")
         });
         resource.map(Resource::group_resource)

@@ -173,21 +173,21 @@ mod tests {
             let object = json!({"metadata": {"namespace": "ns", "name": name}, "spec": {"clusterIP": "10.0.0.7"}});
             serde_json::from_value(object).expect("a Service")
         };
-        let of = |body: &Value| -> IpAddress {
+        let to_view = |body: &Value| -> IpAddress {
             serde_json::from_value(body.clone()).expect("an IPAddress")
         };
         let ip = "10.0.0.7";
         let Some(Command::Create(body)) = plan(ip, Some(&service("a")), None) else {
             panic!("it is missing");
         };
-        assert_eq!(plan(ip, Some(&service("a")), Some(&of(&body))), None);
+        assert_eq!(plan(ip, Some(&service("a")), Some(&to_view(&body))), None);
         for other in [None, Some(service("b"))] {
-            let next = plan(ip, other.as_ref(), Some(&of(&body)));
+            let next = plan(ip, other.as_ref(), Some(&to_view(&body)));
             assert_eq!(next, Some(Command::Delete));
         }
         let mut foreign = body;
         foreign["metadata"]["labels"] = json!({});
-        assert_eq!(plan(ip, None, Some(&of(&foreign))), None);
+        assert_eq!(plan(ip, None, Some(&to_view(&foreign))), None);
         assert_eq!(plan(ip, None, None), None);
     }
 }

@@ -15,7 +15,7 @@ use serde_json::json;
 
 use crate::context::ControllerContext;
 use crate::local_volume_requests::{NodeAnswers, NodeRequests, copy_of, node_of};
-use crate::views::{Node, PersistentVolume};
+use crate::views::{NodeView, PersistentVolume};
 use crate::writes::patch_if_unchanged;
 
 const WORKERS: usize = 1;
@@ -25,7 +25,7 @@ const BY_NODE: &str = "local-volume-node";
 
 struct LocalVolumeController {
     volumes: Informer<PersistentVolume>,
-    nodes: Informer<Node>,
+    nodes: Informer<NodeView>,
     client: Client,
     recorder: EventRecorder,
 }
@@ -36,7 +36,7 @@ pub fn start(context: &ControllerContext) {
     volumes.add_indexer(BY_NODE, |v| {
         node_of(v).map(str::to_owned).into_iter().collect()
     });
-    let nodes = context.informer::<Node>(known::nodes());
+    let nodes = context.informer::<NodeView>(known::nodes());
     // The keys are node names.
     let queue: WorkQueue<String> = WorkQueue::default();
     let q = queue.clone();
@@ -58,7 +58,7 @@ pub fn start(context: &ControllerContext) {
 
 /// The next step for a volume.
 #[derive(Debug, PartialEq, Eq)]
-enum Step<'a> {
+enum VolumeStep<'a> {
     /// Request a copy of this directory. The second field is the error of the last attempt.
     Copy(&'a str, Option<&'a str>),
     /// The volume has its data and can be bound.
@@ -69,7 +69,10 @@ enum Step<'a> {
 }
 
 /// Plans the next step for a volume. `answers` is `None` if the node has left the cluster, so that its directories are unreachable.
-fn plan<'a>(volume: &'a PersistentVolume, answers: Option<&'a NodeAnswers>) -> Option<Step<'a>> {
+fn plan<'a>(
+    volume: &'a PersistentVolume,
+    answers: Option<&'a NodeAnswers>,
+) -> Option<VolumeStep<'a>> {
     let m = &volume.metadata;
     if m.is_deleting() {
         // Another finalizer means that the volume is still in use.
@@ -79,16 +82,16 @@ fn plan<'a>(volume: &'a PersistentVolume, answers: Option<&'a NodeAnswers>) -> O
         let is_retained = volume.spec.persistent_volume_reclaim_policy == "Retain";
         let is_done = is_retained || answers.is_none_or(|a| a.discarded.contains(&m.name));
         return Some(if is_done {
-            Step::Release
+            VolumeStep::Release
         } else {
-            Step::Discard
+            VolumeStep::Discard
         });
     }
     let source = m.annotations.get(COPY_OF)?;
     Some(match answers?.copied.get(&m.name) {
-        Some(CopyResult::Done) => Step::Publish,
-        Some(CopyResult::Failed(why)) => Step::Copy(source, Some(why)),
-        None => Step::Copy(source, None),
+        Some(CopyResult::Done) => VolumeStep::Publish,
+        Some(CopyResult::Failed(why)) => VolumeStep::Copy(source, Some(why)),
+        None => VolumeStep::Copy(source, None),
     })
 }
 
@@ -101,19 +104,19 @@ impl Reconciler<String> for LocalVolumeController {
     async fn reconcile(&self, name: &String) -> Result<Action, CallError> {
         tokio::join!(self.volumes.wait_for_sync(), self.nodes.wait_for_sync());
         let node = self.nodes.get("", name);
-        let answers = node.as_deref().map(NodeAnswers::of);
+        let answers = node.as_deref().map(NodeAnswers::from_node);
         let mut requests = NodeRequests::default();
         for volume in self.volumes.by_index(BY_NODE, name) {
             let directory = volume.metadata.name.clone();
             let metadata = match plan(&volume, answers.as_ref()) {
                 None => continue,
-                Some(Step::Publish) => json!({"annotations": {COPY_OF: null}}),
-                Some(Step::Release) => json!({"finalizers": null}),
-                Some(Step::Discard) => {
+                Some(VolumeStep::Publish) => json!({"annotations": {COPY_OF: null}}),
+                Some(VolumeStep::Release) => json!({"finalizers": null}),
+                Some(VolumeStep::Discard) => {
                     requests.discards.insert(directory);
                     continue;
                 }
-                Some(Step::Copy(source, failure)) => {
+                Some(VolumeStep::Copy(source, failure)) => {
                     if let Some(why) = failure {
                         self.report(&volume, why);
                     }
@@ -161,10 +164,20 @@ mod tests {
     fn the_directory_of_a_deleted_volume_is_removed_unless_it_is_retained_or_used() {
         let answers = NodeAnswers::default();
         for (policy, finalizers, answers, want) in [
-            ("Delete", &["own"][..], Some(&answers), Some(Step::Discard)),
+            (
+                "Delete",
+                &["own"][..],
+                Some(&answers),
+                Some(VolumeStep::Discard),
+            ),
             ("Delete", &["own", "protection"], Some(&answers), None),
-            ("Delete", &["own"], None, Some(Step::Release)),
-            ("Retain", &["own"], Some(&answers), Some(Step::Release)),
+            ("Delete", &["own"], None, Some(VolumeStep::Release)),
+            (
+                "Retain",
+                &["own"],
+                Some(&answers),
+                Some(VolumeStep::Release),
+            ),
         ] {
             let volume = json!({"metadata": {"deletionTimestamp": "now", "finalizers": finalizers},
                 "spec": {"persistentVolumeReclaimPolicy": policy}});

@@ -10,7 +10,7 @@ use kontiki_api::local_volumes::{
 use kontiki_reconcile::{CallError, Client, Informer};
 use serde_json::json;
 
-use crate::views::{Node, PersistentVolume};
+use crate::views::{NodeView, PersistentVolume};
 use crate::writes::patch_if_unchanged;
 
 /// The maximum number of pending copies, and of pending removals, per controller and node. Further requests wait, because annotations are
@@ -29,8 +29,8 @@ impl NodeRequests {
     pub(crate) async fn write(
         self,
         client: &Client,
-        nodes: &Informer<Node>,
-        node: &Node,
+        nodes: &Informer<NodeView>,
+        node: &NodeView,
         prefix: &str,
     ) -> Result<(), CallError> {
         let annotations = &node.metadata.annotations;
@@ -63,7 +63,7 @@ pub(crate) struct NodeAnswers {
 }
 
 impl NodeAnswers {
-    pub(crate) fn of(node: &Node) -> NodeAnswers {
+    pub(crate) fn from_node(node: &NodeView) -> NodeAnswers {
         let annotations = &node.metadata.annotations;
         NodeAnswers {
             copied: entries(annotations.get(COPIED)),

@@ -25,7 +25,7 @@ use serde_json::{Value, json};
 use crate::context::{ControllerContext, Key, key_of};
 use crate::local_volume_requests::{NodeAnswers, NodeRequests, copy_of};
 use crate::views::{
-    Node, PersistentVolume, PersistentVolumeClaim, VolumeSnapshot, VolumeSnapshotClass,
+    NodeView, PersistentVolume, PersistentVolumeClaim, VolumeSnapshot, VolumeSnapshotClass,
     VolumeSnapshotContent,
 };
 use crate::writes::{delete_if_unchanged, patch_if_unchanged};
@@ -67,7 +67,7 @@ struct SnapshotInformers {
     classes: Informer<VolumeSnapshotClass>,
     claims: Informer<PersistentVolumeClaim>,
     volumes: Informer<PersistentVolume>,
-    nodes: Informer<Node>,
+    nodes: Informer<NodeView>,
 }
 
 struct SnapshotController {
@@ -177,8 +177,9 @@ impl SnapshotInformers {
         });
         let q = queue.clone();
         self.nodes.add_event_handler(move |e| {
-            let is_same =
-                |old: &Node, new: &Node| old.metadata.annotations == new.metadata.annotations;
+            let is_same = |old: &NodeView, new: &NodeView| {
+                old.metadata.annotations == new.metadata.annotations
+            };
             if !matches!(e, Event::Updated { old, new } if is_same(old, new)) {
                 q.add(SnapshotKey::Node(e.object().metadata.name.clone()));
             }
@@ -314,7 +315,7 @@ impl SnapshotController {
     async fn sync_node(&self, name: &str) -> Result<(), CallError> {
         let i = &self.informers;
         let node = i.nodes.get("", name);
-        let answers = node.as_deref().map(NodeAnswers::of);
+        let answers = node.as_deref().map(NodeAnswers::from_node);
         let mut requests = NodeRequests::default();
         for content in i.contents.by_index(BY_NODE, name) {
             let r = &content.spec.volume_snapshot_ref;

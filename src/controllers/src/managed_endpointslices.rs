@@ -61,7 +61,7 @@ impl ManagedEndpointSlices {
     }
 
     /// The slices of a Service.
-    pub(crate) fn of_service(&self, key: &Key) -> Vec<Arc<EndpointSlice>> {
+    pub(crate) fn for_service(&self, key: &Key) -> Vec<Arc<EndpointSlice>> {
         self.informer.by_index(BY_SERVICE, &index_value(key))
     }
 

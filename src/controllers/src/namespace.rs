@@ -108,8 +108,8 @@ fn discovery_failure(unknown: &[String]) -> String {
 
 /// The conditions of a namespace that is being deleted, with upstream's texts.
 pub fn plan(old: &[Condition], remains: &RemainingContent, now: Timestamp) -> Vec<Condition> {
-    let list = |of: &BTreeMap<String, usize>, word: &str| {
-        let parts = of
+    let list = |counts_by_name: &BTreeMap<String, usize>, word: &str| {
+        let parts = counts_by_name
             .iter()
             .map(|(what, n)| format!("{what} {word} {n} resource instances"));
         parts.collect::<Vec<_>>().join(", ")
@@ -332,7 +332,7 @@ impl NamespaceController {
     async fn delete(&self, r: &'static Resource, m: &ObjectMeta) -> Result<(), CallError> {
         let options = DeleteOptions {
             propagation_policy: Some("Background"),
-            ..DeleteOptions::of_uid(&m.uid)
+            ..DeleteOptions::for_uid(&m.uid)
         };
         match self.client.delete(r, &m.namespace, &m.name, &options).await {
             // A conflict means that the name belongs to another object now, which the next check deletes.

@@ -18,7 +18,7 @@ use kontiki_reconcile::{
 use serde_json::json;
 
 use crate::context::ControllerContext;
-use crate::views::Node;
+use crate::views::NodeView;
 use crate::writes::patch_if_unchanged;
 
 /// One worker, so that no range is allocated twice.
@@ -29,7 +29,7 @@ const ALLOCATIONS_MAX: usize = 256;
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 struct NodeIpamController {
-    nodes: Informer<Node>,
+    nodes: Informer<NodeView>,
     client: Client,
     recorder: EventRecorder,
     cluster_cidr: DualStack<IpNet>,
@@ -45,7 +45,7 @@ fn node_mask(family: IpFamily) -> u8 {
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext, cluster_cidr: DualStack<IpNet>) {
-    let nodes = context.informer::<Node>(known::nodes());
+    let nodes = context.informer::<NodeView>(known::nodes());
     // One reconciliation handles all nodes, because it has to read the ranges of all nodes anyway.
     let queue: WorkQueue<()> = WorkQueue::default();
     let q = queue.clone();
@@ -64,7 +64,7 @@ pub fn start(context: &ControllerContext, cluster_cidr: DualStack<IpNet>) {
 }
 
 /// Whether a node needs a range, or has released one. Further updates of a waiting node are ignored, because conflicts are retried.
-fn is_due(event: &Event<Node>, cluster_cidr: DualStack<IpNet>) -> bool {
+fn is_due(event: &Event<NodeView>, cluster_cidr: DualStack<IpNet>) -> bool {
     match event {
         Event::Added(node) => needs_range(node, cluster_cidr),
         Event::Updated { old, new } => old.metadata.uid != new.metadata.uid,
@@ -72,7 +72,7 @@ fn is_due(event: &Event<Node>, cluster_cidr: DualStack<IpNet>) -> bool {
     }
 }
 
-fn needs_range(node: &Node, cluster_cidr: DualStack<IpNet>) -> bool {
+fn needs_range(node: &NodeView, cluster_cidr: DualStack<IpNet>) -> bool {
     missing(node, cluster_cidr).next().is_some() && !node.metadata.is_deleting()
 }
 
@@ -84,7 +84,7 @@ pub fn parse_cluster_cidr(cidr: &str) -> Option<DualStack<IpNet>> {
 }
 
 /// The cluster CIDRs in which a node has no range yet.
-fn missing(node: &Node, cluster_cidr: DualStack<IpNet>) -> impl Iterator<Item = IpNet> {
+fn missing(node: &NodeView, cluster_cidr: DualStack<IpNet>) -> impl Iterator<Item = IpNet> {
     cluster_cidr.into_iter().filter(|cluster| {
         let mut own = node.spec.pod_cidrs.iter().chain([&node.spec.pod_cidr]);
         !own.any(|range| cluster.family().parse::<IpNet>(range).is_some())
@@ -128,7 +128,7 @@ impl Reconciler<()> for NodeIpamController {
     async fn reconcile(&self, (): &()) -> Result<Action, CallError> {
         self.nodes.wait_for_sync().await;
         let all = self.nodes.list();
-        let waiting: Vec<&Node> = all
+        let waiting: Vec<&NodeView> = all
             .iter()
             .map(|n| &**n)
             .filter(|n| needs_range(n, self.cluster_cidr))
@@ -177,7 +177,7 @@ impl Reconciler<()> for NodeIpamController {
 }
 
 impl NodeIpamController {
-    async fn allocate(&self, node: &Node, new: &[IpNet]) -> Result<(), CallError> {
+    async fn allocate(&self, node: &NodeView, new: &[IpNet]) -> Result<(), CallError> {
         let mut ranges = node.spec.pod_cidrs.clone();
         ranges.extend(new.iter().map(ToString::to_string));
         let spec = json!({"podCIDR": ranges.first(), "podCIDRs": ranges});

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use crate::context::ControllerContext;
 use crate::controller_utils::{add_node_indexer, pods_on_node};
-use crate::views::{Lease, Node, Pod};
+use crate::views::{Lease, NodeView, Pod};
 use crate::writes::patch_if_unchanged;
 
 use plan::is_eviction_taint;
@@ -44,14 +44,14 @@ struct NodeHealth {
 }
 
 impl NodeHealth {
-    fn observe_node(&mut self, event: &Event<Node>) {
+    fn observe_node(&mut self, event: &Event<NodeView>) {
         let (old, new) = match event {
             Event::Added(new) => (None, Some(&**new)),
             Event::Updated { old, new } => (Some(&**old), Some(&**new)),
             Event::Deleted(old) => (Some(&**old), None),
         };
         self.zones.update(old, new);
-        let heartbeat = |n: &Node| n.condition("Ready")?.last_heartbeat_time.clone();
+        let heartbeat = |n: &NodeView| n.condition("Ready")?.last_heartbeat_time.clone();
         let name = &event.object().metadata.name;
         match (old, new) {
             (_, None) => drop(self.heartbeats.remove(name)),
@@ -78,7 +78,7 @@ impl NodeHealth {
     }
 
     /// Whether a node gets or keeps the taint that evicts its pods.
-    fn may_evict(&mut self, node: &Node) -> bool {
+    fn may_evict(&mut self, node: &NodeView) -> bool {
         let has_failed = node.condition("Ready").is_some() && !node.is_ready();
         has_failed
             && !self.zones.are_all_disrupted()
@@ -88,7 +88,7 @@ impl NodeHealth {
 }
 
 struct NodeLifecycleController {
-    nodes: Informer<Node>,
+    nodes: Informer<NodeView>,
     leases: Informer<Lease>,
     pods: Informer<Pod>,
     client: Client,
@@ -97,9 +97,9 @@ struct NodeLifecycleController {
     health: Arc<Mutex<NodeHealth>>,
 }
 
-/// Starts the controller, and with it the taint eviction controller.
+/// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let nodes = context.informer::<Node>(known::nodes());
+    let nodes = context.informer::<NodeView>(known::nodes());
     let pods = context.informer::<Pod>(known::pods());
     let selection = Selection {
         namespace: LEASE_NAMESPACE.into(),
@@ -131,7 +131,7 @@ pub fn start(context: &ControllerContext) {
 }
 
 /// Records that a node was added or deleted.
-fn report_membership(recorder: &EventRecorder, event: &Event<Node>) {
+fn report_membership(recorder: &EventRecorder, event: &Event<NodeView>) {
     let m = &event.object().metadata;
     let (reason, text) = match event {
         Event::Added(_) => (
@@ -201,7 +201,7 @@ impl Reconciler<String> for NodeLifecycleController {
 impl NodeLifecycleController {
     async fn patch_node(
         &self,
-        node: &Node,
+        node: &NodeView,
         subresource: &'static str,
         patch: Value,
     ) -> Result<(), CallError> {
@@ -212,7 +212,7 @@ impl NodeLifecycleController {
     }
 
     /// Sets the `Ready` condition of a node's pods to false, so that Services do not route to them.
-    async fn mark_pods_not_ready(&self, node: &Node) -> Result<(), CallError> {
+    async fn mark_pods_not_ready(&self, node: &NodeView) -> Result<(), CallError> {
         let pods = pods_on_node(&self.pods, &node.metadata.name);
         for pod in pods.iter().filter(|p| p.ready) {
             let at = (pod.metadata.namespace.as_str(), pod.metadata.name.as_str());

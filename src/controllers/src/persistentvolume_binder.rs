@@ -21,7 +21,7 @@ use kontiki_reconcile::{
 use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, Key, key_of};
-use crate::views::{Meta, Node, PersistentVolume, PersistentVolumeClaim, StorageClass};
+use crate::views::{Meta, NodeView, PersistentVolume, PersistentVolumeClaim, StorageClass};
 use crate::writes::patch_if_unchanged;
 use matching::{default_class, find_volume, mismatch};
 
@@ -39,7 +39,7 @@ struct VolumeBinder {
     claims: Informer<PersistentVolumeClaim>,
     volumes: Informer<PersistentVolume>,
     classes: Informer<StorageClass>,
-    nodes: Informer<Node>,
+    nodes: Informer<NodeView>,
     client: Client,
     recorder: EventRecorder,
 }

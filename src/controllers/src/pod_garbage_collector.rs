@@ -13,7 +13,7 @@ use kontiki_reconcile::{Client, DeleteOptions};
 use serde_json::json;
 
 use crate::context::ControllerContext;
-use crate::views::{Node, Pod};
+use crate::views::{NodeView, Pod};
 use crate::writes::{disruption_target, merge_pod_status};
 
 /// The time between two collections (upstream's `gcCheckPeriod`).
@@ -66,7 +66,7 @@ pub fn plan(
 }
 
 /// The terminating pods on nodes that are not ready and tainted as out of service. No kubelet will finish their deletion.
-pub fn stranded(pods: &[Arc<Pod>], nodes: &[Arc<Node>]) -> Vec<Arc<Pod>> {
+pub fn stranded(pods: &[Arc<Pod>], nodes: &[Arc<NodeView>]) -> Vec<Arc<Pod>> {
     let down = nodes
         .iter()
         .filter(|n| n.is_out_of_service() && !n.is_ready());
@@ -80,7 +80,7 @@ pub fn stranded(pods: &[Arc<Pod>], nodes: &[Arc<Node>]) -> Vec<Arc<Pod>> {
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
     let pods = context.informer::<Pod>(known::pods());
-    let nodes = context.informer::<Node>(known::nodes());
+    let nodes = context.informer::<NodeView>(known::nodes());
     let client = context.client("pod-garbage-collector");
     let (clock, token) = (context.clock.clone(), context.tasks.token().clone());
     context
@@ -119,7 +119,7 @@ async fn delete(client: &Client, pod: &Pod, is_orphaned: bool, now: Timestamp) {
     let m = &pod.metadata;
     let options = DeleteOptions {
         grace_period_seconds: Some(0),
-        ..DeleteOptions::of_uid(&m.uid)
+        ..DeleteOptions::for_uid(&m.uid)
     };
     let fail_and_delete = async {
         if !pod.is_terminated() {
@@ -194,7 +194,7 @@ mod tests {
 
     #[test]
     fn only_terminating_pods_of_a_node_out_of_service_are_deleted() {
-        let node = |name: &str, taint: &str, ready: &str| -> Arc<Node> {
+        let node = |name: &str, taint: &str, ready: &str| -> Arc<NodeView> {
             let node = serde_json::json!({"metadata": {"name": name}, "spec": {"taints": [{"key": taint, "effect": "NoExecute"}]},
                 "status": {"conditions": [{"type": "Ready", "status": ready}]}});
             Arc::new(serde_json::from_value(node).expect("a node"))

@@ -22,7 +22,7 @@ use serde_json::{Value, json};
 use crate::context::{ControllerContext, Key, key_of};
 use crate::endpointslice::plan::MANAGER;
 use crate::managed_endpointslices::ManagedEndpointSlices;
-use crate::views::Node;
+use crate::views::NodeView;
 use crate::writes::precondition;
 
 pub mod plan;
@@ -47,7 +47,7 @@ pub struct LoadBalancerConfig {
 
 struct ServiceLbController {
     services: Informer<Service>,
-    nodes: Informer<Node>,
+    nodes: Informer<NodeView>,
     slices: ManagedEndpointSlices,
     client: Client,
     recorder: EventRecorder,
@@ -57,7 +57,7 @@ struct ServiceLbController {
 /// Starts the controller.
 pub fn start(context: &ControllerContext, config: LoadBalancerConfig) {
     let services = context.informer::<Service>(known::services());
-    let nodes = context.informer::<Node>(known::nodes());
+    let nodes = context.informer::<NodeView>(known::nodes());
     let client = context.client("service-lb-controller");
     let slices = ManagedEndpointSlices::new(context, MANAGER, &client);
     let queue: WorkQueue<Key> = WorkQueue::default();
@@ -103,7 +103,7 @@ fn enqueue_all(queue: &WorkQueue<Key>, services: &Informer<Service>) {
 }
 
 /// Returns the node with its external (or else internal) address in each family, if it can accept external traffic.
-fn ingress_node(node: &Node) -> Option<IngressNode> {
+fn ingress_node(node: &NodeView) -> Option<IngressNode> {
     let is_ready = node.condition("Ready").is_some_and(|c| c.status == "True");
     let is_excluded = node.metadata.labels.contains_key(EXCLUDE_LABEL);
     if !is_ready || is_excluded || node.metadata.is_deleting() {
@@ -165,7 +165,7 @@ impl Reconciler<Key> for ServiceLbController {
 impl ServiceLbController {
     /// The nodes that have a ready endpoint of a Service.
     fn nodes_with_endpoints(&self, key: &Key) -> BTreeSet<String> {
-        let slices = self.slices.of_service(key);
+        let slices = self.slices.for_service(key);
         let endpoints = slices.iter().flat_map(|s| &s.endpoints);
         let ready = endpoints.filter(|e| e.conditions.ready != Some(false));
         ready.filter_map(|e| e.node_name.clone()).collect()

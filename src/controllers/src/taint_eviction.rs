@@ -17,13 +17,13 @@ use serde_json::json;
 
 use crate::context::{ControllerContext, Key, key_of};
 use crate::controller_utils::{add_node_indexer, pods_on_node};
-use crate::views::{Node, Pod};
+use crate::views::{NodeView, Pod};
 use crate::writes::{delete_if_unchanged, disruption_target, merge_pod_status};
 
 const WORKERS: usize = 4;
 
 struct TaintEvictionController {
-    nodes: Informer<Node>,
+    nodes: Informer<NodeView>,
     pods: Informer<Pod>,
     client: Client,
     recorder: EventRecorder,
@@ -41,7 +41,7 @@ fn taint_key(taint: &Taint) -> (String, String) {
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let nodes = context.informer::<Node>(known::nodes());
+    let nodes = context.informer::<NodeView>(known::nodes());
     let pods = context.informer::<Pod>(known::pods());
     add_node_indexer(&pods);
     let queue: WorkQueue<Key> = WorkQueue::default();
@@ -69,7 +69,8 @@ pub fn start(context: &ControllerContext) {
             Event::Deleted(_) => false,
         };
         // If the node is tainted later, its event handler enqueues the pod.
-        let is_tainted = |node: Arc<Node>| node.spec.taints.iter().any(|t| t.effect == NO_EXECUTE);
+        let is_tainted =
+            |node: Arc<NodeView>| node.spec.taints.iter().any(|t| t.effect == NO_EXECUTE);
         if is_affected && n.get("", &pod.node_name).is_some_and(is_tainted) {
             q.add(key_of(&pod.metadata));
         }

@@ -10,28 +10,28 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use crate::context::ControllerContext;
-use crate::views::Node;
+use crate::views::NodeView;
 use crate::writes::patch_if_unchanged;
 
 const WORKERS: usize = 5;
 const ANNOTATION: &str = "node.alpha.kubernetes.io/ttl";
 
 /// A TTL and the range of cluster sizes that it applies to. The ranges overlap, so that the TTL does not flap at a boundary.
-struct Step {
+struct TtlStep {
     nodes_min: usize,
     nodes_max: usize,
     ttl_seconds: u32,
 }
 
-const fn step(nodes_min: usize, nodes_max: usize, ttl_seconds: u32) -> Step {
-    Step {
+const fn step(nodes_min: usize, nodes_max: usize, ttl_seconds: u32) -> TtlStep {
+    TtlStep {
         nodes_min,
         nodes_max,
         ttl_seconds,
     }
 }
 
-const STEPS: [Step; 5] = [
+const STEPS: [TtlStep; 5] = [
     step(0, 100, 0),
     step(90, 500, 15),
     step(450, 1000, 30),
@@ -60,20 +60,20 @@ impl ClusterSize {
         STEPS[self.step].ttl_seconds.to_string()
     }
 
-    fn is_shown_by(&self, node: &Node) -> bool {
+    fn is_shown_by(&self, node: &NodeView) -> bool {
         node.metadata.annotations.get(ANNOTATION) == Some(&self.ttl())
     }
 }
 
 struct TtlController {
-    nodes: Informer<Node>,
+    nodes: Informer<NodeView>,
     client: Client,
     size: Arc<Mutex<ClusterSize>>,
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let nodes = context.informer::<Node>(known::nodes());
+    let nodes = context.informer::<NodeView>(known::nodes());
     let queue: WorkQueue<String> = WorkQueue::default();
     let size: Arc<Mutex<ClusterSize>> = Arc::default();
     let (q, s) = (queue.clone(), size.clone());

@@ -65,7 +65,7 @@ impl Reconciler<Key> for TtlController {
             Some(Duration::ZERO) => {
                 let m = &job.metadata;
                 // The precondition protects a Job whose TTL was changed in the meantime.
-                let mut options = DeleteOptions::of_uid(&m.uid).at_revision(&m.resource_version);
+                let mut options = DeleteOptions::for_uid(&m.uid).at_revision(&m.resource_version);
                 options.propagation_policy = Some("Foreground");
                 let deleted = self
                     .client

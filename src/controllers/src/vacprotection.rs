@@ -34,8 +34,8 @@ pub fn start(context: &ControllerContext) {
     let classes = context.informer::<Meta>(resource);
     let claims = context.informer::<PersistentVolumeClaim>(known::persistentvolumeclaims());
     let volumes = context.informer::<PersistentVolume>(known::persistentvolumes());
-    claims.add_indexer(BY_CLASS, |c| of_claim(c).into_iter().collect());
-    volumes.add_indexer(BY_CLASS, |v| of_volume(v).into_iter().collect());
+    claims.add_indexer(BY_CLASS, |c| classes_of_claim(c).into_iter().collect());
+    volumes.add_indexer(BY_CLASS, |v| classes_of_volume(v).into_iter().collect());
     let queue: WorkQueue<String> = WorkQueue::default();
     let q = queue.clone();
     classes.add_event_handler(move |e| {
@@ -45,9 +45,17 @@ pub fn start(context: &ControllerContext) {
         }
     });
     let q = queue.clone();
-    claims.add_event_handler(move |e| released(e, of_claim).into_iter().for_each(|c| q.add(c)));
+    claims.add_event_handler(move |e| {
+        released(e, classes_of_claim)
+            .into_iter()
+            .for_each(|c| q.add(c))
+    });
     let q = queue.clone();
-    volumes.add_event_handler(move |e| released(e, of_volume).into_iter().for_each(|c| q.add(c)));
+    volumes.add_event_handler(move |e| {
+        released(e, classes_of_volume)
+            .into_iter()
+            .for_each(|c| q.add(c))
+    });
     let controller = ProtectionController {
         resource,
         classes,
@@ -59,7 +67,7 @@ pub fn start(context: &ControllerContext) {
 }
 
 /// The classes that a claim uses: the requested class, the current class, and the target of a pending modification.
-fn of_claim(claim: &PersistentVolumeClaim) -> BTreeSet<String> {
+fn classes_of_claim(claim: &PersistentVolumeClaim) -> BTreeSet<String> {
     let status = &claim.status;
     let all = [
         &claim.spec.volume_attributes_class_name,
@@ -71,7 +79,7 @@ fn of_claim(claim: &PersistentVolumeClaim) -> BTreeSet<String> {
     all.into_iter().filter(|c| !c.is_empty()).cloned().collect()
 }
 
-fn of_volume(volume: &PersistentVolume) -> BTreeSet<String> {
+fn classes_of_volume(volume: &PersistentVolume) -> BTreeSet<String> {
     let class = &volume.spec.volume_attributes_class_name;
     (!class.is_empty())
         .then(|| class.clone())
@@ -109,8 +117,8 @@ impl Reconciler<String> for ProtectionController {
         };
         let m = &class.metadata;
         let is_used = || {
-            let of_claims = self.claims.by_index(BY_CLASS, name);
-            !of_claims.is_empty() || !self.volumes.by_index(BY_CLASS, name).is_empty()
+            let using_claims = self.claims.by_index(BY_CLASS, name);
+            !using_claims.is_empty() || !self.volumes.by_index(BY_CLASS, name).is_empty()
         };
         let finalizers: Vec<&str> = match (m.is_deleting(), is_protected(m)) {
             (true, true) if !is_used() => {

@@ -26,7 +26,7 @@ pub use job::{
     OnExitCodes, PodConditionStatus, PodFailurePolicy, PodFailurePolicyRule, SuccessPolicy,
     SuccessPolicyRule, UncountedTerminatedPods,
 };
-pub use node::{AttachedVolume, Lease, Node, NodeAddress, NodeCondition};
+pub use node::{AttachedVolume, Lease, NodeAddress, NodeCondition, NodeView};
 pub use pod::{Pod, PodPort};
 pub use policy::{PodDisruptionBudget, PodDisruptionBudgetSpec, ResourceQuota};
 pub use revision::ControllerRevision;
@@ -145,7 +145,7 @@ views!(
     Namespace,
     ConfigMap,
     Pod,
-    Node,
+    NodeView,
     Lease,
     CertificateSigningRequest,
     ControllerRevision,

@@ -51,7 +51,7 @@ pub(crate) async fn delete_if_unchanged(
     r: &'static Resource,
     m: &ObjectMeta,
 ) -> Result<(), CallError> {
-    let options = DeleteOptions::of_uid(&m.uid);
+    let options = DeleteOptions::for_uid(&m.uid);
     match client.delete(r, &m.namespace, &m.name, &options).await {
         Err(e) if !e.is_not_found() => Err(e),
         _ => Ok(()),

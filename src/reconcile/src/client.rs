@@ -57,7 +57,7 @@ pub struct DeleteOptions {
 impl DeleteOptions {
     /// Deletes the object with this uid, and no later object of the same name.
     #[must_use]
-    pub fn of_uid(uid: &str) -> DeleteOptions {
+    pub fn for_uid(uid: &str) -> DeleteOptions {
         DeleteOptions {
             preconditions: Some(Preconditions {
                 uid: Some(uid.to_owned()),

@@ -40,7 +40,7 @@ pub(crate) struct ObjectIdentity {
 }
 
 impl ObjectIdentity {
-    pub(crate) fn of(object: &[u8]) -> ObjectIdentity {
+    pub(crate) fn from_json(object: &[u8]) -> ObjectIdentity {
         #[derive(Default, Deserialize)]
         #[serde(default)]
         struct Object {
@@ -60,7 +60,7 @@ pub(crate) fn decode<T: DeserializeOwned>(
     object: &[u8],
 ) -> Result<T, ObjectIdentity> {
     serde_json::from_slice(object).map_err(|error| {
-        let identity = ObjectIdentity::of(object);
+        let identity = ObjectIdentity::from_json(object);
         tracing::warn!(
             resource = resource.plural,
             namespace = identity.namespace,

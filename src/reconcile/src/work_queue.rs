@@ -75,7 +75,7 @@ impl<K: Clone + Eq + Hash> Default for WorkQueue<K> {
 impl<K: Clone + Eq + Hash> WorkQueue<K> {
     /// Sets the name of the queue in metrics, which is the name of its controller.
     pub(crate) fn set_name(&self, name: &'static str) {
-        self.0.metrics.get_or_init(|| QueueMetrics::of(name));
+        self.0.metrics.get_or_init(|| QueueMetrics::for_queue(name));
     }
 
     fn push(&self, state: &mut QueueState<K>, key: K) {

@@ -4,7 +4,7 @@ use kontiki_api::object::map_mut;
 use serde_json::Value;
 
 /// The field, unless it is missing or null.
-pub(crate) fn member<'a>(v: &'a Value, key: &str) -> Option<&'a Value> {
+pub(crate) fn get_field<'a>(v: &'a Value, key: &str) -> Option<&'a Value> {
     v.get(key).filter(|x| !x.is_null())
 }
 

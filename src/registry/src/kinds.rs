@@ -147,8 +147,13 @@ pub fn unsupported_warnings(r: &Resource, subresource: &str, object: &Value) -> 
     if !subresource.is_empty() {
         return Vec::new();
     }
-    let of = |group, plural| strategy(group, plural).options().unsupported;
-    unsupported::warnings(r.kind, of(r.group, r.plural), of("", "pods"), object)
+    let unsupported_of = |group, plural| strategy(group, plural).options().unsupported;
+    unsupported::warnings(
+        r.kind,
+        unsupported_of(r.group, r.plural),
+        unsupported_of("", "pods"),
+        object,
+    )
 }
 
 #[cfg(test)]
@@ -217,11 +222,11 @@ mod tests {
             6 | 7 => (0..rng.random_range(0..3))
                 .map(|_| arbitrary(rng, depth - 1))
                 .collect(),
-            _ => Value::Object(members(rng, depth - 1)),
+            _ => Value::Object(arbitrary_fields(rng, depth - 1)),
         }
     }
 
-    fn members(rng: &mut StdRng, depth: usize) -> Map<String, Value> {
+    fn arbitrary_fields(rng: &mut StdRng, depth: usize) -> Map<String, Value> {
         let count = rng.random_range(0..8);
         (0..count)
             .map(|_| {
@@ -242,7 +247,7 @@ mod tests {
         for r in catalogue::all() {
             let s = strategy(r.group, r.plural);
             for _ in 0..ROUNDS {
-                let mut o = Value::Object(members(&mut rng, 6));
+                let mut o = Value::Object(arbitrary_fields(&mut rng, 6));
                 let raw = o.clone();
                 s.default(&mut o);
                 let once = o.clone();

@@ -54,18 +54,23 @@ pub(crate) const AGE: Column = string("Age", CREATED_DESCRIPTION);
 /// The columns of tables that show only name and age.
 pub(crate) static NAME_AND_AGE: [Column; 2] = [NAME, AGE];
 
-/// The OpenAPI description of a field; `of` is a type in `v1` of the group.
+/// The OpenAPI description of a field; `type_name` is a type in `v1` of the group.
 ///
 /// # Panics
 /// If there is no such type or field.
-pub(crate) fn described(group: &str, of: &str, path: &[&str]) -> &'static str {
-    described_in(group, "v1", of, path)
+pub(crate) fn described(group: &str, type_name: &str, path: &[&str]) -> &'static str {
+    described_in(group, "v1", type_name, path)
 }
 
 /// Like [`described`], for a version other than `v1`.
-pub(crate) fn described_in(group: &str, version: &str, of: &str, path: &[&str]) -> &'static str {
+pub(crate) fn described_in(
+    group: &str,
+    version: &str,
+    type_name: &str,
+    path: &[&str],
+) -> &'static str {
     let short = group.split('.').next().unwrap_or_default();
-    let definition = format!("io.k8s.api.{short}.{version}.{of}");
+    let definition = format!("io.k8s.api.{short}.{version}.{type_name}");
     let mut schema = kontiki_schema::Schemas::builtin()
         .definition(&definition)
         .unwrap_or_else(|| panic!("there is no {definition}"))

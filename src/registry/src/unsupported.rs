@@ -24,12 +24,12 @@ const POD_TEMPLATES: [&[&str]; 2] = [
     &["spec", "jobTemplate", "spec", "template"],
 ];
 
-/// The warnings for a write of this object. `entries` are the unsupported features of its kind. `of_pods` are the unsupported features of
+/// The warnings for a write of this object. `entries` are the unsupported features of its kind. `pod_entries` are the unsupported features of
 /// pods, which also apply to pod templates.
 pub(crate) fn warnings(
     kind: &str,
     entries: &[Unsupported],
-    of_pods: &[Unsupported],
+    pod_entries: &[Unsupported],
     object: &Value,
 ) -> Vec<String> {
     let mut out = Vec::new();
@@ -51,7 +51,7 @@ pub(crate) fn warnings(
     }
     for at in POD_TEMPLATES {
         let template = get(object, at).unwrap_or(&Value::Null);
-        out.extend(of_pods.iter().filter_map(|entry| match entry {
+        out.extend(pod_entries.iter().filter_map(|entry| match entry {
             Unsupported::Field(path, why) if is_set(template, path) => {
                 Some(format!("{}: {why}", field_path(&[at, path])))
             }
@@ -127,16 +127,16 @@ mod tests {
     #[test]
     fn warnings_name_the_unsupported_fields() {
         let pod = json!({"spec": {"hostUsers": false, "resources": {}, "volumes": [{"emptyDir": {}}, {"fc": {"lun": 1}}]}});
-        let of_pod = warnings(known::pods(), "", &pod);
-        assert_eq!(of_pod.len(), 1);
-        assert!(of_pod[0].starts_with("spec.volumes[*].fc: "));
+        let pod_warnings = warnings(known::pods(), "", &pod);
+        assert_eq!(pod_warnings.len(), 1);
+        assert!(pod_warnings[0].starts_with("spec.volumes[*].fc: "));
         let deployment = json!({"spec": {"template": pod}});
-        let of_template = warnings(known::deployments(), "", &deployment);
-        let same: Vec<String> = of_pod
+        let template_warnings = warnings(known::deployments(), "", &deployment);
+        let same: Vec<String> = pod_warnings
             .iter()
             .map(|w| format!("spec.template.{w}"))
             .collect();
-        assert_eq!(of_template, same);
+        assert_eq!(template_warnings, same);
         assert_eq!(warnings(known::pods(), "resize", &pod), [""; 0]);
         assert_eq!(warnings(known::pods(), "status", &pod), [""; 0]);
 

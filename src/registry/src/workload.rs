@@ -6,7 +6,7 @@ use kontiki_api::object::{get, int};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::pod_spec::{PodTemplateRules, validate_pod_template};
 use crate::validation::{
     Errors, invalid_formatted, selector_is_empty, validate_immutable, validate_label_selector,
@@ -48,7 +48,7 @@ pub(crate) fn validate_selector(
     names: WorkloadNames,
 ) -> Option<kontiki_api::labels::Selector> {
     let path = at.child("selector");
-    let Some(s) = member(spec, "selector") else {
+    let Some(s) = get_field(spec, "selector") else {
         errors.push(Error::required(&path, ""));
         return Some(kontiki_api::labels::Selector::nothing());
     };
@@ -78,7 +78,7 @@ pub(crate) fn validate_workload_template(
     names: WorkloadNames,
 ) {
     let at = at.child("template");
-    let Some(t) = member(spec, "template") else {
+    let Some(t) = get_field(spec, "template") else {
         return errors.push(Error::required(&at, ""));
     };
     validate_template_labels(errors, &at, t, selector);
@@ -131,8 +131,8 @@ pub(crate) fn validate_status_counts(
         validate_non_negative(errors, &at, status, key);
     }
     for (key, bound) in bounds {
-        let of = |k: &str| int(status, &[k]).unwrap_or_default();
-        if of(key) > of(bound) {
+        let status_count = |k: &str| int(status, &[k]).unwrap_or_default();
+        if status_count(key) > status_count(bound) {
             let shown = if *bound == "replicas" {
                 "status.replicas"
             } else {
@@ -140,7 +140,7 @@ pub(crate) fn validate_status_counts(
             };
             errors.push(Error::invalid(
                 &at.child(key),
-                of(key),
+                status_count(key),
                 format!("cannot be greater than {shown}"),
             ));
         }
@@ -173,9 +173,9 @@ pub(crate) fn validate_replica_status(new: &Value) -> Errors {
 }
 
 pub(crate) fn validate_selector_unchanged(errors: &mut Errors, new: &Value, old: &Value) {
-    let of = |v| get(v, &["spec", "selector"]);
+    let selector_of = |v| get(v, &["spec", "selector"]);
     let at = Path::new("spec").child("selector");
-    validate_immutable(errors, &at, of(new), of(old));
+    validate_immutable(errors, &at, selector_of(new), selector_of(old));
 }
 
 /// The error for an unknown type of an update strategy; upstream shows the whole strategy as the value.

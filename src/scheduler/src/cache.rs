@@ -23,7 +23,7 @@ pub use services::Service;
 pub use topology::{DomainCounts, TopologyDomains};
 
 use crate::devices::DeviceObjects;
-use crate::node::Node;
+use crate::node::SchedulerNode;
 use crate::pod::{HostPort, Pod};
 use crate::resources::Resources;
 use crate::storage::StorageObjects;
@@ -44,7 +44,7 @@ pub struct NodeInfo {
     /// The name of the node.
     pub name: String,
     /// The Node object. `None` if it does not exist, but pods are assigned to it.
-    pub node: Option<Arc<Node>>,
+    pub node: Option<Arc<SchedulerNode>>,
     /// The pods on the node, including assumed pods.
     pub pods: Vec<Arc<Pod>>,
     /// The sum of the pods' requests.
@@ -126,7 +126,7 @@ pub struct SchedulerCache {
 
 impl SchedulerCache {
     /// The existing nodes, alternating between zones.
-    pub fn nodes(&self) -> impl Iterator<Item = (&Node, &NodeInfo)> {
+    pub fn nodes(&self) -> impl Iterator<Item = (&SchedulerNode, &NodeInfo)> {
         let order = self.order();
         (0..order.len()).filter_map(move |i| {
             let info = &self.nodes[order[i]];
@@ -196,14 +196,14 @@ impl SchedulerCache {
     }
 
     /// Adds or updates a node.
-    pub fn update_node(&mut self, node: Arc<Node>) {
+    pub fn update_node(&mut self, node: Arc<SchedulerNode>) {
         let index = self.index_of(&node.metadata.name);
         for image in &node.images {
             *self.images.entry(image.name_hash).or_default() += 1;
         }
         let old = self.nodes[index].node.take();
         self.forget_images(old.as_deref());
-        let has_same_labels = |old: &Node| old.metadata.labels == node.metadata.labels;
+        let has_same_labels = |old: &SchedulerNode| old.metadata.labels == node.metadata.labels;
         if !old.as_deref().is_some_and(has_same_labels) {
             self.nodes_changed();
         } else if old.is_some_and(|old| old.taints != node.taints) {
@@ -212,7 +212,7 @@ impl SchedulerCache {
         self.nodes[index].node = Some(node);
     }
 
-    fn forget_images(&mut self, node: Option<&Node>) {
+    fn forget_images(&mut self, node: Option<&SchedulerNode>) {
         for image in node.iter().flat_map(|n| &n.images) {
             if let Some(n) = self.images.get_mut(&image.name_hash) {
                 *n -= 1;
@@ -260,7 +260,7 @@ impl SchedulerCache {
     pub fn nodes_fulfilling(
         &self,
         criteria: NodeCriteria,
-        fulfils: impl Fn(&Node) -> bool,
+        fulfils: impl Fn(&SchedulerNode) -> bool,
     ) -> Arc<[bool]> {
         let nodes = self.nodes.iter().map(|info| info.node.as_deref());
         self.fulfilling.borrow_mut().get(criteria, nodes, fulfils)
@@ -320,7 +320,7 @@ impl SchedulerCache {
     }
 
     /// The pods that are nominated for a node.
-    pub fn nominated(&self, node: &Node) -> &[Arc<Pod>] {
+    pub fn nominated(&self, node: &SchedulerNode) -> &[Arc<Pod>] {
         if self.nominated.is_empty() {
             return &[];
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use kontiki_reconcile::devices::ResourceClaim;
 use kontiki_reconcile::volumes::{PersistentVolumeClaim, StorageClass};
 
-use crate::node::Node;
+use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
 /// A change of an object.
@@ -14,10 +14,10 @@ use crate::pod::Pod;
 pub enum ClusterEvent {
     /// A node was added (`old` is `None`), or a field that plugins read has changed.
     NodeChanged {
-        old: Option<Arc<Node>>,
-        new: Arc<Node>,
+        old: Option<Arc<SchedulerNode>>,
+        new: Arc<SchedulerNode>,
     },
-    NodeRemoved(Arc<Node>),
+    NodeRemoved(Arc<SchedulerNode>),
     /// A pod was assigned to a node.
     PodAssigned(Arc<Pod>),
     /// Labels or requests of an assigned pod have changed.
@@ -39,7 +39,7 @@ pub enum ClusterEvent {
 
 impl ClusterEvent {
     /// Whether `accepts` holds for the node that was added or changed, and did not hold before.
-    pub fn accepts_now(&self, accepts: impl Fn(&Node) -> bool) -> bool {
+    pub fn accepts_now(&self, accepts: impl Fn(&SchedulerNode) -> bool) -> bool {
         match self {
             ClusterEvent::NodeChanged { old, new } => {
                 accepts(new) && !old.as_ref().is_some_and(|o| accepts(o))

@@ -110,11 +110,11 @@ impl DeviceObjects {
             if self.pools.get_mut(&id).is_some_and(|p| p.remove(name) == 0) {
                 self.pools.remove(&id);
             }
-            let of_node = self.pools_by_node.entry(node.clone()).or_default();
-            if let Some(slices) = of_node.remove(&id).filter(|n| *n > 1) {
-                of_node.insert(id, slices - 1);
+            let node_pools = self.pools_by_node.entry(node.clone()).or_default();
+            if let Some(slices) = node_pools.remove(&id).filter(|n| *n > 1) {
+                node_pools.insert(id, slices - 1);
             }
-            if of_node.is_empty() {
+            if node_pools.is_empty() {
                 self.pools_by_node.remove(&node);
             }
         }
@@ -122,15 +122,18 @@ impl DeviceObjects {
             let (node, id) = place(slice);
             self.slices.insert(name.clone(), slice.clone());
             self.pools.entry(id.clone()).or_default().insert(slice);
-            let of_node = self.pools_by_node.entry(node).or_default();
-            *of_node.entry(id).or_default() += 1;
+            let node_pools = self.pools_by_node.entry(node).or_default();
+            *node_pools.entry(id).or_default() += 1;
         }
     }
 
     /// The pools with devices for a node, by driver and name. Pools whose devices have no binding conditions come first.
     fn pools_of(&self, node: &ObjectMeta) -> Vec<(&PoolId, &Pool)> {
-        let of = |name: &str| self.pools_by_node.get(name).into_iter().flatten();
-        let ids: BTreeSet<&PoolId> = of(&node.name).chain(of("")).map(|(id, _)| id).collect();
+        let pools_on = |name: &str| self.pools_by_node.get(name).into_iter().flatten();
+        let ids: BTreeSet<&PoolId> = pools_on(&node.name)
+            .chain(pools_on(""))
+            .map(|(id, _)| id)
+            .collect();
         let pools = ids
             .into_iter()
             .filter_map(|id| self.pools.get_key_value(id));

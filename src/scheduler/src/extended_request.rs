@@ -21,7 +21,7 @@ pub struct ExtendedRequest {
 impl ExtendedRequest {
     /// Collects the extended requests of a pod's containers. Each container is given by its name, its requests and whether it is
     /// short-lived.
-    pub fn of_containers<'a>(
+    pub fn from_containers<'a>(
         containers: impl Iterator<Item = (&'a str, &'a ResourceList, bool)>,
     ) -> Vec<ExtendedRequest> {
         let mut all = Vec::new();

@@ -69,7 +69,7 @@ impl std::fmt::Debug for Config {
 #[derive(Clone)]
 struct SchedulerInformers {
     pods: Informer<pod::Pod>,
-    nodes: Informer<node::Node>,
+    nodes: Informer<node::SchedulerNode>,
     namespaces: Informer<schedule_one::Namespace>,
     services: Informer<cache::Service>,
     budgets: Informer<preemption::PodDisruptionBudget>,

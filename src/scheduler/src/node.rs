@@ -1,4 +1,4 @@
-//! [`Node`]: a typed view of the fields of a Node that scheduling depends on.
+//! [`SchedulerNode`]: a typed view of the fields of a Node that scheduling depends on.
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::meta::null_is_default;
@@ -12,7 +12,7 @@ use crate::volumes::image_hash;
 /// A Node.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(from = "RawNode")]
-pub struct Node {
+pub struct SchedulerNode {
     /// The metadata, without annotations.
     pub metadata: ObjectMeta,
     /// `spec.unschedulable`: whether the node is cordoned.
@@ -36,7 +36,7 @@ pub struct NodeImage {
     pub bytes: i64,
 }
 
-impl Node {
+impl SchedulerNode {
     /// The size of an image in bytes, if the node has it.
     pub fn image_bytes(&self, name_hash: u64) -> Option<i64> {
         let at = self
@@ -46,7 +46,7 @@ impl Node {
     }
 
     /// Whether a field that plugins read differs. Heartbeats do not change any.
-    pub fn differs(&self, other: &Node) -> bool {
+    pub fn differs(&self, other: &SchedulerNode) -> bool {
         self.unschedulable != other.unschedulable
             || self.taints != other.taints
             || self.allocatable != other.allocatable
@@ -89,8 +89,8 @@ struct RawImage {
     size_bytes: i64,
 }
 
-impl From<RawNode> for Node {
-    fn from(t: RawNode) -> Node {
+impl From<RawNode> for SchedulerNode {
+    fn from(t: RawNode) -> SchedulerNode {
         let mut metadata = t.metadata;
         metadata.annotations.clear();
         let pods = t
@@ -108,7 +108,7 @@ impl From<RawNode> for Node {
         let mut images: Vec<NodeImage> = images.collect();
         images.sort_unstable_by_key(|i| i.name_hash);
         images.dedup_by_key(|i| i.name_hash);
-        Node {
+        SchedulerNode {
             images,
             metadata,
             unschedulable: t.spec.unschedulable,
@@ -119,7 +119,7 @@ impl From<RawNode> for Node {
     }
 }
 
-impl View for Node {
+impl View for SchedulerNode {
     fn metadata(&self) -> &ObjectMeta {
         &self.metadata
     }

@@ -28,7 +28,7 @@ pub use scoring_strategy::{ScoringStrategy, ShapePoint, StrategyKind};
 
 use crate::cache::{NodeInfo, SchedulerCache};
 use crate::cluster_event::ClusterEvent;
-use crate::node::Node;
+use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
 /// The highest score of a plugin (upstream's `MaxNodeScore`).
@@ -153,7 +153,7 @@ impl Rejection {
     }
 
     /// The rejection of all nodes because of the pod itself (upstream's plugins reject it in `PreFilter`).
-    pub fn of_pod(plugin: Plugin, reason: String) -> Rejection {
+    pub fn for_pod(plugin: Plugin, reason: String) -> Rejection {
         Rejection {
             plugin,
             reasons: Reasons::Some(vec![reason.into()]),
@@ -376,9 +376,9 @@ impl<'a> CycleState<'a> {
 }
 
 /// The score of each node.
-fn each(nodes: &[&NodeInfo], score: impl Fn(&Node, &NodeInfo) -> i64) -> Vec<i64> {
-    let of_node = |info: &&NodeInfo| info.node.as_deref().map_or(0, |node| score(node, info));
-    nodes.iter().map(of_node).collect()
+fn each(nodes: &[&NodeInfo], score: impl Fn(&SchedulerNode, &NodeInfo) -> i64) -> Vec<i64> {
+    let score_node = |info: &&NodeInfo| info.node.as_deref().map_or(0, |node| score(node, info));
+    nodes.iter().map(score_node).collect()
 }
 
 /// Scales scores so that the highest becomes [`SCORE_MAX`].
@@ -411,7 +411,7 @@ pub(crate) mod testing {
 
     use serde_json::{Value, json};
 
-    use super::{CycleState, Node, NodeInfo, Pod, Profile, SchedulerCache};
+    use super::{CycleState, NodeInfo, Pod, Profile, SchedulerCache, SchedulerNode};
 
     /// A pod in the namespace `ns`. Its uid is its name.
     pub(crate) fn pod(name: &str, labels: &Value, spec: &Value) -> Pod {
@@ -420,7 +420,7 @@ pub(crate) mod testing {
     }
 
     /// A node with 4 CPUs, 8 GiB of memory and at most 110 pods.
-    pub(crate) fn node(name: &str, labels: &Value, spec: &Value) -> Node {
+    pub(crate) fn node(name: &str, labels: &Value, spec: &Value) -> SchedulerNode {
         let allocatable = json!({"cpu": "4", "memory": "8Gi", "pods": "110"});
         serde_json::from_value(json!({
             "metadata": {"name": name, "labels": labels}, "spec": spec, "status": {"allocatable": allocatable}
@@ -429,7 +429,7 @@ pub(crate) mod testing {
     }
 
     /// A cache with these nodes and pods.
-    pub(crate) fn cluster(nodes: Vec<Node>, pods: Vec<(Pod, &str)>) -> SchedulerCache {
+    pub(crate) fn cluster(nodes: Vec<SchedulerNode>, pods: Vec<(Pod, &str)>) -> SchedulerCache {
         let mut c = SchedulerCache::default();
         for n in nodes {
             c.update_node(Arc::new(n));
@@ -452,7 +452,7 @@ pub(crate) mod testing {
     }
 
     /// A node without pods.
-    pub(crate) fn empty(node: Node) -> (Node, NodeInfo) {
+    pub(crate) fn empty(node: SchedulerNode) -> (SchedulerNode, NodeInfo) {
         let info = NodeInfo {
             node: Some(Arc::new(node.clone())),
             ..NodeInfo::default()

@@ -238,25 +238,26 @@ struct RawContainerStatus {
 impl RawStatus {
     /// Whether the node can never satisfy the requested resize.
     fn is_infeasible(&self) -> bool {
-        let is = |c: &Value| c["type"] == "PodResizePending" && c["reason"] == "Infeasible";
-        self.conditions.iter().any(is)
+        let marks_infeasible =
+            |c: &Value| c["type"] == "PodResizePending" && c["reason"] == "Infeasible";
+        self.conditions.iter().any(marks_infeasible)
     }
 
     /// The effective requests: for each resource the maximum of requested, allocated and actual. Infeasible requests do
     /// not count.
     fn effective(
         &self,
-        asked: &ResourceList,
+        requested_list: &ResourceList,
         allocated: &ResourceList,
         actual: Option<&RawResources>,
     ) -> ResourceList {
         let Some(actual) = actual else {
-            return asked.clone();
+            return requested_list.clone();
         };
         let amount = |text: &str| text.parse::<Quantity>().unwrap_or(Quantity::ZERO);
         let mut out = ResourceList::new();
-        let asked = Some(asked).filter(|_| !self.is_infeasible());
-        let all = [Some(&actual.requests), Some(allocated), asked];
+        let requested_list = Some(requested_list).filter(|_| !self.is_infeasible());
+        let all = [Some(&actual.requests), Some(allocated), requested_list];
         for (name, text) in all.into_iter().flatten().flatten() {
             if out.get(name).is_none_or(|have| amount(text) > amount(have)) {
                 out.insert(name.clone(), text.clone());
@@ -274,11 +275,17 @@ fn requests(
     containers
         .iter()
         .map(|c| {
-            let asked = &c.resources.requests;
+            let requested_list = &c.resources.requests;
             let held = held.iter().find(|h| h.name == c.name);
             let requests = held.map_or_else(
-                || read(asked),
-                |h| read(&status.effective(asked, &h.allocated_resources, h.resources.as_ref())),
+                || read(requested_list),
+                |h| {
+                    read(&status.effective(
+                        requested_list,
+                        &h.allocated_resources,
+                        h.resources.as_ref(),
+                    ))
+                },
             );
             ContainerRequest {
                 requests,
@@ -326,7 +333,7 @@ fn request(
 impl From<RawPod> for Pod {
     fn from(t: RawPod) -> Pod {
         let (mut metadata, s) = (t.metadata, t.spec);
-        // Neither annotations nor this data are needed, and annotations can be large.
+        // Annotations and finalizers are not needed, and annotations can be large.
         metadata.annotations.clear();
         metadata.finalizers.clear();
         let scored = request(&s, &t.status, |list| {
@@ -343,9 +350,9 @@ impl From<RawPod> for Pod {
             };
             r
         });
-        let all = |t: &str, or: &str| {
+        let all = |t: &str, fallback: &str| {
             if t.is_empty() {
-                or.to_owned()
+                fallback.to_owned()
             } else {
                 t.to_owned()
             }
@@ -430,7 +437,7 @@ fn extended_requests(init: &[RawContainer], main: &[RawContainer]) -> Vec<Extend
         .iter()
         .map(|c| (c, c.restart_policy.as_deref() != Some("Always")));
     let all = init.chain(main.iter().map(|c| (c, false)));
-    ExtendedRequest::of_containers(
+    ExtendedRequest::from_containers(
         all.map(|(c, is_short_lived)| (&*c.name, &c.resources.requests, is_short_lived)),
     )
 }
@@ -490,7 +497,7 @@ mod tests {
 
     #[test]
     fn the_maximum_of_requested_and_allocated_resources_counts() {
-        let of = |requested: &str, allocated: &str, reason: &str| {
+        let request_with = |requested: &str, allocated: &str, reason: &str| {
             let pod: Pod = serde_json::from_value(json!({
                 "metadata": {"name": "p"},
                 "spec": {"containers": [{"name": "c", "resources": {"requests": {"cpu": requested}}}]},
@@ -502,9 +509,9 @@ mod tests {
             .expect("a pod");
             pod.spec.request.milli_cpu
         };
-        assert_eq!(of("2", "1", "Deferred"), 2000);
-        assert_eq!(of("1", "2", "Deferred"), 2000);
-        assert_eq!(of("9", "1", "Infeasible"), 1000);
+        assert_eq!(request_with("2", "1", "Deferred"), 2000);
+        assert_eq!(request_with("1", "2", "Deferred"), 2000);
+        assert_eq!(request_with("9", "1", "Infeasible"), 1000);
     }
 
     #[test]

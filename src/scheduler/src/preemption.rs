@@ -122,8 +122,8 @@ impl Candidate {
         let highest = self.victims.first().map_or(i32::MIN, |p| p.spec.priority);
         // The offset makes each victim count, even with a negative priority.
         let weight = |p: &Arc<Pod>| i64::from(p.spec.priority) - i64::from(i32::MIN);
-        let of_highest = self.victims.iter().filter(|p| p.spec.priority == highest);
-        let start_time = of_highest.filter_map(|p| p.start_time.clone()).min();
+        let highest_victims = self.victims.iter().filter(|p| p.spec.priority == highest);
+        let start_time = highest_victims.filter_map(|p| p.start_time.clone()).min();
         (
             self.violations,
             highest,
@@ -315,7 +315,7 @@ mod tests {
         })
     }
 
-    fn nodes(names: &[&str]) -> Vec<crate::node::Node> {
+    fn nodes(names: &[&str]) -> Vec<crate::node::SchedulerNode> {
         names
             .iter()
             .map(|n| node(n, &json!({}), &json!({})))

@@ -26,7 +26,7 @@ pub struct FitError {
     /// The number of existing nodes.
     pub nodes: usize,
     /// The rejection of the pod itself, before any node was filtered.
-    pub of_pod: Option<Rejection>,
+    pub pod_rejection: Option<Rejection>,
     /// The rejections of nodes, by the node's index in the cache.
     pub rejections: Vec<(usize, Rejection)>,
 }
@@ -34,10 +34,12 @@ pub struct FitError {
 impl FitError {
     /// The plugins that rejected nodes.
     pub fn plugins(&self) -> BTreeSet<Plugin> {
-        let of_nodes = self.rejections.iter().map(|(_, r)| r);
-        let mut plugins: BTreeSet<Plugin> =
-            of_nodes.chain(&self.of_pod).map(|r| r.plugin).collect();
-        if self.rejections.len() < self.nodes && self.of_pod.is_none() {
+        let node_rejections = self.rejections.iter().map(|(_, r)| r);
+        let mut plugins: BTreeSet<Plugin> = node_rejections
+            .chain(&self.pod_rejection)
+            .map(|r| r.plugin)
+            .collect();
+        if self.rejections.len() < self.nodes && self.pod_rejection.is_none() {
             plugins.insert(Plugin::NodeAffinity);
         }
         plugins
@@ -53,7 +55,7 @@ impl FitError {
         if self.nodes == 0 {
             return "no nodes available to schedule pods".into();
         }
-        if let Some(r) = &self.of_pod {
+        if let Some(r) = &self.pod_rejection {
             let reasons: Vec<&str> = r.reasons.iter().collect();
             let (nodes, reason) = (self.nodes, reasons.join(", "));
             let rest = match r.plugin {
@@ -112,7 +114,7 @@ pub fn schedule_pod(
     let order = cache.order();
     let mut error = FitError {
         nodes: order.len(),
-        of_pod: None,
+        pod_rejection: None,
         rejections: Vec::new(),
     };
     if order.is_empty() {
@@ -121,7 +123,7 @@ pub fn schedule_pod(
     let state = match CycleState::new(pod, cache, profile) {
         Ok(state) => state,
         Err(r) => {
-            error.of_pod = Some(r);
+            error.pod_rejection = Some(r);
             return Err(error);
         }
     };
@@ -161,7 +163,7 @@ pub fn schedule_pod(
     let searched = feasible.len() + error.rejections.len() + skipped.len();
     search.next = (search.next + searched) % order.len();
     if let Some(failure) = state.failure() {
-        (error.of_pod, error.rejections) = (Some(failure), Vec::new());
+        (error.pod_rejection, error.rejections) = (Some(failure), Vec::new());
         return Err(error);
     }
     match feasible[..] {

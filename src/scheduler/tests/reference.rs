@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use kontiki_scheduler::cache::SchedulerCache;
 use kontiki_scheduler::constraints::PodAffinityTerm;
-use kontiki_scheduler::node::Node;
+use kontiki_scheduler::node::SchedulerNode;
 use kontiki_scheduler::plugins::{CycleState, Profile};
 use kontiki_scheduler::pod::Pod;
 use proptest::prelude::*;
@@ -56,7 +56,7 @@ impl Spec {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum ClusterChange {
     /// A node with or without a zone.
     Node(usize, Option<usize>),
     NodeRemoved(usize),
@@ -91,46 +91,46 @@ fn specs() -> impl Strategy<Value = Spec> {
     )
 }
 
-fn steps() -> impl Strategy<Value = Vec<Step>> {
+fn steps() -> impl Strategy<Value = Vec<ClusterChange>> {
     let node = (0_usize..5, prop::option::weighted(0.8, 0_usize..3));
     let step = prop_oneof![
-        3 => node.prop_map(|(n, zone)| Step::Node(n, zone)),
-        1 => (0_usize..5).prop_map(Step::NodeRemoved),
-        8 => (0_usize..12, specs(), 0_usize..5).prop_map(|(p, spec, n)| Step::Pod(p, spec, n)),
-        2 => (0_usize..12).prop_map(Step::PodRemoved),
+        3 => node.prop_map(|(n, zone)| ClusterChange::Node(n, zone)),
+        1 => (0_usize..5).prop_map(ClusterChange::NodeRemoved),
+        8 => (0_usize..12, specs(), 0_usize..5).prop_map(|(p, spec, n)| ClusterChange::Pod(p, spec, n)),
+        2 => (0_usize..12).prop_map(ClusterChange::PodRemoved),
     ];
     prop::collection::vec(step, 0..40)
 }
 
 #[derive(Default)]
-struct Cluster {
-    nodes: BTreeMap<usize, Node>,
+struct ReferenceCluster {
+    nodes: BTreeMap<usize, SchedulerNode>,
     pods: BTreeMap<usize, (Pod, usize)>,
 }
 
-impl Cluster {
-    fn apply(&mut self, step: Step, cache: &mut SchedulerCache) {
+impl ReferenceCluster {
+    fn apply(&mut self, step: ClusterChange, cache: &mut SchedulerCache) {
         match step {
-            Step::Node(n, zone) => {
+            ClusterChange::Node(n, zone) => {
                 let mut labels = json!({KEYS[0]: n.to_string()});
                 if let Some(zone) = zone {
                     labels[KEYS[1]] = zone.to_string().into();
                 }
                 let node: Value = json!({"metadata": {"name": n.to_string(), "labels": labels},
                     "status": {"allocatable": {"pods": "110"}}});
-                let node: Node = serde_json::from_value(node).expect("a node");
+                let node: SchedulerNode = serde_json::from_value(node).expect("a node");
                 cache.update_node(Arc::new(node.clone()));
                 self.nodes.insert(n, node);
             }
-            Step::NodeRemoved(n) => {
+            ClusterChange::NodeRemoved(n) => {
                 cache.remove_node(&n.to_string());
                 self.nodes.remove(&n);
             }
-            Step::Pod(p, spec, n) => {
+            ClusterChange::Pod(p, spec, n) => {
                 cache.assign(Arc::new(spec.pod(p)), &n.to_string());
                 self.pods.insert(p, (spec.pod(p), n));
             }
-            Step::PodRemoved(p) => {
+            ClusterChange::PodRemoved(p) => {
                 cache.unassign(&p.to_string());
                 self.pods.remove(&p);
             }
@@ -145,14 +145,14 @@ impl Cluster {
         })
     }
 
-    fn fits(&self, pod: &Pod, node: &Node) -> bool {
+    fn fits(&self, pod: &Pod, node: &SchedulerNode) -> bool {
         is_selected(pod, node)
             && self.has_affinity(pod, node)
             && self.has_no_conflict(pod, node)
             && self.is_spread(pod, node)
     }
 
-    fn has_affinity(&self, pod: &Pod, node: &Node) -> bool {
+    fn has_affinity(&self, pod: &Pod, node: &SchedulerNode) -> bool {
         let terms = &pod.spec.affinity.pod_affinity.required;
         terms.iter().all(|t| {
             let Some(value) = node.metadata.labels.get(&t.topology_key) else {
@@ -169,7 +169,7 @@ impl Cluster {
         })
     }
 
-    fn has_no_conflict(&self, pod: &Pod, node: &Node) -> bool {
+    fn has_no_conflict(&self, pod: &Pod, node: &SchedulerNode) -> bool {
         let is_near = |t: &PodAffinityTerm, other: &Pod| {
             let mut near = self.pods_with(&t.topology_key);
             let value = node.metadata.labels.get(&t.topology_key);
@@ -187,10 +187,10 @@ impl Cluster {
         })
     }
 
-    fn is_spread(&self, pod: &Pod, node: &Node) -> bool {
+    fn is_spread(&self, pod: &Pod, node: &SchedulerNode) -> bool {
         let constraints = &pod.spec.topology_spread_constraints;
         // Only selected nodes with the topology keys of all constraints count.
-        let counts = |n: &Node| {
+        let counts = |n: &SchedulerNode| {
             let mut keys = constraints.iter().map(|c| &c.topology_key);
             is_selected(pod, n) && keys.all(|k| n.metadata.labels.contains_key(k))
         };
@@ -220,7 +220,7 @@ impl Cluster {
     }
 }
 
-fn is_selected(pod: &Pod, node: &Node) -> bool {
+fn is_selected(pod: &Pod, node: &SchedulerNode) -> bool {
     let mut selector = pod.spec.node_selector.iter();
     selector.all(|(k, v)| node.metadata.labels.get(k) == Some(v))
 }
@@ -233,7 +233,7 @@ fn selects(term: &PodAffinityTerm, owner: &Pod, other: &Pod) -> bool {
 proptest! {
     #[test]
     fn filters_decide_like_an_obvious_implementation(steps in steps(), spec in specs(), victim in 0_usize..12) {
-        let (mut cluster, mut cache) = (Cluster::default(), SchedulerCache::default());
+        let (mut cluster, mut cache) = (ReferenceCluster::default(), SchedulerCache::default());
         let (pod, profile) = (spec.pod(99), Profile::default());
         for step in steps {
             cluster.apply(step, &mut cache);

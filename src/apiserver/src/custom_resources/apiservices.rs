@@ -134,7 +134,7 @@ impl Reconciler<GroupVersion> for ApiServiceController {
                 self.client.create(resource(), "", &service).await.map(drop)
             }
             Some(current) if current.is_automanaged() && !is_served => {
-                let options = DeleteOptions::of_uid(&current.metadata.uid);
+                let options = DeleteOptions::for_uid(&current.metadata.uid);
                 self.client.delete(resource(), "", &name, &options).await
             }
             Some(current) if current.is_automanaged() && current.spec != spec => {

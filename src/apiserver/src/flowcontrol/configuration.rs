@@ -167,7 +167,7 @@ impl Configuration {
                 self.informer(plural).observe_write(&updated);
             }
             Change::Delete(plural, object) => {
-                let options = DeleteOptions::of_uid(uid(&object));
+                let options = DeleteOptions::for_uid(uid(&object));
                 let deleted = client.delete(resource(plural), "", name(&object), &options);
                 deleted.await?;
             }

@@ -113,7 +113,7 @@ impl Registration {
         let Some(uid) = self.written.lock().take() else {
             return;
         };
-        let options = kontiki_reconcile::DeleteOptions::of_uid(&uid);
+        let options = kontiki_reconcile::DeleteOptions::for_uid(&uid);
         let deleted = self
             .client
             .delete(known::leases(), LEASES, &self.lease, &options);

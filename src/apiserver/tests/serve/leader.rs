@@ -92,7 +92,7 @@ async fn controllers_of_a_former_leader_cannot_write() {
             known::configmaps(),
             "default",
             "mine",
-            &DeleteOptions::of_uid(object::uid(&created)),
+            &DeleteOptions::for_uid(object::uid(&created)),
         )
         .await;
     for refused in [create.map(drop), change.map(drop), delete] {

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 
-use crate::views::{AttachedVolume, Node, PersistentVolume, Pod, VolumeAttachment};
+use crate::views::{AttachedVolume, NodeView, PersistentVolume, Pod, VolumeAttachment};
 
 /// How long a node that is not ready may keep a volume that no pod needs on it (upstream's `ReconcilerMaxWaitForUnmountDuration`).
 pub const UNMOUNT_TIMEOUT: Duration = Duration::from_secs(360);
@@ -35,7 +35,7 @@ pub struct Attachment {
 #[derive(Debug)]
 pub struct PlanInput<'a> {
     /// The node, unless it was deleted.
-    pub node: Option<&'a Node>,
+    pub node: Option<&'a NodeView>,
     /// The volumes that the node's pods use.
     pub wanted: &'a [WantedVolume],
     /// The VolumeAttachments of the node.
@@ -72,22 +72,26 @@ pub fn unique_name(volume: &PersistentVolume) -> String {
 }
 
 /// Plans the next steps for a node.
-pub fn plan<'a>(i: &PlanInput<'a>) -> AttachmentPlan<'a> {
+pub fn plan<'a>(input: &PlanInput<'a>) -> AttachmentPlan<'a> {
     let mut p = AttachmentPlan::default();
     let name_of = |a: &Attachment| a.object.spec.source.persistent_volume_name.clone();
     let is_wanted = |a: &Attachment| {
         let name = name_of(a);
-        let mut wanted = i.wanted.iter();
+        let mut wanted = input.wanted.iter();
         wanted.any(|w| name.as_ref() == Some(&w.volume.metadata.name))
     };
-    for a in i.attachments {
+    for a in input.attachments {
         let m = &a.object.metadata;
         if m.is_deleting() {
             continue;
         }
         if !is_wanted(a) {
-            let since = i.unneeded_since.get(&m.name).copied().unwrap_or(i.now);
-            if may_detach(i, &mut p, a, since) {
+            let since = input
+                .unneeded_since
+                .get(&m.name)
+                .copied()
+                .unwrap_or(input.now);
+            if may_detach(input, &mut p, a, since) {
                 p.detach.push(a);
                 continue;
             }
@@ -101,14 +105,18 @@ pub fn plan<'a>(i: &PlanInput<'a>) -> AttachmentPlan<'a> {
         }
     }
     p.attached.sort_by(|a, b| a.name.cmp(&b.name));
-    for w in i.wanted {
+    for w in input.wanted {
         let name = Some(&w.volume.metadata.name);
-        if i.attachments.iter().any(|a| name_of(a).as_ref() == name) {
+        if input
+            .attachments
+            .iter()
+            .any(|a| name_of(a).as_ref() == name)
+        {
             continue;
         }
         if w.is_elsewhere && !w.volume.is_multi_attach_allowed() {
             p.blocked.push(w);
-        } else if i.node.is_some() {
+        } else if input.node.is_some() {
             p.attach.push(w);
         }
     }
@@ -117,27 +125,27 @@ pub fn plan<'a>(i: &PlanInput<'a>) -> AttachmentPlan<'a> {
 
 /// Whether a volume that no pod needs can be detached: the node has unmounted it, or will never do it.
 fn may_detach(
-    i: &PlanInput<'_>,
+    input: &PlanInput<'_>,
     p: &mut AttachmentPlan<'_>,
     a: &Attachment,
     since: Timestamp,
 ) -> bool {
     // A deleted node no longer reports which volumes it uses.
-    let is_in_use = i
+    let is_in_use = input
         .node
         .is_none_or(|n| n.status.volumes_in_use.contains(&a.unique_name));
-    if !is_in_use || i.node.is_some_and(Node::is_out_of_service) {
+    if !is_in_use || input.node.is_some_and(NodeView::is_out_of_service) {
         return true;
     }
-    if i.node.is_some_and(Node::is_ready) {
+    if input.node.is_some_and(NodeView::is_ready) {
         return false;
     }
     let timeout = SignedDuration::try_from(UNMOUNT_TIMEOUT).unwrap_or_default();
-    let due = since.saturating_add(timeout).unwrap_or(i.now);
-    if due > i.now {
+    let due = since.saturating_add(timeout).unwrap_or(input.now);
+    if due > input.now {
         p.wake_at = Some(p.wake_at.map_or(due, |at| at.min(due)));
     }
-    due <= i.now
+    due <= input.now
 }
 
 #[cfg(test)]
@@ -150,7 +158,7 @@ mod tests {
         serde_json::from_value(object).expect("an object")
     }
 
-    fn node(ready: &str, in_use: &[&str]) -> Node {
+    fn node(ready: &str, in_use: &[&str]) -> NodeView {
         view(json!({"metadata": {"name": "n"}, "status": {
             "conditions": [{"type": "Ready", "status": ready}], "volumesInUse": in_use}}))
     }
@@ -209,7 +217,7 @@ mod tests {
     fn a_mounted_volume_is_detached_only_from_a_node_that_is_lost() {
         let in_use = ["kubernetes.io/csi/d^v"];
         let attachments = [attachment("v")];
-        let detaches = |node: Option<&Node>, seconds: i64| {
+        let detaches = |node: Option<&NodeView>, seconds: i64| {
             let since = BTreeMap::from([("csi-v".to_owned(), at(0))]);
             let p = plan(&PlanInput {
                 node,

@@ -90,7 +90,7 @@ impl PodControl {
     /// Deletes a pod without an event. Returns false if it did not exist any more.
     pub(crate) async fn delete_pod(&self, pod: &Pod) -> Result<bool, CallError> {
         let m = &pod.metadata;
-        let options = DeleteOptions::of_uid(&m.uid);
+        let options = DeleteOptions::for_uid(&m.uid);
         self.expectations.expect(pod);
         let deleted = self
             .client

@@ -10,7 +10,7 @@ use kontiki_pki::ca::SubjectAltNames;
 use kontiki_pki::csr::Pkcs10Request;
 
 use crate::signers::{NODES_GROUP, Signer};
-use crate::views::{CertificateSigningRequest, EndpointSlice, Node};
+use crate::views::{CertificateSigningRequest, EndpointSlice, NodeView};
 
 /// The decision about a CertificateSigningRequest.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,8 +27,8 @@ pub enum ServingDecision {
 pub fn decide(
     csr: &CertificateSigningRequest,
     request: &Pkcs10Request,
-    node: Option<&Node>,
-    nodes: &[Arc<Node>],
+    node: Option<&NodeView>,
+    nodes: &[Arc<NodeView>],
     masters: Option<&EndpointSlice>,
     reserved: &SubjectAltNames,
 ) -> ServingDecision {
@@ -54,7 +54,7 @@ pub fn decide(
         }
     }
     for address in &request.addresses {
-        let has = |n: &Node| {
+        let has = |n: &NodeView| {
             let mut all = n.status.addresses.iter();
             all.any(|a| a.address.parse() == Ok(*address))
         };
@@ -66,8 +66,9 @@ pub fn decide(
         if address.is_loopback() || address.is_unspecified() || address.is_multicast() {
             return ServingDecision::LeavePending(format!("{address} is an address of no node"));
         }
-        let mut of_masters = masters.iter().flat_map(|m| &m.endpoints);
-        let is_masters = of_masters.any(|e| e.addresses.iter().any(|a| a.parse() == Ok(*address)));
+        let mut master_endpoints = masters.iter().flat_map(|m| &m.endpoints);
+        let is_masters =
+            master_endpoints.any(|e| e.addresses.iter().any(|a| a.parse() == Ok(*address)));
         if is_masters || reserved.addresses.contains(address) {
             return ServingDecision::LeavePending(format!(
                 "{address} is the address of an API server"
@@ -101,7 +102,7 @@ mod tests {
     use super::*;
     use crate::views::csr::tests::csr;
 
-    fn node(name: &str, addresses: &[&str]) -> Arc<Node> {
+    fn node(name: &str, addresses: &[&str]) -> Arc<NodeView> {
         let addresses: Vec<_> = addresses
             .iter()
             .map(|a| json!({"type": "InternalIP", "address": a}))
@@ -115,7 +116,7 @@ mod tests {
         name: &str,
         dns: &[&str],
         ips: &[&str],
-        nodes: &[Arc<Node>],
+        nodes: &[Arc<NodeView>],
     ) -> ServingDecision {
         let dns: Vec<String> = dns.iter().map(|n| (*n).to_owned()).collect();
         let ips: Vec<IpAddr> = ips.iter().map(|a| a.parse().expect("an address")).collect();

@@ -13,7 +13,7 @@ use kontiki_api::taints::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::views::Node;
+use crate::views::NodeView;
 
 /// Tolerations of all daemon pods: key and effect (upstream's `AddOrUpdateDaemonPodTolerations`).
 const TOLERATIONS: [(&str, &str); 6] = [
@@ -92,7 +92,7 @@ pub(super) fn assign_to_node(pod: &mut Value, node: &str) {
 
 impl Placement {
     /// Reads a template, which has the tolerations of daemon pods.
-    pub(super) fn of(template: &Value) -> Placement {
+    pub(super) fn from_template(template: &Value) -> Placement {
         let spec = object::get(template, &["spec"])
             .cloned()
             .unwrap_or_default();
@@ -108,7 +108,7 @@ impl Placement {
     }
 
     /// Whether the pods run on a node (upstream's `NodeShouldRunDaemonPod`).
-    pub(super) fn fit(&self, node: &Node) -> NodeFit {
+    pub(super) fn fit(&self, node: &NodeView) -> NodeFit {
         if !self.matches(&node.metadata) {
             return NodeFit::Stop;
         }
@@ -134,7 +134,7 @@ mod tests {
 
     fn fit(spec: &Value, node: &Value) -> NodeFit {
         let node = serde_json::from_value(node.clone()).expect("a node");
-        Placement::of(&with_tolerations(json!({ "spec": spec }))).fit(&node)
+        Placement::from_template(&with_tolerations(json!({ "spec": spec }))).fit(&node)
     }
 
     #[test]

@@ -8,7 +8,7 @@ use jiff::Timestamp;
 
 use super::placement::{NodeFit, Placement, with_tolerations};
 use crate::controller_utils::scaled_value;
-use crate::views::{DaemonSet, DaemonSetStatus, Node, Pod};
+use crate::views::{DaemonSet, DaemonSetStatus, NodeView, Pod};
 
 /// The label of pods and revisions with the hash of their template.
 pub(crate) const REVISION_HASH: &str = "controller-revision-hash";
@@ -16,7 +16,7 @@ pub(crate) const REVISION_HASH: &str = "controller-revision-hash";
 /// The cluster state that the plan for a DaemonSet depends on.
 pub struct ObservedDaemonSet<'a> {
     /// All nodes.
-    pub nodes: &'a [Arc<Node>],
+    pub nodes: &'a [Arc<NodeView>],
     /// The pods that the DaemonSet controls.
     pub pods: &'a [Arc<Pod>],
     /// Uids of deleted pods that the informer still shows as running.
@@ -52,7 +52,7 @@ struct Planner<'a> {
 
 /// Plans the creation and deletion of pods. A rolling update continues when each node has its pod.
 pub fn plan(set: &DaemonSet, observed: &ObservedDaemonSet<'_>, now: Timestamp) -> DaemonSetPlan {
-    let placement = Placement::of(&with_tolerations(set.template()));
+    let placement = Placement::from_template(&with_tolerations(set.template()));
     let nodes = observed.nodes.iter();
     let fits = nodes.map(|n| (n.metadata.name.as_str(), placement.fit(n)));
     let mut planner = Planner {

@@ -47,7 +47,7 @@ pub(super) fn calculate_status(
     new: Option<&ReplicaSet>,
     now: Timestamp,
 ) -> DeploymentStatus {
-    let sum = |of: &dyn Fn(&ReplicaSet) -> i32| all.iter().map(|s| of(s)).sum::<i32>();
+    let sum = |count_in: &dyn Fn(&ReplicaSet) -> i32| all.iter().map(|s| count_in(s)).sum::<i32>();
     let available = sum(&|s| s.status.available_replicas);
     let mut conditions = d.status.conditions.clone();
     let is_available = available >= d.replicas() - rolling_limits(d).unavailable;

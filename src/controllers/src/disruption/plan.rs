@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn evicted_pods_do_not_count_until_the_deletion_timeout() {
-        let of = |since: &str| {
+        let plan_evicted_at = |since: &str| {
             let old = json!({"disruptedPods": {"p0": since, "gone": since}});
             plan(
                 &budget(&json!({"minAvailable": 1}), &old),
@@ -199,7 +199,7 @@ mod tests {
                 now(),
             )
         };
-        let fresh = of("2026-01-01T00:09:00Z");
+        let fresh = plan_evicted_at("2026-01-01T00:09:00Z");
         assert_eq!(fresh.requeue_after, Some(Duration::from_secs(61)));
         let written = fresh.patch.expect("a change")["status"].take();
         assert_eq!(written["currentHealthy"], 1);
@@ -207,7 +207,7 @@ mod tests {
             written["disruptedPods"],
             json!({"p0": "2026-01-01T00:09:00Z", "gone": null})
         );
-        let late = of("2026-01-01T00:00:00Z");
+        let late = plan_evicted_at("2026-01-01T00:00:00Z");
         assert_eq!((late.requeue_after, late.not_deleted.len()), (None, 1));
         assert_eq!(late.patch.expect("a change")["status"]["currentHealthy"], 2);
     }

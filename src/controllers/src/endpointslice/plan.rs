@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::managed_endpointslices::{MANAGED_BY, SERVICE_NAME};
 use crate::views::{
-    Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, HintTarget, Node,
+    Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, HintTarget, NodeView,
     Pod, Service, ServicePort, TargetRef,
 };
 
@@ -193,7 +193,7 @@ fn families(service: &Service) -> Vec<String> {
 }
 
 fn address<'a>(pod: &'a Pod, family: &str) -> Option<&'a str> {
-    let is = |ip: &IpAddr| {
+    let has_family = |ip: &IpAddr| {
         if family == "IPv6" {
             ip.is_ipv6()
         } else {
@@ -202,7 +202,7 @@ fn address<'a>(pod: &'a Pod, family: &str) -> Option<&'a str> {
     };
     pod.ips
         .iter()
-        .find(|ip| ip.parse().is_ok_and(|ip| is(&ip)))
+        .find(|ip| ip.parse().is_ok_and(|ip| has_family(&ip)))
         .map(String::as_str)
 }
 
@@ -298,7 +298,7 @@ fn hints(service: &Service, node: Option<&String>, zone: Option<&String>) -> Opt
 }
 
 /// The zone of a node, from its labels.
-pub fn zone(node: &Node) -> Option<String> {
+pub fn zone(node: &NodeView) -> Option<String> {
     node.metadata.labels.get(ZONE).cloned()
 }
 

@@ -25,45 +25,45 @@ pub(super) struct History {
 }
 
 /// A reason and a message of a condition.
-pub(super) type Why = (&'static str, &'static str);
+pub(super) type ReasonAndMessage = (&'static str, &'static str);
 
 /// A proposal within all limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Limited {
     pub(super) replicas: i32,
     /// The reason and message of the condition `AbleToScale`.
-    pub(super) stabilized: Why,
+    pub(super) stabilized: ReasonAndMessage,
     /// Whether a limit was applied; the status of the condition `ScalingLimited`.
     pub(super) is_limited: bool,
-    pub(super) limit: Why,
+    pub(super) limit: ReasonAndMessage,
 }
 
-const READY: Why = ("ReadyForNewScale", "recommended size matches current size");
-const UP_STABILIZED: Why = (
+const READY: ReasonAndMessage = ("ReadyForNewScale", "recommended size matches current size");
+const UP_STABILIZED: ReasonAndMessage = (
     "ScaleUpStabilized",
     "recent recommendations were lower than current one, applying the lowest recent recommendation",
 );
-const DOWN_STABILIZED: Why = (
+const DOWN_STABILIZED: ReasonAndMessage = (
     "ScaleDownStabilized",
     "recent recommendations were higher than current one, applying the highest recent recommendation",
 );
-const WITHIN_RANGE: Why = (
+const WITHIN_RANGE: ReasonAndMessage = (
     "DesiredWithinRange",
     "the desired count is within the acceptable range",
 );
-const TOO_FAST_UP: Why = (
+const TOO_FAST_UP: ReasonAndMessage = (
     "ScaleUpLimit",
     "the desired replica count is increasing faster than the maximum scale rate",
 );
-const TOO_FAST_DOWN: Why = (
+const TOO_FAST_DOWN: ReasonAndMessage = (
     "ScaleDownLimit",
     "the desired replica count is decreasing faster than the maximum scale rate",
 );
-const TOO_MANY: Why = (
+const TOO_MANY: ReasonAndMessage = (
     "TooManyReplicas",
     "the desired replica count is more than the maximum replica count",
 );
-const TOO_FEW: Why = (
+const TOO_FEW: ReasonAndMessage = (
     "TooFewReplicas",
     "the desired replica count is less than the minimum replica count",
 );
@@ -164,9 +164,17 @@ impl History {
     }
 
     /// The highest or lowest of `proposed` and the proposals within the window.
-    fn extreme(&self, window: i64, proposed: i32, of: fn(i32, i32) -> i32, now: Timestamp) -> i32 {
+    fn extreme(
+        &self,
+        window: i64,
+        proposed: i32,
+        choose: fn(i32, i32) -> i32,
+        now: Timestamp,
+    ) -> i32 {
         let recent = self.proposed.iter().filter(|e| is_within(e, window, now));
-        recent.fold(proposed, |extreme, (_, replicas)| of(extreme, *replicas))
+        recent.fold(proposed, |extreme, (_, replicas)| {
+            choose(extreme, *replicas)
+        })
     }
 
     /// Clamps the replicas between the lowest proposal in the scale-up window and the highest proposal in the scale-down window.
@@ -176,7 +184,7 @@ impl History {
         current: i32,
         proposed: i32,
         now: Timestamp,
-    ) -> (i32, Why) {
+    ) -> (i32, ReasonAndMessage) {
         let window =
             |rules: &ScalingRules, default| rules.stabilization_window_seconds.unwrap_or(default);
         let up = window(&behavior.scale_up, 0);
@@ -257,18 +265,24 @@ mod tests {
     fn a_target_is_scaled_down_after_five_minutes() {
         let (mut history, spec) = (History::default(), spec(&Value::Null));
         history.begin(10, at(0));
-        let of = |l: Limited| (l.replicas, l.stabilized.0, l.limit.0, l.is_limited);
+        let summary = |l: Limited| (l.replicas, l.stabilized.0, l.limit.0, l.is_limited);
         let early = history.limit(&spec, (10, 1), at(60));
         assert_eq!(
-            of(early),
+            summary(early),
             (10, "ScaleDownStabilized", "DesiredWithinRange", false)
         );
         let late = history.limit(&spec, (10, 1), at(301));
-        assert_eq!(of(late), (2, "ReadyForNewScale", "TooFewReplicas", true));
+        assert_eq!(
+            summary(late),
+            (2, "ReadyForNewScale", "TooFewReplicas", true)
+        );
         let up = history.limit(&spec, (10, 50), at(400));
-        assert_eq!(of(up), (20, "ReadyForNewScale", "ScaleUpLimit", true));
+        assert_eq!(summary(up), (20, "ReadyForNewScale", "ScaleUpLimit", true));
         let up = history.limit(&spec, (60, 500), at(400));
-        assert_eq!(of(up), (100, "ReadyForNewScale", "TooManyReplicas", true));
+        assert_eq!(
+            summary(up),
+            (100, "ReadyForNewScale", "TooManyReplicas", true)
+        );
     }
 
     #[test]

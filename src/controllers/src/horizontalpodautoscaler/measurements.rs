@@ -51,12 +51,14 @@ pub(super) struct MetricsReader<'a> {
     pub(super) selector: &'a str,
 }
 
-/// Formats an error as client-go does. `of` is the resource with its group.
-fn describe(e: &CallError, of: &str) -> String {
+/// Formats an error as client-go does. `group_resource` is the resource with its group.
+fn describe(e: &CallError, group_resource: &str) -> String {
     match e {
-        CallError::Refused(e) if e.to_string() == NOT_SERVED => format!("{NOT_SERVED} (get {of})"),
+        CallError::Refused(e) if e.to_string() == NOT_SERVED => {
+            format!("{NOT_SERVED} (get {group_resource})")
+        }
         CallError::Unavailable { .. } => {
-            format!("the server is currently unable to handle the request (get {of})")
+            format!("the server is currently unable to handle the request (get {group_resource})")
         }
         other => other.to_string(),
     }
@@ -174,7 +176,7 @@ impl MetricsReader<'_> {
             path.push('/');
             match *part {
                 "*" => path.push('*'),
-                part => path.extend(utf8_percent_encode(part, UNRESERVED)),
+                part => path.extend(utf8_percent_encode(part, ESCAPED)),
             }
         }
         path
@@ -217,7 +219,7 @@ impl MetricsReader<'_> {
 }
 
 /// The characters that are percent-encoded in a path.
-const UNRESERVED: &percent_encoding::AsciiSet = &NON_ALPHANUMERIC
+const ESCAPED: &percent_encoding::AsciiSet = &NON_ALPHANUMERIC
     .remove(b'-')
     .remove(b'_')
     .remove(b'.')

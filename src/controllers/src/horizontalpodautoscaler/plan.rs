@@ -95,14 +95,14 @@ pub(super) fn basis(hpa: &HorizontalPodAutoscaler, current: i32) -> Basis {
 }
 
 fn tolerances(hpa: &HorizontalPodAutoscaler) -> Tolerances {
-    let of = |rules: fn(&ScalingBehavior) -> &ScalingRules| {
+    let tolerance_of = |rules: fn(&ScalingBehavior) -> &ScalingRules| {
         let stated = hpa.spec.behavior.as_ref().map(rules);
         let stated = stated.and_then(|rules| millis(&rules.tolerance));
         stated.map_or(TOLERANCE, |milli| milli as f64 / 1000.0)
     };
     Tolerances {
-        down: of(|b| &b.scale_down),
-        up: of(|b| &b.scale_up),
+        down: tolerance_of(|b| &b.scale_down),
+        up: tolerance_of(|b| &b.scale_up),
     }
 }
 
@@ -111,15 +111,15 @@ impl ScalingPlan {
     pub(super) fn new(hpa: &HorizontalPodAutoscaler, now: Timestamp) -> ScalingPlan {
         let status = &hpa.status;
         let number = |key| int(status, &[key]).and_then(|n| i32::try_from(n).ok());
-        let of = |key| get(status, &[key]).cloned().unwrap_or_default();
+        let status_field = |key| get(status, &[key]).cloned().unwrap_or_default();
         ScalingPlan {
             rescale: None,
             warnings: Vec::new(),
-            conditions: serde_json::from_value(of("conditions")).unwrap_or_default(),
+            conditions: serde_json::from_value(status_field("conditions")).unwrap_or_default(),
             current: number("currentReplicas").unwrap_or(0),
             desired: number("desiredReplicas").unwrap_or(0),
-            metrics: of("currentMetrics"),
-            last_scale_time: of("lastScaleTime"),
+            metrics: status_field("currentMetrics"),
+            last_scale_time: status_field("lastScaleTime"),
             now,
         }
     }

@@ -109,13 +109,16 @@ impl MeasuredPod {
     /// The request for a resource in thousandths: of the named container, or of the whole pod if `container` is empty.
     fn request(&self, resource: &str, container: &str) -> Result<i64, String> {
         let pod = &self.metadata.name;
-        let of = |list: &BTreeMap<String, Value>| list.get(resource).and_then(millis);
+        let request_in = |list: &BTreeMap<String, Value>| list.get(resource).and_then(millis);
         let pod_level = &self.spec.resources.requests;
         if container.is_empty() && !pod_level.is_empty() {
-            let request = of(pod_level)
-                .or_else(|| self.containers().map(|c| of(&c.resources.requests)).sum());
+            let request = request_in(pod_level).or_else(|| {
+                self.containers()
+                    .map(|c| request_in(&c.resources.requests))
+                    .sum()
+            });
             let missing = || format!("missing pod-level request for {resource} in Pod {pod}");
-            return Ok(request.ok_or_else(missing)? + of(&self.spec.overhead).unwrap_or(0));
+            return Ok(request.ok_or_else(missing)? + request_in(&self.spec.overhead).unwrap_or(0));
         }
         let mut request = 0_i64;
         let mut is_found = container.is_empty();
@@ -126,7 +129,7 @@ impl MeasuredPod {
                     let name = &c.name;
                     format!("missing request for {resource} in container {name} of Pod {pod}")
                 };
-                let own = of(&c.resources.requests).ok_or_else(missing)?;
+                let own = request_in(&c.resources.requests).ok_or_else(missing)?;
                 request = request.saturating_add(own);
             }
         }

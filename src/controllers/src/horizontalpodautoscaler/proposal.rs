@@ -172,7 +172,7 @@ impl ProposalContext<'_> {
         let (resource, container) = (text(source, &["name"]), text(source, &["container"]));
         let average = get(source, &["target", "averageValue"]).and_then(millis);
         let percent = int(source, &["target", "averageUtilization"]);
-        let (target, of) = match (average, percent) {
+        let (target, target_kind) = match (average, percent) {
             (Some(milli_value), _) => (
                 PodTarget::Average {
                     milli_value,
@@ -196,7 +196,7 @@ impl ProposalContext<'_> {
                 return Err(why.into());
             }
         };
-        let failed = |why: String| format!("failed to get {resource} {of}: {why}");
+        let failed = |why: String| format!("failed to get {resource} {target_kind}: {why}");
         let measured = measured.map_err(|why| {
             failed(format!(
                 "unable to get metrics for resource {resource}: {why}"

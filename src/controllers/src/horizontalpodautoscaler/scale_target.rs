@@ -72,13 +72,13 @@ impl Scale {
     }
 
     pub(super) fn replicas(&self) -> Replicas {
-        let of = |part| {
+        let replicas_in = |part| {
             let replicas = int(&self.object, &[part, "replicas"]).unwrap_or(0);
             i32::try_from(replicas).unwrap_or(i32::MAX)
         };
         Replicas {
-            spec: of("spec"),
-            status: of("status"),
+            spec: replicas_in("spec"),
+            status: replicas_in("status"),
         }
     }
 

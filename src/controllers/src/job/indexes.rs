@@ -15,11 +15,11 @@ impl Indexes {
             let last = last.min(completions - 1);
             (0 <= first && first <= last).then_some((first, last))
         });
-        Indexes::of(intervals.collect())
+        Indexes::from_intervals(intervals.collect())
     }
 
     /// Builds a set, merging overlapping and adjacent intervals.
-    fn of(mut intervals: Vec<(i32, i32)>) -> Indexes {
+    fn from_intervals(mut intervals: Vec<(i32, i32)>) -> Indexes {
         intervals.sort_unstable();
         let mut merged: Vec<(i32, i32)> = Vec::with_capacity(intervals.len());
         for (first, last) in intervals {
@@ -34,7 +34,7 @@ impl Indexes {
     /// The indexes of both sets.
     #[must_use]
     pub(super) fn union(&self, other: &Indexes) -> Indexes {
-        Indexes::of(self.0.iter().chain(&other.0).copied().collect())
+        Indexes::from_intervals(self.0.iter().chain(&other.0).copied().collect())
     }
 
     /// The number of indexes.
@@ -83,7 +83,7 @@ impl Indexes {
 
 impl FromIterator<i32> for Indexes {
     fn from_iter<I: IntoIterator<Item = i32>>(indexes: I) -> Indexes {
-        Indexes::of(indexes.into_iter().map(|i| (i, i)).collect())
+        Indexes::from_intervals(indexes.into_iter().map(|i| (i, i)).collect())
     }
 }
 

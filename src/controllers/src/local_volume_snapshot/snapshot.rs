@@ -44,17 +44,20 @@ pub(super) enum SnapshotStep<'a> {
 }
 
 /// The next step; `None` if there is nothing to do.
-pub(super) fn plan<'a>(i: &SnapshotInput<'a>) -> Option<SnapshotStep<'a>> {
-    let (snapshot, m) = (i.snapshot, &i.snapshot.metadata);
+pub(super) fn plan<'a>(input: &SnapshotInput<'a>) -> Option<SnapshotStep<'a>> {
+    let (snapshot, m) = (input.snapshot, &input.snapshot.metadata);
     if m.is_deleting() {
-        return plan_deletion(i);
+        return plan_deletion(input);
     }
     let named = snapshot.spec.volume_snapshot_class_name.as_ref();
-    let class = i.classes.iter().find(|c| Some(&c.metadata.name) == named);
-    let is_local = match (i.content, class) {
+    let class = input
+        .classes
+        .iter()
+        .find(|c| Some(&c.metadata.name) == named);
+    let is_local = match (input.content, class) {
         (Some(content), _) => content.is_local(),
         (None, Some(class)) => class.driver == PROVISIONER,
-        (None, None) => has_finalizer(m) || i.volume.and_then(node_of).is_some(),
+        (None, None) => has_finalizer(m) || input.volume.and_then(node_of).is_some(),
     };
     if !is_local {
         let status = &snapshot.status;
@@ -65,9 +68,9 @@ pub(super) fn plan<'a>(i: &SnapshotInput<'a>) -> Option<SnapshotStep<'a>> {
     if !has_finalizer(m) {
         return Some(SnapshotStep::Patch(add_finalizer(m)));
     }
-    let step = match i.content {
-        Some(content) => plan_status(i, content),
-        None => plan_content(i, class.map(|c| &**c)).map(Some),
+    let step = match input.content {
+        Some(content) => plan_status(input, content),
+        None => plan_content(input, class.map(|c| &**c)).map(Some),
     };
     step.unwrap_or_else(|message| {
         // Upstream's controller writes different error texts for the same causes. Replacing them would make both controllers write in a
@@ -80,19 +83,19 @@ pub(super) fn plan<'a>(i: &SnapshotInput<'a>) -> Option<SnapshotStep<'a>> {
         let is_new = known.is_none_or(|e| {
             e.message != message && !is_foreign && !e.message.starts_with("Failed to ")
         });
-        let error = json!({"message": message, "time": time_text(i.now)});
+        let error = json!({"message": message, "time": time_text(input.now)});
         is_new.then(|| SnapshotStep::SetStatus(json!({"readyToUse": false, "error": error})))
     })
 }
 
-fn plan_deletion<'a>(i: &SnapshotInput<'a>) -> Option<SnapshotStep<'a>> {
-    let m = &i.snapshot.metadata;
+fn plan_deletion<'a>(input: &SnapshotInput<'a>) -> Option<SnapshotStep<'a>> {
+    let m = &input.snapshot.metadata;
     if !has_finalizer(m) {
         return None;
     }
-    let content = i.content.filter(|c| c.is_bound_to(i.snapshot));
+    let content = input.content.filter(|c| c.is_bound_to(input.snapshot));
     match content {
-        Some(_) if i.is_being_restored => {
+        Some(_) if input.is_being_restored => {
             let text = "Snapshot is being used to restore a PVC";
             Some(SnapshotStep::Wait("SnapshotDeletePending", text))
         }
@@ -105,10 +108,10 @@ fn plan_deletion<'a>(i: &SnapshotInput<'a>) -> Option<SnapshotStep<'a>> {
 
 /// Plans the steps up to the creation of the content. An error is written to the snapshot's status.
 fn plan_content<'a>(
-    i: &SnapshotInput<'a>,
+    input: &SnapshotInput<'a>,
     class: Option<&VolumeSnapshotClass>,
 ) -> Result<SnapshotStep<'a>, String> {
-    let (snapshot, m) = (i.snapshot, &i.snapshot.metadata);
+    let (snapshot, m) = (input.snapshot, &input.snapshot.metadata);
     // A snapshot is never taken again, because it would then contain later data.
     let was_bound = snapshot.status.bound_volume_snapshot_content_name.is_some();
     let name = snapshot.spec.source.persistent_volume_claim_name.as_ref();
@@ -119,16 +122,16 @@ fn plan_content<'a>(
         (Some(class), _) => class,
         (None, Some(name)) => return Err(format!("the VolumeSnapshotClass {name} does not exist")),
         (None, None) => {
-            let class = default_class(i.classes).ok_or("cannot find default snapshot class")?;
+            let class = default_class(input.classes).ok_or("cannot find default snapshot class")?;
             return Ok(SnapshotStep::Patch(
                 json!({"spec": {"volumeSnapshotClassName": class}}),
             ));
         }
     };
-    let claim = i
+    let claim = input
         .claim
         .ok_or_else(|| format!("the claim {name} does not exist"))?;
-    let volume = i
+    let volume = input
         .volume
         .filter(|v| claim.status.phase == "Bound" && v.is_reserved_for(claim));
     let volume = volume.ok_or_else(|| format!("the claim {name} is not bound yet"))?;
@@ -169,19 +172,19 @@ fn default_class(classes: &[Arc<VolumeSnapshotClass>]) -> Option<&str> {
 
 /// Binds the content, and copies its status to the snapshot.
 fn plan_status<'a>(
-    i: &SnapshotInput<'a>,
+    input: &SnapshotInput<'a>,
     content: &'a VolumeSnapshotContent,
 ) -> Result<Option<SnapshotStep<'a>>, String> {
     let name = &content.metadata.name;
-    if !content.is_reserved_for(i.snapshot) {
+    if !content.is_reserved_for(input.snapshot) {
         return Err(format!(
             "VolumeSnapshotContent [{name}] is bound to a different snapshot"
         ));
     }
-    if !content.is_bound_to(i.snapshot) {
+    if !content.is_bound_to(input.snapshot) {
         return Ok(Some(SnapshotStep::BindContent(content)));
     }
-    let (shown, status) = (&i.snapshot.status, &content.status);
+    let (shown, status) = (&input.snapshot.status, &content.status);
     let is_ready = status.ready_to_use == Some(true);
     if shown.bound_volume_snapshot_content_name.as_ref() == Some(name)
         && (shown.ready_to_use, &shown.error) == (Some(is_ready), &status.error)
@@ -195,7 +198,7 @@ fn plan_status<'a>(
     Ok(Some(SnapshotStep::SetStatus(json!({
         "boundVolumeSnapshotContentName": name, "readyToUse": is_ready, "creationTime": created.map(time_text),
         "restoreSize": status.restore_size.map(|bytes| Quantity::from_bytes(bytes).to_string()),
-        "error": error.map(|e| json!({"message": e.message, "time": time_text(i.now)})),
+        "error": error.map(|e| json!({"message": e.message, "time": time_text(input.now)})),
     }))))
 }
 

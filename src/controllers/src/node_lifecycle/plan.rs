@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use kontiki_api::object::time_text;
 use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, NOT_READY, Taint, UNREACHABLE, UNSCHEDULABLE};
 
-use crate::views::{Node, NodeCondition};
+use crate::views::{NodeCondition, NodeView};
 
 /// A node without a heartbeat for this time gets the status `Unknown` (upstream's `nodeMonitorGracePeriod`).
 pub const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(40);
@@ -32,7 +32,7 @@ const TAINT_BY_CONDITION: [(&str, &str, &str); 6] = [
 const HEARTBEAT_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
 /// The conditions of a node without heartbeats. `None` if they are `Unknown` already.
-pub fn unknown_conditions(node: &Node, now: Timestamp) -> Option<Vec<NodeCondition>> {
+pub fn unknown_conditions(node: &NodeView, now: Timestamp) -> Option<Vec<NodeCondition>> {
     let mut out = node.status.conditions.clone();
     let time = Some(time_text(now));
     for kind in HEARTBEAT_CONDITIONS {
@@ -65,7 +65,7 @@ pub(super) fn is_eviction_taint(taint: &Taint) -> bool {
 
 /// The taints that a node should have; `None` if it has them. A node that is not ready has a `NoExecute` taint only if
 /// `may_evict` is set.
-pub fn taints(node: &Node, may_evict: bool, now: Timestamp) -> Option<Vec<Taint>> {
+pub fn taints(node: &NodeView, may_evict: bool, now: Timestamp) -> Option<Vec<Taint>> {
     let status = |kind: &str| node.condition(kind).map_or("", |c| c.status.as_str());
     let mut desired: Vec<(&str, &str)> = Vec::new();
     for (kind, bad_status, key) in TAINT_BY_CONDITION {
@@ -115,7 +115,7 @@ mod tests {
 
     use super::*;
 
-    fn node(ready: &str, spec: &Value) -> Node {
+    fn node(ready: &str, spec: &Value) -> NodeView {
         let conditions = json!([{"type": "Ready", "status": ready, "extra": 1}]);
         serde_json::from_value(
             json!({"metadata": {"name": "n"}, "spec": spec, "status": {"conditions": conditions}}),

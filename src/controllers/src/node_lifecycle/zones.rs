@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::views::Node;
+use crate::views::NodeView;
 
 /// The interval at which the nodes of a zone are tainted (upstream's `--node-eviction-rate`).
 const EVICTION_INTERVAL: Duration = Duration::from_secs(10);
@@ -25,7 +25,7 @@ const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-disruption";
 /// Region and zone.
 type ZoneName = [String; 2];
 
-fn zone_of(node: &Node) -> ZoneName {
+fn zone_of(node: &NodeView) -> ZoneName {
     let labels = &node.metadata.labels;
     ["region", "zone"].map(|level| {
         let deprecated = labels.get(&format!("failure-domain.beta.kubernetes.io/{level}"));
@@ -64,7 +64,7 @@ pub(super) struct Zones(HashMap<ZoneName, Zone>);
 
 impl Zones {
     /// Replaces the old state of a node with its new one.
-    pub(super) fn update(&mut self, old: Option<&Node>, new: Option<&Node>) {
+    pub(super) fn update(&mut self, old: Option<&NodeView>, new: Option<&NodeView>) {
         // The new state is applied first, so that a zone with one node keeps the time of its last eviction.
         for (node, n) in [(new, 1), (old, -1)] {
             let Some(node) = node else { continue };
@@ -90,7 +90,7 @@ impl Zones {
     }
 
     /// Whether a node may get a `NoExecute` taint now. If so, the next node of its zone has to wait.
-    pub(super) fn admit_eviction(&mut self, node: &Node, now: Instant) -> bool {
+    pub(super) fn admit_eviction(&mut self, node: &NodeView, now: Instant) -> bool {
         let Some(zone) = self.0.get_mut(&zone_of(node)) else {
             return false;
         };
@@ -109,7 +109,7 @@ mod tests {
 
     use super::*;
 
-    fn node(zone: &str, ready: &str) -> Node {
+    fn node(zone: &str, ready: &str) -> NodeView {
         let metadata = json!({"name": "n", "labels": {"topology.kubernetes.io/zone": zone}});
         let status = json!({"conditions": [{"type": "Ready", "status": ready}]});
         serde_json::from_value(json!({"metadata": metadata, "status": status})).expect("a node")

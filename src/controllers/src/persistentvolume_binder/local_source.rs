@@ -19,7 +19,7 @@ pub(super) struct LocalSource {
 }
 
 /// A source, or why it cannot be used now.
-type Found = Result<LocalSource, String>;
+type SourceResult = Result<LocalSource, String>;
 
 impl VolumeBinder {
     /// Resolves the source of a claim and publishes its node for the scheduler. Returns the source once the scheduler has selected that
@@ -69,7 +69,7 @@ impl VolumeBinder {
         Ok(found.ok().filter(|_| selected.is_some()))
     }
 
-    fn find_claim(&self, namespace: &str, name: &str) -> Found {
+    fn find_claim(&self, namespace: &str, name: &str) -> SourceResult {
         let claim = self.claims.get(namespace, name).ok_or("does not exist")?;
         if claim.metadata.is_deleting() {
             return Err("is being deleted".to_owned());
@@ -87,7 +87,7 @@ impl VolumeBinder {
         })
     }
 
-    async fn find_snapshot(&self, namespace: &str, name: &str) -> Result<Found, CallError> {
+    async fn find_snapshot(&self, namespace: &str, name: &str) -> Result<SourceResult, CallError> {
         let snapshot: VolumeSnapshot = self
             .client
             .get(VolumeSnapshot::resource(), namespace, name)

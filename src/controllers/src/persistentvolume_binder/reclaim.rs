@@ -61,21 +61,24 @@ mod tests {
 
     #[test]
     fn a_policy_that_nothing_carries_out_fails() {
-        let of = |policy: &str, provisioner: Option<&str>| {
+        let plan_for = |policy: &str, provisioner: Option<&str>| {
             let annotations = provisioner.map(|p| json!({PROVISIONED_BY: p}));
             let volume = json!({"metadata": {"annotations": annotations}, "spec": {"persistentVolumeReclaimPolicy": policy}});
             plan(&serde_json::from_value(volume).expect("a volume"))
         };
         let own = Some(local_volumes::PROVISIONER);
-        assert_eq!(of("Delete", own), Reclaim::Delete);
-        assert_eq!(of("Retain", own), Reclaim::Release);
-        assert_eq!(of("Delete", Some("example.com/nfs")), Reclaim::Release);
+        assert_eq!(plan_for("Delete", own), Reclaim::Delete);
+        assert_eq!(plan_for("Retain", own), Reclaim::Release);
+        assert_eq!(
+            plan_for("Delete", Some("example.com/nfs")),
+            Reclaim::Release
+        );
         assert!(matches!(
-            of("Delete", None),
+            plan_for("Delete", None),
             Reclaim::Fail("VolumeFailedDelete", _)
         ));
         assert!(matches!(
-            of("Recycle", None),
+            plan_for("Recycle", None),
             Reclaim::Fail("VolumeFailedRecycle", _)
         ));
     }

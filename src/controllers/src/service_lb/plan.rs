@@ -70,7 +70,7 @@ pub fn addresses(service: &Service) -> Vec<IpAddr> {
 }
 
 /// The sort key for Services that compete for an address or port: the oldest Service wins.
-fn seniority(m: &ObjectMeta) -> (&Option<String>, &str, &str) {
+fn age_order(m: &ObjectMeta) -> (&Option<String>, &str, &str) {
     (&m.creation_timestamp, &m.namespace, &m.name)
 }
 
@@ -97,7 +97,7 @@ fn other_services<'a>(
 ) -> impl Iterator<Item = &'a Service> {
     let me = &service.metadata;
     let all = cluster.services.iter().map(|s| &**s);
-    all.filter(move |s| is_managed(s) && seniority(&s.metadata) != seniority(me))
+    all.filter(move |s| is_managed(s) && age_order(&s.metadata) != age_order(me))
 }
 
 /// Assigns the addresses of the nodes to a Service. Each port of these addresses belongs to at most one Service or host process.
@@ -120,7 +120,7 @@ fn from_nodes(
         }
         let same = |s: &&Service| s.spec.ports.iter().any(|p| p == port);
         let mut first = other_services(service, cluster).filter(same);
-        if let Some(owner) = first.find(|s| seniority(&s.metadata) < seniority(&service.metadata)) {
+        if let Some(owner) = first.find(|s| age_order(&s.metadata) < age_order(&service.metadata)) {
             return LoadBalancerPlan::error(format!(
                 "port {}/{protocol} of the nodes belongs to the Service {}; take another one, or a pool of addresses (--load-balancer-pool)",
                 port.port,
@@ -162,7 +162,7 @@ fn from_pool(
             "the pool {pools} has no {families} addresses; add a range to --load-balancer-pool"
         ));
     }
-    let older = |s: &Service| seniority(&s.metadata) < seniority(&service.metadata);
+    let older = |s: &Service| age_order(&s.metadata) < age_order(&service.metadata);
     let mut taken: BTreeMap<IpAddr, &Service> = BTreeMap::new();
     for other in other_services(service, cluster) {
         taken.extend(addresses(other).into_iter().map(|ip| (ip, other)));

@@ -64,11 +64,11 @@ pub enum CsrState {
 impl CertificateSigningRequest {
     /// The state of the request.
     pub fn state(&self) -> CsrState {
-        let is = |kind| self.condition(kind).is_some_and(|c| c.status != "False");
+        let has_condition = |kind| self.condition(kind).is_some_and(|c| c.status != "False");
         match () {
-            () if is("Failed") => CsrState::Failed,
-            () if is("Denied") => CsrState::Denied,
-            () if is("Approved") => CsrState::Approved,
+            () if has_condition("Failed") => CsrState::Failed,
+            () if has_condition("Denied") => CsrState::Denied,
+            () if has_condition("Approved") => CsrState::Approved,
             () => CsrState::Pending,
         }
     }
@@ -133,25 +133,33 @@ pub(crate) mod tests {
     #[test]
     fn usages_are_a_set_and_key_encipherment_is_optional() {
         let client = [Usage::DigitalSignature, Usage::ClientAuth];
-        let is = |usages: &[&str]| {
+        let has_client_usages = |usages: &[&str]| {
             let mut r = CertificateSigningRequest::default();
             r.spec.usages = usages.iter().map(|u| (*u).to_owned()).collect();
             r.has_usages(client)
         };
-        assert!(is(&["client auth", "digital signature"]));
-        assert!(is(&[
+        assert!(has_client_usages(&["client auth", "digital signature"]));
+        assert!(has_client_usages(&[
             "digital signature",
             "key encipherment",
             "client auth"
         ]));
-        assert!(!is(&["client auth"]) && !is(&[]));
-        assert!(!is(&["digital signature", "client auth", "server auth"]));
-        assert!(!is(&["digital signature", "client auth", "any"]));
+        assert!(!has_client_usages(&["client auth"]) && !has_client_usages(&[]));
+        assert!(!has_client_usages(&[
+            "digital signature",
+            "client auth",
+            "server auth"
+        ]));
+        assert!(!has_client_usages(&[
+            "digital signature",
+            "client auth",
+            "any"
+        ]));
     }
 
     #[test]
     fn failed_and_denied_take_precedence_over_approved() {
-        let of = |kinds: &[&str]| {
+        let state_with = |kinds: &[&str]| {
             let mut r = CertificateSigningRequest::default();
             r.status.conditions = kinds
                 .iter()
@@ -163,9 +171,9 @@ pub(crate) mod tests {
                 .collect();
             r.state()
         };
-        assert_eq!(of(&[]), CsrState::Pending);
-        assert_eq!(of(&["Approved"]), CsrState::Approved);
-        assert_eq!(of(&["Approved", "Failed"]), CsrState::Failed);
-        assert_eq!(of(&["Denied"]), CsrState::Denied);
+        assert_eq!(state_with(&[]), CsrState::Pending);
+        assert_eq!(state_with(&["Approved"]), CsrState::Approved);
+        assert_eq!(state_with(&["Approved", "Failed"]), CsrState::Failed);
+        assert_eq!(state_with(&["Denied"]), CsrState::Denied);
     }
 }

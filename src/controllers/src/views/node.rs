@@ -1,4 +1,4 @@
-//! Typed views of [`Node`] and [`Lease`] objects: the fields that the controllers read. No I/O.
+//! Typed views of [`NodeView`] and [`Lease`] objects: the fields that the controllers read. No I/O.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
 #[allow(missing_docs, reason = "the fields are the API's")]
-pub struct Node {
+pub struct NodeView {
     pub metadata: ObjectMeta,
     pub spec: NodeSpec,
     pub status: NodeStatus,
@@ -88,7 +88,7 @@ pub struct NodeCondition {
     pub other: BTreeMap<String, serde_json::Value>,
 }
 
-impl Node {
+impl NodeView {
     /// The condition of this type.
     pub fn condition(&self, kind: &str) -> Option<&NodeCondition> {
         self.status.conditions.iter().find(|c| c.kind == kind)

@@ -71,11 +71,12 @@ async fn run_pods_until_complete(fake: &FakeApi, replicas: i64) {
         let d = fake
             .object(known::deployments(), "ns", "web")
             .expect("it exists");
-        let is = |field: &str| object::int(&d, &["status", field]) == Some(replicas);
+        let counts_all_replicas =
+            |field: &str| object::int(&d, &["status", field]) == Some(replicas);
         let generation = object::int(&d, &["metadata", "generation"]);
-        if is("updatedReplicas")
-            && is("availableReplicas")
-            && is("replicas")
+        if counts_all_replicas("updatedReplicas")
+            && counts_all_replicas("availableReplicas")
+            && counts_all_replicas("replicas")
             && object::int(&d, &["status", "observedGeneration"]) == generation
             && fake.objects(known::pods()).len() == usize::try_from(replicas).expect("not negative")
         {

@@ -140,7 +140,7 @@ impl Drivers {
             .filter(|s| s.spec.driver == driver)
             .map(|s| &s.metadata)
         {
-            let options = DeleteOptions::of_uid(&m.uid).at_revision(&m.resource_version);
+            let options = DeleteOptions::for_uid(&m.uid).at_revision(&m.resource_version);
             let deleted = self
                 .client
                 .delete(known::resourceslices(), "", &m.name, &options);

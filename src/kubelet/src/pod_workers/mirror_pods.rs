@@ -106,7 +106,7 @@ impl MirrorPods {
         let m = &mirror.metadata;
         let options = DeleteOptions {
             grace_period_seconds: Some(0),
-            ..DeleteOptions::of_uid(&m.uid)
+            ..DeleteOptions::for_uid(&m.uid)
         };
         let client = &self.0.0.client;
         let deleted = client.delete(known::pods(), &m.namespace, &m.name, &options);

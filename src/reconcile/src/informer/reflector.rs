@@ -122,10 +122,10 @@ impl<V: View> Informer<V> {
                         observed.push(v);
                     }
                     // The last decodable state is kept if it belongs to the same object (by uid).
-                    Err(i) => {
-                        let held = self.get(&i.namespace, &i.name);
-                        if held.is_some_and(|v| v.metadata().uid == i.uid) {
-                            existing.insert((i.namespace, i.name));
+                    Err(identity) => {
+                        let held = self.get(&identity.namespace, &identity.name);
+                        if held.is_some_and(|v| v.metadata().uid == identity.uid) {
+                            existing.insert((identity.namespace, identity.name));
                         }
                     }
                 }
@@ -177,13 +177,13 @@ impl<V: View> Informer<V> {
                         self.apply_watched(v);
                     }
                     // The last decodable state is kept, as the object still exists.
-                    Err(i) => *revision = i.resource_version,
+                    Err(identity) => *revision = identity.resource_version,
                 },
                 WatchEvent::Deleted(b) => {
-                    let i = ObjectIdentity::of(&b);
-                    let at = i.resource_version.parse().unwrap_or(0);
-                    self.apply_watched_deletion(&(i.namespace, i.name), at);
-                    *revision = i.resource_version;
+                    let identity = ObjectIdentity::from_json(&b);
+                    let at = identity.resource_version.parse().unwrap_or(0);
+                    self.apply_watched_deletion(&(identity.namespace, identity.name), at);
+                    *revision = identity.resource_version;
                 }
                 WatchEvent::Bookmark(r) => {
                     self.advance_to(r.parse().unwrap_or(0));

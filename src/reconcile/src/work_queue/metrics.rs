@@ -78,7 +78,7 @@ pub(super) struct QueueMetrics {
 
 impl QueueMetrics {
     /// The metrics of the queue with this name. A later queue of the same name continues them.
-    pub(super) fn of(name: &'static str) -> QueueMetrics {
+    pub(super) fn for_queue(name: &'static str) -> QueueMetrics {
         let (all, labels) = (&FAMILIES, [("name", name)]);
         QueueMetrics {
             depth: all.depth.get_or_create(&labels).clone(),

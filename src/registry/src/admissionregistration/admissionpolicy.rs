@@ -14,7 +14,7 @@ use super::policyvalidation::{
     validate_mutations, validate_param_kind, validate_validations, validate_variables,
 };
 use crate::conditions::validate_conditions;
-use crate::fields::{default_text, member, object_mut, restore};
+use crate::fields::{default_text, get_field, object_mut, restore};
 use crate::printers::{AGE, Column, NAME, integer, named_row, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
@@ -96,11 +96,11 @@ impl Strategy for AdmissionPolicy {
         let at = Path::new("spec");
         let spec = object.get("spec").unwrap_or(&Value::Null);
         validate_enum(errors, &at, spec, "failurePolicy", &FAILURE_POLICIES);
-        if let Some(kind) = member(spec, "paramKind") {
+        if let Some(kind) = get_field(spec, "paramKind") {
             validate_param_kind(errors, &at.child("paramKind"), kind);
         }
         let criteria_at = at.child("matchConstraints");
-        match member(spec, "matchConstraints") {
+        match get_field(spec, "matchConstraints") {
             None => errors.push(Error::required(&criteria_at, "")),
             Some(criteria) => {
                 validate_match_resources(errors, &criteria_at, criteria);

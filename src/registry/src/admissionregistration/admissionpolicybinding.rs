@@ -14,7 +14,7 @@ use super::admissionrules::default_match_criteria;
 use super::policyvalidation::{
     RULES, validate_match_resources, validate_mutating_operations, validate_param_ref,
 };
-use crate::fields::{member, object_mut};
+use crate::fields::{get_field, object_mut};
 use crate::printers::{AGE, Column, NAME, named_row, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, not_supported};
@@ -65,10 +65,10 @@ impl Strategy for AdmissionPolicyBinding {
             let messages = names::dns1123_subdomain(policy);
             add_invalid(&mut errors, &at.child("policyName"), policy, messages);
         }
-        if let Some(reference) = member(spec, "paramRef") {
+        if let Some(reference) = get_field(spec, "paramRef") {
             validate_param_ref(&mut errors, &at.child("paramRef"), reference);
         }
-        if let Some(m) = member(spec, "matchResources") {
+        if let Some(m) = get_field(spec, "matchResources") {
             let at = at.child("matchResources");
             validate_match_resources(&mut errors, &at, m);
             if self.mutating {
@@ -137,14 +137,17 @@ mod tests {
     #[test]
     fn deny_and_warn_exclude_each_other() {
         let s = AdmissionPolicyBinding { mutating: false };
-        let of = |actions: Value| {
+        let error_fields = |actions: Value| {
             fields(&s.validate(
                 &cx(),
                 &json!({"spec": {"policyName": "p", "validationActions": actions}}),
             ))
         };
-        assert!(of(json!(["Warn", "Audit"])).is_empty());
-        assert_eq!(of(json!([])), ["spec.validationActions"]);
-        assert_eq!(of(json!(["Deny", "Warn"])), ["spec.validationActions"]);
+        assert!(error_fields(json!(["Warn", "Audit"])).is_empty());
+        assert_eq!(error_fields(json!([])), ["spec.validationActions"]);
+        assert_eq!(
+            error_fields(json!(["Deny", "Warn"])),
+            ["spec.validationActions"]
+        );
     }
 }

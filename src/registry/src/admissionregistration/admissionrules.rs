@@ -7,7 +7,7 @@ use kontiki_api::names;
 use kontiki_api::object::{list, text};
 use serde_json::{Value, json};
 
-use crate::fields::{default_text, default_value, items_mut, member};
+use crate::fields::{default_text, default_value, get_field, items_mut};
 use crate::validation::{Errors, add_invalid, not_supported, validate_label_selector};
 
 const SCOPES: [&str; 3] = ["*", "Cluster", "Namespaced"];
@@ -33,7 +33,7 @@ pub(crate) fn default_match_criteria(v: &mut Value, rules: &[&str]) {
 pub(crate) fn validate_match_criteria(errors: &mut Errors, at: &Path, v: &Value) {
     validate_enum(errors, at, v, "matchPolicy", &MATCH_POLICIES);
     for key in ["namespaceSelector", "objectSelector"] {
-        if let Some(s) = member(v, key) {
+        if let Some(s) = get_field(v, key) {
             validate_label_selector(errors, &at.child(key), s);
         }
     }
@@ -92,7 +92,7 @@ fn validate_resources(errors: &mut Errors, at: &Path, all: &[Value]) {
     if all.is_empty() {
         errors.push(Error::required(at, ""));
     }
-    let (mut with_all_subresources, mut of_all_resources) = (HashSet::new(), HashSet::new());
+    let (mut with_all_subresources, mut wildcard_subresources) = (HashSet::new(), HashSet::new());
     let mut last_is_plain = false;
     for (i, resource) in all.iter().enumerate() {
         let (at, resource) = (at.index(i), resource.as_str().unwrap_or_default());
@@ -112,14 +112,14 @@ fn validate_resources(errors: &mut Errors, at: &Path, all: &[Value]) {
         if with_all_subresources.contains(name) {
             covered(format!("{name}/*"));
         }
-        if of_all_resources.contains(subresource) {
+        if wildcard_subresources.contains(subresource) {
             covered(format!("*/{subresource}"));
         }
         if subresource == "*" {
             with_all_subresources.insert(name);
         }
         if name == "*" {
-            of_all_resources.insert(subresource);
+            wildcard_subresources.insert(subresource);
         }
     }
     if all.len() > 1 && all.iter().any(|r| r == "*/*") {

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::admissionrules::{validate_enum, validate_match_criteria, validate_rule};
 use super::policyexpressions::ExpressionErrors;
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::validation::{Errors, add_invalid, not_supported, validate_label_selector};
 
 /// The fields of match criteria that have rules.
@@ -239,7 +239,7 @@ pub(super) fn validate_mutations(
                 continue;
             }
         };
-        match member(mutation, wanted) {
+        match get_field(mutation, wanted) {
             Some(patch) => {
                 let at = at.child(wanted);
                 validate_expression(errors, (&at, patch, "expression"), "", wrong);
@@ -249,7 +249,7 @@ pub(super) fn validate_mutations(
                 errors.push(Error::required(&at.child(wanted), why));
             }
         }
-        if member(mutation, other).is_some() {
+        if get_field(mutation, other).is_some() {
             let why = format!("must not be specified when patchType is {kind}");
             errors.push(Error::invalid(
                 &at.child(other),
@@ -262,7 +262,7 @@ pub(super) fn validate_mutations(
 
 pub(super) fn validate_param_ref(errors: &mut Errors, at: &Path, reference: &Value) {
     const EXCLUSIVE: &str = "name and selector are mutually exclusive";
-    let (name, selector) = (text(reference, &["name"]), member(reference, "selector"));
+    let (name, selector) = (text(reference, &["name"]), get_field(reference, "selector"));
     if !name.is_empty() {
         add_invalid(errors, &at.child("name"), name, names::path_segment(name));
         if selector.is_some() {

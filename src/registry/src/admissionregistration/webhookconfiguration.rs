@@ -14,7 +14,7 @@ use super::admissionrules::{
     validate_match_criteria, validate_rule,
 };
 use super::matchconditions;
-use crate::fields::{default_int, default_text, items_mut, member, object_mut};
+use crate::fields::{default_int, default_text, get_field, items_mut, object_mut};
 use crate::printers::{AGE, Column, NAME, integer, named_row};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, PORT_RANGE, add_invalid, is_port};
@@ -144,7 +144,7 @@ fn validate_webhook(errors: &mut Errors, at: &Path, h: &Value) {
 
 /// Validates the `clientConfig` of a webhook, which has either a URL or a Service.
 pub(crate) fn validate_client_config(errors: &mut Errors, at: &Path, c: &Value) {
-    let (url, service) = (member(c, "url"), member(c, "service"));
+    let (url, service) = (get_field(c, "url"), get_field(c, "service"));
     if url.is_some() == service.is_some() {
         let why = "exactly one of url or service is required";
         errors.push(Error::required(at, why));

@@ -34,10 +34,10 @@ pub struct CustomResource {
 impl CustomResource {
     /// The strategy of the version with this index.
     pub fn new(definition: Arc<Definition>, version: usize) -> CustomResource {
-        let of = &definition.versions[version];
+        let served = &definition.versions[version];
         let names = &definition.names;
         let texts = |all: &[String]| interned::list(all.iter().map(String::as_str));
-        let warning = of.deprecation_warning.as_deref();
+        let warning = served.deprecation_warning.as_deref();
         let options = KindOptions {
             short_names: texts(&names.short_names),
             categories: texts(&names.categories),
@@ -49,7 +49,7 @@ impl CustomResource {
             ..KindOptions::default()
         };
         let (mut columns, mut cells) = (vec![NAME], Vec::new());
-        for column in &of.columns {
+        for column in &served.columns {
             columns.push(column_of(column));
             cells.push(JsonPath::parse(&column.json_path).ok());
         }
@@ -60,9 +60,9 @@ impl CustomResource {
             });
             cells.push(JsonPath::parse(".metadata.creationTimestamp").ok());
         }
-        let selectable = of.selectable_fields.iter();
+        let selectable = served.selectable_fields.iter();
         let selectable = selectable.map(|path| path.trim_start_matches('.'));
-        let paths = of.selectable_fields.iter();
+        let paths = served.selectable_fields.iter();
         let paths = paths.map(|path| JsonPath::parse(path).unwrap_or_default());
         CustomResource {
             version,
@@ -215,9 +215,9 @@ impl Strategy for CustomResource {
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
         if self.version().has_status
-            && let Some(members) = object.as_object_mut()
+            && let Some(entries) = object.as_object_mut()
         {
-            members.remove("status");
+            entries.remove("status");
         }
     }
 
@@ -231,12 +231,12 @@ impl Strategy for CustomResource {
         if !self.version().has_status {
             return;
         }
-        let Some(members) = new.as_object_mut() else {
+        let Some(entries) = new.as_object_mut() else {
             return;
         };
         match old.get("status") {
-            Some(status) => drop(members.insert("status".into(), status.clone())),
-            None => drop(members.remove("status")),
+            Some(status) => drop(entries.insert("status".into(), status.clone())),
+            None => drop(entries.remove("status")),
         }
     }
 

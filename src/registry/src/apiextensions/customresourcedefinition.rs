@@ -16,7 +16,7 @@ impl Strategy for CustomResourceDefinition {
             categories: &["api-extensions"],
             has_generation: true,
             allow_unconditional_update: false,
-            // Deletion adds a finalizer that would otherwise be refused.
+            // The cleanup finalizer that a deletion adds has no domain prefix.
             allow_unqualified_finalizers: true,
             deletion_finalizer: Some(names::CLEANUP_FINALIZER),
             hashed_version: Some("v1beta1"),

@@ -6,7 +6,7 @@ use kontiki_api::names;
 use kontiki_api::object::{int, is_true, list, name, text};
 use serde_json::{Value, json};
 
-use crate::fields::{default_int, member, object_mut, remove, restore};
+use crate::fields::{default_int, get_field, object_mut, remove, restore};
 use crate::printers::{AGE, Column, NAME, named_row, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, PORT_RANGE, is_port};
@@ -51,7 +51,7 @@ impl Strategy for ApiService {
         remove(object, "status");
         let local = object
             .get("spec")
-            .is_none_or(|s| member(s, "service").is_none());
+            .is_none_or(|s| get_field(s, "service").is_none());
         object["status"] = if local {
             // APIServices without a service are served by this server, and always available.
             json!({"conditions": [{
@@ -66,8 +66,8 @@ impl Strategy for ApiService {
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
         let at = Path::new("spec");
-        let of = |key: &str| text(object, &["spec", key]);
-        let wanted = format!("{}.{}", of("version"), of("group"));
+        let spec_text = |key: &str| text(object, &["spec", key]);
+        let wanted = format!("{}.{}", spec_text("version"), spec_text("group"));
         if name(object) != wanted {
             let why = format!("must be `spec.version+\".\"+spec.group`: {wanted:?}");
             errors.push(Error::invalid(
@@ -76,16 +76,20 @@ impl Strategy for ApiService {
                 why,
             ));
         }
-        if !of("group").is_empty() {
-            for why in names::dns1123_subdomain(of("group")) {
-                errors.push(Error::invalid(&at.child("group"), of("group"), why));
+        if !spec_text("group").is_empty() {
+            for why in names::dns1123_subdomain(spec_text("group")) {
+                errors.push(Error::invalid(&at.child("group"), spec_text("group"), why));
             }
-        } else if of("version") != "v1" {
+        } else if spec_text("version") != "v1" {
             let why = "only v1 may have an empty group and it better be legacy kube";
             errors.push(Error::required(&at.child("group"), why));
         }
-        for why in names::dns1035_label(of("version")) {
-            errors.push(Error::invalid(&at.child("version"), of("version"), why));
+        for why in names::dns1035_label(spec_text("version")) {
+            errors.push(Error::invalid(
+                &at.child("version"),
+                spec_text("version"),
+                why,
+            ));
         }
         for (key, max) in [
             ("groupPriorityMinimum", GROUP_PRIORITY_MAX),
@@ -98,12 +102,16 @@ impl Strategy for ApiService {
             }
         }
         let insecure = is_true(object, &["spec", "insecureSkipTLSVerify"]);
-        let bundle = !of("caBundle").is_empty();
-        match object.get("spec").and_then(|s| member(s, "service")) {
+        let bundle = !spec_text("caBundle").is_empty();
+        match object.get("spec").and_then(|s| get_field(s, "service")) {
             None => {
                 if bundle {
                     let why = "local APIServices may not have a caBundle";
-                    errors.push(Error::invalid(&at.child("caBundle"), of("caBundle"), why));
+                    errors.push(Error::invalid(
+                        &at.child("caBundle"),
+                        spec_text("caBundle"),
+                        why,
+                    ));
                 }
                 if insecure {
                     let why = "local APIServices may not have insecureSkipTLSVerify";
@@ -159,7 +167,7 @@ impl Strategy for ApiService {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let service = object.get("spec").and_then(|s| member(s, "service"));
+        let service = object.get("spec").and_then(|s| get_field(s, "service"));
         let shown = service.map_or("Local".into(), |s| {
             format!("{}/{}", text(s, &["namespace"]), text(s, &["name"]))
         });

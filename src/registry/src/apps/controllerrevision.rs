@@ -5,7 +5,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{is_true, list, text};
 use serde_json::Value;
 
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::printers::{AGE, Column, NAME, named_row, number, or_none, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_immutable, validate_non_negative};
@@ -32,7 +32,7 @@ impl Strategy for ControllerRevision {
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        if member(object, "data").is_none() {
+        if get_field(object, "data").is_none() {
             errors.push(Error::required(&Path::new("data"), "data is mandatory"));
         }
         validate_non_negative(&mut errors, &Path::root(), object, "revision");

@@ -5,7 +5,9 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, map_mut, name, text};
 use serde_json::{Value, json};
 
-use crate::fields::{default_text, default_value, member, object_mut, restore, semantically_equal};
+use crate::fields::{
+    default_text, default_value, get_field, object_mut, restore, semantically_equal,
+};
 use crate::pod_spec::{default_template, template_warnings};
 use crate::printers::{
     AGE, Column, NAME, age, containers, integer, map_text, number, selector, string, wide,
@@ -148,8 +150,8 @@ impl Strategy for DaemonSet {
         let count = text(old, &["metadata", "annotations", TEMPLATE_GENERATION])
             .parse::<i64>()
             .unwrap_or(1);
-        let of = |v| get(v, &["spec", "template"]);
-        let changed = i64::from(!semantically_equal(of(new), of(old)));
+        let template_of = |v| get(v, &["spec", "template"]);
+        let changed = i64::from(!semantically_equal(template_of(new), template_of(old)));
         map_mut(new, &["metadata", "annotations"]).insert(
             TEMPLATE_GENERATION.into(),
             (count + changed).to_string().into(),
@@ -194,15 +196,15 @@ impl Strategy for DaemonSet {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let of = |key| number(object, &["status", key]);
+        let status_count = |key| number(object, &["status", key]);
         let [names, images] = containers(get(object, &["spec", "template"]));
         vec![
             name(object).into(),
-            of("desiredNumberScheduled"),
-            of("currentNumberScheduled"),
-            of("numberReady"),
-            of("updatedNumberScheduled"),
-            of("numberAvailable"),
+            status_count("desiredNumberScheduled"),
+            status_count("currentNumberScheduled"),
+            status_count("numberReady"),
+            status_count("updatedNumberScheduled"),
+            status_count("numberAvailable"),
             map_text(get(object, &["spec", "template", "spec", "nodeSelector"])),
             age(object, now),
             names,
@@ -215,7 +217,7 @@ impl Strategy for DaemonSet {
 fn validate_update_strategy(errors: &mut Errors, at: &Path, s: &Value) {
     match text(s, &["type"]) {
         "OnDelete" => {}
-        "RollingUpdate" => match member(s, "rollingUpdate") {
+        "RollingUpdate" => match get_field(s, "rollingUpdate") {
             None => errors.push(Error::required(&at.child("rollingUpdate"), "")),
             Some(r) => validate_rolling_update(errors, &at.child("rollingUpdate"), r),
         },

@@ -5,7 +5,9 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, int, map_mut, text};
 use serde_json::{Value, json};
 
-use crate::fields::{default_text, default_value, member, object_mut, restore, semantically_equal};
+use crate::fields::{
+    default_text, default_value, get_field, object_mut, restore, semantically_equal,
+};
 use crate::pod_spec::{default_template, workload_warnings};
 use crate::printers::{AGE, Column, NAME, age, containers, number, selector, string, wide};
 use crate::strategy::{Context, KindOptions, Strategy};
@@ -62,8 +64,8 @@ impl Strategy for Deployment {
     }
 
     fn metadata_changes_generation(&self, new: &Value, old: &Value) -> bool {
-        let of = |v| get(v, &["metadata", "annotations"]);
-        !semantically_equal(of(new), of(old))
+        let annotations_of = |v| get(v, &["metadata", "annotations"]);
+        !semantically_equal(annotations_of(new), annotations_of(old))
     }
 
     fn default(&self, object: &mut Value) {
@@ -156,8 +158,8 @@ impl Strategy for Deployment {
         ];
         validate_status_counts(&mut errors, status, &keys, &bounds);
         let count = |v| int(v, &["status", "collisionCount"]);
-        if let Some(was) = count(old)
-            && count(new).is_none_or(|n| n < was)
+        if let Some(old_count) = count(old)
+            && count(new).is_none_or(|n| n < old_count)
         {
             let path = Path::new("status").child("collisionCount");
             errors.push(Error::invalid(&path, count(new), "cannot be decremented"));
@@ -174,14 +176,14 @@ impl Strategy for Deployment {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let of = |path: &[&str]| int(object, path).unwrap_or_default();
+        let count_at = |path: &[&str]| int(object, path).unwrap_or_default();
         let [names, images] = containers(get(object, &["spec", "template"]));
         vec![
             kontiki_api::object::name(object).into(),
             format!(
                 "{}/{}",
-                of(&["status", "readyReplicas"]),
-                of(&["spec", "replicas"])
+                count_at(&["status", "readyReplicas"]),
+                count_at(&["spec", "replicas"])
             )
             .into(),
             number(object, &["status", "updatedReplicas"]),
@@ -195,7 +197,7 @@ impl Strategy for Deployment {
 }
 
 fn validate_strategy(errors: &mut Errors, at: &Path, s: &Value) {
-    let rolling = member(s, "rollingUpdate");
+    let rolling = get_field(s, "rollingUpdate");
     match text(s, &["type"]) {
         "Recreate" => {
             if rolling.is_some() {
@@ -267,23 +269,23 @@ mod tests {
 
     #[test]
     fn invalid_fields_are_reported() {
-        let of = |path: &str, value: Value| {
+        let errors_with = |path: &str, value: Value| {
             let mut o = minimal();
             *o.pointer_mut(path).expect("a path of the object") = value;
             let o = idempotent(&Deployment, o);
             fields(&Deployment.validate(&cx(), &o))
         };
         assert_eq!(
-            of("/spec/selector/matchLabels/app", "y".into()),
+            errors_with("/spec/selector/matchLabels/app", "y".into()),
             ["spec.template.metadata.labels"]
         );
         assert_eq!(
-            of("/spec/selector", Value::Null),
+            errors_with("/spec/selector", Value::Null),
             ["spec.selector", "spec.template.metadata.labels"]
         );
-        assert_eq!(of("/spec/selector", json!({})), ["spec.selector"]);
+        assert_eq!(errors_with("/spec/selector", json!({})), ["spec.selector"]);
         assert_eq!(
-            of("/spec/template", Value::Null),
+            errors_with("/spec/template", Value::Null),
             [
                 "spec.template.metadata.labels",
                 "spec.template.spec.containers"
@@ -293,24 +295,24 @@ mod tests {
 
     #[test]
     fn rolling_updates_need_unavailable_or_surge_pods() {
-        let of = |r: Value| {
+        let rolling_errors = |r: Value| {
             let mut e = Errors::new();
             validate_rolling_update(&mut e, &Path::new("r"), &r);
             fields(&e)
         };
         assert_eq!(
-            of(json!({"maxUnavailable": 0, "maxSurge": 0})),
+            rolling_errors(json!({"maxUnavailable": 0, "maxSurge": 0})),
             ["r.maxUnavailable"]
         );
         assert_eq!(
-            of(json!({"maxUnavailable": 0, "maxSurge": "x%"})),
+            rolling_errors(json!({"maxUnavailable": 0, "maxSurge": "x%"})),
             ["r.maxSurge", "r.maxUnavailable"]
         );
         assert_eq!(
-            of(json!({"maxUnavailable": "101%", "maxSurge": 0})),
+            rolling_errors(json!({"maxUnavailable": "101%", "maxSurge": 0})),
             ["r.maxUnavailable"]
         );
-        assert!(of(json!({"maxUnavailable": "0%", "maxSurge": 1})).is_empty());
+        assert!(rolling_errors(json!({"maxUnavailable": "0%", "maxSurge": 1})).is_empty());
     }
 
     #[test]

@@ -7,7 +7,8 @@ use kontiki_api::object::{get, int, list, map_mut, name, text};
 use serde_json::{Value, json};
 
 use crate::fields::{
-    default_text, default_value, items_mut, member, object_mut, remove, restore, semantically_equal,
+    default_text, default_value, get_field, items_mut, object_mut, remove, restore,
+    semantically_equal,
 };
 use crate::pod_spec::{default_template, template_warnings};
 use crate::printers::{AGE, Column, NAME, age, containers, string, wide};
@@ -124,7 +125,7 @@ impl Strategy for StatefulSet {
         for key in ["replicas", "minReadySeconds", "revisionHistoryLimit"] {
             validate_non_negative(&mut errors, &at, spec, key);
         }
-        if let Some(o) = member(spec, "ordinals") {
+        if let Some(o) = get_field(spec, "ordinals") {
             validate_non_negative(&mut errors, &at.child("ordinals"), o, "start");
         }
         validate_selector_and_template(
@@ -197,12 +198,12 @@ impl Strategy for StatefulSet {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let of = |path: &[&str]| int(object, path).unwrap_or_default();
+        let count_at = |path: &[&str]| int(object, path).unwrap_or_default();
         let [names, images] = containers(get(object, &["spec", "template"]));
         let ready = format!(
             "{}/{}",
-            of(&["status", "readyReplicas"]),
-            of(&["spec", "replicas"])
+            count_at(&["status", "readyReplicas"]),
+            count_at(&["spec", "replicas"])
         );
         vec![
             name(object).into(),
@@ -240,7 +241,7 @@ fn with_claim_volumes(spec: &Value) -> Value {
 }
 
 fn validate_update_strategy(errors: &mut Errors, at: &Path, s: &Value) {
-    let rolling = member(s, "rollingUpdate");
+    let rolling = get_field(s, "rollingUpdate");
     match text(s, &["type"]) {
         "" => errors.push(Error::required(at, "")),
         "OnDelete" => {

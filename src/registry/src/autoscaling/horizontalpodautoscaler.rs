@@ -11,7 +11,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, int, list, text};
 use serde_json::{Map, Value, json};
 
-use crate::fields::{default_int, default_text, default_value, member, object_mut, restore};
+use crate::fields::{default_int, default_text, default_value, get_field, object_mut, restore};
 use crate::printers::{AGE, Column, NAME, described_in, named_row, number, string};
 use crate::strategy::{CLIENT_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{Errors, not_supported};
@@ -19,15 +19,16 @@ use crate::validation::{Errors, not_supported};
 pub(crate) struct HorizontalPodAutoscaler;
 
 static COLUMNS: LazyLock<[Column; 7]> = LazyLock::new(|| {
-    let of = |title, kind, field| string(title, described_in("autoscaling", "v2", kind, &[field]));
+    let column =
+        |title, kind, field| string(title, described_in("autoscaling", "v2", kind, &[field]));
     let spec = "HorizontalPodAutoscalerSpec";
     [
         NAME,
-        of("Reference", spec, "scaleTargetRef"),
-        of("Targets", spec, "metrics"),
-        of("MinPods", spec, "minReplicas"),
-        of("MaxPods", spec, "maxReplicas"),
-        of(
+        column("Reference", spec, "scaleTargetRef"),
+        column("Targets", spec, "metrics"),
+        column("MinPods", spec, "minReplicas"),
+        column("MaxPods", spec, "maxReplicas"),
+        column(
             "Replicas",
             "HorizontalPodAutoscalerStatus",
             "currentReplicas",
@@ -149,13 +150,13 @@ impl Strategy for HorizontalPodAutoscaler {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let of = |key| text(object, &["spec", "scaleTargetRef", key]);
+        let target_field = |key| text(object, &["spec", "scaleTargetRef", key]);
         let min = int(object, &["spec", "minReplicas"]);
         named_row(
             object,
             now,
             [
-                format!("{}/{}", of("kind"), of("name")).into(),
+                format!("{}/{}", target_field("kind"), target_field("name")).into(),
                 targets(object).into(),
                 min.map_or("<unset>".into(), |m| m.to_string()).into(),
                 number(object, &["spec", "maxReplicas"]),
@@ -179,14 +180,14 @@ fn default_rules(behavior: &mut Value, key: &str, policies: Value) {
 }
 
 fn validate_scale_target(errors: &mut Errors, at: &Path, spec: &Value) {
-    let of = |key| text(spec, &["scaleTargetRef", key]);
+    let target_field = |key| text(spec, &["scaleTargetRef", key]);
     for key in ["kind", "name"] {
-        if of(key).is_empty() {
+        if target_field(key).is_empty() {
             errors.push(Error::required(&at.child(key), ""));
         }
     }
-    let version = of("apiVersion");
-    if !version.contains('/') && of("kind") != "ReplicationController" {
+    let version = target_field("apiVersion");
+    if !version.contains('/') && target_field("kind") != "ReplicationController" {
         let why = "apiVersion must specify API group";
         errors.push(Error::invalid(&at.child("apiVersion"), version, why));
     }
@@ -215,23 +216,23 @@ fn validate_metric(errors: &mut Errors, at: &Path, m: &Value) {
         return;
     }
     let key = source_field(kind);
-    let Some(s) = member(m, key) else {
+    let Some(s) = get_field(m, key) else {
         let why = "must populate information for the given metric source";
         errors.push(Error::required(&at.child(key), why));
         return;
     };
     let at = at.child(key).child("target");
     let target = s.get("target").unwrap_or(&Value::Null);
-    let of = text(target, &["type"]);
-    if of.is_empty() {
+    let target_type = text(target, &["type"]);
+    if target_type.is_empty() {
         let why = "must specify a metric target type";
         errors.push(Error::required(&at.child("type"), why));
     }
-    if !matches!(of, "Utilization" | "Value" | "AverageValue") {
+    if !matches!(target_type, "Utilization" | "Value" | "AverageValue") {
         let why = "must be either Utilization, Value, or AverageValue";
-        errors.push(Error::invalid(&at.child("type"), of, why));
+        errors.push(Error::invalid(&at.child("type"), target_type, why));
     }
-    let is_set = |key| member(target, key).is_some();
+    let is_set = |key| get_field(target, key).is_some();
     if key.to_lowercase().ends_with("resource")
         && !is_set("averageUtilization")
         && !is_set("averageValue")
@@ -324,13 +325,13 @@ fn target(metric: &Value, now: Option<&Value>) -> String {
         String::new()
     };
     if let Some(percent) = int(target, &["averageUtilization"]) {
-        let is =
+        let current_text =
             int(current, &["averageUtilization"]).map_or("<unknown>".into(), |n| format!("{n}%"));
-        return format!("{name}{is}/{percent}%");
+        return format!("{name}{current_text}/{percent}%");
     }
     let average = !text(target, &["averageValue"]).is_empty();
     let value = if average { "averageValue" } else { "value" };
-    let is = match text(current, &[value]) {
+    let current_text = match text(current, &[value]) {
         "" => "<unknown>",
         v => v,
     };
@@ -339,7 +340,7 @@ fn target(metric: &Value, now: Option<&Value>) -> String {
     } else {
         ""
     };
-    format!("{name}{is}/{}{per_pod}", text(target, &[value]))
+    format!("{name}{current_text}/{}{per_pod}", text(target, &[value]))
 }
 
 #[cfg(test)]
@@ -367,7 +368,7 @@ mod tests {
 
     #[test]
     fn metrics_need_a_target() {
-        let of = |metric: Value| {
+        let error_fields = |metric: Value| {
             fields(&HPA.validate(
                 &cx(),
                 &json!({"spec": {"maxReplicas": 1, "metrics": [metric],
@@ -375,11 +376,11 @@ mod tests {
             ))
         };
         assert_eq!(
-            of(json!({"type": "x"})),
+            error_fields(json!({"type": "x"})),
             ["spec.metrics[0].type", "spec.metrics[0].type"]
         );
         assert_eq!(
-            of(json!({"type": "Resource", "resource": {"name": "cpu"}})),
+            error_fields(json!({"type": "Resource", "resource": {"name": "cpu"}})),
             [
                 "spec.metrics[0].resource.target.type",
                 "spec.metrics[0].resource.target.type",

@@ -33,7 +33,8 @@ impl Strategy for Scale {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let replicas = |of: &str| Value::from(int(object, &[of, "replicas"]).unwrap_or(0));
+        let replicas =
+            |section: &str| Value::from(int(object, &[section, "replicas"]).unwrap_or(0));
         named_row(object, now, ["spec", "status"].map(replicas))
     }
 }

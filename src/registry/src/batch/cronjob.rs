@@ -7,7 +7,7 @@ use kontiki_api::object::{get, is_true, list, map_mut, name, text};
 use serde_json::{Value, json};
 
 use super::job;
-use crate::fields::{default_text, default_value, member, object_mut, restore};
+use crate::fields::{default_text, default_value, get_field, object_mut, restore};
 use crate::pod_spec::{default_template, workload_warnings};
 use crate::printers::{
     AGE, Column, NAME, age, boolean, containers, integer, selector, since, string, wide,
@@ -192,7 +192,7 @@ fn validate_schedule(errors: &mut Errors, at: &Path, spec: &Value) {
     } else if let Err(why) = Schedule::parse(schedule) {
         errors.push(Error::invalid(&path, schedule, why));
     }
-    let Some(zone) = member(spec, "timeZone").and_then(Value::as_str) else {
+    let Some(zone) = get_field(spec, "timeZone").and_then(Value::as_str) else {
         return;
     };
     let path = at.child("timeZone");

@@ -9,7 +9,7 @@ use kontiki_api::object::{get, int, is_true, list, map_mut, name, text, uid};
 use serde_json::{Value, json};
 
 use crate::fields::{
-    default_text, default_value, items_mut, member, object_mut, restore, semantically_equal,
+    default_text, default_value, get_field, items_mut, object_mut, restore, semantically_equal,
 };
 use crate::pod_spec::{default_template, workload_warnings};
 use crate::printers::{AGE, Column, NAME, age, containers, human_duration, selector, string, wide};
@@ -145,11 +145,11 @@ impl Strategy for Job {
 
 pub(crate) fn default_spec(spec: &mut Value) {
     // Without `completions` and `parallelism`, one pod runs once.
-    if member(spec, "completions").is_none() && member(spec, "parallelism").is_none() {
+    if get_field(spec, "completions").is_none() && get_field(spec, "parallelism").is_none() {
         default_value(spec, "completions", 1);
     }
     default_value(spec, "parallelism", 1);
-    let limit = if member(spec, "backoffLimitPerIndex").is_some() {
+    let limit = if get_field(spec, "backoffLimitPerIndex").is_some() {
         i64::from(i32::MAX)
     } else {
         BACKOFF_LIMIT
@@ -158,7 +158,7 @@ pub(crate) fn default_spec(spec: &mut Value) {
     default_text(spec, "completionMode", "NonIndexed");
     default_value(spec, "suspend", false);
     default_value(spec, "manualSelector", false);
-    let policy = if member(spec, "podFailurePolicy").is_some() {
+    let policy = if get_field(spec, "podFailurePolicy").is_some() {
         "Failed"
     } else {
         "TerminatingOrFailed"
@@ -279,20 +279,26 @@ mod tests {
 
     #[test]
     fn invalid_fields_are_reported() {
-        let of = |spec: Value| fields(&Job.validate(&cx(), &job(spec)));
-        assert_eq!(of(json!({"parallelism": -1})), ["spec.parallelism"]);
-        assert_eq!(of(json!({"completionMode": "x"})), ["spec.completionMode"]);
+        let error_fields = |spec: Value| fields(&Job.validate(&cx(), &job(spec)));
         assert_eq!(
-            of(json!({"completionMode": "Indexed", "parallelism": 1})),
+            error_fields(json!({"parallelism": -1})),
+            ["spec.parallelism"]
+        );
+        assert_eq!(
+            error_fields(json!({"completionMode": "x"})),
+            ["spec.completionMode"]
+        );
+        assert_eq!(
+            error_fields(json!({"completionMode": "Indexed", "parallelism": 1})),
             ["spec.completions"]
         );
         assert_eq!(
-            of(json!({"selector": {"matchLabels": {"app": "x"}}})),
+            error_fields(json!({"selector": {"matchLabels": {"app": "x"}}})),
             ["spec.selector"]
         );
         let rule = json!({"action": "x", "onExitCodes": {"operator": "In", "values": [1]}});
         assert_eq!(
-            of(json!({"podFailurePolicy": {"rules": [rule]}})),
+            error_fields(json!({"podFailurePolicy": {"rules": [rule]}})),
             ["spec.podFailurePolicy.rules[0].action"]
         );
         let mut always = job(json!({}));

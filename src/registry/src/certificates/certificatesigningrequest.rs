@@ -26,8 +26,8 @@ const APPROVAL: &str = "approval";
 const SIGNER_DESCRIPTION: &str = "Requested signer for the request. It is a qualified name in the form: `scope-hostname.io/name`. If empty, it will be defaulted:\n 1. If it's a kubelet client certificate, it is assigned\n    \"kubernetes.io/kube-apiserver-client-kubelet\".\n 2. If it's a kubelet serving certificate, it is assigned\n    \"kubernetes.io/kubelet-serving\".\n 3. Otherwise, it is assigned \"kubernetes.io/legacy-unknown\".\nDistribution of trust for signers happens out of band. You can select on this field using `spec.signerName`.";
 
 static COLUMNS: LazyLock<[Column; 6]> = LazyLock::new(|| {
-    let of = "CertificateSigningRequestSpec";
-    let duration = described("certificates.k8s.io", of, &["expirationSeconds"]);
+    let spec_type = "CertificateSigningRequestSpec";
+    let duration = described("certificates.k8s.io", spec_type, &["expirationSeconds"]);
     [
         NAME,
         AGE,

@@ -13,7 +13,7 @@ use kontiki_api::object::{get, int, text};
 use kontiki_api::{GroupVersion, names};
 use serde_json::{Map, Value};
 
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::printers::{Column, WIDE_NAME, since, string, wide};
 use crate::strategy::{Context, GarbageCollectionPolicy, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, validate_immutable};
@@ -65,18 +65,18 @@ const WORD_BYTES_MAX: usize = 128;
 const NOTE_BYTES_MAX: usize = 1024;
 
 /// Reads a field that is named `old` in `v1` and `new` in `events.k8s.io/v1`.
-fn either<'a>(o: &'a Value, old: &str, new: &str) -> Option<&'a Value> {
-    member(o, old).or_else(|| member(o, new))
+fn versioned_field<'a>(o: &'a Value, old: &str, new: &str) -> Option<&'a Value> {
+    get_field(o, old).or_else(|| get_field(o, new))
 }
 
-fn either_text<'a>(o: &'a Value, old: &str, new: &str) -> &'a str {
-    either(o, old, new)
+fn versioned_text<'a>(o: &'a Value, old: &str, new: &str) -> &'a str {
+    versioned_field(o, old, new)
         .and_then(Value::as_str)
         .unwrap_or_default()
 }
 
 fn involved_object(o: &Value) -> &Value {
-    either(o, "involvedObject", "regarding").unwrap_or(&Value::Null)
+    versioned_field(o, "involvedObject", "regarding").unwrap_or(&Value::Null)
 }
 
 impl Strategy for Event {
@@ -186,8 +186,8 @@ impl Strategy for Event {
             validate_immutable(
                 &mut errors,
                 &Path::new(shown),
-                either(new, stored, served),
-                either(old, stored, served),
+                versioned_field(new, stored, served),
+                versioned_field(old, stored, served),
             );
         }
         errors
@@ -197,9 +197,9 @@ impl Strategy for Event {
         if !self.selectable_fields().contains(&field) {
             return None;
         }
-        let reporter = || either_text(object, "reportingComponent", "reportingController");
+        let reporter = || versioned_text(object, "reportingComponent", "reportingController");
         Some(match field.split_once('.') {
-            Some((_, member)) => text(involved_object(object), &[member]).into(),
+            Some((_, key)) => text(involved_object(object), &[key]).into(),
             None => match field {
                 "reportingComponent" | "reportingController" => reporter().into(),
                 "source" => match text(object, &["source", "component"]) {
@@ -249,14 +249,14 @@ impl Strategy for Event {
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let event_time = text(object, &["eventTime"]);
         let or_event_time = |t| if str::is_empty(t) { event_time } else { t };
-        let first = or_event_time(either_text(
+        let first = or_event_time(versioned_text(
             object,
             "firstTimestamp",
             "deprecatedFirstTimestamp",
         ));
         let series = text(object, &["series", "lastObservedTime"]);
         let last = if series.is_empty() {
-            or_event_time(either_text(
+            or_event_time(versioned_text(
                 object,
                 "lastTimestamp",
                 "deprecatedLastTimestamp",
@@ -265,7 +265,7 @@ impl Strategy for Event {
             series
         };
         let count = int(object, &["series", "count"]).or_else(|| {
-            either(object, "count", "deprecatedCount")
+            versioned_field(object, "count", "deprecatedCount")
                 .and_then(Value::as_i64)
                 .filter(|n| *n != 0)
         });
@@ -282,7 +282,7 @@ impl Strategy for Event {
             .into(),
             text(about, &["fieldPath"]).into(),
             source(object).into(),
-            either_text(object, "message", "note").trim().into(),
+            versioned_text(object, "message", "note").trim().into(),
             since(first, now).into(),
             count.unwrap_or(1).into(),
             kontiki_api::object::name(object).into(),
@@ -292,19 +292,19 @@ impl Strategy for Event {
 
 /// The reporting component and its host.
 fn source(object: &Value) -> String {
-    let source = either(object, "source", "deprecatedSource").unwrap_or(&Value::Null);
-    let or = |a: &'_ str, b: &'_ str| {
+    let source = versioned_field(object, "source", "deprecatedSource").unwrap_or(&Value::Null);
+    let first_non_empty = |a: &'_ str, b: &'_ str| {
         if a.is_empty() {
             b.to_owned()
         } else {
             a.to_owned()
         }
     };
-    let component = or(
+    let component = first_non_empty(
         text(source, &["component"]),
-        either_text(object, "reportingComponent", "reportingController"),
+        versioned_text(object, "reportingComponent", "reportingController"),
     );
-    let host = or(
+    let host = first_non_empty(
         text(source, &["host"]),
         text(object, &["reportingInstance"]),
     );
@@ -317,7 +317,7 @@ fn source(object: &Value) -> String {
 
 /// Events with an `eventTime` have to name the component that reports them.
 fn validate_reporter(errors: &mut Errors, object: &Value, strict: bool) {
-    let controller = either_text(object, "reportingComponent", "reportingController");
+    let controller = versioned_text(object, "reportingComponent", "reportingController");
     let path = Path::new("reportingController");
     if controller.is_empty() {
         errors.push(Error::required(&path, ""));
@@ -339,7 +339,7 @@ fn validate_newer_group(errors: &mut Errors, object: &Value, timed: bool) {
     if !timed {
         errors.push(Error::required(&Path::new("eventTime"), ""));
     }
-    if either_text(object, "message", "note").len() > NOTE_BYTES_MAX {
+    if versioned_text(object, "message", "note").len() > NOTE_BYTES_MAX {
         let why = format!("can have at most {NOTE_BYTES_MAX} characters");
         errors.push(Error::invalid(&Path::new("message"), "", why));
     }
@@ -352,19 +352,19 @@ fn validate_newer_group(errors: &mut Errors, object: &Value, timed: bool) {
         ));
     }
     // Fields of `v1` that `events.k8s.io` does not accept.
-    let source = either(object, "source", "deprecatedSource").unwrap_or(&Value::Null);
+    let source = versioned_field(object, "source", "deprecatedSource").unwrap_or(&Value::Null);
     let set = [
         (
             "firstTimestamp",
-            either(object, "firstTimestamp", "deprecatedFirstTimestamp").is_some(),
+            versioned_field(object, "firstTimestamp", "deprecatedFirstTimestamp").is_some(),
         ),
         (
             "lastTimestamp",
-            either(object, "lastTimestamp", "deprecatedLastTimestamp").is_some(),
+            versioned_field(object, "lastTimestamp", "deprecatedLastTimestamp").is_some(),
         ),
         (
             "count",
-            either(object, "count", "deprecatedCount")
+            versioned_field(object, "count", "deprecatedCount")
                 .and_then(Value::as_i64)
                 .unwrap_or(0)
                 != 0,

@@ -7,7 +7,7 @@ use kontiki_api::object::{get, list, map_mut, name, text};
 use kontiki_api::{Quantity, names};
 use serde_json::{Map, Value, json};
 
-use crate::fields::{default_value, items_mut, member, object_mut};
+use crate::fields::{default_value, get_field, items_mut, object_mut};
 use crate::pod_spec::resources::{is_standard_resource, validate_quantity};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid};
@@ -67,7 +67,7 @@ impl Strategy for LimitRange {
 /// The default limit is `max`, the default request is `default` or `min`.
 fn default_limit(limit: &mut Value) {
     let copy = |limit: &Value, key: &str| {
-        member(limit, key)
+        get_field(limit, key)
             .and_then(Value::as_object)
             .cloned()
             .unwrap_or_default()
@@ -100,7 +100,7 @@ fn validate_limit(errors: &mut Errors, at: &Path, limit: &Value, kind: &str) {
     ];
     let mut all: Vec<&String> = Vec::new();
     for key in keys {
-        for (resource, value) in member(limit, key)
+        for (resource, value) in get_field(limit, key)
             .and_then(Value::as_object)
             .into_iter()
             .flatten()
@@ -140,11 +140,16 @@ fn validate_limit(errors: &mut Errors, at: &Path, limit: &Value, kind: &str) {
 
 /// Each of `min`, `defaultRequest`, `default` and `max` may not exceed the next.
 fn validate_order(errors: &mut Errors, at: &Path, limit: &Value, resource: &str) {
-    let of = |key: &str| {
+    let quantity_of = |key: &str| {
         let shown = get(limit, &[key, resource]).and_then(Value::as_str)?;
         Some((shown.parse::<Quantity>().ok()?, shown.to_owned()))
     };
-    let (max, min, default, request) = (of("max"), of("min"), of("default"), of("defaultRequest"));
+    let (max, min, default, request) = (
+        quantity_of("max"),
+        quantity_of("min"),
+        quantity_of("default"),
+        quantity_of("defaultRequest"),
+    );
     let names = |key: &str| match key {
         "min" => "min value",
         "max" => "max value",

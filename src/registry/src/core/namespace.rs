@@ -166,11 +166,13 @@ mod tests {
 
     #[test]
     fn the_phase_depends_on_the_deletion_timestamp() {
-        let of = |o: Value| Namespace.validate_status_update(&cx(), &o, &o).len();
-        assert_eq!(of(json!({"status": {"phase": "Active"}})), 0);
-        assert_eq!(of(json!({"status": {"phase": "Terminating"}})), 1);
+        let error_count = |o: Value| Namespace.validate_status_update(&cx(), &o, &o).len();
+        assert_eq!(error_count(json!({"status": {"phase": "Active"}})), 0);
+        assert_eq!(error_count(json!({"status": {"phase": "Terminating"}})), 1);
         assert_eq!(
-            of(json!({"metadata": {"deletionTimestamp": "x"}, "status": {"phase": "Active"}})),
+            error_count(
+                json!({"metadata": {"deletionTimestamp": "x"}, "status": {"phase": "Active"}})
+            ),
             1
         );
     }

@@ -9,7 +9,7 @@ use kontiki_api::names;
 use kontiki_api::object::{get, is_true, list, map_mut, name, text};
 use serde_json::{Value, json};
 
-use crate::fields::{default_value, member, object_mut, remove, restore};
+use crate::fields::{default_value, get_field, object_mut, remove, restore};
 use crate::pod_spec::resources;
 use crate::pod_spec::scheduling::EFFECTS;
 use crate::printers::{AGE, Column, NAME, age, or_none, string, wide};
@@ -68,7 +68,7 @@ impl Strategy for Node {
             sync_pod_cidrs(spec);
         }
         if let Some(status) = object_mut(object, "status")
-            && let Some(capacity) = member(status, "capacity").cloned()
+            && let Some(capacity) = get_field(status, "capacity").cloned()
         {
             default_value(status, "allocatable", capacity);
         }
@@ -114,16 +114,16 @@ impl Strategy for Node {
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = Errors::new();
         let at = Path::new("spec");
-        let (spec, was) = (
+        let (spec, old_spec) = (
             new.get("spec").unwrap_or(&Value::Null),
             old.get("spec").unwrap_or(&Value::Null),
         );
         // Unlike upstream, a range can be appended, so that a cluster can become dual-stack without recreating its Nodes.
-        if !list(spec, &["podCIDRs"]).starts_with(list(was, &["podCIDRs"])) {
+        if !list(spec, &["podCIDRs"]).starts_with(list(old_spec, &["podCIDRs"])) {
             let why = "node updates may not change podCIDR except from \"\" to valid";
             errors.push(Error::forbidden(&at.child("podCIDRs"), why));
         }
-        let id = text(was, &["providerID"]);
+        let id = text(old_spec, &["providerID"]);
         if !id.is_empty() && text(spec, &["providerID"]) != id {
             let why = "node updates may not change providerID except from \"\" to valid";
             errors.push(Error::forbidden(&at.child("providerID"), why));

@@ -9,7 +9,9 @@ use serde_json::{Value, json};
 use super::persistentvolumeclaim::{
     ACCESS_MODES, class_annotation_warning, short_access_modes, validate_volume_mode,
 };
-use crate::fields::{default_text, default_value, member, object_mut, restore, semantically_equal};
+use crate::fields::{
+    default_text, default_value, get_field, object_mut, restore, semantically_equal,
+};
 use crate::node_labels::term_warnings;
 use crate::pod_spec::affinity::validate_node_selector;
 use crate::pod_spec::defaults::default_volume_source;
@@ -170,7 +172,7 @@ impl Strategy for PersistentVolume {
                 &at.child("nodeAffinity").child("required"),
                 selector,
             );
-        } else if member(spec, "local").is_some() {
+        } else if get_field(spec, "local").is_some() {
             errors.push(Error::required(
                 &at.child("nodeAffinity"),
                 "Local volume requires node affinity",
@@ -185,10 +187,10 @@ impl Strategy for PersistentVolume {
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        let (spec, was) = (&new["spec"], &old["spec"]);
+        let (spec, old_spec) = (&new["spec"], &old["spec"]);
         if SOURCES.iter().any(|key| {
-            !semantically_equal(spec.get(key), was.get(key))
-                || spec.get(key).is_some() != was.get(key).is_some()
+            !semantically_equal(spec.get(key), old_spec.get(key))
+                || spec.get(key).is_some() != old_spec.get(key).is_some()
         }) {
             let path = Path::new("spec").child("persistentvolumesource");
             errors.push(Error::forbidden(
@@ -196,7 +198,7 @@ impl Strategy for PersistentVolume {
                 "spec.persistentvolumesource is immutable after creation",
             ));
         }
-        if !semantically_equal(spec.get("volumeMode"), was.get("volumeMode")) {
+        if !semantically_equal(spec.get("volumeMode"), old_spec.get("volumeMode")) {
             let path = Path::new("spec").child("volumeMode");
             errors.push(Error::invalid(
                 &path,
@@ -304,7 +306,9 @@ fn validate_capacity(errors: &mut Errors, at: &Path, spec: &Value) {
 fn validate_volume_source(errors: &mut Errors, at: &Path, spec: &Value) {
     let mut found = 0;
     for key in SOURCES {
-        let Some(s) = member(spec, key) else { continue };
+        let Some(s) = get_field(spec, key) else {
+            continue;
+        };
         found += 1;
         let path = at.child(key);
         if found > 1 {

@@ -9,7 +9,7 @@ use kontiki_api::{Quantity, names};
 use serde_json::{Value, json};
 
 use crate::fields::{
-    default_text, default_value, member, object_mut, remove, restore, semantically_equal,
+    default_text, default_value, get_field, object_mut, remove, restore, semantically_equal,
 };
 use crate::pod_spec::warnings::fractions;
 use crate::printers::{AGE, Column, NAME, age, string, wide};
@@ -100,7 +100,7 @@ impl Strategy for PersistentVolumeClaim {
             return errors;
         };
         validate_access_modes(&mut errors, &at, spec);
-        if let Some(s) = member(spec, "selector") {
+        if let Some(s) = get_field(spec, "selector") {
             validate_label_selector(&mut errors, &at.child("selector"), s);
         }
         let path = at.child("resources").key("storage");
@@ -136,27 +136,27 @@ impl Strategy for PersistentVolumeClaim {
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
         let at = Path::new("spec");
-        let (mut spec, mut was) = (new["spec"].clone(), old["spec"].clone());
-        data_source::complete(&mut was);
+        let (mut spec, mut old_spec) = (new["spec"].clone(), old["spec"].clone());
+        data_source::complete(&mut old_spec);
         if text(old, &["status", "phase"]) == "Bound" {
-            for v in [&mut spec, &mut was] {
+            for v in [&mut spec, &mut old_spec] {
                 remove(v, "volumeAttributesClassName");
                 if get(v, &["resources", "requests"]).is_some() {
                     map_mut(v, &["resources", "requests"]).remove("storage");
                 }
             }
         }
-        if text(&was, &["volumeName"]).is_empty() {
+        if text(&old_spec, &["volumeName"]).is_empty() {
             remove(&mut spec, "volumeName");
         }
-        if was.get("storageClassName").is_none() {
+        if old_spec.get("storageClassName").is_none() {
             remove(&mut spec, "storageClassName");
         }
-        if !semantically_equal(Some(&spec), Some(&was)) {
+        if !semantically_equal(Some(&spec), Some(&old_spec)) {
             let why = "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound claims";
             errors.push(Error::forbidden(&at, why));
         }
-        let size = |v: &Value, of: &[&str]| text(v, of).parse::<Quantity>().ok();
+        let size = |v: &Value, field_path: &[&str]| text(v, field_path).parse::<Quantity>().ok();
         let requested = ["spec", "resources", "requests", "storage"];
         let wanted = size(new, &requested);
         // A claim whose expansion failed can lower its request again, but only to more than its current capacity.
@@ -254,7 +254,7 @@ fn validate_access_modes(errors: &mut Errors, at: &Path, spec: &Value) {
 }
 
 pub(crate) fn validate_volume_mode(errors: &mut Errors, at: &Path, spec: &Value) {
-    if let Some(mode) = member(spec, "volumeMode").and_then(Value::as_str)
+    if let Some(mode) = get_field(spec, "volumeMode").and_then(Value::as_str)
         && !VOLUME_MODES.contains(&mode)
     {
         errors.push(Error::not_supported(

@@ -230,21 +230,21 @@ fn clamp_grace_period(object: &mut Value) {
 fn qos_class(pod: &Value) -> &'static str {
     let (mut any, mut all_limited) = (false, true);
     let mut count = |resources: &Value| {
-        let of = |part: &str, name: &str| {
+        let quantity_of = |part: &str, name: &str| {
             let q = get(resources, &[part, name])
                 .and_then(Value::as_str)
                 .and_then(|s| s.parse::<Quantity>().ok());
             q.filter(|q| !q.is_zero() && !q.is_negative())
         };
         for name in ["cpu", "memory"] {
-            let (request, limit) = (of("requests", name), of("limits", name));
+            let (request, limit) = (quantity_of("requests", name), quantity_of("limits", name));
             any |= request.is_some() || limit.is_some();
             all_limited &= limit.is_some() && request == limit;
         }
     };
-    if let Some(of_pod) = get(pod, &["spec", "resources"]) {
+    if let Some(pod_resources) = get(pod, &["spec", "resources"]) {
         // Pod-level resources take precedence over container resources.
-        count(of_pod);
+        count(pod_resources);
     } else {
         for key in &defaults::CONTAINER_LISTS[..2] {
             for c in list(pod, &["spec", key]) {
@@ -273,12 +273,15 @@ mod tests {
 
     #[test]
     fn the_qos_class_follows_from_requests_and_limits() {
-        let of = |r: Value| qos_class(&json!({"spec": {"containers": [{"resources": r}]}}));
-        assert_eq!(of(json!({})), "BestEffort");
-        assert_eq!(of(json!({"requests": {"cpu": "1"}})), "Burstable");
+        let class_of = |r: Value| qos_class(&json!({"spec": {"containers": [{"resources": r}]}}));
+        assert_eq!(class_of(json!({})), "BestEffort");
+        assert_eq!(class_of(json!({"requests": {"cpu": "1"}})), "Burstable");
         let all = json!({"cpu": "1", "memory": "1Gi"});
-        assert_eq!(of(json!({"requests": all, "limits": all})), "Guaranteed");
-        assert_eq!(of(json!({"requests": {"cpu": "0"}})), "BestEffort");
+        assert_eq!(
+            class_of(json!({"requests": all, "limits": all})),
+            "Guaranteed"
+        );
+        assert_eq!(class_of(json!({"requests": {"cpu": "0"}})), "BestEffort");
         let whole =
             json!({"spec": {"resources": {"limits": all, "requests": all}, "containers": [{}]}});
         assert_eq!(qos_class(&whole), "Guaranteed");
@@ -303,16 +306,16 @@ mod tests {
 
     #[test]
     fn only_scheduled_and_running_pods_are_deleted_gracefully() {
-        let of = |v: Value, requested| Pod.deletion_grace_seconds(&v, requested);
+        let grace_of = |v: Value, requested| Pod.deletion_grace_seconds(&v, requested);
         let spec = json!({"nodeName": "n", "terminationGracePeriodSeconds": 5});
-        assert_eq!(of(json!({"spec": spec}), None), Some(5));
-        assert_eq!(of(json!({"spec": spec}), Some(2)), Some(2));
+        assert_eq!(grace_of(json!({"spec": spec}), None), Some(5));
+        assert_eq!(grace_of(json!({"spec": spec}), Some(2)), Some(2));
         assert_eq!(
-            of(json!({"spec": {"terminationGracePeriodSeconds": 5}}), None),
+            grace_of(json!({"spec": {"terminationGracePeriodSeconds": 5}}), None),
             Some(0)
         );
         assert_eq!(
-            of(json!({"spec": spec, "status": {"phase": "Failed"}}), None),
+            grace_of(json!({"spec": spec, "status": {"phase": "Failed"}}), None),
             Some(0)
         );
     }

@@ -73,12 +73,12 @@ impl Strategy for ResourceQuota {
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        let of = |v| get(v, &["spec", "scopes"]);
+        let scopes_of = |v| get(v, &["spec", "scopes"]);
         validate_immutable(
             &mut errors,
             &Path::new("spec").child("scopes"),
-            of(new),
-            of(old),
+            scopes_of(new),
+            scopes_of(old),
         );
         errors
     }
@@ -153,18 +153,22 @@ mod tests {
 
     #[test]
     fn invalid_fields_are_reported() {
-        let of = |spec: Value| fields(&ResourceQuota.validate(&cx(), &json!({"spec": spec})));
-        assert_eq!(of(json!({"hard": {"pods": "1500m"}})), ["spec.hard[pods]"]);
+        let error_fields =
+            |spec: Value| fields(&ResourceQuota.validate(&cx(), &json!({"spec": spec})));
         assert_eq!(
-            of(json!({"hard": {"nope": "1"}})),
+            error_fields(json!({"hard": {"pods": "1500m"}})),
+            ["spec.hard[pods]"]
+        );
+        assert_eq!(
+            error_fields(json!({"hard": {"nope": "1"}})),
             ["spec.hard[nope]", "spec.hard[nope]"]
         );
         assert_eq!(
-            of(json!({"scopes": ["Terminating", "NotTerminating"]})),
+            error_fields(json!({"scopes": ["Terminating", "NotTerminating"]})),
             ["spec.scopes"]
         );
         assert!(
-            of(json!({"hard": {"requests.cpu": "1500m", "count/deployments.apps": "3"}}))
+            error_fields(json!({"hard": {"requests.cpu": "1500m", "count/deployments.apps": "3"}}))
                 .is_empty()
         );
     }

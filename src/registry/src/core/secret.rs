@@ -192,29 +192,32 @@ mod tests {
 
     #[test]
     fn types_require_their_keys() {
-        let of = |t: &str, data: Value| {
+        let error_fields = |t: &str, data: Value| {
             fields(&Secret.validate(
                 &cx(),
                 &json!({"type": format!("kubernetes.io/{t}"), "data": data}),
             ))
         };
-        assert_eq!(of("tls", json!({"tls.crt": ""})), ["data[tls.key]"]);
         assert_eq!(
-            of("basic-auth", json!({})),
+            error_fields("tls", json!({"tls.crt": ""})),
+            ["data[tls.key]"]
+        );
+        assert_eq!(
+            error_fields("basic-auth", json!({})),
             ["data[username]", "data[password]"]
         );
-        assert!(of("basic-auth", json!({"username": ""})).is_empty());
+        assert!(error_fields("basic-auth", json!({"username": ""})).is_empty());
         assert_eq!(
-            of("dockerconfigjson", json!({})),
+            error_fields("dockerconfigjson", json!({})),
             ["data[.dockerconfigjson]"]
         );
         assert_eq!(
-            of("dockercfg", json!({".dockercfg": "eA=="})),
+            error_fields("dockercfg", json!({".dockercfg": "eA=="})),
             ["data[.dockercfg]"]
         );
-        assert!(of("dockercfg", json!({".dockercfg": "e30="})).is_empty());
+        assert!(error_fields("dockercfg", json!({".dockercfg": "e30="})).is_empty());
         assert_eq!(
-            of("service-account-token", json!({})),
+            error_fields("service-account-token", json!({})),
             ["metadata.annotations[kubernetes.io/service-account.name]"]
         );
     }

@@ -362,7 +362,7 @@ mod tests {
             o["spec"]["ports"][0]["nodePort"] = 30001.into();
             o
         })]);
-        let of = |spec: Value| {
+        let create_errors = |spec: Value| {
             let mut o = service(spec);
             let cx = with(&taken);
             Service.prepare_for_create(&cx, &mut o);
@@ -370,16 +370,23 @@ mod tests {
             let refusal = kontiki_api::ApiError::invalid("", "Service", "s", &errors);
             refusal.0.causes[0].message.clone()
         };
-        assert!(of(json!({"clusterIP": "1.2.3.4"})).ends_with("does not match the current range"));
         assert!(
-            of(json!({"clusterIP": "10.96.0.7"})).ends_with("provided IP is already allocated")
+            create_errors(json!({"clusterIP": "1.2.3.4"}))
+                .ends_with("does not match the current range")
+        );
+        assert!(
+            create_errors(json!({"clusterIP": "10.96.0.7"}))
+                .ends_with("provided IP is already allocated")
         );
         let port = |n: i64| json!({"type": "NodePort", "ports": [{"port": 80, "nodePort": n}]});
-        assert!(of(port(80)).contains("The range of valid ports is 30000-32767"));
-        assert!(of(port(30001)).ends_with("provided port is already allocated"));
-        assert!(of(json!({"ipFamilies": ["IPv6"]})).ends_with("not configured on this cluster"));
+        assert!(create_errors(port(80)).contains("The range of valid ports is 30000-32767"));
+        assert!(create_errors(port(30001)).ends_with("provided port is already allocated"));
         assert!(
-            of(json!({"ipFamilyPolicy": "RequireDualStack"}))
+            create_errors(json!({"ipFamilies": ["IPv6"]}))
+                .ends_with("not configured on this cluster")
+        );
+        assert!(
+            create_errors(json!({"ipFamilyPolicy": "RequireDualStack"}))
                 .contains("not configured for dual-stack")
         );
     }
@@ -401,10 +408,10 @@ mod tests {
             ["spec.clusterIPs[0]"]
         );
         let mut opened = created(json!({}));
-        let was = opened.clone();
+        let before_update = opened.clone();
         opened["spec"]["type"] = "NodePort".into();
         Service.default(&mut opened);
-        Service.prepare_for_update(&cx(), &mut opened, &was);
+        Service.prepare_for_update(&cx(), &mut opened, &before_update);
         assert!(opened["spec"]["ports"][0]["nodePort"].is_i64());
     }
 

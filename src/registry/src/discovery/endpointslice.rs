@@ -10,7 +10,7 @@ use kontiki_api::object::{get, int, list, text};
 use serde_json::Value;
 
 use crate::core::endpoints::{PROTOCOLS, slice_port_name};
-use crate::fields::{default_text, default_value, items_mut, member, semantically_equal};
+use crate::fields::{default_text, default_value, get_field, items_mut, semantically_equal};
 use crate::printers::{AGE, Column, NAME, named_row, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{
@@ -51,8 +51,8 @@ impl Strategy for EndpointSlice {
     }
 
     fn metadata_changes_generation(&self, new: &Value, old: &Value) -> bool {
-        let of = |v| get(v, &["metadata", "labels"]);
-        !semantically_equal(of(new), of(old))
+        let labels_of = |v| get(v, &["metadata", "labels"]);
+        !semantically_equal(labels_of(new), labels_of(old))
     }
 
     fn default(&self, object: &mut Value) {
@@ -171,7 +171,7 @@ fn validate_endpoint(errors: &mut Errors, at: &Path, e: &Value, kind: &str) {
         }
     }
     for (key, dotted) in [("nodeName", true), ("hostname", false), ("zone", true)] {
-        let Some(value) = member(e, key).and_then(Value::as_str) else {
+        let Some(value) = get_field(e, key).and_then(Value::as_str) else {
             continue;
         };
         let bad = match key {
@@ -219,7 +219,7 @@ fn validate_ports(errors: &mut Errors, all: &[Value]) {
         {
             errors.push(Error::invalid(&at.child("port"), n, PORT_RANGE));
         }
-        if let Some(app) = member(p, "appProtocol").and_then(Value::as_str) {
+        if let Some(app) = get_field(p, "appProtocol").and_then(Value::as_str) {
             add_invalid(
                 errors,
                 &at.child("appProtocol"),
@@ -239,15 +239,15 @@ mod tests {
 
     #[test]
     fn addresses_match_the_address_type() {
-        let of = |kind: &str, a: &str| {
+        let address_errors = |kind: &str, a: &str| {
             let o = json!({"addressType": kind, "endpoints": [{"addresses": [a]}]});
             EndpointSlice.validate(&cx(), &o).len()
         };
-        assert_eq!(of("IPv4", "10.0.0.1"), 0);
-        assert_eq!(of("IPv4", "2001:db8::1"), 1);
-        assert_eq!(of("IPv4", "::1"), 2);
-        assert_eq!(of("FQDN", "a.example.com"), 0);
-        assert_eq!(of("", "10.0.0.1"), 1);
+        assert_eq!(address_errors("IPv4", "10.0.0.1"), 0);
+        assert_eq!(address_errors("IPv4", "2001:db8::1"), 1);
+        assert_eq!(address_errors("IPv4", "::1"), 2);
+        assert_eq!(address_errors("FQDN", "a.example.com"), 0);
+        assert_eq!(address_errors("", "10.0.0.1"), 1);
     }
 
     #[test]

@@ -9,7 +9,7 @@ use kontiki_api::object::{get, int, is_true, list, name, text};
 use kontiki_flowcontrol::defaults::FLOW_SCHEMAS;
 use serde_json::{Value, json};
 
-use crate::fields::{member, object_mut, restore};
+use crate::fields::{get_field, object_mut, restore};
 use crate::printers::{AGE, Column, NAME, age, described, or_none, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, not_supported};
@@ -18,16 +18,16 @@ pub(crate) struct FlowSchema;
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 static COLUMNS: LazyLock<[Column; 6]> = LazyLock::new(|| {
-    let of = |title, kind, field| string(title, described(GROUP, kind, &[field]));
+    let column = |title, kind, field| string(title, described(GROUP, kind, &[field]));
     [
         NAME,
-        of(
+        column(
             "PriorityLevel",
             "PriorityLevelConfigurationReference",
             "name",
         ),
-        of("MatchingPrecedence", "FlowSchemaSpec", "matchingPrecedence"),
-        of(
+        column("MatchingPrecedence", "FlowSchemaSpec", "matchingPrecedence"),
+        column(
             "DistinguisherMethod",
             "FlowSchemaSpec",
             "distinguisherMethod",
@@ -98,7 +98,7 @@ impl Strategy for FlowSchema {
             }
             _ => {}
         }
-        if let Some(m) = get(object, &["spec"]).and_then(|s| member(s, "distinguisherMethod")) {
+        if let Some(m) = get(object, &["spec"]).and_then(|s| get_field(s, "distinguisherMethod")) {
             let by = text(m, &["type"]);
             if !matches!(by, "ByNamespace" | "ByUser") {
                 let path = at.child("distinguisherMethod").child("type");
@@ -266,7 +266,7 @@ fn validate_subject(errors: &mut Errors, at: &Path, s: &Value) {
         return;
     };
     let path = at.child(key);
-    match member(s, key) {
+    match get_field(s, key) {
         None => {
             let why = format!("{key} is required when subject kind is '{kind}'");
             errors.push(Error::required(&path, why));
@@ -282,7 +282,7 @@ fn validate_subject(errors: &mut Errors, at: &Path, s: &Value) {
         }
     }
     for (other, key) in SUBJECTS.iter().filter(|(k, _)| *k != kind) {
-        if member(s, key).is_some() {
+        if get_field(s, key).is_some() {
             let why = format!("{key} is forbidden when subject kind is not '{other}'");
             errors.push(Error::forbidden(&at.child(key), why));
         }

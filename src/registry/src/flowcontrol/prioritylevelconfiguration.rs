@@ -8,7 +8,7 @@ use kontiki_api::object::{get, int, name, text};
 use kontiki_flowcontrol::defaults::PRIORITY_LEVELS;
 use serde_json::{Value, json};
 
-use crate::fields::{default_int, default_value, member, object_mut, restore};
+use crate::fields::{default_int, default_value, get_field, object_mut, restore};
 use crate::printers::{AGE, Column, NAME, described, named_row, or_none, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, not_supported};
@@ -17,18 +17,18 @@ pub(crate) struct PriorityLevelConfiguration;
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 static COLUMNS: LazyLock<[Column; 7]> = LazyLock::new(|| {
-    let of = |title, kind, field| string(title, described(GROUP, kind, &[field]));
+    let column = |title, kind, field| string(title, described(GROUP, kind, &[field]));
     [
         NAME,
-        of("Type", "PriorityLevelConfigurationSpec", "type"),
-        of(
+        column("Type", "PriorityLevelConfigurationSpec", "type"),
+        column(
             "NominalConcurrencyShares",
             "LimitedPriorityLevelConfiguration",
             "nominalConcurrencyShares",
         ),
-        of("Queues", "QueuingConfiguration", "queues"),
-        of("HandSize", "QueuingConfiguration", "handSize"),
-        of(
+        column("Queues", "QueuingConfiguration", "queues"),
+        column("HandSize", "QueuingConfiguration", "handSize"),
+        column(
             "QueueLengthLimit",
             "QueuingConfiguration",
             "queueLengthLimit",
@@ -112,7 +112,7 @@ impl Strategy for PriorityLevelConfiguration {
             let why = "must be 'Exempt' if and only if `name` is 'exempt'";
             errors.push(Error::invalid(&at.child("type"), kind, why));
         }
-        let part = |key| get(object, &["spec"]).and_then(|s| member(s, key));
+        let part = |key| get(object, &["spec"]).and_then(|s| get_field(s, key));
         match kind {
             "Exempt" => {
                 if part("limited").is_some() {
@@ -199,7 +199,7 @@ fn validate_limited(errors: &mut Errors, at: &Path, l: &Value) {
 
 fn validate_response(errors: &mut Errors, at: &Path, l: &Value) {
     let response = l.get("limitResponse").unwrap_or(&Value::Null);
-    let queuing = member(response, "queuing");
+    let queuing = get_field(response, "queuing");
     match text(response, &["type"]) {
         "Reject" if queuing.is_some() => {
             let why = "must be nil if limited.limitResponse.type is not Limited";
@@ -274,16 +274,16 @@ mod tests {
 
     #[test]
     fn only_the_exempt_level_is_exempt() {
-        let of = |name: &str, spec: Value| {
+        let error_fields = |name: &str, spec: Value| {
             fields(&LEVEL.validate(&cx(), &json!({"metadata": {"name": name}, "spec": spec})))
         };
-        assert!(of("exempt", json!({"type": "Exempt", "exempt": {}})).is_empty());
+        assert!(error_fields("exempt", json!({"type": "Exempt", "exempt": {}})).is_empty());
         assert_eq!(
-            of("x", json!({"type": "Exempt", "limited": {}})),
+            error_fields("x", json!({"type": "Exempt", "limited": {}})),
             ["spec.type", "spec.limited"]
         );
         assert_eq!(
-            of("exempt", json!({"type": "Limited", "exempt": {}})),
+            error_fields("exempt", json!({"type": "Limited", "exempt": {}})),
             ["spec.type", "spec.exempt", "spec.limited", "spec"]
         );
     }

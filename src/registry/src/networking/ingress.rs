@@ -6,7 +6,7 @@ use kontiki_api::names;
 use kontiki_api::object::{get, int, list, map_mut, name, text};
 use serde_json::{Value, json};
 
-use crate::fields::{member, restore};
+use crate::fields::{get_field, restore};
 use crate::printers::{AGE, Column, NAME, age, or_none, string};
 use crate::strategy::{CLIENT_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{Errors, PORT_RANGE, add_invalid, is_port, port_name};
@@ -55,7 +55,7 @@ impl Strategy for Ingress {
         let mut errors = Errors::new();
         let at = Path::new("spec");
         let spec = object.get("spec").unwrap_or(&Value::Null);
-        let (rules, default) = (list(spec, &["rules"]), member(spec, "defaultBackend"));
+        let (rules, default) = (list(spec, &["rules"]), get_field(spec, "defaultBackend"));
         if rules.is_empty() && default.is_none() {
             errors.push(Error::invalid(
                 &at,
@@ -206,7 +206,7 @@ fn validate_rule(errors: &mut Errors, at: &Path, r: &Value) {
     if !h.is_empty() {
         validate_host(errors, &at.child("host"), h, true);
     }
-    let Some(http) = member(r, "http") else {
+    let Some(http) = get_field(r, "http") else {
         return;
     };
     let paths = list(http, &["paths"]);
@@ -221,7 +221,7 @@ fn validate_rule(errors: &mut Errors, at: &Path, r: &Value) {
 
 fn validate_path(errors: &mut Errors, at: &Path, p: &Value) {
     let (kind, value) = (
-        member(p, "pathType").and_then(Value::as_str),
+        get_field(p, "pathType").and_then(Value::as_str),
         text(p, &["path"]),
     );
     match kind {
@@ -271,7 +271,7 @@ fn validate_path(errors: &mut Errors, at: &Path, p: &Value) {
 }
 
 fn validate_backend(errors: &mut Errors, at: &Path, b: &Value) {
-    let (service, resource) = (member(b, "service"), member(b, "resource"));
+    let (service, resource) = (get_field(b, "service"), get_field(b, "resource"));
     match (service, resource) {
         (Some(_), Some(_)) => {
             errors.push(Error::invalid(
@@ -327,7 +327,7 @@ mod tests {
     use super::*;
     use crate::testing::{cx, fields};
 
-    fn of(rule: Value) -> Vec<String> {
+    fn error_fields(rule: Value) -> Vec<String> {
         fields(&Ingress.validate(&cx(), &json!({"spec": {"rules": [rule]}})))
     }
 
@@ -338,7 +338,7 @@ mod tests {
             full.as_object_mut()
                 .expect("an object")
                 .extend(p.as_object().expect("an object").clone());
-            of(json!({"http": {"paths": [full]}}))
+            error_fields(json!({"http": {"paths": [full]}}))
         };
         let at = |s: &str| vec![format!("spec.rules[0].http.paths[0].{s}")];
         assert!(path(json!({})).is_empty());
@@ -349,8 +349,8 @@ mod tests {
             at("backend")
         );
         assert_eq!(path(json!({"backend": {}})), at("backend"));
-        assert_eq!(of(json!({"host": "A_b"})), ["spec.rules[0].host"]);
-        assert!(of(json!({"host": "*.example.com"})).is_empty());
+        assert_eq!(error_fields(json!({"host": "A_b"})), ["spec.rules[0].host"]);
+        assert!(error_fields(json!({"host": "*.example.com"})).is_empty());
         assert_eq!(
             fields(&Ingress.validate(&cx(), &json!({"spec": {}}))),
             ["spec"]

@@ -6,7 +6,7 @@ use kontiki_api::names;
 use kontiki_api::object::{get, text};
 use serde_json::Value;
 
-use crate::fields::{default_text, member, object_mut};
+use crate::fields::{default_text, get_field, object_mut};
 use crate::printers::{AGE, Column, NAME, named_row, or_none, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, validate_immutable};
@@ -63,7 +63,7 @@ impl Strategy for IngressClass {
                 );
             }
         }
-        let Some(p) = object.get("spec").and_then(|s| member(s, "parameters")) else {
+        let Some(p) = object.get("spec").and_then(|s| get_field(s, "parameters")) else {
             return errors;
         };
         let at = at.child("parameters");
@@ -89,12 +89,12 @@ impl Strategy for IngressClass {
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        let of = |v| get(v, &["spec", "controller"]);
+        let controller_of = |v| get(v, &["spec", "controller"]);
         validate_immutable(
             &mut errors,
             &Path::new("spec").child("controller"),
-            of(new),
-            of(old),
+            controller_of(new),
+            controller_of(old),
         );
         errors
     }
@@ -135,15 +135,23 @@ mod tests {
             fields(&IngressClass.validate(&cx(), &json!({}))),
             ["spec.controller"]
         );
-        let of = |c: &str| {
+        let class_with = |c: &str| {
             idempotent(
                 &IngressClass,
                 json!({"spec": {"controller": c, "parameters": {"kind": "X", "name": "x"}}}),
             )
         };
-        assert!(IngressClass.validate(&cx(), &of("a.com/b")).is_empty());
+        assert!(
+            IngressClass
+                .validate(&cx(), &class_with("a.com/b"))
+                .is_empty()
+        );
         assert_eq!(
-            fields(&IngressClass.validate_update(&cx(), &of("a.com/c"), &of("a.com/b"))),
+            fields(&IngressClass.validate_update(
+                &cx(),
+                &class_with("a.com/c"),
+                &class_with("a.com/b")
+            )),
             ["spec.controller"]
         );
     }

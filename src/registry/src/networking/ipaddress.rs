@@ -70,8 +70,8 @@ impl Strategy for IpAddress {
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        let of = |v| get(v, &["spec", "parentRef"]);
-        if !semantically_equal(of(new), of(old)) {
+        let parent_of = |v| get(v, &["spec", "parentRef"]);
+        if !semantically_equal(parent_of(new), parent_of(old)) {
             let part = |key: &str| Value::from(text(new, &["spec", "parentRef", key]));
             let shown = format!(
                 "{{\"Group\":{},\"Resource\":{},\"Namespace\":{},\"Name\":{}}}",
@@ -126,9 +126,10 @@ mod tests {
             fields(&IpAddress.validate(&cx(), &json!({"spec": {}}))),
             ["spec.parentRef"]
         );
-        let of = |n: &str| json!({"spec": {"parentRef": {"resource": "services", "name": n}}});
+        let with_parent =
+            |n: &str| json!({"spec": {"parentRef": {"resource": "services", "name": n}}});
         assert_eq!(
-            fields(&IpAddress.validate_update(&cx(), &of("a"), &of("b"))),
+            fields(&IpAddress.validate_update(&cx(), &with_parent("a"), &with_parent("b"))),
             ["spec.parentRef"]
         );
     }

@@ -5,7 +5,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, int, list, map_mut, text};
 use serde_json::{Value, json};
 
-use crate::fields::{default_text, default_value, items_mut, member, object_mut};
+use crate::fields::{default_text, default_value, get_field, items_mut, object_mut};
 use crate::printers::{AGE, Column, NAME, named_row, selector, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{
@@ -67,7 +67,7 @@ impl Strategy for NetworkPolicy {
         let Some(spec) = object.get("spec") else {
             return errors;
         };
-        if let Some(s) = member(spec, "podSelector") {
+        if let Some(s) = get_field(spec, "podSelector") {
             validate_label_selector(&mut errors, &at.child("podSelector"), s);
         }
         for (direction, peers) in DIRECTIONS {
@@ -126,7 +126,7 @@ fn validate_port(errors: &mut Errors, at: &Path, p: &Value) {
         ));
     }
     let end = int(p, &["endPort"]);
-    match (member(p, "port"), end) {
+    match (get_field(p, "port"), end) {
         (Some(Value::String(s)), _) => {
             if end.is_some() {
                 let why = "may not be specified when `port` is non-numeric";
@@ -163,12 +163,12 @@ fn validate_port(errors: &mut Errors, at: &Path, p: &Value) {
 fn validate_peer(errors: &mut Errors, at: &Path, p: &Value) {
     let mut peers = 0;
     for key in ["podSelector", "namespaceSelector"] {
-        if let Some(s) = member(p, key) {
+        if let Some(s) = get_field(p, key) {
             peers += 1;
             validate_label_selector(errors, &at.child(key), s);
         }
     }
-    if let Some(b) = member(p, "ipBlock") {
+    if let Some(b) = get_field(p, "ipBlock") {
         peers += 1;
         validate_ip_block(errors, &at.child("ipBlock"), b);
         if peers > 1 {

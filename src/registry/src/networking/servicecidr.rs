@@ -66,14 +66,14 @@ impl Strategy for ServiceCidr {
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = Errors::new();
         let at = Path::new("spec").child("cidrs");
-        let (now, was) = (list(new, &["spec", "cidrs"]), list(old, &["spec", "cidrs"]));
-        for (i, c) in was.iter().enumerate() {
-            if now.get(i) != Some(c) {
-                let shown = now.get(i).cloned().unwrap_or_default();
+        let (new_cidrs, old_cidrs) = (list(new, &["spec", "cidrs"]), list(old, &["spec", "cidrs"]));
+        for (i, c) in old_cidrs.iter().enumerate() {
+            if new_cidrs.get(i) != Some(c) {
+                let shown = new_cidrs.get(i).cloned().unwrap_or_default();
                 errors.push(Error::invalid(&at.index(i), shown, "field is immutable"));
             }
         }
-        if errors.is_empty() && now.len() != was.len() {
+        if errors.is_empty() && new_cidrs.len() != old_cidrs.len() {
             errors.extend(self.validate(cx, new));
         }
         errors
@@ -83,12 +83,12 @@ impl Strategy for ServiceCidr {
         &COLUMNS
     }
 
-    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
+    fn row(&self, object: &Value, new_cidrs: Timestamp) -> Vec<Value> {
         let all: Vec<&str> = list(object, &["spec", "cidrs"])
             .iter()
             .filter_map(Value::as_str)
             .collect();
-        named_row(object, now, [all.join(",").into()])
+        named_row(object, new_cidrs, [all.join(",").into()])
     }
 }
 
@@ -99,17 +99,25 @@ mod tests {
 
     #[test]
     fn cidrs_are_canonical_and_one_per_family() {
-        let of = |c: Value| fields(&ServiceCidr.validate(&cx(), &json!({"spec": {"cidrs": c}})));
-        assert!(of(json!(["10.0.0.0/24", "2001:db8::/64"])).is_empty());
-        assert_eq!(of(json!(["x"])), ["spec.cidrs[0]"]);
-        assert_eq!(of(json!(["10.0.0.1/24"])), ["spec.cidrs[0]"]);
-        assert_eq!(of(json!(["10.0.0.0/24", "10.1.0.0/24"])), ["spec.cidrs"]);
+        let error_fields =
+            |c: Value| fields(&ServiceCidr.validate(&cx(), &json!({"spec": {"cidrs": c}})));
+        assert!(error_fields(json!(["10.0.0.0/24", "2001:db8::/64"])).is_empty());
+        assert_eq!(error_fields(json!(["x"])), ["spec.cidrs[0]"]);
+        assert_eq!(error_fields(json!(["10.0.0.1/24"])), ["spec.cidrs[0]"]);
+        assert_eq!(
+            error_fields(json!(["10.0.0.0/24", "10.1.0.0/24"])),
+            ["spec.cidrs"]
+        );
     }
 
     #[test]
     fn cidrs_are_immutable() {
-        let of = |c: &str| json!({"spec": {"cidrs": [c]}});
-        let e = ServiceCidr.validate_update(&cx(), &of("10.1.0.0/24"), &of("10.0.0.0/24"));
+        let with_cidr = |c: &str| json!({"spec": {"cidrs": [c]}});
+        let e = ServiceCidr.validate_update(
+            &cx(),
+            &with_cidr("10.1.0.0/24"),
+            &with_cidr("10.0.0.0/24"),
+        );
         assert_eq!(fields(&e), ["spec.cidrs[0]"]);
     }
 }

@@ -95,9 +95,9 @@ mod tests {
             fields(&RuntimeClass.validate(&cx(), &json!({"handler": "A b"}))),
             ["handler"]
         );
-        let of = |h: &str| json!({"handler": h});
+        let with_handler = |h: &str| json!({"handler": h});
         assert_eq!(
-            fields(&RuntimeClass.validate_update(&cx(), &of("i"), &of("h"))),
+            fields(&RuntimeClass.validate_update(&cx(), &with_handler("i"), &with_handler("h"))),
             ["handler"]
         );
     }

@@ -5,28 +5,30 @@ use kontiki_api::names;
 use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::validation::{Errors, add_invalid, validate_label_selector};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
 pub(super) fn validate_affinity(errors: &mut Errors, at: &Path, a: &Value) {
-    if let Some(node) = member(a, "nodeAffinity") {
+    if let Some(node) = get_field(a, "nodeAffinity") {
         let at = at.child("nodeAffinity");
-        if let Some(selector) = member(node, REQUIRED) {
+        if let Some(selector) = get_field(node, REQUIRED) {
             validate_node_selector(errors, &at.child(REQUIRED), selector);
         }
         for (i, p) in list(node, &[PREFERRED]).iter().enumerate() {
             let at = at.child(PREFERRED).index(i);
             validate_weight(errors, &at, p);
-            if let Some(term) = member(p, "preference") {
+            if let Some(term) = get_field(p, "preference") {
                 validate_node_selector_term(errors, &at.child("preference"), term);
             }
         }
     }
     for key in ["podAffinity", "podAntiAffinity"] {
-        let Some(pod) = member(a, key) else { continue };
+        let Some(pod) = get_field(a, key) else {
+            continue;
+        };
         let at = at.child(key);
         for (i, t) in list(pod, &[REQUIRED]).iter().enumerate() {
             validate_pod_affinity_term(errors, &at.child(REQUIRED).index(i), t);
@@ -34,7 +36,7 @@ pub(super) fn validate_affinity(errors: &mut Errors, at: &Path, a: &Value) {
         for (i, p) in list(pod, &[PREFERRED]).iter().enumerate() {
             let at = at.child(PREFERRED).index(i);
             validate_weight(errors, &at, p);
-            if let Some(term) = member(p, "podAffinityTerm") {
+            if let Some(term) = get_field(p, "podAffinityTerm") {
                 validate_pod_affinity_term(errors, &at.child("podAffinityTerm"), term);
             }
         }
@@ -128,7 +130,7 @@ fn validate_weight(errors: &mut Errors, at: &Path, p: &Value) {
 
 fn validate_pod_affinity_term(errors: &mut Errors, at: &Path, term: &Value) {
     for key in ["labelSelector", "namespaceSelector"] {
-        if let Some(s) = member(term, key) {
+        if let Some(s) = get_field(term, key) {
             validate_label_selector(errors, &at.child(key), s);
         }
     }

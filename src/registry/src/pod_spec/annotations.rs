@@ -65,12 +65,15 @@ pub(crate) fn validate_annotation_changes(errors: &mut Errors, new: &Value, old:
         key if key.starts_with(APP_ARMOR) => Some("AppArmor annotations"),
         _ => None,
     };
-    let of = |pod: &'_ Value, key: &str| get(pod, &["metadata", "annotations", key]).cloned();
-    for (key, _) in annotations(old).filter(|(key, _)| of(old, key) != of(new, key)) {
+    let annotation_of =
+        |pod: &'_ Value, key: &str| get(pod, &["metadata", "annotations", key]).cloned();
+    for (key, _) in
+        annotations(old).filter(|(key, _)| annotation_of(old, key) != annotation_of(new, key))
+    {
         let forbidden = what(key).map(|what| format!("may not remove or update {what}"));
         errors.extend(forbidden.map(|why| Error::forbidden(&at.key(key), why)));
     }
-    for (key, _) in annotations(new).filter(|(key, _)| of(old, key).is_none()) {
+    for (key, _) in annotations(new).filter(|(key, _)| annotation_of(old, key).is_none()) {
         let forbidden = what(key).map(|what| format!("may not add {what}"));
         errors.extend(forbidden.map(|why| Error::forbidden(&at.key(key), why)));
     }
@@ -119,19 +122,22 @@ mod tests {
 
     #[test]
     fn pods_do_not_become_mirror_pods() {
-        let of = |new: &Value, old: &Value| {
+        let update_errors = |new: &Value, old: &Value| {
             let mut errors = Errors::new();
             validate_annotation_changes(&mut errors, new, old);
             let all = errors.iter().map(|e| e.detail.clone());
             all.collect::<Vec<String>>()
         };
         let (mirror, plain) = (pod(MIRROR, "x"), pod("a", "b"));
-        assert_eq!(of(&mirror, &plain), ["may not add mirror pod annotation"]);
         assert_eq!(
-            of(&plain, &mirror),
+            update_errors(&mirror, &plain),
+            ["may not add mirror pod annotation"]
+        );
+        assert_eq!(
+            update_errors(&plain, &mirror),
             ["may not remove or update mirror pod annotation"]
         );
-        assert_eq!(of(&pod(MIRROR, "y"), &mirror).len(), 1);
-        assert!(of(&plain, &pod("c", "d")).is_empty());
+        assert_eq!(update_errors(&pod(MIRROR, "y"), &mirror).len(), 1);
+        assert!(update_errors(&plain, &pod("c", "d")).is_empty());
     }
 }

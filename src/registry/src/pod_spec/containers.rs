@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::env::{validate_env, validate_env_from, validate_file_volumes};
 use super::probes::{validate_lifecycle, validate_probe};
 use super::{ephemeral_containers, resources, restart_rules, security};
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::validation::{
     Errors, PORT_RANGE, add_invalid, is_port, not_supported, port_name,
     validate_local_descending_path,
@@ -77,7 +77,7 @@ fn validate_init_container(errors: &mut Errors, at: &Path, c: &Value) {
         "readinessProbe",
         "startupProbe",
     ] {
-        if member(c, key).is_some() {
+        if get_field(c, key).is_some() {
             errors.push(Error::forbidden(
                 &at.child(key),
                 "may not be set for init containers without restartPolicy=Always",
@@ -87,7 +87,7 @@ fn validate_init_container(errors: &mut Errors, at: &Path, c: &Value) {
 }
 
 fn validate_handlers(errors: &mut Errors, at: &Path, c: &Value) {
-    if let Some(l) = member(c, "lifecycle") {
+    if let Some(l) = get_field(c, "lifecycle") {
         validate_lifecycle(errors, &at.child("lifecycle"), l);
     }
     for (key, single, grace) in [
@@ -95,7 +95,7 @@ fn validate_handlers(errors: &mut Errors, at: &Path, c: &Value) {
         ("readinessProbe", false, false),
         ("startupProbe", true, true),
     ] {
-        if let Some(p) = member(c, key) {
+        if let Some(p) = get_field(c, key) {
             validate_probe(errors, &at.child(key), p, single, grace);
         }
     }
@@ -155,7 +155,7 @@ pub(super) fn validate_container(errors: &mut Errors, at: &Path, c: &Value, pod:
             &PULL_POLICIES,
         ));
     }
-    if let Some(r) = member(c, "resources") {
+    if let Some(r) = get_field(c, "resources") {
         resources::validate_resource_requirements(errors, &at.child("resources"), r);
     }
     let never = text(pod.spec, &["restartPolicy"]) == "Never";
@@ -165,7 +165,7 @@ pub(super) fn validate_container(errors: &mut Errors, at: &Path, c: &Value, pod:
         list(c, &["resizePolicy"]),
         never,
     );
-    if let Some(sc) = member(c, "securityContext") {
+    if let Some(sc) = get_field(c, "securityContext") {
         security::validate_security_context(errors, &at.child("securityContext"), sc, host_users);
     }
 }
@@ -269,7 +269,7 @@ fn validate_volume_mounts(errors: &mut Errors, at: &Path, c: &Value, volumes: &H
 }
 
 fn validate_mount_propagation(errors: &mut Errors, at: &Path, m: &Value, c: &Value) {
-    let Some(mode) = member(m, "mountPropagation").and_then(Value::as_str) else {
+    let Some(mode) = get_field(m, "mountPropagation").and_then(Value::as_str) else {
         return;
     };
     if !PROPAGATIONS.contains(&mode) {
@@ -285,7 +285,7 @@ fn validate_mount_propagation(errors: &mut Errors, at: &Path, m: &Value, c: &Val
 }
 
 fn validate_recursive_read_only(errors: &mut Errors, at: &Path, m: &Value) {
-    match member(m, "recursiveReadOnly").and_then(Value::as_str) {
+    match get_field(m, "recursiveReadOnly").and_then(Value::as_str) {
         None | Some("Disabled") => {}
         Some("Enabled" | "IfPossible") => {
             if !is_true(m, &["readOnly"]) {
@@ -330,7 +330,7 @@ mod tests {
     use super::*;
     use crate::testing::fields;
 
-    fn of(mut spec: Value) -> Vec<String> {
+    fn error_fields(mut spec: Value) -> Vec<String> {
         super::super::default_pod_spec(&mut spec);
         let mut e = Errors::new();
         validate_containers(
@@ -346,15 +346,18 @@ mod tests {
 
     #[test]
     fn containers_need_names_and_images() {
-        assert_eq!(of(json!({})), ["s.containers"]);
+        assert_eq!(error_fields(json!({})), ["s.containers"]);
         assert_eq!(
-            of(json!({"containers": [{}]})),
+            error_fields(json!({"containers": [{}]})),
             ["s.containers[0].name", "s.containers[0].image"]
         );
         let c = json!({"name": "a", "image": "i"});
-        assert_eq!(of(json!({"containers": [c, c]})), ["s.containers[1].name"]);
         assert_eq!(
-            of(json!({"containers": [c], "initContainers": [c]})),
+            error_fields(json!({"containers": [c, c]})),
+            ["s.containers[1].name"]
+        );
+        assert_eq!(
+            error_fields(json!({"containers": [c], "initContainers": [c]})),
             ["s.initContainers[0].name"]
         );
     }
@@ -364,7 +367,7 @@ mod tests {
         let ports = json!([{"name": "a", "containerPort": 0}, {"name": "a", "containerPort": 70000},
             {"containerPort": 1, "hostPort": 5}, {"containerPort": 2, "hostPort": 5}]);
         assert_eq!(
-            of(json!({"containers": [{"name": "a", "image": "i", "ports": ports}]})),
+            error_fields(json!({"containers": [{"name": "a", "image": "i", "ports": ports}]})),
             [
                 "s.containers[0].ports[0].containerPort",
                 "s.containers[0].ports[1].name",
@@ -378,7 +381,9 @@ mod tests {
     fn mounts_refer_to_volumes_and_are_unique() {
         let mounts = json!([{"name": "v", "mountPath": "/a"}, {"name": "w", "mountPath": "/a", "subPath": "../x"}]);
         assert_eq!(
-            of(json!({"containers": [{"name": "a", "image": "i", "volumeMounts": mounts}]})),
+            error_fields(
+                json!({"containers": [{"name": "a", "image": "i", "volumeMounts": mounts}]})
+            ),
             [
                 "s.containers[0].volumeMounts[1].name",
                 "s.containers[0].volumeMounts[1].mountPath",
@@ -397,7 +402,7 @@ mod tests {
         });
         let volumes = json!([{"name": "v", "emptyDir": {}}]);
         assert_eq!(
-            of(json!({"hostUsers": false, "volumes": volumes, "containers": [c]})),
+            error_fields(json!({"hostUsers": false, "volumes": volumes, "containers": [c]})),
             [
                 "s.containers[0].env[0].valueFrom.fileKeyRef.path",
                 "s.containers[0].env[1].valueFrom.fileKeyRef.volumeName",
@@ -412,11 +417,11 @@ mod tests {
         let init = json!({"name": "b", "image": "i", "livenessProbe": {"tcpSocket": {"port": 1}}});
         let c = json!({"name": "a", "image": "i"});
         assert_eq!(
-            of(json!({"containers": [c], "initContainers": [init]})),
+            error_fields(json!({"containers": [c], "initContainers": [init]})),
             ["s.initContainers[0].livenessProbe"]
         );
         let mut side = init;
         side["restartPolicy"] = "Always".into();
-        assert!(of(json!({"containers": [c], "initContainers": [side]})).is_empty());
+        assert!(error_fields(json!({"containers": [c], "initContainers": [side]})).is_empty());
     }
 }

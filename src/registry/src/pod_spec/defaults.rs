@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::resources::container_requests;
 use crate::fields::{
-    default_int, default_text, default_value, items_mut, member, object_mut, remove,
+    default_int, default_text, default_value, get_field, items_mut, object_mut, remove,
 };
 
 /// The default mode of projected files.
@@ -76,7 +76,7 @@ fn default_pod_level_requests(spec: &mut Value) {
     let Some(limits) = limits.filter(|l| !l.is_empty()).cloned() else {
         return;
     };
-    let of_containers = container_requests(spec);
+    let container_totals = container_requests(spec);
     let Some(resources) = object_mut(spec, "resources") else {
         return;
     };
@@ -85,7 +85,7 @@ fn default_pod_level_requests(spec: &mut Value) {
         return;
     };
     for name in ["cpu", "memory"] {
-        if let Some(q) = of_containers.get(name) {
+        if let Some(q) = container_totals.get(name) {
             default_value(requests, name, q.to_string());
         }
     }
@@ -116,7 +116,7 @@ fn default_requests(c: &mut Value) {
         return;
     };
     let Some(limits) =
-        member(resources, "limits").filter(|l| l.as_object().is_some_and(|m| !m.is_empty()))
+        get_field(resources, "limits").filter(|l| l.as_object().is_some_and(|m| !m.is_empty()))
     else {
         return;
     };

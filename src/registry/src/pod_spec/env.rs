@@ -5,7 +5,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{list, text};
 use serde_json::Value;
 
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::validation::{
     Errors, add_invalid, config_key, not_supported, validate_path_no_backsteps,
 };
@@ -53,7 +53,7 @@ pub(super) fn validate_env(errors: &mut Errors, at: &Path, all: &[Value]) {
                 variable_name(name),
             );
         }
-        if let Some(from) = member(e, "valueFrom") {
+        if let Some(from) = get_field(e, "valueFrom") {
             validate_value_from(
                 errors,
                 &at.index(i).child("valueFrom"),
@@ -73,7 +73,7 @@ pub(super) fn validate_env_from(errors: &mut Errors, at: &Path, all: &[Value]) {
         }
         let mut found = 0;
         for key in ["configMapRef", "secretRef"] {
-            let Some(v) = member(e, key) else { continue };
+            let Some(v) = get_field(e, key) else { continue };
             found += 1;
             if text(v, &["name"]).is_empty() {
                 errors.push(Error::required(&at.child(key).child("name"), ""));
@@ -110,7 +110,9 @@ fn validate_value_from(errors: &mut Errors, at: &Path, from: &Value, value: &str
         "secretKeyRef",
         "fileKeyRef",
     ] {
-        let Some(v) = member(from, key) else { continue };
+        let Some(v) = get_field(from, key) else {
+            continue;
+        };
         found += 1;
         let at = at.child(key);
         match key {
@@ -165,7 +167,7 @@ pub(super) fn validate_file_volumes(errors: &mut Errors, at: &Path, env: &[Value
         let mut volumes = list(spec, &["volumes"]).iter();
         match volumes.find(|v| text(v, &["name"]) == name) {
             None => errors.push(Error::not_found(&at, name)),
-            Some(v) if member(v, "emptyDir").is_none() => {
+            Some(v) if get_field(v, "emptyDir").is_none() => {
                 let why = "referenced volume must be of type emptyDir";
                 errors.push(Error::invalid(&at, name, why));
             }
@@ -233,7 +235,7 @@ pub(super) fn validate_resource_field_ref(errors: &mut Errors, at: &Path, v: &Va
         return;
     };
     let name = resource.split_once('.').map_or("", |(_, n)| n);
-    let (of, units): (&str, &[&str]) = match name {
+    let (resource_kind, units): (&str, &[&str]) = match name {
         "cpu" => ("cpu", &["1m", "1"]),
         "memory" => (
             "memory",
@@ -255,7 +257,7 @@ pub(super) fn validate_resource_field_ref(errors: &mut Errors, at: &Path, v: &Va
             .any(|u| u.parse::<Quantity>().is_ok_and(|u| u == d))
     {
         let why = format!(
-            "only divisor's values {} are supported with the {of} resource",
+            "only divisor's values {} are supported with the {resource_kind} resource",
             unit_list(units)
         );
         errors.push(Error::invalid(&at.child("divisor"), divisor, why));
@@ -276,7 +278,7 @@ mod tests {
     use super::*;
     use crate::testing::fields;
 
-    fn of(e: Value) -> Vec<String> {
+    fn error_fields(e: Value) -> Vec<String> {
         let mut errors = Errors::new();
         validate_env(&mut errors, &Path::new("env"), &[e]);
         fields(&errors)
@@ -284,26 +286,26 @@ mod tests {
 
     #[test]
     fn variable_names_are_printable_without_equals_sign() {
-        assert_eq!(of(json!({"name": "a=b"})), ["env[0].name"]);
-        assert_eq!(of(json!({})), ["env[0].name"]);
-        assert!(of(json!({"name": "a.b-c 1"})).is_empty());
+        assert_eq!(error_fields(json!({"name": "a=b"})), ["env[0].name"]);
+        assert_eq!(error_fields(json!({})), ["env[0].name"]);
+        assert!(error_fields(json!({"name": "a.b-c 1"})).is_empty());
     }
 
     #[test]
     fn variables_have_one_source() {
         let field = json!({"apiVersion": "v1", "fieldPath": "metadata.name"});
-        assert!(of(json!({"name": "a", "valueFrom": {"fieldRef": field}})).is_empty());
+        assert!(error_fields(json!({"name": "a", "valueFrom": {"fieldRef": field}})).is_empty());
         assert_eq!(
-            of(json!({"name": "a", "value": "x", "valueFrom": {"fieldRef": field}})),
+            error_fields(json!({"name": "a", "value": "x", "valueFrom": {"fieldRef": field}})),
             ["env[0].valueFrom"]
         );
         assert_eq!(
-            of(json!({"name": "a", "valueFrom": {}})),
+            error_fields(json!({"name": "a", "valueFrom": {}})),
             ["env[0].valueFrom"]
         );
         let both = json!({"fieldRef": field, "secretKeyRef": {"name": "s", "key": "k"}});
         assert_eq!(
-            of(json!({"name": "a", "valueFrom": both})),
+            error_fields(json!({"name": "a", "valueFrom": both})),
             ["env[0].valueFrom"]
         );
     }
@@ -311,7 +313,7 @@ mod tests {
     #[test]
     fn field_paths_are_validated() {
         let with = |p: &str| {
-            of(
+            error_fields(
                 json!({"name": "a", "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": p}}}),
             )
         };
@@ -324,7 +326,7 @@ mod tests {
     #[test]
     fn divisors_match_the_resource() {
         let with = |r: &str, d: &str| {
-            of(json!({"name": "a", "valueFrom": {"resourceFieldRef": {"resource": r, "divisor": d}}})).len()
+            error_fields(json!({"name": "a", "valueFrom": {"resourceFieldRef": {"resource": r, "divisor": d}}})).len()
         };
         assert_eq!(with("limits.cpu", "1m"), 0);
         assert_eq!(with("limits.cpu", "10m"), 1);

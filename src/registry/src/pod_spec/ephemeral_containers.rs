@@ -74,7 +74,7 @@ mod tests {
 
     #[test]
     fn debuggers_have_their_own_name_and_provide_nothing() {
-        let of = |more: Value| {
+        let errors_with = |more: Value| {
             let mut c = json!({"name": "debug", "image": "i", "resources": {}});
             let more = more.as_object().expect("an object").clone();
             c.as_object_mut().expect("an object").extend(more);
@@ -91,20 +91,20 @@ mod tests {
             let found = found.map(|f| f.trim_start_matches("s.ephemeralContainers[0].").to_owned());
             found.collect::<Vec<String>>()
         };
-        assert!(of(json!({"targetContainerName": "c"})).is_empty());
-        assert_eq!(of(json!({"name": "c"})), ["name"]);
+        assert!(errors_with(json!({"targetContainerName": "c"})).is_empty());
+        assert_eq!(errors_with(json!({"name": "c"})), ["name"]);
         assert_eq!(
-            of(json!({"targetContainerName": "debug"})),
+            errors_with(json!({"targetContainerName": "debug"})),
             ["targetContainerName"]
         );
         let ports = json!([{"containerPort": 1, "protocol": "TCP"}]);
         assert_eq!(
-            of(json!({"ports": ports, "lifecycle": {"preStop": {}}})),
+            errors_with(json!({"ports": ports, "lifecycle": {"preStop": {}}})),
             ["ports", "lifecycle"]
         );
         let mounts = json!([{"name": "v", "mountPath": "/a", "subPath": "x"}]);
         assert_eq!(
-            of(json!({"volumeMounts": mounts})),
+            errors_with(json!({"volumeMounts": mounts})),
             ["volumeMounts[0].subPath"]
         );
     }

@@ -4,7 +4,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::validation::{
     Errors, NOT_NEGATIVE, PORT_RANGE, add_invalid, is_port, not_supported, port_name,
     validate_non_negative,
@@ -55,7 +55,7 @@ pub(super) fn validate_probe(
 
 pub(super) fn validate_lifecycle(errors: &mut Errors, at: &Path, lifecycle: &Value) {
     for key in ["postStart", "preStop"] {
-        if let Some(h) = member(lifecycle, key) {
+        if let Some(h) = get_field(lifecycle, key) {
             validate_handler(errors, &at.child(key), h, &HANDLERS);
         }
     }
@@ -65,7 +65,7 @@ pub(super) fn validate_lifecycle(errors: &mut Errors, at: &Path, lifecycle: &Val
 fn validate_handler(errors: &mut Errors, at: &Path, h: &Value, allowed: &[&str]) {
     let mut found = 0;
     for key in allowed {
-        let Some(v) = member(h, key) else { continue };
+        let Some(v) = get_field(h, key) else { continue };
         found += 1;
         if found > 1 {
             errors.push(Error::forbidden(
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
     use crate::testing::fields;
 
-    fn of(p: Value) -> Vec<String> {
+    fn error_fields(p: Value) -> Vec<String> {
         let mut e = Errors::new();
         validate_probe(&mut e, &Path::new("p"), &p, true, true);
         fields(&e)
@@ -161,21 +161,24 @@ mod tests {
 
     #[test]
     fn probes_need_exactly_one_handler() {
-        assert_eq!(of(json!({})), ["p"]);
+        assert_eq!(error_fields(json!({})), ["p"]);
         let get = json!({"path": "/", "port": "http", "scheme": "HTTP"});
-        assert!(of(json!({"httpGet": get})).is_empty());
+        assert!(error_fields(json!({"httpGet": get})).is_empty());
         assert_eq!(
-            of(json!({"httpGet": get, "tcpSocket": {"port": 1}})),
+            error_fields(json!({"httpGet": get, "tcpSocket": {"port": 1}})),
             ["p.tcpSocket"]
         );
-        assert_eq!(of(json!({"tcpSocket": {"port": 0}})), ["p.tcpSocket.port"]);
-        assert_eq!(of(json!({"exec": {}})), ["p.exec.command"]);
+        assert_eq!(
+            error_fields(json!({"tcpSocket": {"port": 0}})),
+            ["p.tcpSocket.port"]
+        );
+        assert_eq!(error_fields(json!({"exec": {}})), ["p.exec.command"]);
     }
 
     #[test]
     fn liveness_probes_have_a_success_threshold_of_one() {
         assert_eq!(
-            of(json!({"tcpSocket": {"port": 1}, "successThreshold": 2})),
+            error_fields(json!({"tcpSocket": {"port": 1}, "successThreshold": 2})),
             ["p.successThreshold"]
         );
     }

@@ -7,7 +7,7 @@ use kontiki_api::names;
 use kontiki_api::object::{list, text};
 use serde_json::Value;
 
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::validation::{Errors, add_invalid};
 
 const SOURCES: [&str; 2] = ["resourceClaimName", "resourceClaimTemplateName"];
@@ -15,7 +15,10 @@ const SOURCES: [&str; 2] = ["resourceClaimName", "resourceClaimTemplateName"];
 const NAMES_SHOWN_MAX: usize = 32;
 
 fn validate_sources(errors: &mut Errors, at: &Path, entry: &Value) {
-    for key in SOURCES.into_iter().filter(|k| member(entry, k).is_some()) {
+    for key in SOURCES
+        .into_iter()
+        .filter(|k| get_field(entry, k).is_some())
+    {
         let name = text(entry, &[key]);
         add_invalid(errors, &at.child(key), name, names::dns1123_subdomain(name));
     }
@@ -31,7 +34,7 @@ pub(super) fn validate_resource_claims(errors: &mut Errors, at: &Path, spec: &Va
             name if !known.insert(name) => errors.push(Error::duplicate(&at.child("name"), name)),
             name => add_invalid(errors, &at.child("name"), name, names::dns1123_label(name)),
         }
-        let why = match SOURCES.map(|k| member(entry, k).is_some()) {
+        let why = match SOURCES.map(|k| get_field(entry, k).is_some()) {
             [true, true] => Some(
                 "at most one of `resourceClaimName` or `resourceClaimTemplateName` may be specified",
             ),

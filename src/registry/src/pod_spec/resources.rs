@@ -9,7 +9,7 @@ use kontiki_api::object::{get, list, text};
 use kontiki_api::resource_list::{self, ResourceField, ResourceList};
 use serde_json::{Map, Value, json};
 
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::validation::{Errors, NOT_NEGATIVE, add_invalid, not_supported};
 
 /// Resource names that need no domain.
@@ -36,7 +36,7 @@ const STANDARD: [&str; 20] = [
     "services.loadbalancers",
 ];
 /// Resource names of containers that need no domain.
-const OF_CONTAINERS: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
+const CONTAINER_RESOURCES: [&str; 3] = ["cpu", "memory", "ephemeral-storage"];
 const HUGE_PAGES: &str = "hugepages-";
 
 /// Whether this is a known resource name without a domain.
@@ -96,7 +96,7 @@ pub(crate) fn is_extended(name: &str) -> bool {
 }
 
 pub(super) fn validate_resource_requirements(errors: &mut Errors, at: &Path, resources: &Value) {
-    let map = |key| member(resources, key).and_then(Value::as_object);
+    let map = |key| get_field(resources, key).and_then(Value::as_object);
     let (limits, requests) = (map("limits"), map("requests"));
     if limits.is_none() && requests.is_none() {
         return;
@@ -122,7 +122,7 @@ pub(super) fn validate_pod_resources(
         errors.push(Error::forbidden(&at.child("claims"), why));
     }
     for part in ["limits", "requests"] {
-        let amounts = member(resources, part).and_then(Value::as_object);
+        let amounts = get_field(resources, part).and_then(Value::as_object);
         for name in amounts.into_iter().flatten().map(|(name, _)| name) {
             if !is_pod_level_resource(name) {
                 errors.push(not_supported(
@@ -135,15 +135,15 @@ pub(super) fn validate_pod_resources(
     }
     validate_resource_requirements(errors, at, resources);
     let amount = |part: &str, name: &str| {
-        let value = member(member(resources, part)?, name)?;
+        let value = get_field(get_field(resources, part)?, name)?;
         Some((
             quantity_text(value),
             quantity_text(value).parse::<Quantity>().ok()?,
         ))
     };
     for (name, needed) in container_requests(spec) {
-        if let Some((text, of_pod)) = amount("requests", &name)
-            && needed > of_pod
+        if let Some((text, pod_amount)) = amount("requests", &name)
+            && needed > pod_amount
         {
             let why = format!(
                 "must be greater than or equal to aggregate container requests of {needed}"
@@ -154,10 +154,10 @@ pub(super) fn validate_pod_resources(
     for (i, c) in list(spec, &["containers"]).iter().enumerate() {
         let limits = get(c, &["resources", "limits"]).and_then(Value::as_object);
         for (name, value) in limits.into_iter().flatten() {
-            if let Some((text, of_pod)) = amount("limits", name)
+            if let Some((text, pod_amount)) = amount("limits", name)
                 && quantity_text(value)
                     .parse::<Quantity>()
-                    .is_ok_and(|l| l > of_pod)
+                    .is_ok_and(|l| l > pod_amount)
             {
                 let at = at.child("containers").index(i).key(name).child("limits");
                 let why = format!("must be less than or equal to pod limits of {text}");
@@ -208,7 +208,10 @@ pub(super) fn validate_resize_policy(
 
 fn validate_amount(errors: &mut Errors, at: &Path, name: &str, value: &Value) {
     let ok = validate_resource_name(errors, at, name);
-    if ok && !name.contains('/') && !OF_CONTAINERS.contains(&name) && !name.starts_with(HUGE_PAGES)
+    if ok
+        && !name.contains('/')
+        && !CONTAINER_RESOURCES.contains(&name)
+        && !name.starts_with(HUGE_PAGES)
     {
         errors.push(Error::invalid(
             at,
@@ -260,7 +263,7 @@ fn validate_request_within_limit(
 mod tests {
     use super::*;
 
-    fn of(r: Value) -> Vec<String> {
+    fn error_fields(r: Value) -> Vec<String> {
         let mut e = Errors::new();
         validate_resource_requirements(&mut e, &Path::new("r"), &r);
         e.iter().map(ToString::to_string).collect()
@@ -269,15 +272,17 @@ mod tests {
     #[test]
     fn requests_stay_within_limits() {
         assert!(
-            of(json!({"limits": {"cpu": "1"}, "requests": {"cpu": "500m", "memory": "1Gi"}}))
-                .is_empty()
+            error_fields(
+                json!({"limits": {"cpu": "1"}, "requests": {"cpu": "500m", "memory": "1Gi"}})
+            )
+            .is_empty()
         );
         assert_eq!(
-            of(json!({"limits": {"cpu": "1"}, "requests": {"cpu": "2"}})),
+            error_fields(json!({"limits": {"cpu": "1"}, "requests": {"cpu": "2"}})),
             ["r.requests: Invalid value: \"2\": must be less than or equal to cpu limit of 1"]
         );
         assert_eq!(
-            of(json!({"limits": {"cpu": "-1"}})),
+            error_fields(json!({"limits": {"cpu": "-1"}})),
             ["r.limits[cpu]: Invalid value: \"-1\": must be greater than or equal to 0"]
         );
     }
@@ -303,31 +308,42 @@ mod tests {
 
     #[test]
     fn resize_policies_name_known_resources() {
-        let of = |all: Value, never| {
+        let resize_errors = |all: Value, never| {
             let mut e = Errors::new();
             let all = all.as_array().expect("a list").clone();
             validate_resize_policy(&mut e, &Path::new("r"), &all, never);
             e.len()
         };
         let cpu = |policy: &str| json!({"resourceName": "cpu", "restartPolicy": policy});
-        assert_eq!(of(json!([cpu("NotRequired")]), true), 0);
-        assert_eq!(of(json!([cpu("RestartContainer")]), true), 1);
-        assert_eq!(of(json!([cpu("NotRequired"), cpu("x")]), false), 2);
+        assert_eq!(resize_errors(json!([cpu("NotRequired")]), true), 0);
+        assert_eq!(resize_errors(json!([cpu("RestartContainer")]), true), 1);
+        assert_eq!(
+            resize_errors(json!([cpu("NotRequired"), cpu("x")]), false),
+            2
+        );
     }
 
     #[test]
     fn unknown_names_are_refused_twice() {
-        assert_eq!(of(json!({"limits": {"foo": "1"}})).len(), 2);
-        assert!(of(json!({"limits": {"example.com/foo": "1"}})).is_empty());
+        assert_eq!(error_fields(json!({"limits": {"foo": "1"}})).len(), 2);
+        assert!(error_fields(json!({"limits": {"example.com/foo": "1"}})).is_empty());
     }
 
     #[test]
     fn extended_resources_are_integers_and_not_overcommitted() {
-        assert_eq!(of(json!({"requests": {"example.com/foo": "1"}})).len(), 1);
-        assert_eq!(of(json!({"limits": {"example.com/foo": "1500m"}})).len(), 1);
         assert_eq!(
-            of(json!({"limits": {"example.com/foo": "2"}, "requests": {"example.com/foo": "1"}}))
-                .len(),
+            error_fields(json!({"requests": {"example.com/foo": "1"}})).len(),
+            1
+        );
+        assert_eq!(
+            error_fields(json!({"limits": {"example.com/foo": "1500m"}})).len(),
+            1
+        );
+        assert_eq!(
+            error_fields(
+                json!({"limits": {"example.com/foo": "2"}, "requests": {"example.com/foo": "1"}})
+            )
+            .len(),
             1
         );
     }

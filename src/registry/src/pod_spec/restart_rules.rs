@@ -4,7 +4,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{list, text};
 use serde_json::Value;
 
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::validation::{Errors, not_supported};
 
 const POLICIES: [&str; 3] = ["Always", "Never", "OnFailure"];
@@ -17,7 +17,7 @@ const EXIT_CODES_MAX: usize = 255;
 pub(super) fn validate(errors: &mut Errors, at: &Path, c: &Value) {
     let rules = list(c, &["restartPolicyRules"]);
     let path = at.child("restartPolicy");
-    match member(c, "restartPolicy").and_then(Value::as_str) {
+    match get_field(c, "restartPolicy").and_then(Value::as_str) {
         None if rules.is_empty() => {}
         None => {
             let why = "must specify restartPolicy when restart rules are used";
@@ -38,7 +38,7 @@ pub(super) fn validate(errors: &mut Errors, at: &Path, c: &Value) {
             &ACTIONS,
         );
         let at = at.child("exitCodes");
-        let Some(codes) = member(rule, "exitCodes") else {
+        let Some(codes) = get_field(rule, "exitCodes") else {
             errors.push(Error::required(&at, "must be specified"));
             continue;
         };
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
     use crate::testing::fields;
 
-    fn of(c: &Value) -> Vec<String> {
+    fn error_fields(c: &Value) -> Vec<String> {
         let mut errors = Errors::new();
         validate(&mut errors, &Path::new("c"), c);
         fields(&errors)
@@ -73,13 +73,16 @@ mod tests {
     #[test]
     fn rules_need_a_policy_an_action_and_exit_codes() {
         let rule = json!({"action": "Restart", "exitCodes": {"operator": "In", "values": [42]}});
-        assert!(of(&json!({"restartPolicy": "Never", "restartPolicyRules": [rule]})).is_empty());
+        assert!(
+            error_fields(&json!({"restartPolicy": "Never", "restartPolicyRules": [rule]}))
+                .is_empty()
+        );
         assert_eq!(
-            of(&json!({"restartPolicyRules": [rule]})),
+            error_fields(&json!({"restartPolicyRules": [rule]})),
             ["c.restartPolicy"]
         );
         assert_eq!(
-            of(
+            error_fields(
                 &json!({"restartPolicy": "Often", "restartPolicyRules": [{"action": "RestartAllContainers"}]})
             ),
             [

@@ -7,7 +7,7 @@ use kontiki_api::names;
 use kontiki_api::object::{int, text};
 use serde_json::Value;
 
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::validation::{Errors, add_invalid, not_supported, validate_label_selector};
 
 pub(crate) const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
@@ -24,7 +24,7 @@ pub(crate) fn validate_tolerations(errors: &mut Errors, at: &Path, all: &[Value]
             let why = "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
             errors.push(Error::invalid(&at.child("operator"), operator, why));
         }
-        if member(t, "tolerationSeconds").is_some() && effect != "NoExecute" {
+        if get_field(t, "tolerationSeconds").is_some() && effect != "NoExecute" {
             let why = "effect must be 'NoExecute' when `tolerationSeconds` is set";
             errors.push(Error::invalid(&at.child("effect"), effect, why));
         }
@@ -110,7 +110,7 @@ pub(super) fn validate_topology_spread_constraints(errors: &mut Errors, at: &Pat
             }
         }
         for key in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
-            if let Some(p) = member(c, key).and_then(Value::as_str)
+            if let Some(p) = get_field(c, key).and_then(Value::as_str)
                 && !["Honor", "Ignore"].contains(&p)
             {
                 errors.push(Error::not_supported(
@@ -120,7 +120,7 @@ pub(super) fn validate_topology_spread_constraints(errors: &mut Errors, at: &Pat
                 ));
             }
         }
-        if let Some(s) = member(c, "labelSelector") {
+        if let Some(s) = get_field(c, "labelSelector") {
             validate_label_selector(errors, &at.child("labelSelector"), s);
         }
     }

@@ -4,7 +4,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, is_true, list, text};
 use serde_json::Value;
 
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::validation::{Errors, invalid_formatted, not_supported};
 
 const ID_RANGE: &str = "must be between 0 and 2147483647, inclusive";
@@ -92,10 +92,12 @@ fn validate_sysctl(errors: &mut Errors, at: &Path, s: &Value) {
 /// Validates seccomp and AppArmor profiles.
 fn validate_profiles(errors: &mut Errors, at: &Path, sc: &Value) {
     for key in ["seccompProfile", "appArmorProfile"] {
-        let Some(p) = member(sc, key) else { continue };
+        let Some(p) = get_field(sc, key) else {
+            continue;
+        };
         let at = at.child(key);
         let kind = text(p, &["type"]);
-        let local = member(p, "localhostProfile").and_then(Value::as_str);
+        let local = get_field(p, "localhostProfile").and_then(Value::as_str);
         match kind {
             "" => errors.push(Error::required(
                 &at.child("type"),

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::affinity::validate_affinity;
 use super::annotations::validate_annotations;
 use super::{containers, resources, scheduling, security, volumes};
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::validation::{
     Errors, add_invalid, not_supported, validate_ip, validate_labels, validate_non_negative,
     validate_template_metadata,
@@ -63,16 +63,16 @@ pub(crate) fn validate_pod_template(
 pub(crate) fn validate_pod_spec(errors: &mut Errors, at: &Path, spec: &Value) {
     let volumes = volumes::validate_volumes(errors, &at.child("volumes"), list(spec, &["volumes"]));
     containers::validate_containers(errors, at, &containers::PodContext { spec, volumes });
-    if let Some(r) = member(spec, "resources") {
+    if let Some(r) = get_field(spec, "resources") {
         resources::validate_pod_resources(errors, &at.child("resources"), r, spec);
     }
     super::resource_claims::validate_resource_claims(errors, at, spec);
     validate_policies(errors, at, spec);
     validate_labels(errors, &at.child("nodeSelector"), spec.get("nodeSelector"));
-    if let Some(sc) = member(spec, "securityContext") {
+    if let Some(sc) = get_field(spec, "securityContext") {
         security::validate_pod_security_context(errors, &at.child("securityContext"), sc, spec);
     }
-    if let Some(a) = member(spec, "affinity") {
+    if let Some(a) = get_field(spec, "affinity") {
         validate_affinity(errors, &at.child("affinity"), a);
     }
     validate_dns(errors, at, spec);
@@ -139,7 +139,7 @@ fn validate_policies(errors: &mut Errors, at: &Path, spec: &Value) {
         }
         _ => {}
     }
-    if let Some(os) = member(spec, "os") {
+    if let Some(os) = get_field(spec, "os") {
         match text(os, &["name"]) {
             "" => errors.push(Error::required(
                 &at.child("os").child("name"),
@@ -186,7 +186,7 @@ fn validate_names(errors: &mut Errors, at: &Path, spec: &Value) {
 }
 
 fn validate_hostname_override(errors: &mut Errors, at: &Path, spec: &Value) {
-    let Some(name) = member(spec, "hostnameOverride").and_then(Value::as_str) else {
+    let Some(name) = get_field(spec, "hostnameOverride").and_then(Value::as_str) else {
         return;
     };
     for key in ["setHostnameAsFQDN", "hostNetwork"] {
@@ -217,7 +217,7 @@ fn validate_preemption_policy(errors: &mut Errors, at: &Path, spec: &Value) {
 fn validate_dns(errors: &mut Errors, at: &Path, spec: &Value) {
     let none = text(spec, &["dnsPolicy"]) == "None";
     let at = at.child("dnsConfig");
-    let Some(config) = member(spec, "dnsConfig") else {
+    let Some(config) = get_field(spec, "dnsConfig") else {
         if none {
             errors.push(Error::required(
                 &at,
@@ -295,7 +295,7 @@ mod tests {
     use super::*;
     use crate::testing::fields;
 
-    fn of(mut spec: Value) -> Vec<String> {
+    fn error_fields(mut spec: Value) -> Vec<String> {
         spec["containers"] = json!([{"name": "c", "image": "i"}]);
         super::super::default_pod_spec(&mut spec);
         let mut e = Errors::new();
@@ -305,42 +305,45 @@ mod tests {
 
     #[test]
     fn minimal_specs_are_valid() {
-        assert!(of(json!({})).is_empty());
+        assert!(error_fields(json!({})).is_empty());
     }
 
     #[test]
     fn policies_and_names_are_validated() {
         assert_eq!(
-            of(json!({"hostnameOverride": "a.b", "hostNetwork": true})),
+            error_fields(json!({"hostnameOverride": "a.b", "hostNetwork": true})),
             ["spec.hostnameOverride"]
         );
         assert_eq!(
-            of(json!({"restartPolicy": "x", "dnsPolicy": "y"})),
+            error_fields(json!({"restartPolicy": "x", "dnsPolicy": "y"})),
             ["spec.restartPolicy", "spec.dnsPolicy"]
         );
         assert_eq!(
-            of(json!({"nodeName": "A b", "hostname": "a.b"})),
+            error_fields(json!({"nodeName": "A b", "hostname": "a.b"})),
             ["spec.nodeName", "spec.hostname"]
         );
         assert_eq!(
-            of(json!({"activeDeadlineSeconds": 0})),
+            error_fields(json!({"activeDeadlineSeconds": 0})),
             ["spec.activeDeadlineSeconds"]
         );
         assert_eq!(
-            of(json!({"preemptionPolicy": "x"})),
+            error_fields(json!({"preemptionPolicy": "x"})),
             ["spec.preemptionPolicy"]
         );
     }
 
     #[test]
     fn dns_none_needs_nameservers() {
-        assert_eq!(of(json!({"dnsPolicy": "None"})), ["spec.dnsConfig"]);
         assert_eq!(
-            of(json!({"dnsPolicy": "None", "dnsConfig": {}})),
+            error_fields(json!({"dnsPolicy": "None"})),
+            ["spec.dnsConfig"]
+        );
+        assert_eq!(
+            error_fields(json!({"dnsPolicy": "None", "dnsConfig": {}})),
             ["spec.dnsConfig.nameservers"]
         );
         assert_eq!(
-            of(json!({"dnsConfig": {"nameservers": ["x"]}})),
+            error_fields(json!({"dnsConfig": {"nameservers": ["x"]}})),
             ["spec.dnsConfig.nameservers[0]"]
         );
     }

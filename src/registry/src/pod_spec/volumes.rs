@@ -8,7 +8,7 @@ use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
 use super::env::{validate_field_ref, validate_resource_field_ref};
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::validation::{
     Errors, add_invalid, not_supported, validate_local_descending_path, validate_path_no_backsteps,
 };
@@ -99,7 +99,7 @@ pub(super) fn validate_volumes<'a>(
 fn validate_volume(errors: &mut Errors, at: &Path, v: &Value) {
     let mut found = 0;
     for key in SOURCES {
-        let Some(s) = member(v, key) else { continue };
+        let Some(s) = get_field(v, key) else { continue };
         found += 1;
         let at = at.child(key);
         if found > 1 {
@@ -111,7 +111,7 @@ fn validate_volume(errors: &mut Errors, at: &Path, v: &Value) {
         }
         validate_volume_source(errors, &at, key, s);
     }
-    if found == 0 && member(v, "image").is_none() {
+    if found == 0 && get_field(v, "image").is_none() {
         errors.push(Error::required(at, "must specify a volume type"));
     }
 }
@@ -153,7 +153,7 @@ fn validate_volume_source(errors: &mut Errors, at: &Path, key: &str, s: &Value) 
         }
         "projected" => validate_projected(errors, at, s),
         "csi" => need(&["driver"]),
-        "ephemeral" if member(s, "volumeClaimTemplate").is_none() => {
+        "ephemeral" if get_field(s, "volumeClaimTemplate").is_none() => {
             errors.push(Error::required(&at.child("volumeClaimTemplate"), ""));
         }
         _ => {}
@@ -237,7 +237,10 @@ fn validate_downward_api(errors: &mut Errors, at: &Path, items: &[Value]) {
     for (i, item) in items.iter().enumerate() {
         let at = at.index(i);
         validate_file_path(errors, &at, item);
-        match (member(item, "fieldRef"), member(item, "resourceFieldRef")) {
+        match (
+            get_field(item, "fieldRef"),
+            get_field(item, "resourceFieldRef"),
+        ) {
             (Some(f), other) => {
                 validate_field_ref(errors, &at.child("fieldRef"), f, &DOWNWARD_API_FIELDS);
                 if other.is_some() {
@@ -273,7 +276,7 @@ fn validate_projected(errors: &mut Errors, at: &Path, s: &Value) {
             "clusterTrustBundle",
             "podCertificate",
         ] {
-            let Some(v) = member(source, key) else {
+            let Some(v) = get_field(source, key) else {
                 continue;
             };
             found += 1;
@@ -334,7 +337,7 @@ mod tests {
     use super::*;
     use crate::testing::fields;
 
-    fn of(volumes: Value) -> Vec<String> {
+    fn error_fields(volumes: Value) -> Vec<String> {
         let mut e = Errors::new();
         validate_volumes(&mut e, &Path::new("v"), volumes.as_array().expect("a list"));
         fields(&e)
@@ -352,7 +355,7 @@ mod tests {
     #[test]
     fn volume_sources_are_validated() {
         assert_eq!(
-            of(
+            error_fields(
                 json!([{"name": "a", "hostPath": {"path": "../x"}}, {"name": "b", "secret": {}},
                 {"name": "c", "configMap": {"name": "c", "defaultMode": 512, "items": [{"key": "k", "path": "/p"}]}},
                 {"name": "d", "projected": {"sources": [{"serviceAccountToken": {"path": "t", "expirationSeconds": 1}}]}}])
@@ -366,7 +369,7 @@ mod tests {
             ]
         );
         assert_eq!(
-            of(json!([{"name": "a", "emptyDir": {}}, {"name": "a", "emptyDir": {}}])),
+            error_fields(json!([{"name": "a", "emptyDir": {}}, {"name": "a", "emptyDir": {}}])),
             ["v[1].name"]
         );
     }

@@ -174,12 +174,12 @@ fn is_missing(v: &Value, key: &str) -> bool {
 }
 
 fn affinity(out: &mut Vec<String>, at: &Path, spec: &Value) {
-    let of_nodes = |key: &[&str]| list(spec, &[&["affinity", "nodeAffinity"], key].concat());
+    let node_terms = |key: &[&str]| list(spec, &[&["affinity", "nodeAffinity"], key].concat());
     let path = at.child("nodeAffinity");
-    let terms = of_nodes(&[REQUIRED, "nodeSelectorTerms"]);
+    let terms = node_terms(&[REQUIRED, "nodeSelectorTerms"]);
     let required = path.child(REQUIRED).child("nodeSelectorTerms");
     out.extend(term_warnings(&required, terms));
-    for (i, term) in of_nodes(&[PREFERRED]).iter().enumerate() {
+    for (i, term) in node_terms(&[PREFERRED]).iter().enumerate() {
         for (j, e) in list(term, &["preference", "matchExpressions"])
             .iter()
             .enumerate()
@@ -218,9 +218,9 @@ fn annotations(out: &mut Vec<String>, at: &Path, pod: &Value) {
     }
     let has_profile =
         |v: &Value| get(v, &["securityContext", "seccompProfile"]).is_some_and(Value::is_object);
-    let of_pod = "seccomp.security.alpha.kubernetes.io/pod";
-    if has(of_pod) && !pod.get("spec").is_some_and(has_profile) {
-        add(of_pod, SECCOMP);
+    let pod_annotation = "seccomp.security.alpha.kubernetes.io/pod";
+    if has(pod_annotation) && !pod.get("spec").is_some_and(has_profile) {
+        add(pod_annotation, SECCOMP);
     }
     let containers = CONTAINERS.iter().flat_map(|key| list(pod, &["spec", key]));
     for c in containers.filter(|c| !has_profile(c)) {
@@ -328,11 +328,11 @@ mod tests {
             let template = json!({"spec": {"nodeSelector": {"beta.kubernetes.io/os": "linux"}}});
             json!({"metadata": {"name": "d", "generation": generation}, "spec": {"template": template}})
         };
-        let of =
+        let warnings_of =
             |old: Option<&Value>| workload_warnings(&["spec", "template"], &deployment(2), old);
         let warning = "spec.template.spec.nodeSelector[beta.kubernetes.io/os]: deprecated since v1.14; use \"kubernetes.io/os\" instead";
-        assert_eq!(of(None), [warning]);
-        assert_eq!(of(Some(&deployment(1))), [warning]);
-        assert!(of(Some(&deployment(2))).is_empty());
+        assert_eq!(warnings_of(None), [warning]);
+        assert_eq!(warnings_of(Some(&deployment(1))), [warning]);
+        assert!(warnings_of(Some(&deployment(2))).is_empty());
     }
 }

@@ -5,7 +5,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, map_mut, text};
 use serde_json::{Value, json};
 
-use crate::fields::{member, restore};
+use crate::fields::{get_field, restore};
 use crate::printers::{AGE, Column, NAME, named_row, number, string};
 use crate::strategy::{CLIENT_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{
@@ -71,7 +71,10 @@ impl Strategy for PodDisruptionBudget {
         let Some(spec) = object.get("spec") else {
             return errors;
         };
-        let (least, most) = (member(spec, "minAvailable"), member(spec, "maxUnavailable"));
+        let (least, most) = (
+            get_field(spec, "minAvailable"),
+            get_field(spec, "maxUnavailable"),
+        );
         if let (Some(least), Some(most)) = (least, most) {
             let selector = spec.get("selector").unwrap_or(&Value::Null);
             let policy = spec
@@ -90,7 +93,7 @@ impl Strategy for PodDisruptionBudget {
             validate_int_or_percent(&mut errors, &at.child(key), spec.get(key));
             validate_at_most_100_percent(&mut errors, &at.child(key), spec.get(key));
         }
-        if let Some(s) = member(spec, "selector") {
+        if let Some(s) = get_field(spec, "selector") {
             validate_label_selector(&mut errors, &at.child("selector"), s);
         }
         let policy = text(spec, &["unhealthyPodEvictionPolicy"]);
@@ -149,15 +152,19 @@ mod tests {
 
     #[test]
     fn min_available_and_max_unavailable_exclude_each_other() {
-        let of = |spec: Value| fields(&PodDisruptionBudget.validate(&cx(), &json!({"spec": spec})));
-        assert!(of(json!({"minAvailable": "50%"})).is_empty());
-        assert_eq!(of(json!({"minAvailable": "150%"})), ["spec.minAvailable"]);
+        let error_fields =
+            |spec: Value| fields(&PodDisruptionBudget.validate(&cx(), &json!({"spec": spec})));
+        assert!(error_fields(json!({"minAvailable": "50%"})).is_empty());
         assert_eq!(
-            of(json!({"minAvailable": 1, "maxUnavailable": 1})),
+            error_fields(json!({"minAvailable": "150%"})),
+            ["spec.minAvailable"]
+        );
+        assert_eq!(
+            error_fields(json!({"minAvailable": 1, "maxUnavailable": 1})),
             ["spec"]
         );
         assert_eq!(
-            of(json!({"unhealthyPodEvictionPolicy": "x"})),
+            error_fields(json!({"unhealthyPodEvictionPolicy": "x"})),
             ["spec.unhealthyPodEvictionPolicy"]
         );
     }

@@ -5,7 +5,7 @@ use kontiki_api::names;
 use kontiki_api::object::list;
 use serde_json::Value;
 
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_label_selector};
 
@@ -37,7 +37,7 @@ impl Strategy for Role {
                 self.namespaced,
             );
         }
-        if let Some(a) = member(object, "aggregationRule") {
+        if let Some(a) = get_field(object, "aggregationRule") {
             let at = Path::new("aggregationRule").child("clusterRoleSelectors");
             let selectors = list(a, &["clusterRoleSelectors"]);
             if selectors.is_empty() {
@@ -96,24 +96,26 @@ mod tests {
 
     #[test]
     fn rules_need_verbs_and_resources() {
-        let of = |namespaced, r: Value| {
+        let error_fields = |namespaced, r: Value| {
             fields(&Role { namespaced }.validate(&cx(), &json!({"rules": [r]})))
         };
         assert!(
-            of(
+            error_fields(
                 true,
                 json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]})
             )
             .is_empty()
         );
         assert_eq!(
-            of(true, json!({"verbs": ["get"]})),
+            error_fields(true, json!({"verbs": ["get"]})),
             ["rules[0].apiGroups", "rules[0].resources"]
         );
         assert_eq!(
-            of(true, json!({"nonResourceURLs": ["/x"]})),
+            error_fields(true, json!({"nonResourceURLs": ["/x"]})),
             ["rules[0].verbs", "rules[0].nonResourceURLs"]
         );
-        assert!(of(false, json!({"nonResourceURLs": ["/x"], "verbs": ["get"]})).is_empty());
+        assert!(
+            error_fields(false, json!({"nonResourceURLs": ["/x"], "verbs": ["get"]})).is_empty()
+        );
     }
 }

@@ -134,7 +134,7 @@ impl Strategy for RoleBinding {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let of = |kind: &str| -> Value {
+        let subjects_cell = |kind: &str| -> Value {
             let all = list(object, &["subjects"])
                 .iter()
                 .filter(|s| text(s, &["kind"]) == kind);
@@ -153,9 +153,9 @@ impl Strategy for RoleBinding {
             name(object).into(),
             role.into(),
             age(object, now),
-            of("User"),
-            of("Group"),
-            of("ServiceAccount"),
+            subjects_cell("User"),
+            subjects_cell("Group"),
+            subjects_cell("ServiceAccount"),
         ]
     }
 }
@@ -219,14 +219,15 @@ mod tests {
 
     #[test]
     fn the_role_reference_is_immutable() {
-        let of = |n: &str| idempotent(&BINDING, json!({"roleRef": {"kind": "Role", "name": n}}));
+        let binding_to =
+            |n: &str| idempotent(&BINDING, json!({"roleRef": {"kind": "Role", "name": n}}));
         assert_eq!(
-            fields(&BINDING.validate_update(&cx(), &of("b"), &of("a"))),
+            fields(&BINDING.validate_update(&cx(), &binding_to("b"), &binding_to("a"))),
             ["roleRef"]
         );
         assert!(
             BINDING
-                .validate_update(&cx(), &of("a"), &of("a"))
+                .validate_update(&cx(), &binding_to("a"), &binding_to("a"))
                 .is_empty()
         );
     }

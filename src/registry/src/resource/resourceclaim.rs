@@ -9,7 +9,7 @@ use kontiki_api::object::{get, list, text};
 use serde_json::{Value, json};
 
 pub(super) use self::spec::validate_spec;
-use crate::fields::{default_text, items_mut, member, object_mut, restore};
+use crate::fields::{default_text, get_field, items_mut, object_mut, restore};
 use crate::printers::{AGE, Column, NAME, named_row, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_immutable};
@@ -96,7 +96,10 @@ fn state(object: &Value) -> String {
     if deleted {
         states.push("deleted");
     }
-    match object.get("status").and_then(|s| member(s, "allocation")) {
+    match object
+        .get("status")
+        .and_then(|s| get_field(s, "allocation"))
+    {
         Some(_) => states.push("allocated"),
         None if !deleted => states.push("pending"),
         None => {}

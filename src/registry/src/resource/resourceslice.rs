@@ -65,8 +65,13 @@ impl Strategy for ResourceSlice {
         let mut errors = self.validate(cx, new);
         for path in IMMUTABLE {
             let at = path.iter().fold(Path::new("spec"), |at, p| at.child(p));
-            let of = |v: &Value| get(v.get("spec")?, path).cloned();
-            validate_immutable(&mut errors, &at, of(new).as_ref(), of(old).as_ref());
+            let field_of = |v: &Value| get(v.get("spec")?, path).cloned();
+            validate_immutable(
+                &mut errors,
+                &at,
+                field_of(new).as_ref(),
+                field_of(old).as_ref(),
+            );
         }
         errors
     }
@@ -89,14 +94,14 @@ impl Strategy for ResourceSlice {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let of = |path: &[&str]| text(object, path).into();
+        let cell_at = |path: &[&str]| text(object, path).into();
         named_row(
             object,
             now,
             [
-                of(&["spec", "nodeName"]),
-                of(&["spec", "driver"]),
-                of(&["spec", "pool", "name"]),
+                cell_at(&["spec", "nodeName"]),
+                cell_at(&["spec", "driver"]),
+                cell_at(&["spec", "pool", "name"]),
             ],
         )
     }
@@ -130,17 +135,18 @@ mod tests {
 
     #[test]
     fn slices_have_one_node_selection_and_an_immutable_driver() {
-        let of = |spec: Value| json!({"spec": spec});
-        let good = of(
+        let with_spec = |spec: Value| json!({"spec": spec});
+        let good = with_spec(
             json!({"driver": "d.example.com", "nodeName": "n", "pool": {"name": "p", "resourceSliceCount": 1}}),
         );
         assert!(ResourceSlice.validate(&cx(), &good).is_empty());
-        let bad = of(json!({"driver": "A b", "pool": {"name": "p", "resourceSliceCount": 1}}));
+        let bad =
+            with_spec(json!({"driver": "A b", "pool": {"name": "p", "resourceSliceCount": 1}}));
         assert_eq!(
             fields(&ResourceSlice.validate(&cx(), &bad)),
             ["spec.driver", "spec"]
         );
-        let other = of(
+        let other = with_spec(
             json!({"driver": "e.example.com", "nodeName": "n", "pool": {"name": "p", "resourceSliceCount": 1}}),
         );
         assert_eq!(

@@ -8,7 +8,7 @@ use kontiki_api::object::{list, text};
 use kontiki_cel::DeviceSelector;
 use serde_json::Value;
 
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::validation::{Errors, add_invalid};
 
 /// The maximum number of requests, constraints, configurations, selectors and results.
@@ -109,7 +109,7 @@ pub(super) fn attribute_name(name: &str) -> Vec<String> {
 /// Validates the field `selectors` of a class or a request.
 pub(super) fn validate_selectors(errors: &mut Errors, at: &Path, parent: &Value) {
     for (at, selector) in items(errors, at, (parent, "selectors"), ITEMS_MAX) {
-        let Some(cel) = member(selector, "cel") else {
+        let Some(cel) = get_field(selector, "cel") else {
             errors.push(Error::required(&at.child("cel"), ""));
             continue;
         };
@@ -136,11 +136,11 @@ pub(super) fn validate_selectors(errors: &mut Errors, at: &Path, parent: &Value)
 /// Validates the field `opaque` of a configuration.
 pub(super) fn validate_opaque(errors: &mut Errors, at: &Path, configuration: &Value) {
     let at = at.child("opaque");
-    let Some(opaque) = member(configuration, "opaque") else {
+    let Some(opaque) = get_field(configuration, "opaque") else {
         return errors.push(Error::required(&at, ""));
     };
     validate_name(errors, &at, (opaque, "driver"), driver_name);
-    match member(opaque, "parameters") {
+    match get_field(opaque, "parameters") {
         Some(parameters) => validate_driver_data(errors, &at.child("parameters"), parameters),
         None => errors.push(Error::required(&at.child("parameters"), "")),
     }

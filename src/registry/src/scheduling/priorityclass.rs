@@ -139,28 +139,34 @@ mod tests {
 
     #[test]
     fn values_and_names_are_limited() {
-        let of = |o: Value| fields(&PriorityClass.validate(&cx(), &idempotent(&PriorityClass, o)));
-        assert!(of(json!({"metadata": {"name": "a"}, "value": 5})).is_empty());
+        let error_fields =
+            |o: Value| fields(&PriorityClass.validate(&cx(), &idempotent(&PriorityClass, o)));
+        assert!(error_fields(json!({"metadata": {"name": "a"}, "value": 5})).is_empty());
         assert_eq!(
-            of(json!({"metadata": {"name": "a"}, "value": 2_000_000_000})),
+            error_fields(json!({"metadata": {"name": "a"}, "value": 2_000_000_000})),
             ["value"]
         );
         assert_eq!(
-            of(json!({"metadata": {"name": "system-x"}})),
+            error_fields(json!({"metadata": {"name": "system-x"}})),
             ["metadata.name"]
         );
         assert!(
-            of(json!({"metadata": {"name": "system-node-critical"}, "value": 2_000_001_000}))
-                .is_empty()
+            error_fields(
+                json!({"metadata": {"name": "system-node-critical"}, "value": 2_000_001_000})
+            )
+            .is_empty()
         );
-        assert_eq!(of(json!({"preemptionPolicy": "x"})), ["preemptionPolicy"]);
+        assert_eq!(
+            error_fields(json!({"preemptionPolicy": "x"})),
+            ["preemptionPolicy"]
+        );
     }
 
     #[test]
     fn the_value_is_immutable() {
-        let of = |v: i64| idempotent(&PriorityClass, json!({"value": v}));
+        let with_value = |v: i64| idempotent(&PriorityClass, json!({"value": v}));
         assert_eq!(
-            fields(&PriorityClass.validate_update(&cx(), &of(2), &of(1))),
+            fields(&PriorityClass.validate_update(&cx(), &with_value(2), &with_value(1))),
             ["value"]
         );
     }

@@ -107,8 +107,13 @@ impl Strategy for CsiDriver {
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
         for key in ["attachRequired", "volumeLifecycleModes"] {
-            let of = |v| get(v, &["spec", key]);
-            validate_immutable(&mut errors, &Path::new("spec").child(key), of(new), of(old));
+            let field_of = |v| get(v, &["spec", key]);
+            validate_immutable(
+                &mut errors,
+                &Path::new("spec").child(key),
+                field_of(new),
+                field_of(old),
+            );
         }
         errors
     }

@@ -118,9 +118,9 @@ mod tests {
                 "spec.drivers[1].allocatable.count"
             ]
         );
-        let of = |id: &str| json!({"spec": {"drivers": [{"name": "d", "nodeID": id}]}});
+        let with_node_id = |id: &str| json!({"spec": {"drivers": [{"name": "d", "nodeID": id}]}});
         assert_eq!(
-            fields(&CsiNode.validate_update(&cx(), &of("a"), &of("b"))),
+            fields(&CsiNode.validate_update(&cx(), &with_node_id("a"), &with_node_id("b"))),
             ["spec.drivers[0]"]
         );
     }

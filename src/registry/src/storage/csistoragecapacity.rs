@@ -5,7 +5,7 @@ use kontiki_api::object::text;
 use kontiki_api::{Quantity, names};
 use serde_json::Value;
 
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{
     Errors, NOT_NEGATIVE, add_invalid, validate_immutable, validate_label_selector,
@@ -32,7 +32,7 @@ impl Strategy for CsiStorageCapacity {
             names::dns1123_subdomain(class),
         );
         for key in ["capacity", "maximumVolumeSize"] {
-            let amount = member(object, key).and_then(Value::as_str);
+            let amount = get_field(object, key).and_then(Value::as_str);
             if amount.is_some_and(|a| a.parse::<Quantity>().is_ok_and(Quantity::is_negative)) {
                 errors.push(Error::invalid(
                     &Path::new(key),
@@ -41,7 +41,7 @@ impl Strategy for CsiStorageCapacity {
                 ));
             }
         }
-        if let Some(s) = member(object, "nodeTopology") {
+        if let Some(s) = get_field(object, "nodeTopology") {
             validate_label_selector(&mut errors, &Path::new("nodeTopology"), s);
         }
         errors
@@ -65,18 +65,22 @@ mod tests {
 
     #[test]
     fn the_storage_class_is_required_and_immutable() {
-        let of =
+        let with_class =
             |class: &str, capacity: &str| json!({"storageClassName": class, "capacity": capacity});
         assert_eq!(
-            fields(&CsiStorageCapacity.validate(&cx(), &of("", "-1"))),
+            fields(&CsiStorageCapacity.validate(&cx(), &with_class("", "-1"))),
             ["storageClassName", "capacity"]
         );
         assert!(
             CsiStorageCapacity
-                .validate(&cx(), &of("a", "1Gi"))
+                .validate(&cx(), &with_class("a", "1Gi"))
                 .is_empty()
         );
-        let e = CsiStorageCapacity.validate_update(&cx(), &of("a", "1Gi"), &of("b", "1Gi"));
+        let e = CsiStorageCapacity.validate_update(
+            &cx(),
+            &with_class("a", "1Gi"),
+            &with_class("b", "1Gi"),
+        );
         assert_eq!(fields(&e), ["storageClassName"]);
     }
 }

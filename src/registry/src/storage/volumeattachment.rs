@@ -6,7 +6,7 @@ use kontiki_api::names;
 use kontiki_api::object::{get, is_true, map_mut, text};
 use serde_json::{Value, json};
 
-use crate::fields::{member, restore};
+use crate::fields::{get_field, restore};
 use crate::printers::{AGE, Column, NAME, boolean, named_row, reference, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, validate_immutable};
@@ -56,7 +56,7 @@ impl Strategy for VolumeAttachment {
         let source = get(object, &["spec", "source"]).unwrap_or(&Value::Null);
         let sources = ["inlineVolumeSpec", "persistentVolumeName"]
             .iter()
-            .filter(|k| member(source, k).is_some())
+            .filter(|k| get_field(source, k).is_some())
             .count();
         let why = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
         match sources {

@@ -76,13 +76,17 @@ mod tests {
 
     #[test]
     fn the_parameters_are_immutable() {
-        let of = |v: &str| json!({"driverName": "d", "parameters": {"a": v}});
+        let with_parameter = |v: &str| json!({"driverName": "d", "parameters": {"a": v}});
         assert_eq!(
             fields(&VolumeAttributesClass.validate(&cx(), &json!({"driverName": "d"}))),
             ["parameters"]
         );
         assert_eq!(
-            fields(&VolumeAttributesClass.validate_update(&cx(), &of("1"), &of("2"))),
+            fields(&VolumeAttributesClass.validate_update(
+                &cx(),
+                &with_parameter("1"),
+                &with_parameter("2")
+            )),
             ["parameters"]
         );
     }

@@ -62,7 +62,7 @@ impl ExistingTerm {
     }
 
     /// All terms of a pod.
-    pub fn of_pod(pod: &Pod) -> Vec<ExistingTerm> {
+    pub fn for_pod(pod: &Pod) -> Vec<ExistingTerm> {
         let (affinity, anti_affinity) = (
             &pod.spec.affinity.pod_affinity,
             &pod.spec.affinity.pod_anti_affinity,
@@ -108,7 +108,7 @@ pub(super) struct AffinityTerms {
 impl AffinityTerms {
     /// Counts the terms of a pod on its node. `n` is 1 for a new pod and -1 for a removed one.
     pub(super) fn add(&mut self, pod: &Pod, node: usize, n: i32) {
-        for term in ExistingTerm::of_pod(pod) {
+        for term in ExistingTerm::for_pod(pod) {
             let id = self.id(term);
             let Some((term, owners)) = &mut self.terms[id] else {
                 continue;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use kontiki_api::node_selector::NodeSelector;
 use kontiki_api::taints::Toleration;
 
-use crate::node::Node;
+use crate::node::SchedulerNode;
 
 /// The maximum number of cached criteria. At the limit the cache is cleared.
 const CRITERIA_MAX: usize = 32;
@@ -32,8 +32,8 @@ impl FulfillingNodes {
     pub(super) fn get<'a>(
         &mut self,
         criteria: NodeCriteria,
-        nodes: impl Iterator<Item = Option<&'a Node>>,
-        fulfils: impl Fn(&Node) -> bool,
+        nodes: impl Iterator<Item = Option<&'a SchedulerNode>>,
+        fulfils: impl Fn(&SchedulerNode) -> bool,
     ) -> Arc<[bool]> {
         if let Some((_, known)) = self.0.iter().find(|(c, _)| *c == criteria) {
             return known.clone();

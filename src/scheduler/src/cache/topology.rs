@@ -50,7 +50,7 @@ impl TopologyDomains {
     }
 
     /// The domain of a node, less than [`TopologyDomains::len`]. `None` if the node does not have the label.
-    pub fn of(&self, node: usize) -> Option<usize> {
+    pub fn domain_of(&self, node: usize) -> Option<usize> {
         let domain = *self.by_node.get(node)?;
         (domain != NO_DOMAIN).then_some(domain as usize)
     }
@@ -97,7 +97,7 @@ impl DomainCounts {
 
     /// Adds `n` to the counter of the node's domain, if the node has a domain.
     pub fn add(&mut self, node: usize, n: i64) {
-        if let Some(domain) = self.domains.of(node) {
+        if let Some(domain) = self.domains.domain_of(node) {
             self.counts[domain] += n;
             self.sum += n;
         }
@@ -109,7 +109,7 @@ impl DomainCounts {
     }
 
     /// The counter of the node's domain.
-    pub fn of_node(&self, node: usize) -> Option<i64> {
-        self.domains.of(node).map(|d| self.counts[d])
+    pub fn at_node(&self, node: usize) -> Option<i64> {
+        self.domains.domain_of(node).map(|d| self.counts[d])
     }
 }

@@ -120,7 +120,7 @@ pub fn allocate(
     };
     let mut has_invalid_pool = false;
     for (id, pool) in objects.pools_of(node) {
-        let (content, pool_usage) = (pool.content(), objects.usage.of_pool(id));
+        let (content, pool_usage) = (pool.content(), objects.usage.for_pool(id));
         if content.state != PoolState::Complete {
             has_invalid_pool |= content.state == PoolState::Invalid;
             search.unusable_pool.get_or_insert((id, content.state));
@@ -233,8 +233,8 @@ impl<'a> Search<'a> {
     /// Whether the claim of an alternative can hold this many more devices.
     fn has_room(&self, alternative: usize, devices: usize) -> bool {
         let claim = self.alternatives[alternative].claim;
-        let of_claim = |p: &&Pick| self.alternatives[p.alternative].claim == claim;
-        devices <= CLAIM_DEVICES_MAX - self.picks.iter().filter(of_claim).count()
+        let is_for_claim = |p: &&Pick| self.alternatives[p.alternative].claim == claim;
+        devices <= CLAIM_DEVICES_MAX - self.picks.iter().filter(is_for_claim).count()
             && devices <= POD_DEVICES_MAX - self.picks.len()
     }
 

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::DeviceObjects;
 use crate::extended_request::ExtendedRequest;
-use crate::node::Node;
+use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
 /// The prefix of the implicit extended resource of each class. The name of the class follows it.
@@ -144,7 +144,7 @@ impl DeviceObjects {
 }
 
 /// Whether a device plugin of the node has an extended resource.
-pub fn has_plugin(node: &Node, resource: &str) -> bool {
+pub fn has_plugin(node: &SchedulerNode, resource: &str) -> bool {
     node.allocatable
         .extended
         .get(resource)
@@ -152,7 +152,11 @@ pub fn has_plugin(node: &Node, resource: &str) -> bool {
 }
 
 /// The claim that a pod needs on a node for the resources of [`DeviceObjects::extended_resources`] that no device plugin provides.
-pub fn claim_on(pod: &Pod, node: &Node, resources: &[(String, String)]) -> Option<ExtendedClaim> {
+pub fn claim_on(
+    pod: &Pod,
+    node: &SchedulerNode,
+    resources: &[(String, String)],
+) -> Option<ExtendedClaim> {
     let mut new = ExtendedClaim::default();
     for (resource, class) in resources.iter().filter(|(r, _)| !has_plugin(node, r)) {
         let requests = pod.extended_requests.iter();
@@ -162,11 +166,11 @@ pub fn claim_on(pod: &Pod, node: &Node, resources: &[(String, String)]) -> Optio
     if new.mappings.is_empty() {
         return None;
     }
-    let (m, of_pod) = (&mut new.claim.metadata, &pod.metadata);
+    let (m, pod_meta) = (&mut new.claim.metadata, &pod.metadata);
     (m.namespace, m.name, m.uid) = (
-        of_pod.namespace.clone(),
-        claim_name(of_pod),
-        of_pod.uid.clone(),
+        pod_meta.namespace.clone(),
+        claim_name(pod_meta),
+        pod_meta.uid.clone(),
     );
     new.claim
         .spec
@@ -214,7 +218,7 @@ mod tests {
                 "container-4-request-1=2"
             ]
         );
-        let of = |container: &str| -> String {
+        let requests_of = |container: &str| -> String {
             let own = new
                 .mappings
                 .iter()
@@ -223,7 +227,7 @@ mod tests {
                 .collect()
         };
         assert_eq!(
-            ["first", "sidecar", "large", "medium", "main"].map(of),
+            ["first", "sidecar", "large", "medium", "main"].map(requests_of),
             ["1", "1", "42", "42", "4"]
         );
         node.allocatable.extended.insert("x.io/gpu".into(), 1);

@@ -23,7 +23,7 @@ pub(super) struct DeviceUse {
 pub(super) struct DeviceUsage(HashMap<PoolId, HashMap<String, DeviceUse>>);
 
 impl DeviceUsage {
-    pub(super) fn of_pool(&self, pool: &PoolId) -> Option<&HashMap<String, DeviceUse>> {
+    pub(super) fn for_pool(&self, pool: &PoolId) -> Option<&HashMap<String, DeviceUse>> {
         self.0.get(pool)
     }
 

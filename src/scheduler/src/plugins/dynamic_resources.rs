@@ -13,7 +13,7 @@ use crate::cluster_event::ClusterEvent;
 use crate::devices::DeviceObjects;
 use crate::devices::allocator::{AllocationError, allocate};
 use crate::devices::extended::{self, ExtendedClaim};
-use crate::node::Node;
+use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
 /// The allocator's work budget for one node. No other pod is scheduled meanwhile.
@@ -84,7 +84,7 @@ impl PreFilterState {
     /// # Errors
     /// A claim or a class is missing, or a claim cannot be used now.
     pub fn new(pod: &Pod, objects: &DeviceObjects) -> Result<Option<PreFilterState>, Rejection> {
-        let reject = |reason: String| Rejection::of_pod(Plugin::DynamicResources, reason);
+        let reject = |reason: String| Rejection::for_pod(Plugin::DynamicResources, reason);
         let claims = claims_of(pod, objects).map_err(reject)?;
         if objects.leftover_claim(pod).is_some() {
             return Err(reject("cannot schedule extended resource claim".into()));
@@ -127,7 +127,7 @@ impl PreFilterState {
     }
 
     /// The extended resources for which the pod gets a claim on a node.
-    pub fn claimed_resources(&self, node: &Node) -> impl Iterator<Item = &String> {
+    pub fn claimed_resources(&self, node: &SchedulerNode) -> impl Iterator<Item = &String> {
         let resources = self.extended.iter().map(|(resource, _)| resource);
         resources.filter(move |r| !extended::has_plugin(node, r))
     }
@@ -139,7 +139,7 @@ impl PreFilterState {
     pub fn filter(
         &self,
         pod: &Pod,
-        node: &Node,
+        node: &SchedulerNode,
         index: usize,
         objects: &DeviceObjects,
     ) -> Result<(), Rejection> {
@@ -159,7 +159,7 @@ impl PreFilterState {
                 if let AllocationError::Undecidable(why) = &e {
                     failure.get_or_insert_with(|| why.clone());
                 }
-                Rejection::of_pod(Plugin::DynamicResources, e.to_string())
+                Rejection::for_pod(Plugin::DynamicResources, e.to_string())
             })?;
             Ok(self
                 .claims
@@ -175,7 +175,7 @@ impl PreFilterState {
     pub fn failure(&self) -> Option<Rejection> {
         let why = self.progress.lock().failure.clone()?;
         let reason = format!("running \"DynamicResources\" filter plugin: {why}");
-        Some(Rejection::of_pod(Plugin::DynamicResources, reason))
+        Some(Rejection::for_pod(Plugin::DynamicResources, reason))
     }
 
     /// The score of a node that has passed the filter.
@@ -203,7 +203,7 @@ fn score(claim: &ResourceClaim, allocation: &AllocationResult) -> i64 {
 /// The existing or new allocations of the claims on a node, in the order of the claims.
 fn allocations(
     claims: &[Arc<ResourceClaim>],
-    node: &Node,
+    node: &SchedulerNode,
     objects: &DeviceObjects,
     work_left: &mut u64,
 ) -> Result<Vec<AllocationResult>, AllocationError> {
@@ -237,7 +237,7 @@ pub struct NewAllocations {
 }
 
 /// Allocates the claims of a pod on a node that has passed the filter.
-pub fn new_allocations(pod: &Pod, node: &Node, objects: &DeviceObjects) -> NewAllocations {
+pub fn new_allocations(pod: &Pod, node: &SchedulerNode, objects: &DeviceObjects) -> NewAllocations {
     let mut claims = claims_of(pod, objects).unwrap_or_default();
     let extended = extended::claim_on(pod, node, &objects.extended_resources(pod));
     claims.extend(extended.as_ref().map(|e| Arc::new(e.claim.clone())));

@@ -22,7 +22,7 @@ pub fn score(pod: &Pod, nodes: &[&NodeInfo], cache: &SchedulerCache) -> Vec<i64>
         return vec![0; nodes.len()];
     }
     let all_nodes = cache.order().len();
-    let of_node = |info: &&NodeInfo| {
+    let score_node = |info: &&NodeInfo| {
         let Some(node) = &info.node else {
             return 0;
         };
@@ -32,7 +32,7 @@ pub fn score(pod: &Pod, nodes: &[&NodeInfo], cache: &SchedulerCache) -> Vec<i64>
         });
         scaled(sum.sum(), pod.containers)
     };
-    nodes.iter().map(of_node).collect()
+    nodes.iter().map(score_node).collect()
 }
 
 /// The size, reduced for images that few nodes have: otherwise all pods would be attracted by the first node that has
@@ -61,7 +61,7 @@ mod tests {
 
     use super::super::testing::{cluster, node, pod};
     use super::*;
-    use crate::node::{Node, NodeImage};
+    use crate::node::{NodeImage, SchedulerNode};
     use crate::volumes::image_hash;
 
     #[test]
@@ -71,7 +71,7 @@ mod tests {
                 name_hash: image_hash(image),
                 bytes: mebibytes * MEBIBYTE,
             });
-            Node {
+            SchedulerNode {
                 images: images.collect(),
                 ..node(name, &json!({}), &json!({}))
             }
@@ -84,12 +84,12 @@ mod tests {
         ];
         let c = cluster(nodes, vec![]);
         let infos: Vec<&NodeInfo> = c.nodes().map(|(_, i)| i).collect();
-        let of = |image: &str| {
+        let scores_for = |image: &str| {
             let spec = json!({"containers": [{"image": image}]});
             score(&pod("p", &json!({}), &spec), &infos, &c)
         };
-        assert_eq!(of("web"), [23, 0, 0, 0], "no tag is the tag latest");
-        assert_eq!(of("db:1"), [0, 48, 48, 0]);
-        assert_eq!(of("db:2"), [0; 4]);
+        assert_eq!(scores_for("web"), [23, 0, 0, 0], "no tag is the tag latest");
+        assert_eq!(scores_for("db:1"), [0, 48, 48, 0]);
+        assert_eq!(scores_for("db:2"), [0; 4]);
     }
 }

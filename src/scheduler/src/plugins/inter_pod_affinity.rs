@@ -107,7 +107,7 @@ impl PreFilterState {
             return;
         }
         let namespace = cache.namespace_labels(&pod.metadata.namespace);
-        for term in ExistingTerm::of_pod(other) {
+        for term in ExistingTerm::for_pod(other) {
             if term.kind == TermKind::RequiredAntiAffinity && term.matches(pod, namespace) {
                 domains_of(&mut self.existing_anti_affinity, &term.topology_key, cache)
                     .add(node, n);
@@ -118,14 +118,14 @@ impl PreFilterState {
     /// Rejects nodes that violate required affinity, anti-affinity, or the anti-affinity of existing pods.
     #[inline]
     pub fn filter(&self, node: usize) -> Result<(), Rejection> {
-        let has_pods = |pods: &DomainCounts| pods.of_node(node).is_some_and(|n| n > 0);
+        let has_pods = |pods: &DomainCounts| pods.at_node(node).is_some_and(|n| n > 0);
         if let Some(affinity) = &self.affinity
             && !affinity.pods.iter().all(has_pods)
         {
             // The first pod of a group with affinity to itself has no other pod to match.
             let is_first = self.matches_itself
                 && affinity.pods.iter().all(|p| p.sum() == 0)
-                && affinity.pods.iter().all(|p| p.of_node(node).is_some());
+                && affinity.pods.iter().all(|p| p.at_node(node).is_some());
             if !is_first {
                 let text = "node(s) didn't match pod affinity rules";
                 return Err(Rejection::unresolvable(Plugin::InterPodAffinity, text));
@@ -232,7 +232,7 @@ pub fn score(
     let sum = |i: &&NodeInfo| {
         weights
             .iter()
-            .filter_map(|w| w.of_node(i.index))
+            .filter_map(|w| w.at_node(i.index))
             .sum::<i64>()
     };
     scaled(&nodes.iter().map(sum).collect::<Vec<i64>>())
@@ -301,9 +301,9 @@ mod tests {
 
     use super::super::testing::{cluster, fits, node, pod};
     use super::*;
-    use crate::node::Node;
+    use crate::node::SchedulerNode;
 
-    fn zoned(name: &str, zone: &str) -> Node {
+    fn zoned(name: &str, zone: &str) -> SchedulerNode {
         node(name, &json!({"zone": zone}), &json!({}))
     }
 

@@ -5,14 +5,14 @@ use kontiki_api::node_selector::NodeSelectorTerm;
 use super::Profile;
 use super::{Plugin, Rejection};
 use crate::cluster_event::ClusterEvent;
-use crate::node::Node;
+use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
 /// Rejects a pod whose terms all name different nodes at the same time.
 pub fn pre_filter(pod: &Pod) -> Result<(), Rejection> {
     if node_names(pod).is_some_and(|names| names.is_empty()) {
         let text = "pod affinity terms conflict".to_owned();
-        return Err(Rejection::of_pod(Plugin::NodeAffinity, text));
+        return Err(Rejection::for_pod(Plugin::NodeAffinity, text));
     }
     Ok(())
 }
@@ -46,7 +46,7 @@ fn names_of_term(term: &NodeSelectorTerm) -> Option<Vec<&str>> {
 }
 
 /// Rejects nodes that the node selector or the required node affinity of the pod or of the profile does not match.
-pub fn filter(pod: &Pod, node: &Node, profile: &Profile) -> Result<(), Rejection> {
+pub fn filter(pod: &Pod, node: &SchedulerNode, profile: &Profile) -> Result<(), Rejection> {
     let reject = |text| Err(Rejection::unresolvable(Plugin::NodeAffinity, text));
     let added = profile.added_affinity.required.as_ref();
     if added.is_some_and(|a| !a.matches(&node.metadata)) {
@@ -64,7 +64,7 @@ pub fn matches_all(pod: &Pod) -> bool {
 }
 
 /// Whether the pod's node selector and required node affinity match the node.
-pub fn matches(pod: &Pod, node: &Node) -> bool {
+pub fn matches(pod: &Pod, node: &SchedulerNode) -> bool {
     let labels = &node.metadata.labels;
     let mut selector = pod.spec.node_selector.iter();
     let selected = selector.all(|(k, v)| labels.get(k) == Some(v));
@@ -73,7 +73,7 @@ pub fn matches(pod: &Pod, node: &Node) -> bool {
 }
 
 /// The sum of the weights of the preferred terms that match the node.
-pub fn score(pod: &Pod, node: &Node, profile: &Profile) -> i64 {
+pub fn score(pod: &Pod, node: &SchedulerNode, profile: &Profile) -> i64 {
     let own = &pod.spec.affinity.node_affinity.preferred;
     let all = own.iter().chain(&profile.added_affinity.preferred);
     all.filter(|p| p.preference.matches(&node.metadata))
@@ -94,7 +94,7 @@ mod tests {
     use super::super::testing::{node, pod};
     use super::*;
 
-    fn filter(pod: &Pod, node: &Node) -> Result<(), Rejection> {
+    fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), Rejection> {
         super::filter(pod, node, &Profile::default())
     }
 

@@ -3,12 +3,12 @@
 
 use super::SCORE_MAX;
 use crate::cache::NodeInfo;
-use crate::node::Node;
+use crate::node::SchedulerNode;
 use crate::pod::Pod;
 use crate::resources::Resources;
 
 /// Scores a node from 50, if the pod makes the fractions less balanced, to 100. A pod without requests scores 0.
-pub fn score(pod: &Pod, node: &Node, info: &NodeInfo) -> i64 {
+pub fn score(pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> i64 {
     let (want, used) = (&pod.spec.request, &info.requested);
     if want.milli_cpu == 0 && want.memory_bytes == 0 {
         return 0;

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use super::{Plugin, Reasons, Rejection};
 use crate::cache::NodeInfo;
 use crate::cluster_event::ClusterEvent;
-use crate::node::Node;
+use crate::node::SchedulerNode;
 use crate::pod::Pod;
 use crate::resources::Resources;
 
 /// Rejects nodes without enough free resources. The rejection names all insufficient resources.
 #[inline]
-pub fn filter(pod: &Pod, node: &Node, info: &NodeInfo) -> Result<(), Rejection> {
+pub fn filter(pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> Result<(), Rejection> {
     let (want, used, all) = (&pod.spec.request, &info.requested, &node.allocatable);
     let has_room = i64::try_from(info.pods.len()).unwrap_or(i64::MAX) < node.pods_max;
     if has_room
@@ -34,7 +34,7 @@ pub fn filter(pod: &Pod, node: &Node, info: &NodeInfo) -> Result<(), Rejection> 
 /// Like [`filter`], but ignores the extended resources for which the pod gets a ResourceClaim on this node.
 pub fn filter_without<'a>(
     pod: &Pod,
-    node: &Node,
+    node: &SchedulerNode,
     info: &NodeInfo,
     claimed: impl Iterator<Item = &'a String>,
 ) -> Result<(), Rejection> {
@@ -86,10 +86,10 @@ fn filter_with_reasons(
         }
     }
     for (name, want) in &want.extended {
-        let of = |r: &BTreeMap<String, i64>| r.get(name).copied().unwrap_or(0);
-        if !fits(*want, of(&used.extended), of(&all.extended)) {
+        let amount_in = |r: &BTreeMap<String, i64>| r.get(name).copied().unwrap_or(0);
+        if !fits(*want, amount_in(&used.extended), amount_in(&all.extended)) {
             reasons.push(format!("Insufficient {name}").into());
-            is_resolvable &= *want <= of(&all.extended);
+            is_resolvable &= *want <= amount_in(&all.extended);
         }
     }
     if reasons.is_empty() {
@@ -168,7 +168,7 @@ mod tests {
         );
         let r = filter(&gpu, &n, &info).expect_err("it has none");
         assert!(r.reasons.iter().eq(["Insufficient x.io/gpu"]));
-        let full = Node {
+        let full = SchedulerNode {
             pods_max: 1,
             ..n.clone()
         };
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn a_node_with_more_free_resources_has_a_higher_score() {
         let (n, mut info) = empty(node("n", &json!({}), &json!({})));
-        let score = |p: &Pod, n: &Node, i: &NodeInfo| {
+        let score = |p: &Pod, n: &SchedulerNode, i: &NodeInfo| {
             super::super::ScoringStrategy::default().score(p, n, i)
         };
         let p = requesting("1", "2Gi");

@@ -4,11 +4,11 @@ use kontiki_api::taints::{NO_SCHEDULE, Taint, UNSCHEDULABLE, tolerated};
 
 use super::{Plugin, Rejection};
 use crate::cluster_event::ClusterEvent;
-use crate::node::Node;
+use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
 /// Rejects a cordoned node if the pod does not tolerate it.
-pub fn filter(pod: &Pod, node: &Node) -> Result<(), Rejection> {
+pub fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), Rejection> {
     if !node.unschedulable {
         return Ok(());
     }

@@ -37,18 +37,18 @@ impl PreFilterState {
         }
         let mut attached: HashSet<VolumeId> = HashSet::new();
         attached.extend(info.pods.iter().flat_map(|p| volumes(p, storage)));
-        let of_attachments = storage.csi.attachments(&info.name).filter_map(|a| {
+        let attachment_volumes = storage.csi.attachments(&info.name).filter_map(|a| {
             let volume = storage.volume(a.spec.source.persistent_volume_name.as_ref()?)?;
             let handle = volume.spec.csi.as_ref()?.volume_handle.clone();
             Some((a.spec.attacher.clone(), handle))
         });
-        let of_attachments: Vec<VolumeId> = of_attachments.collect();
+        let attachment_volumes: Vec<VolumeId> = attachment_volumes.collect();
         let new: HashSet<&VolumeId> = self.0.iter().filter(|v| !attached.contains(*v)).collect();
-        attached.extend(of_attachments);
+        attached.extend(attachment_volumes);
         for (driver, limit) in limits {
-            let of_driver = |v: &&VolumeId| v.0 == driver;
-            let more = new.iter().filter(|v| of_driver(v)).count();
-            if more > 0 && attached.iter().filter(of_driver).count() + more > limit {
+            let has_driver = |v: &&VolumeId| v.0 == driver;
+            let more = new.iter().filter(|v| has_driver(v)).count();
+            if more > 0 && attached.iter().filter(has_driver).count() + more > limit {
                 let text = "node(s) exceed max volume count";
                 return Err(Rejection::unschedulable(Plugin::NodeVolumeLimits, text));
             }

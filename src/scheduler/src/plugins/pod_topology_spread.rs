@@ -17,7 +17,7 @@ use crate::cache::{
 };
 use crate::cluster_event::ClusterEvent;
 use crate::constraints::TopologySpreadConstraint;
-use crate::node::Node;
+use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
 /// The label with a different value on each node.
@@ -196,7 +196,7 @@ impl CountedConstraint {
     fn add(&mut self, node: usize, n: i64) {
         let mut included = self.included.iter();
         if included.all(|i| i.get(node) == Some(&true))
-            && let Some(domain) = self.constraint.domains.of(node)
+            && let Some(domain) = self.constraint.domains.domain_of(node)
             && let Some(sum) = &mut self.pods[domain]
         {
             *sum += n;
@@ -236,13 +236,13 @@ impl PreFilterState {
                 if are_on_same_nodes {
                     return included;
                 }
-                let has_keys = |node: usize| keys.iter().all(|d| d.of(node).is_some());
+                let has_keys = |node: usize| keys.iter().all(|d| d.domain_of(node).is_some());
                 let included = included.iter().enumerate();
                 included.map(|(node, i)| *i && has_keys(node)).collect()
             });
             let mut pods = vec![included.is_none().then_some(0); constraint.domains.len()];
             for (node, is_included) in included.iter().flat_map(|i| i.iter()).enumerate() {
-                if *is_included && let Some(domain) = constraint.domains.of(node) {
+                if *is_included && let Some(domain) = constraint.domains.domain_of(node) {
                     pods[domain] = Some(0);
                 }
             }
@@ -281,7 +281,7 @@ impl PreFilterState {
     #[inline]
     pub fn filter(&self, node: usize) -> Result<(), Rejection> {
         for c in &self.0 {
-            let Some(domain) = c.constraint.domains.of(node) else {
+            let Some(domain) = c.constraint.domains.domain_of(node) else {
                 let text =
                     "node(s) didn't match pod topology spread constraints (missing required label)";
                 return Err(Rejection::unresolvable(Plugin::PodTopologySpread, text));
@@ -321,7 +321,8 @@ pub fn score(
     let needs_all_keys =
         !pod.spec.topology_spread_constraints.is_empty() || profile.default_constraints.is_some();
     let keys: Vec<Arc<TopologyDomains>> = all.iter().map(|c| c.domains.clone()).collect();
-    let is_scored = |node: usize| !needs_all_keys || keys.iter().all(|d| d.of(node).is_some());
+    let is_scored =
+        |node: usize| !needs_all_keys || keys.iter().all(|d| d.domain_of(node).is_some());
     let are_on_same_nodes = !needs_all_keys || are_on_same_nodes(&keys, cache.order().len());
     let scored: Vec<usize> = nodes
         .iter()
@@ -334,7 +335,7 @@ pub fn score(
         .collect();
     let raw = |info: &&NodeInfo| {
         let sum = all.iter().filter_map(|c| {
-            let domain = c.constraint.domains.of(info.index)?;
+            let domain = c.constraint.domains.domain_of(info.index)?;
             let at = if c.is_by_node { info.index } else { domain };
             let pods = c.pods.get(at).copied().unwrap_or(0);
             #[allow(
@@ -378,7 +379,7 @@ fn count_for_scores(
         let mut is_candidate = vec![false; domains.len()];
         let mut lacks_label = false;
         for node in scored {
-            match domains.of(*node) {
+            match domains.domain_of(*node) {
                 Some(domain) => is_candidate[domain] = true,
                 None => lacks_label = true,
             }
@@ -393,7 +394,7 @@ fn count_for_scores(
         };
         let mut by_domain = vec![0; domains.len()];
         for (node, n) in by_node.iter() {
-            if let Some(domain) = domains.of(node)
+            if let Some(domain) = domains.domain_of(node)
                 && includes(node)
             {
                 by_domain[domain] += n;
@@ -425,7 +426,7 @@ pub fn is_helped(pod: &Pod, event: &ClusterEvent) -> bool {
             && constraints.any(|c| c.merged_selector(&own.labels).matches(&p.metadata.labels))
     };
     // The values of the topology keys; `None` if the node lacks one.
-    let domains = |n: &Node| -> Option<Vec<String>> {
+    let domains = |n: &SchedulerNode| -> Option<Vec<String>> {
         let keys = constraints.iter().map(|c| &c.topology_key);
         keys.map(|k| n.metadata.labels.get(k).cloned()).collect()
     };
@@ -456,7 +457,7 @@ mod tests {
     use super::super::testing::{cluster, fits, node, pod};
     use super::*;
 
-    fn zoned(name: &str, zone: &str) -> Node {
+    fn zoned(name: &str, zone: &str) -> SchedulerNode {
         node(name, &json!({"zone": zone, HOSTNAME: name}), &json!({}))
     }
 

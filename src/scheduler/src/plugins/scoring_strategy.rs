@@ -2,7 +2,7 @@
 
 use super::SCORE_MAX;
 use crate::cache::NodeInfo;
-use crate::node::Node;
+use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
 /// The highest score of a shape point, as upstream.
@@ -49,7 +49,7 @@ impl Default for ScoringStrategy {
 
 impl ScoringStrategy {
     /// The score of a node with the pod on it. Resources that the node does not have are left out.
-    pub fn score(&self, pod: &Pod, node: &Node, info: &NodeInfo) -> i64 {
+    pub fn score(&self, pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> i64 {
         let (mut sum, mut weights) = (0, 0);
         for (name, weight) in &self.resources {
             let (all, used) = amounts(name, pod, node, info);
@@ -71,7 +71,7 @@ impl ScoringStrategy {
 }
 
 /// How much of a resource the node has, and how much is used with the pod on it.
-fn amounts(name: &str, pod: &Pod, node: &Node, info: &NodeInfo) -> (i64, i64) {
+fn amounts(name: &str, pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> (i64, i64) {
     let (all, used, want) = (&node.allocatable, &info.requested, &pod.spec.request);
     match name {
         "cpu" => (

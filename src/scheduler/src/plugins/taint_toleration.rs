@@ -4,11 +4,11 @@ use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, PREFER_NO_SCHEDULE, tolerated
 
 use super::{Plugin, Rejection};
 use crate::cluster_event::ClusterEvent;
-use crate::node::Node;
+use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
 /// Rejects nodes with a `NoSchedule` or `NoExecute` taint that the pod does not tolerate.
-pub fn filter(pod: &Pod, node: &Node) -> Result<(), Rejection> {
+pub fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), Rejection> {
     let keeps_away = |effect: &str| matches!(effect, NO_SCHEDULE | NO_EXECUTE);
     if node
         .taints
@@ -24,7 +24,7 @@ pub fn filter(pod: &Pod, node: &Node) -> Result<(), Rejection> {
 }
 
 /// The number of `PreferNoSchedule` taints that the pod does not tolerate. Fewer are better.
-pub fn score(pod: &Pod, node: &Node) -> i64 {
+pub fn score(pod: &Pod, node: &SchedulerNode) -> i64 {
     let disliked = node
         .taints
         .iter()

@@ -7,7 +7,7 @@ use kontiki_reconcile::volumes::{PersistentVolume, PersistentVolumeClaim, Storag
 
 use super::{Plugin, Reasons, Rejection};
 use crate::cluster_event::ClusterEvent;
-use crate::node::Node;
+use crate::node::SchedulerNode;
 use crate::pod::Pod;
 use crate::storage::StorageObjects;
 use crate::volumes::PodClaim;
@@ -31,7 +31,11 @@ struct DelayedClaim {
 
 impl DelayedClaim {
     /// The reason why no volume can be provisioned for a node; `None` if provisioning is possible.
-    fn provision_conflict(&self, node: &Node, storage: &StorageObjects) -> Option<&'static str> {
+    fn provision_conflict(
+        &self,
+        node: &SchedulerNode,
+        storage: &StorageObjects,
+    ) -> Option<&'static str> {
         let provisioner = self.class.provisioner.as_str();
         if matches!(provisioner, "" | NO_PROVISIONER) || !self.class.allows(&node.metadata) {
             return Some(BIND_CONFLICT);
@@ -69,7 +73,7 @@ impl PreFilterState {
     /// # Errors
     /// A claim cannot be used now on any node.
     pub fn new(pod: &Pod, storage: &StorageObjects) -> Result<PreFilterState, Rejection> {
-        let reject = |text| Rejection::of_pod(Plugin::VolumeBinding, text);
+        let reject = |text| Rejection::for_pod(Plugin::VolumeBinding, text);
         let find = |c| find_claim(pod, c, storage).map_err(reject);
         let claims = pod.spec.claims.iter().map(find);
         let claims: Vec<Arc<PersistentVolumeClaim>> = claims.collect::<Result<_, _>>()?;
@@ -96,7 +100,7 @@ impl PreFilterState {
     }
 
     /// Rejects nodes on which a volume of the pod cannot be used.
-    pub fn filter(&self, node: &Node, storage: &StorageObjects) -> Result<(), Rejection> {
+    pub fn filter(&self, node: &SchedulerNode, storage: &StorageObjects) -> Result<(), Rejection> {
         let mut reasons = Vec::new();
         // Upstream stops at the first volume that has a conflict.
         let bound = self.bound.iter().map(|v| match v {
@@ -120,7 +124,7 @@ impl PreFilterState {
     /// volume.
     fn choose_volumes(
         &self,
-        node: &Node,
+        node: &SchedulerNode,
         storage: &StorageObjects,
     ) -> Result<Vec<VolumeForClaim>, &'static str> {
         let mut chosen: Vec<VolumeForClaim> = Vec::new();
@@ -150,7 +154,11 @@ impl PreFilterState {
 }
 
 /// The existing volumes that the unbound claims of a pod get on a node that the filter accepts.
-pub fn volumes_to_bind(pod: &Pod, node: &Node, storage: &StorageObjects) -> Vec<VolumeForClaim> {
+pub fn volumes_to_bind(
+    pod: &Pod,
+    node: &SchedulerNode,
+    storage: &StorageObjects,
+) -> Vec<VolumeForClaim> {
     let state = PreFilterState::new(pod, storage).ok();
     let chosen = state.and_then(|s| s.choose_volumes(node, storage).ok());
     chosen.unwrap_or_default()
@@ -258,23 +266,29 @@ mod tests {
                 "spec": {"storageClassName": "c", "volumeName": volume}})
         };
         let bound = json!({"pv.kubernetes.io/bind-completed": "yes"});
-        let of = |claim: &Value, provisioner: &str, mode: &str| {
+        let reasons_with = |claim: &Value, provisioner: &str, mode: &str| {
             reasons(&storage(claim, provisioner, mode))
         };
         assert_eq!(
-            of(&claim(&bound, "v"), "x", "Immediate"),
+            reasons_with(&claim(&bound, "v"), "x", "Immediate"),
             ["", NODE_CONFLICT]
         );
-        assert_eq!(of(&claim(&bound, "gone"), "x", "Immediate"), [NO_VOLUME; 2]);
+        assert_eq!(
+            reasons_with(&claim(&bound, "gone"), "x", "Immediate"),
+            [NO_VOLUME; 2]
+        );
         let new = claim(&json!({}), "");
         assert_eq!(
-            of(&new, "x", "Immediate"),
+            reasons_with(&new, "x", "Immediate"),
             ["pod has unbound immediate PersistentVolumeClaims"; 2]
         );
-        assert_eq!(of(&new, "x", DELAYED), [""; 2]);
-        assert_eq!(of(&new, NO_PROVISIONER, DELAYED), ["", BIND_CONFLICT]);
+        assert_eq!(reasons_with(&new, "x", DELAYED), [""; 2]);
+        assert_eq!(
+            reasons_with(&new, NO_PROVISIONER, DELAYED),
+            ["", BIND_CONFLICT]
+        );
         let selected = claim(&json!({"volume.kubernetes.io/selected-node": "b"}), "");
-        assert_eq!(of(&selected, "x", DELAYED), [BIND_CONFLICT, ""]);
+        assert_eq!(reasons_with(&selected, "x", DELAYED), [BIND_CONFLICT, ""]);
         assert_eq!(
             reasons(&StorageObjects::default()),
             ["persistentvolumeclaim \"d\" not found"; 2]
@@ -325,12 +339,18 @@ mod tests {
     fn a_local_copy_is_made_on_the_node_of_its_source() {
         let mut claim = json!({"metadata": {"namespace": "ns", "name": "d"}, "spec": {"storageClassName": "c",
             "resources": {"requests": {"storage": "1Gi"}}, "dataSource": {"kind": "PersistentVolumeClaim", "name": "old"}}});
-        let of = |claim: &Value, provisioner| {
+        let reasons_with = |claim: &Value, provisioner| {
             reasons(&storage(claim, provisioner, "WaitForFirstConsumer"))
         };
-        assert_eq!(of(&claim, "driver"), [""; 2]);
-        assert_eq!(of(&claim, local_volumes::PROVISIONER), [NO_SOURCE; 2]);
+        assert_eq!(reasons_with(&claim, "driver"), [""; 2]);
+        assert_eq!(
+            reasons_with(&claim, local_volumes::PROVISIONER),
+            [NO_SOURCE; 2]
+        );
         claim["metadata"]["annotations"] = json!({SOURCE_NODE: "b"});
-        assert_eq!(of(&claim, local_volumes::PROVISIONER), [NO_SOURCE, ""]);
+        assert_eq!(
+            reasons_with(&claim, local_volumes::PROVISIONER),
+            [NO_SOURCE, ""]
+        );
     }
 }

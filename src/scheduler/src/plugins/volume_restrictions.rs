@@ -28,7 +28,7 @@ impl PreFilterState {
             let name = &claim.name;
             let Some(object) = cache.storage.claim(namespace, name) else {
                 let text = format!("persistentvolumeclaim {name:?} not found");
-                return Err(Rejection::of_pod(Plugin::VolumeRestrictions, text));
+                return Err(Rejection::for_pod(Plugin::VolumeRestrictions, text));
             };
             if object
                 .spec

@@ -4,7 +4,7 @@ use kontiki_reconcile::volumes::PersistentVolume;
 
 use super::{Plugin, Rejection};
 use crate::cluster_event::ClusterEvent;
-use crate::node::Node;
+use crate::node::SchedulerNode;
 use crate::pod::Pod;
 use crate::storage::StorageObjects;
 
@@ -37,7 +37,7 @@ impl PreFilterState {
     /// # Errors
     /// The volume or the class of a claim does not exist.
     pub fn new(pod: &Pod, storage: &StorageObjects) -> Result<PreFilterState, Rejection> {
-        let reject = |text| Err(Rejection::of_pod(Plugin::VolumeZone, text));
+        let reject = |text| Err(Rejection::for_pod(Plugin::VolumeZone, text));
         let mut zones = Vec::new();
         for name in pod
             .spec
@@ -63,7 +63,7 @@ impl PreFilterState {
     }
 
     /// Rejects nodes in other zones. Nodes without any zone label are accepted.
-    pub fn filter(&self, node: &Node) -> Result<(), Rejection> {
+    pub fn filter(&self, node: &SchedulerNode) -> Result<(), Rejection> {
         let labels = &node.metadata.labels;
         let is_in = |z: &VolumeZones| {
             let value = labels.get(z.label).or_else(|| labels.get(z.newer_label));

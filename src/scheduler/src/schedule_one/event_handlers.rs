@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::{Namespace, SchedulingLoop};
 use crate::cache::SchedulerCache;
 use crate::cluster_event::ClusterEvent;
-use crate::node::Node;
+use crate::node::SchedulerNode;
 use crate::pod::Pod;
 use crate::{SchedulerInformers, StorageInformers};
 
@@ -164,7 +164,7 @@ impl SchedulingLoop {
         self.changed.notify_one();
     }
 
-    fn node_changed(&self, event: &Event<Node>) {
+    fn node_changed(&self, event: &Event<SchedulerNode>) {
         let (node, now) = (event.object(), Instant::now());
         let mut s = self.state.lock();
         let old = match event {

@@ -76,7 +76,7 @@ impl SchedulingLoop {
         }
         self.patch_extended_status(pod, None).await?;
         let m = &claim.metadata;
-        let options = DeleteOptions::of_uid(&m.uid);
+        let options = DeleteOptions::for_uid(&m.uid);
         self.client
             .delete(known::resourceclaims(), &m.namespace, &m.name, &options)
             .await?;

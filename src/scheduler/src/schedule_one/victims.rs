@@ -87,7 +87,7 @@ impl SchedulingLoop {
                 Err(e) => return Err(e),
             }
         }
-        let options = DeleteOptions::of_uid(&m.uid);
+        let options = DeleteOptions::for_uid(&m.uid);
         self.client.delete(r, at.0, at.1, &options).await
     }
 }

@@ -173,14 +173,14 @@ impl CsiObjects {
     /// Stores a VolumeAttachment, or removes a deleted one.
     pub fn set_attachment(&mut self, attachment: &Arc<VolumeAttachment>, is_deleted: bool) {
         let node = &attachment.spec.node_name;
-        let of_node = self.attachments.entry(node.clone()).or_default();
+        let node_attachments = self.attachments.entry(node.clone()).or_default();
         super::set(
-            of_node,
+            node_attachments,
             attachment.metadata.name.clone(),
             attachment,
             is_deleted,
         );
-        if of_node.is_empty() {
+        if node_attachments.is_empty() {
             self.attachments.remove(node);
         }
     }
@@ -192,8 +192,8 @@ impl CsiObjects {
 
     /// The VolumeAttachments of a node.
     pub fn attachments(&self, node: &str) -> impl Iterator<Item = &VolumeAttachment> {
-        let of_node = self.attachments.get(node).into_iter();
-        of_node.flat_map(HashMap::values).map(|a| &**a)
+        let node_attachments = self.attachments.get(node).into_iter();
+        node_attachments.flat_map(HashMap::values).map(|a| &**a)
     }
 
     /// Whether a driver that reports its free storage has enough for a new volume of a class on a node.
@@ -209,10 +209,10 @@ impl CsiObjects {
         let Some(size) = size.filter(|_| reports) else {
             return true;
         };
-        let mut of_class = self
+        let mut class_capacities = self
             .capacities
             .values()
             .filter(|c| c.storage_class_name == class);
-        of_class.any(|c| c.has_room(size, node))
+        class_capacities.any(|c| c.has_room(size, node))
     }
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::*;
 
-fn node(name: &str, taints: &Value) -> Arc<Node> {
+fn node(name: &str, taints: &Value) -> Arc<NodeView> {
     let node = json!({"metadata": {"name": name}, "spec": {"taints": taints}});
     Arc::new(serde_json::from_value(node).expect("a node"))
 }
@@ -40,7 +40,7 @@ fn plan_for(set: &DaemonSet, pods: Vec<Pod>) -> DaemonSetPlan {
 
 fn plan_on(
     set: &DaemonSet,
-    nodes: &[Arc<Node>],
+    nodes: &[Arc<NodeView>],
     pods: Vec<Pod>,
     backoff: Option<Duration>,
 ) -> DaemonSetPlan {

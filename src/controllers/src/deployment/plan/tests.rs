@@ -7,7 +7,7 @@ use super::*;
 use crate::deployment::revision::POD_TEMPLATE_HASH;
 
 /// A Deployment and its ReplicaSets. The pods of a ReplicaSet are represented by their ages in rounds.
-struct World {
+struct DeploymentModel {
     d: Value,
     sets: BTreeMap<String, (Value, Vec<u32>)>,
     serial: u32,
@@ -18,12 +18,12 @@ fn template(image: &str) -> Value {
     json!({"metadata": {"labels": {"app": "x"}}, "spec": {"containers": [{"name": "c", "image": image}]}})
 }
 
-impl World {
-    fn new(replicas: i32, strategy: &Value) -> World {
+impl DeploymentModel {
+    fn new(replicas: i32, strategy: &Value) -> DeploymentModel {
         let spec = json!({"replicas": replicas, "progressDeadlineSeconds": 600, "revisionHistoryLimit": 2,
             "selector": {"matchLabels": {"app": "x"}}, "strategy": strategy, "template": template("one")});
         let d = json!({"metadata": {"namespace": "ns", "name": "d", "uid": "d", "generation": 1, "annotations": {}}, "spec": spec});
-        World {
+        DeploymentModel {
             d,
             sets: BTreeMap::new(),
             serial: 0,
@@ -31,9 +31,9 @@ impl World {
         }
     }
 
-    fn rolling(replicas: i32, surge: &Value, unavailable: &Value) -> World {
+    fn rolling(replicas: i32, surge: &Value, unavailable: &Value) -> DeploymentModel {
         let rolling = json!({"maxSurge": surge, "maxUnavailable": unavailable});
-        World::new(
+        DeploymentModel::new(
             replicas,
             &json!({"type": "RollingUpdate", "rollingUpdate": rolling}),
         )
@@ -115,7 +115,7 @@ impl World {
 
     /// Simulates one round in which the ReplicaSets create and delete pods. A pod is available after `slow` rounds; unavailable pods are
     /// deleted first.
-    fn live(&mut self, slow: u32) {
+    fn advance_pods(&mut self, slow: u32) {
         self.second += 1;
         for (v, pods) in self.sets.values_mut() {
             let want = usize::try_from(v["spec"]["replicas"].as_i64().expect("a number"))
@@ -144,10 +144,10 @@ impl World {
     }
 
     /// Runs until the plan is empty, with a check after each round. Returns the number of rounds.
-    fn settle(
+    fn run_until_idle(
         &mut self,
         slow: u32,
-        check: impl Fn(&World) -> Result<(), TestCaseError>,
+        check: impl Fn(&DeploymentModel) -> Result<(), TestCaseError>,
     ) -> Result<u32, TestCaseError> {
         let mut idle_rounds = 0;
         for round in 0..2000 {
@@ -159,7 +159,7 @@ impl World {
             };
             self.execute(commands);
             check(self)?;
-            self.live(slow);
+            self.advance_pods(slow);
             // Pods that become available later can make the plan non-empty again.
             if idle_rounds > slow + 1 {
                 return Ok(round);
@@ -168,8 +168,9 @@ impl World {
         Err(TestCaseError::fail("the rollout does not end"))
     }
 
-    fn settled(&mut self) {
-        self.settle(1, |_| Ok(())).expect("the rollout ends");
+    fn rolled_out(&mut self) {
+        self.run_until_idle(1, |_| Ok(()))
+            .expect("the rollout ends");
     }
 
     fn set_image(&mut self, image: &str) {
@@ -192,16 +193,19 @@ impl World {
 
 #[test]
 fn the_first_rollout_creates_one_replica_set_of_full_size() {
-    let mut w = World::rolling(3, &json!("25%"), &json!("25%"));
-    let first = w.plan().commands;
+    let mut model = DeploymentModel::rolling(3, &json!("25%"), &json!("25%"));
+    let first = model.plan().commands;
     assert!(
         matches!(&first[0], Command::CreateReplicaSet { replicas: 3, .. }),
         "{first:?}"
     );
-    w.settled();
-    assert_eq!((w.sets.len(), w.total(), w.revision()), (1, 3, "1"));
-    assert_eq!(w.progress_reason(), "NewReplicaSetAvailable");
-    let d = w.deployment();
+    model.rolled_out();
+    assert_eq!(
+        (model.sets.len(), model.total(), model.revision()),
+        (1, 3, "1")
+    );
+    assert_eq!(model.progress_reason(), "NewReplicaSetAvailable");
+    let d = model.deployment();
     assert_eq!(
         (
             d.status.updated_replicas,
@@ -214,15 +218,21 @@ fn the_first_rollout_creates_one_replica_set_of_full_size() {
 
 #[test]
 fn a_rollback_reuses_the_old_replica_set_with_a_new_revision() {
-    let mut w = World::rolling(2, &json!(1), &json!(0));
-    w.settled();
-    w.set_image("two");
-    w.settled();
-    assert_eq!((w.sets.len(), w.active(), w.revision()), (2, 1, "2"));
-    w.set_image("one");
-    w.settled();
-    assert_eq!((w.sets.len(), w.active(), w.revision()), (2, 1, "3"));
-    let history: Vec<_> = w
+    let mut model = DeploymentModel::rolling(2, &json!(1), &json!(0));
+    model.rolled_out();
+    model.set_image("two");
+    model.rolled_out();
+    assert_eq!(
+        (model.sets.len(), model.active(), model.revision()),
+        (2, 1, "2")
+    );
+    model.set_image("one");
+    model.rolled_out();
+    assert_eq!(
+        (model.sets.len(), model.active(), model.revision()),
+        (2, 1, "3")
+    );
+    let history: Vec<_> = model
         .views()
         .iter()
         .filter_map(|s| {
@@ -237,79 +247,97 @@ fn a_rollback_reuses_the_old_replica_set_with_a_new_revision() {
 
 #[test]
 fn old_revisions_beyond_the_limit_are_deleted() {
-    let mut w = World::rolling(1, &json!(1), &json!(0));
+    let mut model = DeploymentModel::rolling(1, &json!(1), &json!(0));
     for image in ["one", "two", "three", "four", "five"] {
-        w.set_image(image);
-        w.settled();
+        model.set_image(image);
+        model.rolled_out();
     }
-    let revisions: Vec<i64> = w.views().iter().map(|s| revision(s)).collect();
-    assert_eq!(w.sets.len(), 3, "two old ones and the new one");
+    let revisions: Vec<i64> = model.views().iter().map(|s| revision(s)).collect();
+    assert_eq!(model.sets.len(), 3, "two old ones and the new one");
     assert!(revisions.iter().all(|r| *r >= 3), "{revisions:?}");
 }
 
 #[test]
 fn a_paused_deployment_scales_and_does_not_roll_out() {
-    let mut w = World::rolling(2, &json!(1), &json!(0));
-    w.settled();
-    w.d["spec"]["paused"] = true.into();
-    w.set_image("two");
-    w.d["spec"]["replicas"] = 5.into();
-    w.settled();
+    let mut model = DeploymentModel::rolling(2, &json!(1), &json!(0));
+    model.rolled_out();
+    model.d["spec"]["paused"] = true.into();
+    model.set_image("two");
+    model.d["spec"]["replicas"] = 5.into();
+    model.rolled_out();
     assert_eq!(
-        (w.sets.len(), w.total(), w.progress_reason().as_str()),
+        (
+            model.sets.len(),
+            model.total(),
+            model.progress_reason().as_str()
+        ),
         (1, 5, "DeploymentPaused")
     );
-    w.d["spec"]["paused"] = false.into();
-    w.settled();
+    model.d["spec"]["paused"] = false.into();
+    model.rolled_out();
     assert_eq!(
-        (w.active(), w.total(), w.progress_reason().as_str()),
+        (
+            model.active(),
+            model.total(),
+            model.progress_reason().as_str()
+        ),
         (1, 5, "NewReplicaSetAvailable")
     );
-    assert_eq!(w.deployment().status.updated_replicas, 5);
+    assert_eq!(model.deployment().status.updated_replicas, 5);
 }
 
 #[test]
 fn recreate_never_runs_two_templates_at_once() {
-    let mut w = World::new(3, &json!({"type": "Recreate"}));
-    w.settled();
-    w.set_image("two");
-    w.settle(3, |w| {
-        let running = w
-            .sets
-            .values()
-            .filter(|(v, pods)| !pods.is_empty() || v["spec"]["replicas"] != 0)
-            .count();
-        prop_assert!(running <= 1, "{running} sets have pods");
-        Ok(())
-    })
-    .expect("the rollout ends");
-    assert_eq!((w.total(), w.deployment().status.updated_replicas), (3, 3));
+    let mut model = DeploymentModel::new(3, &json!({"type": "Recreate"}));
+    model.rolled_out();
+    model.set_image("two");
+    model
+        .run_until_idle(3, |model| {
+            let running = model
+                .sets
+                .values()
+                .filter(|(v, pods)| !pods.is_empty() || v["spec"]["replicas"] != 0)
+                .count();
+            prop_assert!(running <= 1, "{running} sets have pods");
+            Ok(())
+        })
+        .expect("the rollout ends");
+    assert_eq!(
+        (model.total(), model.deployment().status.updated_replicas),
+        (3, 3)
+    );
 }
 
 #[test]
 fn scaling_during_a_rollout_is_proportional() {
-    let mut w = World::rolling(10, &json!(3), &json!(2));
-    w.settled();
-    w.set_image("broken");
+    let mut model = DeploymentModel::rolling(10, &json!(3), &json!(2));
+    model.rolled_out();
+    model.set_image("broken");
     for _ in 0..6 {
-        let commands = w.plan().commands;
-        w.execute(commands);
-        w.live(100);
+        let commands = model.plan().commands;
+        model.execute(commands);
+        model.advance_pods(100);
         // The old pods stay available.
-        for (v, _) in w.sets.values_mut() {
+        for (v, _) in model.sets.values_mut() {
             if v["spec"]["template"]["spec"]["containers"][0]["image"] == "one" {
                 v["status"]["availableReplicas"] = v["spec"]["replicas"].clone();
             }
         }
     }
-    let sizes = |w: &World| w.views().iter().map(|s| s.replicas()).collect::<Vec<_>>();
-    let mut before = sizes(&w);
+    let sizes = |model: &DeploymentModel| {
+        model
+            .views()
+            .iter()
+            .map(|s| s.replicas())
+            .collect::<Vec<_>>()
+    };
+    let mut before = sizes(&model);
     before.sort_unstable();
     assert_eq!(before, [5, 8]);
-    w.d["spec"]["replicas"] = 15.into();
-    let commands = w.plan().commands;
-    w.execute(commands);
-    let mut after = sizes(&w);
+    model.d["spec"]["replicas"] = 15.into();
+    let commands = model.plan().commands;
+    model.execute(commands);
+    let mut after = sizes(&model);
     after.sort_unstable();
     assert_eq!(after, [7, 11], "18 in all, in proportion");
 }
@@ -326,46 +354,46 @@ proptest! {
         slow in 1_u32..4,
         interrupted in 0_u32..8,
     ) {
-        let mut w = World::rolling(replicas, &surge, &unavailable);
-        w.settle(slow, |_| Ok(()))?;
-        let l = rolling_limits(&w.deployment());
-        let kept = |w: &World| {
-            prop_assert!(w.total() <= replicas + l.surge, "{} pods", w.total());
+        let mut model = DeploymentModel::rolling(replicas, &surge, &unavailable);
+        model.run_until_idle(slow, |_| Ok(()))?;
+        let l = rolling_limits(&model.deployment());
+        let kept = |model: &DeploymentModel| {
+            prop_assert!(model.total() <= replicas + l.surge, "{} pods", model.total());
             // Deleted pods count as unavailable at once, although the status of their ReplicaSet still includes them.
-            let available: i32 = w.views().iter().map(|s| s.status.available_replicas.min(s.replicas())).sum();
+            let available: i32 = model.views().iter().map(|s| s.status.available_replicas.min(s.replicas())).sum();
             prop_assert!(available >= replicas - l.unavailable, "{available} available");
             Ok(())
         };
-        w.set_image("two");
+        model.set_image("two");
         for _ in 0..interrupted {
-            let commands = w.plan().commands;
-            w.execute(commands);
-            kept(&w)?;
-            w.live(slow);
+            let commands = model.plan().commands;
+            model.execute(commands);
+            kept(&model)?;
+            model.advance_pods(slow);
         }
-        w.set_image("three");
-        w.settle(slow, kept)?;
-        prop_assert_eq!((w.total(), w.available()), (replicas, replicas));
-        prop_assert!(w.active() <= 1);
-        prop_assert_eq!(w.deployment().status.updated_replicas, replicas);
+        model.set_image("three");
+        model.run_until_idle(slow, kept)?;
+        prop_assert_eq!((model.total(), model.available()), (replicas, replicas));
+        prop_assert!(model.active() <= 1);
+        prop_assert_eq!(model.deployment().status.updated_replicas, replicas);
     }
 
     /// The Deployment reaches its final size after any sequence of scalings.
     #[test]
     fn every_size_is_reached(sizes in prop::collection::vec((0_i32..15, 0_u32..6), 1..5)) {
-        let mut w = World::rolling(3, &json!("25%"), &json!("25%"));
+        let mut model = DeploymentModel::rolling(3, &json!("25%"), &json!("25%"));
         for (size, rounds) in &sizes {
-            w.d["spec"]["replicas"] = (*size).into();
+            model.d["spec"]["replicas"] = (*size).into();
             for _ in 0..*rounds {
-                let commands = w.plan().commands;
-                w.execute(commands);
-                w.live(2);
+                let commands = model.plan().commands;
+                model.execute(commands);
+                model.advance_pods(2);
             }
-            w.set_image(&format!("{size}"));
+            model.set_image(&format!("{size}"));
         }
-        w.settle(2, |_| Ok(()))?;
+        model.run_until_idle(2, |_| Ok(()))?;
         let want = sizes.last().expect("one at least").0;
-        prop_assert_eq!((w.total(), w.available()), (want, want));
-        prop_assert!(w.active() <= 1);
+        prop_assert_eq!((model.total(), model.available()), (want, want));
+        prop_assert!(model.active() <= 1);
     }
 }

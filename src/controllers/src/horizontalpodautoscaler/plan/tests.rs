@@ -79,10 +79,10 @@ fn size(plan: &ScalingPlan) -> Option<i32> {
 #[test]
 fn the_target_grows_with_the_usage_of_its_pods() {
     let hpa = by_utilization();
-    let of = |usages: &[(&str, i64)], pods| {
+    let plan_for_usage = |usages: &[(&str, i64)], pods| {
         decide(&hpa, 2, pods, vec![Ok(Measurement::Pods(usage(usages)))])
     };
-    let plan = of(&[("a", 100), ("b", 60)], running(2));
+    let plan = plan_for_usage(&[("a", 100), ("b", 60)], running(2));
     let reason = "cpu resource utilization (percentage of request) above target";
     let expected = Rescale {
         replicas: 4,
@@ -101,14 +101,20 @@ fn the_target_grows_with_the_usage_of_its_pods() {
         Some(("True", "ValidMetricFound"))
     );
 
-    let plan = of(&[("a", 55), ("b", 50)], running(2));
+    let plan = plan_for_usage(&[("a", 55), ("b", 50)], running(2));
     assert_eq!(size(&plan), None, "within the tolerance");
     // A pod without metrics counts as idle when the target grows, and as busy when it shrinks.
-    assert_eq!(size(&of(&[("a", 90), ("b", 90)], running(3))), Some(4));
-    assert_eq!(size(&of(&[("a", 10)], running(2))), None);
+    assert_eq!(
+        size(&plan_for_usage(&[("a", 90), ("b", 90)], running(3))),
+        Some(4)
+    );
+    assert_eq!(size(&plan_for_usage(&[("a", 10)], running(2))), None);
     let mut pods = running(2);
     pods.push(pod("c", "Pending"));
-    assert_eq!(size(&of(&[("a", 100), ("b", 100)], pods)), Some(4));
+    assert_eq!(
+        size(&plan_for_usage(&[("a", 100), ("b", 100)], pods)),
+        Some(4)
+    );
 }
 
 #[test]
@@ -183,7 +189,7 @@ fn the_highest_proposal_counts_unless_others_fail() {
 #[test]
 fn bounds_and_zero_need_no_metrics() {
     let hpa = by_utilization();
-    let of = |replicas| {
+    let outcome_at = |replicas| {
         let plan = decide(&hpa, replicas, Vec::new(), Vec::new());
         (
             size(&plan),
@@ -191,8 +197,8 @@ fn bounds_and_zero_need_no_metrics() {
                 .map(|(_, reason)| reason.to_owned()),
         )
     };
-    assert_eq!(of(0), (None, Some("ScalingDisabled".into())));
-    assert_eq!(of(12), (Some(10), None));
+    assert_eq!(outcome_at(0), (None, Some("ScalingDisabled".into())));
+    assert_eq!(outcome_at(12), (Some(10), None));
 }
 
 #[test]

@@ -6,7 +6,7 @@ use serde_json::json;
 use super::*;
 
 /// A StatefulSet with its pods and claims.
-struct World {
+struct StatefulSetModel {
     set: Value,
     pods: BTreeMap<String, Value>,
     claims: BTreeMap<String, Value>,
@@ -21,15 +21,15 @@ fn revision(name: &str) -> ControllerRevision {
     serde_json::from_value(v).expect("a revision")
 }
 
-impl World {
-    fn new(replicas: i32, spec: &Value) -> World {
+impl StatefulSetModel {
+    fn new(replicas: i32, spec: &Value) -> StatefulSetModel {
         let mut all = json!({"replicas": replicas, "selector": {"matchLabels": {"app": "x"}}, "podManagementPolicy": "OrderedReady",
             "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 0}}});
         for (key, value) in spec.as_object().expect("an object") {
             all[key] = value.clone();
         }
         let metadata = json!({"namespace": "ns", "name": "web", "uid": "web", "generation": 1});
-        World {
+        StatefulSetModel {
             set: json!({"metadata": metadata, "spec": all, "status": {}}),
             pods: BTreeMap::new(),
             claims: BTreeMap::new(),
@@ -126,111 +126,117 @@ impl World {
 
 #[test]
 fn pods_are_created_and_deleted_one_after_the_other() {
-    let mut w = World::new(3, &json!({}));
-    assert_eq!((w.step(), w.names()), (1, vec!["web-0"]));
-    w.run();
-    assert_eq!(w.names(), ["web-0", "web-1", "web-2"]);
-    assert_eq!(w.set["status"]["readyReplicas"], 3);
-    w.set["spec"]["replicas"] = 1.into();
-    assert_eq!((w.step(), w.names()), (1, vec!["web-0", "web-1"]));
-    w.run();
-    assert_eq!(w.names(), ["web-0"]);
+    let mut model = StatefulSetModel::new(3, &json!({}));
+    assert_eq!((model.step(), model.names()), (1, vec!["web-0"]));
+    model.run();
+    assert_eq!(model.names(), ["web-0", "web-1", "web-2"]);
+    assert_eq!(model.set["status"]["readyReplicas"], 3);
+    model.set["spec"]["replicas"] = 1.into();
+    assert_eq!((model.step(), model.names()), (1, vec!["web-0", "web-1"]));
+    model.run();
+    assert_eq!(model.names(), ["web-0"]);
 }
 
 #[test]
 fn parallel_pods_are_created_at_once_and_ordinals_can_start_later() {
     let spec = json!({"podManagementPolicy": "Parallel", "ordinals": {"start": 5}});
-    let mut w = World::new(3, &spec);
-    assert_eq!(w.step(), 3);
-    assert_eq!(w.names(), ["web-5", "web-6", "web-7"]);
+    let mut model = StatefulSetModel::new(3, &spec);
+    assert_eq!(model.step(), 3);
+    assert_eq!(model.names(), ["web-5", "web-6", "web-7"]);
 }
 
 #[test]
 fn an_update_replaces_pods_from_the_last_and_stops_at_a_broken_one() {
-    let mut w = World::new(3, &json!({}));
-    w.run();
-    w.update = "two".into();
-    assert_eq!((w.step(), w.names()), (1, vec!["web-0", "web-1"]));
-    w.step();
-    assert_eq!(w.images(), ["one", "one", "two"]);
-    w.run();
-    assert_eq!(w.images(), ["two"; 3]);
-    assert_eq!(w.current, "two", "the update is complete");
-    w.update = "broken".into();
-    w.run();
-    assert_eq!(w.images(), ["two", "two", "broken"]);
+    let mut model = StatefulSetModel::new(3, &json!({}));
+    model.run();
+    model.update = "two".into();
+    assert_eq!((model.step(), model.names()), (1, vec!["web-0", "web-1"]));
+    model.step();
+    assert_eq!(model.images(), ["one", "one", "two"]);
+    model.run();
+    assert_eq!(model.images(), ["two"; 3]);
+    assert_eq!(model.current, "two", "the update is complete");
+    model.update = "broken".into();
+    model.run();
+    assert_eq!(model.images(), ["two", "two", "broken"]);
     assert_eq!(
-        (w.current.as_str(), &w.set["status"]["updatedReplicas"]),
+        (
+            model.current.as_str(),
+            &model.set["status"]["updatedReplicas"]
+        ),
         ("two", &json!(1))
     );
 }
 
 #[test]
 fn a_partition_limits_the_update_and_new_pods_keep_their_revision() {
-    let mut w = World::new(3, &json!({}));
-    w.run();
-    w.update = "two".into();
-    w.set["spec"]["updateStrategy"]["rollingUpdate"]["partition"] = 2.into();
-    w.run();
-    assert_eq!(w.images(), ["one", "one", "two"]);
-    w.pods.remove("web-0");
-    w.run();
-    assert_eq!(w.images(), ["one", "one", "two"]);
+    let mut model = StatefulSetModel::new(3, &json!({}));
+    model.run();
+    model.update = "two".into();
+    model.set["spec"]["updateStrategy"]["rollingUpdate"]["partition"] = 2.into();
+    model.run();
+    assert_eq!(model.images(), ["one", "one", "two"]);
+    model.pods.remove("web-0");
+    model.run();
+    assert_eq!(model.images(), ["one", "one", "two"]);
 }
 
 #[test]
 fn several_pods_are_updated_at_once_if_they_may_be_unavailable() {
-    let mut w = World::new(5, &json!({"podManagementPolicy": "Parallel"}));
-    w.run();
-    w.update = "two".into();
-    w.set["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"] = 2.into();
-    assert_eq!((w.step(), w.names()), (2, vec!["web-0", "web-1", "web-2"]));
-    w.run();
-    assert_eq!(w.images(), ["two"; 5]);
+    let mut model = StatefulSetModel::new(5, &json!({"podManagementPolicy": "Parallel"}));
+    model.run();
+    model.update = "two".into();
+    model.set["spec"]["updateStrategy"]["rollingUpdate"]["maxUnavailable"] = 2.into();
+    assert_eq!(
+        (model.step(), model.names()),
+        (2, vec!["web-0", "web-1", "web-2"])
+    );
+    model.run();
+    assert_eq!(model.images(), ["two"; 5]);
 }
 
 #[test]
 fn with_on_delete_only_deleted_pods_are_updated() {
-    let mut w = World::new(2, &json!({"updateStrategy": {"type": "OnDelete"}}));
-    w.run();
-    w.update = "two".into();
-    w.run();
-    assert_eq!(w.images(), ["one", "one"]);
-    w.pods.remove("web-1");
-    w.run();
-    assert_eq!(w.images(), ["one", "two"]);
+    let mut model = StatefulSetModel::new(2, &json!({"updateStrategy": {"type": "OnDelete"}}));
+    model.run();
+    model.update = "two".into();
+    model.run();
+    assert_eq!(model.images(), ["one", "one"]);
+    model.pods.remove("web-1");
+    model.run();
+    assert_eq!(model.images(), ["one", "two"]);
 }
 
 #[test]
 fn claims_outlive_their_pods_and_follow_the_retention_policy() {
     let claim = json!({"metadata": {"name": "data"}, "spec": {}});
-    let mut w = World::new(2, &json!({"volumeClaimTemplates": [claim]}));
-    w.run();
-    w.pods.remove("web-1");
-    w.run();
+    let mut model = StatefulSetModel::new(2, &json!({"volumeClaimTemplates": [claim]}));
+    model.run();
+    model.pods.remove("web-1");
+    model.run();
     assert_eq!(
-        w.claims.keys().collect::<Vec<_>>(),
+        model.claims.keys().collect::<Vec<_>>(),
         ["data-web-0", "data-web-1"]
     );
     let policy = json!({"whenScaled": "Delete", "whenDeleted": "Retain"});
-    w.set["spec"]["persistentVolumeClaimRetentionPolicy"] = policy;
-    w.set["spec"]["replicas"] = 1.into();
-    w.run();
-    let owner = &w.claims["data-web-1"]["metadata"]["ownerReferences"][0];
+    model.set["spec"]["persistentVolumeClaimRetentionPolicy"] = policy;
+    model.set["spec"]["replicas"] = 1.into();
+    model.run();
+    let owner = &model.claims["data-web-1"]["metadata"]["ownerReferences"][0];
     assert_eq!(
         (&owner["kind"], &owner["name"]),
         (&json!("Pod"), &json!("web-1"))
     );
-    w.set["spec"]["replicas"] = 2.into();
-    w.run();
+    model.set["spec"]["replicas"] = 2.into();
+    model.run();
     assert_eq!(
-        w.names(),
+        model.names(),
         ["web-0"],
         "the old claim has to be deleted first"
     );
-    w.claims.remove("data-web-1");
-    w.run();
-    assert_eq!(w.names(), ["web-0", "web-1"]);
+    model.claims.remove("data-web-1");
+    model.run();
+    assert_eq!(model.names(), ["web-0", "web-1"]);
 }
 
 proptest! {
@@ -244,8 +250,8 @@ proptest! {
         is_parallel in prop::bool::ANY,
     ) {
         let policy = if is_parallel { "Parallel" } else { "OrderedReady" };
-        let mut w = World::new(replicas, &json!({"podManagementPolicy": policy}));
-        w.update = "two".into();
+        let mut model = StatefulSetModel::new(replicas, &json!({"podManagementPolicy": policy}));
+        model.update = "two".into();
         for (ordinal, is_updated) in existing {
             let name = format!("web-{ordinal}");
             let image = if is_updated { "two" } else { "one" };
@@ -253,12 +259,12 @@ proptest! {
             let conditions = json!([{"type": "Ready", "status": "True"}]);
             let pod = json!({"metadata": {"name": name, "uid": name, "labels": labels}, "spec": {"image": image},
                 "status": {"phase": "Running", "conditions": conditions}});
-            w.pods.insert(name, pod);
+            model.pods.insert(name, pod);
         }
-        w.run();
+        model.run();
         let want: Vec<String> = (0..replicas).map(|n| format!("web-{n}")).collect();
-        prop_assert_eq!(w.names(), want);
-        prop_assert!(w.images().iter().all(|i| *i == "two"));
+        prop_assert_eq!(model.names(), want);
+        prop_assert!(model.images().iter().all(|i| *i == "two"));
     }
 }
 
@@ -267,14 +273,14 @@ fn the_cost_of_a_parallel_plan_does_not_grow_with_the_replicas() {
     let strategy =
         json!({"type": "RollingUpdate", "rollingUpdate": {"partition": 0, "maxUnavailable": 2}});
     let spec = json!({"podManagementPolicy": "Parallel", "updateStrategy": strategy});
-    let mut world = World::new(i32::MAX, &spec);
-    assert_eq!(world.step(), BURST_REPLICAS);
-    assert_eq!(world.step(), BURST_REPLICAS);
-    assert_eq!(world.pods.len(), 2 * BURST_REPLICAS);
+    let mut model = StatefulSetModel::new(i32::MAX, &spec);
+    assert_eq!(model.step(), BURST_REPLICAS);
+    assert_eq!(model.step(), BURST_REPLICAS);
+    assert_eq!(model.pods.len(), 2 * BURST_REPLICAS);
 
     // An existing pod with a higher ordinal than the last created pod still gets its command.
-    world.pods.retain(|name, _| name == "web-999");
-    world.pods.get_mut("web-999").expect("it exists")["status"]["phase"] = "Failed".into();
-    assert_eq!(world.step(), BURST_REPLICAS + 1);
-    assert!(!world.pods.contains_key("web-999"));
+    model.pods.retain(|name, _| name == "web-999");
+    model.pods.get_mut("web-999").expect("it exists")["status"]["phase"] = "Failed".into();
+    assert_eq!(model.step(), BURST_REPLICAS + 1);
+    assert!(!model.pods.contains_key("web-999"));
 }

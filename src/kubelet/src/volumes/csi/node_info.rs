@@ -45,7 +45,7 @@ impl CsiPlugin {
                 }
                 // The CSINode belongs to an earlier Node of the same name.
                 let uid = text(&found, &["metadata", "uid"]);
-                let options = DeleteOptions::of_uid(uid);
+                let options = DeleteOptions::for_uid(uid);
                 self.client.delete(r, "", name, &options).await?;
             }
             Err(e) if e.is_not_found() => {}

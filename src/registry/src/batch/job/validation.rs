@@ -9,7 +9,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{CONTROLLER_UID, JOB_NAME};
-use crate::fields::{member, object_mut, remove, semantically_equal};
+use crate::fields::{get_field, object_mut, remove, semantically_equal};
 use crate::pod_spec::{PodTemplateRules, validate_pod_template};
 use crate::validation::{
     Errors, not_supported, validate_immutable, validate_label_selector, validate_non_negative,
@@ -52,7 +52,7 @@ pub(super) fn validate(object: &Value) -> Errors {
 /// Validates the selector, which is generated unless `manualSelector` is set.
 fn validate_selector(errors: &mut Errors, at: &Path, object: &Value, spec: &Value) {
     let path = at.child("selector");
-    let Some(s) = member(spec, "selector") else {
+    let Some(s) = get_field(spec, "selector") else {
         return errors.push(Error::required(&path, ""));
     };
     validate_label_selector(errors, &path, s);
@@ -110,7 +110,7 @@ pub(crate) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
         errors.push(not_supported(&at.child("completionMode"), mode, &MODES));
     }
     if mode == "Indexed" {
-        if member(spec, "completions").is_none() {
+        if get_field(spec, "completions").is_none() {
             errors.push(Error::required(
                 &at.child("completions"),
                 "when completion mode is Indexed",
@@ -154,7 +154,7 @@ pub(crate) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
             &path,
             "valid values: \"OnFailure\", \"Never\"",
         ));
-    } else if member(spec, "podFailurePolicy").is_some() && policy == "OnFailure" {
+    } else if get_field(spec, "podFailurePolicy").is_some() && policy == "OnFailure" {
         errors.push(Error::invalid(
             &path,
             policy,
@@ -164,7 +164,7 @@ pub(crate) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
 }
 
 fn validate_failure_policy(errors: &mut Errors, at: &Path, spec: &Value) {
-    let Some(policy) = member(spec, "podFailurePolicy") else {
+    let Some(policy) = get_field(spec, "podFailurePolicy") else {
         return;
     };
     for (i, rule) in list(policy, &["rules"]).iter().enumerate() {
@@ -177,11 +177,11 @@ fn validate_failure_policy(errors: &mut Errors, at: &Path, spec: &Value) {
             ));
         } else if !ACTIONS.contains(&action) {
             errors.push(Error::not_supported(&at.child("action"), action, &ACTIONS));
-        } else if action == "FailIndex" && member(spec, "backoffLimitPerIndex").is_none() {
+        } else if action == "FailIndex" && get_field(spec, "backoffLimitPerIndex").is_none() {
             let why = "requires the backoffLimitPerIndex to be set";
             errors.push(Error::invalid(&at.child("action"), action, why));
         }
-        let codes = member(rule, "onExitCodes");
+        let codes = get_field(rule, "onExitCodes");
         let conditions = list(rule, &["onPodConditions"]);
         match (codes, conditions.is_empty()) {
             (None, true) => {
@@ -240,13 +240,13 @@ fn validate_exit_codes(errors: &mut Errors, at: &Path, codes: &Value) {
 pub(super) fn validate_update(new: &Value, old: &Value) -> Errors {
     let mut errors = validate(new);
     let at = Path::new("spec");
-    let (spec, was) = (&new["spec"], &old["spec"]);
-    validate_completions(&mut errors, &at, spec, was);
+    let (spec, old_spec) = (&new["spec"], &old["spec"]);
+    validate_completions(&mut errors, &at, spec, old_spec);
     validate_immutable(
         &mut errors,
         &at.child("selector"),
         spec.get("selector"),
-        was.get("selector"),
+        old_spec.get("selector"),
     );
     let fixed = |v: &Value| {
         let mut t = v.get("template").cloned().unwrap_or_default();
@@ -264,7 +264,7 @@ pub(super) fn validate_update(new: &Value, old: &Value) -> Errors {
         }
         t
     };
-    if !semantically_equal(Some(&fixed(spec)), Some(&fixed(was))) {
+    if !semantically_equal(Some(&fixed(spec)), Some(&fixed(old_spec))) {
         let shown = spec.get("template").cloned().unwrap_or_default();
         errors.push(Error::invalid(
             &at.child("template"),
@@ -279,19 +279,24 @@ pub(super) fn validate_update(new: &Value, old: &Value) -> Errors {
         "managedBy",
         "successPolicy",
     ] {
-        validate_immutable(&mut errors, &at.child(key), spec.get(key), was.get(key));
+        validate_immutable(
+            &mut errors,
+            &at.child(key),
+            spec.get(key),
+            old_spec.get(key),
+        );
     }
     errors
 }
 
 /// `completions` is immutable, except that an indexed Job can be scaled together with its parallelism.
-fn validate_completions(errors: &mut Errors, at: &Path, spec: &Value, was: &Value) {
+fn validate_completions(errors: &mut Errors, at: &Path, spec: &Value, old_spec: &Value) {
     let path = at.child("completions");
-    if semantically_equal(spec.get("completions"), was.get("completions")) {
+    if semantically_equal(spec.get("completions"), old_spec.get("completions")) {
         return;
     }
     let shown = spec.get("completions").cloned().unwrap_or_default();
-    if text(was, &["completionMode"]) != "Indexed" {
+    if text(old_spec, &["completionMode"]) != "Indexed" {
         errors.push(Error::invalid(&path, shown, "field is immutable"));
     } else if !semantically_equal(spec.get("completions"), spec.get("parallelism")) {
         errors.push(Error::invalid(

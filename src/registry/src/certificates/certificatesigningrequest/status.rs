@@ -62,9 +62,9 @@ pub(super) fn validate(new: &Value, old: &Value, decides: bool) -> Errors {
     let before = list(old, &["status", "conditions"]);
     validate_conditions(&mut errors, &at.child("conditions"), all);
     let certificate = text(new, &["status", "certificate"]);
-    let had = text(old, &["status", "certificate"]);
+    let old_certificate = text(old, &["status", "certificate"]);
     let path = at.child("certificate");
-    if certificate != had
+    if certificate != old_certificate
         && let Err(why) = validate_certificate_pem(certificate)
     {
         errors.push(Error::invalid(&path, "<certificate data>", why));
@@ -84,7 +84,7 @@ pub(super) fn validate(new: &Value, old: &Value, decides: bool) -> Errors {
         let why = format!("updates may not {verb} a condition of type {kind:?}");
         errors.push(Error::forbidden(&at.child("conditions"), why));
     }
-    if certificate != had && !had.is_empty() {
+    if certificate != old_certificate && !old_certificate.is_empty() {
         let why = "updates may not modify existing certificate content";
         errors.push(Error::forbidden(&path, why));
     }

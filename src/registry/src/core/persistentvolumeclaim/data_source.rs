@@ -7,7 +7,7 @@ use kontiki_api::names;
 use kontiki_api::object::text;
 use serde_json::Value;
 
-use crate::fields::{member, object_mut, remove};
+use crate::fields::{get_field, object_mut, remove};
 use crate::validation::{Errors, add_invalid};
 
 const SOURCE: &str = "dataSource";
@@ -21,18 +21,19 @@ fn identity(source: &Value) -> [&str; 3] {
 
 /// Drops data sources that have no effect, and sets both fields to the remaining source.
 pub(super) fn normalize(claim: &mut Value, old: Option<&Value>) {
-    let had = |field: &str| old.is_some_and(|old| member(&old["spec"], field).is_some());
+    let old_has = |field: &str| old.is_some_and(|old| get_field(&old["spec"], field).is_some());
     let Some(spec) = object_mut(claim, "spec") else {
         return;
     };
-    if !had(REFERENCE) && !text(spec, &[REFERENCE, "namespace"]).is_empty() {
+    if !old_has(REFERENCE) && !text(spec, &[REFERENCE, "namespace"]).is_empty() {
         remove(spec, REFERENCE);
     }
     let is_known = matches!(
         identity(&spec[SOURCE]),
         ["", CLAIM, _] | [SNAPSHOT_GROUP, "VolumeSnapshot", _]
     );
-    if !is_known && member(spec, REFERENCE).is_none() && !had(SOURCE) && !had(REFERENCE) {
+    if !is_known && get_field(spec, REFERENCE).is_none() && !old_has(SOURCE) && !old_has(REFERENCE)
+    {
         remove(spec, SOURCE);
     }
     complete(spec);
@@ -41,8 +42,8 @@ pub(super) fn normalize(claim: &mut Value, old: Option<&Value>) {
 /// Copies `dataSource` to `dataSourceRef`, or the reverse, if one of them is missing.
 pub(super) fn complete(spec: &mut Value) {
     match (
-        member(spec, SOURCE).cloned(),
-        member(spec, REFERENCE).cloned(),
+        get_field(spec, SOURCE).cloned(),
+        get_field(spec, REFERENCE).cloned(),
     ) {
         (Some(source), None) => spec[REFERENCE] = source,
         (None, Some(mut reference)) if text(&reference, &["namespace"]).is_empty() => {
@@ -56,7 +57,7 @@ pub(super) fn complete(spec: &mut Value) {
 /// Validates both fields of the spec at a path.
 pub(super) fn validate(errors: &mut Errors, at: &Path, spec: &Value) {
     for field in [SOURCE, REFERENCE] {
-        let Some([group, kind, name]) = member(spec, field).map(identity) else {
+        let Some([group, kind, name]) = get_field(spec, field).map(identity) else {
             continue;
         };
         let at = at.child(field);
@@ -77,7 +78,7 @@ pub(super) fn validate(errors: &mut Errors, at: &Path, spec: &Value) {
             errors.push(Error::invalid(&at, kind, why));
         }
     }
-    if let (Some(source), Some(reference)) = (member(spec, SOURCE), member(spec, REFERENCE))
+    if let (Some(source), Some(reference)) = (get_field(spec, SOURCE), get_field(spec, REFERENCE))
         && identity(source) != identity(reference)
     {
         let source = at.child(SOURCE);

@@ -26,10 +26,10 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
     }
     let mut errors = Errors::new();
     validate_pod_spec(&mut errors, &at, new.get("spec").unwrap_or(&Value::Null));
-    let (class, was) = (super::qos_class(new), text(old, &["status", "qosClass"]));
-    if !was.is_empty() && class != was {
+    let (class, previous) = (super::qos_class(new), text(old, &["status", "qosClass"]));
+    if !previous.is_empty() && class != previous {
         let why = "Pod QOS Class may not change as a result of resizing";
-        errors.push(Error::invalid(&at, was, why));
+        errors.push(Error::invalid(&at, previous, why));
     }
     // A kubelet that reports no resources of running containers does not support resizing.
     let statuses = list(old, &["status", "containerStatuses"]).iter();
@@ -44,9 +44,9 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
     validate_pod_resources(&mut errors, &at, new, old);
     for key in ["initContainers", "containers"] {
         let (now, before) = (list(new, &["spec", key]), list(old, &["spec", key]));
-        for (i, (c, was)) in now.iter().zip(before).enumerate() {
+        for (i, (c, previous)) in now.iter().zip(before).enumerate() {
             let at = at.child(key).index(i);
-            validate_container_resources(&mut errors, &at, c, was, key == "initContainers");
+            validate_container_resources(&mut errors, &at, c, previous, key == "initContainers");
         }
     }
     errors
@@ -55,16 +55,16 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
 fn validate_pod_resources(errors: &mut Errors, at: &Path, new: &Value, old: &Value) {
     let at = at.child("resources");
     let none = Value::Null;
-    let of = |v| get(v, &["spec", "resources"]);
-    match (of(new), of(old)) {
+    let resources_of = |v| get(v, &["spec", "resources"]);
+    match (resources_of(new), resources_of(old)) {
         (None, Some(_)) => {
             let why = "pod-level resources cannot be removed";
             errors.push(Error::forbidden(&at, why));
         }
-        (Some(now), was) => {
-            let was = was.unwrap_or(&none);
-            validate_not_removed(errors, &at, now, was, "pod-level resource");
-            if fixed_resources(now) != fixed_resources(was) {
+        (Some(now), previous) => {
+            let previous = previous.unwrap_or(&none);
+            validate_not_removed(errors, &at, now, previous, "pod-level resource");
+            if fixed_resources(now) != fixed_resources(previous) {
                 errors.push(Error::forbidden(&at, format!("{ONLY} at pod-level")));
             }
         }
@@ -80,10 +80,10 @@ fn validate_container_resources(
     init: bool,
 ) {
     let none = Value::Null;
-    let of = |v| get(v, &["resources"]).unwrap_or(&none);
-    let (now, was) = (of(new), of(old));
-    validate_not_removed(errors, &at.child("resources"), now, was, "resource");
-    if fixed_resources(now) != fixed_resources(was)
+    let resources_of = |v| get(v, &["resources"]).unwrap_or(&none);
+    let (now, previous) = (resources_of(new), resources_of(old));
+    validate_not_removed(errors, &at.child("resources"), now, previous, "resource");
+    if fixed_resources(now) != fixed_resources(previous)
         || list(new, &["resizePolicy"]) != list(old, &["resizePolicy"])
     {
         errors.push(Error::forbidden(at, ONLY));
@@ -91,7 +91,7 @@ fn validate_container_resources(
     let restarts = |p: &Value| text(p, &["restartPolicy"]) == "RestartContainer";
     if init
         && text(new, &["restartPolicy"]) != "Always"
-        && now != was
+        && now != previous
         && list(new, &["resizePolicy"]).iter().any(restarts)
     {
         let why = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";

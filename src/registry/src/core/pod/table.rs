@@ -258,7 +258,7 @@ mod tests {
         (text(1), text(2), text(3))
     }
 
-    fn is(status: Value, want: (&str, &str, &str)) {
+    fn assert_cells(status: Value, want: (&str, &str, &str)) {
         let got = cells(status, false);
         assert_eq!((got.0.as_str(), got.1.as_str(), got.2.as_str()), want);
     }
@@ -266,25 +266,25 @@ mod tests {
     #[test]
     fn the_status_is_the_most_specific_reason() {
         let running = json!({"ready": true, "restartCount": 1, "state": {"running": {}}});
-        is(json!({"phase": "Pending"}), ("0/3", "Pending", "0"));
-        is(
+        assert_cells(json!({"phase": "Pending"}), ("0/3", "Pending", "0"));
+        assert_cells(
             json!({"phase": "Running", "containerStatuses": [running, running]}),
             ("2/3", "Running", "2"),
         );
-        is(
+        assert_cells(
             json!({"phase": "Running", "containerStatuses": [running, {"restartCount": 3, "state": {"waiting":
                 {"reason": "CrashLoopBackOff"}}, "lastState": {"terminated": {"finishedAt": "2026-01-01T00:09:00Z"}}}]}),
             ("1/3", "CrashLoopBackOff", "4 (60s ago)"),
         );
-        is(
+        assert_cells(
             json!({"phase": "Running", "containerStatuses": [{"state": {"terminated": {"reason": "Completed"}}}, running]}),
             ("1/3", "NotReady", "1"),
         );
-        is(
+        assert_cells(
             json!({"phase": "Failed", "containerStatuses": [{"state": {"terminated": {"exitCode": 1}}}]}),
             ("0/3", "ExitCode:1", "0"),
         );
-        is(
+        assert_cells(
             json!({"phase": "Failed", "reason": "Evicted"}),
             ("0/3", "Evicted", "0"),
         );
@@ -293,16 +293,16 @@ mod tests {
     #[test]
     fn the_status_shows_init_containers_first() {
         let done = json!({"name": "i", "state": {"terminated": {"exitCode": 0}}});
-        is(
+        assert_cells(
             json!({"phase": "Pending", "initContainerStatuses": [{"name": "i", "state": {"running": {}}}]}),
             ("0/3", "Init:0/2", "0"),
         );
-        is(
+        assert_cells(
             json!({"phase": "Pending", "initContainerStatuses": [{"name": "i", "state": {"terminated": {"exitCode": 2, "signal": 9}}}]}),
             ("0/3", "Init:Signal:9", "0"),
         );
         let side = json!({"name": "s", "started": true, "ready": true, "restartCount": 1, "state": {"running": {}}});
-        is(
+        assert_cells(
             json!({"phase": "Running", "initContainerStatuses": [done, side]}),
             ("1/3", "Running", "1"),
         );

@@ -21,14 +21,14 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
     let mut errors = Errors::new();
     let at = Path::new("spec");
     let (none, empty) = (Value::Null, Value::Null);
-    let (spec, was) = (
+    let (spec, old_spec) = (
         new.get("spec").unwrap_or(&none),
         old.get("spec").unwrap_or(&empty),
     );
     validate_annotation_changes(&mut errors, new, old);
     validate_pod_spec(&mut errors, &at, spec);
     for key in ["containers", "initContainers"] {
-        if list(spec, &[key]).len() != list(was, &[key]).len() {
+        if list(spec, &[key]).len() != list(old_spec, &[key]).len() {
             errors.push(Error::forbidden(
                 &at.child(key),
                 "pod updates may not add or remove containers",
@@ -36,14 +36,14 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
             return errors;
         }
     }
-    validate_active_deadline(&mut errors, &at, spec, was);
+    validate_active_deadline(&mut errors, &at, spec, old_spec);
     validate_tolerations(
         &mut errors,
         &at,
         list(spec, &["tolerations"]),
-        list(was, &["tolerations"]),
+        list(old_spec, &["tolerations"]),
     );
-    let gates: HashSet<&Value> = list(was, &["schedulingGates"]).iter().collect();
+    let gates: HashSet<&Value> = list(old_spec, &["schedulingGates"]).iter().collect();
     for (i, gate) in list(spec, &["schedulingGates"]).iter().enumerate() {
         if !gates.contains(gate) {
             let name = text(gate, &["name"]);
@@ -53,8 +53,8 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
         }
     }
     let (a, b) = (
-        without_mutable_fields(was, was),
-        without_mutable_fields(spec, was),
+        without_mutable_fields(old_spec, old_spec),
+        without_mutable_fields(spec, old_spec),
     );
     if a != b {
         errors.push(Error::forbidden(
@@ -72,10 +72,10 @@ pub(super) fn validate_ephemeral_containers(new: &Value, old: &Value) -> Errors 
     validate_pod_spec(&mut errors, &at, new.get("spec").unwrap_or(&Value::Null));
     let all = list(new, &["spec", "ephemeralContainers"]).iter();
     let all: HashMap<&str, &Value> = all.map(|c| (text(c, &["name"]), c)).collect();
-    for was in list(old, &["spec", "ephemeralContainers"]) {
-        let name = text(was, &["name"]);
+    for old_container in list(old, &["spec", "ephemeralContainers"]) {
+        let name = text(old_container, &["name"]);
         let what = match all.get(name) {
-            Some(now) if *now == was => continue,
+            Some(now) if *now == old_container => continue,
             Some(_) => "changed",
             None => "removed",
         };
@@ -86,7 +86,7 @@ pub(super) fn validate_ephemeral_containers(new: &Value, old: &Value) -> Errors 
 }
 
 /// The spec without the fields that may change.
-fn without_mutable_fields(spec: &Value, was: &Value) -> Value {
+fn without_mutable_fields(spec: &Value, old_spec: &Value) -> Value {
     let mut v = spec.clone();
     remove_fields(
         &mut v,
@@ -98,20 +98,20 @@ fn without_mutable_fields(spec: &Value, was: &Value) -> Value {
         }
     }
     let grace = |v: &Value| int(v, &["terminationGracePeriodSeconds"]);
-    if grace(was).is_some_and(|n| n < 0) && grace(spec) == Some(1) {
+    if grace(old_spec).is_some_and(|n| n < 0) && grace(spec) == Some(1) {
         remove_fields(&mut v, &["terminationGracePeriodSeconds"]);
     }
-    if !list(was, &["schedulingGates"]).is_empty() {
+    if !list(old_spec, &["schedulingGates"]).is_empty() {
         // While a pod has scheduling gates, its node selector and affinity can be narrowed.
         remove_fields(&mut v, &["nodeSelector", "affinity"]);
     }
     v
 }
 
-fn validate_active_deadline(errors: &mut Errors, at: &Path, spec: &Value, was: &Value) {
+fn validate_active_deadline(errors: &mut Errors, at: &Path, spec: &Value, old_spec: &Value) {
     let path = at.child("activeDeadlineSeconds");
-    let of = |v| int(v, &["activeDeadlineSeconds"]);
-    match (of(spec), of(was)) {
+    let deadline_of = |v| int(v, &["activeDeadlineSeconds"]);
+    match (deadline_of(spec), deadline_of(old_spec)) {
         (Some(n), Some(old)) if n > old => {
             errors.push(Error::invalid(
                 &path,
@@ -203,11 +203,11 @@ pub(super) fn validate_status(new: &Value, old: &Value) -> Errors {
         let why = "may not be set on pods that are already bound to a node";
         errors.push(Error::forbidden(&at.child("nominatedNodeName"), why));
     }
-    let (qos, was) = (
+    let (qos, old_qos) = (
         get(new, &["status", "qosClass"]),
         get(old, &["status", "qosClass"]),
     );
-    if was.is_some() && !semantically_equal(qos, was) {
+    if old_qos.is_some() && !semantically_equal(qos, old_qos) {
         errors.push(Error::invalid(
             &at.child("qosClass"),
             qos.cloned().unwrap_or_default(),
@@ -259,11 +259,11 @@ fn validate_container_transitions(errors: &mut Errors, at: &Path, new: &Value, o
         ("containerStatuses", "containers"),
         ("initContainerStatuses", "initContainers"),
     ] {
-        for was in list(old, &["status", list_name]) {
-            let Some(ended) = get(was, &["state", "terminated"]) else {
+        for old_status in list(old, &["status", list_name]) {
+            let Some(ended) = get(old_status, &["state", "terminated"]) else {
                 continue;
             };
-            let container = text(was, &["name"]);
+            let container = text(old_status, &["name"]);
             let own = list(old, &["spec", specs])
                 .iter()
                 .find(|c| text(c, &["name"]) == container);
@@ -358,7 +358,7 @@ mod tests {
 
     #[test]
     fn terminated_containers_cannot_restart() {
-        let of = |policy: &str, code: i64| {
+        let restart_errors = |policy: &str, code: i64| {
             let old = json!({"spec": {"restartPolicy": policy}, "status": {"containerStatuses":
                 [{"name": "c", "state": {"terminated": {"exitCode": code}}}]}});
             let new = json!({"spec": {"restartPolicy": policy}, "status": {"containerStatuses":
@@ -367,10 +367,10 @@ mod tests {
         };
         assert_eq!(
             (
-                of("Always", 0),
-                of("OnFailure", 1),
-                of("OnFailure", 0),
-                of("Never", 1)
+                restart_errors("Always", 0),
+                restart_errors("OnFailure", 1),
+                restart_errors("OnFailure", 0),
+                restart_errors("Never", 1)
             ),
             (0, 0, 1, 1)
         );

@@ -131,7 +131,7 @@ mod tests {
 
     #[test]
     fn scopes_fit_the_resources_and_their_operators() {
-        let of = |hard: &str, scope: &str, operator: &str, values: Value| {
+        let scope_errors = |hard: &str, scope: &str, operator: &str, values: Value| {
             let expression = json!({"scopeName": scope, "operator": operator, "values": values});
             let spec =
                 json!({"hard": {hard: "1"}, "scopeSelector": {"matchExpressions": [expression]}});
@@ -143,9 +143,9 @@ mod tests {
                 .map(|f| f.trim_start_matches(start).to_owned());
             found.collect::<Vec<String>>()
         };
-        assert!(of("cpu", "PriorityClass", "In", json!(["high"])).is_empty());
+        assert!(scope_errors("cpu", "PriorityClass", "In", json!(["high"])).is_empty());
         assert!(
-            of(
+            scope_errors(
                 "count/widgets.example.com",
                 "BestEffort",
                 "Exists",
@@ -153,19 +153,25 @@ mod tests {
             )
             .is_empty()
         );
-        assert_eq!(of("cpu", "BestEffort", "Exists", json!([])), [""]);
+        assert_eq!(scope_errors("cpu", "BestEffort", "Exists", json!([])), [""]);
         assert_eq!(
-            of("pods", "VolumeAttributesClass", "Exists", json!([])),
+            scope_errors("pods", "VolumeAttributesClass", "Exists", json!([])),
             [""]
         );
-        assert_eq!(of("pods", "BestEffort", "In", json!(["x"])), [".operator"]);
-        assert_eq!(of("pods", "PriorityClass", "NotIn", json!([])), [".values"]);
         assert_eq!(
-            of("pods", "PriorityClass", "Exists", json!(["x"])),
+            scope_errors("pods", "BestEffort", "In", json!(["x"])),
+            [".operator"]
+        );
+        assert_eq!(
+            scope_errors("pods", "PriorityClass", "NotIn", json!([])),
             [".values"]
         );
         assert_eq!(
-            of("pods", "Unknown", "Like", json!([])),
+            scope_errors("pods", "PriorityClass", "Exists", json!(["x"])),
+            [".values"]
+        );
+        assert_eq!(
+            scope_errors("pods", "Unknown", "Like", json!([])),
             [".scopeName", ".operator"]
         );
     }

@@ -58,8 +58,8 @@ pub(super) fn allocate(cx: &Context<'_>, object: &mut Value, old: Option<&Value>
             taken.add(s);
         }
     });
-    let had = old.map_or(&[][..], |o| list(o, &["spec", "clusterIPs"]));
-    allocate_cluster_ips(cx, &mut errors, spec, &ranges, &taken, had);
+    let old_ips = old.map_or(&[][..], |o| list(o, &["spec", "clusterIPs"]));
+    allocate_cluster_ips(cx, &mut errors, spec, &ranges, &taken, old_ips);
     if errors.is_empty() {
         allocate_node_ports(cx, &mut errors, spec, &mut taken);
     }
@@ -116,7 +116,7 @@ fn needs_no_allocation(spec: &Value, old: &Value) -> bool {
         all.push(int(v, &["healthCheckNodePort"]).unwrap_or_default());
         all
     };
-    let had = ports(old);
+    let old_ports = ports(old);
     let mut ports_settled = ports(spec).into_iter();
     let health = needs_health_check_port(spec);
     let count = list(spec, &["ports"]).len();
@@ -127,10 +127,16 @@ fn needs_no_allocation(spec: &Value, old: &Value) -> bool {
             if n == 0 {
                 !needs_node_ports(spec)
             } else {
-                had.contains(&n)
+                old_ports.contains(&n)
             }
         })
-        && ports_settled.all(|n| if n == 0 { !health } else { had.contains(&n) })
+        && ports_settled.all(|n| {
+            if n == 0 {
+                !health
+            } else {
+                old_ports.contains(&n)
+            }
+        })
 }
 
 fn needs_node_ports(spec: &Value) -> bool {
@@ -158,14 +164,14 @@ pub(crate) fn is_reservation(object: &Value) -> bool {
     managed_by != "ipallocator.k8s.io"
 }
 
-/// Allocates an address in each of the Service's families. Addresses in `had` are kept, even if their range was deleted.
+/// Allocates an address in each of the Service's families. Addresses in `old_ips` are kept, even if their range was deleted.
 fn allocate_cluster_ips(
     cx: &Context<'_>,
     errors: &mut Errors,
     spec: &mut Value,
     ranges: &[IpNet],
     taken: &Allocated,
-    had: &[Value],
+    old_ips: &[Value],
 ) {
     if is_headless(spec) {
         return;
@@ -188,7 +194,7 @@ fn allocate_cluster_ips(
     let mut ips = requested.clone();
     for text in requested
         .iter()
-        .filter(|ip| !had.contains(ip))
+        .filter(|ip| !old_ips.contains(ip))
         .filter_map(Value::as_str)
     {
         let why = match text.parse::<IpAddr>() {
@@ -200,9 +206,12 @@ fn allocate_cluster_ips(
         };
         return errors.push(refuse(format!("failed to allocate IP {text}: {why}")));
     }
-    for family in ip_families::of(spec).into_iter().skip(requested.len()) {
-        let mut of_family = ranges.iter().filter(|r| r.family() == family);
-        let Some(ip) = of_family.find_map(|r| find_free_ip(r, &is_free)) else {
+    for family in ip_families::from_spec(spec)
+        .into_iter()
+        .skip(requested.len())
+    {
+        let mut family_ranges = ranges.iter().filter(|r| r.family() == family);
+        let Some(ip) = family_ranges.find_map(|r| find_free_ip(r, &is_free)) else {
             return errors.push(refuse(
                 "failed to allocate a serviceIP: range is full".into(),
             ));
@@ -326,7 +335,7 @@ fn find_free_port(
 type HasField = fn(&Value) -> bool;
 
 /// Fields that only some types of Services have.
-const OF_SOME_TYPES: [(&str, HasField); 8] = [
+const TYPE_SPECIFIC_FIELDS: [(&str, HasField); 8] = [
     ("clusterIP", needs_cluster_ip),
     ("clusterIPs", needs_cluster_ip),
     ("ipFamilies", needs_cluster_ip),
@@ -339,26 +348,26 @@ const OF_SOME_TYPES: [(&str, HasField); 8] = [
 
 /// Restores allocations that the update omits, and releases allocations that the new type does not need.
 pub(super) fn restore_allocations(new: &mut Value, old: &Value) {
-    let (Some(spec), Some(was)) = (object_mut(new, "spec"), old.get("spec")) else {
+    let (Some(spec), Some(old_spec)) = (object_mut(new, "spec"), old.get("spec")) else {
         return;
     };
     // Clients may change the type alone: fields that the new type does not have are removed, unless they were changed as well.
-    for (key, has) in OF_SOME_TYPES {
-        if has(was) && !has(spec) && semantically_equal(spec.get(key), was.get(key)) {
+    for (key, has) in TYPE_SPECIFIC_FIELDS {
+        if has(old_spec) && !has(spec) && semantically_equal(spec.get(key), old_spec.get(key)) {
             remove(spec, key);
         }
     }
     if needs_cluster_ip(spec) {
-        restore_address(spec, was);
+        restore_address(spec, old_spec);
     }
-    if needs_node_ports(spec) && needs_node_ports(was) {
-        restore_node_ports(spec, was);
+    if needs_node_ports(spec) && needs_node_ports(old_spec) {
+        restore_node_ports(spec, old_spec);
     } else if !matches!(text(spec, &["type"]), "NodePort" | "LoadBalancer") {
-        release_node_ports(spec, was);
+        release_node_ports(spec, old_spec);
     }
     if needs_health_check_port(spec) && int(spec, &["healthCheckNodePort"]).unwrap_or_default() == 0
     {
-        restore(spec, was, "healthCheckNodePort");
+        restore(spec, old_spec, "healthCheckNodePort");
     }
     if !is_load_balancer(spec) {
         map_mut(new, &["status"]).insert("loadBalancer".into(), json!({}));
@@ -366,25 +375,25 @@ pub(super) fn restore_allocations(new: &mut Value, old: &Value) {
 }
 
 /// Keeps the old cluster IP if the request has none. If only `clusterIP` is set, `clusterIPs` follows it.
-fn restore_address(spec: &mut Value, was: &Value) {
+fn restore_address(spec: &mut Value, old_spec: &Value) {
     let ip = text(spec, &["clusterIP"]).to_owned();
-    if !needs_cluster_ip(was) {
+    if !needs_cluster_ip(old_spec) {
         if !ip.is_empty() && list(spec, &["clusterIPs"]).is_empty() {
             map_mut(spec, &[]).insert("clusterIPs".into(), json!([ip]));
         }
         return;
     }
-    let old_ip = text(was, &["clusterIP"]);
+    let old_ip = text(old_spec, &["clusterIP"]);
     if ip.is_empty() {
-        restore(spec, was, "clusterIP");
+        restore(spec, old_spec, "clusterIP");
         if list(spec, &["clusterIPs"]).is_empty() {
-            restore(spec, was, "clusterIPs");
+            restore(spec, old_spec, "clusterIPs");
         }
     } else if list(spec, &["clusterIPs"]).is_empty()
-        || (ip != old_ip && semantically_equal(spec.get("clusterIPs"), was.get("clusterIPs")))
+        || (ip != old_ip && semantically_equal(spec.get("clusterIPs"), old_spec.get("clusterIPs")))
     {
         let ips = if ip == old_ip {
-            was["clusterIPs"].clone()
+            old_spec["clusterIPs"].clone()
         } else {
             json!([ip])
         };
@@ -392,14 +401,14 @@ fn restore_address(spec: &mut Value, was: &Value) {
     }
     for key in ["ipFamilies", "ipFamilyPolicy"] {
         if semantically_equal(spec.get(key), None) {
-            restore(spec, was, key);
+            restore(spec, old_spec, key);
         }
     }
 }
 
 /// Keeps the old node port of each port that has none in the request.
-fn restore_node_ports(spec: &mut Value, was: &Value) {
-    let had = list(was, &["ports"]);
+fn restore_node_ports(spec: &mut Value, old_spec: &Value) {
+    let old_ports = list(old_spec, &["ports"]);
     let used: Vec<i64> = list(spec, &["ports"])
         .iter()
         .filter_map(|p| int(p, &["nodePort"]))
@@ -412,7 +421,7 @@ fn restore_node_ports(spec: &mut Value, was: &Value) {
             semantically_equal(p.get("port"), q.get("port"))
                 && semantically_equal(p.get("protocol"), q.get("protocol"))
         };
-        let old = had
+        let old = old_ports
             .iter()
             .find(alike)
             .and_then(|q| int(q, &["nodePort"]))
@@ -423,13 +432,13 @@ fn restore_node_ports(spec: &mut Value, was: &Value) {
     }
 }
 
-fn release_node_ports(spec: &mut Value, was: &Value) {
-    let had: Vec<i64> = list(was, &["ports"])
+fn release_node_ports(spec: &mut Value, old_spec: &Value) {
+    let old_node_ports: Vec<i64> = list(old_spec, &["ports"])
         .iter()
         .filter_map(|p| int(p, &["nodePort"]))
         .collect();
     for p in items_mut(spec, "ports") {
-        if int(p, &["nodePort"]).is_some_and(|n| had.contains(&n)) {
+        if int(p, &["nodePort"]).is_some_and(|n| old_node_ports.contains(&n)) {
             remove(p, "nodePort");
         }
     }

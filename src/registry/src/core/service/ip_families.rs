@@ -41,8 +41,9 @@ impl ServiceRanges {
                 all.extend(nets.map(|n| (name(c).to_owned(), is_deleting, n)));
             });
         all.sort_by_key(|(name, ..)| (name != "kubernetes", name.clone()));
-        let of_first = all.iter().take_while(|(name, ..)| *name == all[0].0);
-        let Some(families) = DualStack::first_of_each(of_first.map(|(.., n)| n.family())) else {
+        let default_ranges = all.iter().take_while(|(name, ..)| *name == all[0].0);
+        let Some(families) = DualStack::first_of_each(default_ranges.map(|(.., n)| n.family()))
+        else {
             return ServiceRanges {
                 families: DEFAULT_RANGE.family().into(),
                 ranges: vec![DEFAULT_RANGE],
@@ -57,21 +58,21 @@ impl ServiceRanges {
 }
 
 /// The valid items of `ipFamilies`.
-pub(super) fn of(spec: &Value) -> Vec<IpFamily> {
+pub(super) fn from_spec(spec: &Value) -> Vec<IpFamily> {
     let all = list(spec, &["ipFamilies"]).iter();
     all.filter_map(|f| f.as_str()?.parse().ok()).collect()
 }
 
-/// Sets `ipFamilyPolicy` and `ipFamilies` of a valid spec in a cluster with these families. `was` is the spec before an update.
+/// Sets `ipFamilyPolicy` and `ipFamilies` of a valid spec in a cluster with these families. `old_spec` is the spec before an update.
 pub(super) fn assign(
     errors: &mut Errors,
     cluster: DualStack<IpFamily>,
     spec: &mut Value,
-    was: Option<&Value>,
+    old_spec: Option<&Value>,
 ) {
-    let was = was.filter(|was| needs_cluster_ip(was));
+    let old_spec = old_spec.filter(|old_spec| needs_cluster_ip(old_spec));
     let is_same = |spec: &Value, key: &str| {
-        was.is_some_and(|was| semantically_equal(spec.get(key), was.get(key)))
+        old_spec.is_some_and(|old_spec| semantically_equal(spec.get(key), old_spec.get(key)))
     };
     // An unrelated update does not add a second family to a `PreferDualStack` Service after the cluster has become dual-stack.
     let keys = ["type", "ipFamilyPolicy", "clusterIPs", "ipFamilies"];
@@ -92,12 +93,12 @@ pub(super) fn assign(
     let refuse_policy =
         |why: &str| Error::invalid(&at.child("ipFamilyPolicy"), policy.as_str(), why);
     for (key, item) in LISTS {
-        let (count, had) = (
+        let (count, old_count) = (
             list(spec, &[key]).len(),
-            was.map_or(0, |was| list(was, &[key]).len()),
+            old_spec.map_or(0, |old_spec| list(old_spec, &[key]).len()),
         );
         if policy != SINGLE {
-            if (1..had).contains(&count) {
+            if (1..old_count).contains(&count) {
                 errors.push(refuse_policy(&format!(
                     "must be 'SingleStack' to release the secondary {item}"
                 )));
@@ -114,7 +115,7 @@ pub(super) fn assign(
             errors.push(refuse_policy(&format!("must be 'RequireDualStack' or 'PreferDualStack' when multiple {items} are specified")));
         }
     }
-    let mut families = of(spec);
+    let mut families = from_spec(spec);
     let ips = list(spec, &["clusterIPs"]);
     for (i, ip) in ips.iter().enumerate().skip(families.len()) {
         match ip
@@ -175,7 +176,7 @@ pub(super) fn validate(errors: &mut Errors, spec: &Value) {
             "may specify no more than one IP for each IP family",
         ));
     }
-    for (i, (ip, family)) in ips.iter().zip(of(spec)).enumerate() {
+    for (i, (ip, family)) in ips.iter().zip(from_spec(spec)).enumerate() {
         if ip.family() != family {
             errors.push(Error::invalid(
                 &at.index(i),
@@ -258,11 +259,14 @@ mod tests {
         let spec = &object["spec"];
         let ips = list(spec, &["clusterIPs"]);
         assert_eq!(spec["clusterIP"], ips[0]);
-        let of_ips = ips.iter().map(|ip| ip.as_str()?.parse::<IpAddr>().ok());
-        if let Some(ips) = of_ips.collect::<Option<Vec<IpAddr>>>() {
-            assert_eq!(ips.iter().map(IpAddr::family).collect::<Vec<_>>(), of(spec));
+        let addresses = ips.iter().map(|ip| ip.as_str()?.parse::<IpAddr>().ok());
+        if let Some(ips) = addresses.collect::<Option<Vec<IpAddr>>>() {
+            assert_eq!(
+                ips.iter().map(IpAddr::family).collect::<Vec<_>>(),
+                from_spec(spec)
+            );
         }
-        DualStack::first_of_each(of(spec))
+        DualStack::first_of_each(from_spec(spec))
             .expect("a family")
             .to_string()
     }

@@ -8,7 +8,7 @@ use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
 use super::{HEADLESS, ip_families, is_externally_accessible, is_headless, needs_cluster_ip};
-use crate::fields::{member, semantically_equal};
+use crate::fields::{get_field, semantically_equal};
 use crate::validation::{
     Errors, PORT_RANGE, add_invalid, is_port, port_name, validate_cidr, validate_ip,
     validate_labels,
@@ -171,7 +171,7 @@ fn validate_session_affinity(errors: &mut Errors, at: &Path, spec: &Value) {
             }
         }
         "None" => {
-            if member(spec, "sessionAffinityConfig").is_some() {
+            if get_field(spec, "sessionAffinityConfig").is_some() {
                 let why = "must not be set when session affinity is None";
                 errors.push(Error::forbidden(&at.child("sessionAffinityConfig"), why));
             }
@@ -217,7 +217,7 @@ fn validate_cluster_ips(errors: &mut Errors, at: &Path, spec: &Value, kind: &str
     }
     ip_families::validate(errors, spec);
     let policies = ["PreferDualStack", "RequireDualStack", "SingleStack"];
-    if let Some(p) = member(spec, "ipFamilyPolicy").and_then(Value::as_str)
+    if let Some(p) = get_field(spec, "ipFamilyPolicy").and_then(Value::as_str)
         && !policies.contains(&p)
     {
         errors.push(Error::not_supported(
@@ -260,14 +260,14 @@ fn validate_load_balancer(errors: &mut Errors, at: &Path, spec: &Value, kind: &s
         errors.push(Error::forbidden(&at.child("loadBalancerSourceRanges"), why));
     }
     for key in ["allocateLoadBalancerNodePorts", "loadBalancerClass"] {
-        if !is_balancer && member(spec, key).is_some() {
+        if !is_balancer && get_field(spec, key).is_some() {
             errors.push(Error::forbidden(
                 &at.child(key),
                 "may only be used when `type` is 'LoadBalancer'",
             ));
         }
     }
-    if is_balancer && member(spec, "allocateLoadBalancerNodePorts").is_none() {
+    if is_balancer && get_field(spec, "allocateLoadBalancerNodePorts").is_none() {
         errors.push(Error::required(
             &at.child("allocateLoadBalancerNodePorts"),
             "",
@@ -327,7 +327,7 @@ fn validate_traffic_policies(errors: &mut Errors, at: &Path, spec: &Value) {
         errors.push(Error::invalid(&at.child("healthCheckNodePort"), n, why));
     }
     let path = at.child("internalTrafficPolicy");
-    match member(spec, "internalTrafficPolicy").and_then(Value::as_str) {
+    match get_field(spec, "internalTrafficPolicy").and_then(Value::as_str) {
         None if needs_cluster_ip(spec) => errors.push(Error::required(&path, "")),
         Some(p) if !policies.contains(&p) => errors.push(Error::not_supported(&path, p, &policies)),
         _ => {}
@@ -338,12 +338,12 @@ fn validate_traffic_policies(errors: &mut Errors, at: &Path, spec: &Value) {
 pub(super) fn validate_update(new: &Value, old: &Value) -> Errors {
     let mut errors = Errors::new();
     let at = Path::new("spec");
-    let (spec, was) = (&new["spec"], &old["spec"]);
-    if needs_cluster_ip(was) && needs_cluster_ip(spec) {
-        let (ips, had) = (list(spec, &["clusterIPs"]), list(was, &["clusterIPs"]));
+    let (spec, old_spec) = (&new["spec"], &old["spec"]);
+    if needs_cluster_ip(old_spec) && needs_cluster_ip(spec) {
+        let (ips, old_ips) = (list(spec, &["clusterIPs"]), list(old_spec, &["clusterIPs"]));
         // The second address can be added and released.
-        let is_changed = |i: &usize| ips.get(*i) != had.get(*i) && (*i == 0 || *i < ips.len());
-        for i in (0..had.len()).filter(is_changed) {
+        let is_changed = |i: &usize| ips.get(*i) != old_ips.get(*i) && (*i == 0 || *i < ips.len());
+        for i in (0..old_ips.len()).filter(is_changed) {
             errors.push(Error::invalid(
                 &at.child("clusterIPs").index(i),
                 ips.to_vec(),
@@ -352,9 +352,9 @@ pub(super) fn validate_update(new: &Value, old: &Value) -> Errors {
         }
         let family = |v| list(v, &["ipFamilies"]).first();
         if !is_headless(spec)
-            && family(was).is_some()
+            && family(old_spec).is_some()
             && family(spec).is_some()
-            && family(was) != family(spec)
+            && family(old_spec) != family(spec)
         {
             let families = list(spec, &["ipFamilies"]).to_vec();
             errors.push(Error::invalid(
@@ -364,10 +364,10 @@ pub(super) fn validate_update(new: &Value, old: &Value) -> Errors {
             ));
         }
     }
-    let class = |v: &Value| member(v, "loadBalancerClass").cloned();
-    if text(was, &["type"]) == "LoadBalancer"
+    let class = |v: &Value| get_field(v, "loadBalancerClass").cloned();
+    if text(old_spec, &["type"]) == "LoadBalancer"
         && text(spec, &["type"]) == "LoadBalancer"
-        && class(was) != class(spec)
+        && class(old_spec) != class(spec)
     {
         let why = "may not change once set";
         errors.push(Error::invalid(
@@ -409,7 +409,7 @@ mod tests {
     use super::*;
     use crate::testing::fields;
 
-    fn of(change: Value) -> Vec<String> {
+    fn error_fields(change: Value) -> Vec<String> {
         let mut o = json!({"spec": {"type": "NodePort", "sessionAffinity": "None", "internalTrafficPolicy": "Cluster",
             "externalTrafficPolicy": "Local", "ports": [{"name": "a", "port": 80, "protocol": "TCP"}]}});
         o["spec"]
@@ -421,36 +421,36 @@ mod tests {
 
     #[test]
     fn invalid_fields_are_reported() {
-        assert!(of(json!({})).is_empty());
-        assert_eq!(of(json!({"ports": []})), ["spec.ports"]);
+        assert!(error_fields(json!({})).is_empty());
+        assert_eq!(error_fields(json!({"ports": []})), ["spec.ports"]);
         assert_eq!(
-            of(json!({"type": "Nope", "internalTrafficPolicy": null})),
+            error_fields(json!({"type": "Nope", "internalTrafficPolicy": null})),
             ["spec.type", "spec.externalTrafficPolicy"]
         );
         assert_eq!(
-            of(json!({"clusterIP": "None", "clusterIPs": ["None"]})),
+            error_fields(json!({"clusterIP": "None", "clusterIPs": ["None"]})),
             ["spec.clusterIPs[0]"]
         );
         assert_eq!(
-            of(json!({"clusterIP": "x", "clusterIPs": ["x"]})),
+            error_fields(json!({"clusterIP": "x", "clusterIPs": ["x"]})),
             ["spec.clusterIPs[0]"]
         );
         assert_eq!(
-            of(json!({"sessionAffinity": "x"})),
+            error_fields(json!({"sessionAffinity": "x"})),
             ["spec.sessionAffinity"]
         );
         let two = |b: Value| json!({"ports": [{"name": "a", "port": 80, "protocol": "TCP"}, b]});
         assert_eq!(
-            of(two(json!({"port": 81, "protocol": "TCP"}))),
+            error_fields(two(json!({"port": 81, "protocol": "TCP"}))),
             ["spec.ports[1].name"]
         );
         assert_eq!(
-            of(two(json!({"name": "b", "port": 80, "protocol": "TCP"}))),
+            error_fields(two(json!({"name": "b", "port": 80, "protocol": "TCP"}))),
             ["spec.ports[1]"]
         );
-        assert!(of(two(json!({"name": "b", "port": 80, "protocol": "UDP"}))).is_empty());
+        assert!(error_fields(two(json!({"name": "b", "port": 80, "protocol": "UDP"}))).is_empty());
         assert_eq!(
-            of(json!({"ports": [{"port": 70000, "targetPort": 70000, "protocol": "x"}]})),
+            error_fields(json!({"ports": [{"port": 70000, "targetPort": 70000, "protocol": "x"}]})),
             [
                 "spec.ports[0].port",
                 "spec.ports[0].protocol",

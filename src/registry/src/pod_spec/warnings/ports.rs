@@ -102,7 +102,7 @@ mod tests {
     #[test]
     fn ports_collide_across_containers() {
         let port = |host: i64, ip: &str| json!({"containerPort": 80, "protocol": "TCP", "hostPort": host, "hostIP": ip});
-        let of = |a: Value, b: Value| {
+        let warnings_of = |a: Value, b: Value| {
             let mut out = Vec::new();
             let spec = json!({"containers": [{"ports": [a]}, {"ports": [b]}]});
             add_warnings(&mut out, &Path::new("spec"), &spec);
@@ -111,17 +111,17 @@ mod tests {
         let start = "spec.containers[1].ports[0]: ";
         let end = "port definition with spec.containers[0].ports[0]";
         assert_eq!(
-            of(port(0, ""), port(0, "")),
+            warnings_of(port(0, ""), port(0, "")),
             [format!("{start}duplicate {end}")]
         );
         assert_eq!(
-            of(port(0, ""), port(8, "")),
+            warnings_of(port(0, ""), port(8, "")),
             [format!("{start}overlapping {end}")]
         );
         assert_eq!(
-            of(port(8, ""), port(8, "::1")),
+            warnings_of(port(8, ""), port(8, "::1")),
             [format!("{start}dangerously ambiguous {end}")]
         );
-        assert!(of(port(8, ""), port(9, "")).is_empty());
+        assert!(warnings_of(port(8, ""), port(9, "")).is_empty());
     }
 }

@@ -5,7 +5,7 @@ use kontiki_api::names;
 use kontiki_api::object::{int, is_true, list, text};
 use serde_json::Value;
 
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::resource::validation::{
     ITEMS_MAX, TAINT_EFFECTS, attribute_name, items, unique_items, validate_name, validate_opaque,
     validate_selectors,
@@ -29,7 +29,7 @@ pub(in crate::resource) fn validate_spec(
     for (at, request) in unique_items(errors, &at, (devices, "requests"), ITEMS_MAX, &["name"]) {
         validate_name(errors, &at, (request, "name"), names::dns1123_label);
         match (
-            member(request, "exactly"),
+            get_field(request, "exactly"),
             list(request, &["firstAvailable"]),
         ) {
             (None, []) => {
@@ -57,7 +57,9 @@ pub(in crate::resource) fn validate_spec(
     for (at, constraint) in items(errors, &at, (devices, "constraints"), ITEMS_MAX) {
         validate_references(errors, &at, constraint, spec);
         let keys = ["matchAttribute", "distinctAttribute"].into_iter();
-        let keys: Vec<&str> = keys.filter(|k| member(constraint, k).is_some()).collect();
+        let keys: Vec<&str> = keys
+            .filter(|k| get_field(constraint, k).is_some())
+            .collect();
         let [key] = keys[..] else {
             let why = r#"exactly one of "matchAttribute" or "distinctAttribute" is required"#;
             errors.push(Error::required(&at, why));

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::spec::{validate_admin_access, validate_reference, validate_references};
 use crate::conditions::validate_conditions;
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::pod_spec::affinity::validate_node_selector;
 use crate::resource::validation::{
     ITEMS_MAX, driver_name, items, pool_name, unique_items, validate_binding_conditions,
@@ -63,7 +63,7 @@ pub(super) fn validate_status(cx: &Context<'_>, new: &Value, old: &Value) -> Err
             validate_name(errors, at, (consumer, key), |_| Vec::new());
         }
     }
-    let allocation = member(status, "allocation");
+    let allocation = get_field(status, "allocation");
     let is_deleted = get(new, &["metadata", "deletionTimestamp"]).is_some_and(|t| !t.is_null());
     let before = list(old, &["status", "reservedFor"]);
     if !consumers.is_empty() && allocation.is_none() {
@@ -77,7 +77,7 @@ pub(super) fn validate_status(cx: &Context<'_>, new: &Value, old: &Value) -> Err
         let why = "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set";
         errors.push(Error::forbidden(&at.child("reservedFor"), why));
     }
-    match (allocation, member(&old["status"], "allocation")) {
+    match (allocation, get_field(&old["status"], "allocation")) {
         (Some(a), Some(old)) => {
             validate_immutable(errors, &at.child("allocation"), Some(a), Some(old));
         }
@@ -111,7 +111,7 @@ fn validate_allocation(
     allocation: &Value,
     spec: &Value,
 ) {
-    if let Some(selector) = member(allocation, "nodeSelector") {
+    if let Some(selector) = get_field(allocation, "nodeSelector") {
         validate_node_selector(errors, &at.child("nodeSelector"), selector);
     }
     let (at, devices) = (at.child("devices"), &allocation["devices"]);
@@ -127,7 +127,7 @@ fn validate_allocation(
         validate_name(errors, &at, (result, "device"), names::dns1123_label);
         validate_binding_conditions(errors, &at, result);
         validate_admin_access(errors, cx, &at, result);
-        if member(result, "shareID").is_some() {
+        if get_field(result, "shareID").is_some() {
             validate_name(errors, &at, (result, "shareID"), normalized_uuid);
         }
     }
@@ -159,7 +159,7 @@ fn validate_device_status(errors: &mut Errors, at: &Path, device: &Value) {
             list(device, &["conditions"]),
         );
     }
-    if let Some(data) = member(device, "data") {
+    if let Some(data) = get_field(device, "data") {
         validate_driver_data(errors, &at.child("data"), data);
     }
     let (at, network) = (at.child("networkData"), &device["networkData"]);

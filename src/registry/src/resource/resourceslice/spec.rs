@@ -5,7 +5,7 @@ use kontiki_api::object::{int, is_true, list, text};
 use kontiki_api::{Quantity, names};
 use serde_json::{Map, Value};
 
-use crate::fields::member;
+use crate::fields::get_field;
 use crate::pod_spec::affinity::validate_node_selector;
 use crate::resource::validation::{
     ITEMS_MAX, TAINT_EFFECTS, attribute_name, driver_name, items, pool_name, unique_items,
@@ -70,7 +70,7 @@ pub(super) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
         let own = &NODE_SELECTIONS[..3];
         if is_true(spec, &["perDeviceNodeSelection"]) {
             validate_node_selection(errors, &at, device, own);
-        } else if own.iter().any(|key| member(device, key).is_some()) {
+        } else if own.iter().any(|key| get_field(device, key).is_some()) {
             let why = "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to true in the \
                        ResourceSlice spec";
             errors.push(Error::invalid(&at, Value::Null, why));
@@ -90,7 +90,7 @@ pub(super) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
 fn validate_node_selection(errors: &mut Errors, at: &Path, parent: &Value, keys: &[&str]) {
     let set: Vec<(&str, &Value)> = keys
         .iter()
-        .filter_map(|k| Some((*k, member(parent, k)?)))
+        .filter_map(|k| Some((*k, get_field(parent, k)?)))
         .collect();
     for (key, value) in &set {
         let at = at.child(key);
@@ -164,7 +164,7 @@ fn validate_device(errors: &mut Errors, at: &Path, device: &Value) {
         let policy_at = at.child("requestPolicy");
         match (
             quantity(&capacity["value"]),
-            member(capacity, "requestPolicy"),
+            get_field(capacity, "requestPolicy"),
         ) {
             (None, _) => errors.push(Error::required(&at.child("value"), "")),
             (_, None) => {}
@@ -204,7 +204,7 @@ fn validate_device(errors: &mut Errors, at: &Path, device: &Value) {
 fn validate_attribute(errors: &mut Errors, at: &Path, attribute: &Value) {
     let values = ["bool", "int", "string", "version"].into_iter();
     if values
-        .filter(|key| member(attribute, key).is_some())
+        .filter(|key| get_field(attribute, key).is_some())
         .count()
         != 1
     {
@@ -238,7 +238,7 @@ fn quantity(value: &Value) -> Option<Quantity> {
 
 fn validate_policy(errors: &mut Errors, at: &Path, policy: &Value, capacity: Quantity) {
     let values = unique_items(errors, at, (policy, "validValues"), VALID_VALUES_MAX, &[]);
-    let range = member(policy, "validRange");
+    let range = get_field(policy, "validRange");
     let key = match (values.is_empty(), range) {
         (true, None) => return,
         (true, Some(_)) => "validRange",

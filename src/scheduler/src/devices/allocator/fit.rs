@@ -50,11 +50,11 @@ fn consumption(requested: Option<Amount>, capacity: &DeviceCapacity) -> Option<A
 
 /// The amount of a counter that a device consumes.
 fn counted(device: &Device, set: &str, counter: &str) -> Quantity {
-    let of_set = device
+    let set_consumption = device
         .consumes_counters
         .iter()
         .find(|c| c.counter_set == set);
-    let counter = of_set.and_then(|c| c.counters.get(counter));
+    let counter = set_consumption.and_then(|c| c.counters.get(counter));
     counter.map_or(Quantity::ZERO, |c| c.value.0)
 }
 
@@ -131,13 +131,13 @@ impl Search<'_> {
         }
         for (name, capacity) in &device.capacity {
             let amount = consumption(requested.get(name).copied(), capacity)?;
-            let of_others = c.used.and_then(|u| u.consumed.get(name)).copied();
+            let used_by_others = c.used.and_then(|u| u.consumed.get(name)).copied();
             let picked = self
                 .picks_of(candidate)
                 .filter_map(|p| p.consumed.get(name));
             let sum = picked
                 .map(|a| a.0)
-                .chain(of_others)
+                .chain(used_by_others)
                 .fold(amount.0, |a, b| a + b);
             if sum > capacity.value.0 {
                 return None;

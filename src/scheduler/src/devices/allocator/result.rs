@@ -11,8 +11,8 @@ use super::{Alternative, Pick, Search};
 
 impl Search<'_> {
     pub(super) fn result(&self, claim: usize, node: &ObjectMeta) -> AllocationResult {
-        let of_claim = |p: &&Pick| self.alternatives[p.alternative].claim == claim;
-        let picks: Vec<&Pick> = self.picks.iter().filter(of_claim).collect();
+        let is_for_claim = |p: &&Pick| self.alternatives[p.alternative].claim == claim;
+        let picks: Vec<&Pick> = self.picks.iter().filter(is_for_claim).collect();
         AllocationResult {
             devices: AllocatedDevices {
                 results: picks.iter().map(|p| self.allocated(p)).collect(),

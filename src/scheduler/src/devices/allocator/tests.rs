@@ -11,8 +11,8 @@ fn view<T: DeserializeOwned>(object: &Value) -> Arc<T> {
 }
 
 fn merged(mut object: Value, more: &Value) -> Value {
-    let members = more.as_object().expect("an object").clone();
-    object.as_object_mut().expect("an object").extend(members);
+    let entries = more.as_object().expect("an object").clone();
+    object.as_object_mut().expect("an object").extend(entries);
     object
 }
 
@@ -38,13 +38,13 @@ fn selecting(expression: &str) -> Value {
     json!({"selectors": [{"cel": {"expression": expression}}]})
 }
 
-struct Cluster {
+struct DeviceCluster {
     objects: DeviceObjects,
     claims: usize,
 }
 
-impl Cluster {
-    fn new(slices: &[Value]) -> Cluster {
+impl DeviceCluster {
+    fn new(slices: &[Value]) -> DeviceCluster {
         let mut objects = DeviceObjects::default();
         let config = json!([{"opaque": {"driver": "d.io", "parameters": {"of": "class"}}}]);
         let class = json!({"metadata": {"name": "any"}, "spec": {"config": config}});
@@ -52,7 +52,7 @@ impl Cluster {
         for slice in slices {
             objects.set_slice(&view(slice), false);
         }
-        Cluster { objects, claims: 0 }
+        DeviceCluster { objects, claims: 0 }
     }
 
     /// Allocates a claim with this `spec.devices` on the node `n`, and stores it.
@@ -90,7 +90,7 @@ const NONE: &str = "cannot allocate all claims";
 
 #[test]
 fn devices_are_allocated_once_and_again_after_their_claim_is_gone() {
-    let mut c = Cluster::new(&[slice("s", &devices(&[0, 0, 1]))]);
+    let mut c = DeviceCluster::new(&[slice("s", &devices(&[0, 0, 1]))]);
     assert_eq!(
         c.outcome(&selecting("device.attributes['d.io'].numa == 1")),
         "r=d2"
@@ -108,7 +108,7 @@ fn devices_are_allocated_once_and_again_after_their_claim_is_gone() {
 
 #[test]
 fn the_search_goes_back_for_constraints_and_later_requests() {
-    let mut c = Cluster::new(&[slice("s", &devices(&[0, 1, 1, 2, 2, 3]))]);
+    let mut c = DeviceCluster::new(&[slice("s", &devices(&[0, 1, 1, 2, 2, 3]))]);
     let two = [exactly("a", &json!({})), exactly("b", &json!({}))];
     let constrained = |constraint: Value| json!({"requests": two, "constraints": [constraint]});
     let matching = constrained(json!({"matchAttribute": "d.io/numa"}));
@@ -123,7 +123,7 @@ fn the_search_goes_back_for_constraints_and_later_requests() {
         c.outcome_of(&constrained(json!({"matchAttribute": "other.io/numa"}))),
         NONE
     );
-    let mut c = Cluster::new(&[slice("s", &devices(&[0, 0, 1]))]);
+    let mut c = DeviceCluster::new(&[slice("s", &devices(&[0, 0, 1]))]);
     assert_eq!(
         c.outcome_of(&constrained(json!({"distinctAttribute": "d.io/numa"}))),
         "a=d0 b=d2"
@@ -132,7 +132,7 @@ fn the_search_goes_back_for_constraints_and_later_requests() {
 
 #[test]
 fn the_first_subrequest_that_fits_is_allocated_with_its_configuration() {
-    let mut c = Cluster::new(&[slice("s", &devices(&[0, 0]))]);
+    let mut c = DeviceCluster::new(&[slice("s", &devices(&[0, 0]))]);
     let sub = |name, count| json!({"name": name, "deviceClassName": "any", "count": count});
     let config =
         |request: &str| json!({"requests": [request], "opaque": {"parameters": {"of": request}}});
@@ -142,13 +142,13 @@ fn the_first_subrequest_that_fits_is_allocated_with_its_configuration() {
     }));
     let result =
         |device| json!({"request": "r/two", "driver": "d.io", "pool": "p", "device": device});
-    let of_claim = |request| merged(config(request), &json!({"source": "FromClaim"}));
-    let of_class = json!({"source": "FromClass", "requests": ["r/two"], "opaque": {"driver": "d.io", "parameters": {"of": "class"}}});
+    let claim_config = |request| merged(config(request), &json!({"source": "FromClaim"}));
+    let class_config = json!({"source": "FromClass", "requests": ["r/two"], "opaque": {"driver": "d.io", "parameters": {"of": "class"}}});
     let name = json!({"key": "metadata.name", "operator": "In", "values": ["n"]});
     assert_eq!(
         json!(claim.expect("two fit").status.allocation),
         json!({
-            "devices": {"results": [result("d0"), result("d1")], "config": [of_class, of_claim("r/two"), of_claim("r")]},
+            "devices": {"results": [result("d0"), result("d1")], "config": [class_config, claim_config("r/two"), claim_config("r")]},
             "nodeSelector": {"nodeSelectorTerms": [{"matchFields": [name]}]},
         })
     );
@@ -160,7 +160,7 @@ fn only_complete_and_valid_pools_of_the_newest_generation_are_used() {
         let pool = json!({"name": "p", "generation": generation, "resourceSliceCount": count});
         slice(name, &json!({"pool": pool, "devices": [{"name": device}]}))
     };
-    let mut c = Cluster::new(&[part("old", 1, 1, "old"), part("a", 2, 2, "a")]);
+    let mut c = DeviceCluster::new(&[part("old", 1, 1, "old"), part("a", 2, 2, "a")]);
     assert_eq!(c.outcome(&json!({})), NONE);
     let all = json!({"allocationMode": "All"});
     assert!(
@@ -184,7 +184,7 @@ fn an_allocation_selects_the_nodes_that_have_its_devices() {
         {"name": "anywhere", "allNodes": true}, {"name": "bound", "allNodes": true, "bindsToNode": true},
     ]);
     let spec = json!({"nodeName": null, "perDeviceNodeSelection": true, "devices": devices});
-    let mut c = Cluster::new(&[slice("s", &spec)]);
+    let mut c = DeviceCluster::new(&[slice("s", &spec)]);
     let mut next = || {
         let claim = c.allocate(&json!({"requests": [exactly("r", &json!({}))]}));
         claim.map(|c| json!(c.status.allocation)["nodeSelector"].clone())
@@ -203,7 +203,7 @@ fn an_allocation_selects_the_nodes_that_have_its_devices() {
 fn tainted_devices_need_a_toleration() {
     let device = |name, effect| json!({"name": name, "taints": [{"key": "hot", "effect": effect}]});
     let spec = json!({"devices": [device("a", "NoSchedule"), device("b", "None")]});
-    let mut c = Cluster::new(&[slice("s", &spec)]);
+    let mut c = DeviceCluster::new(&[slice("s", &spec)]);
     assert_eq!(c.outcome(&json!({})), "r=b");
     assert_eq!(c.outcome(&json!({})), NONE);
     assert_eq!(
@@ -229,10 +229,10 @@ fn partitions_share_the_counters_of_their_pool() {
         ),
         slice("devices", &json!({"pool": pool, "devices": parts})),
     ];
-    let mut c = Cluster::new(&slices);
+    let mut c = DeviceCluster::new(&slices);
     assert_eq!(c.outcome(&json!({"count": 2})), "r=left r=right");
     assert_eq!(c.outcome(&json!({})), NONE);
-    let mut c = Cluster::new(&slices);
+    let mut c = DeviceCluster::new(&slices);
     assert_eq!(c.outcome(&json!({})), "r=whole");
     assert_eq!(c.outcome(&json!({})), NONE);
 }
@@ -241,7 +241,7 @@ fn partitions_share_the_counters_of_their_pool() {
 fn shares_are_rounded_up_and_never_exceed_the_capacity() {
     let policy = json!({"default": "2", "validRange": {"min": "2", "step": "2", "max": "6"}});
     let device = json!({"name": "nic", "allowMultipleAllocations": true, "capacity": {"rate": {"value": "10", "requestPolicy": policy}}});
-    let mut c = Cluster::new(&[slice("s", &json!({"devices": [device]}))]);
+    let mut c = DeviceCluster::new(&[slice("s", &json!({"devices": [device]}))]);
     let mut share = |requests: Value| {
         let request = exactly("r", &json!({"capacity": {"requests": requests}}));
         let claim = c.allocate(&json!({"requests": [request]})).ok()?;
@@ -259,7 +259,7 @@ fn shares_are_rounded_up_and_never_exceed_the_capacity() {
 
 #[test]
 fn hopeless_searches_and_failing_selectors_end_with_a_reason() {
-    let mut c = Cluster::new(&[slice("s", &devices(&[0; 31]))]);
+    let mut c = DeviceCluster::new(&[slice("s", &devices(&[0; 31]))]);
     assert_eq!(c.outcome(&json!({"count": 32})), NONE);
     let halves = ["a", "b"].map(|name| exactly(name, &json!({"count": 16})));
     assert_eq!(
@@ -284,7 +284,7 @@ proptest! {
         numa in prop::collection::vec(0..3_i64, 1..9),
         steps in prop::collection::vec((1..4_usize, any::<bool>()), 1..10),
     ) {
-        let mut c = Cluster::new(&[slice("s", &devices(&numa))]);
+        let mut c = DeviceCluster::new(&[slice("s", &devices(&numa))]);
         let mut held: Vec<Arc<ResourceClaim>> = Vec::new();
         for (count, frees_oldest) in steps {
             if frees_oldest && !held.is_empty() {
