@@ -11,6 +11,7 @@ mod cluster;
 mod commands;
 mod config;
 mod control_plane;
+mod controller_runtime;
 mod down;
 mod endpoints;
 mod fake_nodes;

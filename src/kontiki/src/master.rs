@@ -26,7 +26,7 @@ use crate::endpoints::ProgramEndpoints;
 use crate::node_events::NodeEvents;
 use crate::snapshot::schedule;
 use crate::snapshot::{ClusterSection, SnapshotSource};
-use crate::{bootstrap_objects, leader_election, virtual_ip};
+use crate::{bootstrap_objects, controller_runtime, leader_election, virtual_ip};
 
 /// How long a transfer of the leadership may delay the shutdown.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -183,8 +183,12 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
         loops: control_loops(config, &certificates, &apiserver)?,
         metrics: metrics.clone(),
     };
-    control_plane.warm()?;
-    leader_election::run(store.leadership(), control_plane, tasks);
+    {
+        // The tasks that are started here, and the tasks that they start, run on the controllers' threads.
+        let _entered = controller_runtime::handle()?.enter();
+        control_plane.warm()?;
+        leader_election::run(store.leadership(), control_plane, tasks);
+    }
     let own_api_server = certificates.node.clone();
     virtual_ip::start(config, &store, &api, own_api_server, metrics, tasks)?;
     let port = apiserver
