@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use http::StatusCode;
 use http::header::{
-    ACCEPT, AUTHORIZATION, CONTENT_TYPE, DATE, HeaderValue, RETRY_AFTER, USER_AGENT,
+    ACCEPT, AUTHORIZATION, CONTENT_TYPE, DATE, HeaderName, HeaderValue, RETRY_AFTER, USER_AGENT,
 };
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
@@ -102,7 +102,11 @@ type HttpClient = Client<TimeoutConnector, Full<Bytes>>;
 
 /// The API over HTTPS. Clones share connections.
 #[derive(Clone)]
-pub struct RestClient(Arc<ClientState>);
+pub struct RestClient {
+    state: Arc<ClientState>,
+    /// The `Impersonate-*` headers of every request.
+    impersonation: Arc<[(HeaderName, HeaderValue)]>,
+}
 
 struct ClientState {
     masters: MasterList,
@@ -116,7 +120,7 @@ struct ClientState {
 impl std::fmt::Debug for RestClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("RestClient")
-            .field("masters", &self.0.masters)
+            .field("masters", &self.state.masters)
             .finish_non_exhaustive()
     }
 }
@@ -133,20 +137,20 @@ impl RestClient {
         let client = RestClient::with_tls(masters, tls, config.token.as_deref())?;
         if let Some(id) = &config.cluster {
             let id = header(id, "cluster id")?;
-            client.0.cluster.get_or_init(|| id);
+            client.state.cluster.get_or_init(|| id);
         }
         Ok(client)
     }
 
     /// The id of the cluster, if it is known. It stays the same when the cluster is restored from a snapshot.
     pub fn cluster(&self) -> Option<String> {
-        let id = self.0.cluster.get()?.to_str().ok()?;
+        let id = self.state.cluster.get()?.to_str().ok()?;
         Some(id.to_owned())
     }
 
     /// The header with the id of the cluster, empty if it is not known.
     pub(crate) fn cluster_header(&self) -> HeaderValue {
-        self.0.cluster_header()
+        self.state.cluster_header()
     }
 
     fn tls(ca_pem: &str, identity: Option<&Identity>) -> Result<rustls::ClientConfig, SetupError> {
@@ -159,19 +163,19 @@ impl RestClient {
     /// The certificate is not usable; the old one stays.
     pub fn replace_identity(&self, ca_pem: &str, identity: &Identity) -> Result<(), SetupError> {
         let tls = RestClient::tls(ca_pem, Some(identity))?;
-        *self.0.http1_tls.write() = http1_tls(&tls);
-        *self.0.http.write() = http_client(tls);
+        *self.state.http1_tls.write() = http1_tls(&tls);
+        *self.state.http.write() = http_client(tls);
         Ok(())
     }
 
     /// The configured masters.
     pub(crate) fn configured_masters(&self) -> Vec<http::Uri> {
-        self.0.masters.configured().to_vec()
+        self.state.masters.configured().to_vec()
     }
 
     /// The TLS configuration for upgraded connections.
     pub(crate) fn http1_tls(&self) -> Arc<rustls::ClientConfig> {
-        self.0.http1_tls.read().clone()
+        self.state.http1_tls.read().clone()
     }
 
     /// Creates a client that does not verify the server, for responses that are verified by other means.
@@ -197,13 +201,32 @@ impl RestClient {
             }
             None => None,
         };
-        Ok(RestClient(Arc::new(ClientState {
+        let state = Arc::new(ClientState {
             masters,
             http1_tls: RwLock::new(http1_tls(&tls)),
             http: RwLock::new(http_client(tls)),
             authorization,
             cluster: OnceLock::new(),
-        })))
+        });
+        Ok(RestClient {
+            state,
+            impersonation: Arc::default(),
+        })
+    }
+
+    /// Returns a client on the same connections whose API requests impersonate a user of one group, as `kubectl --as` does.
+    ///
+    /// # Errors
+    /// A name is not valid in an HTTP header.
+    pub fn impersonating(&self, user: &str, group: &str) -> Result<RestClient, SetupError> {
+        let name = HeaderName::from_static;
+        Ok(RestClient {
+            state: self.state.clone(),
+            impersonation: Arc::new([
+                (name("impersonate-user"), header(user, "user name")?),
+                (name("impersonate-group"), header(group, "group name")?),
+            ]),
+        })
     }
 
     /// Creates a client with the current context of a kubeconfig.
@@ -260,12 +283,12 @@ impl RestClient {
 
     /// The master that responded last, as in `https://10.0.0.1:6443/`.
     pub fn current_master(&self) -> String {
-        self.0.masters.ordered()[0].to_string()
+        self.state.masters.ordered()[0].to_string()
     }
 
     /// The known masters, beginning with the master that responded last.
     pub fn masters(&self) -> Vec<String> {
-        let all = self.0.masters.ordered();
+        let all = self.state.masters.ordered();
         all.iter().map(ToString::to_string).collect()
     }
 
@@ -282,7 +305,7 @@ impl RestClient {
             if !all.is_empty() {
                 on_change(all.iter().map(display_address).collect());
             }
-            client.0.masters.update(&all);
+            client.state.masters.update(&all);
         });
     }
 
@@ -323,7 +346,7 @@ impl RestClient {
         body: &Bytes,
         timeout: Duration,
     ) -> Result<http::Response<Incoming>, CallError> {
-        let state = &self.0;
+        let state = &self.state;
         let is_read = method == http::Method::GET;
         let masters = state.masters.ordered();
         let (mut failure, mut busy) = (None, None);
@@ -334,7 +357,10 @@ impl RestClient {
             } else {
                 timeout.min(READ_START_TIMEOUT)
             };
-            let request = state.request(master, method, path, content_type, body.clone());
+            let mut request = state.request(master, method, path, content_type, body.clone());
+            request
+                .headers_mut()
+                .extend(self.impersonation.iter().cloned());
             let http = state.http.read().clone();
             let started = tokio::time::Instant::now();
             let result = tokio::time::timeout(timeout, http.request(request)).await;
@@ -593,7 +619,7 @@ impl Api for RestClient {
             );
         }
         // The master that serves the watch. It is marked as failed if the watch fails.
-        let master = self.0.masters.ordered()[0].clone();
+        let master = self.state.masters.ordered()[0].clone();
         let start = (
             response.into_body(),
             WatchDecoder::default(),
@@ -620,7 +646,7 @@ impl Api for RestClient {
                     }
                     Err(e) => {
                         tracing::debug!(error = chain(&e), "a watch failed");
-                        client.0.masters.mark_failed(&master);
+                        client.state.masters.mark_failed(&master);
                         return None;
                     }
                 }

@@ -57,13 +57,15 @@ pub(crate) async fn run(args: &FakeNodesArgs) -> Result<()> {
     // Masters do not connect to these kubelets, which need no certificate.
     let certificate = ReloadableCertificate::default();
     let server = Arc::new(tls::server_with(&certificate, &config.ca_pem, &["h2"])?);
-    let mut api: Option<Arc<dyn Api>> = None;
+    let mut connection = RestClient::new(&config)?;
     for index in 0..args.count {
-        if index.is_multiple_of(NODES_PER_CONNECTION) {
-            api = Some(Arc::new(RestClient::new(&config)?));
+        if index > 0 && index.is_multiple_of(NODES_PER_CONNECTION) {
+            connection = RestClient::new(&config)?;
         }
-        let api = api.as_ref().expect("the first node has made one");
         let name = format!("fake-{}", index + 1);
+        // With the identity of a node, requests pass the node authorizer and the priority levels of real kubelets.
+        let user = format!("system:node:{name}");
+        let api: Arc<dyn Api> = Arc::new(connection.impersonating(&user, "system:nodes")?);
         let root = data_dir.join(&name);
         std::fs::create_dir_all(&root)
             .with_context(|| format!("cannot create {}", root.display()))?;
@@ -81,7 +83,7 @@ pub(crate) async fn run(args: &FakeNodesArgs) -> Result<()> {
             ..kontiki_kubelet::Config::new(&name, loopback, server.clone())
         };
         let metrics = Metrics::default();
-        Kubelet::start(kubelet, api.clone(), Host::fake(), &metrics, &tasks)
+        Kubelet::start(kubelet, api, Host::fake(), &metrics, &tasks)
             .await
             .with_context(|| format!("the kubelet of {name} does not start"))?;
     }

@@ -1,6 +1,7 @@
 //! Tests of `kontiki lab`, which runs a multi-node cluster in namespaces: it starts with three and
 //! five masters, each injected fault has its effect, and `lab down` removes everything.
 
+mod fake_nodes;
 mod long;
 
 use std::path::Path;

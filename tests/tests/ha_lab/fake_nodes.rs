@@ -1,0 +1,63 @@
+//! A lab with fake nodes: they run the pods of a Deployment and a Job, and the master treats them like real kubelets.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use kontiki_tests::lab::TestLab;
+use kontiki_tests::{process, wait};
+
+const DEADLINE: Duration = Duration::from_secs(60);
+
+/// Returns the CPU time, in nanoseconds, of the threads of a process that have this name.
+fn thread_time_ns(pid: u32, name: &str) -> Result<u64> {
+    let mut total = 0;
+    for thread in std::fs::read_dir(format!("/proc/{pid}/task"))?.flatten() {
+        // A thread can exit meanwhile.
+        let read = |file| std::fs::read_to_string(thread.path().join(file)).unwrap_or_default();
+        if read("comm").trim() == name {
+            let statistics = read("schedstat");
+            let running = statistics.split(' ').next().unwrap_or_default();
+            total += running.parse().unwrap_or(0);
+        }
+    }
+    Ok(total)
+}
+
+#[test]
+fn fake_nodes_run_workloads_with_the_identities_of_nodes() -> Result<()> {
+    let lab = TestLab::up(1, &["--fake-nodes", "5"])?;
+    let kubectl = |line: &str| lab.kubectl("lab", &line.split(' ').collect::<Vec<_>>());
+    kubectl("create deployment web --image=example.com/web --replicas=20")?;
+    kubectl("create job batch --image=example.com/batch -- exit 0")?;
+    wait::until("the pods have run", DEADLINE, || {
+        let ready = kubectl("get deployment web -o jsonpath={.status.readyReplicas}")?;
+        let succeeded = kubectl("get job batch -o jsonpath={.status.succeeded}")?;
+        ensure!(
+            ready == "20" && succeeded == "1",
+            "{ready} ready, {succeeded} succeeded"
+        );
+        Ok(())
+    })?;
+
+    // Only requests of nodes get this priority level, which keeps Lease renewals from waiting behind other requests.
+    let metrics = kubectl("get --raw /metrics")?;
+    let is_of_nodes = |line: &str| {
+        line.starts_with("apiserver_flowcontrol_dispatched_requests_total")
+            && line.contains("priority_level=\"node-high\"")
+            && !line.ends_with(" 0")
+    };
+    ensure!(
+        metrics.lines().any(is_of_nodes),
+        "no request of a node has the level node-high"
+    );
+
+    // Controllers on the API server's threads would delay its requests.
+    let init = lab.lab().host_pid("master-1")?;
+    let master = process::find(|parent, _| parent == init).context("the master runs")?;
+    let used = Duration::from_nanos(thread_time_ns(master, "controllers")?);
+    ensure!(
+        used > Duration::from_millis(2),
+        "the controllers' threads have run for only {used:?}"
+    );
+    Ok(())
+}
