@@ -11,6 +11,17 @@ use crate::pod_references::{PodReferences, referenced_objects};
 pub trait ObjectReader: Send + Sync {
     /// The decoded object, or `None` if it does not exist.
     fn get(&self, group: &str, plural: &str, namespace: &str, name: &str) -> Option<Value>;
+    /// Like [`ObjectReader::get`], but the result may have only `metadata`, without `managedFields`. This is much cheaper for large objects.
+    fn get_metadata(
+        &self,
+        group: &str,
+        plural: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Option<Value> {
+        self.get(group, plural, namespace, name)
+    }
+
     /// Calls `visit` with every object of a resource, in all namespaces.
     fn each(&self, group: &str, plural: &str, visit: &mut dyn FnMut(&Value));
     /// Calls `visit` with every object of a resource in one namespace.

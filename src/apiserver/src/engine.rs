@@ -414,6 +414,21 @@ impl ObjectReader for Engine {
         Some(self.converter.decode_without_webhook(&kind, &entry))
     }
 
+    fn get_metadata(
+        &self,
+        group: &str,
+        plural: &str,
+        namespace: &str,
+        name: &str,
+    ) -> Option<Value> {
+        let entry = self
+            .kinds
+            .stored(group, plural)?
+            .cache
+            .get(namespace, name)?;
+        Some(entry.decode_metadata())
+    }
+
     fn each_in(&self, group: &str, plural: &str, namespace: &str, visit: &mut dyn FnMut(&Value)) {
         self.each_in_while(group, plural, namespace, &mut |object| {
             visit(object);

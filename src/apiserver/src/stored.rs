@@ -220,6 +220,11 @@ impl Served {
         &self.bytes[usize::from(self.body_at)..]
     }
 
+    /// The bytes from the opening brace of `metadata` to the end of the object.
+    pub(crate) fn metadata(&self) -> &[u8] {
+        &self.body()[METADATA.len() - 1..]
+    }
+
     /// The object with another resourceVersion.
     pub(crate) fn at_revision(&self, revision: u64) -> Bytes {
         let from = usize::from(self.body_at) + METADATA.len() + REVISION.len();

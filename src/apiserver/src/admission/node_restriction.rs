@@ -179,7 +179,7 @@ fn check_mirror_pod(node: &str, pod: &Value, cx: &AdmissionContext<'_>) -> Resul
             "node {node:?} must not set blockOwnerDeletion on an owner reference"
         ));
     }
-    let object = cx.objects.get("", "nodes", "", node);
+    let object = cx.objects.get_metadata("", "nodes", "", node);
     let object = object.ok_or_else(|| ApiError::not_found(catalogue::known::nodes(), node))?;
     let (uid, stated) = (object::uid(&object), text(owner, &["uid"]));
     if uid != stated {

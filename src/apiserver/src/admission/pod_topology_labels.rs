@@ -40,7 +40,7 @@ impl AdmissionPlugin for PodTopologyLabels {
         } else {
             ""
         };
-        let node = (!node.is_empty()).then(|| cx.objects.get("", "nodes", "", node));
+        let node = (!node.is_empty()).then(|| cx.objects.get_metadata("", "nodes", "", node));
         let Some(node) = node.flatten() else {
             return Ok(());
         };

@@ -158,6 +158,12 @@ impl Entry {
     pub(crate) fn decode(&self) -> Value {
         serde_json::from_slice(&self.served.bytes).expect("the cache holds JSON")
     }
+
+    /// An object with only the decoded `metadata`, without `managedFields`.
+    pub(crate) fn decode_metadata(&self) -> Value {
+        let metadata = unmanaged::parse_metadata(self.served.metadata());
+        Value::from_iter([("metadata", metadata.expect("the cache holds JSON"))])
+    }
 }
 
 /// Parses the first JSON value of the bytes and ignores the rest.

@@ -18,6 +18,11 @@ pub(super) fn parse(json: &[u8]) -> Result<Value, serde_json::Error> {
     Level::Object.deserialize(&mut serde_json::Deserializer::from_slice(json))
 }
 
+/// Parses the metadata at the start of `json`, and ignores the bytes after it.
+pub(super) fn parse_metadata(json: &[u8]) -> Result<Value, serde_json::Error> {
+    Level::Metadata.deserialize(&mut serde_json::Deserializer::from_slice(json))
+}
+
 impl<'de> DeserializeSeed<'de> for Level {
     type Value = Value;
 

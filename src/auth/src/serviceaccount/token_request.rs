@@ -28,6 +28,8 @@ struct BoundObject {
     kind: String,
     name: String,
     uid: String,
+    /// The node that a Pod is bound to; otherwise empty.
+    node_name: String,
 }
 
 /// Sets the defaults of a decoded `TokenRequest`.
@@ -59,8 +61,10 @@ impl ServiceAccountTokens {
         let mut private = json!({"namespace": namespace, "serviceaccount": {"name": name, "uid": object::uid(account)}});
         if let Some(b) = bound_object(request, account, &*self.objects)? {
             private[b.kind.to_lowercase()] = json!({"name": b.name, "uid": b.uid});
-            if b.kind == "Pod" {
-                add_node_of_pod(&mut private, namespace, &b.name, &*self.objects);
+            if !b.node_name.is_empty() {
+                let node = self.objects.get_metadata("", "nodes", "", &b.node_name);
+                let node = node.unwrap_or_default();
+                private["node"] = json!({"name": b.node_name, "uid": object::uid(&node)});
             }
         }
         let claims = json!({
@@ -138,16 +142,6 @@ fn expiration_seconds(request: &Value) -> Result<i64, ApiError> {
     ))
 }
 
-/// Adds the Node that the Pod runs on.
-fn add_node_of_pod(private: &mut Value, namespace: &str, pod: &str, objects: &dyn ObjectReader) {
-    let pod = objects.get("", "pods", namespace, pod).unwrap_or_default();
-    let name = object::text(&pod, &["spec", "nodeName"]);
-    if !name.is_empty() {
-        let node = objects.get("", "nodes", "", name).unwrap_or_default();
-        private["node"] = json!({"name": name, "uid": object::uid(&node)});
-    }
-}
-
 /// The object of `boundObjectRef`.
 fn bound_object(
     request: &Value,
@@ -195,5 +189,6 @@ fn bound_object(
         kind,
         name,
         uid: object::uid(&o).to_owned(),
+        node_name: object::text(&o, &["spec", "nodeName"]).to_owned(),
     }))
 }
