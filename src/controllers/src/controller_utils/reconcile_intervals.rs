@@ -18,7 +18,14 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 ///
 /// A reconciliation reads all objects of its key. If each event of thousands of pods caused a reconciliation, the cost would be quadratic.
 /// Events that arrive during the interval are handled together.
-pub(crate) struct ReconcileIntervals<K>(Mutex<HashMap<K, Instant>>);
+pub(crate) struct ReconcileIntervals<K>(Mutex<HashMap<K, Interval>>);
+
+/// The time during which a key is not reconciled.
+struct Interval {
+    end: Instant,
+    /// The number of objects that the last reconciliation of the key has read.
+    objects: usize,
+}
 
 impl<K> Default for ReconcileIntervals<K> {
     fn default() -> Self {
@@ -30,19 +37,22 @@ impl<K: Clone + Eq + Hash> ReconcileIntervals<K> {
     /// Begins an interval after a reconciliation that has read this number of objects.
     pub(crate) fn begin(&self, key: &K, objects: usize) {
         if objects >= OBJECTS_MIN {
-            let objects = u32::try_from(objects).unwrap_or(u32::MAX);
-            let interval = INTERVAL_PER_OBJECT.saturating_mul(objects);
-            let end = Instant::now() + interval.min(INTERVAL_MAX);
-            self.0.lock().insert(key.clone(), end);
+            let (now, mut intervals) = (Instant::now(), self.0.lock());
+            intervals.retain(|other, interval| other != key && interval.end > now);
+            // All waiting keys count, so that the controller's share of the CPU does not grow with their number.
+            let all = intervals.values().map(|interval| interval.objects);
+            let all = u32::try_from(all.fold(objects, usize::saturating_add)).unwrap_or(u32::MAX);
+            let end = now + INTERVAL_PER_OBJECT.saturating_mul(all).min(INTERVAL_MAX);
+            intervals.insert(key.clone(), Interval { end, objects });
         }
     }
 
     /// The rest of the interval of a key, if it has not ended.
     pub(crate) fn remaining(&self, key: &K) -> Option<Duration> {
         let now = Instant::now();
-        let mut ends = self.0.lock();
-        ends.retain(|_, end| *end > now);
-        ends.get(key).map(|end| *end - now)
+        let mut intervals = self.0.lock();
+        intervals.retain(|_, interval| interval.end > now);
+        intervals.get(key).map(|interval| interval.end - now)
     }
 }
 
@@ -63,5 +73,17 @@ mod tests {
         tokio::time::advance(Duration::from_millis(600)).await;
         assert_eq!(remaining("large"), None);
         assert_eq!(intervals.0.lock().len(), 1, "ended intervals are dropped");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_interval_grows_with_the_objects_of_all_waiting_keys() {
+        let intervals = ReconcileIntervals::default();
+        for key in 1..=3 {
+            intervals.begin(&key, 1000);
+        }
+        assert_eq!(intervals.remaining(&3), Some(Duration::from_millis(300)));
+        tokio::time::advance(Duration::from_millis(300)).await;
+        intervals.begin(&3, 1000);
+        assert_eq!(intervals.remaining(&3), Some(Duration::from_millis(100)));
     }
 }

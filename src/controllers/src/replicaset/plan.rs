@@ -122,12 +122,10 @@ pub(super) fn status(
     let template_labels = template["metadata"]["labels"].as_object();
     let is_terminating =
         |p: &Pod| p.metadata.is_deleting() || expected_deletions.contains(&p.metadata.uid);
-    let matching = || {
-        owned
-            .iter()
-            .filter(|p| selector.matches(&p.metadata.labels) && !p.is_terminated())
-    };
-    let active: Vec<_> = matching().filter(|p| !is_terminating(p)).collect();
+    let matching = owned
+        .iter()
+        .filter(|p| !p.is_terminated() && selector.matches(&p.metadata.labels));
+    let (terminating, active): (Vec<_>, Vec<_>) = matching.partition(|p| is_terminating(p));
     let count = |keep: &dyn Fn(&Pod) -> bool| {
         i32::try_from(active.iter().filter(|p| keep(p)).count()).unwrap_or(i32::MAX)
     };
@@ -138,13 +136,12 @@ pub(super) fn status(
                 .all(|(k, v)| p.metadata.labels.get(k).map(String::as_str) == v.as_str())
         })
     };
-    let terminating = matching().filter(|p| is_terminating(p)).count();
     ReplicaSetStatus {
         replicas: count(&|_| true),
         fully_labeled_replicas: count(&fully_labeled),
         ready_replicas: count(&|p| p.ready),
         available_replicas: count(&|p| p.is_available(i64::from(set.spec.min_ready_seconds), now)),
-        terminating_replicas: Some(i32::try_from(terminating).unwrap_or(i32::MAX)),
+        terminating_replicas: Some(i32::try_from(terminating.len()).unwrap_or(i32::MAX)),
         observed_generation: set.metadata.generation.max(set.status.observed_generation),
         conditions: set.status.conditions.clone(),
     }
