@@ -7,43 +7,19 @@ use std::time::Duration;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Response, Status};
 
-/// The generated messages of CRI.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated"
-)]
-pub mod v1 {
-    tonic::include_proto!("runtime.v1");
+crate::generated::generated_module! {
+    /// The generated messages of CRI.
+    pub mod v1 = "runtime.v1";
 }
 
-/// The generated messages of containerd's events.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated"
-)]
-pub(crate) mod containerd {
-    tonic::include_proto!("containerd.services.events.v1");
+crate::generated::generated_module! {
+    /// The generated messages of containerd's events.
+    pub(crate) mod containerd = "containerd.services.events.v1";
 }
 
-/// The generated messages of containerd's snapshots.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated"
-)]
-pub(crate) mod snapshots {
-    tonic::include_proto!("containerd.services.snapshots.v1");
+crate::generated::generated_module! {
+    /// The generated messages of containerd's snapshots.
+    pub(crate) mod snapshots = "containerd.services.snapshots.v1";
 }
 
 pub mod events;

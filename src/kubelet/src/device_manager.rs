@@ -25,18 +25,9 @@ mod registration;
 pub(crate) use plugin::DevicePlugin;
 pub(crate) use pool::{DeviceIds, DevicePool};
 
-/// The generated messages and services of device plugins.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    dead_code,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated"
-)]
-pub(crate) mod v1beta1 {
-    tonic::include_proto!("v1beta1");
+crate::generated::generated_module! {
+    /// The generated messages and services of device plugins.
+    pub(crate) mod v1beta1 = "v1beta1";
 }
 
 /// The directory of the sockets below the kubelet's root directory.

@@ -24,31 +24,10 @@ use tonic::{Request, Response, Status};
 use crate::cri::{containerd, snapshots, v1};
 
 /// The generated servers.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    dead_code,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated"
-)]
 mod servers {
-    pub mod cri {
-        include!(concat!(env!("OUT_DIR"), "/servers/runtime.v1.rs"));
-    }
-    pub mod events {
-        include!(concat!(
-            env!("OUT_DIR"),
-            "/servers/containerd.services.events.v1.rs"
-        ));
-    }
-    pub mod snapshots {
-        include!(concat!(
-            env!("OUT_DIR"),
-            "/servers/containerd.services.snapshots.v1.rs"
-        ));
-    }
+    crate::generated::generated_module! { pub(super) mod cri = "servers/runtime.v1"; }
+    crate::generated::generated_module! { pub(super) mod events = "servers/containerd.services.events.v1"; }
+    crate::generated::generated_module! { pub(super) mod snapshots = "servers/containerd.services.snapshots.v1"; }
 }
 
 use servers::cri::image_service_server::{ImageService, ImageServiceServer};

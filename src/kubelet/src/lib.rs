@@ -34,6 +34,7 @@ pub mod env;
 pub mod events;
 pub mod eviction;
 pub mod fake_runtime;
+mod generated;
 mod go_duration;
 mod grpc_server;
 mod host;

@@ -16,17 +16,9 @@ use tonic::{Response, Status};
 
 use crate::root_dir::RootDir;
 
-/// The generated messages of the registration service.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated"
-)]
-pub(crate) mod v1 {
-    tonic::include_proto!("pluginregistration");
+crate::generated::generated_module! {
+    /// The generated messages of the registration service.
+    pub(crate) mod v1 = "pluginregistration";
 }
 
 use v1::registration_client::RegistrationClient;

@@ -14,18 +14,9 @@ use crate::pod::{Container, NodePods, Pod};
 use crate::resource_manager::ResourceManager;
 use crate::topology_manager::NumaMask;
 
-/// The generated messages and the service.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    dead_code,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated"
-)]
-pub(crate) mod v1 {
-    tonic::include_proto!("v1");
+crate::generated::generated_module! {
+    /// The generated messages and the service.
+    pub(crate) mod v1 = "v1";
 }
 
 use v1::pod_resources_lister_server::{PodResourcesLister, PodResourcesListerServer};

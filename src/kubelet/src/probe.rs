@@ -13,17 +13,9 @@ use crate::pod::{Container, ExecAction, GrpcAction, HttpGetAction, TcpSocketActi
 /// The maximum number of bytes read from a response or from a command's output.
 const RESPONSE_BYTES_MAX: usize = 10 << 10;
 
-/// The generated messages of the gRPC health protocol.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated"
-)]
-mod health {
-    tonic::include_proto!("grpc.health.v1");
+crate::generated::generated_module! {
+    /// The generated messages of the gRPC health protocol.
+    mod health = "grpc.health.v1";
 }
 
 /// The container that a probe or hook targets.

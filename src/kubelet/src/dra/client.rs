@@ -5,30 +5,14 @@ use std::time::Duration;
 
 use crate::plugin_watcher::{call_with_timeout, connect, rpc_error};
 
-/// The generated messages and client of `v1`.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated"
-)]
-pub(crate) mod v1 {
-    tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1");
+crate::generated::generated_module! {
+    /// The generated messages and client of `v1`.
+    pub(crate) mod v1 = "k8s.io.kubelet.pkg.apis.dra.v1";
 }
 
-/// The generated client of `v1beta1`.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated"
-)]
-mod v1beta1 {
-    tonic::include_proto!("k8s.io.kubelet.pkg.apis.dra.v1beta1");
+crate::generated::generated_module! {
+    /// The generated client of `v1beta1`.
+    mod v1beta1 = "k8s.io.kubelet.pkg.apis.dra.v1beta1";
 }
 
 /// The timeout of one call (upstream's `defaultClientCallTimeout`).

@@ -15,17 +15,9 @@ use tonic::Status;
 use super::checkpoint::PreparedDevice;
 use crate::plugin_watcher::connect;
 
-/// The generated messages and client.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated"
-)]
-pub(crate) mod v1alpha1 {
-    tonic::include_proto!("v1alpha1");
+crate::generated::generated_module! {
+    /// The generated messages and client.
+    pub(crate) mod v1alpha1 = "v1alpha1";
 }
 
 use v1alpha1::HealthStatus;

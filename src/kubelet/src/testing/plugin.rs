@@ -10,18 +10,9 @@ use tokio::net::UnixListener;
 use tonic::body::Body;
 use tonic::codegen::Service;
 
-/// The generated server of the registration service.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    dead_code,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated"
-)]
-mod server {
-    include!(concat!(env!("OUT_DIR"), "/servers/pluginregistration.rs"));
+crate::generated::generated_module! {
+    /// The generated server of the registration service.
+    mod server = "servers/pluginregistration";
 }
 
 pub(crate) use server::registration_server;

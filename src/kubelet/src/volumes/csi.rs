@@ -33,17 +33,9 @@ pub use client::DriverError;
 pub(super) use publish::VolumeUsage;
 pub(super) use volume::CsiVolume;
 
-/// The generated messages of CSI.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated"
-)]
-pub(crate) mod v1 {
-    tonic::include_proto!("csi.v1");
+crate::generated::generated_module! {
+    /// The generated messages of CSI.
+    pub(crate) mod v1 = "csi.v1";
 }
 
 use layout::{Layout, StagedPaths};

@@ -16,31 +16,10 @@ use crate::testing::plugin::registration_server::{Registration, RegistrationServ
 use crate::testing::plugin::serve;
 
 /// The generated servers.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    dead_code,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated"
-)]
 mod servers {
-    pub mod health {
-        include!(concat!(env!("OUT_DIR"), "/servers/v1alpha1.rs"));
-    }
-    pub mod v1 {
-        include!(concat!(
-            env!("OUT_DIR"),
-            "/servers/k8s.io.kubelet.pkg.apis.dra.v1.rs"
-        ));
-    }
-    pub mod v1beta1 {
-        include!(concat!(
-            env!("OUT_DIR"),
-            "/servers/k8s.io.kubelet.pkg.apis.dra.v1beta1.rs"
-        ));
-    }
+    crate::generated::generated_module! { pub(super) mod health = "servers/v1alpha1"; }
+    crate::generated::generated_module! { pub(super) mod v1 = "servers/k8s.io.kubelet.pkg.apis.dra.v1"; }
+    crate::generated::generated_module! { pub(super) mod v1beta1 = "servers/k8s.io.kubelet.pkg.apis.dra.v1beta1"; }
 }
 
 use servers::health::dra_resource_health_server::{DraResourceHealth, DraResourceHealthServer};

@@ -13,19 +13,8 @@ use crate::testing::plugin::serve;
 use crate::volumes::csi::v1;
 
 /// The generated servers.
-#[allow(
-    missing_docs,
-    unreachable_pub,
-    unused_qualifications,
-    dead_code,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated"
-)]
 mod servers {
-    pub mod csi {
-        include!(concat!(env!("OUT_DIR"), "/servers/csi.v1.rs"));
-    }
+    crate::generated::generated_module! { pub(super) mod csi = "servers/csi.v1"; }
 }
 
 use servers::csi::node_server::{Node, NodeServer};
