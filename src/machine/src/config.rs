@@ -51,7 +51,7 @@ pub struct MachineConfig {
     /// --nodes ADDRESS`. Without this field the API is off. `kontiki machine init` writes it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub api: Option<ApiConfig>,
-    /// Further options of the node's program: those of `kontiki up --help`, in camelCase.
+    /// Further options of the `kontiki` process: the flags of `kontiki up --help`, in camelCase.
     #[serde(default, skip_serializing_if = "is_default")]
     pub options: Options,
 }
@@ -123,7 +123,7 @@ pub struct ClusterConfig {
     pub init: Option<InitConfig>,
 }
 
-/// The initial secrets of a new cluster. Missing ones are generated.
+/// The initial secrets of a new cluster. Missing secrets are generated.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -146,7 +146,7 @@ pub struct InitConfig {
 pub struct KeyPair {
     /// The certificate, as PEM.
     pub certificate: String,
-    /// Its private key, as PEM (PKCS #8).
+    /// The certificate's private key, as PEM (PKCS #8).
     pub key: Secret,
 }
 
@@ -155,11 +155,11 @@ pub struct KeyPair {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ApiConfig {
-    /// The certificate authority of client certificates, as PEM: that of the cluster.
+    /// The certificate authority of client certificates, as PEM. It is the cluster's authority.
     pub ca: String,
     /// The machine's server certificate, as PEM, issued by the cluster's authority for the name `machine.kontiki`.
     pub certificate: String,
-    /// Its private key, as PEM (PKCS #8).
+    /// The certificate's private key, as PEM (PKCS #8).
     pub key: Secret,
 }
 
@@ -168,11 +168,11 @@ pub struct ApiConfig {
 #[cfg_attr(test, derive(schemars::JsonSchema))]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NodeConfig {
-    /// The host name and the name of the node. By default the one from the cloud or DHCP, or else one made of the first MAC
+    /// The host name and the name of the node. By default the name from the cloud or DHCP, or else a name made of the first MAC
     /// address.
     #[serde(default, skip_serializing_if = "is_default")]
     pub name: Option<String>,
-    /// The node's address or one of each family, if the machine has several. By default that of the default route.
+    /// The node's address or one of each family, if the machine has several. By default the source address of the default route.
     #[serde(default, skip_serializing_if = "is_default")]
     #[cfg_attr(test, schemars(with = "Option<String>"))]
     pub address: Option<DualStack<IpAddr>>,
@@ -218,7 +218,7 @@ pub struct NetworkConfig {
     /// The links to configure. By default all Ethernet links use DHCP.
     #[serde(default, skip_serializing_if = "is_default")]
     pub links: Vec<LinkConfig>,
-    /// Name servers. By default those from DHCP.
+    /// Name servers. By default they come from DHCP.
     #[serde(default, skip_serializing_if = "is_default")]
     pub nameservers: Vec<IpAddr>,
     /// Search domains.

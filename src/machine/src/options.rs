@@ -66,7 +66,7 @@ pub struct Options {
     #[arg(long, value_name = "IP")]
     pub peer_address: Option<IpAddr>,
     /// Address of the API server that moves to a healthy master, on the masters' link, the same on every master; 0.0.0.0 to remove
-    /// it [default: that of the cluster, initially none]
+    /// it [default: the cluster's setting, initially none]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "IP")]
     pub api_virtual_ip: Option<IpAddr>,
@@ -166,7 +166,7 @@ pub struct Options {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "NAME")]
     pub node_name: Option<String>,
-    /// Address of this node, or one of each family [default: that of the default route, else the first that is not loopback]
+    /// Address of this node, or one of each family [default: the address of the default route, else the first non-loopback address]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "IP[,IP]")]
     #[cfg_attr(test, schemars(with = "Option<String>"))]
@@ -189,7 +189,7 @@ pub struct Options {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "N")]
     pub max_pods: Option<u32>,
-    /// Maximum number of processes and threads of a pod [default: a quarter of those of the node]
+    /// Maximum number of processes and threads of a pod [default: a quarter of the node's limit]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "N")]
     pub pod_max_pids: Option<u64>,
@@ -214,23 +214,23 @@ pub struct Options {
     #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub allowed_unsafe_sysctls: Option<Vec<String>>,
-    /// Resources that pods leave to Kubernetes' own processes, as in cpu=100m,memory=500Mi,ephemeral-storage=1Gi,pid=1000
+    /// Resources reserved for Kubernetes' own processes, as in cpu=100m,memory=500Mi,ephemeral-storage=1Gi,pid=1000
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub kube_reserved: Option<Vec<String>>,
-    /// Resources that pods leave to the other processes of the system, in the same form
+    /// Resources reserved for the other processes of the system, in the same form
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub system_reserved: Option<Vec<String>>,
-    /// What has to be available, or pods are evicted at once [default:
+    /// Hard eviction thresholds, below which pods are evicted immediately [default:
     /// memory.available<100Mi,nodefs.available<10%,nodefs.inodesFree<5%,imagefs.available<15%,imagefs.inodesFree<5%]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub eviction_hard: Option<Vec<String>>,
-    /// What has to be available, or pods are evicted after a grace period, as in memory.available<1Gi
+    /// Soft eviction thresholds, below which pods are evicted after a grace period, as in memory.available<1Gi
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
@@ -240,7 +240,7 @@ pub struct Options {
     #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub eviction_soft_grace_period: Option<Vec<String>>,
-    /// How much more than the threshold an eviction makes available, as in nodefs.available=500Mi
+    /// Minimum amount that an eviction reclaims beyond the threshold, as in nodefs.available=500Mi
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
@@ -249,7 +249,7 @@ pub struct Options {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "DURATION")]
     pub eviction_pressure_transition_period: Option<String>,
-    /// Most seconds that a pod gets to end when it is evicted for a soft threshold [default: 0]
+    /// Maximum grace period in seconds of a pod that is evicted for a soft threshold [default: 0]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "SECONDS")]
     pub eviction_max_pod_grace_period: Option<u32>,
@@ -261,11 +261,11 @@ pub struct Options {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "PERCENT")]
     pub image_gc_low_threshold: Option<u8>,
-    /// Age from which unused images are removed [default: 2m]
+    /// Minimum age of an unused image before it is removed [default: 2m]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "DURATION")]
     pub minimum_image_ttl_duration: Option<String>,
-    /// CPUs of containers: none, or static to give containers that request whole CPUs in Guaranteed pods these for themselves [default: none]
+    /// CPUs of containers: none, or static for exclusive CPUs in Guaranteed pods that request whole CPUs [default: none]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "POLICY")]
     pub cpu_manager_policy: Option<String>,
@@ -273,11 +273,11 @@ pub struct Options {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "POLICY")]
     pub topology_manager_policy: Option<String>,
-    /// Whose resources are aligned with each other: container or pod [default: container]
+    /// Unit whose resources are aligned on NUMA nodes: container or pod [default: container]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "SCOPE")]
     pub topology_manager_scope: Option<String>,
-    /// Memory of containers: None, or Static to bind that of Guaranteed pods to NUMA nodes [default: None]
+    /// Memory of containers: None, or Static to bind the memory of Guaranteed pods to NUMA nodes [default: None]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "POLICY")]
     pub memory_manager_policy: Option<String>,
@@ -290,15 +290,15 @@ pub struct Options {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "N")]
     pub max_parallel_image_pulls: Option<u32>,
-    /// Time that pods have to end before the machine stops; 0 to let them start again with the machine [default: 0]
+    /// Time that pods have to terminate before the machine stops; 0 to let them restart with the machine [default: 0]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "DURATION")]
     pub shutdown_grace_period: Option<String>,
-    /// The last part of that time, which critical pods have for themselves [default: 0]
+    /// Final part of the shutdown grace period that is reserved for critical pods [default: 0]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "DURATION")]
     pub shutdown_grace_period_critical_pods: Option<String>,
-    /// The same for any priorities, instead of the two times before, as in 0=60s,100000=20s
+    /// Shutdown grace periods by pod priority, instead of the two previous options, as in 0=60s,100000=20s
     #[serde(skip_serializing_if = "Option::is_none")]
     #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
@@ -315,12 +315,12 @@ pub struct Options {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "DIR")]
     pub cni_bin_dir: Option<PathBuf>,
-    /// Pod network: kontiki, or none for a CNI plugin that you install [default: that of the cluster, initially kontiki]
+    /// Pod network: kontiki, or none for a CNI plugin that you install [default: the cluster's setting, initially kontiki]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "NAME")]
     pub cni: Option<String>,
     /// Pod network between nodes: vxlan, wireguard (encrypted), host-gw (direct routes, on one link only) or vxlan-cross-subnet (direct routes where
-    /// nodes share a link) [default: that of the cluster, initially vxlan]
+    /// nodes share a link) [default: the cluster's setting, initially vxlan]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "MODE")]
     pub pod_network_mode: Option<String>,
