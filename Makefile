@@ -105,6 +105,16 @@ sim: setup-build ## The store's engine on simulated machines, seed by seed: make
 apicheck: release ## Replays upstream's recorded answers: make apicheck RECORDINGS=DIR [ONLY='kind.core/*']
 	tests/scripts/apicheck $(RELEASE_BIN) "$(RECORDINGS)" "$(ONLY)"
 
+.PHONY: crdcheck
+crdcheck: build ## Installs and uses the CRDs that five operators publish: make crdcheck CRDS=DIR (see docs/custom-resources.md)
+	@tests/scripts/setup test
+	tests/scripts/crdcheck $(BIN) "$(CRDS)"
+
+.PHONY: go-operator
+go-operator: build ## An operator on client-go through the loss of leaders: make go-operator OPERATOR=PATH (the program of tests/go-operator)
+	@tests/scripts/setup test
+	tests/scripts/go-operator $(BIN) "$(OPERATOR)"
+
 .PHONY: setup-build
 setup-build:
 	@tests/scripts/setup build
