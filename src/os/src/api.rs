@@ -6,7 +6,7 @@
 //! Invariants: the API needs neither a disk nor a cluster, so that it can report why a machine has none. Only members of `system:masters`
 //! have access.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -122,7 +122,11 @@ pub async fn serve(
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .tls_config(tls)
         .map_err(std::io::Error::other)?;
-    let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port())).await?;
+    // An IPv6 socket accepts both families. The kernel has none after `ipv6.disable=1`.
+    let listener = match TcpListener::bind((Ipv6Addr::UNSPECIFIED, port())).await {
+        Ok(listener) => listener,
+        Err(_) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, port())).await?,
+    };
     let address = listener.local_addr()?;
     let service = MachineService {
         machine,

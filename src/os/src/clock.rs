@@ -1,9 +1,10 @@
 //! Synchronises the machine's clock with SNTP (RFC 4330): certificates are not valid on a machine whose clock is far off.
 
+use std::net::{Ipv6Addr, UdpSocket};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use kontiki_base::{Backoff, Tasks};
-use rsntp::AsyncSntpClient;
+use rsntp::{AsyncSntpClient, Config};
 use rustix::time::{ClockId, Timespec, clock_settime};
 use tokio::time::timeout;
 
@@ -86,8 +87,14 @@ fn correct(offset: Offset, server: &str) {
 
 /// Queries a server. `server` is a name or an address, with port 123 by default.
 async fn query(server: &str) -> Result<Offset, Box<dyn std::error::Error + Send + Sync>> {
+    // An IPv6 socket reaches servers of both families. The kernel has none after `ipv6.disable=1`.
+    let mut config = Config::default();
+    if UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok() {
+        config = config.bind_address((Ipv6Addr::UNSPECIFIED, 0).into());
+    }
+    let client = AsyncSntpClient::with_config(config);
     // The client's own timeout does not include the resolution of the name.
-    let response = timeout(RESPONSE_TIMEOUT, AsyncSntpClient::new().synchronize(server)).await??;
+    let response = timeout(RESPONSE_TIMEOUT, client.synchronize(server)).await??;
     let offset = response.clock_offset();
     let distance = offset.abs_as_std_duration()?;
     Ok(if offset.signum() < 0 {
@@ -112,7 +119,11 @@ mod tests {
 
     /// Queries a server whose clock shows this many seconds since 1970.
     async fn offset_of(seconds: u64, stratum: u8) -> Option<Offset> {
-        let socket = UdpSocket::bind("127.0.0.1:0").await.expect("a port");
+        offset_at("127.0.0.1:0", seconds, stratum).await
+    }
+
+    async fn offset_at(address: &str, seconds: u64, stratum: u8) -> Option<Offset> {
+        let socket = UdpSocket::bind(address).await.expect("a port");
         let address = socket.local_addr().expect("bound").to_string();
         let serve = async {
             let mut request = [0; 48];
@@ -140,6 +151,11 @@ mod tests {
         let in_2050 = 2_530_000_000;
         let ahead = offset_of(in_2050, 2).await;
         assert!(matches!(ahead, Some(Offset::Ahead(d)) if is_about(d, in_2050 - now)));
+    }
+
+    #[tokio::test]
+    async fn a_server_is_reached_over_ipv6() {
+        assert!(offset_at("[::1]:0", now_seconds(), 2).await.is_some());
     }
 
     #[tokio::test]

@@ -51,7 +51,7 @@ async fn only_administrators_have_access() {
     let (machine, tasks) = (Arc::new(FakeMachine::default()), Tasks::default());
     let shown = issue(&ca, Profile::machine(Lifetime::Year));
     let served = serve(&shown, ca.cert_pem(), machine.clone(), &tasks).await;
-    let address = format!("127.0.0.1:{}", served.expect("served").port());
+    let address = format!("[::1]:{}", served.expect("served").port());
     let connect = async |by: &Ca, group: &str| {
         let identity = issue(by, Profile::client("me", group));
         MachineClient::connect(&address, ca.cert_pem(), &identity).await
