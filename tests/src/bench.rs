@@ -16,6 +16,7 @@ pub mod load;
 pub mod masters;
 pub mod member;
 pub mod members;
+pub mod network_policies;
 pub mod node;
 pub mod pod_network;
 pub mod restart;

@@ -11,8 +11,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use kontiki_tests::bench::child::{self, CHILD_FLAG};
 use kontiki_tests::bench::{
-    catch_up, dns, dns_server, etcd_client, failover, image, joining, kubelet, member, node,
-    pod_network, restart, scale, server, service_proxy, services, store, worker,
+    catch_up, dns, dns_server, etcd_client, failover, image, joining, kubelet, member,
+    network_policies, node, pod_network, restart, scale, server, service_proxy, services, store,
+    worker,
 };
 
 /// The same allocator as in `kontiki`.
@@ -28,6 +29,7 @@ const PARTS: &[&str] = &[
     "worker",
     "kubelet",
     "pods",
+    "policies",
     "dns",
     "services",
     "endpoints",
@@ -143,6 +145,7 @@ fn measure(part: &str, o: &Options) -> Result<()> {
         "worker" => worker::run(&o.kontiki, print),
         "kubelet" => kubelet::run(&o.kontiki, print),
         "pods" => pod_network::run(o.span, print),
+        "policies" => network_policies::run(print),
         "dns" => dns::run(o.span, print),
         "services" => services::run(print),
         "endpoints" => services::run_endpoints(o.span, print),
