@@ -5,6 +5,9 @@
 
 #![allow(clippy::print_stdout, reason = "it prints its results")]
 
+#[path = "gateway_bench/route_changes.rs"]
+mod route_changes;
+
 use std::ffi::OsString;
 use std::net::SocketAddr;
 use std::path::Path;
@@ -18,13 +21,18 @@ use kontiki_gateway::config::{
     Backend, HostKey, HttpRoute, ListenerProtocol, TlsCertificate, TlsMode, VirtualHost,
     WeightedBackend,
 };
+use kontiki_gateway::proxy::TrustedProxies;
 use kontiki_gateway::proxy::process::{ProcessOptions, run};
 use kontiki_gateway::{GatewayConfig, GatewayProxy, GatewayProxyOptions};
 use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, RootCertStore};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsConnector;
+
+/// The allocator of the program `kontiki`, which runs the proxy on nodes.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 type Error = Box<dyn std::error::Error + Send + Sync>;
 
@@ -35,6 +43,7 @@ const BODY_BYTES: usize = 1024;
 const CONNECTIONS: usize = 32;
 const WARM_UP: Duration = Duration::from_secs(1);
 const DURATION: Duration = Duration::from_secs(5);
+const LATENCY_DURATION: Duration = Duration::from_secs(2);
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The clock ticks per second in `/proc`.
 const TICKS: f64 = 100.0;
@@ -47,6 +56,7 @@ fn main() -> Result<(), Error> {
         return Ok(run(&ProcessOptions {
             root: root.into(),
             access_log: false,
+            trusted_proxies: TrustedProxies::default(),
         })?);
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -112,6 +122,10 @@ async fn measure() -> Result<(), Error> {
         measured?;
     } else {
         println!("nginx is not installed");
+    }
+    report_added_latency(&tls, gateway_port, backend).await?;
+    for kind in [route_changes::Kind::Ingress, route_changes::Kind::HttpRoute] {
+        route_changes::measure(kind, &gateway, backend).await?;
     }
     tasks.stop().await;
     GatewayProxy::remove(&dir);
@@ -274,7 +288,37 @@ async fn load(tls: &TlsConnector, port: u16, duration: Duration) -> Result<Vec<u
 async fn client(tls: TlsConnector, port: u16, end: Instant) -> Result<Vec<u32>, Error> {
     let stream = TcpStream::connect(("127.0.0.1", port)).await?;
     stream.set_nodelay(true)?;
-    let mut stream = tls.connect(ServerName::try_from(HOSTNAME)?, stream).await?;
+    request_until(
+        tls.connect(ServerName::try_from(HOSTNAME)?, stream).await?,
+        end,
+    )
+    .await
+}
+
+/// Compares the latency of one connection through the gateway with that of a connection to the backend.
+async fn report_added_latency(
+    tls: &TlsConnector,
+    port: u16,
+    backend: SocketAddr,
+) -> Result<(), Error> {
+    let p99 = |mut latencies: Vec<u32>| {
+        latencies.sort_unstable();
+        latencies[(latencies.len() - 1) * 99 / 100]
+    };
+    let direct = TcpStream::connect(backend).await?;
+    let direct = p99(request_until(direct, Instant::now() + LATENCY_DURATION).await?);
+    let proxied = p99(client(tls.clone(), port, Instant::now() + LATENCY_DURATION).await?);
+    println!(
+        "p99 of one connection: {proxied} µs through the gateway with TLS, {direct} µs directly (goal: at most 1000 µs more)"
+    );
+    Ok(())
+}
+
+/// Sends one request after the other. Returns the latencies in microseconds.
+async fn request_until(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    end: Instant,
+) -> Result<Vec<u32>, Error> {
     let (mut latencies, mut buffer) = (Vec::new(), vec![0; 8192]);
     while Instant::now() < end {
         let started = Instant::now();

@@ -5,6 +5,8 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use kontiki_pki::ca::{self, Profile};
 use kontiki_pki::rotation::Validity;
+use rustls::InconsistentKeys;
+use rustls::sign::CertifiedKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -29,23 +31,38 @@ pub fn secret_text(secret: &DataView, key: &str) -> Option<String> {
     String::from_utf8(bytes).ok()
 }
 
+/// Checks that TLS can use the key, and that it belongs to the first certificate. The error follows the name of the Secret.
+fn check_key(chain_pem: &str, key_pem: &str) -> Result<(), String> {
+    let certificate = CertificateDer::from_pem_slice(chain_pem.as_bytes())
+        .map_err(|_| "has no PEM certificate in tls.crt")?;
+    let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes())
+        .map_err(|_| "has no PEM private key in tls.key")?;
+    let provider = rustls::crypto::ring::default_provider();
+    match CertifiedKey::from_der(vec![certificate], key, &provider) {
+        Ok(_) => Ok(()),
+        Err(rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch)) => {
+            Err("has a key in tls.key that does not match its certificate".into())
+        }
+        Err(e) => Err(format!("has a key or certificate that TLS cannot use: {e}")),
+    }
+}
+
 impl NamedCertificate {
     /// Reads `tls.crt` and `tls.key` of a Secret.
     ///
     /// # Errors
-    /// A key is missing or is not PEM. The message is meant to be appended to the name of the Secret.
+    /// A key is missing or is not PEM, or the private key does not match the certificate.
+    /// The message is meant to be appended to the name of the Secret.
     pub fn read(secret: &DataView) -> Result<NamedCertificate, String> {
         let text = |key: &str| {
             let text = secret_text(secret, key);
             text.ok_or_else(|| format!("has no text in its key {key}"))
         };
         let (chain_pem, key_pem) = (text("tls.crt")?, text("tls.key")?);
-        if CertificateDer::from_pem_slice(chain_pem.as_bytes()).is_err() {
-            return Err("has no PEM certificate in tls.crt".into());
-        }
-        if PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).is_err() {
-            return Err("has no PEM private key in tls.key".into());
-        }
+        secret
+            .key_check
+            .get_or_init(|| check_key(&chain_pem, &key_pem))
+            .clone()?;
         let unreadable = |e: kontiki_pki::Error| format!("has an unreadable certificate: {e}");
         Ok(NamedCertificate {
             names: ca::subject_alt_names(&chain_pem)

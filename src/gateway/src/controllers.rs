@@ -130,6 +130,9 @@ mod tests {
     use super::*;
     use crate::announcement::PORTS_ANNOTATION;
     use crate::cluster::{ingress_classes, ingresses};
+    use crate::gateway_api::{gateway_classes, gateways};
+    use crate::ingress::class::CONTROLLER;
+    use crate::plan::fake::{certificate, secret};
 
     fn node(name: &str, ip: &str, is_ready: bool) -> Value {
         let status = if is_ready { "True" } else { "False" };
@@ -140,6 +143,71 @@ mod tests {
                 "conditions": [{"type": "Ready", "status": status}],
             },
         })
+    }
+
+    #[tokio::test]
+    async fn mismatched_and_expired_certificates_are_reported() {
+        let (api, tasks) = (FakeApi::default(), Tasks::default());
+        let put = |resource, mut object: Value| {
+            object["metadata"]["namespace"] = "shop".into();
+            api.put(resource, object);
+        };
+        let (_, mut mismatched) = certificate("mismatched", "a.example.com");
+        mismatched["data"]["tls.key"] =
+            certificate("other", "a.example.com").1["data"]["tls.key"].take();
+        put(known::secrets(), mismatched);
+        let mut params =
+            rcgen::CertificateParams::new(["a.example.com".to_owned()]).expect("valid");
+        params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+        let key = rcgen::KeyPair::generate().expect("a key");
+        let expired = params.self_signed(&key).expect("signed").pem();
+        put(
+            known::secrets(),
+            secret(
+                "expired",
+                &[("tls.crt", &expired), ("tls.key", &key.serialize_pem())],
+            )
+            .1,
+        );
+
+        let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
+        let rules = json!([{"host": "a.example.com", "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}}]);
+        for (name, port) in [("mismatched", 8443), ("expired", 9443)] {
+            let tls = json!([{"hosts": ["a.example.com"], "secretName": name}]);
+            put(
+                ingresses(),
+                json!({"metadata": {"name": name}, "spec": {"ingressClassName": "kontiki", "rules": rules, "tls": tls}}),
+            );
+            let listener = json!({"name": "https", "protocol": "HTTPS", "port": port, "tls": {"certificateRefs": [{"name": name}]}});
+            put(
+                gateways(),
+                json!({"metadata": {"name": name}, "spec": {"gatewayClassName": "kontiki", "listeners": [listener]}}),
+            );
+        }
+        api.put(
+            gateway_classes(),
+            json!({"metadata": {"name": "kontiki"}, "spec": {"controllerName": CONTROLLER}}),
+        );
+        let clock: Arc<dyn Clock> = Arc::new(SystemClock);
+        GatewayControllers::start((80, 443), &api.api(), &clock, &tasks).expect("they start");
+        for kind in ["Ingress", "Gateway"] {
+            for (name, text) in [
+                ("mismatched", "does not match"),
+                ("expired", "has an expired"),
+            ] {
+                let is_expected = |event: &Value| {
+                    let about = &event["involvedObject"];
+                    about["kind"] == kind
+                        && about["name"] == name
+                        && event["message"].to_string().contains(text)
+                };
+                api.wait_for(known::events(), "written", |events| {
+                    events.iter().any(is_expected)
+                })
+                .await;
+            }
+        }
+        tasks.stop().await;
     }
 
     #[tokio::test]

@@ -24,10 +24,12 @@ mod metrics_server;
 mod path;
 mod pattern;
 pub mod process;
+mod proxy_protocol;
 mod send;
 mod server_tls;
 mod stats;
 mod transport;
+mod trusted_proxies;
 mod uptime;
 
 use std::collections::HashMap;
@@ -49,6 +51,7 @@ use hosts::{Host, HostTable};
 use limits::{CONNECTIONS_MAX, DRAIN_TIMEOUT, IDLE_TIMEOUT, MIRRORED_MAX};
 use server_tls::ServerTls;
 use stats::Stats;
+pub use trusted_proxies::TrustedProxies;
 
 /// A proxy that runs in this process.
 #[derive(Debug)]
@@ -66,6 +69,7 @@ struct Shared {
     streams: RwLock<HashMap<u16, Weighted<Arc<BackendSlot>>>>,
     backends: Backends,
     tls: ServerTls,
+    trusted_proxies: TrustedProxies,
     stats: Arc<Stats>,
     tasks: Tasks,
     /// One permit per open connection.
@@ -79,12 +83,17 @@ struct Shared {
 
 impl Proxy {
     /// A proxy without listeners, in the current async runtime. With a writer, it logs each request as a line of JSON.
-    pub fn new(access_log: Option<Box<dyn Write + Send>>, tasks: &Tasks) -> Proxy {
+    pub fn new(
+        access_log: Option<Box<dyn Write + Send>>,
+        trusted_proxies: TrustedProxies,
+        tasks: &Tasks,
+    ) -> Proxy {
         let shared = Arc::new(Shared {
             hosts: RwLock::default(),
             streams: RwLock::default(),
             backends: Backends::default(),
             tls: ServerTls::new(),
+            trusted_proxies,
             stats: Arc::new(Stats::new(access_log)),
             tasks: tasks.clone(),
             slots: Arc::new(Semaphore::new(CONNECTIONS_MAX)),

@@ -23,6 +23,7 @@ use tokio::time::Instant;
 
 use crate::config::{GatewayConfig, ListenerProtocol};
 use crate::gateway::ConfigReceiver;
+use crate::proxy::TrustedProxies;
 use crate::proxy::changes::{Change, difference};
 use process::{PidFile, Predecessor, Process};
 
@@ -65,6 +66,18 @@ impl GatewayProxyOptions {
             run_dir: run_dir.to_owned(),
             metrics_address,
         }
+    }
+
+    /// Adds the arguments for these load balancers to the command.
+    #[must_use]
+    pub fn with_trusted_proxies(mut self, proxies: &TrustedProxies) -> GatewayProxyOptions {
+        let ranges = proxies.ranges.iter();
+        self.command
+            .extend(ranges.map(|range| OsString::from(format!("--trusted-proxy={range}"))));
+        if proxies.use_proxy_protocol {
+            self.command.push("--proxy-protocol".into());
+        }
+        self
     }
 
     /// The empty directory that the process has as its root.

@@ -4,7 +4,7 @@
 pub mod gateway_api;
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use kontiki_api::ObjectMeta;
 use kontiki_api::meta::null_is_default;
@@ -275,6 +275,9 @@ pub struct DataView {
     /// The object's data.
     #[serde(deserialize_with = "null_is_default")]
     pub data: BTreeMap<String, String>,
+    /// Whether `tls.key` fits `tls.crt`, once that was checked. The check takes a millisecond with RSA.
+    #[serde(skip)]
+    pub(crate) key_check: OnceLock<Result<(), String>>,
 }
 
 impl std::fmt::Debug for DataView {

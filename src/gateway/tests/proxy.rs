@@ -5,6 +5,8 @@
 mod backends;
 #[path = "proxy/bad_input.rs"]
 mod bad_input;
+#[path = "proxy/client_addresses.rs"]
+mod client_addresses;
 #[path = "proxy/process.rs"]
 mod process;
 #[path = "proxy/protocols.rs"]
@@ -31,8 +33,8 @@ use kontiki_gateway::GatewayConfig;
 use kontiki_gateway::config::{
     Backend, HostKey, HttpRoute, ListenerProtocol, VirtualHost, WeightedBackend,
 };
-use kontiki_gateway::proxy::Proxy;
 use kontiki_gateway::proxy::changes::{Change, difference};
+use kontiki_gateway::proxy::{Proxy, TrustedProxies};
 use parking_lot::Mutex;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -46,7 +48,11 @@ struct Gateway {
 
 impl Gateway {
     fn start(protocol: ListenerProtocol) -> Gateway {
-        let proxy = Proxy::new(None, &Tasks::default());
+        Gateway::start_behind(TrustedProxies::default(), protocol)
+    }
+
+    fn start_behind(proxies: TrustedProxies, protocol: ListenerProtocol) -> Gateway {
+        let proxy = Proxy::new(None, proxies, &Tasks::default());
         let (socket, port) = if protocol == ListenerProtocol::Udp {
             let socket = std::net::UdpSocket::bind("127.0.0.1:0").expect("bound");
             let port = socket.local_addr().expect("an address").port();

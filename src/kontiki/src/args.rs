@@ -418,6 +418,12 @@ pub(crate) struct GatewayProxyArgs {
     /// Writes a line of JSON for each request to the standard output
     #[arg(long)]
     pub(crate) access_log: bool,
+    /// An address range of load balancers that may report the addresses of their clients
+    #[arg(long = "trusted-proxy", value_name = "CIDR")]
+    pub(crate) trusted_proxies: Vec<ipnet::IpNet>,
+    /// Expects the PROXY protocol from the trusted proxies
+    #[arg(long)]
+    pub(crate) proxy_protocol: bool,
 }
 
 /// Options of `image import`.

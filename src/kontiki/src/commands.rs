@@ -8,6 +8,7 @@ use anyhow::{Context, Result, bail};
 use clap::CommandFactory;
 use kontiki_base::logging;
 use kontiki_client::Kubeconfig;
+use kontiki_gateway::proxy::TrustedProxies;
 use kontiki_gateway::proxy::process::ProcessOptions;
 
 use crate::access;
@@ -41,6 +42,10 @@ pub(crate) fn run(args: Args) -> Result<()> {
         let options = ProcessOptions {
             root: g.root.clone(),
             access_log: g.access_log,
+            trusted_proxies: TrustedProxies {
+                ranges: g.trusted_proxies.clone(),
+                use_proxy_protocol: g.proxy_protocol,
+            },
         };
         return Ok(kontiki_gateway::proxy::process::run(&options)?);
     }

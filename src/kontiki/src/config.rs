@@ -115,6 +115,8 @@ pub(crate) struct Config {
     pub(crate) network_policies: NetworkPolicyMode,
     /// `None` with `--gateway off`: the administrator installs a controller for Ingresses.
     pub(crate) gateway: Option<GatewaySettings>,
+    /// The load balancers in front of the gateway.
+    pub(crate) trusted_proxies: kontiki_gateway::proxy::TrustedProxies,
     pub(crate) proxy_mode: kontiki_proxy::ProxyMode,
     pub(crate) proxy_healthz: SocketAddr,
     pub(crate) proxy_metrics: SocketAddr,
@@ -340,6 +342,10 @@ impl Config {
                 options.ingress_http_port,
                 options.ingress_https_port,
             )?,
+            trusted_proxies: parse::trusted_proxies(
+                options.gateway_trusted_proxies,
+                options.gateway_proxy_protocol,
+            )?,
             proxy_mode: options
                 .proxy_mode
                 .map_or(Ok(kontiki_proxy::ProxyMode::Auto), |m| m.parse())
@@ -531,6 +537,11 @@ mod tests {
             ("podMetadataAccess: maybe", "it takes deny or allow"),
             ("networkPolicies: maybe", "it takes enforce, log or off"),
             ("gateway: maybe", "it takes on, log or off"),
+            ("gatewayTrustedProxies: [lb]", "write it as 192.0.2.0/24"),
+            (
+                "gatewayProxyProtocol: true",
+                "needs --gateway-trusted-proxies",
+            ),
             ("ingressHttpPort: 443", "two ports"),
             ("podNetworkMode: bgp", "vxlan-cross-subnet or host-gw"),
             ("cni: none\npodNetworkMtu: 1400", "not for --cni none"),

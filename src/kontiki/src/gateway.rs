@@ -25,7 +25,8 @@ pub(crate) fn start(config: &Config, api: &Arc<dyn Api>, tasks: &Tasks) -> Resul
         &config.run_dir,
         Some(METRICS_ADDRESS),
         gateway.has_access_log,
-    );
+    )
+    .with_trusted_proxies(&config.trusted_proxies);
     let proxy = GatewayProxy::start(options, tasks);
     let options = GatewayOptions {
         node_name: config.node_name.clone(),

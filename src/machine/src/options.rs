@@ -353,6 +353,14 @@ pub struct Options {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "PORT")]
     pub ingress_https_port: Option<u16>,
+    /// Address ranges of load balancers in front of the gateway, whose X-Forwarded-For names the client [default: none]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "CIDRS", value_delimiter = ',')]
+    pub gateway_trusted_proxies: Option<Vec<String>>,
+    /// Whether the trusted proxies name the client with the PROXY protocol instead [default: false]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "BOOL")]
+    pub gateway_proxy_protocol: Option<bool>,
     /// Service proxy: ipvs, nftables, or auto for ipvs where the kernel supports it [default: auto]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "MODE")]
@@ -449,6 +457,7 @@ impl Options {
             shutdown_grace_period shutdown_grace_period_critical_pods shutdown_grace_period_by_pod_priority
             container_runtime_endpoint containerd cni_bin_dir cni
             pod_network_mode pod_network_mtu pod_bridge pod_metadata_access network_policies gateway ingress_http_port ingress_https_port
+            gateway_trusted_proxies gateway_proxy_protocol
             proxy_mode proxy_healthz_bind_address proxy_metrics_bind_address load_balancer_pool
             cgroup_root resolv_conf snapshot_interval snapshot_retention snapshot_destination snapshot_s3_endpoint
             snapshot_s3_region log_level log_format)

@@ -1,10 +1,11 @@
-//! Records Events on an Ingress for its problems: settings that are invalid or have no effect.
+//! Writes events about the parts of Ingresses that have no effect, and about unusable certificates of Gateways.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_reconcile::{EventRecorder, ObjectRef};
 
 use crate::cluster::{CachedObjects, ingresses};
+use crate::gateway_api::gateways;
 use crate::objects::Objects;
 use crate::plan::GatewayPlan;
 use crate::problem::Problem;
@@ -14,6 +15,8 @@ use crate::views::ObjectName;
 pub(super) struct ProblemEvents {
     recorder: EventRecorder,
     reported: BTreeMap<ObjectName, Vec<Problem>>,
+    /// The reported messages about certificates, with their Gateways.
+    reported_certificates: BTreeSet<(ObjectName, String)>,
 }
 
 impl ProblemEvents {
@@ -21,6 +24,7 @@ impl ProblemEvents {
         ProblemEvents {
             recorder,
             reported: BTreeMap::new(),
+            reported_certificates: BTreeSet::new(),
         }
     }
 
@@ -45,5 +49,27 @@ impl ProblemEvents {
             current.insert(name.clone(), problems);
         }
         self.reported = current;
+        self.report_certificates(plan, objects);
+    }
+
+    /// Writes events about the listeners whose certificate has become unusable.
+    fn report_certificates(&mut self, plan: &GatewayPlan, objects: &CachedObjects) {
+        let mut current = BTreeSet::new();
+        for listener in &plan.gateways().listeners().all {
+            let mut conditions = listener.conditions.iter();
+            if let Some(invalid) = conditions.find(|c| c.reason == "InvalidCertificateRef") {
+                let message = format!("listener {}: {}", listener.name, invalid.message);
+                current.insert((listener.gateway.clone(), message));
+            }
+        }
+        for (name, message) in current.difference(&self.reported_certificates) {
+            let mut all = objects.gateways().into_iter();
+            if let Some(gateway) = all.find(|g| ObjectName::of(&g.metadata) == *name) {
+                let about = ObjectRef::new(gateways(), &gateway.metadata);
+                self.recorder
+                    .warning(about, "InvalidCertificate", message.clone());
+            }
+        }
+        self.reported_certificates = current;
     }
 }

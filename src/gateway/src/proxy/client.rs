@@ -1,22 +1,24 @@
 //! The per-connection state of a client of the proxy.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::{Notify, OwnedSemaphorePermit};
 
-use super::headers::{ClientHeaders, client_address};
+use super::headers::ClientHeaders;
 
 /// The state that the requests of one connection share. The connection counts as open as long as this value lives.
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) address: IpAddr,
+    /// Whether the client is a proxy whose `X-Forwarded-*` headers are believed.
+    pub(crate) is_trusted_proxy: bool,
     /// The listener port that the client connected to.
     pub(crate) port: u16,
     pub(crate) is_tls: bool,
     pub(crate) headers: ClientHeaders,
-    /// Notified by each request.
+    /// Notified by each request while the process drains its connections.
     pub(crate) has_request: Notify,
     open: Gauge,
     _slot: OwnedSemaphorePermit,
@@ -24,16 +26,17 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn new(
-        peer: SocketAddr,
+        address: IpAddr,
+        is_trusted_proxy: bool,
         port: u16,
         is_tls: bool,
         open: &Gauge,
         slot: OwnedSemaphorePermit,
     ) -> Arc<Client> {
         open.inc();
-        let address = client_address(peer);
         Arc::new(Client {
             address,
+            is_trusted_proxy,
             port,
             is_tls,
             headers: ClientHeaders::new(address, port, is_tls),

@@ -7,7 +7,7 @@ use std::future::poll_fn;
 use std::net::SocketAddr;
 use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -18,6 +18,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use kontiki_base::Tasks;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
+use tokio::task::coop::unconstrained;
 
 use super::body::RequestBody;
 use super::client_tls::ClientTls;
@@ -154,20 +155,19 @@ impl Http1Connection {
     }
 
     /// Whether an idle connection can send a request.
-    async fn is_usable(&mut self) -> bool {
-        poll_fn(|cx| {
-            for _ in 0..2 {
-                self.drive(cx);
-                if self.has_ended {
-                    break;
-                }
-                if let Poll::Ready(ready) = self.sender.poll_ready(cx) {
-                    return Poll::Ready(ready.is_ok());
-                }
+    fn is_usable(&mut self) -> bool {
+        // Nothing waits here. With the task's waker, sending the request would wake the task that is already running.
+        let cx = &mut Context::from_waker(Waker::noop());
+        for _ in 0..2 {
+            self.drive(cx);
+            if self.has_ended {
+                break;
             }
-            Poll::Ready(false)
-        })
-        .await
+            if let Poll::Ready(ready) = self.sender.poll_ready(cx) {
+                return ready.is_ok();
+            }
+        }
+        false
     }
 
     /// Sends a request, and waits for the headers of the response.
@@ -175,16 +175,23 @@ impl Http1Connection {
         &mut self,
         request: Request<RequestBody>,
     ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
-        let mut response = pin!(self.sender.try_send_request(request));
+        let mut response = pin!(unconstrained(self.sender.try_send_request(request)));
+        // Only `drive` completes the response, so the response needs no waker, which would cause a second poll of the task. Without
+        // a waker it must be exempt from tokio's budget.
+        let mut poll_response = || {
+            response
+                .as_mut()
+                .poll(&mut Context::from_waker(Waker::noop()))
+        };
         poll_fn(|cx| {
             self.drive(cx);
-            let result = response.as_mut().poll(cx);
+            let result = poll_response();
             if result.is_ready() || !self.has_ended {
                 return result;
             }
             // Dropping the connection fails the requests that it has not picked up yet.
             self.connection = None;
-            response.as_mut().poll(cx)
+            poll_response()
         })
         .await
     }
@@ -232,9 +239,11 @@ impl Pool {
             // This is not in the loop condition, where the lock would be held for the whole iteration.
             let unused = self.http1.lock().pop();
             let Some(mut connection) = unused else {
-                return Ok((Http1Connection::open(connector, address).await?, false));
+                // Boxed, so that the state of a TLS handshake is not a part of the future of every request.
+                let opened = Box::pin(Http1Connection::open(connector, address)).await?;
+                return Ok((opened, false));
             };
-            if connection.is_usable().await {
+            if connection.is_usable() {
                 return Ok((connection, true));
             }
         }
@@ -268,6 +277,16 @@ impl Pool {
         if let Some(stream) = self.open_stream() {
             return Ok(stream);
         }
+        // Boxed, so that the state of a handshake is not a part of the future of every request.
+        Box::pin(self.open_http2(connector, address, tasks)).await
+    }
+
+    async fn open_http2(
+        &self,
+        connector: &Connector,
+        address: SocketAddr,
+        tasks: &Tasks,
+    ) -> Result<Http2Stream, ConnectError> {
         let _opening = self.opening.lock().await;
         if let Some(stream) = self.open_stream() {
             return Ok(stream);

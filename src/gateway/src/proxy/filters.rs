@@ -1,5 +1,6 @@
 //! Compiles the filters of routes and backends, such as redirects, rewrites and access checks, and applies them to each request.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::header::{CONTENT_LENGTH, HeaderMap, HeaderValue};
@@ -67,6 +68,8 @@ impl From<StatusCode> for Answer {
 pub(crate) struct FilteredRequest<'r> {
     pub(crate) head: Parts,
     pub(crate) client: &'r Client,
+    /// The address of the client, which a trusted proxy can have reported.
+    pub(crate) address: IpAddr,
     /// The URI as the client has sent it.
     pub(crate) uri: &'r Uri,
     /// The normalized path of the request.
@@ -185,10 +188,7 @@ impl Filter {
                 }
             }
             Filter::AllowSources(ranges) => {
-                if !ranges
-                    .iter()
-                    .any(|range| range.contains(&request.client.address))
-                {
+                if !ranges.iter().any(|range| range.contains(&request.address)) {
                     return Err(StatusCode::FORBIDDEN.into());
                 }
             }

@@ -1,9 +1,10 @@
 //! Handles an HTTP request: finds the route, applies its filters, and forwards the request to a backend.
 
-use std::convert::Infallible;
 use std::future::poll_fn;
+use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, EXPECT, HeaderValue, LOCATION, SET_COOKIE, WWW_AUTHENTICATE};
@@ -22,7 +23,9 @@ use super::body::{BodyError, Forwarded, RequestBody, RequestStream, ResponseBody
 use super::client::Client;
 use super::connections::Http1Connection;
 use super::filters::{Answer, FilteredRequest, Filters};
-use super::headers::{host_of, hostname, remove_hop_by_hop, set_upgrade, upgrade};
+use super::headers::{
+    ensure_request_id, host_of, hostname, remove_hop_by_hop, set_upgrade, upgrade,
+};
 use super::hosts::Route;
 use super::limits::{HALF_CLOSED_TIMEOUT, REPLAY_BYTES_MAX, RESPONSE_TIMEOUT};
 use super::path::{normalize, normalize_for_match};
@@ -43,6 +46,8 @@ struct Upgrade {
 struct RoutedRequest<'r> {
     shared: &'r Arc<Shared>,
     client: &'r Arc<Client>,
+    /// The address of the client, which a trusted proxy can have reported.
+    address: IpAddr,
     route: &'r Route,
     /// The host that the client requested.
     host: HeaderValue,
@@ -51,45 +56,55 @@ struct RoutedRequest<'r> {
 
 /// Handles a client's request.
 pub(crate) async fn respond(
-    shared: Arc<Shared>,
-    client: Arc<Client>,
+    shared: &Arc<Shared>,
+    client: &Arc<Client>,
     mut request: Request<Incoming>,
-) -> Result<Response<ResponseBody>, Infallible> {
-    client.has_request.notify_one();
+) -> Response<ResponseBody> {
+    if shared.is_draining.load(Ordering::Relaxed) {
+        client.has_request.notify_one();
+    }
     let protocol = upgrade(request.headers()).filter(|_| request.version() == Version::HTTP_11);
     let upgrade = protocol.map(|protocol| Upgrade {
         protocol,
         connection: hyper::upgrade::on(&mut request),
     });
     let (head, body) = request.into_parts();
-    let mut record = RequestRecord::new(&shared.stats, client.address, &head);
-    let (host, route) = match find_route(&shared, &client, &head) {
+    let address = if client.is_trusted_proxy {
+        shared
+            .trusted_proxies
+            .client_of(client.address, &head.headers)
+    } else {
+        client.address
+    };
+    let mut record = RequestRecord::new(&shared.stats, address, &head);
+    let (host, route) = match find_route(shared, client, &head) {
         Ok(found) => found,
-        Err(status) => return Ok(answer(status.into(), None, record)),
+        Err(status) => return answer(status.into(), None, record),
     };
     record.set_host(host.to_str().unwrap_or_default());
     record.set_source(&route.source);
     let routed = RoutedRequest {
-        shared: &shared,
-        client: &client,
+        shared,
+        client,
+        address,
         route: &route,
         host,
         upgrade,
     };
-    let forwarding = routed.forward(head, body, &mut record);
     let deadline = route
         .request_timeout
         .map(|t| tokio::time::Instant::now() + t);
     let forwarded = match deadline {
-        None => forwarding.await,
+        None => routed.forward(head, body, &mut record).await,
         Some(deadline) => {
+            let forwarding = routed.forward(head, body, &mut record);
             let in_time = tokio::time::timeout_at(deadline, forwarding).await;
             in_time.unwrap_or_else(|_| Err(StatusCode::GATEWAY_TIMEOUT.into()))
         }
     };
     let (mut head, body) = match forwarded {
         Ok(response) => response.into_parts(),
-        Err(reply) => return Ok(answer(reply, Some(&route.filters), record)),
+        Err(reply) => return answer(reply, Some(&route.filters), record),
     };
     route.filters.apply_to_response(&mut head.headers);
     record.set_status(head.status);
@@ -100,7 +115,7 @@ pub(crate) async fn respond(
             ResponseBody::forwarded(forwarded, record)
         }
     };
-    Ok(Response::from_parts(head, body))
+    Response::from_parts(head, body)
 }
 
 /// Returns the host of a request, and the route that matches it.
@@ -176,7 +191,14 @@ impl RoutedRequest<'_> {
         head.extensions.clear();
         remove_hop_by_hop(&mut head.headers);
         head.headers.remove(EXPECT);
-        record.set_request_id(&self.client.headers.add_to(&mut head.headers, &self.host));
+        if self.client.is_trusted_proxy {
+            self.client
+                .headers
+                .add_behind_proxy(&mut head.headers, &self.host, self.address);
+        } else {
+            self.client.headers.add_to(&mut head.headers, &self.host);
+        }
+        record.set_request_id(ensure_request_id(&mut head.headers));
         let pattern = &self.route.pattern.path;
         let mut path = normalize(uri.path());
         if path.contains("%2F") && !pattern.matches(&path) {
@@ -186,6 +208,7 @@ impl RoutedRequest<'_> {
         let mut request = FilteredRequest {
             head,
             client: self.client,
+            address: self.address,
             uri: &uri,
             path: &path,
             host: self.host.clone(),

@@ -3,13 +3,14 @@
 use std::borrow::Cow;
 use std::net::{IpAddr, SocketAddr};
 
+use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::request::Parts;
 use rand::Rng;
 
 use crate::config::HeaderChanges;
 
-const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+pub(crate) const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const FORWARDED_PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
 const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
@@ -41,9 +42,8 @@ impl ClientHeaders {
         }
     }
 
-    /// Sets the headers that identify the client to backends. Values that the client sent are replaced, because they can be forged; only
-    /// its request id is kept.
-    pub(crate) fn add_to(&self, headers: &mut HeaderMap, host: &HeaderValue) -> HeaderValue {
+    /// Sets the headers that describe the client to backends. Values from the client are replaced, because they can be forged.
+    pub(crate) fn add_to(&self, headers: &mut HeaderMap, host: &HeaderValue) {
         headers.insert(FORWARDED_FOR, self.address.clone());
         headers.insert(REAL_IP, self.address.clone());
         headers.insert(FORWARDED_HOST, host.clone());
@@ -51,13 +51,57 @@ impl ClientHeaders {
         headers.insert(FORWARDED_PROTO, self.scheme.clone());
         headers.insert(FORWARDED_SCHEME, self.scheme.clone());
         headers.insert(SCHEME, self.scheme.clone());
-        let id = || value(&format!("{:032x}", rand::rng().random::<u128>()));
-        headers.entry(REQUEST_ID).or_insert_with(id).clone()
     }
+
+    /// Sets the same headers for a request from a trusted proxy, which has reported the address `client`. The proxy's values for
+    /// host, port and scheme are kept.
+    pub(crate) fn add_behind_proxy(
+        &self,
+        headers: &mut HeaderMap,
+        host: &HeaderValue,
+        client: IpAddr,
+    ) {
+        let reported =
+            |name: HeaderName, own: &HeaderValue| headers.get(name).unwrap_or(own).clone();
+        let original = ClientHeaders {
+            address: value(&client.to_string()),
+            port: reported(FORWARDED_PORT, &self.port),
+            scheme: reported(FORWARDED_PROTO, &self.scheme),
+        };
+        let host = reported(FORWARDED_HOST, host);
+        original.add_to(headers, &host);
+    }
+}
+
+/// Returns the id of a request, after adding 32 random hexadecimal digits if the client has sent none.
+pub(crate) fn ensure_request_id(headers: &mut HeaderMap) -> &HeaderValue {
+    headers.entry(REQUEST_ID).or_insert_with(|| {
+        let random: u128 = rand::rng().random();
+        let digits: [u8; 32] =
+            std::array::from_fn(|i| b"0123456789abcdef"[(random >> (4 * i)) as usize & 0xf]);
+        // The value and its reference count share one allocation.
+        HeaderValue::from_maybe_shared(Bytes::from_owner(digits)).expect("digits are valid")
+    })
+}
+
+fn is_hop_by_hop(name: &HeaderName) -> bool {
+    let names = [
+        "connection",
+        "keep-alive",
+        "proxy-connection",
+        "te",
+        "transfer-encoding",
+        "upgrade",
+    ];
+    names.contains(&name.as_str())
 }
 
 /// Removes the hop-by-hop headers.
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
+    // Most messages have none, and one pass over their few names is cheaper than a lookup for each header.
+    if !headers.keys().any(is_hop_by_hop) {
+        return;
+    }
     if headers.contains_key(header::CONNECTION) {
         let named: Vec<HeaderName> = headers
             .get_all(header::CONNECTION)

@@ -28,10 +28,12 @@ use super::backends::BackendSlot;
 use super::client::Client;
 use super::connections::connect_tcp;
 use super::forward::respond;
+use super::headers::client_address;
 use super::limits::{
     BUFFER_BYTES_MAX, CONNECT_TIMEOUT, ENDPOINTS_TRIED_MAX, HEAD_BYTES_MAX, HEAD_TIMEOUT,
     PING_INTERVAL, STREAM_BYTES_MAX, STREAMS_MAX,
 };
+use super::proxy_protocol;
 use super::server_tls::{Alert, HostTls, read_client_hello};
 use super::transport::{ReplayStream, Transport};
 use crate::config::ListenerProtocol;
@@ -89,14 +91,33 @@ pub(crate) async fn accept(
 
 async fn serve(
     shared: Arc<Shared>,
-    stream: TcpStream,
+    mut stream: TcpStream,
     peer: SocketAddr,
     port: u16,
     protocol: ListenerProtocol,
     slot: OwnedSemaphorePermit,
 ) {
     let is_tls = protocol == ListenerProtocol::Tls;
-    let client = Client::new(peer, port, is_tls, &shared.stats.connections, slot);
+    let mut address = client_address(peer);
+    let mut is_trusted_proxy = shared.trusted_proxies.contains(address);
+    if is_trusted_proxy && shared.trusted_proxies.use_proxy_protocol {
+        let Ok(Ok(source)) = timeout(HEAD_TIMEOUT, proxy_protocol::read_header(&mut stream)).await
+        else {
+            tracing::debug!(%address, "a trusted proxy has sent no header of the PROXY protocol");
+            return;
+        };
+        address = source.map_or(address, |source| source.to_canonical());
+        // Such a proxy passes on the headers of its client unchanged.
+        is_trusted_proxy = false;
+    }
+    let client = Client::new(
+        address,
+        is_trusted_proxy,
+        port,
+        is_tls,
+        &shared.stats.connections,
+        slot,
+    );
     match protocol {
         ListenerProtocol::Http => serve_plain(shared, client, stream).await,
         ListenerProtocol::Tls => serve_tls(shared, client, stream).await,
@@ -177,7 +198,7 @@ async fn serve_http(
     let service = service_fn(move |request| {
         let (all, connected) = (all.clone(), connected.clone());
         async move {
-            let mut response = respond(all.clone(), connected, request).await?;
+            let mut response = respond(&all, &connected, request).await;
             let is_last = !is_http2 && all.is_draining.load(Ordering::Relaxed);
             if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                 let close = HeaderValue::from_static("close");

@@ -11,10 +11,10 @@ use rustix::process::{Gid, Resource, Rlimit, Uid};
 use tokio::runtime::{Builder, Handle};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::Proxy;
 use super::changes::Change;
 use super::control::{Message, Receiver};
 use super::metrics_server;
+use super::{Proxy, TrustedProxies};
 
 /// The UID and GID of the process, which no account uses.
 const USER: u32 = 65_533;
@@ -29,6 +29,8 @@ pub struct ProcessOptions {
     pub root: PathBuf,
     /// Whether requests are logged to the standard output.
     pub access_log: bool,
+    /// The load balancers in front of the gateway.
+    pub trusted_proxies: TrustedProxies,
 }
 
 /// Why the process does not start.
@@ -67,15 +69,18 @@ pub fn run(options: &ProcessOptions) -> Result<(), StartError> {
     rustix::stdio::dup2_stdin(null).map_err(cannot("close the standard input"))?;
     drop_privileges(&options.root)?;
 
-    let runtime = Builder::new_multi_thread()
+    // With one core, a scheduler that shares tasks among threads only costs time.
+    let mut builder = if threads == 1 {
+        Builder::new_current_thread()
+    } else {
+        Builder::new_multi_thread()
+    };
+    let runtime = builder
         .worker_threads(threads)
         .enable_all()
         .build()
         .map_err(cannot("start the async runtime"))?;
-    runtime.block_on(serve(
-        Receiver::new(UnixStream::from(connection)),
-        options.access_log,
-    ))?;
+    runtime.block_on(serve(Receiver::new(UnixStream::from(connection)), options))?;
     runtime.shutdown_background();
     Ok(())
 }
@@ -109,11 +114,13 @@ fn drop_privileges(root: &Path) -> Result<(), StartError> {
     rustix::thread::set_no_new_privs(true).map_err(cannot("renounce new rights"))
 }
 
-async fn serve(receiver: Receiver, access_log: bool) -> Result<(), StartError> {
+async fn serve(receiver: Receiver, options: &ProcessOptions) -> Result<(), StartError> {
     let mut terminated = signal(SignalKind::terminate()).map_err(cannot("receive signals"))?;
     let tasks = Tasks::default();
-    let log = access_log.then(|| Box::new(std::io::stdout()) as Box<dyn std::io::Write + Send>);
-    let proxy = std::sync::Arc::new(Proxy::new(log, &tasks));
+    let log = options
+        .access_log
+        .then(|| Box::new(std::io::stdout()) as Box<dyn std::io::Write + Send>);
+    let proxy = std::sync::Arc::new(Proxy::new(log, options.trusted_proxies.clone(), &tasks));
     let metrics = tasks.child();
     let (configured, runtime, group) = (proxy.clone(), Handle::current(), metrics.clone());
     // Changes are applied on a separate thread, so that large changes do not block requests.

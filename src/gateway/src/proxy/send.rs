@@ -92,6 +92,7 @@ impl OutgoingRequest {
         host: HeaderValue,
         with_http2: bool,
         is_tls: bool,
+        needs_copy: bool,
     ) -> Option<OutgoingRequest> {
         let path = head
             .uri
@@ -115,6 +116,7 @@ impl OutgoingRequest {
             head.version = Version::HTTP_11;
         }
         let (copy, last_part_ms) = match &body {
+            RequestBody::Buffered(_) if !needs_copy => (None, None),
             RequestBody::Buffered(bytes) => (Some((head.clone(), bytes.clone())), None),
             RequestBody::Stream(stream) => (None, Some(stream.last_part_ms())),
         };
@@ -164,7 +166,8 @@ pub(crate) async fn send(
     next = next.or_else(|| endpoints.choose(&[]));
     // An endpoint that does not respond may still have processed the request.
     let is_idempotent = head.method.is_idempotent();
-    let outgoing = OutgoingRequest::new(head, body, host, with_http2, is_tls);
+    let needs_copy = is_idempotent || policy.retries > 0;
+    let outgoing = OutgoingRequest::new(head, body, host, with_http2, is_tls, needs_copy);
     let mut outgoing = outgoing.ok_or(StatusCode::BAD_REQUEST)?;
     let mut tried: Vec<SocketAddr> = Vec::new();
     let (mut retries_left, mut unreached) = (policy.retries, 0);

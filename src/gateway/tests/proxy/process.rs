@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use kontiki_base::Tasks;
 use kontiki_gateway::config::{HostKey, HttpRoute, ListenerProtocol, VirtualHost};
+use kontiki_gateway::proxy::TrustedProxies;
 use kontiki_gateway::proxy::process::{ProcessOptions, run};
 use kontiki_gateway::{GatewayConfig, GatewayProxy, GatewayProxyOptions};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -24,6 +25,7 @@ fn proxy_process() {
         let options = ProcessOptions {
             root: root.into(),
             access_log: false,
+            trusted_proxies: TrustedProxies::default(),
         };
         run(&options).expect("it starts");
     }

@@ -4,6 +4,7 @@ use anyhow::{Context, Result, bail};
 use ipnet::IpNet;
 use kontiki_api::names;
 use kontiki_base::{DualStack, HasIpFamily, ip};
+use kontiki_gateway::proxy::TrustedProxies;
 
 /// Parses each item of a list option. `format` is the expected syntax for the error message.
 pub(super) fn parse_list<T>(
@@ -59,6 +60,27 @@ pub(super) fn load_balancer_pool(
         }
     }
     Ok(pools)
+}
+
+/// The load balancers in front of the gateway, from ranges or single addresses.
+pub(super) fn trusted_proxies(
+    ranges: Option<Vec<String>>,
+    use_proxy_protocol: Option<bool>,
+) -> Result<TrustedProxies> {
+    let range = |text: &str| {
+        let single = text.parse::<std::net::IpAddr>().map(IpNet::from);
+        single.or_else(|_| text.parse()).ok()
+    };
+    let proxies = TrustedProxies {
+        ranges: parse_list("--gateway-trusted-proxies", ranges, range, "192.0.2.0/24")?,
+        use_proxy_protocol: use_proxy_protocol.unwrap_or(false),
+    };
+    if proxies.use_proxy_protocol && proxies.ranges.is_empty() {
+        bail!(
+            "--gateway-proxy-protocol needs --gateway-trusted-proxies, the addresses of the load balancers"
+        );
+    }
+    Ok(proxies)
 }
 
 pub(super) fn port_range(text: &str) -> Result<(u16, u16)> {

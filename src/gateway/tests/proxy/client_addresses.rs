@@ -1,0 +1,82 @@
+//! The addresses of clients behind a load balancer. All connections of these tests come from 127.0.0.1.
+
+use kontiki_gateway::config::{Filter, HttpRoute, ListenerProtocol};
+use kontiki_gateway::proxy::TrustedProxies;
+
+use crate::{Gateway, echo_server, endpoints, status, to_web};
+
+const PROXY_HEADER: &str = "PROXY TCP4 203.0.113.9 127.0.0.1 1024 80\r\n";
+
+/// A gateway whose only route allows the clients in 203.0.113.0/24.
+async fn gateway(trusted: &str, use_proxy_protocol: bool) -> Gateway {
+    let proxies = TrustedProxies {
+        ranges: vec![trusted.parse().expect("valid")],
+        use_proxy_protocol,
+    };
+    let gateway = Gateway::start_behind(proxies, ListenerProtocol::Http);
+    let route = HttpRoute {
+        filters: vec![Filter::AllowSources(vec![
+            "203.0.113.0/24".parse().expect("valid"),
+        ])],
+        backends: to_web(),
+        ..HttpRoute::default()
+    };
+    gateway.serve(vec![route], endpoints(&[echo_server().await.0]));
+    gateway
+}
+
+fn request(forwarded_for: &str) -> String {
+    format!(
+        "GET / HTTP/1.1\r\nhost: shop\r\nx-forwarded-for: {forwarded_for}\r\nx-forwarded-proto: https\r\nconnection: close\r\n\r\n"
+    )
+}
+
+fn assert_headers(response: &str, lines: &[&str]) {
+    for line in lines {
+        assert!(response.lines().any(|l| l == *line), "{line}: {response}");
+    }
+}
+
+#[tokio::test]
+async fn only_trusted_proxies_set_the_client_by_headers() {
+    let behind = gateway("127.0.0.0/8", false).await;
+    let response = behind.exchange(&request("192.0.2.66, 203.0.113.9")).await;
+    assert_headers(
+        &response,
+        &[
+            "x-forwarded-for: 203.0.113.9",
+            "x-real-ip: 203.0.113.9",
+            "x-forwarded-proto: https",
+            "x-scheme: https",
+            "x-forwarded-host: shop",
+        ],
+    );
+    let forged = request("203.0.113.9, 192.0.2.66");
+    assert_eq!(status(&behind.exchange(&forged).await), "403");
+
+    let direct = gateway("10.0.0.0/8", false).await;
+    assert_eq!(
+        status(&direct.exchange(&request("203.0.113.9")).await),
+        "403"
+    );
+}
+
+#[tokio::test]
+async fn only_trusted_proxies_set_the_client_by_the_proxy_protocol() {
+    let behind = gateway("127.0.0.0/8", true).await;
+    let with_header = format!("{PROXY_HEADER}{}", request("203.0.113.66"));
+    let response = behind.exchange(&with_header).await;
+    // The headers of the request are written by the client, not by the load balancer.
+    assert_headers(
+        &response,
+        &["x-forwarded-for: 203.0.113.9", "x-forwarded-proto: http"],
+    );
+    assert_eq!(behind.exchange(&request("203.0.113.9")).await, "");
+
+    let direct = gateway("10.0.0.0/8", true).await;
+    assert_eq!(status(&direct.exchange(&with_header).await), "400");
+    assert_eq!(
+        status(&direct.exchange(&request("203.0.113.9")).await),
+        "403"
+    );
+}
