@@ -192,8 +192,8 @@ pub(crate) fn hex(digest: &Digest) -> String {
     bytes.map(|b| format!("{b:02x}")).collect()
 }
 
-fn cached_path(cache: &Path, p: &LockedPackage) -> PathBuf {
-    cache.join(p.path.rsplit('/').next().unwrap_or(&p.name))
+fn cached_path(cache: &Path, package: &LockedPackage) -> PathBuf {
+    cache.join(package.path.rsplit('/').next().unwrap_or(&package.name))
 }
 
 /// Security updates are in a separate archive, recognisable by their path.

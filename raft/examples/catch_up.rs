@@ -14,7 +14,7 @@ use bytes::Bytes;
 use kontiki_raft::{Bootstrap, Op, RaftStore, Store, Txn};
 use tokio_util::sync::CancellationToken;
 
-use support::{Cluster, incompressible};
+use support::{TestCluster, incompressible};
 
 /// The size of the values that fill the state.
 const FILL_VALUE_BYTES: usize = 4096;
@@ -35,7 +35,7 @@ async fn main() {
         .next()
         .map_or(64, |text| text.parse().expect("a number of writers"));
 
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     cluster.start(Bootstrap::NewCluster).await;
     cluster.join().await;
     let store = cluster.store(0);

@@ -87,13 +87,13 @@ pub struct Results {
     pub runs: Vec<Run>,
 }
 
-/// Runs the conformance specs on a new lab. `say` receives each result as it arrives.
+/// Runs the conformance specs on a new lab. `progress` receives each result as it arrives.
 ///
 /// # Errors
 /// The test binary, the lab or the images cannot be used. A failed spec is not an error.
-pub fn run(options: &Options, say: &mut dyn FnMut(&str)) -> Result<Results> {
+pub fn run(options: &Options, progress: &mut dyn FnMut(&str)) -> Result<Results> {
     let suite = match &options.features {
-        Some(features) => Suite::of_features(&options.e2e, features)?,
+        Some(features) => Suite::read_features(&options.e2e, features)?,
         None => Suite::read(&options.e2e)?,
     };
     let selected = suite.specs.iter().filter(|s| {
@@ -118,7 +118,7 @@ pub fn run(options: &Options, say: &mut dyn FnMut(&str)) -> Result<Results> {
             registries.push(WorkerRegistry::start(&lab, worker, archive)?);
         }
     }
-    say(&format!(
+    progress(&format!(
         "{} specs of {}, {} at a time",
         specs.len(),
         suite.version,
@@ -130,8 +130,8 @@ pub fn run(options: &Options, say: &mut dyn FnMut(&str)) -> Result<Results> {
         .partition(|(_, s)| s.is_serial());
     // Slow specs start first, so that they overlap with the others.
     parallel.sort_by_key(|(_, s)| !s.is_slow());
-    let mut runs = run_all(&lab, options, parallel, options.jobs, say)?;
-    runs.extend(run_all(&lab, options, serial, 1, say)?);
+    let mut runs = run_all(&lab, options, parallel, options.jobs, progress)?;
+    runs.extend(run_all(&lab, options, serial, 1, progress)?);
     drop(registries);
     runs.sort_by_key(|(index, _)| *index);
     Ok(Results {
@@ -168,7 +168,7 @@ fn run_all(
     options: &Options,
     specs: Vec<(usize, Spec)>,
     jobs: usize,
-    say: &mut dyn FnMut(&str),
+    progress: &mut dyn FnMut(&str),
 ) -> Result<Vec<(usize, Run)>> {
     let total = specs.len();
     let queue = Mutex::new(VecDeque::from(specs));
@@ -193,7 +193,7 @@ fn run_all(
         let mut runs = Vec::new();
         for (index, spec, outcome, took) in receive {
             let outcome = outcome.inspect_err(|_| queue.lock().clear())?;
-            say(&outcome.line(&spec.name, took));
+            progress(&outcome.line(&spec.name, took));
             runs.push((index, Run { spec, outcome }));
         }
         Ok(runs)

@@ -90,7 +90,7 @@ impl Call {
     /// The value and revision that the answer shows.
     fn version(&self) -> Option<Version> {
         match (*self, self.written(), self.outcome()) {
-            (Call::Read(seen), ..) => seen,
+            (Call::Read(observed), ..) => observed,
             (_, Some(value), Outcome::Done(Some(revision))) => Some(Version { value, revision }),
             _ => None,
         }
@@ -138,9 +138,9 @@ impl std::fmt::Display for Violation {
 }
 
 /// The sequential model of one object: absent, or with its last written value.
-struct Object;
+struct ObjectModel;
 
-impl Model for Object {
+impl Model for ObjectModel {
     type Call = Call;
     type State = Option<u64>;
 
@@ -151,7 +151,7 @@ impl Model for Object {
     fn step(state: &Option<u64>, call: &Call) -> Option<Option<u64>> {
         let refused = call.outcome() == Outcome::Refused;
         let (fits, next) = match *call {
-            Call::Read(seen) => (seen.map(|v| v.value) == *state, *state),
+            Call::Read(observed) => (observed.map(|v| v.value) == *state, *state),
             Call::Create { value, .. } => (state.is_none(), Some(value)),
             Call::Update { from, value, .. } => (*state == Some(from), Some(value)),
             Call::Delete { from, .. } => (*state == Some(from), None),
@@ -192,7 +192,7 @@ impl History {
                     end_ns: (o.call.outcome() != Outcome::Unknown).then_some(o.end_ns),
                 })
                 .collect();
-            match check::<Object>(&recorded, CHECK_TIME_MAX) {
+            match check::<ObjectModel>(&recorded, CHECK_TIME_MAX) {
                 Verdict::Linearizable => {}
                 Verdict::Unknown => found.push(Violation(format!(
                     "{key}: checking its {} calls took longer than {CHECK_TIME_MAX:?}",
@@ -278,7 +278,7 @@ mod tests {
         }
     }
 
-    fn seen(value: u64, revision: u64) -> Call {
+    fn read(value: u64, revision: u64) -> Call {
         Call::Read(Some(Version { value, revision }))
     }
 
@@ -297,7 +297,7 @@ mod tests {
                 1,
                 2,
             ),
-            operation(seen(1, 11), 3, 4),
+            operation(read(1, 11), 3, 4),
             operation(
                 Call::Update {
                     from: 1,
@@ -316,7 +316,7 @@ mod tests {
                 5,
                 7,
             ),
-            operation(seen(2, 12), 8, 9),
+            operation(read(2, 12), 8, 9),
             operation(
                 Call::Delete {
                     from: 2,
@@ -358,11 +358,11 @@ mod tests {
             violations(operations)
         };
         for (n, call, what) in [
-            (4, seen(1, 11), "a stale read"),
-            (7, seen(2, 12), "a read of what was deleted"),
+            (4, read(1, 11), "a stale read"),
+            (7, read(2, 12), "a read of what was deleted"),
             (1, Call::Read(None), "a write that is lost"),
-            (4, seen(2, 13), "two revisions of a value"),
-            (4, seen(9, 12), "a value that no client wrote"),
+            (4, read(2, 13), "two revisions of a value"),
+            (4, read(9, 12), "a value that no client wrote"),
             (
                 3,
                 Call::Update {

@@ -76,7 +76,7 @@ const NONE: usize = usize::MAX;
 /// with unknown outcomes. It is a cache key: searches that reach the same set and state continue
 /// identically.
 #[derive(Clone, PartialEq, Eq, Hash)]
-struct Explained {
+struct LinearizedSet {
     /// All completed calls before this one are in the set. Positions are in the order of their starts.
     up_to: usize,
     /// Later completed calls in the set.
@@ -92,7 +92,7 @@ struct Search<'h, M: Model> {
     ranks: Vec<usize>,
     completed_left: usize,
     done: Vec<bool>,
-    explained: Explained,
+    explained: LinearizedSet,
 }
 
 impl<'h, M: Model> Search<'h, M> {
@@ -140,7 +140,7 @@ impl<'h, M: Model> Search<'h, M> {
             ranks,
             completed_left: completed,
             done: vec![false; completed],
-            explained: Explained {
+            explained: LinearizedSet {
                 up_to: 0,
                 beyond: Vec::new(),
                 unknown: Vec::new(),
@@ -151,7 +151,7 @@ impl<'h, M: Model> Search<'h, M> {
     fn run(mut self, time_max: Duration) -> Verdict {
         let started = Instant::now();
         let mut state = M::initial();
-        let mut tried: HashSet<(Explained, M::State)> = HashSet::new();
+        let mut tried: HashSet<(LinearizedSet, M::State)> = HashSet::new();
         let mut path: Vec<(usize, M::State)> = Vec::new();
         let mut best: Option<(Vec<usize>, usize)> = None;
         let mut at = self.events[0].after;
@@ -168,10 +168,10 @@ impl<'h, M: Model> Search<'h, M> {
             if !event.is_end {
                 let next = M::step(&state, &self.history[event.call].call);
                 let is_new = next.filter(|next| {
-                    self.explain(event.call);
+                    self.mark_linearized(event.call);
                     let is_new = tried.insert((self.explained.clone(), next.clone()));
                     if !is_new {
-                        self.unexplain(event.call);
+                        self.unmark_linearized(event.call);
                     }
                     is_new
                 });
@@ -197,7 +197,7 @@ impl<'h, M: Model> Search<'h, M> {
                 let changed = before != state;
                 state = before;
                 self.restore_call(undone);
-                self.unexplain(self.events[undone].call);
+                self.unmark_linearized(self.events[undone].call);
                 // A matching call that does not change the state can always be first: later positions need not be
                 // tried.
                 if changed {
@@ -245,7 +245,7 @@ impl<'h, M: Model> Search<'h, M> {
         }
     }
 
-    fn explain(&mut self, call: usize) {
+    fn mark_linearized(&mut self, call: usize) {
         let e = &mut self.explained;
         let rank = self.ranks[call];
         if rank == NONE {
@@ -264,7 +264,7 @@ impl<'h, M: Model> Search<'h, M> {
         e.beyond.drain(..kept);
     }
 
-    fn unexplain(&mut self, call: usize) {
+    fn unmark_linearized(&mut self, call: usize) {
         let e = &mut self.explained;
         let rank = self.ranks[call];
         if rank == NONE {

@@ -47,7 +47,7 @@ impl NetworkHandle {
     ///
     /// # Errors
     /// The process has exited.
-    pub fn of_process(name: &str, pid: u32) -> Result<NetworkHandle> {
+    pub fn for_process(name: &str, pid: u32) -> Result<NetworkHandle> {
         NetworkHandle::open(name, Path::new(&format!("/proc/{pid}/ns/net")))
     }
 
@@ -55,7 +55,7 @@ impl NetworkHandle {
     ///
     /// # Errors
     /// No process of the node has the address.
-    pub fn of_pod(name: &str, node_pid: u32, ip: Ipv4Addr) -> Result<NetworkHandle> {
+    pub fn for_pod(name: &str, node_pid: u32, ip: Ipv4Addr) -> Result<NetworkHandle> {
         // Only processes of this node: another lab may use the same address.
         let processes = format!("/proc/{node_pid}/root/proc");
         for process in std::fs::read_dir(&processes)?.flatten() {
@@ -261,7 +261,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn addresses_of_a_network_are_told_from_reachable_ones() {
+    fn local_addresses_are_distinguished_from_routed_ones() {
         let routes = "Local:\n  +-- 0.0.0.0/0 2 0 2\n     |-- 10.244.1.0\n        /24 link UNICAST\n     |-- 10.244.1.5\n        /32 host LOCAL\n";
         assert!(has_address(routes, Ipv4Addr::new(10, 244, 1, 5)));
         for other in [Ipv4Addr::new(10, 244, 1, 0), Ipv4Addr::new(10, 244, 1, 50)] {

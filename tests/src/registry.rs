@@ -173,7 +173,7 @@ struct RegistryState {
     images: Images,
     /// The expected header `Authorization`.
     authorization: Mutex<Option<String>>,
-    breaks_off: AtomicBool,
+    truncates_blobs: AtomicBool,
 }
 
 /// A registry that runs until it is dropped.
@@ -194,7 +194,7 @@ impl Registry {
         let state = Arc::new(RegistryState {
             images,
             authorization: Mutex::default(),
-            breaks_off: AtomicBool::new(false),
+            truncates_blobs: AtomicBool::new(false),
         });
         let served = state.clone();
         let task = tokio::spawn(async move {
@@ -228,8 +228,10 @@ impl Registry {
     }
 
     /// Sets whether connections are dropped in the middle of a blob.
-    pub fn break_off(&self, breaks_off: bool) {
-        self.state.breaks_off.store(breaks_off, Ordering::Relaxed);
+    pub fn set_truncates_blobs(&self, truncates_blobs: bool) {
+        self.state
+            .truncates_blobs
+            .store(truncates_blobs, Ordering::Relaxed);
     }
 }
 
@@ -267,8 +269,8 @@ fn answer(state: &RegistryState, request: &Request<Incoming>) -> Result<Response
         _ if request.method() == Method::HEAD => empty(),
         Blob::Manifest(content) => Full::new(content.clone()).map_err(|e| match e {}).boxed(),
         Blob::InArchive(section) => {
-            let breaks_off = state.breaks_off.load(Ordering::Relaxed);
-            stream_section(&state.images.archive, *section, breaks_off)?
+            let truncates_blobs = state.truncates_blobs.load(Ordering::Relaxed);
+            stream_section(&state.images.archive, *section, truncates_blobs)?
         }
     };
     Ok(Response::builder()
@@ -294,10 +296,14 @@ fn empty() -> Body {
     Empty::new().map_err(|e| match e {}).boxed()
 }
 
-fn stream_section(archive: &Path, section: Section, breaks_off: bool) -> Result<Body> {
+fn stream_section(archive: &Path, section: Section, truncates_blobs: bool) -> Result<Body> {
     let mut file = File::open(archive)?;
     file.seek(SeekFrom::Start(section.offset))?;
-    let end = if breaks_off { section.bytes / 2 } else { 0 };
+    let end = if truncates_blobs {
+        section.bytes / 2
+    } else {
+        0
+    };
     let chunks = stream::unfold((file, section.bytes), move |(mut file, left)| async move {
         if left == 0 {
             return None;

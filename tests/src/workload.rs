@@ -331,7 +331,7 @@ impl WorkloadState {
     /// Reads and records a key. `None` if the request failed.
     async fn read_key(&self, client: &str, master: usize, key: &str) -> Option<Option<Version>> {
         let start_ns = self.now_ns();
-        let seen = match self
+        let observed = match self
             .call(master, Method::GET, &Self::path(key), String::new())
             .await
         {
@@ -348,8 +348,8 @@ impl WorkloadState {
                 return None;
             }
         };
-        self.record(client, master, key, Call::Read(seen), start_ns);
-        Some(seen)
+        self.record(client, master, key, Call::Read(observed), start_ns);
+        Some(observed)
     }
 
     async fn read(self: Arc<Self>, n: usize) {
@@ -370,9 +370,9 @@ impl WorkloadState {
         while !self.stopped(StopLevel::Callers) {
             let key = self.key(&mut random);
             match self.read_key(&client, master, &key).await {
-                Some(seen) => {
+                Some(observed) => {
                     let delete = random.random_ratio(1, 8);
-                    self.change(&client, master, &key, seen, delete).await;
+                    self.change(&client, master, &key, observed, delete).await;
                 }
                 None => tokio::time::sleep(RETRY_DELAY).await,
             }
@@ -380,20 +380,20 @@ impl WorkloadState {
         }
     }
 
-    /// Writes or deletes a key, on the condition that it has not changed since `seen` was read, and records the
+    /// Writes or deletes a key, on the condition that it has not changed since `observed` was read, and records the
     /// attempt.
     async fn change(
         &self,
         client: &str,
         master: usize,
         key: &str,
-        seen: Option<Version>,
+        observed: Option<Version>,
         delete: bool,
     ) {
         let value = self.values.fetch_add(1, Ordering::Relaxed);
         let path = Self::path(key);
         let collection = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
-        let (method, path, body) = match seen {
+        let (method, path, body) = match observed {
             None => (Method::POST, &collection, object(key, value, None)),
             Some(v) if delete => {
                 let precondition = serde_json::json!({"preconditions": {"resourceVersion": v.revision.to_string()}});
@@ -408,7 +408,7 @@ impl WorkloadState {
                 Object::read(body)
                     .ok()
                     .map(|(_, v)| v.revision)
-                    .filter(|_| !(delete && seen.is_some())),
+                    .filter(|_| !(delete && observed.is_some())),
             ),
             Err(e) if e.is_conflict() || e.is_not_found() || e.is_already_exists() => {
                 Outcome::Refused
@@ -418,7 +418,7 @@ impl WorkloadState {
                 Outcome::Unknown
             }
         };
-        let call = match seen {
+        let call = match observed {
             None => Call::Create { value, outcome },
             Some(v) if delete => Call::Delete {
                 from: v.value,

@@ -26,17 +26,17 @@ use serde_json::{Value, json};
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// A path under the master's directory, as text.
-fn file(m: &TestMaster, name: &str) -> String {
-    m.path(name).display().to_string()
+fn file(master: &TestMaster, name: &str) -> String {
+    master.path(name).display().to_string()
 }
 
 /// Generates a key for the user jane, has the cluster sign a certificate for it, and returns a
 /// kubeconfig.
-fn kubeconfig(m: &TestMaster) -> Result<String> {
+fn kubeconfig(master: &TestMaster) -> Result<String> {
     let (key, csr, cert) = (
-        file(m, "jane.key"),
-        file(m, "jane.csr"),
-        file(m, "jane.crt"),
+        file(master, "jane.key"),
+        file(master, "jane.csr"),
+        file(master, "jane.crt"),
     );
     let kind = [
         "-newkey",
@@ -60,16 +60,17 @@ fn kubeconfig(m: &TestMaster) -> Result<String> {
             "expirationSeconds": 7_776_000, "usages": ["client auth"]},
     });
     std::fs::write(&csr, request.to_string())?;
-    m.kubectl(&["apply", "-f", &csr])?;
-    m.kubectl(&["certificate", "approve", "jane"])?;
+    master.kubectl(&["apply", "-f", &csr])?;
+    master.kubectl(&["certificate", "approve", "jane"])?;
     let issued = wait::until("the certificate", DEADLINE, || {
-        let text = m.kubectl(&["get", "csr", "jane", "-o", "jsonpath={.status.certificate}"])?;
+        let text =
+            master.kubectl(&["get", "csr", "jane", "-o", "jsonpath={.status.certificate}"])?;
         ensure!(!text.is_empty(), "it is not signed yet");
         Ok(text)
     })?;
     std::fs::write(&cert, STANDARD.decode(issued)?)?;
 
-    let config = file(m, "jane.kubeconfig");
+    let config = file(master, "jane.kubeconfig");
     let set = |args: &[&str]| {
         process::run(
             "kubectl",
@@ -77,8 +78,8 @@ fn kubeconfig(m: &TestMaster) -> Result<String> {
         )
     };
     let (server, ca) = (
-        format!("https://{}", m.endpoint()),
-        file(m, "config/pki/ca.crt"),
+        format!("https://{}", master.endpoint()),
+        file(master, "config/pki/ca.crt"),
     );
     let authority = ["--certificate-authority", &ca, "--embed-certs"];
     set(&[
@@ -109,7 +110,7 @@ fn kubeconfig(m: &TestMaster) -> Result<String> {
 }
 
 #[test]
-fn a_user_has_the_rights_of_her_role_bindings() -> Result<()> {
+fn a_user_has_the_permissions_of_the_role_bindings() -> Result<()> {
     let _host = TestHost::enter()?;
     let mut m = TestMaster::new(&process::kontiki()?, 1)?;
     m.start(&["server", "--controllers", "*"])?;
@@ -151,8 +152,8 @@ fn a_user_has_the_rights_of_her_role_bindings() -> Result<()> {
         (&["create", "roles.rbac.authorization.k8s.io"], "no"),
         (&["get", "nodes"], "no"),
     ] {
-        let said = jane(&[&["auth", "can-i"], asked].concat())?;
-        ensure!(said.lines().any(|l| l == answer), "{asked:?}: {said}");
+        let output = jane(&[&["auth", "can-i"], asked].concat())?;
+        ensure!(output.lines().any(|l| l == answer), "{asked:?}: {output}");
     }
     let all = jane(&["auth", "can-i", "--list"])?;
     ensure!(
@@ -175,7 +176,7 @@ fn a_user_has_the_rights_of_her_role_bindings() -> Result<()> {
 }
 
 /// The objects of two nodes: the running worker `w1`, and a node that exists only in the API.
-fn belongings() -> String {
+fn node_objects() -> String {
     let of = |node: &str| {
         let metadata = json!({"name": node});
         let object = |version: &str, kind: &str, more: Value| {
@@ -220,8 +221,8 @@ fn signing_request(node: &str) -> Result<Value> {
 }
 
 /// A request for a service account token that is bound to this pod.
-fn token_request(m: &TestMaster, pod: &str) -> Result<Value> {
-    let uid = m.kubectl(&["get", "pod", pod, "-o", "jsonpath={.metadata.uid}"])?;
+fn token_request(master: &TestMaster, pod: &str) -> Result<Value> {
+    let uid = master.kubectl(&["get", "pod", pod, "-o", "jsonpath={.metadata.uid}"])?;
     let bound = json!({"apiVersion": "v1", "kind": "Pod", "name": pod, "uid": uid});
     Ok(
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"boundObjectRef": bound}}),
@@ -229,23 +230,23 @@ fn token_request(m: &TestMaster, pod: &str) -> Result<Value> {
 }
 
 /// A service account can read a node's metrics from its kubelet only if RBAC allows it.
-fn metrics_of_nodes_take_rights(m: &TestMaster, w: &TestWorker) -> Result<()> {
+fn node_metrics_require_permission(master: &TestMaster, worker: &TestWorker) -> Result<()> {
     for account in ["scraper", "other"] {
-        m.kubectl(&["create", "serviceaccount", account])?;
+        master.kubectl(&["create", "serviceaccount", account])?;
     }
     let rights = ["--verb", "get", "--resource", "nodes/metrics,nodes/stats"];
-    m.kubectl(&[&["create", "clusterrole", "node-metrics"], &rights[..]].concat())?;
+    master.kubectl(&[&["create", "clusterrole", "node-metrics"], &rights[..]].concat())?;
     let subject = [
         "--clusterrole",
         "node-metrics",
         "--serviceaccount",
         "default:scraper",
     ];
-    m.kubectl(&[&["create", "clusterrolebinding", "scraper"], &subject[..]].concat())?;
-    let ca = file(m, "config/pki/ca.crt");
+    master.kubectl(&[&["create", "clusterrolebinding", "scraper"], &subject[..]].concat())?;
+    let ca = file(master, "config/pki/ca.crt");
     let get = |token: &str, path: &str| {
         let header = format!("Authorization: Bearer {token}");
-        let url = format!("https://{}:10250{path}", w.address());
+        let url = format!("https://{}:10250{path}", worker.address());
         let options = [
             "--silent",
             "--max-time",
@@ -256,8 +257,8 @@ fn metrics_of_nodes_take_rights(m: &TestMaster, w: &TestWorker) -> Result<()> {
         let request = ["--cacert", &ca, "--header", &header, &url];
         process::run("curl", &[&options[..], &request].concat())
     };
-    let scraper = m.kubectl(&["create", "token", "scraper"])?;
-    let other = m.kubectl(&["create", "token", "other"])?;
+    let scraper = master.kubectl(&["create", "token", "scraper"])?;
+    let other = master.kubectl(&["create", "token", "other"])?;
     for (token, path, answer, code) in [
         (
             &scraper,
@@ -305,10 +306,10 @@ fn a_worker_reaches_its_own_objects_and_no_others() -> Result<()> {
     let mut w = TestWorker::new(&program, 1)?;
     w.start(&line, &m)?;
     let all = file(&m, "belongings.json");
-    std::fs::write(&all, belongings())?;
+    std::fs::write(&all, node_objects())?;
     m.kubectl(&["apply", "-f", &all])?;
 
-    metrics_of_nodes_take_rights(&m, &w)?;
+    node_metrics_require_permission(&m, &w)?;
 
     // The credentials that are on a worker's disk.
     let certificate = std::fs::read_to_string(w.path("config/pki/kubelet-client.pem"))?;

@@ -58,13 +58,13 @@ fn objects_are_created_updated_watched_and_deleted() -> Result<()> {
         let version = maps.list(&ListParams::default()).await?.metadata.resource_version.context("a list has one")?;
         let mut events = maps.watch(&WatchParams::default(), &version).await?.boxed();
 
-        let made = maps.create(&PostParams::default(), &config_map("a", "1")).await?;
-        ensure!(made.metadata.uid.is_some() && made.metadata.creation_timestamp.is_some());
+        let created = maps.create(&PostParams::default(), &config_map("a", "1")).await?;
+        ensure!(created.metadata.uid.is_some() && created.metadata.creation_timestamp.is_some());
         let twice = maps.create(&PostParams::default(), &config_map("a", "1")).await;
         ensure!(matches!(&twice, Err(kube::Error::Api(e)) if e.code == 409 && e.reason == "AlreadyExists"), "{twice:?}");
 
-        let mut stale = made.clone();
-        let mut changed = made;
+        let mut stale = created.clone();
+        let mut changed = created;
         changed.data = config_map("a", "2").data;
         maps.replace("a", &PostParams::default(), &changed).await?;
         stale.data = config_map("a", "3").data;
@@ -185,11 +185,11 @@ fn pods_are_checked_and_defaulted() -> Result<()> {
         let service_account = json!({"metadata": {"name": "default"}});
         let accounts: Api<k8s_openapi::api::core::v1::ServiceAccount> = Api::namespaced(client(&node).await?, "default");
         accounts.create(&PostParams::default(), &serde_json::from_value(service_account)?).await?;
-        let made = pods.create(&PostParams::default(), &pod("good", "nginx")?).await?;
-        let spec = made.spec.context("a spec")?;
+        let created = pods.create(&PostParams::default(), &pod("good", "nginx")?).await?;
+        let spec = created.spec.context("a spec")?;
         ensure!(spec.dns_policy.as_deref() == Some("ClusterFirst") && spec.restart_policy.as_deref() == Some("Always"));
         ensure!(spec.containers[0].image_pull_policy.as_deref() == Some("Always"), "no tag means latest");
-        ensure!(made.status.and_then(|s| s.phase).as_deref() == Some("Pending"));
+        ensure!(created.status.and_then(|s| s.phase).as_deref() == Some("Pending"));
         let bad = pods.create(&PostParams::default(), &pod("Bad_Name", "nginx")?).await;
         ensure!(matches!(&bad, Err(kube::Error::Api(e)) if e.code == 422 && e.reason == "Invalid"), "{bad:?}");
         let bad = pods.create(&PostParams::default(), &pod("empty", "")?).await;

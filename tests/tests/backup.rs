@@ -8,8 +8,8 @@ use kontiki_tests::process;
 use serde_json::Value;
 
 /// Runs an administrative command with a master's directories and address.
-fn run(m: &TestMaster, address: &str, args: &[&str]) -> Result<String> {
-    let (data, dir, pods) = (m.path("data"), m.path("run"), m.path("pods"));
+fn run(master: &TestMaster, address: &str, args: &[&str]) -> Result<String> {
+    let (data, dir, pods) = (master.path("data"), master.path("run"), master.path("pods"));
     let paths = [data, dir, pods].map(|p| p.display().to_string());
     let mut all = args.to_vec();
     all.extend([
@@ -22,17 +22,17 @@ fn run(m: &TestMaster, address: &str, args: &[&str]) -> Result<String> {
     ]);
     all.extend([
         "--node-name",
-        m.name(),
+        master.name(),
         "--node-ip",
         address,
         "--bind-address",
         address,
     ]);
-    m.kontiki(&all)
+    master.kontiki(&all)
 }
 
-fn refused(m: &TestMaster, address: &str, args: &[&str]) -> Result<String> {
-    match run(m, address, args) {
+fn refused(master: &TestMaster, address: &str, args: &[&str]) -> Result<String> {
+    match run(master, address, args) {
         Ok(text) => anyhow::bail!("kontiki {}: it was taken: {text}", args.join(" ")),
         Err(e) => Ok(format!("{e:#}")),
     }
@@ -43,9 +43,9 @@ fn address(n: u8) -> String {
 }
 
 /// Creates objects of several kinds, and returns a service account token.
-fn fill(m: &TestMaster) -> Result<String> {
-    m.kubectl(&["create", "namespace", "shop"])?;
-    m.kubectl(&[
+fn fill(master: &TestMaster) -> Result<String> {
+    master.kubectl(&["create", "namespace", "shop"])?;
+    master.kubectl(&[
         "-n",
         "shop",
         "create",
@@ -53,7 +53,7 @@ fn fill(m: &TestMaster) -> Result<String> {
         "prices",
         "--from-literal=apple=1",
     ])?;
-    m.kubectl(&[
+    master.kubectl(&[
         "-n",
         "shop",
         "create",
@@ -62,8 +62,8 @@ fn fill(m: &TestMaster) -> Result<String> {
         "till",
         "--from-literal=pin=1234",
     ])?;
-    m.kubectl(&["-n", "shop", "create", "serviceaccount", "clerk"])?;
-    let token = m.kubectl(&[
+    master.kubectl(&["-n", "shop", "create", "serviceaccount", "clerk"])?;
+    let token = master.kubectl(&[
         "-n",
         "shop",
         "create",
@@ -75,17 +75,19 @@ fn fill(m: &TestMaster) -> Result<String> {
     Ok(token.trim().to_owned())
 }
 
-fn json(m: &TestMaster, path: &str) -> Result<Value> {
-    Ok(serde_json::from_str(&m.kubectl(&["get", "--raw", path])?)?)
+fn json(master: &TestMaster, path: &str) -> Result<Value> {
+    Ok(serde_json::from_str(
+        &master.kubectl(&["get", "--raw", path])?,
+    )?)
 }
 
-fn check(m: &TestMaster, token: &str) -> Result<()> {
-    let prices = json(m, "/api/v1/namespaces/shop/configmaps/prices")?;
+fn check(master: &TestMaster, token: &str) -> Result<()> {
+    let prices = json(master, "/api/v1/namespaces/shop/configmaps/prices")?;
     ensure!(prices["data"]["apple"] == "1", "{prices}");
-    let till = json(m, "/api/v1/namespaces/shop/secrets/till")?;
+    let till = json(master, "/api/v1/namespaces/shop/secrets/till")?;
     ensure!(till["data"]["pin"] == "MTIzNA==", "{till}");
     // The old cluster signed the token; it is valid because the new cluster has the same key.
-    let who = m.kubectl(&["auth", "whoami", "-o", "json", "--token", token])?;
+    let who = master.kubectl(&["auth", "whoami", "-o", "json", "--token", token])?;
     ensure!(
         who.contains("kubernetes-admin") || who.contains("system:serviceaccount:shop:clerk"),
         "{who}"
@@ -93,9 +95,10 @@ fn check(m: &TestMaster, token: &str) -> Result<()> {
     let review = format!(
         r#"{{"apiVersion": "authentication.k8s.io/v1", "kind": "TokenReview", "spec": {{"token": "{token}"}}}}"#
     );
-    std::fs::write(m.path("review.json"), review)?;
-    let file = m.path("review.json").display().to_string();
-    let review: Value = serde_json::from_str(&m.kubectl(&["create", "-f", &file, "-o", "json"])?)?;
+    std::fs::write(master.path("review.json"), review)?;
+    let file = master.path("review.json").display().to_string();
+    let review: Value =
+        serde_json::from_str(&master.kubectl(&["create", "-f", &file, "-o", "json"])?)?;
     ensure!(review["status"]["authenticated"] == true, "{review}");
     ensure!(
         review["status"]["user"]["username"] == "system:serviceaccount:shop:clerk",
@@ -112,10 +115,10 @@ fn version(list: &Value) -> Result<u64> {
 }
 
 /// A watch from a resourceVersion before the restore gets 410 Gone.
-fn check_gone(m: &TestMaster, version: u64) -> Result<()> {
+fn check_gone(master: &TestMaster, version: u64) -> Result<()> {
     for old in [version, version + 500] {
         let path = format!("/api/v1/configmaps?watch=1&timeoutSeconds=2&resourceVersion={old}");
-        let answer = m.kubectl(&["get", "--raw", &path]);
+        let answer = master.kubectl(&["get", "--raw", &path]);
         let text = answer.unwrap_or_else(|e| format!("{e:#}"));
         ensure!(
             text.contains("410") || text.contains("Expired") || text.contains("too old"),
@@ -126,10 +129,10 @@ fn check_gone(m: &TestMaster, version: u64) -> Result<()> {
 }
 
 /// Checks the endpoints of the Service `kubernetes`.
-fn check_endpoints(m: &TestMaster, address: &str) -> Result<()> {
+fn check_endpoints(master: &TestMaster, address: &str) -> Result<()> {
     kontiki_tests::wait::until("the endpoints", std::time::Duration::from_secs(60), || {
         let slice = json(
-            m,
+            master,
             "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes",
         )?;
         let addresses: Vec<&str> = slice["endpoints"]
@@ -159,8 +162,8 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
     let list = json(&old, "/api/v1/configmaps")?;
     let file = old.path("saved.snapshot").display().to_string();
 
-    let said = run(&old, &address(1), &["snapshot", "save"])?;
-    ensure!(said.contains("taken and checked"), "{said}");
+    let output = run(&old, &address(1), &["snapshot", "save"])?;
+    ensure!(output.contains("taken and checked"), "{output}");
     run(&old, &address(1), &["snapshot", "save", "--output", &file])?;
     let mode = std::os::unix::fs::PermissionsExt::mode(&std::fs::metadata(&file)?.permissions());
     ensure!(mode & 0o777 == 0o600, "{mode:o}");
@@ -217,8 +220,8 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
     ensure!(e.contains("clusterCidr is 10.244.0.0/16"), "{e}");
 
     old.wipe()?;
-    let said = run(&new, &address(2), &[&restore[..], &[&file]].concat())?;
-    ensure!(said.contains("as the new cluster"), "{said}");
+    let output = run(&new, &address(2), &[&restore[..], &[&file]].concat())?;
+    ensure!(output.contains("as the new cluster"), "{output}");
     new.start(&["server"])?;
     check(&new, &token)?;
     let relisted = json(&new, "/api/v1/configmaps")?;
@@ -330,8 +333,8 @@ fn the_last_master_is_recovered_and_others_join_it() -> Result<()> {
         e.contains("--others-are-lost") && e.contains("m1, m2"),
         "{e}"
     );
-    let said = run(&third, &address(3), &["recover", "--others-are-lost"])?;
-    ensure!(said.contains("is now all of cluster"), "{said}");
+    let output = run(&third, &address(3), &["recover", "--others-are-lost"])?;
+    ensure!(output.contains("is now all of cluster"), "{output}");
 
     third.start(&["server"])?;
     third.wait_members(&["m3 voter"])?;

@@ -25,7 +25,7 @@ const DEADLINE: Duration = Duration::from_secs(90);
 const POLL: Duration = Duration::from_millis(50);
 /// How long an instance may work after renewing its Lease, and the time after which the other
 /// instance takes over.
-const WORKS_FOR: Duration = Duration::from_secs(3);
+const RENEW_DEADLINE: Duration = Duration::from_secs(3);
 const LEASE: Duration = Duration::from_secs(5);
 const FINALIZER: &str = "example.com/cleanup";
 
@@ -67,7 +67,7 @@ struct Election {
     leases: Api<DynamicObject>,
     name: &'static str,
     /// The last version of the Lease that another instance has written, and when it was first seen.
-    seen: Option<(String, Instant)>,
+    observed: Option<(String, Instant)>,
 }
 
 impl Election {
@@ -87,10 +87,13 @@ impl Election {
         };
         let version = lease.metadata.resource_version.context("a version")?;
         if lease.data["spec"]["holderIdentity"] != self.name {
-            let seen = self.seen.take().filter(|(seen, _)| *seen == version);
-            let seen = seen.unwrap_or_else(|| (version.clone(), Instant::now()));
-            let is_held = seen.1.elapsed() < LEASE;
-            self.seen = Some(seen);
+            let observed = self
+                .observed
+                .take()
+                .filter(|(observed, _)| *observed == version);
+            let observed = observed.unwrap_or_else(|| (version.clone(), Instant::now()));
+            let is_held = observed.1.elapsed() < LEASE;
+            self.observed = Some(observed);
             if is_held {
                 return Ok(false);
             }
@@ -102,11 +105,11 @@ impl Election {
 }
 
 /// Runs one instance of the operator. It reconciles only while it holds the Lease.
-async fn run_with_kubeconfig(client: kube::Client, name: &'static str) {
+async fn run_operator(client: kube::Client, name: &'static str) {
     let mut election = Election {
         leases: api(&client, "coordination.k8s.io", "v1", "Lease"),
         name,
-        seen: None,
+        observed: None,
     };
     loop {
         if !matches!(election.hold().await, Ok(true)) {
@@ -124,9 +127,9 @@ async fn run_with_kubeconfig(client: kube::Client, name: &'static str) {
         let work = controller.run(reconcile, retry, Arc::new(client.clone()));
         let holding = async {
             let mut lease_renew_time = Instant::now();
-            while lease_renew_time.elapsed() < WORKS_FOR {
+            while lease_renew_time.elapsed() < RENEW_DEADLINE {
                 let begun = Instant::now();
-                match tokio::time::timeout(WORKS_FOR, election.hold()).await {
+                match tokio::time::timeout(RENEW_DEADLINE, election.hold()).await {
                     Ok(Ok(true)) => lease_renew_time = begun,
                     Ok(Ok(false)) => return,
                     _ => {}
@@ -220,10 +223,10 @@ async fn wait_reconciled(api: &Api<DynamicObject>, changes: i64) -> Result<()> {
         ensure!(all.len() == OBJECTS, "there are {} objects", all.len());
         for object in &all {
             let status = &object.data["status"];
-            let seen = (object.metadata.generation, status["reconciled"].as_i64());
+            let observed = (object.metadata.generation, status["reconciled"].as_i64());
             ensure!(
-                seen == (Some(changes), Some(changes)),
-                "{seen:?} of {changes}"
+                observed == (Some(changes), Some(changes)),
+                "{observed:?} of {changes}"
             );
         }
         Ok(())
@@ -303,14 +306,14 @@ fn an_operator_reconciles_each_change_once_while_the_leader_is_lost() -> Result<
         };
         // The instance connected to the leader acquires the Lease first.
         let instances = async {
-            tokio::join!(run_with_kubeconfig(at_leader, "a"), async {
+            tokio::join!(run_operator(at_leader, "a"), async {
                 let leases = self::api(&other, "coordination.k8s.io", "v1", "Lease");
                 let held = until("the first holder", async || {
                     leases.get("operator").await?;
                     Ok(())
                 });
                 drop(held.await);
-                run_with_kubeconfig(other.clone(), "b").await;
+                run_operator(other.clone(), "b").await;
             })
         };
         tokio::select! {

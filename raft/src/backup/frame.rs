@@ -58,7 +58,7 @@ impl Kind {
         }
     }
 
-    fn of(byte: u8) -> Option<Kind> {
+    fn from_byte(byte: u8) -> Option<Kind> {
         [Kind::Header, Kind::Section, Kind::Records, Kind::Trailer]
             .into_iter()
             .find(|kind| kind.byte() == byte)
@@ -205,7 +205,7 @@ impl<R: Read> FrameReader<R> {
             return Err(BackupError::NotABackup);
         }
         if got < start.len() {
-            return Err(reader.cut_off("its first bytes"));
+            return Err(reader.truncated("its first bytes"));
         }
         match start[MAGIC.len()] {
             FORMAT => Ok(reader),
@@ -237,7 +237,7 @@ impl<R: Read> FrameReader<R> {
         Ok(got)
     }
 
-    fn cut_off(&self, part: &str) -> BackupError {
+    fn truncated(&self, part: &str) -> BackupError {
         BackupError::Truncated {
             offset: self.offset,
             part: part.to_owned(),
@@ -256,9 +256,9 @@ impl<R: Read> FrameReader<R> {
         let sha256_before = self.hash.clone().finalize().into();
         let mut head = [0; HEAD_BYTES];
         match self.fill(&mut head)? {
-            0 => return Err(self.cut_off(&format!("front of {part}; the trailer is missing"))),
+            0 => return Err(self.truncated(&format!("front of {part}; the trailer is missing"))),
             HEAD_BYTES => {}
-            _ => return Err(self.cut_off(&part)),
+            _ => return Err(self.truncated(&part)),
         }
         let raw_length = u32_at(&head, 6) as usize;
         let stored_length = u32_at(&head, 10) as usize;
@@ -268,7 +268,7 @@ impl<R: Read> FrameReader<R> {
         let mut stored = std::mem::take(&mut self.stored);
         stored.resize(stored_length, 0);
         if self.fill(&mut stored)? < stored_length {
-            return Err(self.cut_off(&part));
+            return Err(self.truncated(&part));
         }
         let (expected, found) = (u32_at(&head, 14), crc(&head, &stored));
         if expected != found {
@@ -283,7 +283,7 @@ impl<R: Read> FrameReader<R> {
                 "is frame {found}: frames are missing, repeated or in another order"
             )));
         }
-        let kind = Kind::of(head[0])
+        let kind = Kind::from_byte(head[0])
             .ok_or_else(|| damaged(format!("is of kind {}, which is not known", head[0])))?;
         let contents = match head[1] {
             PLAIN => stored.clone(),

@@ -180,11 +180,14 @@ impl Maintenance {
         };
         let others = metrics.replication.iter().flatten();
         let confirmed = confirmed_by_all(others.map(|(id, matched)| {
-            let heard = metrics
+            let last_response = metrics
                 .heartbeat
                 .as_ref()
                 .and_then(|all| all.get(id)?.as_deref());
-            (*matched, heard.map_or(leading_for, |at| at.elapsed()))
+            (
+                *matched,
+                last_response.map_or(leading_for, |at| at.elapsed()),
+            )
         }));
         Retention {
             applied: metrics.last_applied.map_or(0, |last| last.index),

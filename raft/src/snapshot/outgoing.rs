@@ -89,7 +89,7 @@ impl OutgoingSnapshot {
         let sender = ChunkSender {
             first: Some(first.into()),
             reader: Some(reader),
-            pace: Pace::new(SNAPSHOT_BYTES_PER_SECOND),
+            limiter: RateLimiter::new(SNAPSHOT_BYTES_PER_SECOND),
         };
         futures::stream::unfold(sender, ChunkSender::next)
     }
@@ -98,7 +98,7 @@ impl OutgoingSnapshot {
 struct ChunkSender {
     first: Option<Bytes>,
     reader: Option<FileReader>,
-    pace: Pace,
+    limiter: RateLimiter,
 }
 
 impl ChunkSender {
@@ -109,7 +109,7 @@ impl ChunkSender {
         let reader = self.reader.take()?;
         match spawn_blocking(move || reader.read()).await {
             Ok(Some((bytes, reader))) => {
-                tokio::time::sleep_until(self.pace.reserve(bytes.len(), Instant::now())).await;
+                tokio::time::sleep_until(self.limiter.reserve(bytes.len(), Instant::now())).await;
                 self.reader = Some(reader);
                 Some((bytes, self))
             }
@@ -163,7 +163,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Rate-limits a transfer: by bytes per second, and by a pause after each chunk as long as the
 /// chunk took. On a busy machine this leaves half of the disk and CPU capacity to writers.
-struct Pace {
+struct RateLimiter {
     bytes_per_second: u64,
     /// The earliest time at which the rate limit allows the next chunk.
     free_at: Option<Instant>,
@@ -171,9 +171,9 @@ struct Pace {
     last_sent: Option<Instant>,
 }
 
-impl Pace {
-    fn new(bytes_per_second: u64) -> Pace {
-        Pace {
+impl RateLimiter {
+    fn new(bytes_per_second: u64) -> RateLimiter {
+        RateLimiter {
             bytes_per_second,
             free_at: None,
             last_sent: None,
@@ -200,24 +200,24 @@ mod tests {
 
     #[test]
     fn the_rate_is_limited_and_unused_time_is_not_saved() {
-        let mut pace = Pace::new(1000);
+        let mut limiter = RateLimiter::new(1000);
         let begun = Instant::now();
         let after = |at: Instant| (at - begun).as_millis();
-        assert_eq!(after(pace.reserve(500, begun)), 0);
-        assert_eq!(after(pace.reserve(500, begun)), 500);
-        assert_eq!(after(pace.reserve(1000, begun)), 1000);
+        assert_eq!(after(limiter.reserve(500, begun)), 0);
+        assert_eq!(after(limiter.reserve(500, begun)), 500);
+        assert_eq!(after(limiter.reserve(1000, begun)), 1000);
         let later = begun + Duration::from_secs(60);
-        assert_eq!(after(pace.reserve(1000, later)), 61_000);
-        assert_eq!(after(pace.reserve(1000, later)), 62_000);
+        assert_eq!(after(limiter.reserve(1000, later)), 61_000);
+        assert_eq!(after(limiter.reserve(1000, later)), 62_000);
     }
 
     #[test]
     fn a_chunk_that_took_long_is_followed_by_a_pause() {
-        let mut pace = Pace::new(1_000_000);
+        let mut limiter = RateLimiter::new(1_000_000);
         let begun = Instant::now();
         let at = |ms: u64| begun + Duration::from_millis(ms);
-        assert_eq!(pace.reserve(1000, begun), begun);
-        assert_eq!(pace.reserve(1000, at(40)), at(80));
-        assert_eq!(pace.reserve(1000, at(90)), at(100));
+        assert_eq!(limiter.reserve(1000, begun), begun);
+        assert_eq!(limiter.reserve(1000, at(40)), at(80));
+        assert_eq!(limiter.reserve(1000, at(90)), at(100));
     }
 }

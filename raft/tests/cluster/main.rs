@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use kontiki_raft::{Bootstrap, ClusterError, OpenError, Precondition, Role, Store, TxnOutcome};
 
-use support::{Authority, Cluster, config, put, until};
+use support::{TestAuthority, TestCluster, config, put, until};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_second_member_is_a_learner_and_a_third_makes_three_voters() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     cluster.start(Bootstrap::NewCluster).await;
     cluster.txn(0, "a", "1").await;
     cluster.join().await;
@@ -39,7 +39,7 @@ async fn a_second_member_is_a_learner_and_a_third_makes_three_voters() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn three_members_elect_a_new_leader() {
-    let mut cluster = Cluster::of(3).await;
+    let mut cluster = TestCluster::with_voters(3).await;
     let leader = cluster.leader().await;
     cluster.stop(leader).await;
     let other = (leader + 1) % 3;
@@ -54,7 +54,7 @@ async fn three_members_elect_a_new_leader() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_survives_a_stop_of_all_members() {
-    let mut cluster = Cluster::of(3).await;
+    let mut cluster = TestCluster::with_voters(3).await;
     cluster.txn(1, "kept", "1").await;
     for at in 0..3 {
         cluster.stop(at).await;
@@ -69,7 +69,7 @@ async fn a_cluster_survives_a_stop_of_all_members() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_are_reached_at_the_address_of_their_last_start() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     cluster.start(Bootstrap::NewCluster).await;
     // New members join by the addresses in the membership.
     cluster.stop(0).await;
@@ -99,7 +99,7 @@ async fn members_are_reached_at_the_address_of_their_last_start() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leadership_is_transferred_before_a_stop() {
-    let cluster = Cluster::of(3).await;
+    let cluster = TestCluster::with_voters(3).await;
     let leader = cluster.leader().await;
     cluster.store(leader).transfer_leadership().await;
     assert!(!cluster.store(leader).leadership().borrow().leads);
@@ -110,7 +110,7 @@ async fn leadership_is_transferred_before_a_stop() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn preconditions_are_checked_for_writes_at_every_member() {
-    let cluster = Cluster::of(3).await;
+    let cluster = TestCluster::with_voters(3).await;
     let mut winners = 0;
     let writes = (0..3).map(|at| {
         let store = cluster.store(at);
@@ -126,7 +126,7 @@ async fn preconditions_are_checked_for_writes_at_every_member() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_can_be_removed_while_the_rest_has_a_quorum() {
-    let mut cluster = Cluster::of(3).await;
+    let mut cluster = TestCluster::with_voters(3).await;
     let leader = cluster.leader().await;
     let id = cluster.store(leader).node_id();
     cluster
@@ -174,7 +174,7 @@ async fn members_can_be_removed_while_the_rest_has_a_quorum() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leader_of_two_can_be_removed_and_the_learner_leads() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     cluster.start(Bootstrap::NewCluster).await;
     cluster.txn(0, "kept", "1").await;
     cluster.join().await;
@@ -190,7 +190,7 @@ async fn the_leader_of_two_can_be_removed_and_the_learner_leads() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_without_its_disk_is_replaced_with_the_same_name_and_address() {
-    let mut cluster = Cluster::of(3).await;
+    let mut cluster = TestCluster::with_voters(3).await;
     let leader = cluster.leader().await;
     let lost = (leader + 1) % 3;
     let old = cluster.store(lost).node_id();
@@ -213,7 +213,7 @@ async fn a_member_without_its_disk_is_replaced_with_the_same_name_and_address() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_member_of_another_cluster_is_not_admitted() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     cluster.start(Bootstrap::NewCluster).await;
     let directory = tempfile::tempdir().unwrap();
     let mut other = config(&cluster.authority, directory.path(), 9);
@@ -227,7 +227,7 @@ async fn a_member_of_another_cluster_is_not_admitted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_used_name_is_not_admitted() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     cluster.start(Bootstrap::NewCluster).await;
     let directory = tempfile::tempdir().unwrap();
     let mut other = config(&cluster.authority, directory.path(), 0);
@@ -242,10 +242,10 @@ async fn a_used_name_is_not_admitted() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn certificates_of_another_authority_are_refused() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     cluster.start(Bootstrap::NewCluster).await;
     let directory = tempfile::tempdir().unwrap();
-    let stranger = Authority::new();
+    let stranger = TestAuthority::new();
     let mut other = config(&stranger, directory.path(), 9);
     other.cluster = Some(cluster.store(0).cluster_id().to_owned());
     other.bootstrap = Bootstrap::Join(vec![cluster.address(0)]);

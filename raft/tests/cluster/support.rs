@@ -24,18 +24,18 @@ use tempfile::TempDir;
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// A certificate authority for the members.
-pub struct Authority {
+pub struct TestAuthority {
     pem: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
-impl Authority {
-    pub fn new() -> Authority {
+impl TestAuthority {
+    pub fn new() -> TestAuthority {
         let key = KeyPair::generate().unwrap();
         let mut params = CertificateParams::new(vec![]).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let pem = params.self_signed(&key).unwrap().pem();
-        Authority {
+        TestAuthority {
             pem,
             issuer: Issuer::new(params, key),
         }
@@ -72,7 +72,7 @@ pub fn incompressible(seed: usize, bytes: usize) -> Bytes {
 }
 
 /// The configuration of a member.
-pub fn config(authority: &Authority, directory: &Path, number: usize) -> StoreConfig {
+pub fn config(authority: &TestAuthority, directory: &Path, number: usize) -> StoreConfig {
     let listen = kontiki_base::testing::reserve_tcp_port().unwrap();
     let mut config = StoreConfig::new(directory.join("store"), "unused");
     config.cluster = None;
@@ -115,13 +115,13 @@ struct TestMember {
 }
 
 /// A cluster in one process.
-pub struct Cluster {
-    pub authority: Authority,
+pub struct TestCluster {
+    pub authority: TestAuthority,
     members: Vec<TestMember>,
 }
 
-impl Cluster {
-    pub fn new() -> Cluster {
+impl TestCluster {
+    pub fn new() -> TestCluster {
         // Logs the events that RUST_LOG selects. Another test may have set this up already.
         drop(
             tracing_subscriber::fmt()
@@ -129,15 +129,15 @@ impl Cluster {
                 .with_test_writer()
                 .try_init(),
         );
-        Cluster {
-            authority: Authority::new(),
+        TestCluster {
+            authority: TestAuthority::new(),
             members: Vec::new(),
         }
     }
 
     /// A cluster with this number of voters.
-    pub async fn of(count: usize) -> Cluster {
-        let mut cluster = Cluster::new();
+    pub async fn with_voters(count: usize) -> TestCluster {
+        let mut cluster = TestCluster::new();
         cluster.start(Bootstrap::NewCluster).await;
         for _ in 1..count {
             cluster.join().await;

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use kontiki_raft::{Bootstrap, KeyValue, Member, PeerConfig, RaftStore, Range, Store, StoreConfig};
 
-use super::support::{Cluster, config, until};
+use super::support::{TestCluster, config, until};
 
 /// The environment variable with the settings of a child, one per line.
 const CHILD_SETTINGS: &str = "KONTIKI_SNAPSHOT_CRASH_SETTINGS";
@@ -112,7 +112,7 @@ fn child(path: &Path, point: Option<&str>) -> Option<String> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn a_member_recovers_from_a_kill_at_every_step_of_a_snapshot() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     cluster.start(Bootstrap::NewCluster).await;
     let store = cluster.store(0);
     super::write_until_purged(&store).await;

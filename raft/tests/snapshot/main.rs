@@ -15,7 +15,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_raft::{Bootstrap, Op, RaftStore, Range, Revision, Store, Txn, TxnOutcome};
 
-use support::{Cluster, incompressible, until};
+use support::{TestCluster, incompressible, until};
 
 const VALUE_BYTES: usize = 512 * 1024;
 /// The size at which the log of a sole member is purged.
@@ -87,7 +87,7 @@ async fn assert_same(one: &RaftStore, other: &RaftStore, from: Revision) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_member_receives_a_snapshot_if_the_log_is_purged() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     cluster.start(Bootstrap::NewCluster).await;
     let writes = write_until_purged(&cluster.store(0)).await;
     cluster.join().await;
@@ -111,7 +111,7 @@ async fn a_new_member_receives_a_snapshot_if_the_log_is_purged() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_is_received_during_writes() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     cluster.start(Bootstrap::NewCluster).await;
     let writes = write_until_purged(&cluster.store(0)).await;
     let stop = tokio_util::sync::CancellationToken::new();
@@ -134,7 +134,7 @@ async fn a_snapshot_is_received_during_writes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn members_catch_up_by_the_log_after_short_outages_and_by_snapshot_after_long_ones() {
-    let mut cluster = Cluster::of(3).await;
+    let mut cluster = TestCluster::with_voters(3).await;
     let leader = cluster.leader().await;
     let stopped = (leader + 1) % 3;
     let own = databases(&cluster.data_dir(stopped));
@@ -175,7 +175,7 @@ async fn members_catch_up_by_the_log_after_short_outages_and_by_snapshot_after_l
 
 #[tokio::test(flavor = "multi_thread")]
 async fn continuous_writes_need_bounded_memory_and_disk() {
-    let mut cluster = Cluster::new();
+    let mut cluster = TestCluster::new();
     cluster
         .start_with(Bootstrap::NewCluster, |config| {
             config.history_revisions_max = 100;

@@ -195,36 +195,37 @@ impl Definition {
     }
 }
 
-fn owned(v: &Value, key: &str) -> String {
-    text(v, &[key]).to_owned()
+fn owned(value: &Value, key: &str) -> String {
+    text(value, &[key]).to_owned()
 }
 
-fn strings(v: &Value, key: &str) -> Vec<String> {
-    let items = list(v, &[key]).iter();
+fn strings(value: &Value, key: &str) -> Vec<String> {
+    let items = list(value, &[key]).iter();
     items.filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
-fn parse_names(v: &Value) -> Names {
+fn parse_names(value: &Value) -> Names {
     Names {
-        plural: owned(v, "plural"),
-        singular: owned(v, "singular"),
-        kind: owned(v, "kind"),
-        list_kind: owned(v, "listKind"),
-        short_names: strings(v, "shortNames"),
-        categories: strings(v, "categories"),
+        plural: owned(value, "plural"),
+        singular: owned(value, "singular"),
+        kind: owned(value, "kind"),
+        list_kind: owned(value, "listKind"),
+        short_names: strings(value, "shortNames"),
+        categories: strings(value, "categories"),
     }
 }
 
-fn parse_version(group: &str, names: &Names, v: &Value) -> Version {
-    let name = owned(v, "name");
-    let is = |key: &str| v.get(key).and_then(Value::as_bool).unwrap_or(false);
-    let deprecation_warning = is("deprecated").then(|| match text(v, &["deprecationWarning"]) {
-        "" => format!("{group}/{name} {} is deprecated", names.kind),
-        stated => stated.to_owned(),
-    });
-    let columns = list(v, &["additionalPrinterColumns"]).iter();
-    let selectable = list(v, &["selectableFields"]).iter();
-    let schema = get(v, &["schema", "openAPIV3Schema"]);
+fn parse_version(group: &str, names: &Names, value: &Value) -> Version {
+    let name = owned(value, "name");
+    let is = |key: &str| value.get(key).and_then(Value::as_bool).unwrap_or(false);
+    let deprecation_warning =
+        is("deprecated").then(|| match text(value, &["deprecationWarning"]) {
+            "" => format!("{group}/{name} {} is deprecated", names.kind),
+            stated => stated.to_owned(),
+        });
+    let columns = list(value, &["additionalPrinterColumns"]).iter();
+    let selectable = list(value, &["selectableFields"]).iter();
+    let schema = get(value, &["schema", "openAPIV3Schema"]);
     Version {
         served: is("served"),
         storage: is("storage"),
@@ -232,8 +233,8 @@ fn parse_version(group: &str, names: &Names, v: &Value) -> Version {
         schema: StructuralSchema::parse(schema.unwrap_or(&Value::Null)),
         columns: columns.map(parse_column).collect(),
         selectable_fields: selectable.map(|f| owned(f, "jsonPath")).collect(),
-        has_status: get(v, &["subresources", "status"]).is_some(),
-        scale: get(v, &["subresources", "scale"]).map(|scale| ScalePaths {
+        has_status: get(value, &["subresources", "status"]).is_some(),
+        scale: get(value, &["subresources", "scale"]).map(|scale| ScalePaths {
             spec_replicas: NamedPath::new(text(scale, &["specReplicasPath"])),
             status_replicas: NamedPath::new(text(scale, &["statusReplicasPath"])),
             label_selector: match text(scale, &["labelSelectorPath"]) {
@@ -245,13 +246,13 @@ fn parse_version(group: &str, names: &Names, v: &Value) -> Version {
     }
 }
 
-fn parse_column(v: &Value) -> PrinterColumn {
+fn parse_column(value: &Value) -> PrinterColumn {
     PrinterColumn {
-        name: owned(v, "name"),
-        kind: owned(v, "type"),
-        format: owned(v, "format"),
-        description: owned(v, "description"),
-        priority: v.get("priority").and_then(Value::as_i64).unwrap_or(0) as i32,
-        json_path: owned(v, "jsonPath"),
+        name: owned(value, "name"),
+        kind: owned(value, "type"),
+        format: owned(value, "format"),
+        description: owned(value, "description"),
+        priority: value.get("priority").and_then(Value::as_i64).unwrap_or(0) as i32,
+        json_path: owned(value, "jsonPath"),
     }
 }

@@ -18,7 +18,7 @@ pub struct JsonPath(Vec<Step>);
 #[derive(Clone, Debug, PartialEq)]
 enum Step {
     /// The field with this name.
-    Member(String),
+    Field(String),
     /// The item at this index; negative ones count from the end.
     Index(i64),
     /// All fields or items.
@@ -67,7 +67,7 @@ impl JsonPath {
         while !rest.is_empty() {
             let (step, after) = match rest.strip_prefix('[') {
                 Some(inner) => parse_bracket(inner)?,
-                None => parse_member(rest.strip_prefix('.').unwrap_or(rest))?,
+                None => parse_field(rest.strip_prefix('.').unwrap_or(rest))?,
             };
             steps.push(step);
             rest = after;
@@ -79,7 +79,7 @@ impl JsonPath {
     pub fn find<'a>(&self, value: &'a Value) -> Vec<&'a Value> {
         let mut found = vec![value];
         for step in &self.0 {
-            found = found.into_iter().flat_map(|v| step.of(v)).collect();
+            found = found.into_iter().flat_map(|v| step.select(v)).collect();
         }
         found
     }
@@ -89,7 +89,7 @@ impl JsonPath {
         let mut at = value;
         for (i, step) in self.0.iter().enumerate() {
             at = match step {
-                Step::Member(name) => at.get(name)?,
+                Step::Field(name) => at.get(name)?,
                 Step::Index(index) => item(at, *index)?,
                 Step::All | Step::Filter(_) => {
                     let rest = JsonPath(self.0[i..].to_vec());
@@ -105,7 +105,7 @@ impl JsonPath {
     pub fn set(&self, object: &mut Value, value: Value) -> bool {
         let mut at = object;
         for step in &self.0 {
-            let Step::Member(name) = step else {
+            let Step::Field(name) = step else {
                 return false;
             };
             if !at.is_object() {
@@ -119,13 +119,13 @@ impl JsonPath {
 }
 
 impl Step {
-    fn of<'a>(&self, value: &'a Value) -> Vec<&'a Value> {
+    fn select<'a>(&self, value: &'a Value) -> Vec<&'a Value> {
         match self {
-            Step::Member(name) => value.get(name).into_iter().collect(),
+            Step::Field(name) => value.get(name).into_iter().collect(),
             Step::Index(index) => item(value, *index).into_iter().collect(),
             Step::All => match value {
                 Value::Array(items) => items.iter().collect(),
-                Value::Object(members) => members.values().collect(),
+                Value::Object(fields) => fields.values().collect(),
                 _ => Vec::new(),
             },
             Step::Filter(filter) => {
@@ -175,7 +175,7 @@ impl Filter {
 }
 
 /// Parses a name up to the next unescaped `.` or `[`.
-fn parse_member(text: &str) -> Result<(Step, &str), String> {
+fn parse_field(text: &str) -> Result<(Step, &str), String> {
     let mut name = String::new();
     let mut chars = text.char_indices();
     let mut end = text.len();
@@ -192,7 +192,7 @@ fn parse_member(text: &str) -> Result<(Step, &str), String> {
     match name.as_str() {
         "" => Err(format!("a name is missing before {:?}", &text[end..])),
         "*" => Ok((Step::All, &text[end..])),
-        _ => Ok((Step::Member(name), &text[end..])),
+        _ => Ok((Step::Field(name), &text[end..])),
     }
 }
 
@@ -205,7 +205,7 @@ fn parse_bracket(text: &str) -> Result<(Step, &str), String> {
     } else if let Some(filter) = inner.strip_prefix("?(").and_then(|f| f.strip_suffix(')')) {
         Step::Filter(parse_filter(filter)?)
     } else if let Some(name) = unquoted(inner) {
-        Step::Member(name)
+        Step::Field(name)
     } else {
         let index = inner.parse();
         Step::Index(index.map_err(|_| format!("[{inner}] is not supported"))?)

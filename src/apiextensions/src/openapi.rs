@@ -12,12 +12,12 @@ pub fn definitions(definition: &Value) -> Vec<(String, Value)> {
     let served = versions.filter(|v| v.get("served") == Some(&Value::Bool(true)));
     let both = |version| {
         let names = get(definition, &["spec", "names"]).unwrap_or(&Value::Null);
-        of_version(group, names, version)
+        version_definitions(group, names, version)
     };
     served.flat_map(both).collect()
 }
 
-fn of_version(group: &str, names: &Value, version: &Value) -> [(String, Value); 2] {
+fn version_definitions(group: &str, names: &Value, version: &Value) -> [(String, Value); 2] {
     let (kind, list_kind) = (text(names, &["kind"]), text(names, &["listKind"]));
     let version_name = text(version, &["name"]);
     let gvk = |kind: &str| json!([{"group": group, "version": version_name, "kind": kind}]);
@@ -32,7 +32,7 @@ fn of_version(group: &str, names: &Value, version: &Value) -> [(String, Value); 
         object["properties"] = json!({});
     }
     for field in ["apiVersion", "kind", "metadata"] {
-        object["properties"][field] = described("Pod", field);
+        object["properties"][field] = builtin_field_schema("Pod", field);
     }
     add_embedded_metadata(&mut object["properties"]);
     object["x-kubernetes-group-version-kind"] = gvk(kind);
@@ -52,8 +52,8 @@ fn of_version(group: &str, names: &Value, version: &Value) -> [(String, Value); 
     let list = json!({
         "type": "object", "required": ["items"], "description": format!("{list_kind} is a list of {kind}"),
         "properties": {
-            "apiVersion": described("PodList", "apiVersion"), "kind": described("PodList", "kind"),
-            "metadata": described("PodList", "metadata"), "items": items,
+            "apiVersion": builtin_field_schema("PodList", "apiVersion"), "kind": builtin_field_schema("PodList", "kind"),
+            "metadata": builtin_field_schema("PodList", "metadata"), "items": items,
         },
         "x-kubernetes-group-version-kind": gvk(list_kind),
     });
@@ -64,7 +64,7 @@ fn of_version(group: &str, names: &Value, version: &Value) -> [(String, Value); 
 /// Adds `apiVersion`, `kind` and `metadata` to the schemas of embedded resources, recursively.
 fn add_embedded_metadata(schema: &mut Value) {
     match schema {
-        Value::Object(members) => members.values_mut().for_each(add_embedded_metadata),
+        Value::Object(fields) => fields.values_mut().for_each(add_embedded_metadata),
         Value::Array(items) => items.iter_mut().for_each(add_embedded_metadata),
         _ => {}
     }
@@ -75,7 +75,7 @@ fn add_embedded_metadata(schema: &mut Value) {
         schema["properties"] = json!({});
     }
     for field in ["apiVersion", "kind", "metadata"] {
-        schema["properties"][field] = described("Pod", field);
+        schema["properties"][field] = builtin_field_schema("Pod", field);
     }
     let mut required = list(schema, &["required"]).to_vec();
     let missing = ["kind", "apiVersion"].map(Value::from);
@@ -86,7 +86,7 @@ fn add_embedded_metadata(schema: &mut Value) {
 }
 
 /// The schema of a field that all kinds have, copied from a built-in kind.
-fn described(kind: &str, field: &str) -> Value {
+fn builtin_field_schema(kind: &str, field: &str) -> Value {
     let schema = Schemas::builtin().get("", "v1", kind);
     let property = schema.and_then(|s| s.property(field));
     let description = property.map_or("", |p| &*p.description);

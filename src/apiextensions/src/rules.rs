@@ -4,9 +4,9 @@
 mod compile;
 mod correlation;
 mod evaluate;
-mod place;
 #[cfg(test)]
 mod tests;
+mod value_path;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

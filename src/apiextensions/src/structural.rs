@@ -28,20 +28,20 @@ mod typed;
 mod validate;
 
 pub use encoded_default::EncodedDefault;
-use findings::{Findings, Place};
+use findings::{Findings, ValuePath};
 use node::StructuralNode;
 pub(crate) use prune::Malformed;
-use source::Source;
+use source::SchemaSource;
 
 /// The schema of the objects of a version (`openAPIV3Schema`). Clones share it.
 #[derive(Clone, Debug, Default)]
 pub struct StructuralSchema {
-    inner: Arc<Inner>,
+    inner: Arc<LazySchema>,
 }
 
 #[derive(Debug, Default)]
-struct Inner {
-    source: Source,
+struct LazySchema {
+    source: SchemaSource,
     root: OnceLock<StructuralNode>,
     rules: OnceLock<Rules>,
     typed: OnceLock<Schema>,
@@ -51,9 +51,9 @@ impl StructuralSchema {
     /// Wraps the schema of a stored, valid CRD. It is parsed on first use; malformed parts allow
     /// any value.
     pub fn parse(schema: &Value) -> StructuralSchema {
-        let inner = Inner {
-            source: Source::new(schema),
-            ..Inner::default()
+        let inner = LazySchema {
+            source: SchemaSource::new(schema),
+            ..LazySchema::default()
         };
         StructuralSchema {
             inner: Arc::new(inner),
@@ -168,7 +168,7 @@ impl StructuralSchema {
 fn validate_value(node: &StructuralNode, new: &Value, old: Option<&Value>) -> Vec<Error> {
     let validate = |old: Option<&Value>| {
         let mut found = Findings::default();
-        validate::validate(node, new, old, &Place::ROOT, &mut found);
+        validate::validate(node, new, old, &ValuePath::ROOT, &mut found);
         found.into_errors()
     };
     let errors = validate(None);

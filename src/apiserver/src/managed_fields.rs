@@ -16,7 +16,7 @@ fn reset_fields(kind: &Kind, subresource: &str) -> Option<FieldSet> {
         return None;
     }
     let fields = kind.strategy.reset_fields(subresource);
-    (!fields.is_empty()).then(|| FieldSet::of_members(fields))
+    (!fields.is_empty()).then(|| FieldSet::from_paths(fields))
 }
 
 /// Sets the managed fields of a new object.

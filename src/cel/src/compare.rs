@@ -121,12 +121,12 @@ pub(crate) fn identity(
     let ListKind::Map(keys) = kind else {
         return Ok(item.json(budget)?.unwrap_or_default().to_string());
     };
-    let made;
+    let converted;
     let json = match item {
         Value::Json(JsonValue { json, .. }) => Some(*json),
         item => {
-            made = item.json(budget)?;
-            made.as_ref()
+            converted = item.json(budget)?;
+            converted.as_ref()
         }
     };
     let mut identity = String::new();

@@ -30,7 +30,7 @@ pub(crate) fn cost_max(tree: &Expr, checked: &Checked, root: Option<&Declaration
 
 /// The declaration that a node's value comes from, which bounds its size.
 #[derive(Clone, Copy)]
-enum Path<'a> {
+enum Origin<'a> {
     /// The expression computes the value.
     None,
     /// The value comes from an undeclared part of a variable.
@@ -48,7 +48,7 @@ enum Part<'s> {
 
 /// The sizes of the keys and the values of a container.
 #[derive(Clone, Copy)]
-struct Contents {
+struct EntrySizes {
     is_list: bool,
     key: Range,
     value: Range,
@@ -56,18 +56,18 @@ struct Contents {
 
 #[derive(Clone, Copy)]
 struct Local<'a> {
-    path: Path<'a>,
+    path: Origin<'a>,
     size: Option<Range>,
-    contents: Option<Contents>,
+    contents: Option<EntrySizes>,
 }
 
 struct Estimate<'a> {
     checked: &'a Checked,
     root: Option<&'a Declaration>,
-    paths: HashMap<u32, Path<'a>>,
+    paths: HashMap<u32, Origin<'a>>,
     scope: Vec<(&'a str, Local<'a>)>,
     sizes: HashMap<u32, Range>,
-    contents: HashMap<u32, Contents>,
+    contents: HashMap<u32, EntrySizes>,
 }
 
 impl<'a> Estimate<'a> {
@@ -83,27 +83,27 @@ impl<'a> Estimate<'a> {
         scope.find(|(n, _)| n == name).map(|(_, local)| local)
     }
 
-    fn path(&self, expr: &Expr) -> Path<'a> {
+    fn path(&self, expr: &Expr) -> Origin<'a> {
         match self.local(expr) {
             Some(local) => local.path,
-            None => self.paths.get(&expr.id).copied().unwrap_or(Path::None),
+            None => self.paths.get(&expr.id).copied().unwrap_or(Origin::None),
         }
     }
 
-    fn part(&self, path: Path<'a>, part: &Part<'_>) -> Path<'a> {
+    fn part(&self, path: Origin<'a>, part: &Part<'_>) -> Origin<'a> {
         let known = match (path, part) {
-            (Path::Unknown, _) => None,
+            (Origin::Unknown, _) => None,
             // Upstream treats the first step of a path as the variable.
-            (Path::None, _) => self.root,
-            (Path::Declared(of), Part::Items) => of.element(),
-            (Path::Declared(of), Part::Keys) => matches!(of.kind, Type::Map(_)).then_some(&KEY),
-            (Path::Declared(_), Part::Indices) => None,
-            (Path::Declared(of), Part::Field(name)) => match &of.kind {
+            (Origin::None, _) => self.root,
+            (Origin::Declared(of), Part::Items) => of.element(),
+            (Origin::Declared(of), Part::Keys) => matches!(of.kind, Type::Map(_)).then_some(&KEY),
+            (Origin::Declared(_), Part::Indices) => None,
+            (Origin::Declared(of), Part::Field(name)) => match &of.kind {
                 Type::Object(object) => object.field(name).map(|field| &field.declaration),
                 _ => of.element().filter(|e| e.decoding != Decoding::Plain),
             },
         };
-        known.map_or(Path::Unknown, Path::Declared)
+        known.map_or(Origin::Unknown, Origin::Declared)
     }
 
     fn size(&mut self, expr: &Expr) -> Option<Range> {
@@ -121,7 +121,7 @@ impl<'a> Estimate<'a> {
         if let Some(length) = length {
             return Some(Range::fixed(length as u64));
         }
-        if let Path::Declared(of) = self.path(expr) {
+        if let Origin::Declared(of) = self.path(expr) {
             let size = Range {
                 min: 0,
                 max: of.elements_max,
@@ -142,8 +142,8 @@ impl<'a> Estimate<'a> {
     /// The size of the items of a list.
     fn item_size(&self, list: &Expr) -> Range {
         match self.path(list) {
-            path @ Path::Declared(_) => match self.part(path, &Part::Items) {
-                Path::Declared(of) => Range {
+            path @ Origin::Declared(_) => match self.part(path, &Part::Items) {
+                Origin::Declared(of) => Range {
                     min: 0,
                     max: of.elements_max,
                 },
@@ -153,7 +153,7 @@ impl<'a> Estimate<'a> {
         }
     }
 
-    fn contents(&self, expr: &Expr) -> Option<Contents> {
+    fn contents(&self, expr: &Expr) -> Option<EntrySizes> {
         let known = self.contents.get(&expr.id).copied();
         known.or_else(|| self.local(expr)?.contents)
     }
@@ -170,7 +170,7 @@ impl<'a> Estimate<'a> {
             Kind::Ident(_) => {
                 let path = match self.local(expr) {
                     Some(local) => local.path,
-                    None => self.root.map_or(Path::Unknown, Path::Declared),
+                    None => self.root.map_or(Origin::Unknown, Origin::Declared),
                 };
                 self.paths.insert(expr.id, path);
                 Range::fixed(1)
@@ -265,7 +265,7 @@ impl<'a> Estimate<'a> {
         for item in items {
             sum = sum.add(self.cost(&item.value));
         }
-        let contents = Contents {
+        let contents = EntrySizes {
             is_list: true,
             key: Range::fixed(1),
             value: self.sizes_of(items.iter().map(|item| &item.value)),
@@ -279,7 +279,7 @@ impl<'a> Estimate<'a> {
         for entry in entries {
             sum = sum.add(self.cost(&entry.key)).add(self.cost(&entry.value));
         }
-        let contents = Contents {
+        let contents = EntrySizes {
             is_list: false,
             key: self.sizes_of(entries.iter().map(|e| &e.key)),
             value: self.sizes_of(entries.iter().map(|e| &e.value)),

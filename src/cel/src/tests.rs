@@ -170,7 +170,7 @@ fn evaluations_fail_with_a_reason() {
 }
 
 #[test]
-fn wrong_expressions_are_refused_with_their_place() {
+fn invalid_expressions_are_refused_with_their_position() {
     let start = "expecting {'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
     for (source, message) in [
         ("self >", format!("ERROR: <input>:1:7: Syntax error: mismatched input '<EOF>' {start}\n | self >\n | ......^")),
@@ -220,7 +220,7 @@ fn costs_are_those_of_upstream() {
 }
 
 #[test]
-fn estimates_reckon_with_the_bounds_of_the_schema() {
+fn estimates_use_the_bounds_of_the_schema() {
     for (source, cost) in [
         ("self.n == 3", 2),
         // 10 characters are up to 40 bytes.

@@ -23,7 +23,7 @@ pub(crate) struct GoFact {
 }
 
 /// A resource of the catalogue (the list of built-in API resources).
-pub(crate) struct Kind {
+pub(crate) struct BuiltinKind {
     pub(crate) group: String,
     pub(crate) version: String,
     pub(crate) kind: String,
@@ -34,7 +34,7 @@ pub(crate) struct Facts {
     pub(crate) lists: HashMap<(String, String), ListFact>,
     pub(crate) go: HashMap<(String, String), GoFact>,
     pub(crate) unions: HashMap<String, String>,
-    pub(crate) kinds: Vec<Kind>,
+    pub(crate) kinds: Vec<BuiltinKind>,
     /// The index of a field in its Go struct, by message and lower-case field name.
     pub(crate) order: HashMap<(String, String), usize>,
 }
@@ -73,7 +73,7 @@ impl Facts {
         let kinds = rows("../api/resources.tsv")
             .into_iter()
             .filter(|r| r[3].is_empty())
-            .map(|r| Kind {
+            .map(|r| BuiltinKind {
                 group: r[0].clone(),
                 version: r[1].clone(),
                 kind: r[4].clone(),

@@ -56,7 +56,7 @@ pub(crate) fn table(definitions: &BTreeMap<String, Value>) -> String {
             .unwrap_or_default();
         wanted.extend(
             rows.iter()
-                .filter_map(|r| refers_to(&message, &r.ty, &messages)),
+                .filter_map(|r| resolve_message(&message, &r.ty, &messages)),
         );
     }
     let places: HashMap<String, usize> = lines
@@ -71,9 +71,11 @@ pub(crate) fn table(definitions: &BTreeMap<String, Value>) -> String {
             .get(&definition_of(message))
             .and_then(|d| d["properties"].as_object());
         for row in messages.get(message).map(Vec::as_slice).unwrap_or_default() {
-            let property =
-                properties.and_then(|p| p.keys().find(|k| plain(k) == plain(&row.field)));
-            let reference = refers_to(message, &row.ty, &messages);
+            let property = properties.and_then(|p| {
+                p.keys()
+                    .find(|k| normalized_name(k) == normalized_name(&row.field))
+            });
+            let reference = resolve_message(message, &row.ty, &messages);
             let shape = match (&reference, property) {
                 (Some(_), None) if properties.is_some() => "+",
                 _ if row.ty.starts_with("map<") => "%",
@@ -134,7 +136,7 @@ fn definition_of(message: &str) -> String {
 }
 
 /// Normalizes a name, so that its JSON and protobuf spellings compare equal.
-fn plain(name: &str) -> String {
+fn normalized_name(name: &str) -> String {
     name.chars()
         .filter(char::is_ascii_alphanumeric)
         .map(|c| c.to_ascii_lowercase())
@@ -147,7 +149,7 @@ fn special(message: &str) -> Option<char> {
 }
 
 /// The type of a field, or of the values of a map.
-fn bare(ty: &str) -> &str {
+fn element_type(ty: &str) -> &str {
     let inner = ty
         .strip_prefix("map<string, ")
         .and_then(|t| t.strip_suffix('>'))
@@ -157,13 +159,13 @@ fn bare(ty: &str) -> &str {
 
 fn is_scalar(ty: &str) -> bool {
     matches!(
-        bare(ty),
+        element_type(ty),
         "string" | "int32" | "int64" | "bool" | "bytes" | "double"
     )
 }
 
 fn scalar(ty: &str) -> char {
-    match bare(ty) {
+    match element_type(ty) {
         "string" => 's',
         "int32" | "int64" => 'i',
         "bool" => 'b',
@@ -174,11 +176,11 @@ fn scalar(ty: &str) -> char {
 }
 
 /// The message of a type name, qualified or relative to its package. Messages without fields have no rows.
-fn refers_to(from: &str, ty: &str, messages: &HashMap<String, Vec<Row>>) -> Option<String> {
+fn resolve_message(from: &str, ty: &str, messages: &HashMap<String, Vec<Row>>) -> Option<String> {
     if is_scalar(ty) {
         return None;
     }
-    let name = bare(ty);
+    let name = element_type(ty);
     if messages.contains_key(name) || name.starts_with("k8s.io.") {
         return Some(name.to_owned());
     }

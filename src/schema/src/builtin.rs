@@ -91,8 +91,8 @@ fn next(fields: &mut std::str::Split<'static, char>) -> &'static str {
         .expect("the table is made by the build script, with every column")
 }
 
-fn number(s: &str) -> usize {
-    s.parse()
+fn number(text: &str) -> usize {
+    text.parse()
         .expect("the table is made by the build script, with numbers where they belong")
 }
 
@@ -103,11 +103,13 @@ fn description(place: &'static str) -> Text {
     }
 }
 
-fn json(s: &str) -> Option<Value> {
-    if s.is_empty() {
+fn json(text: &str) -> Option<Value> {
+    if text.is_empty() {
         return None;
     }
-    Some(serde_json::from_str(s).expect("the table is made by the build script, with valid JSON"))
+    Some(
+        serde_json::from_str(text).expect("the table is made by the build script, with valid JSON"),
+    )
 }
 
 fn parse(name: &'static str, text: &'static str) -> Schema {
@@ -174,8 +176,8 @@ fn property(line: &'static str) -> Property {
     }
 }
 
-fn map_type(s: &str) -> MapType {
-    match s {
+fn map_type(text: &str) -> MapType {
+    match text {
         "atomic" => MapType::Atomic,
         "granular" => MapType::Granular,
         _ => MapType::Unset,

@@ -114,7 +114,7 @@ pub(crate) fn check_written(
     value: &mut Value,
     strictness: Strictness,
 ) -> Result<Checked, DecodeError> {
-    let mut walk = Walk {
+    let mut walk = Checker {
         report: strictness != Strictness::Ignore,
         unknown: Vec::new(),
         budget: Budget::default(),
@@ -154,9 +154,9 @@ fn complete(schema: &Schema, map: &mut Map<String, Value>) {
     }
 }
 
-fn empty(p: &Property) -> Value {
-    match &p.empty {
-        Some(Value::Object(_)) => zero(&p.schema),
+fn empty(property: &Property) -> Value {
+    match &property.empty {
+        Some(Value::Object(_)) => zero(&property.schema),
         Some(v) => v.clone(),
         None => Value::Null,
     }
@@ -164,8 +164,8 @@ fn empty(p: &Property) -> Value {
 
 /// The path to a value as a linked list on the stack, which is only formatted for errors.
 #[derive(Clone, Copy)]
-struct Frame<'a> {
-    parent: Option<&'a Frame<'a>>,
+struct PathFrame<'a> {
+    parent: Option<&'a PathFrame<'a>>,
     step: Step<'a>,
 }
 
@@ -177,7 +177,7 @@ enum Step<'a> {
     Index(usize),
 }
 
-impl Frame<'_> {
+impl PathFrame<'_> {
     /// The name of the struct that contains this field.
     fn owner(&self) -> &str {
         match self.step {
@@ -193,7 +193,7 @@ impl Frame<'_> {
     }
 }
 
-fn path(frame: Option<&Frame<'_>>) -> String {
+fn path(frame: Option<&PathFrame<'_>>) -> String {
     let Some(frame) = frame else {
         return String::new();
     };
@@ -211,7 +211,7 @@ fn path(frame: Option<&Frame<'_>>) -> String {
 }
 
 /// `Struct.path.of.fields`: the innermost struct, and the fields without indices and keys.
-fn go_field(frame: Option<&Frame<'_>>) -> String {
+fn go_field(frame: Option<&PathFrame<'_>>) -> String {
     let mut fields = Vec::new();
     let mut owner = "";
     let mut at = frame;
@@ -269,11 +269,11 @@ fn go_type(schema: &Schema) -> String {
     }
 }
 
-fn type_error(schema: &Schema, v: &Value, frame: Option<&Frame<'_>>) -> DecodeError {
-    let found = match (schema.ty, v) {
+fn type_error(schema: &Schema, value: &Value, frame: Option<&PathFrame<'_>>) -> DecodeError {
+    let found = match (schema.ty, value) {
         // The message includes a number that is out of range or not an integer.
         (Type::Int32 | Type::Int64 | Type::IntOrString, Value::Number(n)) => format!("number {n}"),
-        _ => type_name(v).to_owned(),
+        _ => type_name(value).to_owned(),
     };
     DecodeError::Type {
         found,
@@ -282,7 +282,7 @@ fn type_error(schema: &Schema, v: &Value, frame: Option<&Frame<'_>>) -> DecodeEr
     }
 }
 
-struct Walk {
+struct Checker {
     report: bool,
     unknown: Vec<String>,
     /// Limits the expansion of nulls and empty objects, each of which can become a struct of
@@ -290,15 +290,15 @@ struct Walk {
     budget: Budget,
 }
 
-impl Walk {
+impl Checker {
     /// Checks a value that is not null.
     fn value(
         &mut self,
         schema: &Schema,
-        v: &mut Value,
-        frame: Option<&Frame<'_>>,
+        json: &mut Value,
+        frame: Option<&PathFrame<'_>>,
     ) -> Result<(), DecodeError> {
-        match (schema.ty, &mut *v) {
+        match (schema.ty, &mut *json) {
             (Type::Any | Type::Json, _)
             | (Type::String, Value::String(_))
             | (Type::Boolean, Value::Bool(_))
@@ -317,7 +317,7 @@ impl Walk {
             (Type::Bytes, Value::String(s)) => scalar::bytes(s).map_err(DecodeError::Text),
             (Type::Time, Value::String(s)) => scalar::time(s).map_err(DecodeError::Text),
             (Type::MicroTime, Value::String(s)) => scalar::micro_time(s).map_err(DecodeError::Text),
-            (Type::Quantity, _) => scalar::quantity(v).map_err(DecodeError::Text),
+            (Type::Quantity, _) => scalar::quantity(json).map_err(DecodeError::Text),
             (Type::PropsOr, inner) => match (schema.additional.as_deref(), inner) {
                 (Some(props), Value::Object(map)) => self.object(props, map, frame),
                 (Some(props), Value::Array(items)) => {
@@ -326,7 +326,7 @@ impl Walk {
                             self.object(
                                 props,
                                 map,
-                                Some(&Frame {
+                                Some(&PathFrame {
                                     parent: frame,
                                     step: Step::Index(i),
                                 }),
@@ -337,7 +337,7 @@ impl Walk {
                 }
                 _ => Ok(()),
             },
-            _ => Err(type_error(schema, v, frame)),
+            _ => Err(type_error(schema, json, frame)),
         }
     }
 
@@ -345,7 +345,7 @@ impl Walk {
         &mut self,
         schema: &Schema,
         items: &mut [Value],
-        frame: Option<&Frame<'_>>,
+        frame: Option<&PathFrame<'_>>,
     ) -> Result<(), DecodeError> {
         let Some(item) = schema.items.as_deref() else {
             return Ok(());
@@ -354,7 +354,7 @@ impl Walk {
             self.element(
                 item,
                 v,
-                &Frame {
+                &PathFrame {
                     parent: frame,
                     step: Step::Index(i),
                 },
@@ -367,16 +367,16 @@ impl Walk {
         &mut self,
         schema: &Schema,
         map: &mut Map<String, Value>,
-        frame: Option<&Frame<'_>>,
+        frame: Option<&PathFrame<'_>>,
     ) -> Result<(), DecodeError> {
-        let Some(member) = schema.additional.as_deref() else {
+        let Some(field_schema) = schema.additional.as_deref() else {
             return Ok(());
         };
         for (key, v) in map.iter_mut() {
             self.element(
-                member,
+                field_schema,
                 v,
-                &Frame {
+                &PathFrame {
                     parent: frame,
                     step: Step::Key(key),
                 },
@@ -389,24 +389,24 @@ impl Walk {
     fn element(
         &mut self,
         schema: &Schema,
-        v: &mut Value,
-        frame: &Frame<'_>,
+        value: &mut Value,
+        frame: &PathFrame<'_>,
     ) -> Result<(), DecodeError> {
-        if v.is_null() {
-            *v = match schema.ty {
+        if value.is_null() {
+            *value = match schema.ty {
                 Type::Bytes => Value::String(String::new()),
                 _ => zero(schema),
             };
-            return Ok(self.budget.copy(0, v)?);
+            return Ok(self.budget.copy(0, value)?);
         }
-        self.value(schema, v, Some(frame))
+        self.value(schema, value, Some(frame))
     }
 
     fn object(
         &mut self,
         schema: &Schema,
         map: &mut Map<String, Value>,
-        frame: Option<&Frame<'_>>,
+        frame: Option<&PathFrame<'_>>,
     ) -> Result<(), DecodeError> {
         // Fields and properties are sorted, so one pass finds the property of every field.
         let mut properties = schema.properties.iter().peekable();
@@ -419,7 +419,7 @@ impl Walk {
                 .next_if(|p| p.name.as_ref() < key.as_str())
                 .is_some()
             {}
-            let here = Frame {
+            let here = PathFrame {
                 parent: frame,
                 step: Step::Field(key, &schema.name),
             };
@@ -428,7 +428,7 @@ impl Walk {
                 schema.additional.as_deref(),
             ) {
                 (Some(p), _) => self.property(p, v, &here),
-                (None, Some(member)) => self.element(member, v, &here).map(|()| true),
+                (None, Some(field_schema)) => self.element(field_schema, v, &here).map(|()| true),
                 (None, None) if schema.preserve_unknown => Ok(true),
                 (None, None) => {
                     if self.report && self.unknown.len() < UNKNOWN_MAX {
@@ -457,18 +457,21 @@ impl Walk {
     /// Checks a property, and returns whether it is kept.
     fn property(
         &mut self,
-        p: &Property,
-        v: &mut Value,
-        frame: &Frame<'_>,
+        prop: &Property,
+        value: &mut Value,
+        frame: &PathFrame<'_>,
     ) -> Result<bool, DecodeError> {
-        if v.is_null() {
-            return Ok(p.schema.nullable);
+        if value.is_null() {
+            return Ok(prop.schema.nullable);
         }
-        self.value(&p.schema, v, Some(frame))?;
-        if is_zero(v) && frame.is_in_list() && empty_lists::is_null_if_empty(frame.owner(), p) {
-            *v = Value::Null;
+        self.value(&prop.schema, value, Some(frame))?;
+        if is_zero(value)
+            && frame.is_in_list()
+            && empty_lists::is_null_if_empty(frame.owner(), prop)
+        {
+            *value = Value::Null;
         }
-        Ok(p.omit != Omit::Zero || !is_zero(v))
+        Ok(prop.omit != Omit::Zero || !is_zero(value))
     }
 }
 

@@ -30,12 +30,12 @@ impl<'a> SchemaCursor<'a> {
     }
 
     /// The field `name` of an object: a declared property or a value of a map.
-    pub(crate) fn member(self, name: &str) -> Option<Self> {
+    pub(crate) fn field(self, name: &str) -> Option<Self> {
         // For `PropsOr`, `additional` is the schema of the whole object, not of its values.
-        let members = self.schema.additional.as_deref();
-        let members = members.filter(|_| self.ty() != Type::PropsOr);
+        let additional = self.schema.additional.as_deref();
+        let additional = additional.filter(|_| self.ty() != Type::PropsOr);
         self.declared(name)
-            .or_else(|| members.map(SchemaCursor::root))
+            .or_else(|| additional.map(SchemaCursor::root))
     }
 
     pub(crate) fn items(self) -> Option<Self> {
@@ -106,7 +106,7 @@ impl<'a> SchemaCursor<'a> {
     }
 
     /// The properties that are never omitted, with their empty values.
-    pub(crate) fn always_there(
+    pub(crate) fn never_omitted_fields(
         self,
     ) -> impl Iterator<Item = (&'a str, SchemaCursor<'a>, &'a Value)> {
         let all = self
@@ -150,7 +150,7 @@ pub(crate) mod tests {
             .as_array()
             .into_iter()
             .flatten();
-        let member = |name: &str| doc.get(name).map(|d| SchemaRef::from(schema(d)));
+        let subschema = |name: &str| doc.get(name).map(|d| SchemaRef::from(schema(d)));
         let ty = match text("type").as_str() {
             "string" => Type::String,
             "integer" => Type::Int32,
@@ -169,8 +169,8 @@ pub(crate) mod tests {
         Schema {
             ty,
             properties,
-            additional: member("additionalProperties"),
-            items: member("items"),
+            additional: subschema("additionalProperties"),
+            items: subschema("items"),
             list_type,
             list_map_keys: keys
                 .map(|k| k.as_str().unwrap().to_owned().into())

@@ -44,7 +44,7 @@ fn object(schema: &Schema, map: &mut Map<String, Value>) {
             schema.additional.as_deref(),
         ) {
             (Some(p), _) => default(&p.schema, v),
-            (None, Some(member)) => default(member, v),
+            (None, Some(field_schema)) => default(field_schema, v),
             (None, None) => {}
         }
     }

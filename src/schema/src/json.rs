@@ -25,12 +25,12 @@ pub enum SyntaxError {
     #[error("unexpected end of JSON input")]
     End,
     /// An unexpected byte.
-    #[error("invalid character {} {where_}", quote(*.byte))]
+    #[error("invalid character {} {context}", quote(*.byte))]
     Byte {
         /// The byte.
         byte: u8,
         /// The context, as in the message of Go.
-        where_: &'static str,
+        context: &'static str,
     },
     /// The document exceeds the limits of depth or memory.
     #[error(transparent)]
@@ -65,21 +65,21 @@ pub(crate) fn parse_within(body: &[u8], budget: &mut Budget) -> Result<Parsed, S
         }),
         Some(byte) => Err(SyntaxError::Byte {
             byte,
-            where_: "after top-level value",
+            context: "after top-level value",
         }),
     }
 }
 
 /// The path to a value as a linked list on the stack, which is only formatted for duplicate fields.
-struct Step<'a> {
-    parent: Option<&'a Step<'a>>,
+struct PathFrame<'a> {
+    parent: Option<&'a PathFrame<'a>>,
     name: Result<&'a str, usize>,
 }
 
-impl Step<'_> {
-    fn spell(&self, out: &mut String) {
+impl PathFrame<'_> {
+    fn format_path(&self, out: &mut String) {
         if let Some(p) = self.parent {
-            p.spell(out);
+            p.format_path(out);
         }
         match self.name {
             Ok(name) => {
@@ -117,7 +117,7 @@ impl Parser<'_> {
         self.peek().ok_or(SyntaxError::End)
     }
 
-    fn value(&mut self, path: Option<&Step<'_>>) -> Result<Value, SyntaxError> {
+    fn value(&mut self, path: Option<&PathFrame<'_>>) -> Result<Value, SyntaxError> {
         self.budget.value()?;
         match self.token()? {
             b'{' => self.nested(path, |p| p.object(path)),
@@ -129,14 +129,14 @@ impl Parser<'_> {
             b'-' | b'0'..=b'9' => self.number(),
             byte => Err(SyntaxError::Byte {
                 byte,
-                where_: "looking for beginning of value",
+                context: "looking for beginning of value",
             }),
         }
     }
 
     fn nested(
         &mut self,
-        path: Option<&Step<'_>>,
+        path: Option<&PathFrame<'_>>,
         f: impl FnOnce(&mut Self) -> Result<Value, SyntaxError>,
     ) -> Result<Value, SyntaxError> {
         let name_bytes = path.and_then(|p| p.name.ok()).map_or(0, str::len);
@@ -147,7 +147,7 @@ impl Parser<'_> {
         v
     }
 
-    fn object(&mut self, path: Option<&Step<'_>>) -> Result<Value, SyntaxError> {
+    fn object(&mut self, path: Option<&PathFrame<'_>>) -> Result<Value, SyntaxError> {
         let mut map = Map::new();
         if self.token()? == b'}' {
             self.at += 1;
@@ -159,7 +159,7 @@ impl Parser<'_> {
             if byte != b'"' {
                 return Err(SyntaxError::Byte {
                     byte,
-                    where_: "looking for beginning of object key string",
+                    context: "looking for beginning of object key string",
                 });
             }
             let key = self.string()?;
@@ -167,11 +167,11 @@ impl Parser<'_> {
             if byte != b':' {
                 return Err(SyntaxError::Byte {
                     byte,
-                    where_: "after object key",
+                    context: "after object key",
                 });
             }
             self.at += 1;
-            let value = self.value(Some(&Step {
+            let value = self.value(Some(&PathFrame {
                 parent: path,
                 name: Ok(&key),
             }))?;
@@ -192,35 +192,35 @@ impl Parser<'_> {
                 byte => {
                     return Err(SyntaxError::Byte {
                         byte,
-                        where_: "after object key:value pair",
+                        context: "after object key:value pair",
                     });
                 }
             }
         }
     }
 
-    fn duplicate(&mut self, path: Option<&Step<'_>>, key: &str) {
+    fn duplicate(&mut self, path: Option<&PathFrame<'_>>, key: &str) {
         if self.duplicates.len() < DUPLICATES_MAX {
             let mut spelled = String::new();
-            let step = Step {
+            let step = PathFrame {
                 parent: path,
                 name: Ok(key),
             };
-            step.spell(&mut spelled);
+            step.format_path(&mut spelled);
             if !self.duplicates.contains(&spelled) {
                 self.duplicates.push(spelled);
             }
         }
     }
 
-    fn array(&mut self, path: Option<&Step<'_>>) -> Result<Value, SyntaxError> {
+    fn array(&mut self, path: Option<&PathFrame<'_>>) -> Result<Value, SyntaxError> {
         let mut items = Vec::new();
         if self.token()? == b']' {
             self.at += 1;
             return Ok(Value::Array(items));
         }
         loop {
-            items.push(self.value(Some(&Step {
+            items.push(self.value(Some(&PathFrame {
                 parent: path,
                 name: Err(items.len()),
             }))?);
@@ -232,7 +232,7 @@ impl Parser<'_> {
                 byte => {
                     return Err(SyntaxError::Byte {
                         byte,
-                        where_: "after array element",
+                        context: "after array element",
                     });
                 }
             }
@@ -251,7 +251,7 @@ impl Parser<'_> {
                 Some(byte) if byte != expected => {
                     return Err(SyntaxError::Byte {
                         byte,
-                        where_: expecting[i],
+                        context: expecting[i],
                     });
                 }
                 Some(_) => self.at += 1,
@@ -269,13 +269,13 @@ impl Parser<'_> {
     }
 
     /// Requires at least one digit.
-    fn some_digits(&mut self, where_: &'static str) -> Result<(), SyntaxError> {
+    fn required_digits(&mut self, context: &'static str) -> Result<(), SyntaxError> {
         if self.digits() > 0 {
             return Ok(());
         }
         Err(self
             .peek()
-            .map_or(SyntaxError::End, |byte| SyntaxError::Byte { byte, where_ }))
+            .map_or(SyntaxError::End, |byte| SyntaxError::Byte { byte, context }))
     }
 
     fn number(&mut self) -> Result<Value, SyntaxError> {
@@ -287,13 +287,13 @@ impl Parser<'_> {
         if self.peek() == Some(b'0') {
             self.at += 1;
         } else {
-            self.some_digits("in numeric literal")?;
+            self.required_digits("in numeric literal")?;
         }
         let mut whole = true;
         if self.peek() == Some(b'.') {
             whole = false;
             self.at += 1;
-            self.some_digits("after decimal point in numeric literal")?;
+            self.required_digits("after decimal point in numeric literal")?;
         }
         if let Some(b'e' | b'E') = self.peek() {
             whole = false;
@@ -301,7 +301,7 @@ impl Parser<'_> {
             if let Some(b'+' | b'-') = self.peek() {
                 self.at += 1;
             }
-            self.some_digits("in exponent of numeric literal")?;
+            self.required_digits("in exponent of numeric literal")?;
         }
         let text = std::str::from_utf8(&self.body[from..self.at])
             .expect("digits, signs and dots are ASCII");
@@ -322,7 +322,7 @@ impl Parser<'_> {
     fn string(&mut self) -> Result<String, SyntaxError> {
         self.at += 1;
         let from = self.at;
-        self.at += plain(&self.body[from..]);
+        self.at += plain_bytes(&self.body[from..]);
         match self.peek().ok_or(SyntaxError::End)? {
             b'"' => {
                 let raw = &self.body[from..self.at];
@@ -332,7 +332,7 @@ impl Parser<'_> {
             b'\\' => self.escaped(from),
             byte => Err(SyntaxError::Byte {
                 byte,
-                where_: "in string literal",
+                context: "in string literal",
             }),
         }
     }
@@ -354,12 +354,12 @@ impl Parser<'_> {
                 0..0x20 => {
                     return Err(SyntaxError::Byte {
                         byte,
-                        where_: "in string literal",
+                        context: "in string literal",
                     });
                 }
                 _ => {
                     let start = self.at;
-                    self.at += plain(&self.body[start..]);
+                    self.at += plain_bytes(&self.body[start..]);
                     out.push_str(&text(&self.body[start..self.at]));
                 }
             }
@@ -380,7 +380,7 @@ impl Parser<'_> {
             byte => {
                 return Err(SyntaxError::Byte {
                     byte,
-                    where_: "in string escape code",
+                    context: "in string escape code",
                 });
             }
         });
@@ -395,7 +395,7 @@ impl Parser<'_> {
             n = n * 16
                 + digit.ok_or(SyntaxError::Byte {
                     byte,
-                    where_: "in \\u hexadecimal character escape",
+                    context: "in \\u hexadecimal character escape",
                 })?;
             self.at += 1;
         }
@@ -433,7 +433,7 @@ pub fn type_name(value: &Value) -> &'static str {
 }
 
 /// The number of bytes before the next control character, quote or backslash.
-fn plain(bytes: &[u8]) -> usize {
+fn plain_bytes(bytes: &[u8]) -> usize {
     let special = |b: &u8| SPECIAL[usize::from(*b)];
     bytes.iter().position(special).unwrap_or(bytes.len())
 }

@@ -460,13 +460,13 @@ fn prune(
 
     // Removing an item removes all of its fields. Owned fields are restored first, then the fields
     // that the applier never owned.
-    let mut gone = all.clone();
-    gone.subtract(&left(&remove(cursor, &merged, &before)));
-    gone.subtract(&owned);
-    let pruned = remove(cursor, &merged, &gone);
-    let mut gone = all;
-    gone.subtract(&left(&pruned));
-    remove(cursor, &merged, &gone.intersection(&before))
+    let mut removed = all.clone();
+    removed.subtract(&left(&remove(cursor, &merged, &before)));
+    removed.subtract(&owned);
+    let pruned = remove(cursor, &merged, &removed);
+    let mut removed = all;
+    removed.subtract(&left(&pruned));
+    remove(cursor, &merged, &removed.intersection(&before))
 }
 
 /// The conflicts on fields that client-side `kubectl apply` did not write.

@@ -104,9 +104,9 @@ impl ServedApi<'_> {
     /// The OpenAPI v3 document with this name, if it exists.
     pub fn v3(&self, name: &str) -> Option<Vec<u8>> {
         let operations = match name.split('/').collect::<Vec<_>>()[..] {
-            ["api", version] => operations::of_group_version(self, "", version),
-            ["apis", group, version] => operations::of_group_version(self, group, version),
-            _ => operations::of_machinery(self, name),
+            ["api", version] => operations::group_version_paths(self, "", version),
+            ["apis", group, version] => operations::group_version_paths(self, group, version),
+            _ => operations::non_resource_paths(self, name),
         };
         if operations.is_empty() {
             None
@@ -129,11 +129,11 @@ fn bearer_token() -> Value {
 }
 
 /// Serializes a JSON object field by field, so that the document is never in memory as one tree.
-struct Members(Vec<u8>);
+struct JsonObjectWriter(Vec<u8>);
 
-impl Members {
-    fn new() -> Members {
-        Members(b"{".to_vec())
+impl JsonObjectWriter {
+    fn new() -> JsonObjectWriter {
+        JsonObjectWriter(b"{".to_vec())
     }
 
     fn key(&mut self, name: &str) {
@@ -150,9 +150,9 @@ impl Members {
     }
 
     /// Adds a field whose value is an object, which `f` fills.
-    fn object(&mut self, name: &str, f: impl FnOnce(&mut Members)) {
+    fn object(&mut self, name: &str, f: impl FnOnce(&mut JsonObjectWriter)) {
         self.key(name);
-        let mut inner = Members(std::mem::take(&mut self.0));
+        let mut inner = JsonObjectWriter(std::mem::take(&mut self.0));
         inner.0.push(b'{');
         f(&mut inner);
         self.0 = inner.0;

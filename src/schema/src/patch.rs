@@ -66,11 +66,11 @@ pub(crate) fn go_value(value: &Value) -> String {
             format!("[{}]", items.join(" "))
         }
         Value::Object(map) => {
-            let members: Vec<String> = map
+            let fields: Vec<String> = map
                 .iter()
                 .map(|(k, v)| format!("{k}:{}", go_value(v)))
                 .collect();
-            format!("map[{}]", members.join(" "))
+            format!("map[{}]", fields.join(" "))
         }
         other => other.to_string(),
     }

@@ -42,7 +42,7 @@ pub enum ProtobufError {
     },
     /// A field of the object has the wrong type.
     #[error("{field}: {wanted} expected")]
-    Unfit {
+    WrongType {
         /// The field.
         field: String,
         /// The type in the message.
@@ -85,11 +85,11 @@ pub fn is_protobuf(body: &[u8]) -> bool {
 pub fn encode(api_version: &str, kind: &str, object: &Value) -> Result<Vec<u8>, ProtobufError> {
     let message = message(api_version, kind)?;
     let mut raw = Vec::with_capacity(1024);
-    let members = object.as_object().ok_or(ProtobufError::Unfit {
+    let fields = object.as_object().ok_or(ProtobufError::WrongType {
         field: kind.to_owned(),
         wanted: "an object",
     })?;
-    write::message(message, members, &mut raw, 0)?;
+    write::message(message, fields, &mut raw, 0)?;
     Ok(envelope(api_version, kind, &raw))
 }
 
@@ -102,15 +102,15 @@ pub fn encode_list(
 ) -> Result<Vec<u8>, ProtobufError> {
     let message = message(api_version, kind)?;
     let mut raw = Vec::new();
-    let members = Map::from_iter([("metadata".to_owned(), metadata)]);
-    write::message(message, &members, &mut raw, 0)?;
+    let fields = Map::from_iter([("metadata".to_owned(), metadata)]);
+    write::message(message, &fields, &mut raw, 0)?;
     let field = message.fields.iter().find(|f| f.name == "items");
-    let field = field.ok_or_else(|| ProtobufError::Unfit {
+    let field = field.ok_or_else(|| ProtobufError::WrongType {
         field: kind.to_owned(),
         wanted: "a list",
     })?;
     for item in items {
-        write::one(field, field.number, &item, &mut raw, 0)?;
+        write::single_value(field, field.number, &item, &mut raw, 0)?;
     }
     Ok(envelope(api_version, kind, &raw))
 }
@@ -162,16 +162,16 @@ fn decode_within(body: &[u8], budget: &mut Budget) -> Result<Decoded, ProtobufEr
     if !content_type.is_empty() && content_type != MEDIA_TYPE {
         return Err(ProtobufError::ContentType(content_type));
     }
-    let mut members = Map::new();
+    let mut fields = Map::new();
     budget.enter(0)?;
-    read::message(message(&api_version, &kind)?, raw, &mut members, budget)?;
+    read::message(message(&api_version, &kind)?, raw, &mut fields, budget)?;
     budget.leave(0);
-    members.insert("apiVersion".into(), api_version.clone().into());
-    members.insert("kind".into(), kind.clone().into());
+    fields.insert("apiVersion".into(), api_version.clone().into());
+    fields.insert("kind".into(), kind.clone().into());
     Ok(Decoded {
         api_version,
         kind,
-        object: Value::Object(members),
+        object: Value::Object(fields),
     })
 }
 

@@ -15,41 +15,41 @@ pub(crate) const BAD_QUANTITY: &str =
     "quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'";
 
 /// Normalizes a `metav1.Time`.
-pub(crate) fn time(s: &mut String) -> Result<(), String> {
-    if !is_canonical(s.as_bytes()) {
-        let t = parse_time(s, SECONDS)?;
-        *s = t.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
+pub(crate) fn time(text: &mut String) -> Result<(), String> {
+    if !is_canonical(text.as_bytes()) {
+        let t = parse_time(text, SECONDS)?;
+        *text = t.strftime("%Y-%m-%dT%H:%M:%SZ").to_string();
     }
     Ok(())
 }
 
 /// Normalizes a `metav1.MicroTime`, which needs six fractional digits.
-pub(crate) fn micro_time(s: &mut String) -> Result<(), String> {
-    let t = parse_time(s, MICROS)?;
-    let fraction = s.get(19..).unwrap_or("");
+pub(crate) fn micro_time(text: &mut String) -> Result<(), String> {
+    let t = parse_time(text, MICROS)?;
+    let fraction = text.get(19..).unwrap_or("");
     let digits = fraction
         .strip_prefix('.')
         .map_or(0, |f| f.bytes().take_while(u8::is_ascii_digit).count());
     if digits != 6 {
         return Err(format!(
-            "parsing time {s:?} as {MICROS:?}: cannot parse {fraction:?} as \".000000\""
+            "parsing time {text:?} as {MICROS:?}: cannot parse {fraction:?} as \".000000\""
         ));
     }
-    *s = t.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string();
+    *text = t.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string();
     Ok(())
 }
 
 /// A fast path for `YYYY-MM-DDTHH:MM:SSZ` with numbers that are valid in every month.
-fn is_canonical(s: &[u8]) -> bool {
-    let digits = |r: std::ops::Range<usize>| s[r].iter().all(u8::is_ascii_digit);
-    let two = |at: usize| (s[at] - b'0') * 10 + (s[at + 1] - b'0');
-    s.len() == 20
-        && s[4] == b'-'
-        && s[7] == b'-'
-        && s[10] == b'T'
-        && s[13] == b':'
-        && s[16] == b':'
-        && s[19] == b'Z'
+fn is_canonical(text: &[u8]) -> bool {
+    let digits = |r: std::ops::Range<usize>| text[r].iter().all(u8::is_ascii_digit);
+    let two = |at: usize| (text[at] - b'0') * 10 + (text[at + 1] - b'0');
+    text.len() == 20
+        && text[4] == b'-'
+        && text[7] == b'-'
+        && text[10] == b'T'
+        && text[13] == b':'
+        && text[16] == b':'
+        && text[19] == b'Z'
         && [0..4, 5..7, 8..10, 11..13, 14..16, 17..19]
             .into_iter()
             .all(digits)
@@ -60,28 +60,28 @@ fn is_canonical(s: &[u8]) -> bool {
         && two(17) < 60
 }
 
-fn parse_time(s: &str, layout: &str) -> Result<Timestamp, String> {
+fn parse_time(text: &str, layout: &str) -> Result<Timestamp, String> {
     // Checks the separators, because the time library would also accept a space or lower-case
     // letters.
-    let exact = s.as_bytes().get(10) == Some(&b'T')
-        && !s.contains(['z', 't', ','])
-        && s.get(17..19) != Some("60");
+    let exact = text.as_bytes().get(10) == Some(&b'T')
+        && !text.contains(['z', 't', ','])
+        && text.get(17..19) != Some("60");
     let parsed = if exact {
-        s.parse::<Timestamp>().ok()
+        text.parse::<Timestamp>().ok()
     } else {
         None
     };
     parsed.ok_or_else(|| {
-        let rest = unparsed(s);
+        let rest = unparsed(text);
         format!(
-            "parsing time {s:?} as {layout:?}: cannot parse {:?} as {:?}",
+            "parsing time {text:?} as {layout:?}: cannot parse {:?} as {:?}",
             rest.0, rest.1
         )
     })
 }
 
 /// The unparsed rest of a time, and the element of the layout that does not match it.
-fn unparsed(s: &str) -> (&str, &'static str) {
+fn unparsed(text: &str) -> (&str, &'static str) {
     const ELEMENTS: [(&str, usize); 11] = [
         ("2006", 4),
         ("-", 1),
@@ -97,7 +97,7 @@ fn unparsed(s: &str) -> (&str, &'static str) {
     ];
     let mut at = 0;
     for (element, len) in ELEMENTS {
-        let piece = s.get(at..at + len);
+        let piece = text.get(at..at + len);
         let fits = piece.is_some_and(|p| {
             if len == 1 {
                 p == element
@@ -106,32 +106,32 @@ fn unparsed(s: &str) -> (&str, &'static str) {
             }
         });
         if !fits {
-            return (s.get(at..).unwrap_or(""), element);
+            return (text.get(at..).unwrap_or(""), element);
         }
         at += len;
     }
-    (s.get(at..).unwrap_or(""), "Z07:00")
+    (text.get(at..).unwrap_or(""), "Z07:00")
 }
 
 /// Normalizes a quantity, which can be text or a number.
-pub(crate) fn quantity(v: &mut Value) -> Result<(), String> {
-    let parsed = match &*v {
+pub(crate) fn quantity(value: &mut Value) -> Result<(), String> {
+    let parsed = match &*value {
         Value::String(s) => s.parse::<Quantity>(),
         other => other.to_string().parse::<Quantity>(),
     };
     let canonical = parsed.map_err(|_| BAD_QUANTITY.to_owned())?.to_string();
-    if v.as_str() != Some(&canonical) {
-        *v = Value::String(canonical);
+    if value.as_str() != Some(&canonical) {
+        *value = Value::String(canonical);
     }
     Ok(())
 }
 
 /// Normalizes base64 text: padded, without line breaks.
-pub(crate) fn bytes(s: &mut String) -> Result<(), String> {
-    if s.contains(['\n', '\r']) {
-        s.retain(|c| c != '\n' && c != '\r');
+pub(crate) fn bytes(text: &mut String) -> Result<(), String> {
+    if text.contains(['\n', '\r']) {
+        text.retain(|c| c != '\n' && c != '\r');
     }
-    match STANDARD.decode(s.as_bytes()) {
+    match STANDARD.decode(text.as_bytes()) {
         Ok(_) => Ok(()),
         Err(e) => {
             let at = match e {
@@ -139,7 +139,7 @@ pub(crate) fn bytes(s: &mut String) -> Result<(), String> {
                 | base64::DecodeError::InvalidLastSymbol(at, _) => at,
                 // Go reports the offset of the missing byte.
                 base64::DecodeError::InvalidLength(_) | base64::DecodeError::InvalidPadding => {
-                    s.len() / 4 * 4
+                    text.len() / 4 * 4
                 }
             };
             Err(format!("illegal base64 data at input byte {at}"))

@@ -224,7 +224,7 @@ impl Schema {
 
     /// The schema of the named field: the declared property's schema, or else the schema of a map's
     /// values.
-    pub fn member(&self, name: &str) -> Option<&Schema> {
+    pub fn field(&self, name: &str) -> Option<&Schema> {
         match self.property(name) {
             Some(p) => Some(&p.schema),
             None => self.additional.as_deref(),
@@ -279,8 +279,8 @@ impl Property {
 }
 
 /// Whether Go's `omitempty` omits the value.
-pub(crate) fn is_zero(v: &Value) -> bool {
-    match v {
+pub(crate) fn is_zero(value: &Value) -> bool {
+    match value {
         Value::Null => true,
         Value::Bool(b) => !b,
         Value::Number(n) => n.as_f64() == Some(0.0),

@@ -12,7 +12,7 @@ use crate::budget::{Budget, DEPTH_MAX, Exceeded};
 use crate::json::{self, SyntaxError};
 
 /// The maximum number of duplicate keys that are reported.
-const REPEATED_MAX: usize = 100;
+const DUPLICATES_MAX: usize = 100;
 /// The merge key, which adds the fields of other objects.
 const MERGE_KEY: &str = "<<";
 
@@ -32,7 +32,7 @@ pub enum YamlError {
     },
     /// The document has something that JSON does not support.
     #[error("{0}")]
-    Unfit(&'static str),
+    Unsupported(&'static str),
     /// The document exceeds the limits of depth or memory.
     #[error(transparent)]
     Exceeded(#[from] Exceeded),
@@ -115,13 +115,13 @@ impl<'a> Loader<'a> {
                 Event::StreamEnd => return Ok(document.unwrap_or_default()),
                 Event::StreamStart | Event::DocumentEnd => {}
                 Event::DocumentStart(..) if document.is_some() => {
-                    return Err(YamlError::Unfit("there is more than one document"));
+                    return Err(YamlError::Unsupported("there is more than one document"));
                 }
                 Event::DocumentStart(..) => {
                     let first = self.event()?;
                     document = Some(self.value(first, 0)?);
                 }
-                _ => return Err(YamlError::Unfit("a document was expected")),
+                _ => return Err(YamlError::Unsupported("a document was expected")),
             }
         }
     }
@@ -147,18 +147,18 @@ impl<'a> Loader<'a> {
             }
             Event::MappingStart(_, anchor, _) => {
                 self.budget.enter(name_bytes)?;
-                let map = self.members()?;
+                let map = self.object_fields()?;
                 self.budget.leave(name_bytes);
                 (anchor, Value::Object(map))
             }
             Event::Alias(anchor) => {
                 let Some(value) = self.anchors.get(&anchor) else {
-                    return Err(YamlError::Unfit("an anchor contains itself"));
+                    return Err(YamlError::Unsupported("an anchor contains itself"));
                 };
                 self.budget.copy(name_bytes, value)?;
                 return Ok(value.clone());
             }
-            _ => return Err(YamlError::Unfit("a value was expected")),
+            _ => return Err(YamlError::Unsupported("a value was expected")),
         };
         if anchor != 0 {
             self.budget.copy(name_bytes, &value)?;
@@ -168,7 +168,7 @@ impl<'a> Loader<'a> {
     }
 
     /// The fields of an object.
-    fn members(&mut self) -> Result<Map<String, Value>, YamlError> {
+    fn object_fields(&mut self) -> Result<Map<String, Value>, YamlError> {
         let mut map = Map::new();
         let mut merged = Vec::new();
         loop {
@@ -182,13 +182,13 @@ impl<'a> Loader<'a> {
                 first => match self.value(first, 0)? {
                     Value::String(text) => text,
                     key @ (Value::Number(_) | Value::Bool(_)) => key.to_string(),
-                    _ => return Err(YamlError::Unfit("a key is no text")),
+                    _ => return Err(YamlError::Unsupported("a key is no text")),
                 },
             };
             if map.is_empty() {
                 self.budget.object()?;
             }
-            if map.contains_key(&key) && self.repeated.len() < REPEATED_MAX {
+            if map.contains_key(&key) && self.repeated.len() < DUPLICATES_MAX {
                 let line = self.line;
                 let report = format!("line {line}: key {key:?} already set in map");
                 self.repeated.push(report);
@@ -207,8 +207,8 @@ impl<'a> Loader<'a> {
 /// Adds the fields that the object does not have.
 fn merge(map: &mut Map<String, Value>, from: Value) -> Result<(), YamlError> {
     match from {
-        Value::Object(members) => {
-            for (key, value) in members {
+        Value::Object(fields) => {
+            for (key, value) in fields {
                 map.entry(key).or_insert(value);
             }
             Ok(())
@@ -216,7 +216,7 @@ fn merge(map: &mut Map<String, Value>, from: Value) -> Result<(), YamlError> {
         Value::Array(all) if !all.iter().any(Value::is_array) => {
             all.into_iter().try_for_each(|one| merge(map, one))
         }
-        _ => Err(YamlError::Unfit(
+        _ => Err(YamlError::Unsupported(
             "map merge requires map or sequence of maps as the value",
         )),
     }

@@ -309,7 +309,7 @@ pub(crate) async fn request<T>(
     request: impl Future<Output = T>,
 ) -> Option<T> {
     let answered = master
-        .life
+        .stopped
         .run_until_cancelled(master.machine.visit(request));
     tokio::time::timeout(REQUEST_TIMEOUT, answered)
         .await

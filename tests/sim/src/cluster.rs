@@ -64,7 +64,7 @@ struct MasterState {
     /// The member id, after the first start.
     id: Option<u64>,
     /// Cancelled when the machine stops.
-    life: CancellationToken,
+    stopped: CancellationToken,
     started: bool,
     /// Whether the master was removed from the cluster. It is never started again.
     retired: bool,
@@ -75,7 +75,7 @@ struct MasterState {
 pub(crate) struct RunningMaster {
     pub(crate) machine: Arc<SimulatedMachine>,
     pub(crate) store: Arc<RaftStore>,
-    pub(crate) life: CancellationToken,
+    pub(crate) stopped: CancellationToken,
 }
 
 impl RunningMaster {
@@ -94,7 +94,7 @@ impl SimulatedMaster {
         Some(RunningMaster {
             machine: Arc::clone(&self.machine),
             store: state.store.clone()?,
-            life: state.life.clone(),
+            stopped: state.stopped.clone(),
         })
     }
 
@@ -188,7 +188,7 @@ impl SimulatedCluster {
             state: Mutex::new(MasterState {
                 store: None,
                 id: None,
-                life: CancellationToken::new(),
+                stopped: CancellationToken::new(),
                 started: false,
                 retired: false,
             }),
@@ -199,20 +199,20 @@ impl SimulatedCluster {
 
     /// Starts a master. On its first start it creates the cluster (`bootstrap`) or joins it.
     pub(crate) fn start(self: &Arc<Self>, master: &Arc<SimulatedMaster>, bootstrap: bool) {
-        let life = {
+        let stopped = {
             let mut state = master.state.lock();
             if state.started || state.retired {
                 return;
             }
             state.started = true;
-            state.life = CancellationToken::new();
-            state.life.clone()
+            state.stopped = CancellationToken::new();
+            state.stopped.clone()
         };
         self.trace(master.name(), &"starts");
         let (cluster, master) = (Arc::clone(self), Arc::clone(master));
         // The task ends when the store is open or the machine stops.
         drop(tokio::spawn(async move {
-            let opened = life
+            let opened = stopped
                 .run_until_cancelled(cluster.open(&master, bootstrap))
                 .await;
             let Some(store) = opened.flatten() else {
@@ -265,17 +265,17 @@ impl SimulatedCluster {
 
     /// Stops a machine abruptly.
     pub(crate) fn crash(&self, master: &SimulatedMaster, crash: Crash) {
-        let (store, life) = {
+        let (store, stopped) = {
             let mut state = master.state.lock();
             if !state.started {
                 return;
             }
             state.started = false;
-            (state.store.take(), state.life.clone())
+            (state.store.take(), state.stopped.clone())
         };
         count(&self.counts.crashes);
         self.trace(master.name(), &("crashes", crash == Crash::Power));
-        life.cancel();
+        stopped.cancel();
         master.machine.crash(crash);
         drop(store);
     }
@@ -285,7 +285,7 @@ impl SimulatedCluster {
         if let Some(RunningMaster {
             machine,
             store,
-            life,
+            stopped,
         }) = master.running()
         {
             self.trace(master.name(), &"shuts down");
@@ -293,7 +293,8 @@ impl SimulatedCluster {
                 store.transfer_leadership().await;
                 store.shutdown().await;
             });
-            let ended = tokio::time::timeout(SHUTDOWN_MAX, life.run_until_cancelled(ending)).await;
+            let ended =
+                tokio::time::timeout(SHUTDOWN_MAX, stopped.run_until_cancelled(ending)).await;
             if ended.is_err() {
                 self.trace(master.name(), &"shutdown timed out");
             }

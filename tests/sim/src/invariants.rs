@@ -80,7 +80,7 @@ impl MachineLog {
 /// The invariants that are checked during a run.
 #[derive(Default)]
 pub(crate) struct Checks {
-    inner: Mutex<Inner>,
+    inner: Mutex<CheckState>,
     /// Cancelled by the first violation, which ends the run.
     pub(crate) violated: CancellationToken,
     /// The subscribers to votes.
@@ -95,7 +95,7 @@ pub(crate) struct ObservedVote {
 }
 
 #[derive(Default)]
-struct Inner {
+struct CheckState {
     logs: BTreeMap<String, MachineLog>,
     one_leader: OneLeaderPerTerm,
     logs_match: LogsMatch,
@@ -111,7 +111,7 @@ impl Checks {
     pub(crate) fn observe(&self, machine: &str, event: &StorageEvent) {
         self.publish_vote(machine, event);
         let mut inner = self.inner.lock();
-        let Inner {
+        let CheckState {
             logs,
             one_leader,
             logs_match,

@@ -61,7 +61,7 @@ impl Watcher {
             let target = Target::Any(self.rng.random_range(0..100));
             if let Some(master) = self.cluster.choose_running(target) {
                 let time = Duration::from_millis(self.rng.random_range(10..6000));
-                let watching = master.life.run_until_cancelled(self.watch(&master));
+                let watching = master.stopped.run_until_cancelled(self.watch(&master));
                 drop(tokio::time::timeout(time, watching).await);
             }
             tokio::time::sleep(RETRY_INTERVAL).await;

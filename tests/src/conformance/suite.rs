@@ -40,7 +40,7 @@ impl Suite {
     ///
     /// # Errors
     /// The test binary does not run, or is not upstream's.
-    pub fn of_features(e2e: &Path, features: &str) -> Result<Suite> {
+    pub fn read_features(e2e: &Path, features: &str) -> Result<Suite> {
         let report = tempfile::NamedTempFile::new()?;
         let (path, focus) = (
             report.path().display(),

@@ -117,11 +117,14 @@ fn merge_events(history: &History, report: &mut dyn FnMut(String)) -> BTreeMap<u
 }
 
 /// Checks that revisions rise.
-fn check_order(w: &WatchHistory, s: &Segment, report: &mut dyn FnMut(String)) {
-    let mut last = s.from;
-    for e in &s.events {
+fn check_order(watcher: &WatchHistory, segment: &Segment, report: &mut dyn FnMut(String)) {
+    let mut last = segment.from;
+    for e in &segment.events {
         if e.revision <= last {
-            report(format!("{} received {e:?} after revision {last}", w.name));
+            report(format!(
+                "{} received {e:?} after revision {last}",
+                watcher.name
+            ));
         }
         last = last.max(e.revision);
     }
@@ -129,18 +132,18 @@ fn check_order(w: &WatchHistory, s: &Segment, report: &mut dyn FnMut(String)) {
 
 /// Checks that no event is missing between the ends of the segment.
 fn check_complete(
-    w: &WatchHistory,
-    s: &Segment,
+    watcher: &WatchHistory,
+    segment: &Segment,
     merged: &BTreeMap<u64, Event>,
     report: &mut dyn FnMut(String),
 ) {
-    let shown: std::collections::HashSet<u64> = s.events.iter().map(|e| e.revision).collect();
-    if s.to <= s.from {
+    let shown: std::collections::HashSet<u64> = segment.events.iter().map(|e| e.revision).collect();
+    if segment.to <= segment.from {
         return;
     }
-    for (revision, event) in merged.range(s.from + 1..=s.to) {
+    for (revision, event) in merged.range(segment.from + 1..=segment.to) {
         if !shown.contains(revision) {
-            report(format!("{} did not receive {event:?}", w.name));
+            report(format!("{} did not receive {event:?}", watcher.name));
         }
     }
 }
@@ -281,8 +284,8 @@ mod tests {
 
     #[test]
     fn every_kind_of_wrong_watch_is_found() {
-        type Break = fn(&mut History);
-        let cases: [(&str, Break); 9] = [
+        type Corruption = fn(&mut History);
+        let cases: [(&str, Corruption); 9] = [
             ("an event is missing", |h| {
                 drop(h.watched[0].segments[0].events.remove(1));
             }),

@@ -18,7 +18,7 @@ const ELECTION_DEADLINE: Duration = Duration::from_secs(20);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The links, mounts and processes of a lab outside of its directory, as text.
-fn traces(at: &Path) -> Result<String> {
+fn leftovers(at: &Path) -> Result<String> {
     let shown = at.display().to_string();
     let mut found = String::new();
     for entry in std::fs::read_dir("/proc")?.flatten() {
@@ -55,8 +55,8 @@ fn another_leader(lab: &TestLab, than: &str) -> Result<String> {
 fn three_masters_start_survive_every_kind_of_kill_and_are_removed() -> Result<()> {
     let lab = TestLab::up(3, &[])?;
     let at = lab.path();
-    let traces_of_a_lab = traces(&at)?;
-    ensure!(traces_of_a_lab.contains("disk.img"), "{traces_of_a_lab}");
+    let while_running = leftovers(&at)?;
+    ensure!(while_running.contains("disk.img"), "{while_running}");
 
     // Every master serves an object that was written through another master.
     create(&lab, "master-1", "a")?;
@@ -98,7 +98,7 @@ fn three_masters_start_survive_every_kind_of_kill_and_are_removed() -> Result<()
 
     lab.run("down", &[])?;
     ensure!(!at.exists(), "{} is left", at.display());
-    let left = traces(&at)?;
+    let left = leftovers(&at)?;
     ensure!(left.is_empty(), "{left}");
     lab.run("down", &[])?;
     Ok(())
@@ -271,7 +271,11 @@ fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()>
     // `lab down` also removes a node that is blocked on a frozen disk.
     lab.run("slow-disk", &["master-1", "--latency", "60s"])?;
     lab.run("down", &[])?;
-    ensure!(traces(&lab.path())?.is_empty(), "{}", traces(&lab.path())?);
+    ensure!(
+        leftovers(&lab.path())?.is_empty(),
+        "{}",
+        leftovers(&lab.path())?
+    );
 
     up()?;
     create(&lab, "lab", "b")?;
@@ -283,7 +287,7 @@ fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()>
         "everything ends with the supervisor",
         REQUEST_TIMEOUT,
         || {
-            let left = traces(&lab.path())?;
+            let left = leftovers(&lab.path())?;
             ensure!(left.is_empty(), "{left}");
             Ok(())
         },

@@ -21,9 +21,9 @@ fn master(n: u8, more: &[&str]) -> Result<TestMaster> {
 }
 
 /// The arguments of the join command that a master prints for this role.
-fn join_line(m: &TestMaster, role: &str) -> Result<Vec<String>> {
+fn join_line(master: &TestMaster, role: &str) -> Result<Vec<String>> {
     let create = ["token", "create", "--role", role, "--print-join-command"];
-    let line = m.kontiki(&create)?;
+    let line = master.kontiki(&create)?;
     let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
     ensure!(words[..2] == ["kontiki", "join"], "{line}");
     Ok(words[1..].to_vec())
@@ -40,8 +40,8 @@ fn strs(words: &[String]) -> Vec<&str> {
 }
 
 /// The files that a machine has below one of its directories.
-fn files(m: &TestMachine, below: &str) -> Vec<String> {
-    let dir = m.path(below).display().to_string();
-    let all = m.files().into_iter();
+fn files(machine: &TestMachine, below: &str) -> Vec<String> {
+    let dir = machine.path(below).display().to_string();
+    let all = machine.files().into_iter();
     all.filter(|f| f.starts_with(&dir)).collect()
 }

@@ -143,11 +143,11 @@ fn a_cluster_grows_is_replaced_and_shrinks() -> Result<()> {
     let mut all = [m1, m2, m3];
     let at = all.iter().position(|m| m.name() == leader);
     all.rotate_left(at.context("the leader is one of them")?);
-    let [mut gone, a, b] = all;
-    b.kontiki(&["members", "remove", gone.name()])?;
+    let [mut removed, a, b] = all;
+    b.kontiki(&["members", "remove", removed.name()])?;
     a.wait_roles(&["learner", "voter"])?;
-    gone.kill()?;
-    let text = a.kontiki_failing(&["members", "remove", gone.name()])?;
+    removed.kill()?;
+    let text = a.kontiki_failing(&["members", "remove", removed.name()])?;
     assert!(text.contains("there is no member"), "{text}");
     a.kubectl(&["create", "configmap", "two", "--from-literal=a=b"])?;
     let members = a.members()?;

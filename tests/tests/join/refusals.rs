@@ -29,7 +29,7 @@ fn with(line: &[String], options: &[&str]) -> Vec<String> {
 
 /// Tries to join with one wrong option at a time. `other_role` is a token of the other role, and the reason that is given for it.
 fn check_refusals(
-    m: &TestMachine,
+    machine: &TestMachine,
     line: &[String],
     other_role: (&str, &str),
     specific: &[OptionsAndReason<'_>],
@@ -50,10 +50,10 @@ fn check_refusals(
         (&["--cluster-cidr", "10.50.0.0/16"], range),
     ];
     for (options, want) in common.iter().chain(specific) {
-        let text = m.run_failing(&strs(&with(line, options)))?;
+        let text = machine.run_failing(&strs(&with(line, options)))?;
         ensure!(text.contains(want), "{want}: {text}");
         ensure!(text.trim().lines().count() <= 2, "{text}");
-        let left = ["data", "config"].map(|d| files(m, d)).concat();
+        let left = ["data", "config"].map(|d| files(machine, d)).concat();
         ensure!(left.is_empty(), "{want}: {left:?}");
     }
     Ok(())

@@ -15,19 +15,19 @@ use super::{join_line, master, strs};
 const DEADLINE: Duration = Duration::from_secs(30);
 
 /// The network links and firewall rules that a node creates in its network namespace.
-fn traces() -> Result<String> {
+fn leftovers() -> Result<String> {
     let links = process::run("ip", &["-brief", "link"])?;
     let tables = process::run("nft", &["list", "tables"])?;
     Ok(links + &tables)
 }
 
 /// Runs an idle pod on the worker.
-fn run_pod(m: &TestMaster, worker: &str, name: &str) -> Result<()> {
+fn run_pod(master: &TestMaster, worker: &str, name: &str) -> Result<()> {
     let image = kontiki_containerd::pause::IMAGE;
     let on =
         format!(r#"{{"spec": {{"nodeName": "{worker}", "terminationGracePeriodSeconds": 1}}}}"#);
     let image = format!("--image={image}");
-    m.kubectl(&[
+    master.kubectl(&[
         "run",
         name,
         &image,
@@ -36,21 +36,21 @@ fn run_pod(m: &TestMaster, worker: &str, name: &str) -> Result<()> {
         &on,
     ])?;
     let ready = ["wait", "--for=condition=Ready", "--timeout=60s"];
-    m.kubectl(&[&ready[..], &[&format!("pod/{name}")]].concat())?;
+    master.kubectl(&[&ready[..], &[&format!("pod/{name}")]].concat())?;
     Ok(())
 }
 
 /// Runs an idle static pod on the worker, and waits until the API shows it.
-fn run_static_pod(m: &TestMaster, w: &TestWorker) -> Result<()> {
+fn run_static_pod(master: &TestMaster, worker: &TestWorker) -> Result<()> {
     let image = kontiki_containerd::pause::IMAGE;
     let container = format!("{{name: c, image: {image:?}, imagePullPolicy: Never}}");
     let spec = format!("{{terminationGracePeriodSeconds: 1, containers: [{container}]}}");
     let manifest = format!("{{apiVersion: v1, kind: Pod, metadata: {{name: idle}}, spec: {spec}}}");
-    std::fs::write(w.path("config/static-pods/idle.yaml"), manifest)?;
-    let mirror = format!("idle-{}", w.name());
+    std::fs::write(worker.path("config/static-pods/idle.yaml"), manifest)?;
+    let mirror = format!("idle-{}", worker.name());
     let phase = ["get", "pod", &mirror, "-o", "jsonpath={.status.phase}"];
     wait::until("the mirror pod", DEADLINE, || {
-        let phase = m.kubectl(&phase)?;
+        let phase = master.kubectl(&phase)?;
         ensure!(phase == "Running", "{phase}");
         Ok(())
     })
@@ -60,7 +60,7 @@ fn run_static_pod(m: &TestMaster, w: &TestWorker) -> Result<()> {
 fn a_worker_joins_restarts_without_its_token_and_leaves() -> Result<()> {
     let _host = TestHost::enter()?;
     let m = master(1, &["--cluster-domain", "example.test"])?;
-    let before = traces()?;
+    let before = leftovers()?;
     let line = join_line(&m, "worker")?;
     let mut w = TestWorker::new(&process::kontiki()?, 1)?;
     w.start(&strs(&line), &m)?;
@@ -99,7 +99,7 @@ fn a_worker_joins_restarts_without_its_token_and_leaves() -> Result<()> {
     w.wait_end()?;
     ensure!(m.kubectl(&["get", "nodes", "-o", "name"])?.is_empty());
     ensure!(w.files().is_empty(), "{:?}", w.files());
-    ensure!(traces()? == before, "{}", traces()?);
+    ensure!(leftovers()? == before, "{}", leftovers()?);
 
     // Nothing is left on the machine.
     let text = w.run_failing(&["agent"])?;

@@ -64,10 +64,10 @@ pub(super) fn images_are_pulled(node: &TestNode) -> Result<()> {
 
     put_pod(node, &image, "anonymous", "Always", None);
     refused(node, &image, "anonymous")?;
-    registry.break_off(true);
+    registry.set_truncates_blobs(true);
     put_pod(node, &image, "interrupted", "Always", Some("registry"));
     refused(node, &image, "interrupted")?;
-    registry.break_off(false);
+    registry.set_truncates_blobs(false);
     put_pod(node, &image, "allowed", "Always", Some("registry"));
     node.wait("allowed", "became ready", is_ready)?;
     // The image is on the node now, but a pod without the credentials must not use it.

@@ -36,7 +36,7 @@ fn find_pod(lab: &TestLab, name: &str, node: &str) -> Result<(NetworkHandle, [Ip
     wait::until("the pod has a network", DEADLINE, || {
         let ips = addresses(lab, &format!("pod/{name}"), ".status.podIPs[*].ip")?;
         Ok((
-            NetworkHandle::of_pod(name, pid, ips[1].to_string().parse()?)?,
+            NetworkHandle::for_pod(name, pid, ips[1].to_string().parse()?)?,
             ips,
         ))
     })
@@ -75,8 +75,8 @@ fn pods_services_and_names_have_both_families() -> Result<()> {
         "node/worker-1",
         r#".status.addresses[?(@.type=="InternalIP")].address"#,
     )?;
-    let worker = NetworkHandle::of_process("worker-1", lab.lab().host_pid("worker-1")?)?;
-    let outside = NetworkHandle::of_process("master-1", lab.lab().host_pid("master-1")?)?;
+    let worker = NetworkHandle::for_process("worker-1", lab.lab().host_pid("worker-1")?)?;
+    let outside = NetworkHandle::for_process("master-1", lab.lab().host_pid("master-1")?)?;
     let (both, tcp) = (&[Protocol::Tcp, Protocol::Udp][..], &[Protocol::Tcp][..]);
     for (from, ips, port, protocols) in [
         (&client, pod_ips, PORT, both),

@@ -39,10 +39,10 @@ fn a_node_without_our_pod_network_uses_the_installed_cni_plugin() -> Result<()> 
     )?;
     lab.run("restart", &[NODE])?;
     wait::until("the node says what it lacks", DEADLINE, || {
-        let said = ready(&lab)?;
+        let output = ready(&lab)?;
         let why = "NetworkReady=false reason:NetworkPluginNotReady";
-        ensure!(said.starts_with("False KubeletNotReady"), "{said}");
-        ensure!(said.contains(why), "{said}");
+        ensure!(output.starts_with("False KubeletNotReady"), "{output}");
+        ensure!(output.contains(why), "{output}");
         Ok(())
     })?;
     let links = shell(&lab, "ip -brief link")?;
@@ -60,8 +60,8 @@ fn a_node_without_our_pod_network_uses_the_installed_cni_plugin() -> Result<()> 
         format!("cd /etc/cni/net.d && echo '{list}' > .new && mv .new 10-foreign.conflist");
     shell(&lab, &install)?;
     wait::until("the node is ready", DEADLINE, || {
-        let said = ready(&lab)?;
-        ensure!(said.starts_with("True"), "{said}");
+        let output = ready(&lab)?;
+        ensure!(output.starts_with("True"), "{output}");
         Ok(())
     })?;
 
@@ -71,10 +71,10 @@ fn a_node_without_our_pod_network_uses_the_installed_cni_plugin() -> Result<()> 
     let pod = wait::until("the pod has a network", DEADLINE, || {
         let ip = ["get", "pod", "web", "-o", "jsonpath={.status.podIP}"];
         let ip = lab.kubectl("lab", &ip)?.parse()?;
-        Ok((NetworkHandle::of_pod("web", node, ip)?, ip))
+        Ok((NetworkHandle::for_pod("web", node, ip)?, ip))
     })?;
     let _server = HostnameServer::start(&pod.0, PORT)?;
-    let server = NetworkHandle::of_process(NODE, node)?
+    let server = NetworkHandle::for_process(NODE, node)?
         .request_hostname(Protocol::Tcp, (pod.1, PORT).into())?;
     ensure!(server == "web", "{server}");
     let ports = shell(&lab, &format!("ip -brief link show master {BRIDGE}"))?;

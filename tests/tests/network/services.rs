@@ -47,11 +47,11 @@ impl LabWorker {
         let pid = lab.lab().host_pid(&name)?;
         let pod = wait::until("the pod has a network", DEADLINE, || {
             let ip = ["get", "pod", &pod, "-o", "jsonpath={.status.podIP}"];
-            NetworkHandle::of_pod(&pod, pid, lab.kubectl("lab", &ip)?.parse()?)
+            NetworkHandle::for_pod(&pod, pid, lab.kubectl("lab", &ip)?.parse()?)
         })?;
         Ok(LabWorker {
             address: lab.node(&name)?.address.parse()?,
-            node: NetworkHandle::of_process(&name, pid)?,
+            node: NetworkHandle::for_process(&name, pid)?,
             _server: HostnameServer::start(&pod, PORT)?,
             pod,
         })

@@ -25,21 +25,26 @@ pub fn suite(source: &str) -> Result<PathBuf> {
             continue;
         }
         let binary = dep_info.with_extension("");
-        let Some(made) = fs::metadata(&binary).ok().and_then(|m| m.modified().ok()) else {
+        let Some(modified_at) = fs::metadata(&binary).ok().and_then(|m| m.modified().ok()) else {
             continue;
         };
         let text = fs::read_to_string(&dep_info)?;
         let sources = sources(&text);
-        let is_it = sources
+        let is_match = sources
             .first()
             .is_some_and(|s| root.join(s) == root.join(source));
-        if is_it && newest.as_ref().is_none_or(|(t, ..)| *t < made) {
-            newest = Some((made, binary, sources.iter().map(|s| root.join(s)).collect()));
+        if is_match && newest.as_ref().is_none_or(|(t, ..)| *t < modified_at) {
+            newest = Some((
+                modified_at,
+                binary,
+                sources.iter().map(|s| root.join(s)).collect(),
+            ));
         }
     }
-    let (made, binary, sources) =
+    let (modified_at, binary, sources) =
         newest.with_context(|| format!("there is no test binary of {source}; {build}"))?;
-    check_newer(made, &sources).with_context(|| format!("{source} is out of date; {build}"))?;
+    check_newer(modified_at, &sources)
+        .with_context(|| format!("{source} is out of date; {build}"))?;
     Ok(binary)
 }
 
@@ -53,21 +58,22 @@ pub fn program(name: &str) -> Result<PathBuf> {
     // Test binaries are one directory below programs.
     let profile = current.ancestors().nth(2);
     let program = profile.context("a test binary has a directory")?.join(name);
-    let made = fs::metadata(&program).and_then(|m| m.modified());
-    let made = made.with_context(|| format!("there is no {}; {build}", program.display()))?;
+    let modified_at = fs::metadata(&program).and_then(|m| m.modified());
+    let modified_at =
+        modified_at.with_context(|| format!("there is no {}; {build}", program.display()))?;
     let list = fs::read_to_string(program.with_extension("d"))?;
     let sources: Vec<PathBuf> = sources(&list).into_iter().map(PathBuf::from).collect();
-    check_newer(made, &sources)
+    check_newer(modified_at, &sources)
         .with_context(|| format!("{} is out of date; {build}", program.display()))?;
     Ok(program)
 }
 
 /// Checks that no source is newer than the binary.
-fn check_newer(made: SystemTime, sources: &[PathBuf]) -> Result<()> {
+fn check_newer(modified_at: SystemTime, sources: &[PathBuf]) -> Result<()> {
     let is_newer = |s: &&PathBuf| {
         fs::metadata(s)
             .and_then(|m| m.modified())
-            .is_ok_and(|t| t > made)
+            .is_ok_and(|t| t > modified_at)
     };
     match sources.iter().find(is_newer) {
         Some(s) => bail!("{} has changed since", s.display()),

@@ -264,22 +264,32 @@ mod tests {
 
     #[test]
     fn a_learner_replaces_a_voter_that_is_silent_for_long() {
-        let gone = silent_for(
+        let unreachable = silent_for(
             member(3, true),
             VOTER_REPLACE_AFTER + Duration::from_secs(1),
         );
-        let members = [member(1, true), member(2, true), gone, member(4, false)];
+        let members = [
+            member(1, true),
+            member(2, true),
+            unreachable,
+            member(4, false),
+        ];
         assert_eq!(plan(&members), voters(&[1, 2, 4]));
     }
 
     #[test]
     fn a_replacement_votes_at_once_and_the_old_member_is_removed() {
-        let gone = silent_for(member(3, true), Duration::from_secs(3));
+        let unreachable = silent_for(member(3, true), Duration::from_secs(3));
         let mut new = member(9, false);
-        new.member = gone.member.clone();
-        let members = [member(1, true), member(2, true), gone.clone(), new.clone()];
+        new.member = unreachable.member.clone();
+        let members = [
+            member(1, true),
+            member(2, true),
+            unreachable.clone(),
+            new.clone(),
+        ];
         assert_eq!(plan(&members), voters(&[1, 2, 9]));
-        let mut old = gone;
+        let mut old = unreachable;
         old.voter = false;
         new.voter = true;
         let members = [member(1, true), member(2, true), old, new];
@@ -288,17 +298,20 @@ mod tests {
 
     #[test]
     fn a_replacement_that_has_not_answered_yet_is_not_removed() {
-        let gone = silent_for(member(3, true), Duration::from_secs(3));
+        let unreachable = silent_for(member(3, true), Duration::from_secs(3));
         let mut new = member(9, false);
-        new.member = gone.member.clone();
+        new.member = unreachable.member.clone();
         new.lag = None;
         new.last_contact_ms = None;
         new.healthy = false;
-        assert_eq!(plan(&[member(1, true), member(2, true), gone, new]), None);
+        assert_eq!(
+            plan(&[member(1, true), member(2, true), unreachable, new]),
+            None
+        );
     }
 
     /// A member that has not answered the leader since its election.
-    fn unheard(mut member: MemberReport, leading_for: Duration) -> MemberReport {
+    fn never_responded(mut member: MemberReport, leading_for: Duration) -> MemberReport {
         member.lag = None;
         silent_for(member, leading_for)
     }
@@ -306,7 +319,7 @@ mod tests {
     #[test]
     fn a_voter_that_has_not_answered_a_new_leader_yet_keeps_its_vote() {
         let members = |leading_for| {
-            let third = unheard(member(3, true), leading_for);
+            let third = never_responded(member(3, true), leading_for);
             [member(1, true), member(2, true), third, member(4, false)]
         };
         assert_eq!(plan(&members(Duration::from_millis(1))), None);
@@ -315,7 +328,7 @@ mod tests {
 
     #[test]
     fn the_name_of_a_member_that_may_run_is_not_given_away() {
-        let third = |leading_for| unheard(member(3, false), leading_for);
+        let third = |leading_for| never_responded(member(3, false), leading_for);
         let same = member(3, false).member;
         let members = [member(1, true), third(Duration::from_millis(1))];
         assert!(matches!(
@@ -388,8 +401,14 @@ mod tests {
         let reason = voters_without(&[member(1, true), learner], 1).unwrap_err();
         assert!(reason.contains("caught up"), "{reason}");
         // Four of five members remain, three of them would vote, and only one of these responds.
-        let gone = |id| silent_for(member(id, true), Duration::from_secs(3));
-        let members = [member(1, true), member(2, true), gone(3), gone(4), gone(5)];
+        let unreachable = |id| silent_for(member(id, true), Duration::from_secs(3));
+        let members = [
+            member(1, true),
+            member(2, true),
+            unreachable(3),
+            unreachable(4),
+            unreachable(5),
+        ];
         let reason = voters_without(&members, 2).unwrap_err();
         assert!(reason.contains("only 1 answer"), "{reason}");
         assert_eq!(
@@ -417,14 +436,14 @@ mod tests {
 
     #[test]
     fn a_silent_voter_is_replaced_only_once_the_new_member_has_caught_up() {
-        let gone = |voter| silent_for(member(2, voter), Duration::from_secs(3));
+        let unreachable = |voter| silent_for(member(2, voter), Duration::from_secs(3));
         let same = member(2, true).member;
-        let members = [member(1, true), gone(true)];
+        let members = [member(1, true), unreachable(true)];
         let admitted = JoinDecision::Admit {
             replaces: BTreeSet::new(),
         };
         assert_eq!(decide_join(&members, 7, &same), admitted);
-        let members = [member(1, true), gone(false)];
+        let members = [member(1, true), unreachable(false)];
         let admitted = JoinDecision::Admit {
             replaces: BTreeSet::from([2]),
         };

@@ -4,13 +4,13 @@
 use kontiki_api::field::Error;
 use serde_json::{Value, json};
 
-use super::errors::{At, Errors};
+use super::errors::{Errors, FieldPath};
 use super::node::SchemaNode;
 use crate::StructuralSchema;
 use crate::structural::Malformed;
 
 /// Adds the errors of all defaults in a schema that is structural.
-pub(super) fn validate(errors: &mut Errors, at: &At<'_>, schema: SchemaNode<'_>) {
+pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
     if let Some(value) = schema.get("default") {
         validate_default(errors, &at.child("default"), schema, value);
     }
@@ -23,7 +23,12 @@ pub(super) fn validate(errors: &mut Errors, at: &At<'_>, schema: SchemaNode<'_>)
     }
 }
 
-fn validate_default(errors: &mut Errors, at: &At<'_>, schema: SchemaNode<'_>, value: &Value) {
+fn validate_default(
+    errors: &mut Errors,
+    at: &FieldPath<'_>,
+    schema: SchemaNode<'_>,
+    value: &Value,
+) {
     let has_fields = match value {
         Value::Array(items) => !items.is_empty(),
         Value::Object(fields) => !fields.is_empty(),

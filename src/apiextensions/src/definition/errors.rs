@@ -1,4 +1,4 @@
-//! Helpers for CRD validation: [`Errors`], a size-limited list of field errors, and [`At`], a field
+//! Helpers for CRD validation: [`Errors`], a size-limited list of field errors, and [`FieldPath`], a field
 //! path that is formatted only for an error.
 
 use kontiki_api::field::{Error, ErrorKind, Path};
@@ -17,7 +17,7 @@ pub(super) struct Errors {
 
 impl Errors {
     /// Adds the error that `make` returns for the path.
-    pub(super) fn add(&mut self, at: &At<'_>, make: impl FnOnce(&Path) -> Error) {
+    pub(super) fn add(&mut self, at: &FieldPath<'_>, make: impl FnOnce(&Path) -> Error) {
         if self.bytes < ERROR_BYTES_MAX {
             self.push(make(&at.path()));
         }
@@ -34,30 +34,30 @@ impl Errors {
         self.list.push(error);
     }
 
-    pub(super) fn required(&mut self, at: &At<'_>, detail: &str) {
+    pub(super) fn required(&mut self, at: &FieldPath<'_>, detail: &str) {
         self.add(at, |p| Error::required(p, detail));
     }
 
-    pub(super) fn forbidden(&mut self, at: &At<'_>, detail: impl Into<String>) {
+    pub(super) fn forbidden(&mut self, at: &FieldPath<'_>, detail: impl Into<String>) {
         self.add(at, |p| Error::forbidden(p, detail));
     }
 
     /// Adds an `Invalid` error. The value is copied only if there is room for the error.
     pub(super) fn invalid<'v>(
         &mut self,
-        at: &At<'_>,
-        value: impl Into<Shown<'v>>,
+        at: &FieldPath<'_>,
+        value: impl Into<InvalidValue<'v>>,
         detail: impl Into<String>,
     ) {
         self.add(at, |p| match value.into() {
-            Shown::Text(s) => Error::invalid(p, s, detail),
-            Shown::Json(v) => Error::new(ErrorKind::Invalid, p, Some(v), detail),
-            Shown::Bool(b) => Error::invalid(p, b, detail),
+            InvalidValue::Text(s) => Error::invalid(p, s, detail),
+            InvalidValue::Json(v) => Error::new(ErrorKind::Invalid, p, Some(v), detail),
+            InvalidValue::Bool(b) => Error::invalid(p, b, detail),
         });
     }
 
     /// Adds a `NotSupported` error. `supported` keeps its order.
-    pub(super) fn not_supported(&mut self, at: &At<'_>, value: &str, supported: &[&str]) {
+    pub(super) fn not_supported(&mut self, at: &FieldPath<'_>, value: &str, supported: &[&str]) {
         self.add(at, |p| {
             let list: Vec<String> = supported.iter().map(|s| format!("{s:?}")).collect();
             let detail = format!("supported values: {}", list.join(", "));
@@ -80,34 +80,34 @@ impl Errors {
 }
 
 /// The offending value that an error prints.
-pub(super) enum Shown<'v> {
+pub(super) enum InvalidValue<'v> {
     Text(&'v str),
     Json(&'v Value),
     Bool(bool),
 }
 
-impl<'v> From<&'v str> for Shown<'v> {
-    fn from(s: &'v str) -> Shown<'v> {
-        Shown::Text(s)
+impl<'v> From<&'v str> for InvalidValue<'v> {
+    fn from(s: &'v str) -> InvalidValue<'v> {
+        InvalidValue::Text(s)
     }
 }
 
-impl<'v> From<&'v Value> for Shown<'v> {
-    fn from(v: &'v Value) -> Shown<'v> {
-        Shown::Json(v)
+impl<'v> From<&'v Value> for InvalidValue<'v> {
+    fn from(v: &'v Value) -> InvalidValue<'v> {
+        InvalidValue::Json(v)
     }
 }
 
-impl From<bool> for Shown<'_> {
+impl From<bool> for InvalidValue<'_> {
     fn from(b: bool) -> Self {
-        Shown::Bool(b)
+        InvalidValue::Bool(b)
     }
 }
 
 /// The path of a field, linked to that of its parent.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct At<'a> {
-    parent: Option<&'a At<'a>>,
+pub(super) struct FieldPath<'a> {
+    parent: Option<&'a FieldPath<'a>>,
     step: Step<'a>,
 }
 
@@ -118,30 +118,30 @@ enum Step<'a> {
     Index(usize),
 }
 
-impl<'a> At<'a> {
-    pub(super) fn new(name: &'a str) -> At<'a> {
-        At {
+impl<'a> FieldPath<'a> {
+    pub(super) fn new(name: &'a str) -> FieldPath<'a> {
+        FieldPath {
             parent: None,
             step: Step::Child(name),
         }
     }
 
-    fn below(&'a self, step: Step<'a>) -> At<'a> {
-        At {
+    fn below(&'a self, step: Step<'a>) -> FieldPath<'a> {
+        FieldPath {
             parent: Some(self),
             step,
         }
     }
 
-    pub(super) fn child(&'a self, name: &'a str) -> At<'a> {
+    pub(super) fn child(&'a self, name: &'a str) -> FieldPath<'a> {
         self.below(Step::Child(name))
     }
 
-    pub(super) fn key(&'a self, key: &'a str) -> At<'a> {
+    pub(super) fn key(&'a self, key: &'a str) -> FieldPath<'a> {
         self.below(Step::Key(key))
     }
 
-    pub(super) fn index(&'a self, index: usize) -> At<'a> {
+    pub(super) fn index(&'a self, index: usize) -> FieldPath<'a> {
         self.below(Step::Index(index))
     }
 
@@ -180,7 +180,7 @@ mod tests {
     #[test]
     fn errors_are_bounded() {
         let long = "x".repeat(ERROR_BYTES_MAX / 2);
-        let (root, mut errors) = (At::new("a"), Errors::default());
+        let (root, mut errors) = (FieldPath::new("a"), Errors::default());
         for i in 0..100 {
             errors.required(&root.key(&long).index(i), "");
         }

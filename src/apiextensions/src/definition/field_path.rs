@@ -8,7 +8,7 @@ const UNEXPECTED_END: &str = "unexpected end of JSON path";
 
 /// A field that a path refers to.
 #[derive(Debug)]
-pub(super) struct Found<'a> {
+pub(super) struct ResolvedField<'a> {
     /// The names from the root to the field.
     pub(super) names: Vec<String>,
     /// The field's schema.
@@ -20,8 +20,8 @@ pub(super) fn find<'a>(
     path: &str,
     schema: SchemaNode<'a>,
     in_brackets: bool,
-) -> Result<Found<'a>, String> {
-    let mut found = Found {
+) -> Result<ResolvedField<'a>, String> {
+    let mut found = ResolvedField {
         names: Vec::new(),
         schema,
     };

@@ -4,26 +4,26 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::errors::{At, Errors};
+use super::errors::{Errors, FieldPath};
 use super::node::SchemaNode;
 
 const LIST_TYPE: &str = "x-kubernetes-list-type";
 const MAP_TYPE: &str = "x-kubernetes-map-type";
 const KEYS: &str = "x-kubernetes-list-map-keys";
 
-pub(super) fn validate(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>) {
-    if s.get(MAP_TYPE).is_some() {
-        validate_type(errors, at, s, "object", MAP_TYPE);
-        let stated = s.text(MAP_TYPE);
+pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
+    if schema.get(MAP_TYPE).is_some() {
+        validate_type(errors, at, schema, "object", MAP_TYPE);
+        let stated = schema.text(MAP_TYPE);
         if !matches!(stated, "atomic" | "granular") {
             errors.not_supported(&at.child(MAP_TYPE), stated, &["atomic", "granular"]);
         }
     }
-    let stated = s.get(LIST_TYPE).map(|_| s.text(LIST_TYPE));
-    let items = s.schema("items");
+    let stated = schema.get(LIST_TYPE).map(|_| schema.text(LIST_TYPE));
+    let items = schema.schema("items");
     if let Some(stated) = stated {
-        if s.text("type") != "array" {
-            validate_type(errors, at, s, "array", LIST_TYPE);
+        if schema.text("type") != "array" {
+            validate_type(errors, at, schema, "array", LIST_TYPE);
         } else if let Some(items) = items.filter(|_| stated == "set") {
             validate_set_items(errors, &at.child("items"), items);
         }
@@ -32,7 +32,7 @@ pub(super) fn validate(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>) {
             errors.not_supported(&at.child(LIST_TYPE), stated, &supported);
         }
     }
-    if s.has(KEYS) && stated != Some("map") {
+    if schema.has(KEYS) && stated != Some("map") {
         let why = "must be map if x-kubernetes-list-map-keys is non-empty";
         match stated {
             None => errors.required(&at.child(LIST_TYPE), why),
@@ -40,7 +40,7 @@ pub(super) fn validate(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>) {
         }
     }
     if stated == Some("map") {
-        validate_keys(errors, at, s);
+        validate_keys(errors, at, schema);
     }
     if let (Some(stated @ ("set" | "map")), Some(items)) = (stated, items) {
         let at = at.child("items");
@@ -49,13 +49,19 @@ pub(super) fn validate(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>) {
             errors.forbidden(&at.child("nullable"), why);
         }
         if stated == "map" {
-            validate_key_fields(errors, &at, s.list(KEYS), items);
+            validate_key_fields(errors, &at, schema.list(KEYS), items);
         }
     }
 }
 
-fn validate_type(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, wanted: &str, stated: &str) {
-    let (kind, at) = (s.text("type"), at.child("type"));
+fn validate_type(
+    errors: &mut Errors,
+    at: &FieldPath<'_>,
+    schema: SchemaNode<'_>,
+    wanted: &str,
+    stated: &str,
+) {
+    let (kind, at) = (schema.text("type"), at.child("type"));
     let why = format!("must be {wanted} if {stated} is specified");
     match kind {
         "" => errors.required(&at, &why),
@@ -65,7 +71,7 @@ fn validate_type(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, wanted: &s
 }
 
 /// Checks that the items of a set are atomic, because they are compared as a whole.
-fn validate_set_items(errors: &mut Errors, at: &At<'_>, items: SchemaNode<'_>) {
+fn validate_set_items(errors: &mut Errors, at: &FieldPath<'_>, items: SchemaNode<'_>) {
     let why = "must be atomic as item of a list with x-kubernetes-list-type=set";
     let stated = items.get(LIST_TYPE).unwrap_or(&Value::Null);
     match items.text("type") {
@@ -80,15 +86,15 @@ fn validate_set_items(errors: &mut Errors, at: &At<'_>, items: SchemaNode<'_>) {
 }
 
 /// Validates the keys of a list of the type `map`.
-fn validate_keys(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>) {
+fn validate_keys(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
     let keys_at = at.child(KEYS);
-    if !s.has(KEYS) {
+    if !schema.has(KEYS) {
         let why = "must not be empty if x-kubernetes-list-type is map";
         errors.required(&keys_at, why);
     }
     let at = at.child("items");
-    let Some(items) = s.schema("items") else {
-        match s.get("items") {
+    let Some(items) = schema.schema("items") else {
+        match schema.get("items") {
             None => errors.required(&at, "must have a schema if x-kubernetes-list-type is map"),
             Some(items) => {
                 let why = "must only have a single schema if x-kubernetes-list-type is map";
@@ -103,9 +109,9 @@ fn validate_keys(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>) {
         errors.invalid(&at.child("type"), kind, why);
         return;
     }
-    let (properties, keys) = (at.child("properties"), s.get(KEYS));
+    let (properties, keys) = (at.child("properties"), schema.get(KEYS));
     let mut seen = BTreeSet::new();
-    for key in s.list(KEYS).iter().filter_map(Value::as_str) {
+    for key in schema.list(KEYS).iter().filter_map(Value::as_str) {
         let shown = keys.unwrap_or(&Value::Null);
         match items.property(key).map(|p| p.text("type")) {
             Some("array" | "object") => {
@@ -126,7 +132,12 @@ fn validate_keys(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>) {
 }
 
 /// Checks that every key field is required or has a default.
-fn validate_key_fields(errors: &mut Errors, at: &At<'_>, keys: &[Value], items: SchemaNode<'_>) {
+fn validate_key_fields(
+    errors: &mut Errors,
+    at: &FieldPath<'_>,
+    keys: &[Value],
+    items: SchemaNode<'_>,
+) {
     let required = items.list("required").iter().filter_map(Value::as_str);
     let required: BTreeSet<&str> = required.collect();
     let properties = at.child("properties");

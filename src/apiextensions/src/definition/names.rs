@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn names_belong_to_the_first() {
+    fn the_first_definition_keeps_a_conflicting_name() {
         let first = with_status(definition("as", "A"), &[]);
         let second = with_status(definition("bs", "A"), &[&first]);
         let expected = [
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_is_shown() {
+    fn the_status_reports_the_cleanup() {
         let mut v = with_status(definition("as", "A"), &[]);
         v["metadata"] = json!({"deletionTimestamp": NOW});
         let mut v = with_status(v, &[]);

@@ -1,7 +1,7 @@
 //! Validates the keywords of a CRD's schema, whether it is structural or not (upstream's
 //! `ValidateCustomResourceDefinitionOpenAPISchema`). No I/O.
 
-use super::errors::{At, Errors};
+use super::errors::{Errors, FieldPath};
 use super::field_path;
 use super::list_rules;
 use super::node::SchemaNode;
@@ -17,7 +17,7 @@ const REASONS: [&str; 4] = [
 
 /// The position of a schema in the definition.
 #[derive(Clone, Copy, Default)]
-struct Place<'a> {
+struct SchemaPosition<'a> {
     /// Whether the schema describes `apiVersion`, `kind` or `metadata` of an object, or a part of
     /// them.
     in_metadata: bool,
@@ -32,75 +32,80 @@ enum NoDefaults<'a> {
 }
 
 /// Validates the root schema of a version.
-pub(super) fn validate(errors: &mut Errors, at: &At<'_>, schema: SchemaNode<'_>) {
-    validate_schema(errors, at, schema, Place::default(), true);
+pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
+    validate_schema(errors, at, schema, SchemaPosition::default(), true);
 }
 
 fn validate_schema(
     errors: &mut Errors,
-    at: &At<'_>,
-    s: SchemaNode<'_>,
-    place: Place<'_>,
+    at: &FieldPath<'_>,
+    schema: SchemaNode<'_>,
+    position: SchemaPosition<'_>,
     is_root: bool,
 ) {
-    validate_fields(errors, at, s, place);
-    if s.has("additionalProperties") {
+    validate_fields(errors, at, schema, position);
+    if schema.has("additionalProperties") {
         let at = at.child("additionalProperties");
-        if s.has("properties") && s.get("additionalProperties") != Some(&true.into()) {
+        if schema.has("properties") && schema.get("additionalProperties") != Some(&true.into()) {
             let why = "additionalProperties and properties are mutual exclusive";
             errors.forbidden(&at, why);
         }
-        if let Some(values) = s.schema("additionalProperties") {
-            let mut place = place;
-            if place.in_metadata {
-                place.without_defaults = Some(NoDefaults::MetadataMap);
+        if let Some(values) = schema.schema("additionalProperties") {
+            let mut position = position;
+            if position.in_metadata {
+                position.without_defaults = Some(NoDefaults::MetadataMap);
             }
-            validate_schema(errors, &at, values, place, false);
+            validate_schema(errors, &at, values, position, false);
         }
     }
-    let is_object = is_root || s.is_true("x-kubernetes-embedded-resource");
+    let is_object = is_root || schema.is_true("x-kubernetes-embedded-resource");
     let properties = at.child("properties");
-    for (name, property) in s.map("properties") {
-        let mut place = place;
+    for (name, property) in schema.map("properties") {
+        let mut position = position;
         if is_object && matches!(name, "metadata" | "kind" | "apiVersion") {
-            place.in_metadata = true;
+            position.in_metadata = true;
             if is_root {
-                place.without_defaults = Some(NoDefaults::TopLevel(name));
+                position.without_defaults = Some(NoDefaults::TopLevel(name));
             }
         }
-        validate_schema(errors, &properties.key(name), property, place, false);
+        validate_schema(errors, &properties.key(name), property, position, false);
     }
-    if let Some(not) = s.schema("not") {
-        validate_schema(errors, &at.child("not"), not, place, false);
+    if let Some(not) = schema.schema("not") {
+        validate_schema(errors, &at.child("not"), not, position, false);
     }
     for key in ["allOf", "oneOf", "anyOf"] {
         let at = at.child(key);
-        for (i, nested) in s.schemas(key).enumerate() {
-            validate_schema(errors, &at.index(i), nested, place, false);
+        for (i, nested) in schema.schemas(key).enumerate() {
+            validate_schema(errors, &at.index(i), nested, position, false);
         }
     }
-    if let Some(items) = s.schema("items") {
-        validate_schema(errors, &at.child("items"), items, place, false);
+    if let Some(items) = schema.schema("items") {
+        validate_schema(errors, &at.child("items"), items, position, false);
     }
-    if s.get("x-kubernetes-preserve-unknown-fields") == Some(&false.into()) {
+    if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&false.into()) {
         let at = at.child("x-kubernetes-preserve-unknown-fields");
         errors.invalid(&at, false, "must be true or undefined");
     }
-    list_rules::validate(errors, at, s);
-    for (i, rule) in s.schemas("x-kubernetes-validations").enumerate() {
+    list_rules::validate(errors, at, schema);
+    for (i, rule) in schema.schemas("x-kubernetes-validations").enumerate() {
         let at = at.child("x-kubernetes-validations");
-        validate_rule(errors, &at.index(i), s, rule);
+        validate_rule(errors, &at.index(i), schema, rule);
     }
 }
 
-fn validate_fields(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, place: Place<'_>) {
-    let kind = s.text("type");
+fn validate_fields(
+    errors: &mut Errors,
+    at: &FieldPath<'_>,
+    schema: SchemaNode<'_>,
+    position: SchemaPosition<'_>,
+) {
+    let kind = schema.text("type");
     if !kind.is_empty() && !TYPES.contains(&kind) {
         errors.not_supported(&at.child("type"), kind, &TYPES);
     }
-    if let Some(place) = place.without_defaults.filter(|_| s.has("default")) {
+    if let Some(position) = position.without_defaults.filter(|_| schema.has("default")) {
         let at = at.child("default");
-        match place {
+        match position {
             NoDefaults::TopLevel(name) => {
                 errors.forbidden(&at, format!("must not be set in top-level {name}"));
             }
@@ -118,7 +123,7 @@ fn validate_fields(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, place: P
         "dependencies",
         "$ref",
     ] {
-        if s.has(key) {
+        if schema.has(key) {
             errors.forbidden(&at.child(key), format!("{key} is not supported"));
         }
     }
@@ -126,15 +131,15 @@ fn validate_fields(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, place: P
         let why = "type cannot be set to null, use nullable as an alternative";
         errors.forbidden(&at.child("type"), why);
     }
-    if !s.list("items").is_empty() {
+    if !schema.list("items").is_empty() {
         let why = "items must be a schema object and not an array";
         errors.forbidden(&at.child("items"), why);
     }
-    if place.in_metadata && s.is_true("x-kubernetes-embedded-resource") {
+    if position.in_metadata && schema.is_true("x-kubernetes-embedded-resource") {
         let why = "must not be used inside of resource meta";
         errors.forbidden(&at.child("x-kubernetes-embedded-resource"), why);
     }
-    if s.is_true("uniqueItems") {
+    if schema.is_true("uniqueItems") {
         let why =
             "uniqueItems cannot be set to true since the runtime complexity becomes quadratic";
         errors.forbidden(&at.child("uniqueItems"), why);
@@ -142,7 +147,12 @@ fn validate_fields(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, place: P
 }
 
 /// Validates the fields of a CEL validation rule without compiling it.
-fn validate_rule(errors: &mut Errors, at: &At<'_>, schema: SchemaNode<'_>, rule: SchemaNode<'_>) {
+fn validate_rule(
+    errors: &mut Errors,
+    at: &FieldPath<'_>,
+    schema: SchemaNode<'_>,
+    rule: SchemaNode<'_>,
+) {
     const NOT_EMPTY: &str = "must be non-empty if specified";
     const ONE_LINE: &str = "must not contain line breaks";
     let is_blank = |s: &str| !s.is_empty() && s.trim().is_empty();

@@ -4,7 +4,7 @@
 
 use kontiki_api::field::Error;
 
-use super::errors::{At, Errors};
+use super::errors::{Errors, FieldPath};
 use super::node::{JUNCTORS, SchemaNode};
 
 /// The position of a schema in the definition.
@@ -41,27 +41,32 @@ pub(super) fn unsupported(schema: SchemaNode<'_>) -> Option<String> {
 }
 
 /// Validates a schema for which [`unsupported`] found nothing. The errors are sorted by their text.
-pub(super) fn validate(errors: &mut Errors, at: &At<'_>, schema: SchemaNode<'_>) {
+pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
     let start = errors.len();
     validate_invariants(errors, at, schema, Level::Root);
     validate_completeness(errors, schema, schema, (at, at));
     errors.sort_from(start);
 }
 
-fn validate_invariants(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, level: Level) {
-    let kind = s.text("type");
-    let items = s.schema("items");
+fn validate_invariants(
+    errors: &mut Errors,
+    at: &FieldPath<'_>,
+    schema: SchemaNode<'_>,
+    level: Level,
+) {
+    let kind = schema.text("type");
+    let items = schema.schema("items");
     match items {
         Some(items) => validate_invariants(errors, &at.child("items"), items, Level::Item),
         None if kind == "array" => errors.required(&at.child("items"), "must be specified"),
         None => {}
     }
-    for (name, property) in s.map("properties") {
+    for (name, property) in schema.map("properties") {
         let at = at.child("properties");
         validate_invariants(errors, &at.key(name), property, Level::Field);
     }
-    let embedded = s.is_true("x-kubernetes-embedded-resource");
-    if s.has("additionalProperties") {
+    let embedded = schema.is_true("x-kubernetes-embedded-resource");
+    if schema.has("additionalProperties") {
         let at = at.child("additionalProperties");
         if level == Level::Root {
             errors.forbidden(&at, "must not be used at the root");
@@ -70,33 +75,33 @@ fn validate_invariants(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, leve
             let why = "must not be used if x-kubernetes-embedded-resource is set";
             errors.forbidden(&at, why);
         }
-        if let Some(values) = s.schema("additionalProperties") {
+        if let Some(values) = schema.schema("additionalProperties") {
             validate_invariants(errors, &at, values, Level::Field);
         }
     }
-    validate_extensions(errors, at, s);
-    let first_all_of = s.schemas("allOf").next();
-    let excepted = Excepted {
-        any_of: s.is_int_or_string_any_of(),
+    validate_extensions(errors, at, schema);
+    let first_all_of = schema.schemas("allOf").next();
+    let excepted = IntOrStringExceptions {
+        any_of: schema.is_int_or_string_any_of(),
         first_any_of: first_all_of.is_some_and(SchemaNode::is_int_or_string_any_of),
     };
-    validate_restrictions(errors, at, s, excepted);
-    validate_type(errors, at, s, level);
-    validate_meta_fields(errors, at, s, level);
-    let preserves = s.is_true("x-kubernetes-preserve-unknown-fields");
-    if embedded && !preserves && !s.has("properties") {
+    validate_restrictions(errors, at, schema, excepted);
+    validate_type(errors, at, schema, level);
+    validate_meta_fields(errors, at, schema, level);
+    let preserves = schema.is_true("x-kubernetes-preserve-unknown-fields");
+    if embedded && !preserves && !schema.has("properties") {
         let why = "must not be empty if x-kubernetes-embedded-resource is true without x-kubernetes-preserve-unknown-fields";
         errors.required(&at.child("properties"), why);
     }
 }
 
-fn validate_extensions(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>) {
-    if s.is_true("x-kubernetes-int-or-string") {
+fn validate_extensions(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
+    if schema.is_true("x-kubernetes-int-or-string") {
         for key in [
             "x-kubernetes-preserve-unknown-fields",
             "x-kubernetes-embedded-resource",
         ] {
-            if s.is_true(key) {
+            if schema.is_true(key) {
                 let why = "must be false if x-kubernetes-int-or-string is true";
                 errors.invalid(&at.child(key), true, why);
             }
@@ -104,11 +109,11 @@ fn validate_extensions(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>) {
     }
 }
 
-fn validate_type(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, level: Level) {
-    let (kind, at) = (s.text("type"), at.child("type"));
-    let open = s.is_true("x-kubernetes-int-or-string")
-        || s.is_true("x-kubernetes-preserve-unknown-fields");
-    if s.is_true("x-kubernetes-embedded-resource") && kind != "object" {
+fn validate_type(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>, level: Level) {
+    let (kind, at) = (schema.text("type"), at.child("type"));
+    let open = schema.is_true("x-kubernetes-int-or-string")
+        || schema.is_true("x-kubernetes-preserve-unknown-fields");
+    if schema.is_true("x-kubernetes-embedded-resource") && kind != "object" {
         let why = "must be object if x-kubernetes-embedded-resource is true";
         if kind.is_empty() {
             errors.required(&at, why);
@@ -130,18 +135,23 @@ fn validate_type(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, level: Lev
 
 /// Validates `kind`, `apiVersion` and `metadata`. Kubernetes defines their types; a CRD can only
 /// restrict the names.
-fn validate_meta_fields(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, level: Level) {
+fn validate_meta_fields(
+    errors: &mut Errors,
+    at: &FieldPath<'_>,
+    schema: SchemaNode<'_>,
+    level: Level,
+) {
     let at = at.child("properties");
-    let is_object = level == Level::Root || s.is_true("x-kubernetes-embedded-resource");
+    let is_object = level == Level::Root || schema.is_true("x-kubernetes-embedded-resource");
     for name in ["kind", "apiVersion"] {
-        if let Some(field) = s.property(name).filter(|_| is_object)
+        if let Some(field) = schema.property(name).filter(|_| is_object)
             && field.text("type") != "string"
         {
             let at = at.key(name);
             errors.invalid(&at.child("type"), field.text("type"), "must be string");
         }
     }
-    let Some(metadata) = s.property("metadata") else {
+    let Some(metadata) = schema.property("metadata") else {
         return;
     };
     let at = at.key("metadata");
@@ -165,7 +175,7 @@ fn validate_meta_fields(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, lev
 
 /// The `anyOf` lists that may contain types, as an exception for int-or-string.
 #[derive(Clone, Copy, Default)]
-struct Excepted {
+struct IntOrStringExceptions {
     /// In the schema's own `anyOf`.
     any_of: bool,
     /// In the `anyOf` of the first schema of its `allOf`.
@@ -173,24 +183,34 @@ struct Excepted {
 }
 
 /// Validates the `allOf`, `anyOf`, `oneOf` and `not` of a schema.
-fn validate_restrictions(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, excepted: Excepted) {
+fn validate_restrictions(
+    errors: &mut Errors,
+    at: &FieldPath<'_>,
+    schema: SchemaNode<'_>,
+    excepted: IntOrStringExceptions,
+) {
     for key in JUNCTORS {
         if key == "anyOf" && excepted.any_of {
             continue;
         }
         let at = at.child(key);
-        for (i, nested) in s.schemas(key).enumerate() {
-            let excepted = Excepted {
+        for (i, nested) in schema.schemas(key).enumerate() {
+            let excepted = IntOrStringExceptions {
                 any_of: key == "allOf" && i == 0 && excepted.first_any_of,
                 first_any_of: false,
             };
             validate_nested(errors, &at.index(i), nested, excepted);
         }
     }
-    if let Some(not) = s.schema("not") {
-        validate_nested(errors, &at.child("not"), not, Excepted::default());
+    if let Some(not) = schema.schema("not") {
+        validate_nested(
+            errors,
+            &at.child("not"),
+            not,
+            IntOrStringExceptions::default(),
+        );
     }
-    let written = s.text("pattern");
+    let written = schema.text("pattern");
     if let Err(why) = kontiki_api::pattern::translate(written) {
         let why = format!("must be a valid regular expression, but isn't: {why}");
         errors.invalid(&at.child("pattern"), written, why);
@@ -198,7 +218,12 @@ fn validate_restrictions(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, ex
 }
 
 /// Validates a schema within `allOf`, `anyOf`, `oneOf` or `not`, which may not describe the structure.
-fn validate_nested(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, excepted: Excepted) {
+fn validate_nested(
+    errors: &mut Errors,
+    at: &FieldPath<'_>,
+    schema: SchemaNode<'_>,
+    excepted: IntOrStringExceptions,
+) {
     const FORBIDDEN: [(&str, &str); 13] = [
         ("type", "must be empty to be structural"),
         ("additionalProperties", "must be undefined to be structural"),
@@ -232,21 +257,31 @@ fn validate_nested(errors: &mut Errors, at: &At<'_>, s: SchemaNode<'_>, excepted
         ),
         ("x-kubernetes-validations", "must be empty to be structural"),
     ];
-    validate_restrictions(errors, at, s, excepted);
-    if let Some(items) = s.schema("items") {
-        validate_nested(errors, &at.child("items"), items, Excepted::default());
+    validate_restrictions(errors, at, schema, excepted);
+    if let Some(items) = schema.schema("items") {
+        validate_nested(
+            errors,
+            &at.child("items"),
+            items,
+            IntOrStringExceptions::default(),
+        );
     }
     let properties = at.child("properties");
-    for (name, property) in s.map("properties") {
-        validate_nested(errors, &properties.key(name), property, Excepted::default());
+    for (name, property) in schema.map("properties") {
+        validate_nested(
+            errors,
+            &properties.key(name),
+            property,
+            IntOrStringExceptions::default(),
+        );
     }
     for (key, why) in FORBIDDEN {
-        let allows_nothing = s.get(key) == Some(&false.into());
-        if s.has(key) && !(key == "additionalProperties" && allows_nothing) {
+        let allows_nothing = schema.get(key) == Some(&false.into());
+        if schema.has(key) && !(key == "additionalProperties" && allows_nothing) {
             errors.forbidden(&at.child(key), why);
         }
     }
-    if s.property("metadata").is_some() {
+    if schema.property("metadata").is_some() {
         let why = "must not be specified in a nested context";
         errors.forbidden(&properties.key("metadata"), why);
     }
@@ -258,7 +293,7 @@ fn validate_completeness(
     errors: &mut Errors,
     restriction: SchemaNode<'_>,
     structure: SchemaNode<'_>,
-    (at, restricted_at): (&At<'_>, &At<'_>),
+    (at, restricted_at): (&FieldPath<'_>, &FieldPath<'_>),
 ) {
     if let Some(not) = restriction.schema("not") {
         let restricted_at = restricted_at.child("not");
@@ -276,7 +311,7 @@ fn validate_fields_exist(
     errors: &mut Errors,
     restriction: SchemaNode<'_>,
     structure: Option<SchemaNode<'_>>,
-    (at, restricted_at): (&At<'_>, &At<'_>),
+    (at, restricted_at): (&FieldPath<'_>, &FieldPath<'_>),
 ) {
     let Some(structure) = structure else {
         errors.add(at, |path| {

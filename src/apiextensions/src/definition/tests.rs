@@ -264,7 +264,7 @@ fn names_and_conversion_are_validated() {
 }
 
 #[test]
-fn updates_keep_what_is_stored() {
+fn updates_keep_immutable_fields_and_stored_versions() {
     let mut old = definition(&[json!({})]);
     let errors = |new: &Value, old: &Value| -> Vec<String> {
         validate_update(new, old)
@@ -286,7 +286,7 @@ fn updates_keep_what_is_stored() {
 }
 
 #[test]
-fn no_input_is_too_odd() {
+fn malformed_definitions_do_not_panic() {
     let mut deep = json!({"type": "object"});
     for _ in 0..200 {
         deep = json!({"type": "array", "items": deep});

@@ -14,7 +14,7 @@ use kontiki_schema::DEPTH_MAX;
 use serde_json::{Value, json};
 
 use super::approval::{self, Approval};
-use super::errors::{At, Errors};
+use super::errors::{Errors, FieldPath};
 use super::names::is_condition_true;
 use super::node::{SchemaNode, is_deeper_than};
 use super::version_rules::{Part, Versions};
@@ -34,7 +34,11 @@ pub fn validate(definition: &Value) -> Vec<Error> {
     );
     if name(definition) != wanted {
         let why = "must be spec.names.plural+\".\"+spec.group";
-        errors.invalid(&At::new("metadata").child("name"), name(definition), why);
+        errors.invalid(
+            &FieldPath::new("metadata").child("name"),
+            name(definition),
+            why,
+        );
     }
     validate_object(&mut errors, definition, None);
     errors.into_list()
@@ -55,7 +59,7 @@ pub fn validate_status(new: &Value) -> Vec<Error> {
 }
 
 fn validate_object(errors: &mut Errors, definition: &Value, old: Option<&Value>) {
-    let at = At::new("spec");
+    let at = FieldPath::new("spec");
     if is_deeper_than(definition, DEPTH_MAX) {
         let why = format!("must not be nested more than {DEPTH_MAX} levels deep");
         errors.forbidden(&at, why);
@@ -75,9 +79,9 @@ fn validate_object(errors: &mut Errors, definition: &Value, old: Option<&Value>)
     }
 }
 
-fn validate_immutable(errors: &mut Errors, at: &At<'_>, new: &Value, old: &Value) {
+fn validate_immutable(errors: &mut Errors, at: &FieldPath<'_>, new: &Value, old: &Value) {
     let is_served = is_condition_true(old, "Established");
-    let mut validate = |at: &At<'_>, path: &[&str]| {
+    let mut validate = |at: &FieldPath<'_>, path: &[&str]| {
         let field = |v| get(v, &["spec"]).map_or("", |spec| text(spec, path));
         if field(new) != field(old) {
             errors.invalid(at, field(new), "field is immutable");
@@ -92,7 +96,7 @@ fn validate_immutable(errors: &mut Errors, at: &At<'_>, new: &Value, old: &Value
     validate(&names.child("plural"), &["names", "plural"]);
 }
 
-fn validate_spec(errors: &mut Errors, at: &At<'_>, definition: &Value, old: Option<&Value>) {
+fn validate_spec(errors: &mut Errors, at: &FieldPath<'_>, definition: &Value, old: Option<&Value>) {
     let spec = get(definition, &["spec"]).unwrap_or(&Value::Null);
     let versions = list(spec, &["versions"]);
     validate_group_and_scope(errors, at, spec);
@@ -151,7 +155,7 @@ fn validate_spec(errors: &mut Errors, at: &At<'_>, definition: &Value, old: Opti
     }
 }
 
-fn validate_group_and_scope(errors: &mut Errors, at: &At<'_>, spec: &Value) {
+fn validate_group_and_scope(errors: &mut Errors, at: &FieldPath<'_>, spec: &Value) {
     let (group, group_at) = (text(spec, &["group"]), at.child("group"));
     let problems = dns1123_subdomain(group);
     if group.is_empty() {
@@ -170,14 +174,14 @@ fn validate_group_and_scope(errors: &mut Errors, at: &At<'_>, spec: &Value) {
 }
 
 /// Validates a name that has to be a DNS-1035 label.
-fn validate_label(errors: &mut Errors, at: &At<'_>, value: &str) {
+fn validate_label(errors: &mut Errors, at: &FieldPath<'_>, value: &str) {
     let problems = dns1035_label(value);
     if !problems.is_empty() {
         errors.invalid(at, value, problems.join(","));
     }
 }
 
-fn validate_names(errors: &mut Errors, at: &At<'_>, names: &Value) {
+fn validate_names(errors: &mut Errors, at: &FieldPath<'_>, names: &Value) {
     for key in ["plural", "singular"] {
         let value = text(names, &[key]);
         if !value.is_empty() {
@@ -210,14 +214,18 @@ fn validate_names(errors: &mut Errors, at: &At<'_>, names: &Value) {
 
 fn validate_accepted_names(errors: &mut Errors, definition: &Value) {
     if let Some(names) = get(definition, &["status", "acceptedNames"]) {
-        validate_names(errors, &At::new("status").child("acceptedNames"), names);
+        validate_names(
+            errors,
+            &FieldPath::new("status").child("acceptedNames"),
+            names,
+        );
     }
 }
 
 /// Checks that every version in `status.storedVersions` is still in the spec.
 fn validate_stored_versions(errors: &mut Errors, definition: &Value) {
     let stored = list(definition, &["status", "storedVersions"]);
-    let status = At::new("status");
+    let status = FieldPath::new("status");
     let at = status.child("storedVersions");
     let shown = || Value::from(stored.to_vec());
     if stored.is_empty() {
@@ -254,7 +262,7 @@ fn validate_approval(errors: &mut Errors, definition: &Value, old: Option<&Value
     if old.is_some_and(|old| approval::state(approval::annotation(old)).0 == state) {
         return;
     }
-    let (metadata, key) = (At::new("metadata"), approval::ANNOTATION);
+    let (metadata, key) = (FieldPath::new("metadata"), approval::ANNOTATION);
     let at = metadata.child("annotations");
     match state {
         Approval::Approved | Approval::Bypassed => {}
@@ -264,7 +272,7 @@ fn validate_approval(errors: &mut Errors, definition: &Value, old: Option<&Value
 }
 
 /// Validates a schema that the definition did not have before.
-pub(super) fn validate_schema(errors: &mut Errors, at: &At<'_>, schema: SchemaNode<'_>) {
+pub(super) fn validate_schema(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
     let start = errors.len();
     if schema.is_true("nullable") {
         let why = "nullable cannot be true at the root";

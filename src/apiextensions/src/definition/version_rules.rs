@@ -7,7 +7,7 @@ use kontiki_api::field::Error;
 use kontiki_api::object::{get, text};
 use serde_json::Value;
 
-use super::errors::{At, Errors};
+use super::errors::{Errors, FieldPath};
 use super::field_path;
 use super::node::SchemaNode;
 use super::validation::validate_schema;
@@ -92,7 +92,7 @@ impl Part {
         }
     }
 
-    fn of(self, version: &Value) -> Option<&Value> {
+    fn in_version(self, version: &Value) -> Option<&Value> {
         version.get(self.key()).filter(|v| match v {
             Value::Null => false,
             Value::Array(items) => !items.is_empty(),
@@ -104,15 +104,17 @@ impl Part {
 impl<'a> Versions<'a> {
     pub(super) fn new(all: &'a [Value], old: &'a [Value]) -> Versions<'a> {
         let mut common = Part::ALL.map(|part| {
-            let first = all.first().and_then(|v| part.of(v));
-            all.iter().all(|v| part.of(v) == first).then_some(first)
+            let first = all.first().and_then(|v| part.in_version(v));
+            all.iter()
+                .all(|v| part.in_version(v) == first)
+                .then_some(first)
         });
         // Selectable fields refer to the schema, so they are shared only if the schema is.
         if common[Part::Schema as usize].is_none() {
             common[Part::SelectableFields as usize] = None;
         }
         let old_schemas = old.iter().filter_map(|v| {
-            let schema = Part::Schema.of(v).and_then(schema_in);
+            let schema = Part::Schema.in_version(v).and_then(schema_in);
             Some((text(v, &["name"]), schema?))
         });
         Versions {
@@ -132,7 +134,7 @@ impl<'a> Versions<'a> {
     pub(super) fn own<'v>(&self, version: &'v Value, part: Part) -> Option<&'v Value> {
         match self.common[part as usize] {
             Some(_) => None,
-            None => part.of(version),
+            None => part.in_version(version),
         }
     }
 
@@ -145,7 +147,7 @@ impl<'a> Versions<'a> {
 /// Validates the parts of a version that differ from other versions.
 pub(super) fn validate_version(
     errors: &mut Errors,
-    at: &At<'_>,
+    at: &FieldPath<'_>,
     versions: &Versions<'_>,
     version: &Value,
 ) {
@@ -160,7 +162,7 @@ pub(super) fn validate_version(
 }
 
 /// Validates the parts that are equal in all versions.
-pub(super) fn validate_common(errors: &mut Errors, at: &At<'_>, versions: &Versions<'_>) {
+pub(super) fn validate_common(errors: &mut Errors, at: &FieldPath<'_>, versions: &Versions<'_>) {
     let Some(first) = versions.all.first() else {
         return;
     };
@@ -176,7 +178,7 @@ pub(super) fn validate_common(errors: &mut Errors, at: &At<'_>, versions: &Versi
 /// Validates the schema of a version, or of all of them.
 fn validate_schema_of(
     errors: &mut Errors,
-    at: &At<'_>,
+    at: &FieldPath<'_>,
     schema: &Value,
     (has_status, is_new): (bool, bool),
 ) {
@@ -193,7 +195,7 @@ fn validate_schema_of(
 /// from.
 fn validate_parts<'a>(
     errors: &mut Errors,
-    at: &At<'_>,
+    at: &FieldPath<'_>,
     part: impl Fn(Part) -> Option<(&'a Value, &'a Value)>,
 ) {
     if let Some((subresources, _)) = part(Part::Subresources) {
@@ -227,7 +229,7 @@ fn has_status(version: &Value) -> bool {
     get(version, &["subresources", "status"]).is_some_and(|s| !s.is_null())
 }
 
-fn validate_deprecation(errors: &mut Errors, at: &At<'_>, version: &Value) {
+fn validate_deprecation(errors: &mut Errors, at: &FieldPath<'_>, version: &Value) {
     let Some(warning) = version.get("deprecationWarning").and_then(Value::as_str) else {
         return;
     };
@@ -252,7 +254,7 @@ fn validate_deprecation(errors: &mut Errors, at: &At<'_>, version: &Value) {
     }
 }
 
-fn validate_subresources(errors: &mut Errors, at: &At<'_>, subresources: &Value) {
+fn validate_subresources(errors: &mut Errors, at: &FieldPath<'_>, subresources: &Value) {
     let Some(scale) = SchemaNode(subresources).schema("scale") else {
         return;
     };
@@ -279,7 +281,7 @@ fn validate_subresources(errors: &mut Errors, at: &At<'_>, subresources: &Value)
     }
 }
 
-fn is_simple_path(errors: &mut Errors, at: &At<'_>, path: &str) -> bool {
+fn is_simple_path(errors: &mut Errors, at: &FieldPath<'_>, path: &str) -> bool {
     let valid = path.starts_with('.');
     if !valid {
         errors.invalid(at, path, "must be a simple json path starting with .");
@@ -287,7 +289,7 @@ fn is_simple_path(errors: &mut Errors, at: &At<'_>, path: &str) -> bool {
     valid
 }
 
-fn validate_column(errors: &mut Errors, at: &At<'_>, column: SchemaNode<'_>) {
+fn validate_column(errors: &mut Errors, at: &FieldPath<'_>, column: SchemaNode<'_>) {
     if column.text("name").is_empty() {
         errors.required(&at.child("name"), "");
     }
@@ -310,7 +312,12 @@ fn validate_column(errors: &mut Errors, at: &At<'_>, column: SchemaNode<'_>) {
     }
 }
 
-fn validate_selectable(errors: &mut Errors, at: &At<'_>, fields: &[Value], schema: SchemaNode<'_>) {
+fn validate_selectable(
+    errors: &mut Errors,
+    at: &FieldPath<'_>,
+    fields: &[Value],
+    schema: SchemaNode<'_>,
+) {
     let mut seen = BTreeSet::new();
     for (i, field) in fields.iter().enumerate() {
         let (path, at) = (text(field, &["jsonPath"]), at.index(i));
@@ -346,7 +353,7 @@ fn validate_selectable(errors: &mut Errors, at: &At<'_>, fields: &[Value], schem
 
 /// Status updates are validated against the `status` property alone, so the root schema may only
 /// use keywords that cannot constrain the status.
-fn validate_root_with_status(errors: &mut Errors, at: &At<'_>, schema: SchemaNode<'_>) {
+fn validate_root_with_status(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
     let kind = schema.text("type");
     if !kind.is_empty() && kind != "object" {
         let why = "only \"object\" is allowed as the type at the root of the schema if the status subresource is enabled";

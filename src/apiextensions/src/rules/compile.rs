@@ -9,7 +9,7 @@ use kontiki_cel::{Declaration, Environment, Program, Type};
 use kontiki_schema::DEPTH_MAX;
 use serde_json::Value;
 
-use super::place::Place;
+use super::value_path::ValuePath;
 use super::{Rule, SchemaRules};
 
 /// The limit on the estimated cost of one rule, summed over all values of an object that it applies
@@ -27,8 +27,8 @@ const ERROR_BYTES_MAX: usize = 256 * 1024;
 
 /// The position of a subschema, and the bounds that its ancestors put on its values.
 #[derive(Clone, Copy)]
-struct Context<'a> {
-    place: &'a Place<'a>,
+struct SchemaContext<'a> {
+    value_path: &'a ValuePath<'a>,
     /// The declaration of the values, if a schema above has rules.
     declaration: Option<&'a Declaration>,
     is_resource: bool,
@@ -36,23 +36,23 @@ struct Context<'a> {
     cardinality: Option<u64>,
     /// The outermost list or map whose values cannot be matched with old values, so that `oldSelf`
     /// is not allowed.
-    uncorrelated: Option<&'a Place<'a>>,
+    uncorrelated: Option<&'a ValuePath<'a>>,
     depth: usize,
 }
 
-impl<'a> Context<'a> {
+impl<'a> SchemaContext<'a> {
     /// The context of a direct subschema.
     fn below<'b>(
         &self,
-        place: &'b Place<'b>,
+        value_path: &'b ValuePath<'b>,
         declaration: Option<&'b Declaration>,
         schema: &Value,
-    ) -> Context<'b>
+    ) -> SchemaContext<'b>
     where
         'a: 'b,
     {
-        Context {
-            place,
+        SchemaContext {
+            value_path,
             declaration,
             is_resource: schema.get("x-kubernetes-embedded-resource") == Some(&Value::Bool(true)),
             depth: self.depth + 1,
@@ -72,8 +72,8 @@ struct Compiler {
 
 pub(super) fn compile(schema: &Value, at: &Path) -> (Option<SchemaRules>, Vec<Error>) {
     let mut compiler = Compiler::default();
-    let root = Context {
-        place: &Place::start(at),
+    let root = SchemaContext {
+        value_path: &ValuePath::start(at),
         declaration: None,
         is_resource: true,
         cardinality: Some(1),
@@ -117,7 +117,7 @@ impl Compiler {
     }
 
     /// Compiles the rules of a schema; `None` if neither it nor a subschema has any.
-    fn compile(&mut self, schema: &Value, context: Context<'_>) -> Option<SchemaRules> {
+    fn compile(&mut self, schema: &Value, context: SchemaContext<'_>) -> Option<SchemaRules> {
         if context.depth > DEPTH_MAX {
             return None;
         }
@@ -130,7 +130,7 @@ impl Compiler {
         } else {
             None
         };
-        let context = Context {
+        let context = SchemaContext {
             declaration: context.declaration.or(own.as_ref()),
             ..context
         };
@@ -147,7 +147,7 @@ impl Compiler {
         has_rules.then_some(node)
     }
 
-    fn compile_below(&mut self, schema: &Value, context: Context<'_>) -> SchemaRules {
+    fn compile_below(&mut self, schema: &Value, context: SchemaContext<'_>) -> SchemaRules {
         let values = schema.get("additionalProperties").filter(|v| v.is_object());
         let is_list = text(schema, &["type"]) == "array";
         let factor = match (values, is_list) {
@@ -156,18 +156,18 @@ impl Compiler {
             (None, false) => Some(1),
         };
         let cardinality = (context.cardinality.zip(factor)).map(|(a, b)| a.saturating_mul(b));
-        let context = Context {
+        let context = SchemaContext {
             cardinality,
             ..context
         };
         let element = context.declaration.and_then(Declaration::element);
         let mut node = SchemaRules::default();
         if let Some(values) = values {
-            let place = context.place.child("additionalProperties");
-            let compiled = self.compile(values, context.below(&place, element, values));
+            let value_path = context.value_path.child("additionalProperties");
+            let compiled = self.compile(values, context.below(&value_path, element, values));
             node.values = compiled.map(Box::new);
         }
-        let properties = context.place.child("properties");
+        let properties = context.value_path.child("properties");
         for (name, property) in schema
             .get("properties")
             .and_then(Value::as_object)
@@ -175,22 +175,22 @@ impl Compiler {
             .flatten()
         {
             let declaration = context.declaration.and_then(|d| d.field(name));
-            let place = properties.key(name);
+            let value_path = properties.key(name);
             if let Some(compiled) =
-                self.compile(property, context.below(&place, declaration, property))
+                self.compile(property, context.below(&value_path, declaration, property))
             {
                 node.properties.insert(name.clone(), compiled);
             }
         }
         if let Some(items) = schema.get("items").filter(|v| v.is_object()) {
-            let place = context.place.child("items");
-            let mut below = context.below(&place, element, items);
+            let value_path = context.value_path.child("items");
+            let mut below = context.below(&value_path, element, items);
             if text(schema, &["x-kubernetes-list-type"]) == "map" {
                 let keys = kontiki_api::object::list(schema, &["x-kubernetes-list-map-keys"]);
                 let keys = keys.iter().filter_map(Value::as_str);
                 node.list_map_keys = keys.map(str::to_owned).collect();
             } else {
-                below.uncorrelated = context.uncorrelated.or(Some(context.place));
+                below.uncorrelated = context.uncorrelated.or(Some(context.value_path));
             }
             node.items = self.compile(items, below).map(Box::new);
         }
@@ -203,7 +203,7 @@ impl Compiler {
         schema: &Value,
         rules: &[Value],
         declaration: &Declaration,
-        context: Context<'_>,
+        context: SchemaContext<'_>,
     ) {
         let with = |old: Declaration| {
             (Environment::new().with("self", declaration.clone())).with("oldSelf", old)
@@ -211,7 +211,7 @@ impl Compiler {
         let environment = with(declaration.clone());
         let optional = with(declaration.optional());
         let cardinality = context.cardinality.unwrap_or(declaration.cardinality_max());
-        let all = context.place.child("x-kubernetes-validations");
+        let all = context.value_path.child("x-kubernetes-validations");
         for (index, rule) in rules.iter().enumerate() {
             let optional_old_self = rule.get("optionalOldSelf").and_then(Value::as_bool);
             let environment = if optional_old_self == Some(true) {
@@ -223,8 +223,8 @@ impl Compiler {
             if source.trim().is_empty() {
                 continue;
             }
-            let place = all.index(index);
-            let at = place.child("rule").path();
+            let value_path = all.index(index);
+            let at = value_path.child("rule").path();
             let program = match self.compile_program(environment, source, &Type::Bool) {
                 Ok(program) => program,
                 Err(why) => {
@@ -234,10 +234,10 @@ impl Compiler {
             };
             let cost = program.cost_max().saturating_mul(cardinality);
             self.observe_cost("estimated rule cost", cost, &at);
-            let message_expression = self.compile_message(environment, rule, &place);
+            let message_expression = self.compile_message(environment, rule, &value_path);
             if !program.reads("oldSelf") {
                 if let Some(value) = optional_old_self {
-                    let at = place.child("optionalOldSelf").path();
+                    let at = value_path.child("optionalOldSelf").path();
                     let message = "may not be set if oldSelf is not used in rule";
                     self.report(Error::invalid(&at, value, message));
                 }
@@ -278,13 +278,13 @@ impl Compiler {
         &mut self,
         environment: &Environment,
         rule: &Value,
-        place: &Place<'_>,
+        value_path: &ValuePath<'_>,
     ) -> Option<Program> {
         let source = text(rule, &["messageExpression"]);
         if source.is_empty() {
             return None;
         }
-        let at = place.child("messageExpression").path();
+        let at = value_path.child("messageExpression").path();
         match self.compile_program(environment, source, &Type::String) {
             Ok(program) => {
                 let cost = program.cost_max();
@@ -309,8 +309,8 @@ impl Compiler {
         }
         self.cost = self.cost.saturating_add(cost);
         if cost >= SCHEMA_COST_MAX / 100 {
-            let place = self.expensive.partition_point(|(c, _)| *c >= cost);
-            self.expensive.insert(place, (cost, at.clone()));
+            let value_path = self.expensive.partition_point(|(c, _)| *c >= cost);
+            self.expensive.insert(value_path, (cost, at.clone()));
             self.expensive.truncate(EXPENSIVE_RULES_MAX);
         }
     }

@@ -34,7 +34,7 @@ impl<'a> Correlated<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Correlation<'a, 'c> {
     pub(super) own: Option<&'c Correlated<'a>>,
-    pub(super) around: Option<&'c Correlated<'a>>,
+    pub(super) ancestor: Option<&'c Correlated<'a>>,
 }
 
 impl<'a, 'c> Correlation<'a, 'c> {
@@ -42,13 +42,13 @@ impl<'a, 'c> Correlation<'a, 'c> {
     pub(super) fn below(&self, own: Option<&'c Correlated<'a>>) -> Correlation<'a, 'c> {
         Correlation {
             own,
-            around: self.own.or(self.around),
+            ancestor: self.own.or(self.ancestor),
         }
     }
 
     /// Whether the update left the value unchanged.
     pub(super) fn is_unchanged(&self) -> bool {
-        (self.own.or(self.around)).is_some_and(Correlated::is_unchanged)
+        (self.own.or(self.ancestor)).is_some_and(Correlated::is_unchanged)
     }
 }
 

@@ -6,7 +6,7 @@ use kontiki_cel::{EvaluationError, Value as Evaluated};
 use serde_json::Value;
 
 use super::correlation::{Correlated, Correlation, by_keys, keys_of};
-use super::place::Place;
+use super::value_path::ValuePath;
 use super::{Rule, SchemaRules};
 
 /// The limit on the total cost of all rules for one object, in CEL cost units.
@@ -36,10 +36,10 @@ pub(super) fn evaluate(root: &SchemaRules, new: &Value, old: Option<&Value>) -> 
     let own = old.map(|old| Correlated::new(new, old));
     let correlation = Correlation {
         own: own.as_ref(),
-        around: None,
+        ancestor: None,
     };
     // The reason for stopping is already among the errors.
-    let _ = evaluation.visit(root, new, correlation, &Place::start(&Path::root()));
+    let _ = evaluation.visit(root, new, correlation, &ValuePath::start(&Path::root()));
     evaluation.errors
 }
 
@@ -67,27 +67,27 @@ impl Evaluation {
         node: &SchemaRules,
         value: &Value,
         correlation: Correlation<'_, '_>,
-        place: &Place<'_>,
+        value_path: &ValuePath<'_>,
     ) -> Result<(), Stopped> {
         if value.is_null() {
             return Ok(());
         }
         for rule in &node.rules {
-            self.check(node, rule, value, correlation, place)?;
+            self.check(node, rule, value, correlation, value_path)?;
         }
         let old = correlation.own.map(Correlated::old);
         match value {
             Value::Object(entries) => {
                 let has_rules = !node.properties.is_empty() || node.values.is_some();
                 for (key, value) in entries.iter().filter(|_| has_rules) {
-                    let (below, place) = match (node.properties.get(key), &node.values) {
-                        (Some(below), _) => (below, place.child(key)),
-                        (None, Some(values)) => (&**values, place.key(key)),
+                    let (below, value_path) = match (node.properties.get(key), &node.values) {
+                        (Some(below), _) => (below, value_path.child(key)),
+                        (None, Some(values)) => (&**values, value_path.key(key)),
                         _ => continue,
                     };
                     let old = old.and_then(|old| old.get(key));
                     let own = old.map(|old| Correlated::new(value, old));
-                    self.visit(below, value, correlation.below(own.as_ref()), &place)?;
+                    self.visit(below, value, correlation.below(own.as_ref()), &value_path)?;
                 }
             }
             Value::Array(items) => {
@@ -99,7 +99,7 @@ impl Evaluation {
                     let old = old_items.get(&keys_of(item, &node.list_map_keys));
                     let own = old.map(|old| Correlated::new(item, old));
                     let correlation = correlation.below(own.as_ref());
-                    self.visit(below, item, correlation, &place.index(index))?;
+                    self.visit(below, item, correlation, &value_path.index(index))?;
                 }
             }
             _ => {}
@@ -113,7 +113,7 @@ impl Evaluation {
         rule: &Rule,
         new: &Value,
         correlation: Correlation<'_, '_>,
-        place: &Place<'_>,
+        value_path: &ValuePath<'_>,
     ) -> Result<(), Stopped> {
         let old = correlation
             .own
@@ -139,7 +139,8 @@ impl Evaluation {
             }
             _ => None,
         };
-        let invalid = |detail: String| Error::invalid(&place.path(), node.kind.as_str(), detail);
+        let invalid =
+            |detail: String| Error::invalid(&value_path.path(), node.kind.as_str(), detail);
         let outcome = rule.program.evaluate(&resolve, EVALUATION_COST_MAX);
         if outcome.cost > self.budget {
             return self.stop(invalid(OUT_OF_BUDGET.to_owned()));
@@ -189,7 +190,7 @@ impl Evaluation {
                 rule.message.clone()
             }
         });
-        self.report(failure(rule, node, new, place, detail));
+        self.report(failure(rule, node, new, value_path, detail));
         Ok(())
     }
 }
@@ -206,10 +207,10 @@ fn failure(
     rule: &Rule,
     node: &SchemaRules,
     value: &Value,
-    place: &Place<'_>,
+    value_path: &ValuePath<'_>,
     detail: String,
 ) -> Error {
-    let mut path = place.path();
+    let mut path = value_path.path();
     if !rule.field.is_empty() {
         path = path.child(&rule.field);
     }

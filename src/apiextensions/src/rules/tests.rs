@@ -51,7 +51,7 @@ fn a_rule_names_its_field_its_reason_and_its_message() {
 }
 
 #[test]
-fn transition_rules_compare_with_what_was() {
+fn transition_rules_compare_with_the_old_value() {
     let schema = json!({"type": "object", "properties": {
         "fixed": {"type": "string", "maxLength": 9, "x-kubernetes-validations": [{"rule": "self == oldSelf", "message": "it is immutable"}]},
         "grows": {"type": "integer", "x-kubernetes-validations": [{"rule": "self > oldSelf.orValue(0)", "optionalOldSelf": true, "message": "it has to grow"}]},

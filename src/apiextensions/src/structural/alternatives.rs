@@ -4,7 +4,7 @@
 use serde_json::Value;
 
 use super::constraints::Constraints;
-use super::findings::{Findings, Place};
+use super::findings::{Findings, ValuePath};
 use super::node::StructuralNode;
 use super::validate::validate;
 
@@ -12,18 +12,20 @@ use super::validate::validate;
 /// not ratchet errors inside alternatives.
 fn try_alternative(
     node: &StructuralNode,
-    v: &Value,
-    place: &Place<'_>,
+    value: &Value,
+    value_path: &ValuePath<'_>,
     is_quick: bool,
 ) -> Findings {
     let mut out = Findings::new(is_quick);
-    validate(node, v, None, place, &mut out);
+    validate(node, value, None, value_path, &mut out);
     out
 }
 
 /// The alternative with the most successful checks, whose errors are shown.
-fn best(nodes: &[StructuralNode], v: &Value, place: &Place<'_>) -> Findings {
-    let mut all = nodes.iter().map(|n| try_alternative(n, v, place, false));
+fn best(nodes: &[StructuralNode], value: &Value, value_path: &ValuePath<'_>) -> Findings {
+    let mut all = nodes
+        .iter()
+        .map(|n| try_alternative(n, value, value_path, false));
     let first = all.next().unwrap_or_default();
     all.fold(first, |best, next| {
         if next.matches > best.matches {
@@ -35,62 +37,73 @@ fn best(nodes: &[StructuralNode], v: &Value, place: &Place<'_>) -> Findings {
 }
 
 /// Checks `anyOf`, `oneOf`, `allOf` and `not`.
-pub(super) fn check(c: &Constraints, v: &Value, place: &Place<'_>, out: &mut Findings) {
-    if !c.any_of.is_empty() {
-        let mut all = c.any_of.iter().map(|n| try_alternative(n, v, place, true));
+pub(super) fn check(
+    constraints: &Constraints,
+    value: &Value,
+    value_path: &ValuePath<'_>,
+    out: &mut Findings,
+) {
+    if !constraints.any_of.is_empty() {
+        let mut all = constraints
+            .any_of
+            .iter()
+            .map(|n| try_alternative(n, value, value_path, true));
         match all.find(|f| !f.is_invalid) {
             Some(valid) => out.matches += valid.matches,
             None => {
-                out.fail_object(place, |path| {
+                out.fail_object(value_path, |path| {
                     format!("{path:?} must validate at least one schema (anyOf)")
                 });
                 if !out.is_quick {
-                    out.merge(best(&c.any_of, v, place));
+                    out.merge(best(&constraints.any_of, value, value_path));
                 }
             }
         }
     }
-    if !c.one_of.is_empty() {
-        let all = c.one_of.iter().map(|n| try_alternative(n, v, place, true));
+    if !constraints.one_of.is_empty() {
+        let all = constraints
+            .one_of
+            .iter()
+            .map(|n| try_alternative(n, value, value_path, true));
         let valid = all.filter(|f| !f.is_invalid).map(|f| f.matches);
         let (count, matches) = valid.fold((0, 0), |(count, _), matches| (count + 1, matches));
         match count {
             1 => out.matches += matches,
             0 => {
-                out.fail_object(place, |path| {
+                out.fail_object(value_path, |path| {
                     format!(
                         "{path:?} must validate one and only one schema (oneOf). Found none valid"
                     )
                 });
                 if !out.is_quick {
-                    out.merge(best(&c.one_of, v, place));
+                    out.merge(best(&constraints.one_of, value, value_path));
                 }
             }
             count => {
-                out.fail_object(place, |path| {
+                out.fail_object(value_path, |path| {
                     format!("{path:?} must validate one and only one schema (oneOf). Found {count} valid alternatives")
                 });
             }
         }
     }
-    if !c.all_of.is_empty() {
+    if !constraints.all_of.is_empty() {
         let mut count = 0;
-        for node in &c.all_of {
-            let found = try_alternative(node, v, place, out.is_quick);
+        for node in &constraints.all_of {
+            let found = try_alternative(node, value, value_path, out.is_quick);
             count += usize::from(!found.is_invalid);
             out.merge(found);
         }
-        if count < c.all_of.len() {
+        if count < constraints.all_of.len() {
             let none = if count == 0 { ". None validated" } else { "" };
-            out.fail_object(place, |path| {
+            out.fail_object(value_path, |path| {
                 format!("{path:?} must validate all the schemas (allOf){none}")
             });
         }
     }
-    if let Some(not) = &c.not
-        && !try_alternative(not, v, place, true).is_invalid
+    if let Some(not) = &constraints.not
+        && !try_alternative(not, value, value_path, true).is_invalid
     {
-        out.fail_object(place, |path| {
+        out.fail_object(value_path, |path| {
             format!("{path:?} must not validate the schema (not)")
         });
     }

@@ -9,13 +9,13 @@ use serde_json::Value;
 use super::node::StructuralNode;
 
 /// The items of an old list, by their keys. Only lists of type map have keys.
-pub(super) struct Items<'a> {
+pub(super) struct OldItems<'a> {
     keys: &'a [Box<str>],
     items: HashMap<String, &'a Value>,
 }
 
-impl<'a> Items<'a> {
-    pub(super) fn new(node: &'a StructuralNode, old: &'a Value) -> Items<'a> {
+impl<'a> OldItems<'a> {
+    pub(super) fn new(node: &'a StructuralNode, old: &'a Value) -> OldItems<'a> {
         let mut items = HashMap::new();
         let keys = &node.list_map_keys;
         if node.list_type == ListType::Map && !keys.is_empty() {
@@ -25,7 +25,7 @@ impl<'a> Items<'a> {
                 }
             }
         }
-        Items { keys, items }
+        OldItems { keys, items }
     }
 
     /// The old item with the same keys as this item.
@@ -56,8 +56,8 @@ pub(super) fn is_unchanged(node: &StructuralNode, new: &Value, old: &Value) -> b
     match (new, old) {
         (Value::Object(new), Value::Object(old)) => {
             let is_same = |(name, new): (&String, &Value)| {
-                let member = node.member(name).zip(old.get(name));
-                member.is_some_and(|(node, old)| is_unchanged(node, new, old))
+                let field_schema = node.field(name).zip(old.get(name));
+                field_schema.is_some_and(|(node, old)| is_unchanged(node, new, old))
             };
             new.len() == old.len() && new.iter().all(is_same)
         }
@@ -65,7 +65,7 @@ pub(super) fn is_unchanged(node: &StructuralNode, new: &Value, old: &Value) -> b
             let Some(node_of_items) = node.items.as_deref() else {
                 return new == old;
             };
-            let found = Items::new(node, old);
+            let found = OldItems::new(node, old);
             let is_same = |item: &Value| {
                 let old = found.find(item);
                 old.is_some_and(|old| is_unchanged(node_of_items, item, old))

@@ -62,7 +62,7 @@ impl<'a> Defaults<'a> {
             Value::Array(items) => {
                 if let Some(item) = node.items.as_deref().filter(|n| n.has_defaults) {
                     self.lists += 1;
-                    items.iter_mut().for_each(|v| self.member(item, v));
+                    items.iter_mut().for_each(|v| self.existing_value(item, v));
                     self.lists -= 1;
                 }
             }
@@ -71,7 +71,7 @@ impl<'a> Defaults<'a> {
     }
 
     /// Defaults an existing value: null is replaced by the default unless it is nullable.
-    fn member(&mut self, node: &'a StructuralNode, value: &mut Value) {
+    fn existing_value(&mut self, node: &'a StructuralNode, value: &mut Value) {
         if value.is_null()
             && !node.nullable
             && let Some(default) = self.copy(node)
@@ -85,8 +85,8 @@ impl<'a> Defaults<'a> {
         for (name, property) in node.properties.iter().filter(|(_, p)| p.has_defaults) {
             self.path.push(name);
             match map.get_mut(&**name) {
-                Some(value) => self.member(property, value),
-                None if self.leaves_out(node, property) => {}
+                Some(value) => self.existing_value(property, value),
+                None if self.defers_default(node, property) => {}
                 None => {
                     if let Some(mut default) = self.copy(property) {
                         self.below(property, &mut default);
@@ -102,7 +102,7 @@ impl<'a> Defaults<'a> {
             self.lists += 1;
             let others = map.iter_mut();
             let others = others.filter(|(name, _)| node.property(name).is_none());
-            others.for_each(|(_, v)| self.member(additional, v));
+            others.for_each(|(_, v)| self.existing_value(additional, v));
             self.lists -= 1;
         }
     }
@@ -116,7 +116,7 @@ impl<'a> Defaults<'a> {
 
     /// Records a missing property's default as pre-encoded JSON, if it qualifies. Returns true if
     /// it must not be added to the object.
-    fn leaves_out(&mut self, node: &StructuralNode, property: &'a StructuralNode) -> bool {
+    fn defers_default(&mut self, node: &StructuralNode, property: &'a StructuralNode) -> bool {
         let [.., name] = self.path[..] else {
             return false;
         };

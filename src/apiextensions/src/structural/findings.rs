@@ -11,8 +11,8 @@ const ERRORS_BYTES_MAX: usize = 16 << 20;
 
 /// The path to a value as a linked list on the stack, which is only formatted for errors.
 #[derive(Clone, Copy)]
-pub(super) struct Place<'a> {
-    parent: Option<&'a Place<'a>>,
+pub(super) struct ValuePath<'a> {
+    parent: Option<&'a ValuePath<'a>>,
     step: Step<'a>,
 }
 
@@ -23,21 +23,21 @@ enum Step<'a> {
     Index(usize),
 }
 
-impl<'a> Place<'a> {
-    pub(super) const ROOT: Place<'static> = Place {
+impl<'a> ValuePath<'a> {
+    pub(super) const ROOT: ValuePath<'static> = ValuePath {
         parent: None,
         step: Step::Root,
     };
 
-    pub(super) fn field(&'a self, name: &'a str) -> Place<'a> {
-        Place {
+    pub(super) fn field(&'a self, name: &'a str) -> ValuePath<'a> {
+        ValuePath {
             parent: Some(self),
             step: Step::Field(name),
         }
     }
 
-    pub(super) fn index(&'a self, index: usize) -> Place<'a> {
-        Place {
+    pub(super) fn index(&'a self, index: usize) -> ValuePath<'a> {
+        ValuePath {
             parent: Some(self),
             step: Step::Index(index),
         }
@@ -45,7 +45,7 @@ impl<'a> Place<'a> {
 
     /// The path as text, as in `spec.ports[0]`; empty for the root.
     pub(super) fn path(&self) -> String {
-        let mut text = self.parent.map(Place::path).unwrap_or_default();
+        let mut text = self.parent.map(ValuePath::path).unwrap_or_default();
         match self.step {
             Step::Root => {}
             Step::Field(name) => {
@@ -65,7 +65,7 @@ pub(super) const ROOT_FIELD: &str = "<nil>";
 
 /// A position in the list of errors: their number and total size.
 #[derive(Clone, Copy)]
-pub(super) struct Mark {
+pub(super) struct Checkpoint {
     errors: usize,
     bytes: usize,
 }
@@ -113,11 +113,11 @@ impl Findings {
     pub(super) fn fail(
         &mut self,
         kind: ErrorKind,
-        place: &Place<'_>,
+        value_path: &ValuePath<'_>,
         describe: impl FnOnce(&str) -> (Option<String>, String),
     ) {
         self.add(|| {
-            let path = place.path();
+            let path = value_path.path();
             let (value, detail) = describe(&path);
             let field = if path.is_empty() {
                 ROOT_FIELD.to_owned()
@@ -134,12 +134,16 @@ impl Findings {
     }
 
     /// Adds an error that upstream reports for the whole object, with the path in its text.
-    pub(super) fn fail_object(&mut self, place: &Place<'_>, detail: impl FnOnce(&str) -> String) {
+    pub(super) fn fail_object(
+        &mut self,
+        value_path: &ValuePath<'_>,
+        detail: impl FnOnce(&str) -> String,
+    ) {
         self.add(|| Error {
             kind: ErrorKind::Invalid,
             field: ROOT_FIELD.to_owned(),
             value: Some("\"\"".to_owned()),
-            detail: detail(&place.path()),
+            detail: detail(&value_path.path()),
         });
     }
 
@@ -152,18 +156,18 @@ impl Findings {
         }
     }
 
-    /// Marks the current end of the errors, for [`Findings::forgive`].
-    pub(super) fn mark(&self) -> Mark {
-        Mark {
+    /// Marks the current end of the errors, for [`Findings::roll_back`].
+    pub(super) fn checkpoint(&self) -> Checkpoint {
+        Checkpoint {
             errors: self.errors.len(),
             bytes: self.bytes,
         }
     }
 
-    /// Removes the errors since `mark`.
-    pub(super) fn forgive(&mut self, mark: Mark) {
-        self.errors.truncate(mark.errors);
-        self.bytes = mark.bytes;
+    /// Removes the errors since `checkpoint`.
+    pub(super) fn roll_back(&mut self, checkpoint: Checkpoint) {
+        self.errors.truncate(checkpoint.errors);
+        self.bytes = checkpoint.bytes;
     }
 
     /// The errors, without duplicates.

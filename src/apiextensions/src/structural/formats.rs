@@ -77,28 +77,28 @@ fn text_format(name: &str) -> Option<fn(&str) -> bool> {
     })
 }
 
-fn is_hex(s: &str) -> bool {
-    s.bytes().all(|b| b.is_ascii_hexdigit())
+fn is_hex(text: &str) -> bool {
+    text.bytes().all(|b| b.is_ascii_hexdigit())
 }
 
-fn is_digits(s: &str) -> bool {
-    !s.is_empty() && s.bytes().all(|b| b.is_ascii_digit())
+fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit())
 }
 
 /// Whether the text has this shape: `d` is a digit, `-` a dash or a space.
-fn is_shaped(s: &str, shape: &str) -> bool {
+fn is_shaped(text: &str, shape: &str) -> bool {
     let matches = |(b, shape): (u8, u8)| match shape {
         b'd' => b.is_ascii_digit(),
         b'-' => matches!(b, b'-' | b' '),
         other => b == other,
     };
-    s.len() == shape.len() && s.bytes().zip(shape.bytes()).all(matches)
+    text.len() == shape.len() && text.bytes().zip(shape.bytes()).all(matches)
 }
 
 /// The digits of a UUID, whose dashes are optional.
-fn uuid(s: &str) -> Option<[u8; 32]> {
+fn uuid(text: &str) -> Option<[u8; 32]> {
     let mut digits = [0; 32];
-    let mut rest = s.as_bytes();
+    let mut rest = text.as_bytes();
     let mut at = 0;
     for (i, len) in [8, 4, 4, 4, 12].into_iter().enumerate() {
         if i > 0 {
@@ -115,13 +115,13 @@ fn has_variant(uuid: &[u8; 32]) -> bool {
     matches!(uuid[16], b'8' | b'9' | b'a' | b'b' | b'A' | b'B')
 }
 
-fn without_separators(s: &str) -> Vec<u8> {
+fn without_separators(text: &str) -> Vec<u8> {
     let is_separator = |b: &u8| *b == b'-' || b.is_ascii_whitespace();
-    s.bytes().filter(|b| !is_separator(b)).collect()
+    text.bytes().filter(|b| !is_separator(b)).collect()
 }
 
-fn is_isbn10(s: &str) -> bool {
-    let digits = without_separators(s);
+fn is_isbn10(text: &str) -> bool {
+    let digits = without_separators(text);
     let value = |(i, b): (usize, &u8)| match b {
         b'0'..=b'9' => Some(u32::from(b - b'0')),
         b'X' if i == 9 => Some(10),
@@ -131,16 +131,16 @@ fn is_isbn10(s: &str) -> bool {
     values.is_some_and(|v| v.len() == 10 && (1..).zip(v).map(|(i, d)| i * d).sum::<u32>() % 11 == 0)
 }
 
-fn is_isbn13(s: &str) -> bool {
-    let digits = without_separators(s);
+fn is_isbn13(text: &str) -> bool {
+    let digits = without_separators(text);
     let weighted = (0_u32..)
         .zip(&digits)
         .map(|(i, b)| u32::from(b.wrapping_sub(b'0')) * [1, 3][i as usize % 2]);
     digits.len() == 13 && digits.iter().all(u8::is_ascii_digit) && weighted.sum::<u32>() % 10 == 0
 }
 
-fn is_credit_card(s: &str) -> bool {
-    let digits: Vec<u32> = s.chars().filter_map(|c| c.to_digit(10)).collect();
+fn is_credit_card(text: &str) -> bool {
+    let digits: Vec<u32> = text.chars().filter_map(|c| c.to_digit(10)).collect();
     let prefix = |n: usize| digits.iter().take(n).fold(0, |sum, d| sum * 10 + d);
     let is_known = match digits.len() {
         13 => prefix(1) == 4,
@@ -165,13 +165,13 @@ fn is_rgb_color(s: &str) -> bool {
     inner.is_some_and(|s| s.split(',').count() == 3 && s.split(',').all(is_value))
 }
 
-fn is_base64(s: &str) -> bool {
-    let data = s
+fn is_base64(text: &str) -> bool {
+    let data = text
         .strip_suffix("==")
-        .or_else(|| s.strip_suffix('='))
-        .unwrap_or(s);
+        .or_else(|| text.strip_suffix('='))
+        .unwrap_or(text);
     let is_digit = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'+' | b'/');
-    !data.is_empty() && s.len().is_multiple_of(4) && data.bytes().all(is_digit)
+    !data.is_empty() && text.len().is_multiple_of(4) && data.bytes().all(is_digit)
 }
 
 #[cfg(test)]

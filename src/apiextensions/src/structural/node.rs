@@ -27,8 +27,8 @@ pub(super) enum JsonType {
 }
 
 impl JsonType {
-    fn parse(v: &Value) -> JsonType {
-        match v.as_str() {
+    fn parse(value: &Value) -> JsonType {
+        match value.as_str() {
             Some("object") => JsonType::Object,
             Some("array") => JsonType::Array,
             Some("string") => JsonType::String,
@@ -156,7 +156,7 @@ impl StructuralNode {
 
     /// Sets the `has_*` flags from the subschemas.
     fn summarize(&mut self) {
-        let any = |test: fn(&StructuralNode) -> bool| self.members().any(test);
+        let any = |test: fn(&StructuralNode) -> bool| self.subschemas().any(test);
         let has_defaults = self.default.is_some() || any(|n| n.has_defaults);
         let has_embedded = self.embedded_resource || any(|n| n.has_embedded);
         let has_rules = self.has_rules || any(|n| n.has_rules);
@@ -167,7 +167,7 @@ impl StructuralNode {
     }
 
     /// The direct subschemas.
-    fn members(&self) -> impl Iterator<Item = &StructuralNode> {
+    fn subschemas(&self) -> impl Iterator<Item = &StructuralNode> {
         let additional = match &self.additional {
             Additional::Schema(node) => Some(&**node),
             _ => None,
@@ -184,7 +184,7 @@ impl StructuralNode {
 
     /// The schema of the named field: the declared property's schema, or else
     /// `additionalProperties`.
-    pub(super) fn member(&self, name: &str) -> Option<&StructuralNode> {
+    pub(super) fn field(&self, name: &str) -> Option<&StructuralNode> {
         self.property(name).or(match &self.additional {
             Additional::Schema(node) => Some(node),
             _ => None,

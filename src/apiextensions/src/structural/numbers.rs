@@ -5,13 +5,13 @@ use serde_json::{Number, Value};
 
 /// Normalizes a number as Go encodes it: floats without a fraction become integers, and integers
 /// outside the range of `i64` become floats.
-pub(super) fn canonicalize(n: &mut Number) {
+pub(super) fn canonicalize(number: &mut Number) {
     /// Go writes greater numbers with an exponent.
     const PLAIN_MAX: f64 = 1e21;
-    if n.is_i64() {
+    if number.is_i64() {
         return;
     }
-    let Some(float) = n
+    let Some(float) = number
         .as_f64()
         .filter(|f| f.fract() == 0.0 && f.abs() < PLAIN_MAX)
     else {
@@ -19,9 +19,9 @@ pub(super) fn canonicalize(n: &mut Number) {
     };
     let text = float.to_string();
     if let Ok(integer) = text.parse::<i64>() {
-        *n = integer.into();
+        *number = integer.into();
     } else if let Ok(integer) = text.parse::<u64>() {
-        *n = integer.into();
+        *number = integer.into();
     }
 }
 
@@ -36,10 +36,10 @@ pub(super) fn canonicalize_all(value: &mut Value) {
 }
 
 /// Formats a number for a message, as Go's `%v` does.
-pub(super) fn printed(n: &Number) -> String {
-    match n.as_i64() {
+pub(super) fn printed(number: &Number) -> String {
+    match number.as_i64() {
         Some(integer) => integer.to_string(),
-        None => printed_float(n.as_f64().unwrap_or_default()),
+        None => printed_float(number.as_f64().unwrap_or_default()),
     }
 }
 

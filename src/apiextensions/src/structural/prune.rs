@@ -64,13 +64,13 @@ pub(super) fn prune_value(node: &StructuralNode, value: &mut Value) {
     };
     let (parent, step) = (None, Step::Field(""));
     // This cannot fail, because malformed metadata is removed.
-    let _ = pruning.value(node, value, &Place { parent, step }, false);
+    let _ = pruning.value(node, value, &ValuePath { parent, step }, false);
 }
 
 /// The path to a value as a linked list on the stack, which is only formatted for removed fields and errors.
 #[derive(Clone, Copy)]
-struct Place<'a> {
-    parent: Option<&'a Place<'a>>,
+struct ValuePath<'a> {
+    parent: Option<&'a ValuePath<'a>>,
     step: Step<'a>,
 }
 
@@ -80,12 +80,12 @@ enum Step<'a> {
     Index(usize),
 }
 
-fn path(place: Option<&Place<'_>>) -> String {
-    let Some(place) = place else {
+fn path(value_path: Option<&ValuePath<'_>>) -> String {
+    let Some(value_path) = value_path else {
         return String::new();
     };
-    let mut text = path(place.parent);
-    match place.step {
+    let mut text = path(value_path.parent);
+    match value_path.step {
         Step::Field(name) => {
             if !text.is_empty() {
                 text.push('.');
@@ -109,21 +109,21 @@ impl Pruning {
         &mut self,
         node: &StructuralNode,
         value: &mut Value,
-        place: &Place<'_>,
+        value_path: &ValuePath<'_>,
         preserves: bool,
     ) -> Result<(), String> {
         let preserves = preserves || node.preserve_unknown;
         match value {
-            Value::Object(map) => self.object(node, map, Some(place), preserves, false),
+            Value::Object(map) => self.object(node, map, Some(value_path), preserves, false),
             Value::Array(items) => {
                 for (i, item) in items.iter_mut().enumerate() {
                     let step = Step::Index(i);
-                    let parent = Some(place);
-                    let place = Place { parent, step };
+                    let parent = Some(value_path);
+                    let value_path = ValuePath { parent, step };
                     match node.items.as_deref() {
-                        Some(node) => self.value(node, item, &place, preserves)?,
+                        Some(node) => self.value(node, item, &value_path, preserves)?,
                         None if preserves => numbers::canonicalize_all(item),
-                        None => self.unspecified(item, &place),
+                        None => self.unspecified(item, &value_path),
                     }
                 }
                 Ok(())
@@ -140,7 +140,7 @@ impl Pruning {
         &mut self,
         node: &StructuralNode,
         map: &mut Map<String, Value>,
-        parent: Option<&Place<'_>>,
+        parent: Option<&ValuePath<'_>>,
         preserves: bool,
         is_root: bool,
     ) -> Result<(), String> {
@@ -151,24 +151,26 @@ impl Pruning {
                 return true;
             }
             let step = Step::Field(name);
-            let place = Place { parent, step };
-            let member = node.member(name);
-            if value.is_null() && member.is_some_and(|m| !m.nullable && m.default.is_none()) {
+            let value_path = ValuePath { parent, step };
+            let field_schema = node.field(name);
+            if value.is_null() && field_schema.is_some_and(|m| !m.nullable && m.default.is_none()) {
                 return false;
             }
             if is_meta {
-                let kept = self.embedded(name, value, &place);
+                let kept = self.embedded(name, value, &value_path);
                 return kept.unwrap_or_else(|e| {
                     result = Err(e);
                     true
                 });
             }
-            match (member, &node.additional) {
-                (Some(member), _) => result = self.value(member, value, &place, false),
-                (None, Additional::Allowed) => self.unspecified(value, &place),
+            match (field_schema, &node.additional) {
+                (Some(field_schema), _) => {
+                    result = self.value(field_schema, value, &value_path, false)
+                }
+                (None, Additional::Allowed) => self.unspecified(value, &value_path),
                 (None, _) if preserves => numbers::canonicalize_all(value),
                 (None, _) => {
-                    self.report(&place);
+                    self.report(&value_path);
                     return false;
                 }
             }
@@ -177,27 +179,27 @@ impl Pruning {
         result
     }
 
-    fn report(&mut self, place: &Place<'_>) {
+    fn report(&mut self, value_path: &ValuePath<'_>) {
         if self.removed.len() < REPORTED_MAX {
-            self.removed.push(path(Some(place)));
+            self.removed.push(path(Some(value_path)));
         }
     }
 
     /// Removes all fields of objects without a schema. Scalars and lists stay.
-    fn unspecified(&mut self, value: &mut Value, place: &Place<'_>) {
-        let parent = Some(place);
+    fn unspecified(&mut self, value: &mut Value, value_path: &ValuePath<'_>) {
+        let parent = Some(value_path);
         match value {
             Value::Object(map) => {
                 for name in map.keys() {
                     let step = Step::Field(name);
-                    self.report(&Place { parent, step });
+                    self.report(&ValuePath { parent, step });
                 }
                 map.clear();
             }
             Value::Array(items) => {
                 for (i, item) in items.iter_mut().enumerate() {
                     let step = Step::Index(i);
-                    self.unspecified(item, &Place { parent, step });
+                    self.unspecified(item, &ValuePath { parent, step });
                 }
             }
             Value::Number(n) => numbers::canonicalize(n),
@@ -211,7 +213,7 @@ impl Pruning {
         &mut self,
         name: &str,
         value: &mut Value,
-        place: &Place<'_>,
+        value_path: &ValuePath<'_>,
     ) -> Result<bool, String> {
         let refuse = |value: &Value, why: &str| {
             let value = match value {
@@ -220,7 +222,7 @@ impl Pruning {
             };
             Err(format!(
                 "{}: Invalid value: {value}: {why}",
-                path(Some(place))
+                path(Some(value_path))
             ))
         };
         if name != "metadata" {
@@ -237,7 +239,7 @@ impl Pruning {
         };
         let left = REPORTED_MAX.saturating_sub(self.removed_metadata.len());
         let unknown = unknown.into_iter().take(left);
-        let unknown = unknown.map(|field| format!("{}.{field}", path(Some(place))));
+        let unknown = unknown.map(|field| format!("{}.{field}", path(Some(value_path))));
         self.removed_metadata.extend(unknown);
         Ok(true)
     }

@@ -7,14 +7,14 @@ use kontiki_api::field::ErrorKind;
 use serde_json::{Number, Value};
 
 use super::constraints::Constraints;
-use super::findings::{Findings, Place};
+use super::findings::{Findings, ValuePath};
 use super::formats::Format;
 use super::node::JsonType;
 use super::numbers::{is_integer, printed, printed_float};
 
 /// Formats a value for a message.
-fn shown(v: &Value) -> String {
-    match v {
+fn format_value(value: &Value) -> String {
+    match value {
         Value::String(s) => format!("{s:?}"),
         Value::Number(n) => printed(n),
         other => other.to_string(),
@@ -22,59 +22,72 @@ fn shown(v: &Value) -> String {
 }
 
 /// Checks that a value is one of the enum.
-pub(super) fn check_values(c: &Constraints, v: &Value, place: &Place<'_>, out: &mut Findings) {
+pub(super) fn check_values(
+    constraints: &Constraints,
+    v: &Value,
+    value_path: &ValuePath<'_>,
+    out: &mut Findings,
+) {
     let is_same = |allowed: &Value| match (allowed, v) {
         // Null never matches.
         (_, Value::Null) => false,
         (Value::Number(a), Value::Number(b)) => a.as_f64() == b.as_f64(),
         (a, b) => a == b,
     };
-    if c.values.is_empty() || c.values.iter().any(is_same) {
+    if constraints.values.is_empty() || constraints.values.iter().any(is_same) {
         return;
     }
-    out.fail(ErrorKind::NotSupported, place, |_| {
+    out.fail(ErrorKind::NotSupported, value_path, |_| {
         let text = |v: &Value| match v {
             Value::String(s) => format!("{s:?}"),
             other => format!("{:?}", other.to_string()),
         };
-        let all: Vec<String> = c.values.iter().map(text).collect();
+        let all: Vec<String> = constraints.values.iter().map(text).collect();
         let detail = format!("supported values: {}", all.join(", "));
-        (Some(shown(v)), detail)
+        (Some(format_value(v)), detail)
     });
 }
 
 /// Checks the length, the pattern and the format of a string.
-pub(super) fn check_text(c: &Constraints, s: &str, place: &Place<'_>, out: &mut Findings) {
+pub(super) fn check_text(
+    constraints: &Constraints,
+    input: &str,
+    value_path: &ValuePath<'_>,
+    out: &mut Findings,
+) {
     let mut refuse = |what: &dyn Fn() -> String| {
-        out.fail(ErrorKind::Invalid, place, |path| {
+        out.fail(ErrorKind::Invalid, value_path, |path| {
             let detail = format!("{path} in body should {}", what());
-            (Some(format!("{s:?}")), detail)
+            (Some(format!("{input:?}")), detail)
         });
     };
     // Only the first of these three errors is reported. Lengths are in characters, so the byte
     // length is an upper bound.
-    let chars = || s.chars().count() as u64;
-    let bytes = s.len() as u64;
-    if let Some(max) = c.length_max.filter(|max| bytes > *max && chars() > *max) {
-        out.fail(ErrorKind::TooLong, place, |_| {
+    let chars = || input.chars().count() as u64;
+    let bytes = input.len() as u64;
+    if let Some(max) = constraints
+        .length_max
+        .filter(|max| bytes > *max && chars() > *max)
+    {
+        out.fail(ErrorKind::TooLong, value_path, |_| {
             (None, format!("may not be more than {max} bytes"))
         });
-    } else if let Some(min) = c.length_min.filter(|min| chars() < *min) {
+    } else if let Some(min) = constraints.length_min.filter(|min| chars() < *min) {
         refuse(&|| format!("be at least {min} chars long"));
-    } else if let Some(pattern) = &c.pattern {
+    } else if let Some(pattern) = &constraints.pattern {
         let text = &pattern.text;
-        match pattern.is_match(s) {
+        match pattern.is_match(input) {
             Ok(true) => {}
             Ok(false) => refuse(&|| format!("match '{text}'")),
             Err(e) => refuse(&|| format!("match '{text}, but pattern is invalid: {e}'")),
         }
     }
-    if let Some((name, Format::Text(is_valid))) = &c.format {
+    if let Some((name, Format::Text(is_valid))) = &constraints.format {
         out.matches += 1;
-        if !is_valid(s) {
-            out.fail(ErrorKind::TypeInvalid, place, |path| {
-                let detail = format!("{path} in body must be of type {name}: {s:?}");
-                (Some(format!("{s:?}")), detail)
+        if !is_valid(input) {
+            out.fail(ErrorKind::TypeInvalid, value_path, |path| {
+                let detail = format!("{path} in body must be of type {name}: {input:?}");
+                (Some(format!("{input:?}")), detail)
             });
         }
     }
@@ -85,7 +98,7 @@ pub(super) fn check_number(
     ty: JsonType,
     constraints: Option<&Constraints>,
     n: &Number,
-    place: &Place<'_>,
+    value_path: &ValuePath<'_>,
     out: &mut Findings,
 ) {
     let format = constraints.and_then(|c| c.format.as_ref());
@@ -96,7 +109,7 @@ pub(super) fn check_number(
         _ => ty != JsonType::Integer || n.is_i64(),
     };
     if !fits {
-        out.fail_object(place, |path| {
+        out.fail_object(value_path, |path| {
             let format = match format {
                 Some((name, _)) => format!("with format {name}"),
                 None => "(default format)".to_owned(),
@@ -107,7 +120,7 @@ pub(super) fn check_number(
     }
     let Some(c) = constraints else { return };
     let mut refuse = |what: &str, limit: f64| {
-        out.fail(ErrorKind::Invalid, place, |path| {
+        out.fail(ErrorKind::Invalid, value_path, |path| {
             let detail = format!("{path} in body should be {what} {}", printed_float(limit));
             (Some(printed(n)), detail)
         });

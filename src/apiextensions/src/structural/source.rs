@@ -1,17 +1,17 @@
-//! [`Source`]: holds a CRD's schema as compact JSON until it is first used, to save memory.
+//! [`SchemaSource`]: holds a CRD's schema as compact JSON until it is first used, to save memory.
 
 use serde_json::{Map, Value};
 
 /// A schema as JSON, without the keywords that only serve as documentation. Most CRDs of a cluster
 /// have no objects, and their parsed schemas would take twenty times the memory.
 #[derive(Debug, Default)]
-pub(super) struct Source(Box<[u8]>);
+pub(super) struct SchemaSource(Box<[u8]>);
 
-impl Source {
-    pub(super) fn new(schema: &Value) -> Source {
+impl SchemaSource {
+    pub(super) fn new(schema: &Value) -> SchemaSource {
         let mut text = Vec::new();
         write(schema, &mut text);
-        Source(text.into())
+        SchemaSource(text.into())
     }
 
     /// Parses the JSON. A schema that is nested too deeply allows any value.
@@ -20,17 +20,17 @@ impl Source {
     }
 }
 
-fn write_json(v: &Value, out: &mut Vec<u8>) {
-    serde_json::to_writer(out, v).expect("a JSON value can be written to memory");
+fn write_json(value: &Value, out: &mut Vec<u8>) {
+    serde_json::to_writer(out, value).expect("a JSON value can be written to memory");
 }
 
-fn write_members<'a>(
-    members: impl Iterator<Item = (&'a String, &'a Value)>,
+fn write_fields<'a>(
+    fields: impl Iterator<Item = (&'a String, &'a Value)>,
     out: &mut Vec<u8>,
     value: impl Fn(&str, &Value, &mut Vec<u8>),
 ) {
     out.push(b'{');
-    for (i, (key, v)) in members.enumerate() {
+    for (i, (key, v)) in fields.enumerate() {
         if i > 0 {
             out.push(b',');
         }
@@ -47,8 +47,8 @@ fn write(schema: &Value, out: &mut Vec<u8>) {
     };
     let is_documentation =
         |key: &str| matches!(key, "description" | "title" | "example" | "externalDocs");
-    let members = map.iter().filter(|(key, _)| !is_documentation(key));
-    write_members(members, out, |key, v, out| match (key, v) {
+    let fields = map.iter().filter(|(key, _)| !is_documentation(key));
+    write_fields(fields, out, |key, v, out| match (key, v) {
         ("properties", Value::Object(properties)) => write_properties(properties, out),
         ("items" | "additionalProperties" | "not", v) => write(v, out),
         (_, v) => write_json(v, out),
@@ -56,5 +56,5 @@ fn write(schema: &Value, out: &mut Vec<u8>) {
 }
 
 fn write_properties(properties: &Map<String, Value>, out: &mut Vec<u8>) {
-    write_members(properties.iter(), out, |_, schema, out| write(schema, out));
+    write_fields(properties.iter(), out, |_, schema, out| write(schema, out));
 }

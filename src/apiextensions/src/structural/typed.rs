@@ -143,15 +143,9 @@ mod tests {
         let schema = typed(&root);
         let names: Vec<&str> = schema.properties.iter().map(|p| p.name.as_ref()).collect();
         assert_eq!(names, ["apiVersion", "kind", "metadata", "spec"]);
-        assert!(
-            schema
-                .member("metadata")
-                .unwrap()
-                .member("labels")
-                .is_some()
-        );
-        let spec = schema.member("spec").unwrap();
-        let list = spec.member("l").unwrap();
+        assert!(schema.field("metadata").unwrap().field("labels").is_some());
+        let spec = schema.field("spec").unwrap();
+        let list = spec.field("l").unwrap();
         assert_eq!(
             (list.list_type, list.list_map_keys.len()),
             (ListType::Map, 1)
@@ -160,8 +154,8 @@ mod tests {
             list.items.as_ref().unwrap().property("k").unwrap().default,
             Some(json!("a"))
         );
-        assert!(spec.member("free").unwrap().preserve_unknown && !spec.preserve_unknown);
-        assert!(spec.member("emb").unwrap().member("metadata").is_some());
+        assert!(spec.field("free").unwrap().preserve_unknown && !spec.preserve_unknown);
+        assert!(spec.field("emb").unwrap().field("metadata").is_some());
         assert_eq!(spec.property("l").unwrap().required, Some(0));
     }
 }

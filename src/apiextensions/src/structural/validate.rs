@@ -5,8 +5,8 @@ use kontiki_api::field::ErrorKind;
 use serde_json::{Map, Value};
 
 use super::alternatives;
-use super::correlation::{Items, is_unchanged};
-use super::findings::{Findings, Place};
+use super::correlation::{OldItems, is_unchanged};
+use super::findings::{Findings, ValuePath};
 use super::formats::Format;
 use super::node::{Additional, JsonType, StructuralNode};
 use super::numbers::is_integer;
@@ -32,8 +32,8 @@ impl JsonType {
     }
 
     /// Whether the value has this type.
-    fn accepts(self, v: &Value) -> bool {
-        match v {
+    fn accepts(self, value: &Value) -> bool {
+        match value {
             Value::Null => false,
             Value::Bool(_) => self == JsonType::Boolean,
             Value::String(_) => matches!(self, JsonType::String | JsonType::IntOrString),
@@ -48,8 +48,8 @@ impl JsonType {
 }
 
 /// The type and the format of a value in messages.
-fn found(v: &Value) -> (&'static str, &'static str) {
-    match v {
+fn found(value: &Value) -> (&'static str, &'static str) {
+    match value {
         Value::Null => ("null", ""),
         Value::Bool(_) => ("boolean", ""),
         Value::String(_) => ("string", ""),
@@ -60,8 +60,8 @@ fn found(v: &Value) -> (&'static str, &'static str) {
     }
 }
 
-fn wrong_type(place: &Place<'_>, wanted: &str, found: &str, out: &mut Findings) {
-    out.fail(ErrorKind::TypeInvalid, place, |path| {
+fn wrong_type(value_path: &ValuePath<'_>, wanted: &str, found: &str, out: &mut Findings) {
+    out.fail(ErrorKind::TypeInvalid, value_path, |path| {
         let detail = format!("{path} in body must be of type {wanted}: {found:?}");
         (Some(format!("{found:?}")), detail)
     });
@@ -71,20 +71,20 @@ fn wrong_type(place: &Place<'_>, wanted: &str, found: &str, out: &mut Findings) 
 /// tolerated. Returns whether the value is known to differ from `old`.
 pub(super) fn validate(
     node: &StructuralNode,
-    v: &Value,
+    value: &Value,
     old: Option<&Value>,
-    place: &Place<'_>,
+    value_path: &ValuePath<'_>,
     out: &mut Findings,
 ) -> bool {
-    let (before, mark) = (std::mem::take(&mut out.is_invalid), out.mark());
-    let mut is_changed = check(node, v, old, place, out);
+    let (before, checkpoint) = (std::mem::take(&mut out.is_invalid), out.checkpoint());
+    let mut is_changed = check(node, value, old, value_path, out);
     if out.is_invalid
         && let Some(old) = old
     {
-        is_changed = is_changed || !is_unchanged(node, v, old);
+        is_changed = is_changed || !is_unchanged(node, value, old);
         if !is_changed {
             out.is_invalid = false;
-            out.forgive(mark);
+            out.roll_back(checkpoint);
         }
     }
     out.is_invalid |= before;
@@ -93,19 +93,19 @@ pub(super) fn validate(
 
 fn check(
     node: &StructuralNode,
-    v: &Value,
+    value: &Value,
     old: Option<&Value>,
-    place: &Place<'_>,
+    value_path: &ValuePath<'_>,
     out: &mut Findings,
 ) -> bool {
     let constraints = node.constraints.as_deref();
     let format = constraints.and_then(|c| c.format.as_ref());
     if node.ty != JsonType::Any || format.is_some() {
-        check_type(node, format, v, place, out);
+        check_type(node, format, value, value_path, out);
     }
-    if v.is_null() {
+    if value.is_null() {
         if let Some(c) = constraints {
-            check_values(c, v, place, out);
+            check_values(c, value, value_path, out);
         }
         return false;
     }
@@ -115,30 +115,30 @@ fn check(
         if out.is_decided() {
             return false;
         }
-        alternatives::check(c, v, place, out);
-        check_values(c, v, place, out);
+        alternatives::check(c, value, value_path, out);
+        check_values(c, value, value_path, out);
     }
     if out.is_decided() {
         return false;
     }
-    match v {
+    match value {
         Value::String(s) => {
             out.matches += 1;
             if let Some(c) = constraints {
-                check_text(c, s, place, out);
+                check_text(c, s, value_path, out);
             }
         }
         Value::Number(n) => {
             out.matches += 2;
-            check_number(node.ty, constraints, n, place, out);
+            check_number(node.ty, constraints, n, value_path, out);
         }
         Value::Array(items) => {
             out.matches += 2;
-            return check_items(node, items, old, place, out);
+            return check_items(node, items, old, value_path, out);
         }
         Value::Object(map) => {
             out.matches += 1;
-            return check_fields(node, map, old, place, out);
+            return check_fields(node, map, old, value_path, out);
         }
         _ => {}
     }
@@ -148,30 +148,32 @@ fn check(
 fn check_type(
     node: &StructuralNode,
     format: Option<&(Box<str>, Format)>,
-    v: &Value,
-    place: &Place<'_>,
+    value: &Value,
+    value_path: &ValuePath<'_>,
     out: &mut Findings,
 ) {
     let ty = node.ty;
-    let (found, found_format) = found(v);
-    if v.is_null() {
+    let (found, found_format) = found(value);
+    if value.is_null() {
         if ty == JsonType::Any || node.nullable {
             out.matches += 1;
         } else {
-            wrong_type(place, ty.name(), found, out);
+            wrong_type(value_path, ty.name(), found, out);
         }
         return;
     }
     out.matches += 1;
-    if !ty.accepts(v) {
-        let is_text = v.is_string() || v.is_array();
+    if !ty.accepts(value) {
+        let is_text = value.is_string() || value.is_array();
         let is_numeric = ty == JsonType::Number || ty.has_integers();
         match format {
             // Upstream names the format as the expected type if the value is neither a string nor
             // an array.
-            Some((format, _)) if !is_text => return wrong_type(place, format, found_format, out),
+            Some((format, _)) if !is_text => {
+                return wrong_type(value_path, format, found_format, out);
+            }
             Some(_) if !is_numeric => {}
-            _ => return wrong_type(place, ty.name(), found, out),
+            _ => return wrong_type(value_path, ty.name(), found, out),
         }
     }
     out.matches += 1;
@@ -181,18 +183,18 @@ fn check_count(
     size: usize,
     (min, max): (Option<u64>, Option<u64>),
     what: &str,
-    place: &Place<'_>,
+    value_path: &ValuePath<'_>,
     out: &mut Findings,
 ) {
     let size = size as u64;
     if let Some(min) = min.filter(|min| size < *min) {
-        out.fail(ErrorKind::Invalid, place, |path| {
+        out.fail(ErrorKind::Invalid, value_path, |path| {
             let detail = format!("{path} in body should have at least {min} {what}");
             (Some(size.to_string()), detail)
         });
     }
     if let Some(max) = max.filter(|max| size > *max) {
-        out.fail(ErrorKind::TooMany, place, |_| {
+        out.fail(ErrorKind::TooMany, value_path, |_| {
             let items = if max == 1 { "item" } else { "items" };
             let detail = format!("must have at most {max} {items}");
             (Some(size.to_string()), detail)
@@ -204,15 +206,15 @@ fn check_items(
     node: &StructuralNode,
     items: &[Value],
     old: Option<&Value>,
-    place: &Place<'_>,
+    value_path: &ValuePath<'_>,
     out: &mut Findings,
 ) -> bool {
     let mut is_changed = false;
     if let Some(item) = node.items.as_deref() {
-        let before = old.map(|old| Items::new(node, old));
+        let before = old.map(|old| OldItems::new(node, old));
         for (i, v) in items.iter().enumerate() {
             let old = before.as_ref().and_then(|b| b.find(v));
-            is_changed |= validate(item, v, old, &place.index(i), out);
+            is_changed |= validate(item, v, old, &value_path.index(i), out);
             if out.is_decided() {
                 return false;
             }
@@ -220,7 +222,7 @@ fn check_items(
     }
     if let Some(c) = node.constraints.as_deref() {
         let limits = (c.items_min, c.items_max);
-        check_count(items.len(), limits, "items", place, out);
+        check_count(items.len(), limits, "items", value_path, out);
     }
     is_changed
 }
@@ -229,24 +231,24 @@ fn check_fields(
     node: &StructuralNode,
     map: &Map<String, Value>,
     old: Option<&Value>,
-    place: &Place<'_>,
+    value_path: &ValuePath<'_>,
     out: &mut Findings,
 ) -> bool {
     let constraints = node.constraints.as_deref();
     if let Some(c) = constraints {
         let limits = (c.properties_min, c.properties_max);
-        check_count(map.len(), limits, "properties", place, out);
+        check_count(map.len(), limits, "properties", value_path, out);
     }
     let mut is_changed = false;
     if !node.properties.is_empty() || matches!(node.additional, Additional::Schema(_)) {
         let old = old.and_then(Value::as_object);
         for (name, v) in map {
-            let Some(member) = node.member(name) else {
+            let Some(field_schema) = node.field(name) else {
                 continue;
             };
             let before = old.and_then(|old| old.get(name));
             is_changed |= old.is_some() && before.is_none();
-            is_changed |= validate(member, v, before, &place.field(name), out);
+            is_changed |= validate(field_schema, v, before, &value_path.field(name), out);
             if out.is_decided() {
                 return false;
             }
@@ -254,8 +256,8 @@ fn check_fields(
     }
     for name in constraints.map_or(&[][..], |c| &c.required) {
         if !map.contains_key(&**name) {
-            let place = place.field(name);
-            out.fail(ErrorKind::Required, &place, |_| (None, String::new()));
+            let value_path = value_path.field(name);
+            out.fail(ErrorKind::Required, &value_path, |_| (None, String::new()));
         }
     }
     is_changed

@@ -1,7 +1,7 @@
 //! Estimates the worst-case cost and result size of each CEL function call, as cel-go and
 //! Kubernetes do.
 
-use super::{Contents, Estimate};
+use super::{EntrySizes, Estimate};
 use crate::ast::{Call, Expr, Kind, Literal};
 use crate::cost::{AUTHORIZATION, LIST_BASE, PATTERN_FACTOR, STRING_FACTOR};
 use crate::range::Range;
@@ -50,7 +50,7 @@ impl<'a> Estimate<'a> {
 
     fn join_contents(&mut self, expr: &Expr, a: &Expr, b: &Expr) {
         if let (Some(a), Some(b)) = (self.contents(a), self.contents(b)) {
-            let both = Contents {
+            let both = EntrySizes {
                 is_list: a.is_list,
                 key: a.key.union(b.key),
                 value: a.value.union(b.value),

@@ -10,10 +10,10 @@ pub(super) fn call<'a>(
     function: &str,
     args: &[Value<'a>],
 ) -> Option<Evaluated<'a>> {
-    let made = |format: Format| Value::opaque(Opaque::Format(format));
+    let format_value = |format: Format| Value::opaque(Opaque::Format(format));
     Some(Ok(match (function, args) {
         ("format.named", [Value::String(name)]) => match Format::named(name) {
-            Some(format) => Value::some(made(format)),
+            Some(format) => Value::some(format_value(format)),
             None => Value::Optional(None),
         },
         ("validate", [Value::Opaque(opaque), Value::String(text)]) => {
@@ -28,7 +28,7 @@ pub(super) fn call<'a>(
                 Value::some(Value::list(problems))
             }
         }
-        (function, []) => made(Format::named(function.strip_prefix("format.")?)?),
+        (function, []) => format_value(Format::named(function.strip_prefix("format.")?)?),
         _ => return None,
     }))
 }

@@ -42,13 +42,16 @@ pub(super) fn call<'a>(
     if !list.is_list() || !FUNCTIONS.contains(&function) {
         return None;
     }
-    let made = match function {
+    let built_items = match function {
         "slice" | "flatten" | "reverse" | "distinct" | "sort" | "@sortByAssociatedKeys" => {
             list.size().unwrap_or(0)
         }
         _ => 0,
     };
-    let items = match budget.build_items(made).and_then(|()| list.items(budget)) {
+    let items = match budget
+        .build_items(built_items)
+        .and_then(|()| list.items(budget))
+    {
         Ok(items) => items,
         Err(error) => return Some(Err(error)),
     };

@@ -14,10 +14,10 @@ pub(super) fn call<'a>(
     args: &[Value<'a>],
 ) -> Option<Evaluated<'a>> {
     match args {
-        [Value::String(text)] => of_text(function, text),
+        [Value::String(text)] => string_function(function, text),
         [Value::Opaque(first), rest @ ..] => match (&**first, rest) {
-            (Opaque::Ip(address), []) => of_address(function, *address).map(Ok),
-            (Opaque::Cidr(cidr), []) => of_cidr(function, *cidr).map(Ok),
+            (Opaque::Ip(address), []) => ip_function(function, *address).map(Ok),
+            (Opaque::Cidr(cidr), []) => cidr_function(function, *cidr).map(Ok),
             (Opaque::Cidr(cidr), [other]) => contains(function, *cidr, other),
             _ => None,
         },
@@ -25,7 +25,7 @@ pub(super) fn call<'a>(
     }
 }
 
-fn of_text<'a>(function: &str, text: &str) -> Option<Evaluated<'a>> {
+fn string_function<'a>(function: &str, text: &str) -> Option<Evaluated<'a>> {
     Some(match function {
         "ip" => parse_ip(text).map(|address| Value::opaque(Opaque::Ip(address))),
         "isIP" => Ok(Value::Bool(parse_ip(text).is_ok())),
@@ -36,7 +36,7 @@ fn of_text<'a>(function: &str, text: &str) -> Option<Evaluated<'a>> {
     })
 }
 
-fn of_address<'a>(function: &str, address: IpAddr) -> Option<Value<'a>> {
+fn ip_function<'a>(function: &str, address: IpAddr) -> Option<Value<'a>> {
     let is_link_local = match address {
         IpAddr::V4(v4) => v4.is_link_local(),
         IpAddr::V6(v6) => v6.is_unicast_link_local(),
@@ -63,7 +63,7 @@ fn of_address<'a>(function: &str, address: IpAddr) -> Option<Value<'a>> {
     })
 }
 
-fn of_cidr<'a>(function: &str, cidr: Cidr) -> Option<Value<'a>> {
+fn cidr_function<'a>(function: &str, cidr: Cidr) -> Option<Value<'a>> {
     Some(match function {
         "ip" => Value::opaque(Opaque::Ip(cidr.address)),
         "prefixLength" => Value::Int(i64::from(cidr.length)),

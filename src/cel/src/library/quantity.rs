@@ -18,7 +18,7 @@ pub(super) fn call<'a>(
             return Some(Ok(Value::Bool(text.parse::<Quantity>().is_ok())));
         }
         ("quantity", [Value::String(text)]) => {
-            let parsed = text.parse().map(made);
+            let parsed = text.parse().map(quantity_value);
             return Some(parsed.map_err(|e: kontiki_api::quantity::ParseError| {
                 EvaluationError::new(e.to_string())
             }));
@@ -54,12 +54,12 @@ pub(super) fn call<'a>(
         ("isGreaterThan", Some(other)) => Value::Bool(quantity > other),
         ("isLessThan", Some(other)) => Value::Bool(quantity < other),
         ("compareTo", Some(other)) => Value::Int(quantity.cmp(&other) as i64),
-        ("add", Some(other)) => made(quantity + other),
-        ("sub", Some(other)) => made(quantity - other),
+        ("add", Some(other)) => quantity_value(quantity + other),
+        ("sub", Some(other)) => quantity_value(quantity - other),
         _ => return None,
     }))
 }
 
-fn made<'a>(quantity: Quantity) -> Value<'a> {
+fn quantity_value<'a>(quantity: Quantity) -> Value<'a> {
     Value::opaque(Opaque::Quantity(quantity))
 }

@@ -8,22 +8,22 @@ use crate::schema::{Omit, Property, Schema, Type};
 
 /// Whether an empty value of this property is stored as null. `owner` is the name of the containing
 /// struct.
-pub(super) fn is_null_if_empty(owner: &str, p: &Property) -> bool {
-    p.omit == Omit::Never
-        && matches!(p.schema.ty, Type::Array | Type::Map)
+pub(super) fn is_null_if_empty(owner: &str, property: &Property) -> bool {
+    property.omit == Omit::Never
+        && matches!(property.schema.ty, Type::Array | Type::Map)
         && owner.starts_with("io.k8s.api.")
 }
 
 /// Replaces the empty lists and maps of a decoded body with null, in fields that are never omitted.
 /// Call it after managed fields are updated. Empty lists inside list items are already null.
 pub fn drop_empty_lists(schema: &Schema, value: &mut Value) {
-    let Value::Object(members) = value else {
+    let Value::Object(fields) = value else {
         return;
     };
-    for (name, v) in members.iter_mut() {
+    for (name, v) in fields.iter_mut() {
         let is_empty = match v {
             Value::Array(items) => items.is_empty(),
-            Value::Object(members) => members.is_empty(),
+            Value::Object(fields) => fields.is_empty(),
             _ => false,
         };
         if !is_empty && !v.is_object() {

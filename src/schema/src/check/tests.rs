@@ -11,13 +11,13 @@ fn schema(group: &str, version: &str, kind: &str) -> &'static Schema {
     Schemas::builtin().get(group, version, kind).unwrap()
 }
 
-fn checked(s: &Schema, mut v: Value) -> Value {
-    check(s, &mut v, Strictness::Strict).unwrap();
+fn checked(schema: &Schema, mut v: Value) -> Value {
+    check(schema, &mut v, Strictness::Strict).unwrap();
     v
 }
 
-fn refused(s: &Schema, mut v: Value) -> String {
-    check(s, &mut v, Strictness::Strict)
+fn refused(schema: &Schema, mut v: Value) -> String {
+    check(schema, &mut v, Strictness::Strict)
         .unwrap_err()
         .to_string()
 }

@@ -5,8 +5,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::budget::DEPTH_MAX;
 
-fn error(s: &str) -> String {
-    parse(s.as_bytes()).unwrap_err().to_string()
+fn error(text: &str) -> String {
+    parse(text.as_bytes()).unwrap_err().to_string()
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
 
-use super::fields::{FieldSet, member_step};
+use super::fields::{FieldSet, field_element};
 use super::items::{is_atomic_list, is_atomic_map, step};
 use crate::cursor::SchemaCursor;
 
@@ -60,12 +60,12 @@ const NOT_OWNED_IN_METADATA: [&str; 9] = [
 /// Removes the fields that no manager can own.
 pub(super) fn strip(set: &mut FieldSet) {
     for name in NOT_OWNED {
-        set.children.remove(&member_step(name));
+        set.children.remove(&field_element(name));
     }
     if let Some(metadata) = set.children.get_mut("f:metadata") {
-        metadata.member = false;
+        metadata.contains_self = false;
         for name in NOT_OWNED_IN_METADATA {
-            metadata.children.remove(&member_step(name));
+            metadata.children.remove(&field_element(name));
         }
         if metadata.is_empty() {
             set.children.remove("f:metadata");
@@ -76,30 +76,30 @@ pub(super) fn strip(set: &mut FieldSet) {
 /// Compares two objects, except for fields that no manager can own.
 pub(super) fn compare_objects(cursor: SchemaCursor<'_>, old: &Value, new: &Value) -> Comparison {
     let mut found = Comparison::default();
-    compare_members(
+    compare_fields(
         Some(cursor),
         as_map(Some(old)),
         as_map(Some(new)),
         &mut found,
         |name| NOT_OWNED.contains(&name) || name == "metadata",
     );
-    let cursor = cursor.member("metadata");
+    let cursor = cursor.field("metadata");
     let mut metadata = Comparison::default();
-    compare_members(
+    compare_fields(
         cursor,
         as_map(old.get("metadata")),
         as_map(new.get("metadata")),
         &mut metadata,
         |name| NOT_OWNED_IN_METADATA.contains(&name),
     );
-    found.attach(member_step("metadata"), metadata);
+    found.attach(field_element("metadata"), metadata);
     found
 }
 
-static NO_MEMBERS: LazyLock<Map<String, Value>> = LazyLock::new(Map::new);
+static NO_FIELDS: LazyLock<Map<String, Value>> = LazyLock::new(Map::new);
 
 fn as_map(value: Option<&Value>) -> &Map<String, Value> {
-    value.and_then(Value::as_object).unwrap_or(&NO_MEMBERS)
+    value.and_then(Value::as_object).unwrap_or(&NO_FIELDS)
 }
 
 fn compare(
@@ -110,8 +110,8 @@ fn compare(
 ) {
     let (old, new) = match (old, new) {
         (Some(old), Some(new)) => (old, new),
-        (None, Some(new)) => return everything(cursor, new, &mut found.added),
-        (Some(old), None) => return everything(cursor, old, &mut found.removed),
+        (None, Some(new)) => return add_all_fields(cursor, new, &mut found.added),
+        (Some(old), None) => return add_all_fields(cursor, old, &mut found.removed),
         (None, None) => return,
     };
     match (old, new) {
@@ -119,12 +119,12 @@ fn compare(
         (Value::Object(o), Value::Object(n))
             if !is_atomic_map(cursor) && (!o.is_empty() || !n.is_empty()) =>
         {
-            compare_members(cursor, o, n, found, |_| false);
+            compare_fields(cursor, o, n, found, |_| false);
         }
         (Value::Object(m), Value::Null) | (Value::Null, Value::Object(m))
             if !is_atomic_map(cursor) && !m.is_empty() =>
         {
-            compare_members(cursor, as_map(Some(old)), as_map(Some(new)), found, |_| {
+            compare_fields(cursor, as_map(Some(old)), as_map(Some(new)), found, |_| {
                 false
             });
         }
@@ -139,18 +139,18 @@ fn compare(
         (Value::Array(o), Value::Null) if !is_atomic_list(cursor) && !o.is_empty() => {
             compare_items(cursor, o, &[], found);
         }
-        (old, new) => found.modified.member = old != new,
+        (old, new) => found.modified.contains_self = old != new,
     }
 }
 
 /// Adds all fields of a value that exists on only one side of the comparison.
-fn everything(cursor: Option<SchemaCursor<'_>>, value: &Value, set: &mut FieldSet) {
-    set.member = true;
+fn add_all_fields(cursor: Option<SchemaCursor<'_>>, value: &Value, set: &mut FieldSet) {
+    set.contains_self = true;
     match value {
         Value::Object(map) if !is_atomic_map(cursor) => {
             for (name, value) in map {
-                let child = set.children.entry(member_step(name)).or_default();
-                everything(cursor.and_then(|s| s.member(name)), value, child);
+                let child = set.children.entry(field_element(name)).or_default();
+                add_all_fields(cursor.and_then(|s| s.field(name)), value, child);
             }
         }
         Value::Array(items) if !is_atomic_list(cursor) => {
@@ -162,21 +162,21 @@ fn everything(cursor: Option<SchemaCursor<'_>>, value: &Value, set: &mut FieldSe
     }
 }
 
-fn compare_members(
+fn compare_fields(
     cursor: Option<SchemaCursor<'_>>,
     old: &Map<String, Value>,
     new: &Map<String, Value>,
     found: &mut Comparison,
     skipped: impl Fn(&str) -> bool,
 ) {
-    let mut member = |name: &str, old: Option<&Value>, new: Option<&Value>| {
+    let mut compare_field = |name: &str, old: Option<&Value>, new: Option<&Value>| {
         if skipped(name) {
             return;
         }
         let mut child = Comparison::default();
-        compare(cursor.and_then(|s| s.member(name)), old, new, &mut child);
+        compare(cursor.and_then(|s| s.field(name)), old, new, &mut child);
         if !child.is_empty() {
-            found.attach(member_step(name), child);
+            found.attach(field_element(name), child);
         }
     };
     let (mut olds, mut news) = (old.iter().peekable(), new.iter().peekable());
@@ -185,24 +185,24 @@ fn compare_members(
             (None, None) => return,
             (Some((o, _)), Some((n, _))) if o == n => {
                 if let (Some((name, old)), Some((_, new))) = (olds.next(), news.next()) {
-                    member(name, Some(old), Some(new));
+                    compare_field(name, Some(old), Some(new));
                 }
             }
             (Some((o, _)), n) if n.is_none_or(|(n, _)| o < n) => {
                 olds.next()
                     .into_iter()
-                    .for_each(|(name, old)| member(name, Some(old), None));
+                    .for_each(|(name, old)| compare_field(name, Some(old), None));
             }
             _ => news
                 .next()
                 .into_iter()
-                .for_each(|(name, new)| member(name, None, Some(new))),
+                .for_each(|(name, new)| compare_field(name, None, Some(new))),
         }
     }
 }
 
 /// The old and the new items with one key. Duplicate keys are a client error that is tolerated.
-type Items<'a> = (Vec<&'a Value>, Vec<&'a Value>);
+type ItemsWithKey<'a> = (Vec<&'a Value>, Vec<&'a Value>);
 
 fn compare_items(
     cursor: Option<SchemaCursor<'_>>,
@@ -211,7 +211,7 @@ fn compare_items(
     found: &mut Comparison,
 ) {
     let Some(list) = cursor else { return };
-    let mut items: BTreeMap<String, Items<'_>> = BTreeMap::new();
+    let mut items: BTreeMap<String, ItemsWithKey<'_>> = BTreeMap::new();
     // Items without keys have no owner; validation reports them.
     for item in old {
         if let Ok(step) = step(list, item) {
@@ -230,14 +230,14 @@ fn compare_items(
         match (old.as_slice(), new.as_slice()) {
             ([] | [_], [] | [_]) => one(old.first().copied(), new.first().copied()),
             // Duplicates are owned as a whole.
-            ([_, _, ..], [_, _, ..]) => child.modified.member = old != new,
+            ([_, _, ..], [_, _, ..]) => child.modified.contains_self = old != new,
             ([_, _, ..], _) => {
                 one(None, new.first().copied());
-                child.removed.member = true;
+                child.removed.contains_self = true;
             }
             (_, _) => {
                 one(old.first().copied(), None);
-                child.added.member = true;
+                child.added.contains_self = true;
             }
         }
         found.attach(step, child);
@@ -250,11 +250,11 @@ pub(super) fn fields_of(cursor: Option<SchemaCursor<'_>>, value: &Value) -> Fiel
     match value {
         Value::Object(map) if !is_atomic_map(cursor) => {
             for (name, value) in map {
-                let mut child = fields_of(cursor.and_then(|s| s.member(name)), value);
+                let mut child = fields_of(cursor.and_then(|s| s.field(name)), value);
                 let declared = cursor.and_then(|s| s.declared(name)).is_some();
                 let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
-                child.member |= empty || !declared;
-                set.attach(member_step(name), child);
+                child.contains_self |= empty || !declared;
+                set.attach(field_element(name), child);
             }
         }
         Value::Array(items) if !is_atomic_list(cursor) => {
@@ -269,14 +269,14 @@ pub(super) fn fields_of(cursor: Option<SchemaCursor<'_>>, value: &Value) -> Fiel
                 set.children.insert(
                     step,
                     FieldSet {
-                        member: true,
+                        contains_self: true,
                         ..child
                     },
                 );
             }
         }
         Value::Null if cursor.is_some_and(SchemaCursor::is_composed) => {}
-        _ => set.member = true,
+        _ => set.contains_self = true,
     }
     set
 }

@@ -85,15 +85,18 @@ fn check_value(
         _ => None,
     };
     if let Some(expected) = expected {
-        errors.push(format!("{path}: expected {expected}, got {}", got(value)));
+        errors.push(format!(
+            "{path}: expected {expected}, got {}",
+            print_value(value)
+        ));
         return;
     }
     match value {
         Value::Object(map) => {
             for (name, value) in map {
                 let path = format!("{path}.{name}");
-                match cursor.member(name) {
-                    Some(member) => check_value(Some(member), value, &path, errors),
+                match cursor.field(name) {
+                    Some(field_schema) => check_value(Some(field_schema), value, &path, errors),
                     None if cursor.ty() == Type::Struct && !cursor.keeps_unknown() => {
                         errors.push(format!("{path}: field not declared in schema"));
                     }
@@ -135,7 +138,7 @@ fn check_items(list: SchemaCursor<'_>, items: &[Value], path: &str, errors: &mut
 }
 
 /// A value as structured-merge-diff prints it.
-fn got(value: &Value) -> String {
+fn print_value(value: &Value) -> String {
     match value {
         Value::Array(_) => "list".into(),
         Value::Object(_) => "map".into(),

@@ -15,7 +15,7 @@ use crate::cursor::SchemaCursor;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FieldSet {
     /// Whether the path that ends here is in the set.
-    pub(super) member: bool,
+    pub(super) contains_self: bool,
     /// The longer paths, by their next element. None of these sets is empty.
     pub(super) children: BTreeMap<String, FieldSet>,
 }
@@ -33,20 +33,20 @@ pub enum FieldsError {
 
 impl FieldSet {
     /// The set of these paths, each a list of field names.
-    pub fn of_members(paths: &[&[&str]]) -> Self {
+    pub fn from_paths(paths: &[&[&str]]) -> Self {
         let mut set = Self::default();
         for path in paths {
             let at = path.iter().fold(&mut set, |at, name| {
-                at.children.entry(member_step(name)).or_default()
+                at.children.entry(field_element(name)).or_default()
             });
-            at.member = true;
+            at.contains_self = true;
         }
         set
     }
 
     /// Whether the set has no paths.
     pub fn is_empty(&self) -> bool {
-        !self.member && self.children.is_empty()
+        !self.contains_self && self.children.is_empty()
     }
 
     /// Parses a `fieldsV1`.
@@ -57,7 +57,7 @@ impl FieldSet {
         let mut set = Self::default();
         for (step, value) in map {
             if step == "." {
-                set.member = true;
+                set.contains_self = true;
                 continue;
             }
             if !["f:", "k:", "v:", "i:"]
@@ -67,7 +67,7 @@ impl FieldSet {
                 return Err(FieldsError::UnknownStep(step));
             }
             let mut child = Self::from_value(value)?;
-            child.member |= child.children.is_empty();
+            child.contains_self |= child.children.is_empty();
             set.children.insert(step, child);
         }
         Ok(set)
@@ -76,7 +76,7 @@ impl FieldSet {
     /// Writes a `fieldsV1`.
     pub fn into_value(self) -> Value {
         let mut map = Map::new();
-        if self.member && !self.children.is_empty() {
+        if self.contains_self && !self.children.is_empty() {
             map.insert(".".into(), Value::Object(Map::new()));
         }
         map.extend(
@@ -96,7 +96,7 @@ impl FieldSet {
 
     /// Adds the paths of another set.
     pub(super) fn unite(&mut self, other: FieldSet) {
-        self.member |= other.member;
+        self.contains_self |= other.contains_self;
         if self.children.is_empty() {
             self.children = other.children;
             return;
@@ -108,13 +108,13 @@ impl FieldSet {
 
     /// Removes the paths of another set, but not the paths below them.
     pub(super) fn subtract(&mut self, other: &FieldSet) {
-        self.member &= !other.member;
+        self.contains_self &= !other.contains_self;
         self.each_common(other, Self::subtract);
     }
 
     /// Removes the paths of another set, and all paths below them.
     pub(super) fn subtract_trees(&mut self, other: &FieldSet) {
-        if other.member {
+        if other.contains_self {
             *self = Self::default();
         } else {
             self.each_common(other, Self::subtract_trees);
@@ -135,7 +135,7 @@ impl FieldSet {
     /// The paths that are in both sets.
     pub(super) fn intersection(&self, other: &FieldSet) -> FieldSet {
         let mut common = FieldSet {
-            member: self.member && other.member,
+            contains_self: self.contains_self && other.contains_self,
             ..Self::default()
         };
         for (step, ours) in &self.children {
@@ -148,7 +148,7 @@ impl FieldSet {
 
     /// Whether the other set has all paths of this one.
     pub(super) fn is_subset(&self, other: &FieldSet) -> bool {
-        (!self.member || other.member)
+        (!self.contains_self || other.contains_self)
             && self
                 .children
                 .iter()
@@ -163,12 +163,12 @@ impl FieldSet {
             let (declared, below) = match step.strip_prefix("f:") {
                 Some(name) => (
                     cursor.and_then(|s| s.declared(name)).is_some(),
-                    cursor.and_then(|s| s.member(name)),
+                    cursor.and_then(|s| s.field(name)),
                 ),
                 None => (false, cursor.and_then(SchemaCursor::items)),
             };
             let mut child = child.with_declared(below);
-            child.member |= declared;
+            child.contains_self |= declared;
             self.children.insert(step, child);
         }
         self
@@ -186,7 +186,7 @@ impl FieldSet {
         paths.extend(
             self.children
                 .iter()
-                .filter(|(_, c)| c.member)
+                .filter(|(_, c)| c.contains_self)
                 .map(|(step, _)| at(step)),
         );
         for (step, child) in self.children.iter().filter(|(_, c)| !c.children.is_empty()) {
@@ -197,7 +197,7 @@ impl FieldSet {
 
 /// The path element of a field. It avoids formatting macros, because it runs for every field of
 /// every write.
-pub(super) fn member_step(name: &str) -> String {
+pub(super) fn field_element(name: &str) -> String {
     ["f:", name].concat()
 }
 
@@ -268,7 +268,7 @@ mod tests {
         none.subtract_trees(&set(json!({"f:a": {}})));
         assert!(none.is_empty());
         assert_eq!(
-            FieldSet::of_members(&[&["a", "b"]]),
+            FieldSet::from_paths(&[&["a", "b"]]),
             set(json!({"f:a": {"f:b": {}}}))
         );
     }
@@ -281,7 +281,7 @@ mod tests {
                     .fold(&mut set, |at, n| {
                         at.children.entry(format!("f:{n}")).or_default()
                     })
-                    .member = true;
+                    .contains_self = true;
             }
             set
         })

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
 
-use super::fields::{FieldSet, member_step};
+use super::fields::{FieldSet, field_element};
 use super::items::{is_atomic_list, is_atomic_map, step};
 use crate::cursor::SchemaCursor;
 
@@ -17,10 +17,10 @@ pub(super) fn merge(
 ) -> Value {
     match (live, config) {
         (Some(Value::Object(live)), Value::Object(config)) if !is_atomic_map(cursor) => {
-            merge_members(cursor, live, config)
+            merge_fields(cursor, live, config)
         }
         (_, Value::Object(config)) if !is_atomic_map(cursor) => {
-            merge_members(cursor, &Map::new(), config)
+            merge_fields(cursor, &Map::new(), config)
         }
         (Some(Value::Object(live)), Value::Null) if !is_atomic_map(cursor) && !live.is_empty() => {
             Value::Object(live.clone())
@@ -39,7 +39,7 @@ pub(super) fn merge(
     }
 }
 
-fn merge_members(
+fn merge_fields(
     cursor: Option<SchemaCursor<'_>>,
     live: &Map<String, Value>,
     config: &Map<String, Value>,
@@ -53,7 +53,7 @@ fn merge_members(
     for (name, value) in config {
         merged.insert(
             name.clone(),
-            merge(cursor.and_then(|s| s.member(name)), live.get(name), value),
+            merge(cursor.and_then(|s| s.field(name)), live.get(name), value),
         );
     }
     Value::Object(merged)
@@ -140,12 +140,12 @@ pub(super) fn remove(cursor: Option<SchemaCursor<'_>>, value: &Value, fields: &F
         Value::Object(map) if !map.is_empty() => {
             let mut kept = Map::new();
             for (name, value) in map {
-                match fields.children.get(&member_step(name)) {
-                    Some(child) if child.member => {}
+                match fields.children.get(&field_element(name)) {
+                    Some(child) if child.contains_self => {}
                     Some(child) => {
                         kept.insert(
                             name.clone(),
-                            remove(cursor.and_then(|s| s.member(name)), value, child),
+                            remove(cursor.and_then(|s| s.field(name)), value, child),
                         );
                     }
                     None => {
@@ -166,7 +166,7 @@ pub(super) fn remove(cursor: Option<SchemaCursor<'_>>, value: &Value, fields: &F
             let mut kept = Vec::with_capacity(items.len());
             for item in items {
                 match step(list, item).ok().and_then(|s| fields.children.get(&s)) {
-                    Some(child) if child.member => {}
+                    Some(child) if child.contains_self => {}
                     Some(child) => kept.push(remove(list.items(), item, child)),
                     None => kept.push(item.clone()),
                 }
@@ -186,11 +186,11 @@ pub(super) fn drop_nulls(cursor: Option<SchemaCursor<'_>>, value: &mut Value) {
     match value {
         Value::Object(map) => {
             map.retain(|name, value| {
-                let cursor = cursor.and_then(|s| s.member(name));
+                let cursor = cursor.and_then(|s| s.field(name));
                 !value.is_null() || cursor.is_some_and(SchemaCursor::is_nullable)
             });
             for (name, value) in map {
-                drop_nulls(cursor.and_then(|s| s.member(name)), value);
+                drop_nulls(cursor.and_then(|s| s.field(name)), value);
             }
         }
         Value::Array(items) => items
@@ -202,7 +202,7 @@ pub(super) fn drop_nulls(cursor: Option<SchemaCursor<'_>>, value: &mut Value) {
 
 /// An empty object with the fields that are always encoded.
 pub(super) fn empty_object(cursor: SchemaCursor<'_>) -> Value {
-    let members = cursor.always_there().map(|(name, cursor, empty)| {
+    let fields = cursor.never_omitted_fields().map(|(name, cursor, empty)| {
         let value = if empty.is_object() {
             empty_object(cursor)
         } else {
@@ -210,7 +210,7 @@ pub(super) fn empty_object(cursor: SchemaCursor<'_>) -> Value {
         };
         (name.to_owned(), value)
     });
-    Value::Object(members.collect())
+    Value::Object(fields.collect())
 }
 
 #[cfg(test)]

@@ -175,7 +175,7 @@ fn subresources_have_separate_entries_and_reset_fields() {
     new["status"] = json!({"replicas": 1});
     new["spec"]["replicas"] = 5.into();
     new["metadata"]["managedFields"] = json!([]);
-    let ignored = FieldSet::of_members(&[&["spec"]]);
+    let ignored = FieldSet::from_paths(&[&["spec"]]);
     let got = written(
         Some(&live),
         &new,
@@ -329,7 +329,7 @@ fn conflicts_with_updates_name_the_version() {
     );
 
     unowned["status"] = json!({"replicas": 1});
-    let status = FieldSet::of_members(&[&["status"]]);
+    let status = FieldSet::from_paths(&[&["status"]]);
     let main = WriteContext {
         ignored: Some(&status),
         ..ctx("m1", T1)

@@ -40,13 +40,13 @@ pub fn merge_configuration(
 /// Collects the paths of atomic lists and objects.
 fn find_atomic(cursor: SchemaCursor<'_>, value: &Value, path: &str, found: &mut Vec<String>) {
     match value {
-        Value::Object(members) => {
+        Value::Object(fields) => {
             if cursor.is_atomic_map() {
                 found.push(path.to_owned());
             }
-            for (name, value) in members {
-                if let Some(member) = cursor.declared(name) {
-                    find_atomic(member, value, &format!("{path}.{name}"), found);
+            for (name, value) in fields {
+                if let Some(field_schema) = cursor.declared(name) {
+                    find_atomic(field_schema, value, &format!("{path}.{name}"), found);
                 }
             }
         }

@@ -14,13 +14,13 @@ pub struct ForeignApi {
 impl ForeignApi {
     /// The part of a document whose paths begin with `prefix`, such as `/apis/example.com/v1/`.
     pub fn new(mut document: Value, prefix: &str) -> ForeignApi {
-        let mut members = |key: &str| match document.get_mut(key).map(Value::take) {
-            Some(Value::Object(members)) => members,
+        let mut fields = |key: &str| match document.get_mut(key).map(Value::take) {
+            Some(Value::Object(fields)) => fields,
             _ => Map::new(),
         };
-        let (mut definitions, mut parameters) = (members("definitions"), members("parameters"));
+        let (mut definitions, mut parameters) = (fields("definitions"), fields("parameters"));
         let mut out = ForeignApi {
-            paths: members("paths"),
+            paths: fields("paths"),
             ..ForeignApi::default()
         };
         out.paths.retain(|path, _| path.starts_with(prefix));
@@ -44,11 +44,11 @@ impl ForeignApi {
 /// Collects the references in a value. The JSON parser's depth limit bounds the recursion.
 fn collect(value: &Value, references: &mut Vec<String>) {
     match value {
-        Value::Object(members) => {
-            if let Some(Value::String(reference)) = members.get("$ref") {
+        Value::Object(fields) => {
+            if let Some(Value::String(reference)) = fields.get("$ref") {
                 references.push(reference.clone());
             }
-            members.values().for_each(|v| collect(v, references));
+            fields.values().for_each(|v| collect(v, references));
         }
         Value::Array(items) => items.iter().for_each(|v| collect(v, references)),
         _ => {}

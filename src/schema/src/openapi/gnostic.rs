@@ -18,20 +18,25 @@ impl Message {
         self.0.extend_from_slice(bytes);
     }
 
-    fn text(&mut self, field: u32, v: &Value) {
-        if let Some(s) = v.as_str().filter(|s| !s.is_empty()) {
+    fn text(&mut self, field: u32, value: &Value) {
+        if let Some(s) = value.as_str().filter(|s| !s.is_empty()) {
             self.bytes(field, s.as_bytes());
         }
     }
 
-    fn texts(&mut self, field: u32, v: &Value) {
-        for s in v.as_array().into_iter().flatten().filter_map(Value::as_str) {
+    fn texts(&mut self, field: u32, value: &Value) {
+        for s in value
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+        {
             self.bytes(field, s.as_bytes());
         }
     }
 
-    fn boolean(&mut self, field: u32, v: &Value) {
-        if v.as_bool() == Some(true) {
+    fn boolean(&mut self, field: u32, value: &Value) {
+        if value.as_bool() == Some(true) {
             encode_key(field, WireType::Varint, &mut self.0);
             encode_varint(1, &mut self.0);
         }
@@ -50,8 +55,8 @@ impl Message {
     }
 
     /// Encodes the `x-` extensions. gnostic expects YAML, and JSON is valid YAML.
-    fn extensions(&mut self, field: u32, v: &Value) {
-        for (name, value) in v
+    fn extensions(&mut self, field: u32, json: &Value) {
+        for (name, value) in json
             .as_object()
             .into_iter()
             .flatten()
@@ -62,9 +67,9 @@ impl Message {
     }
 }
 
-fn any(v: &Value) -> Message {
+fn any(value: &Value) -> Message {
     let mut m = Message::default();
-    m.bytes(2, format!("{v}\n").as_bytes());
+    m.bytes(2, format!("{value}\n").as_bytes());
     m
 }
 
@@ -96,16 +101,16 @@ impl Document {
         self.paths.named(2, path, &path_item(item));
     }
 
-    pub(super) fn definition(&mut self, name: &str, v: &Value) {
-        self.definitions.named(1, name, &schema(v));
+    pub(super) fn definition(&mut self, name: &str, value: &Value) {
+        self.definitions.named(1, name, &schema(value));
     }
 
-    pub(super) fn parameter(&mut self, name: &str, v: &Value) {
-        self.parameters.named(1, name, &parameter(v));
+    pub(super) fn parameter(&mut self, name: &str, value: &Value) {
+        self.parameters.named(1, name, &parameter(value));
     }
 
     /// The encoded document, with one security scheme.
-    pub(super) fn finish(mut self, scheme: &str, v: &Value) -> Vec<u8> {
+    pub(super) fn finish(mut self, scheme: &str, value: &Value) -> Vec<u8> {
         self.out.message(8, &self.paths);
         self.out.message(9, &self.definitions);
         self.out.message(10, &self.parameters);
@@ -114,7 +119,7 @@ impl Document {
         self.out.message(12, &requirement);
         let mut key = Message::default();
         for (field, name) in [(1, "type"), (2, "name"), (3, "in"), (4, "description")] {
-            key.text(field, &v[name]);
+            key.text(field, &value[name]);
         }
         let mut item = Message::default();
         item.message(2, &key);
@@ -125,7 +130,7 @@ impl Document {
     }
 }
 
-fn path_item(v: &Value) -> Message {
+fn path_item(value: &Value) -> Message {
     let mut m = Message::default();
     let methods = [
         (2, "get"),
@@ -137,28 +142,28 @@ fn path_item(v: &Value) -> Message {
         (8, "patch"),
     ];
     for (field, method) in methods {
-        if let Some(o) = v.get(method) {
+        if let Some(o) = value.get(method) {
             m.message(field, &operation(o));
         }
     }
-    for p in v["parameters"].as_array().into_iter().flatten() {
+    for p in value["parameters"].as_array().into_iter().flatten() {
         m.message(9, &parameters_item(p));
     }
     m
 }
 
-fn operation(v: &Value) -> Message {
+fn operation(json: &Value) -> Message {
     let mut m = Message::default();
-    m.texts(1, &v["tags"]);
-    m.text(3, &v["description"]);
-    m.text(5, &v["operationId"]);
-    m.texts(6, &v["produces"]);
-    m.texts(7, &v["consumes"]);
-    for p in v["parameters"].as_array().into_iter().flatten() {
+    m.texts(1, &json["tags"]);
+    m.text(3, &json["description"]);
+    m.text(5, &json["operationId"]);
+    m.texts(6, &json["produces"]);
+    m.texts(7, &json["consumes"]);
+    for p in json["parameters"].as_array().into_iter().flatten() {
         m.message(8, &parameters_item(p));
     }
     let mut responses = Message::default();
-    for (code, r) in v["responses"].as_object().into_iter().flatten() {
+    for (code, r) in json["responses"].as_object().into_iter().flatten() {
         let mut response = Message::default();
         response.text(1, &r["description"]);
         if let Some(s) = r.get("schema") {
@@ -171,88 +176,88 @@ fn operation(v: &Value) -> Message {
         responses.named(1, code, &value);
     }
     m.message(9, &responses);
-    m.texts(10, &v["schemes"]);
-    m.extensions(13, v);
+    m.texts(10, &json["schemes"]);
+    m.extensions(13, json);
     m
 }
 
-fn parameters_item(v: &Value) -> Message {
+fn parameters_item(value: &Value) -> Message {
     let mut m = Message::default();
-    if v.get("$ref").is_some() {
+    if value.get("$ref").is_some() {
         let mut reference = Message::default();
-        reference.text(1, &v["$ref"]);
+        reference.text(1, &value["$ref"]);
         m.message(2, &reference);
     } else {
-        m.message(1, &parameter(v));
+        m.message(1, &parameter(value));
     }
     m
 }
 
-fn parameter(v: &Value) -> Message {
+fn parameter(value: &Value) -> Message {
     let mut m = Message::default();
     let mut inner = Message::default();
-    let place = v["in"].as_str().unwrap_or_default();
+    let place = value["in"].as_str().unwrap_or_default();
     if place == "body" {
-        inner.text(1, &v["description"]);
-        inner.text(2, &v["name"]);
-        inner.text(3, &v["in"]);
-        inner.boolean(4, &v["required"]);
-        inner.message(5, &schema(&v["schema"]));
+        inner.text(1, &value["description"]);
+        inner.text(2, &value["name"]);
+        inner.text(3, &value["in"]);
+        inner.boolean(4, &value["required"]);
+        inner.message(5, &schema(&value["schema"]));
         m.message(1, &inner);
         return m;
     }
-    inner.boolean(1, &v["required"]);
-    inner.text(2, &v["in"]);
-    inner.text(3, &v["description"]);
-    inner.text(4, &v["name"]);
+    inner.boolean(1, &value["required"]);
+    inner.text(2, &value["in"]);
+    inner.text(3, &value["description"]);
+    inner.text(4, &value["name"]);
     // Query parameters have `allow_empty_value` as field 5, which shifts the following numbers.
     let (field, ty, unique) = if place == "path" {
         (4, 5, 19)
     } else {
         (3, 6, 20)
     };
-    inner.text(ty, &v["type"]);
-    inner.boolean(unique, &v["uniqueItems"]);
+    inner.text(ty, &value["type"]);
+    inner.boolean(unique, &value["uniqueItems"]);
     let mut non_body = Message::default();
     non_body.message(field, &inner);
     m.message(2, &non_body);
     m
 }
 
-fn schema(v: &Value) -> Message {
+fn schema(json: &Value) -> Message {
     let mut m = Message::default();
-    m.text(1, &v["$ref"]);
-    m.text(2, &v["format"]);
-    m.text(4, &v["description"]);
-    if let Some(default) = v.get("default") {
+    m.text(1, &json["$ref"]);
+    m.text(2, &json["format"]);
+    m.text(4, &json["description"]);
+    if let Some(default) = json.get("default") {
         m.message(5, &any(default));
     }
-    m.texts(19, &v["required"]);
-    for value in v["enum"].as_array().into_iter().flatten() {
+    m.texts(19, &json["required"]);
+    for value in json["enum"].as_array().into_iter().flatten() {
         m.message(20, &any(value));
     }
-    if let Some(additional) = v.get("additionalProperties") {
+    if let Some(additional) = json.get("additionalProperties") {
         let mut item = Message::default();
         item.message(1, &schema(additional));
         m.message(21, &item);
     }
-    if v.get("type").is_some() {
+    if json.get("type").is_some() {
         let mut item = Message::default();
-        item.text(1, &v["type"]);
+        item.text(1, &json["type"]);
         m.message(22, &item);
     }
-    if let Some(items) = v.get("items") {
+    if let Some(items) = json.get("items") {
         let mut item = Message::default();
         item.message(1, &schema(items));
         m.message(23, &item);
     }
-    if let Some(properties) = v["properties"].as_object() {
+    if let Some(properties) = json["properties"].as_object() {
         let mut all = Message::default();
         for (name, p) in properties {
             all.named(1, name, &schema(p));
         }
         m.message(25, &all);
     }
-    m.extensions(31, v);
+    m.extensions(31, json);
     m
 }

@@ -21,7 +21,7 @@ pub(super) enum Body {
 
 /// The response of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Answer {
+pub(super) enum Response {
     /// An object of this definition.
     Object(String),
     /// A list that can be watched.
@@ -48,7 +48,7 @@ pub(super) struct Operation {
     pub(super) gvk: Option<GroupVersionKind>,
     pub(super) parameters: Vec<Parameter>,
     pub(super) body: Option<Body>,
-    pub(super) answer: Answer,
+    pub(super) answer: Response,
     /// The status codes of successful responses.
     pub(super) codes: &'static [u16],
 }
@@ -68,7 +68,7 @@ const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 const OK: &[u16] = &[200];
 
 /// The operations of a group and version.
-pub(super) fn of_group_version(api: &ServedApi<'_>, group: &str, version: &str) -> Paths {
+pub(super) fn group_version_paths(api: &ServedApi<'_>, group: &str, version: &str) -> Paths {
     let mut paths = Paths::new();
     for r in api
         .resources
@@ -83,7 +83,7 @@ pub(super) fn of_group_version(api: &ServedApi<'_>, group: &str, version: &str) 
         } else {
             format!("/apis/{group}/{version}/")
         };
-        let id = format!("get{}APIResources", camel(group, version));
+        let id = format!("get{}APIResources", camel_case(group, version));
         let list = format!("{META}.APIResourceList");
         paths.insert(
             base,
@@ -91,7 +91,7 @@ pub(super) fn of_group_version(api: &ServedApi<'_>, group: &str, version: &str) 
                 id,
                 tag(group, version),
                 "get available resources",
-                Answer::Object(list),
+                Response::Object(list),
             ),
         );
     }
@@ -99,7 +99,7 @@ pub(super) fn of_group_version(api: &ServedApi<'_>, group: &str, version: &str) 
 }
 
 /// The operations in the named document that do not belong to a resource, such as discovery.
-pub(super) fn of_machinery(api: &ServedApi<'_>, name: &str) -> Paths {
+pub(super) fn non_resource_paths(api: &ServedApi<'_>, name: &str) -> Paths {
     let one = |id: &str, tag: &str, description: &str, answer| {
         Paths::from([(
             format!("/{name}/"),
@@ -120,7 +120,7 @@ pub(super) fn of_machinery(api: &ServedApi<'_>, name: &str) -> Paths {
             object("APIGroupList"),
         ),
         "version" => {
-            let info = Answer::Object("io.k8s.apimachinery.pkg.version.Info".into());
+            let info = Response::Object("io.k8s.apimachinery.pkg.version.Info".into());
             one(
                 "getCodeVersion",
                 "version",
@@ -132,17 +132,17 @@ pub(super) fn of_machinery(api: &ServedApi<'_>, name: &str) -> Paths {
             "getServiceAccountIssuerOpenIDConfiguration",
             "WellKnown",
             "get service account issuer OpenID configuration, also known as the 'OIDC discovery doc'",
-            Answer::Plain,
+            Response::Plain,
         ),
         "openid/v1/jwks" => one(
             "getServiceAccountIssuerOpenIDKeyset",
             "openid",
             "get service account issuer OpenID JSON Web Key Set (contains public token verification keys)",
-            Answer::Plain,
+            Response::Plain,
         ),
         _ => match name.strip_prefix("apis/") {
             Some(group) if api.resources.iter().any(|r| r.group == group) => {
-                let id = format!("get{}APIGroup", camel(group, ""));
+                let id = format!("get{}APIGroup", camel_case(group, ""));
                 let tag = tag(group, "");
                 let tag = tag.trim_end_matches('_');
                 one(&id, tag, "get information of a group", object("APIGroup"))
@@ -152,11 +152,11 @@ pub(super) fn of_machinery(api: &ServedApi<'_>, name: &str) -> Paths {
     }
 }
 
-fn object(kind: &str) -> Answer {
-    Answer::Object(format!("{META}.{kind}"))
+fn object(kind: &str) -> Response {
+    Response::Object(format!("{META}.{kind}"))
 }
 
-fn discovery(id: String, tag: String, description: &str, answer: Answer) -> PathItem {
+fn discovery(id: String, tag: String, description: &str, answer: Response) -> PathItem {
     let operation = Operation {
         method: "get",
         id,
@@ -176,7 +176,7 @@ fn discovery(id: String, tag: String, description: &str, answer: Answer) -> Path
 }
 
 /// `RbacAuthorizationV1` for group `rbac.authorization.k8s.io`.
-fn camel(group: &str, version: &str) -> String {
+fn camel_case(group: &str, version: &str) -> String {
     let group = if group.is_empty() {
         "core"
     } else {
@@ -199,8 +199,8 @@ fn tag(group: &str, version: &str) -> String {
     format!("{}_{version}", words.concat())
 }
 
-fn title(s: &str) -> String {
-    let mut c = s.chars();
+fn title(text: &str) -> String {
+    let mut c = text.chars();
     c.next()
         .map_or_else(String::new, |first| first.to_uppercase().chain(c).collect())
 }

@@ -56,31 +56,31 @@ pub(super) fn definition_to_version_2(definition: &Value) -> Value {
         return to_version_2(definition);
     }
     // If any property were listed, kubectl would refuse all other fields.
-    let members = definition.as_object().into_iter().flatten();
-    let kept = members.filter(|(name, _)| {
+    let fields = definition.as_object().into_iter().flatten();
+    let kept = fields.filter(|(name, _)| {
         let name = name.as_str();
         name == "type" || name.starts_with("x-kubernetes-") && name != PRESERVES
     });
     Value::Object(kept.map(|(k, v)| (k.clone(), v.clone())).collect())
 }
 
-fn is_true(schema: &Value, member: &str) -> bool {
-    schema.get(member) == Some(&Value::Bool(true))
+fn is_true(schema: &Value, keyword: &str) -> bool {
+    schema.get(keyword) == Some(&Value::Bool(true))
 }
 
 /// Removes from a v3 schema the keywords that v2 or kubectl do not support. Clients then validate
 /// less.
 fn to_version_2(schema: &Value) -> Value {
     match schema {
-        Value::Object(members) => {
-            if members.get("nullable") == Some(&Value::Bool(true)) {
-                let kept = members.get("description").cloned();
+        Value::Object(entries) => {
+            if entries.get("nullable") == Some(&Value::Bool(true)) {
+                let kept = entries.get("description").cloned();
                 let kept = kept.map(|d| ("description".to_owned(), d));
                 return Value::Object(kept.into_iter().collect());
             }
-            let reference = members.get("allOf").and_then(|all| all.get(0)?.get("$ref"));
+            let reference = entries.get("allOf").and_then(|all| all.get(0)?.get("$ref"));
             let mut out = Map::new();
-            if let Some(Value::String(at)) = reference.or(members.get("$ref")) {
+            if let Some(Value::String(at)) = reference.or(entries.get("$ref")) {
                 let at = at.replace("#/components/schemas/", "#/definitions/");
                 out.insert("$ref".into(), at.into());
             }
@@ -91,14 +91,14 @@ fn to_version_2(schema: &Value) -> Value {
             if preserves {
                 unknown.extend(["properties", "items"]);
             }
-            if match members.get("type").and_then(Value::as_str) {
+            if match entries.get("type").and_then(Value::as_str) {
                 Some("object") => preserves,
-                Some("array") => preserves || !members.contains_key("items"),
+                Some("array") => preserves || !entries.contains_key("items"),
                 _ => false,
             } {
                 unknown.push("type");
             }
-            for (name, value) in members {
+            for (name, value) in entries {
                 if unknown.contains(&name.as_str()) {
                     continue;
                 }
@@ -108,7 +108,7 @@ fn to_version_2(schema: &Value) -> Value {
                     out.insert(name.clone(), Value::Object(all.collect()));
                 } else if name == "required" {
                     let is_nullable = |field: &Value| {
-                        let property = members.get("properties")?.get(field.as_str()?)?;
+                        let property = entries.get("properties")?.get(field.as_str()?)?;
                         Some(is_true(property, "nullable"))
                     };
                     let fields = value.as_array().into_iter().flatten();
@@ -139,11 +139,11 @@ pub(super) fn closure(roots: BTreeSet<String>) -> BTreeMap<&'static str, &'stati
     all
 }
 
-fn visit(d: &'static Definition, all: &mut BTreeMap<&'static str, &'static Definition>) {
-    if all.insert(d.name, d).is_some() {
+fn visit(definition: &'static Definition, all: &mut BTreeMap<&'static str, &'static Definition>) {
+    if all.insert(definition.name, definition).is_some() {
         return;
     }
-    let schema = d.schema();
+    let schema = definition.schema();
     if schema.ty == Type::PropsOr {
         // OpenAPI documents these types as arbitrary values.
         return;
@@ -262,17 +262,17 @@ fn schema_ref(n: &SchemaRef, values: &[Text], version: Version) -> Value {
 }
 
 /// A schema without its description; `values` are the enum values of its scalars.
-fn inline(s: &Schema, values: &[Text], version: Version) -> Map<String, Value> {
+fn inline(schema: &Schema, values: &[Text], version: Version) -> Map<String, Value> {
     let mut out = Map::new();
     let mut put = |k: &str, v: Value| out.insert(k.to_owned(), v);
-    let (ty, format) = names(s.ty, version);
+    let (ty, format) = names(schema.ty, version);
     if !ty.is_empty() {
         put("type", ty.into());
     }
     if !format.is_empty() {
         put("format", format.into());
     }
-    match (s.ty, version) {
+    match (schema.ty, version) {
         (Type::Quantity, Version::V3) => {
             put("oneOf", json!([{"type": "string"}, {"type": "number"}]));
         }
@@ -281,8 +281,8 @@ fn inline(s: &Schema, values: &[Text], version: Version) -> Map<String, Value> {
         }
         _ => {}
     }
-    if s.ty == Type::Struct {
-        let mut required: Vec<(u16, &Text)> = s
+    if schema.ty == Type::Struct {
+        let mut required: Vec<(u16, &Text)> = schema
             .properties
             .iter()
             .filter_map(|p| Some((p.required?, &p.name)))
@@ -294,7 +294,7 @@ fn inline(s: &Schema, values: &[Text], version: Version) -> Map<String, Value> {
                 required.into_iter().map(|(_, name)| text(name)).collect(),
             );
         }
-        let properties = s
+        let properties = schema
             .properties
             .iter()
             .map(|p| (p.name.to_string(), property(p, version)));
@@ -303,26 +303,29 @@ fn inline(s: &Schema, values: &[Text], version: Version) -> Map<String, Value> {
             put("properties", Value::Object(properties));
         }
     }
-    if let (Type::Map, Some(member)) = (s.ty, &s.additional) {
-        put("additionalProperties", schema_ref(member, values, version));
-    } else if let Some(item) = &s.items {
+    if let (Type::Map, Some(field_schema)) = (schema.ty, &schema.additional) {
+        put(
+            "additionalProperties",
+            schema_ref(field_schema, values, version),
+        );
+    } else if let Some(item) = &schema.items {
         put("items", schema_ref(item, values, version));
     } else if !values.is_empty() {
         put("enum", values.iter().map(text).collect());
     }
-    match s.list_type {
+    match schema.list_type {
         ListType::Unset => None,
         ListType::Atomic => put("x-kubernetes-list-type", "atomic".into()),
         ListType::Set => put("x-kubernetes-list-type", "set".into()),
         ListType::Map => {
             put(
                 "x-kubernetes-list-map-keys",
-                s.list_map_keys.iter().map(text).collect(),
+                schema.list_map_keys.iter().map(text).collect(),
             );
             put("x-kubernetes-list-type", "map".into())
         }
     };
-    if let Some(t) = map_type(s.map_type) {
+    if let Some(t) = map_type(schema.map_type) {
         put("x-kubernetes-map-type", t.into());
     }
     out
@@ -356,36 +359,36 @@ fn map_type(t: MapType) -> Option<&'static str> {
     }
 }
 
-fn property(p: &Property, version: Version) -> Value {
-    let mut out = match &p.schema {
+fn property(prop: &Property, version: Version) -> Value {
+    let mut out = match &prop.schema {
         // OpenAPI v3 allows no other keywords beside a reference.
         SchemaRef::Named(d) if version == Version::V3 => {
             Map::from_iter([("allOf".to_owned(), json!([version.reference(d.name)]))])
         }
-        n => match schema_ref(n, &p.values, version) {
+        n => match schema_ref(n, &prop.values, version) {
             Value::Object(map) => map,
             other => unreachable!("a schema is an object: {other}"),
         },
     };
     let mut put = |k: &str, v: Value| out.insert(k.to_owned(), v);
-    if !p.description.is_empty() {
-        put("description", text(&p.description));
+    if !prop.description.is_empty() {
+        put("description", text(&prop.description));
     }
     // Upstream publishes OpenAPI v2 without defaults.
-    if let (Some(default), Version::V3) = (&p.default, version) {
+    if let (Some(default), Version::V3) = (&prop.default, version) {
         put("default", default.clone());
     }
-    if let Some(t) = map_type(p.map_type) {
+    if let Some(t) = map_type(prop.map_type) {
         put("x-kubernetes-map-type", t.into());
     }
-    if let Some(strategy) = strategy(p.patch_strategy) {
+    if let Some(strategy) = strategy(prop.patch_strategy) {
         put("x-kubernetes-patch-strategy", strategy.into());
     }
-    if !p.patch_merge_key.is_empty() {
-        put("x-kubernetes-patch-merge-key", text(&p.patch_merge_key));
+    if !prop.patch_merge_key.is_empty() {
+        put("x-kubernetes-patch-merge-key", text(&prop.patch_merge_key));
     }
     // A reference without other keywords needs no `allOf`.
-    if let (SchemaRef::Named(d), 1) = (&p.schema, out.len()) {
+    if let (SchemaRef::Named(d), 1) = (&prop.schema, out.len()) {
         return version.reference(d.name);
     }
     Value::Object(out)

@@ -48,8 +48,8 @@ fn every_name_has_a_document_with_valid_references() {
     assert!(api.v3("nothing").is_none());
 }
 
-fn collect(v: &Value, all: &mut BTreeSet<String>) {
-    match v {
+fn collect(value: &Value, all: &mut BTreeSet<String>) {
+    match value {
         Value::Object(map) => {
             // A property may have the name `$ref`, too.
             if let Some(Value::String(r)) = map.get("$ref") {

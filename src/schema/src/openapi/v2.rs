@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
 
-use super::operations::{self, Answer, Body, Operation, PathItem, Paths};
+use super::operations::{self, Body, Operation, PathItem, Paths, Response};
 use super::parameters::Parameter;
 use super::schemas::{self, Version};
 use super::v3::{extensions, patch_types, phrase, roots};
-use super::{ForeignApi, Members, ServedApi, bearer_token, gnostic, info};
+use super::{ForeignApi, JsonObjectWriter, ServedApi, bearer_token, gnostic, info};
 
 const OBJECTS: &[&str] = &[
     "application/json",
@@ -25,10 +25,10 @@ const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 fn paths(api: &ServedApi<'_>) -> Paths {
     let mut all = Paths::new();
     for name in api.v3_names() {
-        all.extend(operations::of_machinery(api, &name));
+        all.extend(operations::non_resource_paths(api, &name));
     }
     for (group, version) in api.group_versions() {
-        all.extend(operations::of_group_version(api, group, version));
+        all.extend(operations::group_version_paths(api, group, version));
     }
     all
 }
@@ -44,51 +44,51 @@ fn shared(paths: &Paths) -> BTreeMap<String, Parameter> {
 }
 
 /// The key of a shared parameter. The name `path` is used for both a path and a query parameter.
-fn key(p: &Parameter) -> String {
-    if p.in_path {
-        format!("{}-in-path", p.name)
+fn key(parameter: &Parameter) -> String {
+    if parameter.in_path {
+        format!("{}-in-path", parameter.name)
     } else {
-        p.name.to_owned()
+        parameter.name.to_owned()
     }
 }
 
 /// The document as JSON.
 pub(super) fn json(api: &ServedApi<'_>, others: &[Arc<ForeignApi>]) -> Vec<u8> {
     let paths = paths(api);
-    let mut out = Members::new();
-    out.object("definitions", |members| {
+    let mut out = JsonObjectWriter::new();
+    out.object("definitions", |writer| {
         let mut known = BTreeSet::new();
         definitions(api, &paths, |name, v| {
-            members.add(name, &v);
+            writer.add(name, &v);
             known.insert(name.to_owned());
         });
         foreign(
             others,
             |o| &o.definitions,
             known,
-            |name, v| members.add(name, v),
+            |name, v| writer.add(name, v),
         );
     });
     out.add("info", &info(api));
-    out.object("parameters", |members| {
+    out.object("parameters", |writer| {
         let shared = shared(&paths);
         for (key, p) in &shared {
-            members.add(key, &parameter(p));
+            writer.add(key, &parameter(p));
         }
         let known = shared.into_keys().collect();
         foreign(
             others,
             |o| &o.parameters,
             known,
-            |name, v| members.add(name, v),
+            |name, v| writer.add(name, v),
         );
     });
-    out.object("paths", |members| {
+    out.object("paths", |writer| {
         for (path, item) in &paths {
-            members.add(path, &path_item(item));
+            writer.add(path, &path_item(item));
         }
         let known = paths.keys().cloned().collect();
-        foreign(others, |o| &o.paths, known, |path, v| members.add(path, v));
+        foreign(others, |o| &o.paths, known, |path, v| writer.add(path, v));
     });
     out.add("security", &json!([{"BearerToken": []}]));
     out.add(
@@ -167,17 +167,17 @@ fn definitions(api: &ServedApi<'_>, paths: &Paths, mut add: impl FnMut(&str, Val
     }
 }
 
-fn parameter(p: &Parameter) -> Value {
-    let place = if p.in_path { "path" } else { "query" };
-    let mut v = json!({"name": p.name, "in": place, "description": p.description, "type": p.ty, "uniqueItems": true});
-    if p.in_path {
+fn parameter(param: &Parameter) -> Value {
+    let place = if param.in_path { "path" } else { "query" };
+    let mut v = json!({"name": param.name, "in": place, "description": param.description, "type": param.ty, "uniqueItems": true});
+    if param.in_path {
         v["required"] = true.into();
     }
     v
 }
 
-fn reference(p: &Parameter) -> Value {
-    json!({"$ref": format!("#/parameters/{}", key(p))})
+fn reference(parameter: &Parameter) -> Value {
+    json!({"$ref": format!("#/parameters/{}", key(parameter))})
 }
 
 fn path_item(item: &PathItem) -> Value {
@@ -194,18 +194,18 @@ fn path_item(item: &PathItem) -> Value {
     Value::Object(out)
 }
 
-fn operation(o: &Operation) -> Value {
-    let (schema, produces): (Value, Vec<&str>) = match &o.answer {
-        Answer::Object(name) => (Version::V2.reference(name), OBJECTS.to_vec()),
-        Answer::List(name) => (
+fn operation(op: &Operation) -> Value {
+    let (schema, produces): (Value, Vec<&str>) = match &op.answer {
+        Response::Object(name) => (Version::V2.reference(name), OBJECTS.to_vec()),
+        Response::List(name) => (
             Version::V2.reference(name),
             OBJECTS.iter().chain(STREAMS).copied().collect(),
         ),
-        Answer::Text => (json!({"type": "string"}), vec!["text/plain"]),
-        Answer::Stream => (json!({"type": "string"}), vec!["*/*"]),
-        Answer::Plain => (json!({"type": "string"}), vec!["application/json"]),
+        Response::Text => (json!({"type": "string"}), vec!["text/plain"]),
+        Response::Stream => (json!({"type": "string"}), vec!["*/*"]),
+        Response::Plain => (json!({"type": "string"}), vec!["application/json"]),
     };
-    let mut responses: Map<String, Value> = o
+    let mut responses: Map<String, Value> = op
         .codes
         .iter()
         .map(|code| {
@@ -225,23 +225,23 @@ fn operation(o: &Operation) -> Value {
     };
     let mut parameters = Vec::new();
     let mut consumes: &[&str] = &["*/*"];
-    match &o.body {
+    match &op.body {
         Some(Body::Required(name)) => parameters.push(body(name, true)),
         Some(Body::Optional(name)) => parameters.push(body(name, false)),
         Some(Body::Patch) => {
             parameters.push(body(PATCH, true));
-            consumes = patch_types(o);
+            consumes = patch_types(op);
         }
         None => {}
     }
-    parameters.extend(o.parameters.iter().map(reference));
+    parameters.extend(op.parameters.iter().map(reference));
     let mut v = json!({
-        "operationId": o.id, "tags": [o.tag], "description": o.description, "responses": responses,
+        "operationId": op.id, "tags": [op.tag], "description": op.description, "responses": responses,
         "schemes": ["https"], "consumes": consumes, "produces": produces,
     });
     if !parameters.is_empty() {
         v["parameters"] = parameters.into();
     }
-    extensions(o, &mut v);
+    extensions(op, &mut v);
     v
 }

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use super::operations::{Answer, Body, Operation, PathItem, Paths};
+use super::operations::{Body, Operation, PathItem, Paths, Response};
 use super::parameters::Parameter;
 use super::schemas::{self, Version};
-use super::{Members, ServedApi, bearer_token, info};
+use super::{JsonObjectWriter, ServedApi, bearer_token, info};
 use crate::builtin::is_built_in_group;
 
 const OBJECTS: &[&str] = &[
@@ -34,8 +34,8 @@ const CUSTOM_PATCHES: &[&str] = &[
 const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 
 /// The types of patches that the operation takes.
-pub(super) fn patch_types(o: &Operation) -> &'static [&'static str] {
-    match &o.gvk {
+pub(super) fn patch_types(operation: &Operation) -> &'static [&'static str] {
+    match &operation.gvk {
         Some(gvk) if !is_built_in_group(&gvk.group) => CUSTOM_PATCHES,
         _ => PATCHES,
     }
@@ -43,17 +43,17 @@ pub(super) fn patch_types(o: &Operation) -> &'static [&'static str] {
 
 /// The document of these operations.
 pub(super) fn document(api: &ServedApi<'_>, paths: &Paths) -> Vec<u8> {
-    let mut out = Members::new();
+    let mut out = JsonObjectWriter::new();
     out.object("components", |components| {
-        components.object("schemas", |members| {
+        components.object("schemas", |writer| {
             let kinds = schemas::kinds(api);
             let (roots, custom) = schemas::split_custom(api, roots(paths));
             for (name, schema) in custom {
-                members.add(name, schema);
+                writer.add(name, schema);
             }
             for (name, d) in schemas::closure(roots) {
                 let gvks = kinds.get(name).map_or(&[][..], Vec::as_slice);
-                members.add(
+                writer.add(
                     name,
                     &schemas::definition(name, d.schema(), gvks, Version::V3),
                 );
@@ -63,9 +63,9 @@ pub(super) fn document(api: &ServedApi<'_>, paths: &Paths) -> Vec<u8> {
     });
     out.add("info", &info(api));
     out.add("openapi", &"3.0.0".into());
-    out.object("paths", |members| {
+    out.object("paths", |writer| {
         for (path, item) in paths {
-            members.add(path, &path_item(item));
+            writer.add(path, &path_item(item));
         }
     });
     out.finish()
@@ -76,8 +76,8 @@ pub(super) fn roots(paths: &Paths) -> BTreeSet<String> {
     let mut all = BTreeSet::new();
     for o in paths.values().flat_map(|i| &i.operations) {
         match &o.answer {
-            Answer::Object(name) | Answer::List(name) => all.insert(name.clone()),
-            Answer::Text | Answer::Stream | Answer::Plain => false,
+            Response::Object(name) | Response::List(name) => all.insert(name.clone()),
+            Response::Text | Response::Stream | Response::Plain => false,
         };
         match &o.body {
             Some(Body::Required(name) | Body::Optional(name)) => all.insert(name.clone()),
@@ -102,12 +102,12 @@ fn path_item(item: &PathItem) -> Value {
     Value::Object(out)
 }
 
-fn parameter(p: &Parameter) -> Value {
-    let place = if p.in_path { "path" } else { "query" };
+fn parameter(param: &Parameter) -> Value {
+    let place = if param.in_path { "path" } else { "query" };
     let mut v = json!({
-        "name": p.name, "in": place, "description": p.description, "schema": {"type": p.ty, "uniqueItems": true},
+        "name": param.name, "in": place, "description": param.description, "schema": {"type": param.ty, "uniqueItems": true},
     });
-    if p.in_path {
+    if param.in_path {
         v["required"] = true.into();
     }
     v
@@ -120,18 +120,18 @@ fn content(types: &[&str], schema: &Value) -> Value {
         .collect()
 }
 
-fn operation(o: &Operation) -> Value {
-    let answer = match &o.answer {
-        Answer::Object(name) => content(OBJECTS, &Version::V3.reference(name)),
-        Answer::List(name) => {
+fn operation(op: &Operation) -> Value {
+    let answer = match &op.answer {
+        Response::Object(name) => content(OBJECTS, &Version::V3.reference(name)),
+        Response::List(name) => {
             let all: Vec<&str> = OBJECTS.iter().chain(STREAMS).copied().collect();
             content(&all, &Version::V3.reference(name))
         }
-        Answer::Text => content(&["text/plain"], &json!({"type": "string"})),
-        Answer::Stream => content(&["*/*"], &json!({"type": "string"})),
-        Answer::Plain => content(&["application/json"], &json!({"type": "string"})),
+        Response::Text => content(&["text/plain"], &json!({"type": "string"})),
+        Response::Stream => content(&["*/*"], &json!({"type": "string"})),
+        Response::Plain => content(&["application/json"], &json!({"type": "string"})),
     };
-    let mut responses: Map<String, Value> = o
+    let mut responses: Map<String, Value> = op
         .codes
         .iter()
         .map(|code| {
@@ -143,12 +143,12 @@ fn operation(o: &Operation) -> Value {
         .collect();
     responses.insert("401".into(), json!({"description": phrase(401)}));
     let mut v = json!({
-        "operationId": o.id, "tags": [o.tag], "description": o.description, "responses": responses,
+        "operationId": op.id, "tags": [op.tag], "description": op.description, "responses": responses,
     });
-    if !o.parameters.is_empty() {
-        v["parameters"] = o.parameters.iter().map(parameter).collect();
+    if !op.parameters.is_empty() {
+        v["parameters"] = op.parameters.iter().map(parameter).collect();
     }
-    match &o.body {
+    match &op.body {
         Some(Body::Required(name)) => {
             let content = content(&["*/*"], &Version::V3.reference(name));
             v["requestBody"] = json!({"required": true, "content": content});
@@ -157,22 +157,22 @@ fn operation(o: &Operation) -> Value {
             v["requestBody"] = json!({"content": content(&["*/*"], &Version::V3.reference(name))});
         }
         Some(Body::Patch) => {
-            let content = content(patch_types(o), &Version::V3.reference(PATCH));
+            let content = content(patch_types(op), &Version::V3.reference(PATCH));
             v["requestBody"] = json!({"required": true, "content": content});
         }
         None => {}
     }
-    extensions(o, &mut v);
+    extensions(op, &mut v);
     v
 }
 
 /// The extensions of an operation, the same in both versions.
-pub(super) fn extensions(o: &Operation, v: &mut Value) {
-    if !o.action.is_empty() {
-        v["x-kubernetes-action"] = o.action.into();
+pub(super) fn extensions(operation: &Operation, value: &mut Value) {
+    if !operation.action.is_empty() {
+        value["x-kubernetes-action"] = operation.action.into();
     }
-    if let Some(gvk) = &o.gvk {
-        v["x-kubernetes-group-version-kind"] = gvk.to_value();
+    if let Some(gvk) = &operation.gvk {
+        value["x-kubernetes-group-version-kind"] = gvk.to_value();
     }
 }
 

@@ -10,7 +10,7 @@ use crate::budget::Budget;
 use crate::json::type_name;
 
 /// The known fields of an operation.
-const MEMBERS: [&str; 4] = ["op", "from", "path", "value"];
+const KNOWN_FIELDS: [&str; 4] = ["op", "from", "path", "value"];
 
 /// A parsed patch.
 #[derive(Debug)]
@@ -52,7 +52,7 @@ pub fn parse_patch(body: &[u8]) -> Result<JsonPatch, PatchError> {
             )));
         };
         for (name, value) in &operation {
-            if !MEMBERS.contains(&name.as_str()) {
+            if !KNOWN_FIELDS.contains(&name.as_str()) {
                 patch
                     .warnings
                     .push(format!("json patch unknown field \"[{i}].{name}\""));
@@ -97,7 +97,7 @@ impl PatchBudget {
         let last = lengths.pop().unwrap_or_default();
         let entered = lengths.iter().try_for_each(|n| self.values.enter(*n));
         let placed = entered.and_then(|()| self.values.copy(last, value));
-        placed.map_err(|e| too_much(operation, &e))?;
+        placed.map_err(|e| limit_exceeded(operation, &e))?;
         lengths.iter().for_each(|n| self.values.leave(*n));
         Ok(())
     }
@@ -106,13 +106,13 @@ impl PatchBudget {
     fn shift(&mut self, operation: &str, items: usize) -> Result<(), PatchError> {
         self.shifts += items;
         if self.shifts > JSON_PATCH_SHIFTS_MAX {
-            return Err(too_much(operation, &"the lists are too long"));
+            return Err(limit_exceeded(operation, &"the lists are too long"));
         }
         Ok(())
     }
 }
 
-fn too_much(operation: &str, why: &dyn std::fmt::Display) -> PatchError {
+fn limit_exceeded(operation: &str, why: &dyn std::fmt::Display) -> PatchError {
     PatchError::DoesNotApply(format!("{operation} operation does not apply: {why}"))
 }
 

@@ -126,11 +126,11 @@ fn merge_map(
         }
         let Some(current) = original.get_mut(name) else {
             if list_to_delete_from.is_none() {
-                take_over(&mut original, key, value);
+                set_from_patch(&mut original, key, value);
             }
             continue;
         };
-        let cursor = cursor.and_then(|s| s.member(name));
+        let cursor = cursor.and_then(|s| s.field(name));
         match (std::mem::take(current), value) {
             (Value::Object(_), new @ Value::Object(_))
                 if cursor.is_some_and(SchemaCursor::replaces) =>
@@ -149,14 +149,14 @@ fn merge_map(
                 )?);
             }
             (old, _) if list_to_delete_from.is_some() => *current = old,
-            (_, new) => take_over(&mut original, key, new),
+            (_, new) => set_from_patch(&mut original, key, new),
         }
     }
     Ok(original)
 }
 
 /// Sets a value of a patch, without its directives.
-fn take_over(original: &mut Object, key: String, mut value: Value) {
+fn set_from_patch(original: &mut Object, key: String, mut value: Value) {
     discard_nulls(&mut value);
     match without_directives(value) {
         Some(value) => original.insert(key, value),
@@ -246,7 +246,7 @@ fn set_orders(
             .strip_prefix(SET_ORDER)
             .and_then(|n| n.strip_prefix('/'));
         let name = name.ok_or_else(|| malformed("invalid patch format of setElementOrder list"))?;
-        let cursor = cursor.and_then(|s| s.member(name));
+        let cursor = cursor.and_then(|s| s.field(name));
         // A null removes the list later, when the ordinary fields are merged.
         if patch.get(name).is_some_and(Value::is_null) {
             continue;

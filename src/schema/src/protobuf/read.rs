@@ -16,7 +16,7 @@ use crate::json::{self, SyntaxError};
 pub(super) fn message(
     message: &Message,
     bytes: &[u8],
-    members: &mut Map<String, Value>,
+    fields: &mut Map<String, Value>,
     budget: &mut Budget,
 ) -> Result<(), ProtobufError> {
     let mut reader = Reader::new(bytes);
@@ -25,27 +25,29 @@ pub(super) fn message(
         let Some(field) = message.field(raw.number) else {
             continue;
         };
-        if members.is_empty() {
+        if fields.is_empty() {
             budget.object()?;
         }
         match (field.cardinality, field.kind) {
             (Cardinality::Inline, Kind::Message(place)) => {
-                self::message(at(place), raw.bytes()?, members, budget)?;
+                self::message(at(place), raw.bytes()?, fields, budget)?;
             }
             (Cardinality::List, Kind::Int) => {
-                let list = list_at(members, field.name);
+                let list = list_at(fields, field.name);
                 for int in raw.packed_ints()? {
                     budget.value()?;
                     list.push(int.into());
                 }
             }
             (Cardinality::List, _) => {
-                let value = within(field.name, budget, |budget| one(field, raw, None, budget))?;
-                list_at(members, field.name).push(value);
+                let value = within(field.name, budget, |budget| {
+                    single_value(field, raw, None, budget)
+                })?;
+                list_at(fields, field.name).push(value);
             }
             (Cardinality::Map, _) => {
                 let (key, value) = within(field.name, budget, |budget| entry(field, raw, budget))?;
-                if let Value::Object(map) = members
+                if let Value::Object(map) = fields
                     .entry(field.name)
                     .or_insert_with(|| Value::Object(Map::new()))
                 {
@@ -54,10 +56,10 @@ pub(super) fn message(
             }
             _ => {
                 // The wire format allows a message in several parts, which are merged.
-                let before = members.remove(field.name);
-                let value = one(field, raw, before, budget)?;
+                let before = fields.remove(field.name);
+                let value = single_value(field, raw, before, budget)?;
                 if !value.is_null() {
-                    members.insert(field.name.to_owned(), value);
+                    fields.insert(field.name.to_owned(), value);
                 }
             }
         }
@@ -77,8 +79,8 @@ fn within<T>(
     Ok(read)
 }
 
-fn list_at<'a>(members: &'a mut Map<String, Value>, name: &str) -> &'a mut Vec<Value> {
-    let list = members
+fn list_at<'a>(fields: &'a mut Map<String, Value>, name: &str) -> &'a mut Vec<Value> {
+    let list = fields
         .entry(name)
         .or_insert_with(|| Value::Array(Vec::new()));
     if !list.is_array() {
@@ -97,7 +99,9 @@ fn entry(
 ) -> Result<(String, Value), ProtobufError> {
     let key = last(raw, 1)?.map_or_else(|| Ok(String::new()), wire::Field::string)?;
     let value = match last(raw, 2)? {
-        Some(value) => Some(within(&key, budget, |b| one(field, value, None, b))?),
+        Some(value) => Some(within(&key, budget, |b| {
+            single_value(field, value, None, b)
+        })?),
         None => None,
     };
     // A missing value is the zero value of its type.
@@ -113,7 +117,7 @@ fn entry(
 }
 
 /// Decodes the value of a field, list item or map entry.
-fn one(
+fn single_value(
     field: &Field,
     raw: wire::Field<'_>,
     before: Option<Value>,
@@ -163,14 +167,14 @@ fn one(
         },
         Kind::Strings => Value::Array(strings(raw, 1, budget)?),
         Kind::Message(place) => {
-            let mut members = match before {
-                Some(Value::Object(members)) => members,
+            let mut fields = match before {
+                Some(Value::Object(fields)) => fields,
                 _ => Map::new(),
             };
             within(field.name, budget, |budget| {
-                message(at(place), raw.bytes()?, &mut members, budget)
+                message(at(place), raw.bytes()?, &mut fields, budget)
             })?;
-            Value::Object(members)
+            Value::Object(fields)
         }
     })
 }
@@ -215,11 +219,11 @@ fn strings(
 
 fn props(field: wire::Field<'_>, budget: &mut Budget) -> Result<Value, ProtobufError> {
     budget.value()?;
-    let mut members = Map::new();
+    let mut fields = Map::new();
     within("", budget, |budget| {
-        message(schema_props(), field.bytes()?, &mut members, budget)
+        message(schema_props(), field.bytes()?, &mut fields, budget)
     })?;
-    Ok(Value::Object(members))
+    Ok(Value::Object(fields))
 }
 
 impl From<SyntaxError> for ProtobufError {

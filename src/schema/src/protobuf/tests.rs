@@ -152,7 +152,7 @@ fn errors() {
     let error = encode("v1", "Pod", &json!({"spec": {"hostNetwork": "yes"}})).unwrap_err();
     assert_eq!(
         error,
-        ProtobufError::Unfit {
+        ProtobufError::WrongType {
             field: "hostNetwork".into(),
             wanted: "a boolean"
         }
@@ -233,9 +233,9 @@ fn the_table_is_consistent() {
         let Some(message) = table::message(definition.name) else {
             continue;
         };
-        let mut members = Map::new();
-        read::message(message, &[], &mut members, &mut Budget::default()).unwrap();
-        assert!(members.is_empty());
+        let mut fields = Map::new();
+        read::message(message, &[], &mut fields, &mut Budget::default()).unwrap();
+        assert!(fields.is_empty());
         for field in &message.fields {
             if let Kind::Message(place) = field.kind {
                 table::at(place);

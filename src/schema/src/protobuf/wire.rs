@@ -115,18 +115,18 @@ impl<'a> Reader<'a> {
         let value = match (tag & 7) as u8 {
             VARINT => WireValue::Varint(self.varint()?),
             FIXED64 => {
-                let (bytes, rest) = self.rest.split_first_chunk::<8>().ok_or(CUT_OFF)?;
+                let (bytes, rest) = self.rest.split_first_chunk::<8>().ok_or(TRUNCATED)?;
                 self.rest = rest;
                 WireValue::Fixed64(u64::from_le_bytes(*bytes))
             }
             BYTES => {
-                let length = usize::try_from(self.varint()?).map_err(|_| CUT_OFF)?;
-                let (bytes, rest) = self.rest.split_at_checked(length).ok_or(CUT_OFF)?;
+                let length = usize::try_from(self.varint()?).map_err(|_| TRUNCATED)?;
+                let (bytes, rest) = self.rest.split_at_checked(length).ok_or(TRUNCATED)?;
                 self.rest = rest;
                 WireValue::Bytes(bytes)
             }
             FIXED32 => {
-                self.rest = self.rest.get(4..).ok_or(CUT_OFF)?;
+                self.rest = self.rest.get(4..).ok_or(TRUNCATED)?;
                 WireValue::Fixed32
             }
             // Kubernetes does not use the wire types of protobuf groups.
@@ -145,11 +145,11 @@ impl<'a> Reader<'a> {
             }
         }
         Err(if self.rest.len() < 10 {
-            CUT_OFF
+            TRUNCATED
         } else {
             ProtobufError::Malformed("integer overflow")
         })
     }
 }
 
-const CUT_OFF: ProtobufError = ProtobufError::Malformed("unexpected EOF");
+const TRUNCATED: ProtobufError = ProtobufError::Malformed("unexpected EOF");

@@ -13,7 +13,7 @@ use crate::budget::{DEPTH_MAX, Exceeded};
 /// Encodes the fields of an object. Fields that the message does not have are skipped.
 pub(super) fn message(
     message: &Message,
-    members: &Map<String, Value>,
+    fields: &Map<String, Value>,
     out: &mut Vec<u8>,
     depth: usize,
 ) -> Result<(), ProtobufError> {
@@ -24,12 +24,12 @@ pub(super) fn message(
         if field.cardinality == Cardinality::Inline {
             if let Kind::Message(place) = field.kind {
                 let mut inner = Vec::new();
-                self::message(at(place), members, &mut inner, depth + 1)?;
+                self::message(at(place), fields, &mut inner, depth + 1)?;
                 put_bytes(out, field.number, &inner);
             }
             continue;
         }
-        match members.get(field.name) {
+        match fields.get(field.name) {
             None | Some(Value::Null) if field.encoded_when_empty => empty(field, out, depth)?,
             None | Some(Value::Null) => {}
             Some(value) => field_of(field, value, out, depth)?,
@@ -52,7 +52,7 @@ fn empty(field: &Field, out: &mut Vec<u8>, depth: usize) -> Result<(), ProtobufE
             return Ok(());
         }
     };
-    one(field, field.number, &value, out, depth)
+    single_value(field, field.number, &value, out, depth)
 }
 
 fn field_of(
@@ -62,19 +62,25 @@ fn field_of(
     depth: usize,
 ) -> Result<(), ProtobufError> {
     match field.cardinality {
-        Cardinality::Single | Cardinality::Inline => one(field, field.number, value, out, depth),
+        Cardinality::Single | Cardinality::Inline => {
+            single_value(field, field.number, value, out, depth)
+        }
         Cardinality::List => {
-            let items = value.as_array().ok_or_else(|| unfit(field, "a list"))?;
+            let items = value
+                .as_array()
+                .ok_or_else(|| wrong_type(field, "a list"))?;
             items
                 .iter()
-                .try_for_each(|item| one(field, field.number, item, out, depth))
+                .try_for_each(|item| single_value(field, field.number, item, out, depth))
         }
         Cardinality::Map => {
-            let entries = value.as_object().ok_or_else(|| unfit(field, "an object"))?;
+            let entries = value
+                .as_object()
+                .ok_or_else(|| wrong_type(field, "an object"))?;
             for (key, value) in entries {
                 let mut entry = Vec::new();
                 put_bytes(&mut entry, 1, key.as_bytes());
-                one(field, 2, value, &mut entry, depth)?;
+                single_value(field, 2, value, &mut entry, depth)?;
                 put_bytes(out, field.number, &entry);
             }
             Ok(())
@@ -82,22 +88,22 @@ fn field_of(
     }
 }
 
-fn unfit(field: &Field, wanted: &'static str) -> ProtobufError {
-    ProtobufError::Unfit {
+fn wrong_type(field: &Field, wanted: &'static str) -> ProtobufError {
+    ProtobufError::WrongType {
         field: field.name.to_owned(),
         wanted,
     }
 }
 
 /// Encodes the value of a field, list item or map entry.
-pub(super) fn one(
+pub(super) fn single_value(
     field: &Field,
     number: u32,
     value: &Value,
     out: &mut Vec<u8>,
     depth: usize,
 ) -> Result<(), ProtobufError> {
-    let string = || value.as_str().ok_or_else(|| unfit(field, "a string"));
+    let string = || value.as_str().ok_or_else(|| wrong_type(field, "a string"));
     let mut inner = Vec::new();
     match field.kind {
         Kind::String => {
@@ -108,7 +114,7 @@ pub(super) fn one(
             put_int(
                 out,
                 number,
-                integer(value).ok_or_else(|| unfit(field, "an integer"))?,
+                integer(value).ok_or_else(|| wrong_type(field, "an integer"))?,
             );
             return Ok(());
         }
@@ -118,7 +124,7 @@ pub(super) fn one(
                 number,
                 value
                     .as_bool()
-                    .ok_or_else(|| unfit(field, "a boolean"))?
+                    .ok_or_else(|| wrong_type(field, "a boolean"))?
                     .into(),
             );
             return Ok(());
@@ -127,14 +133,16 @@ pub(super) fn one(
             put_double(
                 out,
                 number,
-                value.as_f64().ok_or_else(|| unfit(field, "a number"))?,
+                value
+                    .as_f64()
+                    .ok_or_else(|| wrong_type(field, "a number"))?,
             );
             return Ok(());
         }
         Kind::Bytes => {
             inner = STANDARD
                 .decode(string()?)
-                .map_err(|_| unfit(field, "base64"))?;
+                .map_err(|_| wrong_type(field, "base64"))?;
         }
         Kind::Quantity => match value {
             Value::Number(n) => put_bytes(&mut inner, 1, n.to_string().as_bytes()),
@@ -143,7 +151,7 @@ pub(super) fn one(
         // A null time is an empty message.
         Kind::Time | Kind::MicroTime if value.is_null() => {}
         Kind::Time | Kind::MicroTime => {
-            let time: Timestamp = string()?.parse().map_err(|_| unfit(field, "a time"))?;
+            let time: Timestamp = string()?.parse().map_err(|_| wrong_type(field, "a time"))?;
             // Seconds are rounded down, as nanoseconds cannot be negative.
             let nanos = time.as_nanosecond().rem_euclid(1_000_000_000);
             let seconds = time.as_nanosecond().div_euclid(1_000_000_000);
@@ -166,7 +174,7 @@ pub(super) fn one(
                 put_int(
                     &mut inner,
                     2,
-                    integer(value).ok_or_else(|| unfit(field, "an integer or a string"))?,
+                    integer(value).ok_or_else(|| wrong_type(field, "an integer or a string"))?,
                 );
                 put_bytes(&mut inner, 3, b"");
             }
@@ -192,19 +200,21 @@ pub(super) fn one(
         Kind::Strings => strings(
             field,
             1,
-            value.as_array().ok_or_else(|| unfit(field, "a list"))?,
+            value
+                .as_array()
+                .ok_or_else(|| wrong_type(field, "a list"))?,
             &mut inner,
         )?,
         Kind::Message(place) => {
             let none = Map::new();
-            let members = if value.is_null() {
+            let fields = if value.is_null() {
                 Some(&none)
             } else {
                 value.as_object()
             };
             message(
                 at(place),
-                members.ok_or_else(|| unfit(field, "an object"))?,
+                fields.ok_or_else(|| wrong_type(field, "an object"))?,
                 &mut inner,
                 depth + 1,
             )?;
@@ -221,9 +231,11 @@ fn props(
     out: &mut Vec<u8>,
     depth: usize,
 ) -> Result<(), ProtobufError> {
-    let members = value.as_object().ok_or_else(|| unfit(field, "a schema"))?;
+    let fields = value
+        .as_object()
+        .ok_or_else(|| wrong_type(field, "a schema"))?;
     let mut inner = Vec::new();
-    message(schema_props(), members, &mut inner, depth + 1)?;
+    message(schema_props(), fields, &mut inner, depth + 1)?;
     put_bytes(out, number, &inner);
     Ok(())
 }
@@ -239,7 +251,7 @@ fn strings(
             out,
             number,
             item.as_str()
-                .ok_or_else(|| unfit(field, "a string"))?
+                .ok_or_else(|| wrong_type(field, "a string"))?
                 .as_bytes(),
         );
     }

@@ -37,8 +37,8 @@ pub(super) fn is_uri(s: &str) -> bool {
         }
 }
 
-fn is_authority(s: &str) -> bool {
-    let host = s.rsplit_once('@').map_or(s, |(_, host)| host);
+fn is_authority(text: &str) -> bool {
+    let host = text.rsplit_once('@').map_or(text, |(_, host)| host);
     let (host, port) = match host.strip_prefix('[') {
         Some(rest) => match rest.split_once(']') {
             Some((address, port)) => (address, port),
@@ -83,7 +83,7 @@ pub(super) fn is_email(s: &str) -> bool {
 }
 
 /// A host name of RFC 1034 that may have letters and symbols beyond ASCII.
-pub(super) fn is_hostname(s: &str) -> bool {
+pub(super) fn is_hostname(text: &str) -> bool {
     /// The length of a label, and of all of them with their dots.
     const LABEL_BYTES_MAX: usize = 63;
     const HOSTNAME_BYTES_MAX: usize = 255;
@@ -101,15 +101,15 @@ pub(super) fn is_hostname(s: &str) -> bool {
         let is_alphabetic = label.chars().all(char::is_alphabetic);
         is_alphabetic && label.chars().count() >= 2
     };
-    s.len() <= HOSTNAME_BYTES_MAX
-        && s.split('.').all(is_label)
-        && s.rsplit_once('.').is_none_or(|(_, top)| is_top(top))
+    text.len() <= HOSTNAME_BYTES_MAX
+        && text.split('.').all(is_label)
+        && text.rsplit_once('.').is_none_or(|(_, top)| is_top(top))
 }
 
 /// Leading zeros are valid, as they were in older versions of Kubernetes.
-fn ipv4(s: &str) -> Option<Ipv4Addr> {
+fn ipv4(text: &str) -> Option<Ipv4Addr> {
     let mut octets = [0; 4];
-    let mut parts = s.split('.');
+    let mut parts = text.split('.');
     for octet in &mut octets {
         let part = parts.next().filter(|p| is_digits(p))?;
         *octet = part
@@ -124,16 +124,16 @@ fn ipv4(s: &str) -> Option<Ipv4Addr> {
     parts.next().is_none().then(|| octets.into())
 }
 
-pub(super) fn is_ipv4(s: &str) -> bool {
-    ipv4(s).is_some() || (s.contains('.') && is_ipv6(s))
+pub(super) fn is_ipv4(text: &str) -> bool {
+    ipv4(text).is_some() || (text.contains('.') && is_ipv6(text))
 }
 
-pub(super) fn is_ipv6(s: &str) -> bool {
-    s.parse::<Ipv6Addr>().is_ok()
+pub(super) fn is_ipv6(text: &str) -> bool {
+    text.parse::<Ipv6Addr>().is_ok()
 }
 
-pub(super) fn is_cidr(s: &str) -> bool {
-    let Some((address, prefix)) = s.split_once('/') else {
+pub(super) fn is_cidr(text: &str) -> bool {
+    let Some((address, prefix)) = text.split_once('/') else {
         return false;
     };
     let bits_max = if ipv4(address).is_some() {
@@ -147,11 +147,15 @@ pub(super) fn is_cidr(s: &str) -> bool {
 }
 
 /// 6, 8 or 20 octets, separated by colons or dashes, or pairs of them by dots.
-pub(super) fn is_mac(s: &str) -> bool {
+pub(super) fn is_mac(text: &str) -> bool {
     let parts = |separator: char, digits: usize| {
         let is_group = |g: &str| g.len() == digits && is_hex(g);
-        let all = s.split(separator).all(is_group);
-        if all { s.split(separator).count() } else { 0 }
+        let all = text.split(separator).all(is_group);
+        if all {
+            text.split(separator).count()
+        } else {
+            0
+        }
     };
     matches!(parts(':', 2), 6 | 8 | 20)
         || matches!(parts('-', 2), 6 | 8 | 20)

@@ -2,11 +2,11 @@
 
 use super::is_shaped;
 
-pub(super) fn is_date(s: &str) -> bool {
-    if !is_shaped(s, "dddd-dd-dd") || s.contains(' ') {
+pub(super) fn is_date(text: &str) -> bool {
+    if !is_shaped(text, "dddd-dd-dd") || text.contains(' ') {
         return false;
     }
-    let number = |range: std::ops::Range<usize>| s[range].parse::<u32>().unwrap_or(0);
+    let number = |range: std::ops::Range<usize>| text[range].parse::<u32>().unwrap_or(0);
     let (year, month, day) = (number(0..4), number(5..7), number(8..10));
     let is_leap_year = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
     let days = match month {
@@ -20,8 +20,8 @@ pub(super) fn is_date(s: &str) -> bool {
 }
 
 /// RFC 3339, without leap seconds; the separator of the fraction can be any character.
-pub(super) fn is_date_time(s: &str) -> bool {
-    let Some((date, time)) = s.split_once(['T', 't']) else {
+pub(super) fn is_date_time(text: &str) -> bool {
+    let Some((date, time)) = text.split_once(['T', 't']) else {
         return false;
     };
     let Some((clock, rest)) = time.split_at_checked(8) else {
@@ -46,12 +46,12 @@ pub(super) fn is_date_time(s: &str) -> bool {
 }
 
 /// A duration of Go, or one like `3 weeks`: any text that contains a number with a unit.
-pub(super) fn is_duration(s: &str) -> bool {
-    is_go_duration(s) || contains_unit(s)
+pub(super) fn is_duration(text: &str) -> bool {
+    is_go_duration(text) || contains_unit(text)
 }
 
-fn is_go_duration(s: &str) -> bool {
-    let mut rest = s.strip_prefix(['+', '-']).unwrap_or(s);
+fn is_go_duration(text: &str) -> bool {
+    let mut rest = text.strip_prefix(['+', '-']).unwrap_or(text);
     if rest == "0" {
         return true;
     }
@@ -73,7 +73,7 @@ fn is_go_duration(s: &str) -> bool {
     true
 }
 
-fn contains_unit(s: &str) -> bool {
+fn contains_unit(text: &str) -> bool {
     /// Short unit names must match exactly; long names may be followed by other letters.
     const SHORT: [&str; 12] = [
         "ns", "us", "µs", "ms", "s", "m", "h", "hr", "d", "w", "wk", "",
@@ -82,7 +82,7 @@ fn contains_unit(s: &str) -> bool {
         "nano", "micro", "milli", "sec", "min", "hour", "day", "week",
     ];
     let is_unit_letter = |c: char| c.is_ascii_alphabetic() || c == 'µ';
-    let mut rest = s;
+    let mut rest = text;
     while let Some(at) = rest.find(|c: char| c.is_ascii_digit()) {
         let after = rest[at..].trim_start_matches(|c: char| c.is_ascii_digit());
         let word = after.trim_start_matches(|c: char| c.is_ascii_whitespace());

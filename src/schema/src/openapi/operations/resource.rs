@@ -6,56 +6,60 @@ use kontiki_api::catalogue::Subresource;
 
 use super::super::parameters::{self as p, Parameter};
 use super::super::{GroupVersionKind, ServedApi};
-use super::{Answer, Body, META, OK, Operation, PathItem, Paths, camel, object, tag, title};
+use super::{Body, META, OK, Operation, PathItem, Paths, Response, camel_case, object, tag, title};
 use crate::builtin::definition_name;
 
 /// Builds the operations of one resource.
 struct OperationBuilder<'a> {
-    r: &'a Resource,
+    resource: &'a Resource,
     returns_deleted_object: bool,
-    camel: String,
+    camel_case: String,
     tag: String,
     definition: String,
 }
 
 /// Adds the operations of a resource.
-pub(super) fn operations(api: &ServedApi<'_>, r: &Resource, paths: &mut Paths) {
+pub(super) fn operations(api: &ServedApi<'_>, resource: &Resource, paths: &mut Paths) {
     let builder = OperationBuilder {
-        r,
-        returns_deleted_object: (api.returns_deleted_object)(r),
-        camel: camel(r.group, r.version),
-        tag: tag(r.group, r.version),
-        definition: definition_name(r.group, r.version, r.kind),
+        resource,
+        returns_deleted_object: (api.returns_deleted_object)(resource),
+        camel_case: camel_case(resource.group, resource.version),
+        tag: tag(resource.group, resource.version),
+        definition: definition_name(resource.group, resource.version, resource.kind),
     };
     builder.collection(paths);
-    builder.one(paths);
+    builder.single_object(paths);
     builder.watches(paths);
-    for s in &r.subresources {
+    for s in &resource.subresources {
         builder.subresource(s, paths);
     }
 }
 
 impl OperationBuilder<'_> {
     fn base(&self) -> String {
-        if self.r.group.is_empty() {
-            format!("/api/{}", self.r.version)
+        if self.resource.group.is_empty() {
+            format!("/api/{}", self.resource.version)
         } else {
-            format!("/apis/{}/{}", self.r.group, self.r.version)
+            format!("/apis/{}/{}", self.resource.group, self.resource.version)
         }
     }
 
     /// The path of the collection, with `middle` inserted after the group version.
     fn path(&self, middle: &str) -> String {
-        let scope = if self.r.namespaced {
+        let scope = if self.resource.namespaced {
             "/namespaces/{namespace}"
         } else {
             ""
         };
-        format!("{}{middle}{scope}/{}", self.base(), self.r.plural)
+        format!("{}{middle}{scope}/{}", self.base(), self.resource.plural)
     }
 
     fn scope(&self) -> &'static str {
-        if self.r.namespaced { "Namespaced" } else { "" }
+        if self.resource.namespaced {
+            "Namespaced"
+        } else {
+            ""
+        }
     }
 
     fn path_parameters(&self, named: bool) -> Vec<Parameter> {
@@ -63,7 +67,7 @@ impl OperationBuilder<'_> {
         if named {
             all.push(p::NAME);
         }
-        if self.r.namespaced {
+        if self.resource.namespaced {
             all.push(p::NAMESPACE);
         }
         all
@@ -81,10 +85,14 @@ impl OperationBuilder<'_> {
         description: String,
         parameters: &[Parameter],
         body: Option<Body>,
-        answer: Answer,
+        answer: Response,
         codes: &'static [u16],
     ) -> Operation {
-        let gvk = GroupVersionKind::new(self.r.group, self.r.version, self.r.kind);
+        let gvk = GroupVersionKind::new(
+            self.resource.group,
+            self.resource.version,
+            self.resource.kind,
+        );
         let (tag, parameters) = (self.tag.clone(), parameters.to_vec());
         Operation {
             method,
@@ -101,16 +109,16 @@ impl OperationBuilder<'_> {
     }
 
     fn collection(&self, paths: &mut Paths) {
-        let (r, camel, scope) = (self.r, &self.camel, self.scope());
-        let list = || Answer::List(format!("{}List", self.definition));
-        let kind = r.kind;
+        let (resource, camel_case, scope) = (self.resource, &self.camel_case, self.scope());
+        let list = || Response::List(format!("{}List", self.definition));
+        let kind = resource.kind;
         let mut item = PathItem {
             parameters: self.path_parameters(false),
             operations: Vec::new(),
         };
-        if r.has_verb("list") {
+        if resource.has_verb("list") {
             let description = format!("list or watch objects of kind {kind}");
-            let id = format!("list{camel}{scope}{kind}");
+            let id = format!("list{camel_case}{scope}{kind}");
             item.operations.push(self.operation(
                 "get",
                 id,
@@ -121,10 +129,10 @@ impl OperationBuilder<'_> {
                 list(),
                 OK,
             ));
-            if r.namespaced {
-                let id = format!("list{camel}{kind}ForAllNamespaces");
+            if resource.namespaced {
+                let id = format!("list{camel_case}{kind}ForAllNamespaces");
                 let all = self.operation("get", id, "list", description, p::LIST, None, list(), OK);
-                let path = format!("{}/{}", self.base(), r.plural);
+                let path = format!("{}/{}", self.base(), resource.plural);
                 paths.insert(
                     path,
                     PathItem {
@@ -134,14 +142,14 @@ impl OperationBuilder<'_> {
                 );
             }
         }
-        if r.has_verb("create") {
-            let id = format!("create{camel}{scope}{kind}");
+        if resource.has_verb("create") {
+            let id = format!("create{camel_case}{scope}{kind}");
             let description = format!("create {} {kind}", article(kind));
             item.operations
                 .push(self.created(id, description, self.definition.clone()));
         }
-        if r.has_verb("deletecollection") {
-            let id = format!("delete{camel}Collection{scope}{kind}");
+        if resource.has_verb("deletecollection") {
+            let id = format!("delete{camel_case}Collection{scope}{kind}");
             let description = format!("delete collection of {kind}");
             let status = object("Status");
             let parameters = p::DELETE_COLLECTION;
@@ -170,7 +178,7 @@ impl OperationBuilder<'_> {
             description,
             p::WRITE,
             body,
-            Answer::Object(definition),
+            Response::Object(definition),
             &[200, 201, 202],
         )
     }
@@ -183,11 +191,11 @@ impl OperationBuilder<'_> {
         of: &str,
         definition: &str,
     ) -> Vec<Operation> {
-        let (camel, scope, kind) = (&self.camel, self.scope(), self.r.kind);
-        let answer = || Answer::Object(definition.to_owned());
+        let (camel_case, scope, kind) = (&self.camel_case, self.scope(), self.resource.kind);
+        let answer = || Response::Object(definition.to_owned());
         let mut all = Vec::new();
         for verb in verbs {
-            let id = |word: &str| format!("{word}{camel}{scope}{kind}{suffix}");
+            let id = |word: &str| format!("{word}{camel_case}{scope}{kind}{suffix}");
             all.push(match *verb {
                 "get" => {
                     let description = format!("read {of}the specified {kind}");
@@ -260,9 +268,9 @@ impl OperationBuilder<'_> {
         all
     }
 
-    fn one(&self, paths: &mut Paths) {
+    fn single_object(&self, paths: &mut Paths) {
         let verbs: Vec<&str> = self
-            .r
+            .resource
             .verbs
             .iter()
             .copied()
@@ -283,11 +291,11 @@ impl OperationBuilder<'_> {
 
     /// The deprecated paths under `watch/`.
     fn watches(&self, paths: &mut Paths) {
-        if !self.r.has_verb("watch") {
+        if !self.resource.has_verb("watch") {
             return;
         }
-        let (camel, scope, kind) = (&self.camel, self.scope(), self.r.kind);
-        let event = || Answer::List(format!("{META}.WatchEvent"));
+        let (camel_case, scope, kind) = (&self.camel_case, self.scope(), self.resource.kind);
+        let event = || Response::List(format!("{META}.WatchEvent"));
         let watch = |id: String, action, what: &str| {
             let description = format!(
                 "watch {what}. deprecated: use the 'watch' parameter with a list operation instead"
@@ -300,7 +308,7 @@ impl OperationBuilder<'_> {
             operations: vec![operation],
         };
         let list = format!("individual changes to a list of {kind}");
-        let id = format!("watch{camel}{scope}{kind}");
+        let id = format!("watch{camel_case}{scope}{kind}");
         let one = watch(
             id.clone(),
             "watch",
@@ -317,39 +325,44 @@ impl OperationBuilder<'_> {
                 watch(format!("{id}List"), "watchlist", &list),
             ),
         );
-        if self.r.namespaced {
+        if self.resource.namespaced {
             let all = watch(
-                format!("watch{camel}{kind}ListForAllNamespaces"),
+                format!("watch{camel_case}{kind}ListForAllNamespaces"),
                 "watchlist",
                 &list,
             );
             paths.insert(
-                format!("{}/watch/{}", self.base(), self.r.plural),
+                format!("{}/watch/{}", self.base(), self.resource.plural),
                 item(Vec::new(), all),
             );
         }
     }
 
-    fn subresource(&self, s: &Subresource, paths: &mut Paths) {
-        let path = format!("{}/{{name}}/{}", self.path(""), s.name);
-        let suffix = title(s.name);
+    fn subresource(&self, sub: &Subresource, paths: &mut Paths) {
+        let path = format!("{}/{{name}}/{}", self.path(""), sub.name);
+        let suffix = title(sub.name);
         let mut item = PathItem {
             parameters: self.path_parameters(true),
             operations: Vec::new(),
         };
-        if s.connect {
-            item.operations = self.connects(s, "");
-            if s.name == "proxy" {
+        if sub.connect {
+            item.operations = self.connects(sub, "");
+            if sub.name == "proxy" {
                 let mut below = PathItem {
                     parameters: self.path_parameters(true),
-                    operations: self.connects(s, "WithPath"),
+                    operations: self.connects(sub, "WithPath"),
                 };
                 below.parameters.push(p::PATH);
                 paths.insert(format!("{path}/{{path}}"), below);
             }
-        } else if s.name == "log" {
-            let id = format!("read{}{}{}Log", self.camel, self.scope(), self.r.kind);
-            let description = format!("read log of the specified {}", self.r.kind);
+        } else if sub.name == "log" {
+            let id = format!(
+                "read{}{}{}Log",
+                self.camel_case,
+                self.scope(),
+                self.resource.kind
+            );
+            let description = format!("read log of the specified {}", self.resource.kind);
             item.operations = vec![self.operation(
                 "get",
                 id,
@@ -357,27 +370,31 @@ impl OperationBuilder<'_> {
                 description,
                 p::LOG,
                 None,
-                Answer::Text,
+                Response::Text,
                 OK,
             )];
         } else {
-            let (group, version) = if s.version.is_empty() {
-                (self.r.group, self.r.version)
+            let (group, version) = if sub.version.is_empty() {
+                (self.resource.group, self.resource.version)
             } else {
-                (s.group, s.version)
+                (sub.group, sub.version)
             };
-            let definition = definition_name(group, version, s.kind);
-            item.operations =
-                self.object_operations(&s.verbs, &suffix, &format!("{} of ", s.name), &definition);
+            let definition = definition_name(group, version, sub.kind);
+            item.operations = self.object_operations(
+                &sub.verbs,
+                &suffix,
+                &format!("{} of ", sub.name),
+                &definition,
+            );
             for o in &mut item.operations {
-                o.gvk = Some(GroupVersionKind::new(group, version, s.kind));
+                o.gvk = Some(GroupVersionKind::new(group, version, sub.kind));
             }
         }
         paths.insert(path, item);
     }
 
-    fn connects(&self, s: &Subresource, with: &str) -> Vec<Operation> {
-        let methods: &[&'static str] = match s.name {
+    fn connects(&self, subresource: &Subresource, with: &str) -> Vec<Operation> {
+        let methods: &[&'static str] = match subresource.name {
             "proxy" => &["delete", "get", "head", "options", "patch", "post", "put"],
             _ => &["get", "post"],
         };
@@ -385,28 +402,32 @@ impl OperationBuilder<'_> {
             let verb = title(method);
             let id = format!(
                 "connect{}{verb}{}{}{}{with}",
-                self.camel,
+                self.camel_case,
                 self.scope(),
-                self.r.kind,
-                title(s.name)
+                self.resource.kind,
+                title(subresource.name)
             );
             let description = format!(
                 "connect {} requests to {} of {}",
                 method.to_uppercase(),
-                s.name,
-                self.r.kind
+                subresource.name,
+                self.resource.kind
             );
             let mut o = self.operation(
                 method,
                 id,
                 "connect",
                 description,
-                &p::connect(s.kind),
+                &p::connect(subresource.kind),
                 None,
-                Answer::Stream,
+                Response::Stream,
                 OK,
             );
-            o.gvk = Some(GroupVersionKind::new(s.group, s.version, s.kind));
+            o.gvk = Some(GroupVersionKind::new(
+                subresource.group,
+                subresource.version,
+                subresource.kind,
+            ));
             o
         };
         methods.iter().map(make).collect()
