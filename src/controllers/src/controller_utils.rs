@@ -28,3 +28,7 @@ pub(crate) use pod_index::{
 };
 pub(crate) use reconcile_intervals::ReconcileIntervals;
 pub(crate) use revision_history::RevisionHistory;
+
+/// The maximum number of pods that one reconciliation of a ReplicaSet creates or deletes, or one of a StatefulSet creates (upstream's
+/// `BurstReplicas`).
+pub(crate) const BURST_REPLICAS: usize = 500;

@@ -26,8 +26,6 @@ use crate::writes::{is_namespace_terminating, patch_if_unchanged};
 pub use plan::{Command, ObservedPods, ReplicaSetPlan, plan};
 
 const WORKERS: usize = 5;
-/// Pods that one reconciliation creates or deletes at most (upstream's `BurstReplicas`).
-pub const BURST_REPLICAS: usize = 500;
 
 /// The differences between the controllers of ReplicaSets and of ReplicationControllers.
 #[derive(Clone, Copy)]

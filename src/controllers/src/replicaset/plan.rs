@@ -7,8 +7,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use super::BURST_REPLICAS;
-use crate::controller_utils::{claim, sort_for_deletion};
+use crate::controller_utils::{BURST_REPLICAS, claim, sort_for_deletion};
 use crate::views::{Pod, ReplicaSet, ReplicaSetStatus};
 
 /// The pods that a plan depends on.

@@ -16,13 +16,10 @@ use super::identity::{
     self, claim_names, claims, has_identity, new_pod, ordinal, revision_of, statefulsets,
 };
 use super::retention::{self, ClaimOwnerChange};
-use crate::controller_utils::{Owner, scaled_value};
+use crate::controller_utils::{BURST_REPLICAS, Owner, scaled_value};
 use crate::views::{
     ClaimRetentionPolicy, ControllerRevision, Meta, Pod, StatefulSet, StatefulSetStatus,
 };
-
-/// The most pods that one plan creates. Their events lead to the next plan.
-const BURST_REPLICAS: usize = 500;
 
 /// The cluster state that the plan for a StatefulSet depends on.
 pub struct ObservedStatefulSet<'a> {
