@@ -1,32 +1,25 @@
 //! Tests of the namespace, garbage collector, bootstrap token and node controllers against the in-memory `FakeApi`.
 
+#[path = "support/fixture.rs"]
+mod fixture;
+
 use base64::Engine;
 use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::{Resource, interned};
-use kontiki_base::{Metrics, Tasks};
-use kontiki_controllers::{Config, Controllers};
-use kontiki_reconcile::SharedInformerFactory;
+use kontiki_base::Tasks;
+use kontiki_controllers::Config;
 use kontiki_reconcile::fake::FakeApi;
 use kontiki_reconcile::{Client, DeleteOptions};
 use serde_json::{Value, json};
 
+use fixture::start_controllers;
+
 fn start(fake: &FakeApi, controllers: &[&str]) -> (Tasks, Client) {
-    let tasks = Tasks::default();
-    let controllers = controllers.iter().map(|w| (*w).to_owned()).collect();
     let config = Config {
-        controllers,
         root_ca_pem: "CA".into(),
         ..Config::default()
     };
-    let informers = SharedInformerFactory::new(fake.api(), tasks.clone());
-    Controllers::start(
-        &config,
-        &informers,
-        &fake.api(),
-        &Metrics::default(),
-        &tasks,
-    )
-    .expect("known controllers");
+    let tasks = start_controllers(fake, controllers, config);
     (tasks, Client::new(fake.api(), "test"))
 }
 
@@ -50,10 +43,7 @@ async fn bootstrap_tokens_sign_cluster_info_until_they_expire() {
     };
     fake.put(known::secrets(), token("aaaaaa", "2999-01-01T00:00:00Z"));
     fake.put(known::secrets(), token("bbbbbb", "2001-01-01T00:00:00Z"));
-    let (tasks, _) = start(
-        &fake,
-        &["bootstrap-signer-controller", "token-cleaner-controller"],
-    );
+    let (tasks, _) = start(&fake, &["bootstrap-signer", "token-cleaner"]);
     let signed = |id: &'static str| {
         move |maps: &[Value]| {
             let keys = maps[0]["data"].as_object().expect("data").len();
@@ -87,9 +77,9 @@ async fn bootstrap_tokens_sign_cluster_info_until_they_expire() {
 async fn a_namespace_gets_its_defaults_and_is_deleted_with_its_content() {
     let fake = FakeApi::default();
     let controllers = [
-        "namespace-controller",
-        "serviceaccount-controller",
-        "root-ca-certificate-publisher-controller",
+        "namespace",
+        "serviceaccount",
+        "root-ca-certificate-publisher",
     ];
     let (tasks, client) = start(&fake, &controllers);
     fake.put(known::namespaces(), json!({"metadata": {"name": "x"}}));
@@ -148,7 +138,7 @@ async fn pods_of_a_namespace_are_deleted_before_other_content() {
     fake.put(known::pods(), json!({"metadata": held}));
     let used = json!({"metadata": {"namespace": "x", "name": "used"}});
     fake.put(known::configmaps(), used);
-    let (tasks, client) = start(&fake, &["namespace-controller"]);
+    let (tasks, client) = start(&fake, &["namespace"]);
     client
         .delete(known::namespaces(), "", "x", &DeleteOptions::default())
         .await
@@ -182,7 +172,7 @@ async fn dependents_are_deleted_or_orphaned_with_their_owner() {
         known::pods(),
         json!({"metadata": {"namespace": "ns", "name": "free"}}),
     );
-    let (tasks, client) = start(&fake, &["garbage-collector-controller"]);
+    let (tasks, client) = start(&fake, &["garbage-collector"]);
     client
         .delete(known::deployments(), "ns", "d", &DeleteOptions::default())
         .await
@@ -255,7 +245,7 @@ async fn custom_resources_are_collected_after_their_version_is_gone() {
     };
     let definitions = by_name("apiextensions.k8s.io", "v1", "customresourcedefinitions");
     let definitions = definitions.expect("it is in the catalogue");
-    let (tasks, client) = start(&fake, &["garbage-collector-controller"]);
+    let (tasks, client) = start(&fake, &["garbage-collector"]);
     for version in ["v1beta1", "v1"] {
         if version == "v1" {
             fake.stop_serving(widgets("v1beta1"));
@@ -289,7 +279,7 @@ async fn an_owner_in_another_namespace_is_reported_and_counts_as_absent() {
     let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"namespace": "other", "name": "o"}});
     let owner = fake.put(known::configmaps(), owner);
     fake.put(known::secrets(), owned("s", &owner, "Secret"));
-    let (tasks, _) = start(&fake, &["garbage-collector-controller"]);
+    let (tasks, _) = start(&fake, &["garbage-collector"]);
     fake.wait_for(known::secrets(), "gone", <[Value]>::is_empty)
         .await;
     let is_reported = |events: &[Value]| {
@@ -309,14 +299,7 @@ fn node(name: &str, ready: &str) -> Value {
 #[tokio::test]
 async fn nodes_get_ranges_and_taints_that_evict_pods() {
     let fake = FakeApi::default();
-    let (tasks, _) = start(
-        &fake,
-        &[
-            "node-lifecycle-controller",
-            "node-ipam-controller",
-            "taint-eviction-controller",
-        ],
-    );
+    let (tasks, _) = start(&fake, &["node-lifecycle", "node-ipam", "taint-eviction"]);
     fake.put(known::nodes(), node("good", "True"));
     fake.put(known::nodes(), node("bad", "True"));
     fake.wait_for(known::nodes(), "ranges", |n| {

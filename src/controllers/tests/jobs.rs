@@ -1,24 +1,21 @@
 //! Tests of the Job and CronJob controllers against the in-memory `FakeApi`. The tests write the status of pods in place of a kubelet.
 
+#[path = "support/fixture.rs"]
+mod fixture;
+
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
-use kontiki_base::{Metrics, Tasks};
-use kontiki_controllers::{Config, Controllers};
+use kontiki_base::Tasks;
+use kontiki_controllers::Config;
+use kontiki_reconcile::Verb;
 use kontiki_reconcile::fake::FakeApi;
-use kontiki_reconcile::{SharedInformerFactory, Verb};
 use serde_json::{Value, json};
 
+use fixture::start_controllers;
+
 fn start(fake: &FakeApi) -> Tasks {
-    let tasks = Tasks::default();
     let controllers = ["job", "cronjob", "ttl-after-finished"];
-    let config = Config {
-        controllers: controllers.map(|c| format!("{c}-controller")).to_vec(),
-        ..Config::default()
-    };
-    let informers = SharedInformerFactory::new(fake.api(), tasks.clone());
-    let (api, metrics) = (fake.api(), Metrics::default());
-    Controllers::start(&config, &informers, &api, &metrics, &tasks).expect("known controllers");
-    tasks
+    start_controllers(fake, &controllers, Config::default())
 }
 
 fn job(spec: &Value) -> Value {

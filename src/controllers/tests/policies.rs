@@ -1,37 +1,30 @@
 //! Tests of the controllers of quotas, disruption budgets, mirrored Endpoints and token Secrets against the in-memory `FakeApi`.
 
+#[path = "support/fixture.rs"]
+mod fixture;
+
 use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::{Resource, interned};
-use kontiki_base::{Metrics, Tasks};
-use kontiki_controllers::{Config, Controllers};
-use kontiki_reconcile::SharedInformerFactory;
+use kontiki_base::Tasks;
+use kontiki_controllers::Config;
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
+use fixture::start_controllers;
+
 fn start(fake: &FakeApi, controller: &str) -> Tasks {
-    let tasks = Tasks::default();
     let config = Config {
-        controllers: vec![controller.to_owned()],
         root_ca_pem: "CA".into(),
         token_signer: Some(Arc::new(|t| {
             Ok(format!("{}/{}/{}", t.secret, t.account, t.account_uid))
         })),
         ..Config::default()
     };
-    let informers = SharedInformerFactory::new(fake.api(), tasks.clone());
-    Controllers::start(
-        &config,
-        &informers,
-        &fake.api(),
-        &Metrics::default(),
-        &tasks,
-    )
-    .expect("known controllers");
-    tasks
+    start_controllers(fake, &[controller], config)
 }
 
 fn resource(group: &str, plural: &str) -> &'static Resource {
@@ -55,7 +48,7 @@ async fn a_quota_shows_its_usage() {
     let hard = json!({"requests.cpu": "1", "secrets": "5", "count/things.example.com": "1"});
     let quota = json!({"metadata": meta("q"), "spec": {"hard": hard}});
     fake.put(quotas, quota);
-    let tasks = start(&fake, "resourcequota-controller");
+    let tasks = start(&fake, "resourcequota");
     let used = |cpu: &'static str, secrets: &'static str| {
         move |q: &[Value]| {
             let used = json!({"requests.cpu": cpu, "secrets": secrets});
@@ -104,7 +97,7 @@ async fn a_quota_counts_custom_resources_once_they_are_served() {
         quotas,
         json!({"metadata": meta("q"), "spec": {"hard": hard}}),
     );
-    let tasks = start(&fake, "resourcequota-controller");
+    let tasks = start(&fake, "resourcequota");
     let used = |n: &'static str| {
         move |q: &[Value]| q[0]["status"]["used"] == json!({"count/things.example.com": n})
     };
@@ -150,7 +143,7 @@ async fn a_budget_follows_its_pods_and_their_deployment() {
     fake.put(known::pods(), pod("b", "True"));
     let spec = json!({"maxUnavailable": 2, "selector": {"matchLabels": {"app": "x"}}});
     fake.put(budgets, json!({"metadata": meta("b"), "spec": spec}));
-    let tasks = start(&fake, "disruption-controller");
+    let tasks = start(&fake, "disruption");
     let counts = |want: [i64; 4]| {
         move |b: &[Value]| {
             let keys = [
@@ -177,7 +170,7 @@ async fn endpoints_of_users_are_mirrored() {
     fake.put(known::services(), service(json!({})));
     let endpoints = |ip: &str| json!({"metadata": meta("db"), "subsets": [{"addresses": [{"ip": ip}], "ports": [{"port": 5432, "protocol": "TCP"}]}]});
     fake.put(known::endpoints(), endpoints("10.0.0.1"));
-    let tasks = start(&fake, "endpointslice-mirroring-controller");
+    let tasks = start(&fake, "endpointslice-mirroring");
     let has = |ip: &'static str| {
         move |s: &[Value]| {
             s.len() == 1
@@ -210,7 +203,7 @@ async fn a_secret_gets_a_token_and_is_deleted_with_its_account() {
     };
     fake.put(known::secrets(), secret("s", "bot"));
     fake.put(known::secrets(), secret("lost", "missing"));
-    let tasks = start(&fake, "serviceaccount-token-controller");
+    let tasks = start(&fake, "serviceaccount-token");
     let uid = account["metadata"]["uid"].as_str().expect("a uid");
     let token = STANDARD.encode(format!("s/bot/{uid}"));
     fake.wait_for(known::secrets(), "filled", |s| {

@@ -1,33 +1,26 @@
 //! Tests of the controller that assigns addresses to Services of type `LoadBalancer`, against the in-memory `FakeApi`.
 
+#[path = "support/fixture.rs"]
+mod fixture;
+
 use kontiki_api::catalogue::known;
-use kontiki_base::{Metrics, Tasks};
+use kontiki_base::Tasks;
+use kontiki_controllers::Config;
 use kontiki_controllers::service_lb::LoadBalancerConfig;
-use kontiki_controllers::{Config, Controllers};
-use kontiki_reconcile::SharedInformerFactory;
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
+use fixture::start_controllers;
+
 fn start(fake: &FakeApi, pool: Option<&str>) -> Tasks {
-    let tasks = Tasks::default();
     let config = Config {
-        controllers: vec!["service-lb-controller".into()],
         load_balancers: LoadBalancerConfig {
             pool: pool.map(|p| p.parse().expect("a range")),
             host_ports: vec![6443],
         },
         ..Config::default()
     };
-    let informers = SharedInformerFactory::new(fake.api(), tasks.clone());
-    Controllers::start(
-        &config,
-        &informers,
-        &fake.api(),
-        &Metrics::default(),
-        &tasks,
-    )
-    .expect("known controllers");
-    tasks
+    start_controllers(fake, &["service-lb"], config)
 }
 
 fn put_node(fake: &FakeApi, name: &str, ip: &str, ready: &str) {

@@ -1,11 +1,14 @@
 //! Tests of the EndpointSlice and Endpoints controllers against the in-memory `FakeApi`.
 
+#[path = "support/fixture.rs"]
+mod fixture;
+
 use kontiki_api::catalogue::known;
-use kontiki_base::{Metrics, Tasks};
-use kontiki_controllers::{Config, Controllers};
-use kontiki_reconcile::SharedInformerFactory;
+use kontiki_controllers::Config;
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
+
+use fixture::start_controllers;
 
 fn pod(name: &str, ip: &str, ready: bool) -> Value {
     let status = if ready { "True" } else { "False" };
@@ -16,23 +19,8 @@ fn pod(name: &str, ip: &str, ready: bool) -> Value {
 
 #[tokio::test]
 async fn endpoints_follow_the_pods_of_a_service() {
-    let (fake, tasks) = (FakeApi::default(), Tasks::default());
-    let config = Config {
-        controllers: vec![
-            "endpoints-controller".into(),
-            "endpointslice-controller".into(),
-        ],
-        ..Config::default()
-    };
-    let informers = SharedInformerFactory::new(fake.api(), tasks.clone());
-    Controllers::start(
-        &config,
-        &informers,
-        &fake.api(),
-        &Metrics::default(),
-        &tasks,
-    )
-    .expect("known controllers");
+    let fake = FakeApi::default();
+    let tasks = start_controllers(&fake, &["endpoints", "endpointslice"], Config::default());
     let ports = json!([{"port": 80, "targetPort": "web", "protocol": "TCP"}]);
     let spec = json!({"selector": {"app": "x"}, "clusterIP": "10.96.0.1", "ports": ports});
     fake.put(

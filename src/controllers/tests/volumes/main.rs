@@ -1,18 +1,20 @@
 //! Tests of the controllers of claims and volumes against the in-memory `FakeApi`. The tests make the writes of the scheduler and the
 //! kubelet.
 
+#[path = "../support/fixture.rs"]
+mod fixture;
 mod resource_claims;
 mod snapshots;
 
 use kontiki_api::catalogue::{by_name, known};
-use kontiki_base::{Metrics, Tasks};
-use kontiki_controllers::{Config, Controllers};
-use kontiki_reconcile::SharedInformerFactory;
+use kontiki_base::Tasks;
+use kontiki_controllers::Config;
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 
+use fixture::start_controllers;
+
 fn start(fake: &FakeApi) -> Tasks {
-    let tasks = Tasks::default();
     let controllers = [
         "ephemeral-volume",
         "persistentvolume-attach-detach",
@@ -25,14 +27,7 @@ fn start(fake: &FakeApi) -> Tasks {
         "resourceclaim",
         "volumeattributesclass-protection",
     ];
-    let config = Config {
-        controllers: controllers.map(|c| format!("{c}-controller")).to_vec(),
-        ..Config::default()
-    };
-    let informers = SharedInformerFactory::new(fake.api(), tasks.clone());
-    let (api, metrics) = (fake.api(), Metrics::default());
-    Controllers::start(&config, &informers, &api, &metrics, &tasks).expect("known controllers");
-    tasks
+    start_controllers(fake, &controllers, Config::default())
 }
 
 fn claim(class: &str) -> Value {

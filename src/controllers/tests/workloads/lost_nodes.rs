@@ -6,12 +6,13 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
-use kontiki_base::Clock;
+use kontiki_base::{Clock, Tasks};
+use kontiki_controllers::Config;
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::start_only;
+use super::start_controllers;
 
 /// A wall clock that advances with the paused clock of the Tokio runtime.
 #[derive(Debug)]
@@ -21,6 +22,15 @@ impl Clock for RuntimeClock {
     fn now(&self) -> Timestamp {
         Timestamp::UNIX_EPOCH + self.0.elapsed()
     }
+}
+
+/// Starts one controller with a [`RuntimeClock`].
+fn start_paused(fake: &FakeApi, controller: &str) -> Tasks {
+    let config = Config {
+        clock: Arc::new(RuntimeClock(Instant::now())),
+        ..Config::default()
+    };
+    start_controllers(fake, &[controller], config)
 }
 
 /// Renews the Leases of some nodes once a second.
@@ -45,8 +55,7 @@ async fn silent_nodes_are_tainted_one_by_one_unless_all_are_silent() {
             json!({"metadata": {"name": name}, "spec": {}, "status": status}),
         );
     }
-    let clock = Arc::new(RuntimeClock(Instant::now()));
-    let tasks = start_only(&fake, &["node-lifecycle"], clock);
+    let tasks = start_paused(&fake, "node-lifecycle");
     let tainted = || {
         let nodes = fake.objects(known::nodes());
         let taints: Vec<&Value> = nodes
@@ -75,8 +84,7 @@ async fn the_pod_of_a_deleted_node_fails_as_disrupted() {
     let pod =
         json!({"metadata": metadata, "spec": {"nodeName": "gone"}, "status": {"phase": "Running"}});
     fake.put(known::pods(), pod);
-    let clock = Arc::new(RuntimeClock(Instant::now()));
-    let tasks = start_only(&fake, &["pod-garbage-collector"], clock);
+    let tasks = start_paused(&fake, "pod-garbage-collector");
     sleep(Duration::from_secs(90)).await;
     let pod = fake.object(known::pods(), "ns", "p").expect("it is held");
     assert!(pod["metadata"]["deletionTimestamp"].is_string());

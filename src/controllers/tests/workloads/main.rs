@@ -1,18 +1,21 @@
 //! Tests of the workload controllers against the in-memory `FakeApi`. The tests mark pods as ready in place of a kubelet.
 
+#[path = "../support/fixture.rs"]
+mod fixture;
 mod interrupted;
 mod lost_nodes;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use kontiki_api::catalogue::{by_name, known};
 use kontiki_api::{ApiError, object};
-use kontiki_base::{Clock, Metrics, SystemClock, Tasks};
-use kontiki_controllers::{Config, Controllers};
+use kontiki_base::Tasks;
+use kontiki_controllers::Config;
 use kontiki_reconcile::fake::FakeApi;
-use kontiki_reconcile::{CallError, SharedInformerFactory, Verb};
+use kontiki_reconcile::{CallError, Verb};
 use serde_json::{Value, json};
+
+use fixture::start_controllers;
 
 fn start(fake: &FakeApi) -> Tasks {
     let controllers = [
@@ -23,29 +26,7 @@ fn start(fake: &FakeApi) -> Tasks {
         "daemonset",
         "job",
     ];
-    start_only(fake, &controllers, Arc::new(SystemClock))
-}
-
-fn start_only(fake: &FakeApi, controllers: &[&str], clock: Arc<dyn Clock>) -> Tasks {
-    let tasks = Tasks::default();
-    let config = Config {
-        controllers: controllers
-            .iter()
-            .map(|c| format!("{c}-controller"))
-            .collect(),
-        clock,
-        ..Config::default()
-    };
-    let informers = SharedInformerFactory::new(fake.api(), tasks.clone());
-    Controllers::start(
-        &config,
-        &informers,
-        &fake.api(),
-        &Metrics::default(),
-        &tasks,
-    )
-    .expect("known controllers");
-    tasks
+    start_controllers(fake, &controllers, Config::default())
 }
 
 fn deployment(replicas: i32, image: &str) -> Value {
