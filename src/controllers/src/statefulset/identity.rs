@@ -20,18 +20,20 @@ pub(super) fn statefulsets() -> &'static Resource {
     catalogue::by_name("apps", "v1", "statefulsets").expect("it is in the catalogue")
 }
 
-/// The ordinal in a pod's name, if the name has the form `<set>-<ordinal>`.
-pub(super) fn ordinal(set: &ObjectMeta, pod: &ObjectMeta) -> Option<i32> {
+/// The ordinal in a pod's name, if the name has the form `<set>-<ordinal>`. An ordinal is below `ordinals.start + replicas`, which
+/// can exceed `i32` but not `u32`.
+pub(super) fn ordinal(set: &ObjectMeta, pod: &ObjectMeta) -> Option<i64> {
     let (parent, ordinal) = pod.name.rsplit_once('-')?;
     let is_number = !ordinal.is_empty() && ordinal.bytes().all(|b| b.is_ascii_digit());
     ordinal
-        .parse()
+        .parse::<u32>()
         .ok()
+        .map(i64::from)
         .filter(|_| parent == set.name && is_number)
 }
 
 /// The name of the pod with this ordinal.
-pub(super) fn pod_name(set: &ObjectMeta, ordinal: i32) -> String {
+pub(super) fn pod_name(set: &ObjectMeta, ordinal: i64) -> String {
     format!("{}-{ordinal}", set.name)
 }
 
@@ -42,7 +44,7 @@ pub(super) fn revision_of(pod: &Pod) -> &str {
 }
 
 /// The labels of a pod's identity.
-pub(super) fn identity_labels(name: &str, ordinal: i32) -> BTreeMap<&'static str, String> {
+pub(super) fn identity_labels(name: &str, ordinal: i64) -> BTreeMap<&'static str, String> {
     [
         (POD_NAME, name.to_owned()),
         (POD_INDEX, ordinal.to_string()),
@@ -56,7 +58,7 @@ pub(super) fn has_identity(pod: &Pod) -> bool {
 }
 
 /// The name of the claim for a volume of the pod with this ordinal.
-fn claim_name(set: &ObjectMeta, template: &Value, ordinal: i32) -> String {
+fn claim_name(set: &ObjectMeta, template: &Value, ordinal: i64) -> String {
     format!("{}-{}-{ordinal}", object::name(template), set.name)
 }
 
@@ -69,11 +71,11 @@ pub(super) fn owns_claim(set: &StatefulSet, claim: &str) -> bool {
             .strip_prefix('-')
     };
     let mut templates = set.spec.volume_claim_templates.iter();
-    templates.any(|t| suffix(t).is_some_and(|ordinal| ordinal.parse::<i32>().is_ok()))
+    templates.any(|t| suffix(t).is_some_and(|ordinal| ordinal.parse::<u32>().is_ok()))
 }
 
 /// The names of the claims of a pod.
-pub(super) fn claim_names(set: &StatefulSet, ordinal: i32) -> Vec<String> {
+pub(super) fn claim_names(set: &StatefulSet, ordinal: i64) -> Vec<String> {
     let templates = set.spec.volume_claim_templates.iter();
     templates
         .map(|t| claim_name(&set.metadata, t, ordinal))
@@ -81,7 +83,7 @@ pub(super) fn claim_names(set: &StatefulSet, ordinal: i32) -> Vec<String> {
 }
 
 /// The claims of a pod.
-pub(super) fn claims(set: &StatefulSet, ordinal: i32) -> Vec<Value> {
+pub(super) fn claims(set: &StatefulSet, ordinal: i64) -> Vec<Value> {
     let selector = set.spec.selector.as_ref();
     let claim = |template: &Value| {
         let name = claim_name(&set.metadata, template, ordinal);
@@ -100,7 +102,7 @@ pub(super) fn claims(set: &StatefulSet, ordinal: i32) -> Vec<Value> {
 }
 
 /// The pod with this ordinal at a revision.
-pub(super) fn new_pod(set: &StatefulSet, revision: &ControllerRevision, ordinal: i32) -> Value {
+pub(super) fn new_pod(set: &StatefulSet, revision: &ControllerRevision, ordinal: i64) -> Value {
     let owner = Owner::new(statefulsets(), &set.metadata);
     let mut pod = pod_from_template(owner, revision.template());
     let name = pod_name(&set.metadata, ordinal);

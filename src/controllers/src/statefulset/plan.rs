@@ -172,10 +172,10 @@ impl Planner<'_> {
 
     /// Plans the stages in order until one is blocked. Returns the number of pods that are deleted for the update.
     fn run(&mut self) -> i32 {
-        let start = self.set.spec.ordinals.start;
-        let end = start.saturating_add(self.set.replicas());
-        let mut replicas: BTreeMap<i32, Arc<Pod>> = BTreeMap::new();
-        let mut condemned: BTreeMap<i32, Arc<Pod>> = BTreeMap::new();
+        let start = i64::from(self.set.spec.ordinals.start);
+        let end = start + i64::from(self.set.replicas());
+        let mut replicas: BTreeMap<i64, Arc<Pod>> = BTreeMap::new();
+        let mut condemned: BTreeMap<i64, Arc<Pod>> = BTreeMap::new();
         for pod in self.observed.pods {
             if let Some(ordinal) = ordinal(&self.set.metadata, &pod.metadata) {
                 let pods = if (start..end).contains(&ordinal) {
@@ -224,7 +224,7 @@ impl Planner<'_> {
 
     /// Creates a missing pod. Without a partition, pods below `currentReplicas` still get the current revision during
     /// an update.
-    fn create(&mut self, ordinal: i32) -> Flow {
+    fn create(&mut self, ordinal: i64) -> Flow {
         let claim_names = claim_names(self.set, ordinal);
         let name = identity::pod_name(&self.set.metadata, ordinal);
         let missing = ObjectMeta {
@@ -245,8 +245,8 @@ impl Planner<'_> {
             None if strategy.kind == "RollingUpdate" => self.set.status.current_replicas,
             None => 0,
         };
-        let start = self.set.spec.ordinals.start;
-        let revision = if ordinal < start.saturating_add(with_current_revision) {
+        let start = i64::from(self.set.spec.ordinals.start);
+        let revision = if ordinal < start + i64::from(with_current_revision) {
             self.observed.current
         } else {
             self.observed.update
@@ -259,7 +259,7 @@ impl Planner<'_> {
         BLOCKED
     }
 
-    fn plan_replica(&mut self, ordinal: i32, pod: &Arc<Pod>) -> Flow {
+    fn plan_replica(&mut self, ordinal: i64, pod: &Arc<Pod>) -> Flow {
         let is_terminating = self.is_terminating(pod);
         if pod.is_terminated() {
             // Pods are restarted whatever their exit code was: it may be due to an eviction or a reboot.
@@ -307,8 +307,8 @@ impl Planner<'_> {
     /// Deletes pods with an old revision, the highest ordinal first. Returns their number.
     fn plan_update(
         &mut self,
-        ordinals: std::ops::Range<i32>,
-        replicas: &BTreeMap<i32, Arc<Pod>>,
+        ordinals: std::ops::Range<i64>,
+        replicas: &BTreeMap<i64, Arc<Pod>>,
     ) -> i32 {
         let rolling = self
             .set
@@ -317,7 +317,7 @@ impl Planner<'_> {
             .rolling_update
             .clone()
             .unwrap_or_default();
-        let first_updated = ordinals.start.saturating_add(rolling.partition.max(0));
+        let first_updated = ordinals.start + i64::from(rolling.partition.max(0));
         let is_available = |p: &Arc<Pod>| self.is_available(p);
         let is_outdated = |p: &Arc<Pod>| {
             revision_of(p) != self.observed.update.metadata.name && !self.is_terminating(p)
@@ -326,7 +326,8 @@ impl Planner<'_> {
         if rolling.max_unavailable.is_some() {
             let max = scaled_value(rolling.max_unavailable.as_ref(), self.set.replicas(), false);
             let available = replicas.values().filter(|p| is_available(p)).count();
-            let unavailable = ordinals.len().saturating_sub(available);
+            let desired = usize::try_from(self.set.replicas()).unwrap_or(0);
+            let unavailable = desired.saturating_sub(available);
             let allowed = usize::try_from(max.max(1))
                 .unwrap_or(1)
                 .saturating_sub(unavailable);
@@ -355,14 +356,14 @@ impl Planner<'_> {
         &self.set.spec.persistent_volume_claim_retention_policy
     }
 
-    fn missing_claims(&self, ordinal: i32) -> Vec<Value> {
+    fn missing_claims(&self, ordinal: i64) -> Vec<Value> {
         let mut claims = claims(self.set, ordinal);
         claims.retain(|c| (self.observed.claim)(object::name(c)).is_none());
         claims
     }
 
     /// Updates the owner references of a pod's claims according to the retention policy.
-    fn sync_claim_owners(&mut self, ordinal: i32, pod: &ObjectMeta, is_scaled_down: bool) {
+    fn sync_claim_owners(&mut self, ordinal: i64, pod: &ObjectMeta, is_scaled_down: bool) {
         let set = Owner::new(statefulsets(), &self.set.metadata);
         let pod = Owner::new(known::pods(), pod);
         for name in claim_names(self.set, ordinal) {

@@ -284,3 +284,21 @@ fn the_cost_of_a_parallel_plan_does_not_grow_with_the_replicas() {
     assert_eq!(model.step(), BURST_REPLICAS + 1);
     assert!(!model.pods.contains_key("web-999"));
 }
+
+#[test]
+fn ordinals_can_exceed_32_bit_integers() {
+    let mut model = StatefulSetModel::new(3, &json!({"ordinals": {"start": i32::MAX}}));
+    model.run();
+    assert_eq!(
+        model.names(),
+        ["web-2147483647", "web-2147483648", "web-2147483649"]
+    );
+    assert_eq!(model.set["status"]["readyReplicas"], 3);
+    model.update = "two".into();
+    model.set["spec"]["updateStrategy"]["rollingUpdate"]["partition"] = 2.into();
+    model.run();
+    assert_eq!(model.images(), ["one", "one", "two"]);
+    model.set["spec"]["replicas"] = 1.into();
+    model.run();
+    assert_eq!(model.names(), ["web-2147483647"]);
+}
