@@ -1,4 +1,5 @@
-//! The taint eviction controller: deletes the pods that do not tolerate a `NoExecute` taint of their node.
+//! The taint eviction controller: deletes the pods that do not tolerate a `NoExecute` taint of their node. Records an event for each
+//! eviction, and for each scheduled eviction that is cancelled.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,6 +31,8 @@ struct TaintEvictionController {
     context: ControllerContext,
     /// When the taints on each pod's node were first observed. Taints that users add have no `timeAdded`.
     tainted_since: Mutex<HashMap<Key, ObservedTaints>>,
+    /// The pods that will be evicted when their `tolerationSeconds` expire.
+    scheduled: Mutex<HashMap<Key, ObjectRef>>,
 }
 
 /// When each `NoExecute` taint of a node was first observed, by key and value.
@@ -65,8 +68,7 @@ pub fn start(context: &ControllerContext) {
             Event::Updated { old, new } => {
                 old.node_name != new.node_name || old.tolerations != new.tolerations
             }
-            Event::Added(_) => true,
-            Event::Deleted(_) => false,
+            Event::Added(_) | Event::Deleted(_) => true,
         };
         // If the node is tainted later, its event handler enqueues the pod.
         let is_tainted =
@@ -82,6 +84,7 @@ pub fn start(context: &ControllerContext) {
         recorder: context.recorder("taint-eviction-controller"),
         context: context.clone(),
         tainted_since: Mutex::default(),
+        scheduled: Mutex::default(),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
@@ -147,6 +150,16 @@ impl TaintEvictionController {
         all.insert(pod.clone(), observed.clone());
         observed
     }
+
+    /// Drops the state of a pod that will not be evicted, and records upstream's event if its eviction was scheduled.
+    fn cancel_eviction(&self, pod: &Key) {
+        self.tainted_since.lock().remove(pod);
+        let scheduled = self.scheduled.lock().remove(pod);
+        if let Some(about) = scheduled {
+            let text = format!("Cancelling deletion of Pod {}/{}", pod.0, pod.1);
+            self.recorder.normal(about, "TaintManagerEviction", text);
+        }
+    }
 }
 
 #[async_trait]
@@ -160,7 +173,7 @@ impl Reconciler<Key> for TaintEvictionController {
         let pod = self.pods.get(&key.0, &key.1).filter(|p| p.is_active());
         let placed = pod.and_then(|pod| Some((self.nodes.get("", &pod.node_name)?, pod)));
         let Some((node, pod)) = placed else {
-            self.tainted_since.lock().remove(key);
+            self.cancel_eviction(key);
             return Ok(Action::AwaitChange);
         };
         let now = self.context.clock.now();
@@ -168,11 +181,16 @@ impl Reconciler<Key> for TaintEvictionController {
         let since = |t: &Taint| observed.get(&taint_key(t)).copied().unwrap_or(now);
         match plan(&pod, &node.spec.taints, since, now) {
             Eviction::Never => {
-                self.tainted_since.lock().remove(key);
+                self.cancel_eviction(key);
                 Ok(Action::AwaitChange)
             }
-            Eviction::After(time) => Ok(Action::RequeueAfter(time)),
+            Eviction::After(time) => {
+                let about = ObjectRef::new(known::pods(), &pod.metadata);
+                self.scheduled.lock().insert(key.clone(), about);
+                Ok(Action::RequeueAfter(time))
+            }
             Eviction::Now => {
+                self.scheduled.lock().remove(key);
                 let message = "Taint manager: deleting due to NoExecute taint";
                 let condition =
                     disruption_target(&pod.metadata, "DeletionByTaintManager", message, now);

@@ -1,4 +1,5 @@
-//! Tests of the taints of nodes that stop sending heartbeats, and of the pods of deleted nodes, against the in-memory `FakeApi`.
+//! Tests of the taints of nodes that stop sending heartbeats, of taint evictions, and of the pods of deleted nodes, against the in-memory
+//! `FakeApi`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -90,5 +91,54 @@ async fn the_pod_of_a_deleted_node_fails_as_disrupted() {
     assert!(pod["metadata"]["deletionTimestamp"].is_string());
     assert_eq!(pod["status"]["phase"], "Failed");
     assert_eq!(pod["status"]["conditions"][0]["reason"], "DeletionByPodGC");
+    tasks.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_cancelled_eviction_is_reported_as_cancelled() {
+    let fake = FakeApi::default();
+    let put_node = |taints: Value| {
+        let node = json!({"metadata": {"name": "n"}, "spec": {"taints": taints}});
+        fake.put(known::nodes(), node);
+    };
+    put_node(json!([{"key": "a", "effect": "NoExecute"}]));
+    let limits = [
+        ("evicted", Some(5)),
+        ("deleted", Some(300)),
+        ("spared", Some(300)),
+        ("tolerant", None),
+    ];
+    for (name, seconds) in limits {
+        let tolerations = json!([{"operator": "Exists", "tolerationSeconds": seconds}]);
+        let pod = json!({"metadata": {"namespace": "ns", "name": name},
+            "spec": {"nodeName": "n", "tolerations": tolerations}, "status": {"phase": "Running"}});
+        fake.put(known::pods(), pod);
+    }
+    let messages = || {
+        let events = fake.objects(known::events());
+        let messages = events
+            .iter()
+            .map(|e| object::text(e, &["message"]).to_owned());
+        let mut messages: Vec<String> = messages.collect();
+        messages.sort();
+        messages
+    };
+    let expected = [
+        "Cancelling deletion of Pod ns/deleted",
+        "Cancelling deletion of Pod ns/spared",
+        "Marking for deletion Pod ns/evicted",
+    ];
+    let tasks = start_paused(&fake, "taint-eviction");
+    sleep(Duration::from_secs(10)).await;
+    fake.remove(known::pods(), "ns", "deleted");
+    sleep(Duration::from_secs(10)).await;
+    assert_eq!(messages(), [expected[0], expected[2]]);
+    put_node(json!([]));
+    sleep(Duration::from_secs(400)).await;
+    assert_eq!(messages(), expected);
+    let spared = fake
+        .object(known::pods(), "ns", "spared")
+        .expect("it stays");
+    assert!(spared["metadata"]["deletionTimestamp"].is_null());
     tasks.stop().await;
 }
