@@ -30,7 +30,7 @@ const PODS_PER_NODE: u64 = 30;
 const SPANS_MAX: u32 = 6;
 /// The step `limit` ends when the machine has less free memory.
 const AVAILABLE_KIB_MIN: u64 = 2 << 20;
-/// Paused nodes count as lost after 40 seconds minus the age of their Leases, so the pause must be
+/// Paused nodes count as lost after 50 seconds minus the age of their Leases, so the pause must be
 /// shorter.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 

@@ -26,9 +26,9 @@ const BALANCED_PORT: u16 = 8081;
 const EXTERNAL_PORT: u16 = 8082;
 
 const DEADLINE: Duration = Duration::from_secs(30);
-/// A node counts as lost when its Lease is not renewed for 40 seconds; a new leader restarts that
+/// A node counts as lost when its Lease is not renewed for 50 seconds; a new leader restarts that
 /// timer.
-const NODE_LOSS_DEADLINE: Duration = Duration::from_secs(75);
+const NODE_LOSS_DEADLINE: Duration = Duration::from_secs(85);
 /// The chance that one of two endpoints gets none of this many connections is one in a billion.
 const CALLS_MAX: usize = 30;
 

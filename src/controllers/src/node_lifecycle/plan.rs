@@ -9,7 +9,7 @@ use kontiki_api::taints::{NO_EXECUTE, NO_SCHEDULE, NOT_READY, Taint, UNREACHABLE
 use crate::views::{NodeCondition, NodeView};
 
 /// A node without a heartbeat for this time gets the status `Unknown` (upstream's `nodeMonitorGracePeriod`).
-pub const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(40);
+pub const NODE_MONITOR_GRACE_PERIOD: Duration = Duration::from_secs(50);
 
 /// Taints by condition: type, status, taint key.
 const TAINT_BY_CONDITION: [(&str, &str, &str); 6] = [

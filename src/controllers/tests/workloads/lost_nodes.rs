@@ -66,13 +66,13 @@ async fn silent_nodes_are_tainted_one_by_one_unless_all_are_silent() {
         ["NoSchedule", "NoExecute"]
             .map(|effect| taints.iter().filter(|t| t["effect"] == effect).count())
     };
-    renew(&fake, &["a", "b"], 38).await;
+    renew(&fake, &["a", "b"], 48).await;
     assert_eq!(tainted(), [0, 0]);
     renew(&fake, &["a", "b"], 6).await;
     assert_eq!(tainted(), [2, 1]);
     renew(&fake, &["a", "b"], 60).await;
     assert_eq!(tainted(), [2, 2]);
-    renew(&fake, &[], 50).await;
+    renew(&fake, &[], 60).await;
     assert_eq!(tainted(), [4, 0]);
     tasks.stop().await;
 }
