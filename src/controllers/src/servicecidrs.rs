@@ -250,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_deleted_when_all_masters_know_it() {
+    fn a_deleted_range_is_released_after_the_grace_period() {
         let now: Timestamp = "2030-01-01T00:00:04Z".parse().expect("a time");
         let range = cidr("a", "10.1.0.0/24", Some("2030-01-01T00:00:00Z"));
         let next = plan(

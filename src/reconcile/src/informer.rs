@@ -147,7 +147,7 @@ impl<V: View> Informer<V> {
         informer
     }
 
-    /// The same informer. Handlers that are added through it are called until the token is cancelled.
+    /// Returns a handle to this informer. Handlers that are added through the handle are called until the token is cancelled.
     #[must_use]
     pub fn handlers_until(&self, token: &CancellationToken) -> Informer<V> {
         Informer(self.0.clone(), Some(token.clone()))

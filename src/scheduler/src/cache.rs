@@ -202,7 +202,7 @@ impl SchedulerCache {
             *self.images.entry(image.name_hash).or_default() += 1;
         }
         let old = self.nodes[index].node.take();
-        self.forget_images(old.as_deref());
+        self.remove_images(old.as_deref());
         let has_same_labels = |old: &SchedulerNode| old.metadata.labels == node.metadata.labels;
         if !old.as_deref().is_some_and(has_same_labels) {
             self.nodes_changed();
@@ -212,7 +212,7 @@ impl SchedulerCache {
         self.nodes[index].node = Some(node);
     }
 
-    fn forget_images(&mut self, node: Option<&SchedulerNode>) {
+    fn remove_images(&mut self, node: Option<&SchedulerNode>) {
         for image in node.iter().flat_map(|n| &n.images) {
             if let Some(n) = self.images.get_mut(&image.name_hash) {
                 *n -= 1;
@@ -232,7 +232,7 @@ impl SchedulerCache {
     pub fn remove_node(&mut self, name: &str) {
         if let Some(index) = self.by_name.get(name).copied() {
             let old = self.nodes[index].node.take();
-            self.forget_images(old.as_deref());
+            self.remove_images(old.as_deref());
             self.release_unused(index);
             self.nodes_changed();
         }
@@ -287,7 +287,7 @@ impl SchedulerCache {
 
     /// Stores the nominated node of a pod, or removes the pod if it has none.
     pub fn nominate(&mut self, pod: &Arc<Pod>) {
-        self.forget_nomination(&pod.metadata.uid);
+        self.remove_nomination(&pod.metadata.uid);
         if !pod.nominated_node_name.is_empty() {
             let (uid, node) = (&pod.metadata.uid, &pod.nominated_node_name);
             self.nominations.insert(uid.clone(), node.clone());
@@ -296,7 +296,7 @@ impl SchedulerCache {
         }
     }
 
-    fn forget_nomination(&mut self, uid: &str) {
+    fn remove_nomination(&mut self, uid: &str) {
         let Some(node) = self.nominations.remove(uid) else {
             return;
         };
@@ -314,7 +314,7 @@ impl SchedulerCache {
         let weaker = pods.into_iter().filter(|p| p.spec.priority < priority);
         let weaker: Vec<Arc<Pod>> = weaker.collect();
         for pod in &weaker {
-            self.forget_nomination(&pod.metadata.uid);
+            self.remove_nomination(&pod.metadata.uid);
         }
         weaker
     }
@@ -330,7 +330,7 @@ impl SchedulerCache {
 
     /// Assigns a pod to a node, either because it is bound or because the scheduler assumes that it will be.
     pub fn assign(&mut self, pod: Arc<Pod>, node: &str) {
-        self.forget_nomination(&pod.metadata.uid);
+        self.remove_nomination(&pod.metadata.uid);
         if self.replace_equivalent(&pod, node) {
             return;
         }
@@ -382,7 +382,7 @@ impl SchedulerCache {
 
     /// Removes a deleted pod. Returns the pod if it was assigned to a node.
     pub fn remove_pod(&mut self, uid: &str) -> Option<Arc<Pod>> {
-        self.forget_nomination(uid);
+        self.remove_nomination(uid);
         self.unassign(uid)
     }
 

@@ -29,7 +29,7 @@ use crate::SchedulerInformers;
 use crate::cache::SchedulerCache;
 use crate::cluster_event::ClusterEvent;
 use crate::metrics::SchedulerMetrics;
-use crate::plugins::dynamic_resources::claim_to_give_up;
+use crate::plugins::dynamic_resources::claim_to_release;
 use crate::plugins::{Plugin, Profile};
 use crate::pod::Pod;
 use crate::preemption::{Candidate, PodDisruptionBudget, PreemptionFailure, preempt};
@@ -219,7 +219,7 @@ impl SchedulingLoop {
             candidate,
         });
         Err(Box::new(SchedulingFailure {
-            unavailable_claim: claim_to_give_up(pod, &fit_error.rejections, &s.cache),
+            unavailable_claim: claim_to_release(pod, &fit_error.rejections, &s.cache),
             fit_error,
             preemption,
         }))

@@ -109,7 +109,7 @@ impl SchedulingQueue {
         if let Some(serial) = self.serials.remove(uid) {
             self.unlink(serial);
             self.pods.remove(&serial);
-            self.forget_events();
+            self.drop_unneeded_events();
         }
     }
 
@@ -174,7 +174,7 @@ impl SchedulingQueue {
             };
             self.move_to(serial, position);
         }
-        self.forget_events();
+        self.drop_unneeded_events();
     }
 
     /// The events since a number. `None` if some of them are no longer known.
@@ -252,7 +252,7 @@ impl SchedulingQueue {
     }
 
     /// Drops the events that no pod in flight needs.
-    fn forget_events(&mut self) {
+    fn drop_unneeded_events(&mut self) {
         let needed = self
             .in_flight
             .first()

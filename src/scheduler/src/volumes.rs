@@ -12,7 +12,7 @@ use serde::de::IgnoredAny;
 pub struct PodClaim {
     /// The name of the claim.
     pub name: String,
-    /// Whether it belongs to a generic ephemeral volume, so that it is created after the pod.
+    /// Whether the claim belongs to a generic ephemeral volume, so that it is created after the pod.
     pub is_ephemeral: bool,
 }
 

@@ -232,7 +232,7 @@ fn selects(term: &PodAffinityTerm, owner: &Pod, other: &Pod) -> bool {
 
 proptest! {
     #[test]
-    fn filters_decide_like_an_obvious_implementation(steps in steps(), spec in specs(), victim in 0_usize..12) {
+    fn filters_agree_with_a_naive_implementation(steps in steps(), spec in specs(), victim in 0_usize..12) {
         let (mut cluster, mut cache) = (ReferenceCluster::default(), SchedulerCache::default());
         let (pod, profile) = (spec.pod(99), Profile::default());
         for step in steps {

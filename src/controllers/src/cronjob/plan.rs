@@ -311,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn finished_jobs_leave_the_status_and_then_the_history() {
+    fn finished_jobs_are_removed_from_the_status_and_pruned_from_the_history() {
         let status =
             json!({"active": [{"name": "a", "uid": "a"}, {"name": "gone", "uid": "gone"}]});
         let jobs = [

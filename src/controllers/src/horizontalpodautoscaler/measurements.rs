@@ -275,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_usage_of_a_pod_is_that_of_its_containers() {
+    fn the_usage_of_a_pod_is_the_sum_of_its_containers() {
         let container = |name: &str, usage: Value| json!({"name": name, "usage": usage});
         let answer = json!({"items": [
             {"metadata": {"name": "a"}, "timestamp": "2026-01-01T00:00:00Z", "window": "1m5.5s",

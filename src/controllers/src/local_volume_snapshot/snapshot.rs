@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_of_upstreams_controller_stay_and_a_lost_content_is_not_made_again() {
+    fn errors_of_upstreams_controller_stay_and_a_lost_content_is_not_recreated() {
         let mut own = snapshot("local", &[FINALIZER]);
         assert!(step(&own, None).contains("the claim data does not exist"));
         own["status"] =

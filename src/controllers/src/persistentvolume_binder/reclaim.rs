@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_policy_that_nothing_carries_out_fails() {
+    fn a_reclaim_policy_without_a_plugin_fails() {
         let plan_for = |policy: &str, provisioner: Option<&str>| {
             let annotations = provisioner.map(|p| json!({PROVISIONED_BY: p}));
             let volume = json!({"metadata": {"annotations": annotations}, "spec": {"persistentVolumeReclaimPolicy": policy}});

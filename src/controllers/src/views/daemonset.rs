@@ -49,7 +49,7 @@ pub struct DaemonSetStatus {
 }
 
 impl DaemonSet {
-    /// The selector of its pods; it matches none if there is no selector.
+    /// The pod selector. A missing selector matches no pods.
     pub fn selector(&self) -> Selector {
         selector(self.spec.selector.as_ref())
     }

@@ -182,7 +182,7 @@ pub struct JobCondition {
 }
 
 impl Job {
-    /// The selector of its pods; it matches none if there is no selector.
+    /// The pod selector. A missing selector matches no pods.
     pub fn selector(&self) -> Selector {
         selector(self.spec.selector.as_ref())
     }
@@ -192,7 +192,7 @@ impl Job {
         template(self.spec.template.as_deref())
     }
 
-    /// Whether each of its pods has a completion index.
+    /// Whether each pod of the Job has a completion index.
     pub fn is_indexed(&self) -> bool {
         self.spec.completion_mode == "Indexed"
     }
@@ -209,7 +209,7 @@ impl Job {
             .or_else(|| self.true_condition("Failed"))
     }
 
-    /// Whether another controller runs its pods (`spec.managedBy`).
+    /// Whether another controller manages the Job (`spec.managedBy`).
     pub fn is_managed_externally(&self) -> bool {
         let manager = self.spec.managed_by.as_deref();
         manager.is_some_and(|m| m != "kubernetes.io/job-controller")
@@ -270,7 +270,7 @@ pub struct ActiveJob {
 }
 
 impl CronJob {
-    /// The template of its Jobs as JSON.
+    /// The Job template as JSON.
     pub fn job_template(&self) -> Value {
         template(self.spec.job_template.as_deref())
     }

@@ -26,7 +26,7 @@ pub struct PodDisruptionBudgetSpec {
 }
 
 impl PodDisruptionBudget {
-    /// The selector of its pods; it matches none if there is no selector.
+    /// The pod selector. A missing selector matches no pods.
     pub fn selector(&self) -> Selector {
         let selector = self.spec.selector.as_ref();
         selector

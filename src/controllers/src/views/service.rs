@@ -51,7 +51,7 @@ pub struct ServicePort {
 }
 
 impl Service {
-    /// Its cluster IPs, one for each family.
+    /// The cluster IPs, one for each family.
     pub fn cluster_ips(&self) -> impl Iterator<Item = IpAddr> {
         let secondary = self.spec.cluster_ips.iter().skip(1);
         std::iter::once(&self.spec.cluster_ip)
@@ -59,7 +59,7 @@ impl Service {
             .filter_map(|ip| ip.parse().ok())
     }
 
-    /// Whether it has no cluster IP.
+    /// Whether the Service has no cluster IP.
     pub fn is_headless(&self) -> bool {
         self.spec.cluster_ip == "None"
     }

@@ -99,7 +99,7 @@ impl StatefulSet {
         self.spec.replicas.unwrap_or(1)
     }
 
-    /// The selector of its pods; it matches none if there is no selector.
+    /// The pod selector. A missing selector matches no pods.
     pub fn selector(&self) -> Selector {
         selector(self.spec.selector.as_ref())
     }

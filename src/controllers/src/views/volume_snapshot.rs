@@ -117,9 +117,9 @@ pub struct SnapshotContentSource {
 pub struct SnapshotContentStatus {
     pub snapshot_handle: Option<String>,
     pub ready_to_use: Option<bool>,
-    /// In nanoseconds since 1970.
+    /// The creation time in nanoseconds since 1970.
     pub creation_time: Option<i64>,
-    /// In bytes.
+    /// The minimum size of a restored volume, in bytes.
     pub restore_size: Option<i64>,
     pub error: Option<SnapshotError>,
 }

@@ -87,7 +87,7 @@ impl ReplicaSet {
         self.spec.replicas.unwrap_or(1)
     }
 
-    /// The selector of its pods; it matches none if there is no selector.
+    /// The pod selector. A missing selector matches no pods.
     pub fn selector(&self) -> Selector {
         selector(self.spec.selector.as_ref())
     }
@@ -176,7 +176,7 @@ impl Deployment {
         self.spec.replicas.unwrap_or(1)
     }
 
-    /// The selector of its pods; it matches none if there is no selector.
+    /// The pod selector. A missing selector matches no pods.
     pub fn selector(&self) -> Selector {
         selector(self.spec.selector.as_ref())
     }

@@ -128,7 +128,7 @@ async fn check(terms: &[(usize, usize)]) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_pod_is_missing_or_created_twice_if_each_write_is_that_of_another_leader() {
+async fn no_pod_is_missing_or_created_twice_if_the_leader_changes_after_each_write() {
     check(&[(1, 0)]).await;
 }
 

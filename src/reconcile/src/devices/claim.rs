@@ -60,7 +60,7 @@ impl ResourceClaim {
         consumers
     }
 
-    /// Whether it has the finalizer that the scheduler adds before it allocates.
+    /// Whether the claim has the finalizer that the scheduler adds before it allocates.
     pub fn has_finalizer(&self) -> bool {
         self.metadata
             .finalizers

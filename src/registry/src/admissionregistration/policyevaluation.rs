@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_and_the_failure_policy_come_first() {
+    fn conditions_and_the_failure_policy_take_precedence() {
         let spec = |condition: &str, policy: &str| {
             refusals(json!({
                 "failurePolicy": policy,

@@ -73,7 +73,7 @@ mod tests {
     use crate::testing::fields;
 
     #[test]
-    fn debuggers_have_their_own_name_and_provide_nothing() {
+    fn ephemeral_containers_need_unique_names_and_refuse_forbidden_fields() {
         let errors_with = |more: Value| {
             let mut c = json!({"name": "debug", "image": "i", "resources": {}});
             let more = more.as_object().expect("an object").clone();

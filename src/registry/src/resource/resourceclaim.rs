@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn an_allocation_is_immutable_and_takes_the_status_of_its_devices_along() {
+    fn an_allocation_is_immutable_and_deallocation_drops_the_device_status() {
         let pending =
             claim(&json!({"requests": [{"name": "r", "exactly": {"deviceClassName": "c"}}]}));
         let with_status = |status: Value| {

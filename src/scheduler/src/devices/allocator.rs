@@ -65,7 +65,7 @@ struct Candidate<'a> {
 struct Alternative<'a> {
     /// The index of the claim.
     claim: usize,
-    /// The index of the request among those of all claims.
+    /// The index of the request among the requests of all claims.
     request: usize,
     /// The name in allocation results: `request` or `request/subrequest`.
     name: String,

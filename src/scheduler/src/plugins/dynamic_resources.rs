@@ -250,7 +250,7 @@ pub fn new_allocations(pod: &Pod, node: &SchedulerNode, objects: &DeviceObjects)
 
 /// Finds a claim whose allocation has excluded a node for the pod, and that no other pod has reserved (upstream's `PostFilter`).
 /// Deallocating it may make the pod fit.
-pub fn claim_to_give_up(
+pub fn claim_to_release(
     pod: &Pod,
     rejections: &[(usize, Rejection)],
     cache: &SchedulerCache,

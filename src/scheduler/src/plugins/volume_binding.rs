@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pod_runs_where_its_volumes_are_or_can_be_made() {
+    fn a_pod_runs_where_its_volumes_are_or_can_be_provisioned() {
         const DELAYED: &str = "WaitForFirstConsumer";
         let claim = |annotations: &Value, volume: &str| {
             json!({"metadata": {"namespace": "ns", "name": "d", "annotations": annotations},

@@ -155,7 +155,7 @@ impl SchedulingLoop {
         let mut conflicts = 0;
         loop {
             // Writes of one claim are serialized, because hundreds of pods can share it.
-            let _turn = self.claim_turn(&pod.metadata.namespace, name).await;
+            let _turn = self.lock_claim(&pod.metadata.namespace, name).await;
             let (claim, allocation) = self.claim_to_bind(pod, node, name)?;
             let written = match allocation {
                 None if claim.is_reserved_for(&pod.metadata.uid) => return Ok(()),
@@ -176,7 +176,7 @@ impl SchedulingLoop {
         }
     }
 
-    async fn claim_turn(&self, namespace: &str, name: &str) -> tokio::sync::MutexGuard<'_, ()> {
+    async fn lock_claim(&self, namespace: &str, name: &str) -> tokio::sync::MutexGuard<'_, ()> {
         let bytes = namespace.bytes().chain(name.bytes());
         let hash = bytes.fold(0_usize, |h, b| h.wrapping_mul(31).wrapping_add(b.into()));
         self.claim_writes[hash % self.claim_writes.len()]
@@ -276,7 +276,7 @@ impl SchedulingLoop {
                     Ok(false) => format!("device binding timeout: claim={}", claim.metadata.name),
                     Err(failure) => failure,
                 };
-                self.give_up_claim(pod, &claim).await?;
+                self.release_claim(pod, &claim).await?;
                 return Err(BindDevicesError::Unusable(failure));
             }
             let Some(seconds) = wait_seconds else {
@@ -299,7 +299,7 @@ impl SchedulingLoop {
     }
 
     /// Removes a pod from the consumers of a claim, and deallocates the claim if no consumer remains. Returns whether it was deallocated.
-    pub(super) async fn give_up_claim(
+    pub(super) async fn release_claim(
         &self,
         pod: &Pod,
         claim: &ResourceClaim,
@@ -336,7 +336,7 @@ impl SchedulingLoop {
                 let deleted = Box::pin(self.delete_extended_claim(pod, claim)).await;
                 (deleted, "deletion of ResourceClaim completed")
             } else {
-                let deallocated = Box::pin(self.give_up_claim(pod, claim)).await;
+                let deallocated = Box::pin(self.release_claim(pod, claim)).await;
                 (deallocated, "deallocation of ResourceClaim completed")
             };
             match freed {

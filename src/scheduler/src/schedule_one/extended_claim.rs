@@ -71,7 +71,7 @@ impl SchedulingLoop {
         pod: &Pod,
         claim: &ResourceClaim,
     ) -> Result<bool, CallError> {
-        if !self.give_up_claim(pod, claim).await? {
+        if !self.release_claim(pod, claim).await? {
             return Ok(false);
         }
         self.patch_extended_status(pod, None).await?;

@@ -146,7 +146,7 @@ async fn pods_of_a_shared_claim_wait_for_it_and_follow_it_to_the_preferred_node(
 }
 
 #[tokio::test]
-async fn the_device_of_a_write_without_an_answer_is_kept_for_its_claim() {
+async fn a_device_stays_reserved_after_a_write_without_a_response() {
     static IS_CUT: AtomicBool = AtomicBool::new(true);
     let fake = FakeApi::default();
     fake.fail_when(|r| {
@@ -259,7 +259,7 @@ async fn an_extended_resource_of_a_class_gets_a_claim_that_a_failed_binding_does
 }
 
 #[tokio::test]
-async fn a_selector_that_fails_on_one_node_keeps_the_pod_from_all() {
+async fn a_selector_error_on_one_node_makes_the_pod_unschedulable() {
     let fake = FakeApi::default();
     put_devices(&fake, "a", &json!([{"name": "x"}]));
     put_devices(

@@ -277,7 +277,7 @@ fn policies_decide_on_failures_and_success() {
 }
 
 #[test]
-fn suspended_jobs_have_no_pods_and_their_clock_stands_still() {
+fn suspended_jobs_have_no_pods_and_their_deadline_is_paused() {
     let spec = json!({"completions": 1, "activeDeadlineSeconds": 60});
     let (mut job, mut pods) = (job(spec), Vec::new());
     reconcile(&mut job, &mut pods);

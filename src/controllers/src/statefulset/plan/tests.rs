@@ -244,7 +244,7 @@ proptest! {
 
     /// From any initial pods, the set converges to the right ordinals at the right revision.
     #[test]
-    fn every_state_is_brought_to_the_spec(
+    fn every_state_converges_to_the_spec(
         existing in prop::collection::btree_map(0_i32..8, prop::bool::ANY, 0..8),
         replicas in 0_i32..6,
         is_parallel in prop::bool::ANY,

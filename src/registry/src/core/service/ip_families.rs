@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn new_services_get_the_families_that_they_ask_for_and_the_cluster_has() {
+    fn new_services_get_the_requested_families_that_the_cluster_has() {
         let policy = |p: &str| json!({"ipFamilyPolicy": p});
         let with_ips = |p: &str, ips: &[&str]| json!({"ipFamilyPolicy": p, "clusterIP": ips[0], "clusterIPs": ips});
         for (cidrs, spec, want) in [

@@ -107,7 +107,7 @@ fn devices_are_allocated_once_and_again_after_their_claim_is_gone() {
 }
 
 #[test]
-fn the_search_goes_back_for_constraints_and_later_requests() {
+fn the_search_backtracks_for_constraints_and_later_requests() {
     let mut c = DeviceCluster::new(&[slice("s", &devices(&[0, 1, 1, 2, 2, 3]))]);
     let two = [exactly("a", &json!({})), exactly("b", &json!({}))];
     let constrained = |constraint: Value| json!({"requests": two, "constraints": [constraint]});
@@ -258,7 +258,7 @@ fn shares_are_rounded_up_and_never_exceed_the_capacity() {
 }
 
 #[test]
-fn hopeless_searches_and_failing_selectors_end_with_a_reason() {
+fn unsatisfiable_searches_and_failing_selectors_report_a_reason() {
     let mut c = DeviceCluster::new(&[slice("s", &devices(&[0; 31]))]);
     assert_eq!(c.outcome(&json!({"count": 32})), NONE);
     let halves = ["a", "b"].map(|name| exactly(name, &json!({"count": 16})));
