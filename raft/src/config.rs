@@ -61,7 +61,7 @@ pub struct StoreConfig {
     /// The cluster's id: a data directory belongs to one cluster. `None` takes the id from the directory, and creates
     /// one for a new cluster.
     pub cluster: Option<String>,
-    /// What to do with an empty data directory.
+    /// How to handle an empty data directory.
     pub bootstrap: Bootstrap,
     /// This master's name and the address at which peers reach it.
     pub member: Member,

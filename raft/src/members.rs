@@ -35,7 +35,7 @@ pub struct MemberStatus {
     pub member: Member,
     /// Its role.
     pub role: Role,
-    /// Whether it is the leader.
+    /// Whether the member is the leader.
     pub leader: bool,
     /// The number of log entries that the member has not confirmed; `None` if it has never
     /// responded to this leader.

@@ -127,7 +127,7 @@ impl TestNode {
     /// Starts the process again after [`TestNode::kill`], on the same disk, and waits until it is ready.
     ///
     /// # Errors
-    /// It does not become ready.
+    /// The node does not become ready.
     pub fn restart(&mut self) -> Result<()> {
         self.child = spawn(&self.program, self.role, self.dir.path())?;
         self.wait_ready()

@@ -46,7 +46,7 @@ impl TestWorker {
     /// Starts `kontiki ARGS` and waits until the node renews its Lease and is Ready; returns how long that took.
     ///
     /// # Errors
-    /// It does not become ready; the message has the end of its log.
+    /// The node does not become ready; the message has the end of its log.
     pub fn start(&mut self, args: &[&str], master: &TestMaster) -> Result<Duration> {
         let name = self.name().to_owned();
         let before = lease_renew_time(master, &name)?;

@@ -112,11 +112,11 @@ fn kubeconfig(master: &TestMaster) -> Result<String> {
 #[test]
 fn a_user_has_the_permissions_of_the_role_bindings() -> Result<()> {
     let _host = TestHost::enter()?;
-    let mut m = TestMaster::new(&process::kontiki()?, 1)?;
-    m.start(&["server", "--controllers", "*"])?;
-    m.kubectl(&["create", "namespace", "shop"])?;
-    let config = kubeconfig(&m)?;
-    let cache = file(&m, "kubectl-jane");
+    let mut master = TestMaster::new(&process::kontiki()?, 1)?;
+    master.start(&["server", "--controllers", "*"])?;
+    master.kubectl(&["create", "namespace", "shop"])?;
+    let config = kubeconfig(&master)?;
+    let cache = file(&master, "kubectl-jane");
     let jane = |args: &[&str]| {
         let credentials = ["--kubeconfig", &config, "--cache-dir", &cache];
         let out = process::output("kubectl", &[&credentials[..], args].concat())?;
@@ -136,7 +136,7 @@ fn a_user_has_the_permissions_of_the_role_bindings() -> Result<()> {
         "--user",
         "jane",
     ];
-    m.kubectl(&[&binding[..], &["--namespace", "shop"]].concat())?;
+    master.kubectl(&[&binding[..], &["--namespace", "shop"]].concat())?;
     // `edit` is an aggregated ClusterRole.
     wait::until("the user's rights", DEADLINE, || {
         let answer = jane(&["auth", "can-i", "create", "deployments.apps"])?;
@@ -170,8 +170,12 @@ fn a_user_has_the_permissions_of_the_role_bindings() -> Result<()> {
         "jane",
         "--namespace",
     ];
-    m.kubectl(&[&as_her[..], &["shop"]].concat())?;
-    ensure!(m.kubectl(&[&as_her[..], &["default"]].concat()).is_err());
+    master.kubectl(&[&as_her[..], &["shop"]].concat())?;
+    ensure!(
+        master
+            .kubectl(&[&as_her[..], &["default"]].concat())
+            .is_err()
+    );
     Ok(())
 }
 
@@ -299,23 +303,23 @@ fn node_metrics_require_permission(master: &TestMaster, worker: &TestWorker) -> 
 fn a_worker_reaches_its_own_objects_and_no_others() -> Result<()> {
     let _host = TestHost::enter()?;
     let program = process::kontiki()?;
-    let mut m = TestMaster::new(&program, 1)?;
-    m.start(&["server", "--controllers", "*"])?;
-    let line = m.kontiki(&["token", "create", "--print-join-command"])?;
+    let mut master = TestMaster::new(&program, 1)?;
+    master.start(&["server", "--controllers", "*"])?;
+    let line = master.kontiki(&["token", "create", "--print-join-command"])?;
     let line: Vec<&str> = line.split_whitespace().skip(1).collect();
     let mut w = TestWorker::new(&program, 1)?;
-    w.start(&line, &m)?;
-    let all = file(&m, "belongings.json");
+    w.start(&line, &master)?;
+    let all = file(&master, "belongings.json");
     std::fs::write(&all, node_objects())?;
-    m.kubectl(&["apply", "-f", &all])?;
+    master.kubectl(&["apply", "-f", &all])?;
 
-    node_metrics_require_permission(&m, &w)?;
+    node_metrics_require_permission(&master, &w)?;
 
     // The credentials that are on a worker's disk.
     let certificate = std::fs::read_to_string(w.path("config/pki/kubelet-client.pem"))?;
     let worker = RestClient::new(&Config {
-        masters: vec![format!("https://{}", m.endpoint())],
-        ca_pem: std::fs::read_to_string(m.path("config/pki/ca.crt"))?,
+        masters: vec![format!("https://{}", master.endpoint())],
+        ca_pem: std::fs::read_to_string(master.path("config/pki/ca.crt"))?,
         identity: Identity::from_pem(&certificate),
         ..Config::default()
     })?;
@@ -352,7 +356,7 @@ fn a_worker_reaches_its_own_objects_and_no_others() -> Result<()> {
             (Method::GET, in_default("configmaps"), &nothing),
             (Method::GET, in_default("pods"), &nothing),
             (Method::PATCH, format!("{pods}/{node}/status"), &status),
-            (Method::POST, token, &token_request(&m, node)?),
+            (Method::POST, token, &token_request(&master, node)?),
             (Method::PATCH, format!("/api/v1/nodes/{node}"), &label),
             (
                 Method::PATCH,

@@ -25,7 +25,7 @@ fn server() -> Result<(TestHost, TestNode)> {
 }
 
 fn runtime() -> Result<tokio::runtime::Runtime> {
-    // One thread: only the calling thread is in the namespace.
+    // A current-thread runtime, because only the calling thread is in the network namespace.
     Ok(tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?)

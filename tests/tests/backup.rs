@@ -250,8 +250,8 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
 fn snapshots_are_taken_on_schedule_and_old_ones_are_deleted() -> Result<()> {
     let program = process::kontiki()?;
     let _host = TestHost::enter()?;
-    let mut m = TestMaster::new(&program, 1)?;
-    m.start(&[
+    let mut master = TestMaster::new(&program, 1)?;
+    master.start(&[
         "server",
         "--snapshot-interval",
         "1s",
@@ -259,7 +259,7 @@ fn snapshots_are_taken_on_schedule_and_old_ones_are_deleted() -> Result<()> {
         "2",
     ])?;
     let names = || -> Result<Vec<String>> {
-        let text = run(&m, &address(1), &["snapshot", "list"])?;
+        let text = run(&master, &address(1), &["snapshot", "list"])?;
         let names = text
             .lines()
             .skip(1)
@@ -280,7 +280,7 @@ fn snapshots_are_taken_on_schedule_and_old_ones_are_deleted() -> Result<()> {
         );
         Ok(())
     })?;
-    let metrics = m.kubectl(&["get", "--raw", "/metrics"])?;
+    let metrics = master.kubectl(&["get", "--raw", "/metrics"])?;
     ensure!(
         metrics.contains("kontiki_snapshot_failures_total 0"),
         "no failures"

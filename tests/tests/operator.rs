@@ -265,7 +265,7 @@ fn masters() -> Result<Vec<TestMaster>> {
 fn an_operator_reconciles_each_change_once_while_the_leader_is_lost() -> Result<()> {
     let _host = TestHost::enter()?;
     let mut masters = masters()?;
-    // One thread: only the calling thread is in the namespace.
+    // A current-thread runtime, because only the calling thread is in the network namespace.
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;

@@ -85,7 +85,7 @@ impl PeerAddresses {
     }
 }
 
-/// What the state machine reports to the [maintenance](super::maintenance).
+/// Signals from the state machine to the [maintenance](super::maintenance).
 pub(crate) struct MaintenanceSignals {
     /// Wakes the maintenance task early.
     pub(crate) wake: Notify,

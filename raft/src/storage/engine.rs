@@ -17,7 +17,7 @@ pub(crate) enum ColumnFamily {
     Current,
     /// The previous record of a key, indexed by key and by the revision that overwrote it.
     Undo,
-    /// Which keys each revision changed.
+    /// The keys that each revision changed.
     Changes,
     /// Keys by the end of their time to live.
     Ttl,

@@ -53,7 +53,7 @@ pub enum EtcdClientRequest {
 pub struct MemberState {
     /// Its version.
     pub version: String,
-    /// Whether it leads.
+    /// Whether the member leads.
     pub leader: bool,
 }
 

@@ -33,11 +33,11 @@ pub struct MemberStatus {
     pub name: String,
     /// `voter` or `learner`.
     pub role: String,
-    /// Whether it leads.
+    /// Whether the member leads.
     pub leader: bool,
     /// Log entries that it has not acknowledged.
     pub lag_entries: Option<u64>,
-    /// Whether it has answered the leader lately.
+    /// Whether the member has answered the leader lately.
     pub healthy: bool,
 }
 
@@ -47,7 +47,7 @@ impl MemberStatus {
         self.healthy && self.lag_entries.is_some_and(|l| l <= CAUGHT_UP_ENTRIES)
     }
 
-    /// Whether it votes, and has caught up.
+    /// Whether the member votes, and has caught up.
     pub fn votes(&self) -> bool {
         self.role == "voter" && self.caught_up()
     }
@@ -175,7 +175,7 @@ impl Masters {
     /// Joins masters until there are `count`, and all vote.
     ///
     /// # Errors
-    /// They do not form a cluster.
+    /// The masters do not form a cluster.
     pub fn grow(&mut self, count: usize) -> Result<()> {
         while self.processes.len() < count {
             let n = self.join(&self.token()?)?;
@@ -189,7 +189,7 @@ impl Masters {
     /// Restarts a master's process with its disk, without waiting.
     ///
     /// # Errors
-    /// It cannot be started.
+    /// The process cannot be started.
     pub fn restart(&mut self, n: usize) -> Result<()> {
         self.processes[n].process = self.spawn(n, &["server".to_owned()])?;
         Ok(())

@@ -84,13 +84,13 @@ pub struct OpenedStore {
 pub struct MemberStatus {
     /// Its name.
     pub name: String,
-    /// Whether it votes.
+    /// Whether the member votes.
     pub voter: bool,
-    /// Whether it leads.
+    /// Whether the member leads.
     pub leader: bool,
     /// Log entries that it has not acknowledged.
     pub lag: Option<u64>,
-    /// Whether it has answered the leader lately.
+    /// Whether the member has answered the leader lately.
     pub healthy: bool,
 }
 

@@ -195,7 +195,7 @@ impl Members {
     /// Restarts a member and waits until it serves; returns the time from the start of its process.
     ///
     /// # Errors
-    /// It does not start.
+    /// The member does not start.
     pub fn restart(&mut self, n: usize) -> Result<Duration> {
         let begun = Instant::now();
         self.start_process(n)?;

@@ -60,7 +60,7 @@ pub fn run(kontiki: &Path, reference: Option<&Path>, print: Print<'_>) -> Result
     runtime.block_on(measure(&servers, print))
 }
 
-/// One thread, as only the calling one is in the network namespace.
+/// A current-thread runtime, because only the calling thread is in the network namespace.
 fn runtime() -> Result<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_current_thread()
         .enable_all()

@@ -14,10 +14,10 @@ const HASH: &str = "--discovery-token-ca-cert-hash";
 
 /// A master without the token cleaner, which would delete expired tokens before a test has tried them.
 fn master(n: u8, more: &[&str]) -> Result<TestMaster> {
-    let mut m = TestMaster::new(&process::kontiki()?, n)?;
+    let mut server = TestMaster::new(&process::kontiki()?, n)?;
     let loops = ["server", "--controllers", "*,-token-cleaner-controller"];
-    m.start(&[&loops, more].concat())?;
-    Ok(m)
+    server.start(&[&loops, more].concat())?;
+    Ok(server)
 }
 
 /// The arguments of the join command that a master prints for this role.

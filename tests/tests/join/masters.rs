@@ -170,28 +170,28 @@ fn a_cluster_grows_is_replaced_and_shrinks() -> Result<()> {
 fn a_master_without_its_store_or_its_keys_gets_an_explanation() -> Result<()> {
     let program = process::kontiki()?;
     let _host = TestHost::enter()?;
-    let mut m = TestMaster::new(&program, 1)?;
-    m.start(&["server"])?;
-    m.stop()?;
-    std::fs::rename(m.path("config/pki"), m.path("pki"))?;
-    let text = m.run_failing(&["server"])?;
+    let mut master = TestMaster::new(&program, 1)?;
+    master.start(&["server"])?;
+    master.stop()?;
+    std::fs::rename(master.path("config/pki"), master.path("pki"))?;
+    let text = master.run_failing(&["server"])?;
     assert!(text.contains("the cluster's keys are not in"), "{text}");
-    assert_eq!(files(&m, "config/pki"), Vec::<String>::new());
-    std::fs::rename(m.path("pki"), m.path("config/pki"))?;
-    std::fs::rename(m.path("data/store"), m.path("store"))?;
-    let text = m.run_failing(&["server"])?;
+    assert_eq!(files(&master, "config/pki"), Vec::<String>::new());
+    std::fs::rename(master.path("pki"), master.path("config/pki"))?;
+    std::fs::rename(master.path("data/store"), master.path("store"))?;
+    let text = master.run_failing(&["server"])?;
     assert!(text.contains("its store is gone"), "{text}");
-    std::fs::rename(m.path("data"), m.path("data-away"))?;
-    let text = m.run_failing(&["server"])?;
+    std::fs::rename(master.path("data"), master.path("data-away"))?;
+    let text = master.run_failing(&["server"])?;
     assert!(
         text.contains("holds the keys of a cluster, but there is nothing in"),
         "{text}"
     );
-    assert_eq!(files(&m, "data"), Vec::<String>::new());
-    std::fs::rename(m.path("store"), m.path("data-away/store"))?;
-    let _ = std::fs::remove_dir_all(m.path("data"));
-    std::fs::rename(m.path("data-away"), m.path("data"))?;
-    m.start(&["server"])
+    assert_eq!(files(&master, "data"), Vec::<String>::new());
+    std::fs::rename(master.path("store"), master.path("data-away/store"))?;
+    let _ = std::fs::remove_dir_all(master.path("data"));
+    std::fs::rename(master.path("data-away"), master.path("data"))?;
+    master.start(&["server"])
 }
 
 #[test]

@@ -59,74 +59,74 @@ fn run_static_pod(master: &TestMaster, worker: &TestWorker) -> Result<()> {
 #[test]
 fn a_worker_joins_restarts_without_its_token_and_leaves() -> Result<()> {
     let _host = TestHost::enter()?;
-    let m = master(1, &["--cluster-domain", "example.test"])?;
+    let server = master(1, &["--cluster-domain", "example.test"])?;
     let before = leftovers()?;
-    let line = join_line(&m, "worker")?;
-    let mut w = TestWorker::new(&process::kontiki()?, 1)?;
-    w.start(&strs(&line), &m)?;
-    let document = std::fs::read_to_string(w.path("data/cluster.json"))?;
+    let line = join_line(&server, "worker")?;
+    let mut worker = TestWorker::new(&process::kontiki()?, 1)?;
+    worker.start(&strs(&line), &server)?;
+    let document = std::fs::read_to_string(worker.path("data/cluster.json"))?;
     ensure!(document.contains("example.test"), "{document}");
 
     // The masters reach the worker's kubelet and trust its certificate.
-    run_pod(&m, "w1", "pause")?;
+    run_pod(&server, "w1", "pause")?;
     wait::until("logs through the API", DEADLINE, || {
-        m.kubectl(&["logs", "pause"])
+        server.kubectl(&["logs", "pause"])
     })?;
-    run_static_pod(&m, &w)?;
+    run_static_pod(&server, &worker)?;
 
     // A joined worker restarts with the same command even after the token is deleted, or with
     // `agent`.
     let id = line[3].split_once('.').context("a token")?.0;
-    m.kontiki(&["token", "delete", id])?;
-    w.kill()?;
-    w.start(&strs(&line), &m)?;
-    w.stop()?;
-    let renamed = w.run_failing(&["agent", "--node-name", "other"])?;
+    server.kontiki(&["token", "delete", id])?;
+    worker.kill()?;
+    worker.start(&strs(&line), &server)?;
+    worker.stop()?;
+    let renamed = worker.run_failing(&["agent", "--node-name", "other"])?;
     ensure!(renamed.contains("has joined as w1"), "{renamed}");
-    w.start(&["agent"], &m)?;
-    let requests = m.kubectl(&["get", "csr", "-o", "name"])?;
+    worker.start(&["agent"], &server)?;
+    let requests = server.kubectl(&["get", "csr", "-o", "name"])?;
     ensure!(
         requests.lines().count() == 2,
         "nothing was asked for again: {requests}"
     );
 
     // A pod without a controller blocks `leave` until the pod is deleted.
-    let text = w.run_failing(&["leave"])?;
+    let text = worker.run_failing(&["leave"])?;
     ensure!(text.contains("default/pause would be lost"), "{text}");
-    let nodes = m.kubectl(&["get", "nodes"])?;
+    let nodes = server.kubectl(&["get", "nodes"])?;
     ensure!(nodes.contains("SchedulingDisabled"), "{nodes}");
-    w.run(&["leave", "--force"])?;
-    w.wait_end()?;
-    ensure!(m.kubectl(&["get", "nodes", "-o", "name"])?.is_empty());
-    ensure!(w.files().is_empty(), "{:?}", w.files());
+    worker.run(&["leave", "--force"])?;
+    worker.wait_end()?;
+    ensure!(server.kubectl(&["get", "nodes", "-o", "name"])?.is_empty());
+    ensure!(worker.files().is_empty(), "{:?}", worker.files());
     ensure!(leftovers()? == before, "{}", leftovers()?);
 
     // Nothing is left on the machine.
-    let text = w.run_failing(&["agent"])?;
+    let text = worker.run_failing(&["agent"])?;
     ensure!(text.contains("is no worker yet"), "{text}");
-    let text = w.run_failing(&["leave"])?;
+    let text = worker.run_failing(&["leave"])?;
     ensure!(text.contains("holds no worker"), "{text}");
-    w.start(&strs(&join_line(&m, "worker")?), &m)?;
+    worker.start(&strs(&join_line(&server, "worker")?), &server)?;
     Ok(())
 }
 
 #[test]
 fn a_foreign_data_directory_is_not_changed_by_a_join() -> Result<()> {
     let _host = TestHost::enter()?;
-    let m = master(1, &[])?;
-    let line = join_line(&m, "worker")?;
-    let mut w = TestWorker::new(&process::kontiki()?, 1)?;
-    w.start(&strs(&line), &m)?;
+    let server = master(1, &[])?;
+    let line = join_line(&server, "worker")?;
+    let mut worker = TestWorker::new(&process::kontiki()?, 1)?;
+    worker.start(&strs(&line), &server)?;
     let mut other = master(2, &[])?;
     let others = join_line(&other, "worker")?;
-    let text = w.run_failing(&strs(&others))?;
+    let text = worker.run_failing(&strs(&others))?;
     ensure!(text.contains("a node runs already under"), "{text}");
-    w.stop()?;
-    let text = w.run_failing(&strs(&others))?;
+    worker.stop()?;
+    let text = worker.run_failing(&strs(&others))?;
     ensure!(text.contains("holds a worker of another cluster"), "{text}");
-    let text = w.run_failing(&["server"])?;
+    let text = worker.run_failing(&["server"])?;
     ensure!(text.contains("start it with `kontiki agent`"), "{text}");
-    w.start(&["agent"], &m)?;
+    worker.start(&["agent"], &server)?;
     other.stop()?;
     let text = other.run_failing(&strs(&line))?;
     ensure!(text.contains("belong to a master"), "{text}");
@@ -136,40 +136,40 @@ fn a_foreign_data_directory_is_not_changed_by_a_join() -> Result<()> {
 #[test]
 fn an_interrupted_join_starts_over_and_a_discovery_file_replaces_the_ca_hash() -> Result<()> {
     let _host = TestHost::enter()?;
-    let m = master(1, &[])?;
-    let line = join_line(&m, "worker")?;
+    let server = master(1, &[])?;
+    let line = join_line(&server, "worker")?;
     let info = ["get", "configmap", "-n", "kube-public", "cluster-info"];
-    let text = m.kubectl(&[&info[..], &["-o", "jsonpath={.data.kubeconfig}"]].concat())?;
-    std::fs::write(m.path("cluster-info"), text)?;
-    let file = m.path("cluster-info").display().to_string();
+    let text = server.kubectl(&[&info[..], &["-o", "jsonpath={.data.kubeconfig}"]].concat())?;
+    std::fs::write(server.path("cluster-info"), text)?;
+    let file = server.path("cluster-info").display().to_string();
     let join = ["join", "--discovery-file", &file, "--token", &line[3]];
 
     // The state of a join that was interrupted between getting its certificate and recording it.
-    let mut w = TestWorker::new(&process::kontiki()?, 1)?;
-    w.start(&join, &m)?;
-    w.kill()?;
-    std::fs::remove_file(w.path("data/cluster.json"))?;
-    let text = w.run_failing(&["agent"])?;
+    let mut worker = TestWorker::new(&process::kontiki()?, 1)?;
+    worker.start(&join, &server)?;
+    worker.kill()?;
+    std::fs::remove_file(worker.path("data/cluster.json"))?;
+    let text = worker.run_failing(&["agent"])?;
     ensure!(text.contains("is no worker yet"), "{text}");
     // The Node was Ready a moment ago, so the cluster first waits until its Lease is no longer
     // renewed.
-    w.start(&join, &m)?;
-    w.kill()?;
-    w.run(&["reset"])?;
-    ensure!(w.files().is_empty(), "{:?}", w.files());
-    w.run(&["reset"])?;
+    worker.start(&join, &server)?;
+    worker.kill()?;
+    worker.run(&["reset"])?;
+    ensure!(worker.files().is_empty(), "{:?}", worker.files());
+    worker.run(&["reset"])?;
     Ok(())
 }
 
 #[test]
 fn certificates_are_renewed_while_everything_runs() -> Result<()> {
     let _host = TestHost::enter()?;
-    let m = master(1, &["--cluster-signing-duration", "20s"])?;
-    let mut w = TestWorker::new(&process::kontiki()?, 1)?;
-    w.start(&strs(&join_line(&m, "worker")?), &m)?;
-    run_pod(&m, "w1", "pause")?;
+    let server = master(1, &["--cluster-signing-duration", "20s"])?;
+    let mut worker = TestWorker::new(&process::kontiki()?, 1)?;
+    worker.start(&strs(&join_line(&server, "worker")?), &server)?;
+    run_pod(&server, "w1", "pause")?;
     let ends = |name: &str| -> Result<i64> {
-        let text = std::fs::read_to_string(w.path("config/pki").join(name))?;
+        let text = std::fs::read_to_string(worker.path("config/pki").join(name))?;
         Ok(Validity::of(&text)?.not_after.as_second())
     };
     let names = ["kubelet-client.pem", "kubelet-server.pem"];
@@ -188,10 +188,10 @@ fn certificates_are_renewed_while_everything_runs() -> Result<()> {
             Ok(())
         })?;
     }
-    m.kubectl(&["logs", "pause"])?;
+    server.kubectl(&["logs", "pause"])?;
     let ready = ["wait", "--for=condition=Ready", "node/w1", "--timeout=60s"];
-    m.kubectl(&ready)?;
-    run_pod(&m, "w1", "later")
+    server.kubectl(&ready)?;
+    run_pod(&server, "w1", "later")
 }
 
 #[test]
@@ -199,24 +199,24 @@ fn a_worker_finds_its_masters_when_the_one_that_it_knew_is_gone() -> Result<()> 
     let _host = TestHost::enter()?;
     let mut m1 = master(1, &[])?;
     let line = join_line(&m1, "worker")?;
-    let mut w = TestWorker::new(&process::kontiki()?, 1)?;
-    w.start(&strs(&line), &m1)?;
+    let mut worker = TestWorker::new(&process::kontiki()?, 1)?;
+    worker.start(&strs(&line), &m1)?;
     let mut others = Vec::new();
     for n in [2, 3] {
         let line = join_line(&m1, "server")?;
-        let mut m = TestMaster::new(&process::kontiki()?, n)?;
-        m.start(&[&strs(&line)[..], &["--controllers", "*"]].concat())?;
-        others.push(m);
+        let mut server = TestMaster::new(&process::kontiki()?, n)?;
+        server.start(&[&strs(&line)[..], &["--controllers", "*"]].concat())?;
+        others.push(server);
     }
     others[0].wait_members(&["m1 voter", "m2 voter", "m3 voter"])?;
     wait::until("the worker's list", DEADLINE, || {
-        let document = std::fs::read_to_string(w.path("data/cluster.json"))?;
+        let document = std::fs::read_to_string(worker.path("data/cluster.json"))?;
         ensure!(document.contains("192.0.2.103:6443"), "{document}");
         Ok(())
     })?;
     m1.kill()?;
     m1.wipe()?;
-    w.kill()?;
-    w.start(&["agent"], &others[0])?;
+    worker.kill()?;
+    worker.start(&["agent"], &others[0])?;
     Ok(())
 }

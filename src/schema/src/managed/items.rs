@@ -1,5 +1,5 @@
-//! Computes the `fieldsV1` path element that identifies a list item, and tells atomic lists and
-//! maps from granular ones. No I/O.
+//! Computes the `fieldsV1` path element that identifies a list item, and recognizes atomic lists
+//! and maps. No I/O.
 
 use serde_json::Value;
 

@@ -21,7 +21,7 @@ pub struct JsonPatch {
 }
 
 impl JsonPatch {
-    /// Whether it has no operations.
+    /// Whether the patch has no operations.
     pub fn is_empty(&self) -> bool {
         self.operations.is_empty()
     }
