@@ -8,6 +8,10 @@ use crate::object::{get, int, list, text};
 use crate::resource_list::{self, HUGE_PAGES, ResourceField, ResourceList};
 use crate::{Quantity, Resource};
 
+mod extended_devices;
+
+pub use extended_devices::{ExtendedDevices, owner_of_extended_claim};
+
 const REQUESTS: &str = "requests.";
 const LIMITS: &str = "limits.";
 /// The prefix of extended resources that are backed by a DeviceClass.
@@ -169,7 +173,9 @@ pub fn tracks(resource: &Resource, name: &str) -> bool {
             let plain = name.split_once(STORAGE_CLASS).map_or(name, |(_, n)| n);
             matches!(plain, "persistentvolumeclaims" | "requests.storage")
         }
-        ("resource.k8s.io", "resourceclaims") => name.ends_with(CLASS_DEVICES),
+        ("resource.k8s.io", "resourceclaims") => {
+            name.ends_with(CLASS_DEVICES) || is_extended_request(name)
+        }
         ("", plural) => PLAIN_COUNTS.contains(&plural) && plural == name,
         _ => false,
     }
@@ -180,7 +186,12 @@ fn is_extended(name: &str) -> bool {
     name.starts_with(DEVICE_CLASS) || name.contains('/') && !name.contains("kubernetes.io/")
 }
 
-/// The usage of an object.
+/// Whether a limit of this name in a quota is about an extended resource, which pods and [`ExtendedDevices`] use.
+pub fn is_extended_request(name: &str) -> bool {
+    name.strip_prefix(REQUESTS).is_some_and(is_extended)
+}
+
+/// The usage of an object. A ResourceClaim also uses [`ExtendedDevices::usage`].
 pub fn usage(resource: &Resource, object: &Value, now: Timestamp) -> ResourceList {
     let one = Quantity::from_units(1);
     let mut out = ResourceList::from([(format!("count/{}", resource.group_resource()), one)]);

@@ -9,8 +9,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::object::get;
+use kontiki_api::quota::{self, ExtendedDevices};
 use kontiki_api::resource_list::{self, ResourceList};
-use kontiki_api::{Quantity, Resource, quota};
+use kontiki_api::{Quantity, Resource};
 use kontiki_reconcile::{
     Action, CallError, Client, Event, Informer, ListParams, PatchKind, Reconciler, View, WorkQueue,
     run,
@@ -262,16 +263,51 @@ impl ResourceQuotaController {
             }
             let objects: Vec<Value> = self.list(r, params).await?;
             all += objects.len();
+            let has_extended = tracked.iter().any(|n| quota::is_extended_request(n));
+            let devices = if has_extended && r.plural == "resourceclaims" && !objects.is_empty() {
+                Some(
+                    self.extended_devices(&q.metadata.namespace, &objects)
+                        .await?,
+                )
+            } else {
+                None
+            };
             for o in objects
                 .iter()
                 .filter(|o| quota::matches_scopes(r, o, &scopes))
             {
                 let mut usage = quota::usage(r, o, now);
+                usage.extend(devices.iter().flat_map(|d| d.usage(o, now)));
                 usage.retain(|name, _| tracked.contains(&name));
                 resource_list::add(&mut out, &usage);
             }
         }
         Ok((out, all))
+    }
+
+    /// Reads the objects that decide which extended resources the ResourceClaims of a namespace use.
+    async fn extended_devices(
+        &self,
+        namespace: &str,
+        claims: &[Value],
+    ) -> Result<ExtendedDevices, CallError> {
+        let classes = catalogue::by_name("resource.k8s.io", "v1", "deviceclasses");
+        let classes = classes.expect("it is in the catalogue");
+        let has_pod = |c: &&Value| quota::owner_of_extended_claim(c).is_some();
+        let claims: Vec<Value> = claims.iter().filter(has_pod).cloned().collect();
+        let mut pods = Vec::new();
+        if !claims.is_empty() {
+            let params = ListParams {
+                namespace: namespace.to_owned(),
+                ..ListParams::default()
+            };
+            pods = self.list(known::pods(), params).await?;
+        }
+        Ok(ExtendedDevices {
+            classes: self.list(classes, ListParams::default()).await?,
+            claims,
+            pods,
+        })
     }
 
     /// Lists the objects of a resource; empty if the resource is not served.

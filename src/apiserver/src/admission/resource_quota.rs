@@ -2,9 +2,10 @@
 //! transaction as the write.
 
 use async_trait::async_trait;
-use kontiki_api::object::{get, list, map_mut, name};
+use kontiki_api::object::{get, list, map_mut, name, text};
+use kontiki_api::quota::{self, ExtendedDevices};
 use kontiki_api::resource_list::{self, ResourceList};
-use kontiki_api::{ApiError, Quantity, catalogue, quota};
+use kontiki_api::{ApiError, ObjectReader, Quantity, catalogue};
 use serde_json::Value;
 
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
@@ -68,12 +69,38 @@ impl AdmissionPlugin for ResourceQuota {
         cx.effects.locks.push(self.locks.lock(namespace).await);
         let quotas = read();
         let resource = catalogue::by_name("", "v1", "resourcequotas").expect("in the catalogue");
+        let is_claim = request.is_for("resource.k8s.io", "resourceclaims");
+        let devices = is_claim.then(|| extended_devices(objects, namespace, object));
+        let now = cx.now;
+        let usage = |object: &Value| {
+            let mut usage = quota::usage(request.resource, object, now);
+            usage.extend(devices.iter().flat_map(|d| d.usage(object, now)));
+            usage
+        };
         for quota in &quotas {
-            let charged = charge(request, object, quota, cx.now)?;
+            let charged = charge(request, object, quota, usage)?;
             cx.effects.updated.extend(charged.map(|q| (resource, q)));
         }
         Ok(())
     }
+}
+
+/// Reads the objects that decide which extended resources a ResourceClaim uses.
+fn extended_devices(objects: &dyn ObjectReader, namespace: &str, claim: &Value) -> ExtendedDevices {
+    let mut found = ExtendedDevices::default();
+    objects.each("resource.k8s.io", "deviceclasses", &mut |class| {
+        found.classes.push(class.clone());
+    });
+    if let Some(owner) = quota::owner_of_extended_claim(claim) {
+        let pod = objects.get("", "pods", namespace, text(owner, &["name"]));
+        found.pods.extend(pod);
+        objects.each_in("resource.k8s.io", "resourceclaims", namespace, &mut |c| {
+            if quota::owner_of_extended_claim(c).is_some() {
+                found.claims.push(c.clone());
+            }
+        });
+    }
+    found
 }
 
 /// Whether an update changes nothing that quotas count.
@@ -94,7 +121,7 @@ fn charge(
     request: &AdmissionRequest<'_>,
     object: &Value,
     quota: &Value,
-    now: jiff::Timestamp,
+    usage: impl Fn(&Value) -> ResourceList,
 ) -> Result<Option<Value>, ApiError> {
     let resource = request.resource;
     let hard = resource_list::read(get(quota, &["status", "hard"]));
@@ -115,10 +142,10 @@ fn charge(
             tracked.join(",")
         )));
     }
-    let mut requested = quota::usage(resource, object, now);
+    let mut requested = usage(object);
     let counted_before = request.old_object;
     if let Some(old) = counted_before.filter(|o| quota::matches_scopes(resource, o, &scopes)) {
-        let before = quota::usage(resource, old, now);
+        let before = usage(old);
         for (n, q) in &mut requested {
             *q = *q - before.get(n).copied().unwrap_or(Quantity::ZERO);
         }
@@ -261,5 +288,23 @@ mod tests {
             used_after(known::services(), Some(&node), &plain, &q),
             Ok(vec![])
         );
+    }
+
+    #[test]
+    fn a_claim_cannot_bypass_the_quota_of_an_extended_resource() {
+        let claims = catalogue::by_name("resource.k8s.io", "v1", "resourceclaims").expect("served");
+        let name = "requests.deviceclass.resource.kubernetes.io/gpu";
+        let q = quota(&json!({name: "2"}), &json!({name: "1"}));
+        let claim = |count: i64| {
+            let request =
+                json!({"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": count});
+            json!({"spec": {"devices": {"requests": [{"exactly": request}]}}})
+        };
+        assert_eq!(
+            used_after(claims, None, &claim(1), &q),
+            Ok(vec![json!({name: "2"})])
+        );
+        let refusal = used_after(claims, None, &claim(2), &q).expect_err("too many");
+        assert!(refusal.contains("exceeded quota"), "{refusal}");
     }
 }

@@ -1,0 +1,126 @@
+//! The devices of a ResourceClaim also count as the extended resources of their classes, so that a claim cannot bypass a quota of those
+//! (upstream's `addExtendedResourceQuota`).
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::{CLASS_DEVICES, DEVICE_CLASS, REQUESTS, devices};
+use crate::Quantity;
+use crate::catalogue::known;
+use crate::object::{get, is_true, list, name, text, uid};
+use crate::resource_list::ResourceList;
+
+/// Marks the claim that the scheduler has created for the extended resources of a pod.
+const ANNOTATION: &str = "resource.kubernetes.io/extended-resource-claim";
+
+/// The owner reference to the pod for whose extended resources a claim was created, if the claim says so.
+pub fn owner_of_extended_claim(claim: &Value) -> Option<&Value> {
+    if text(claim, &["metadata", "annotations", ANNOTATION]) != "true" {
+        return None;
+    }
+    let mut owners = list(claim, &["metadata", "ownerReferences"]).iter();
+    let controller = owners.find(|o| is_true(o, &["controller"]));
+    controller.filter(|o| o["kind"] == "Pod" && o["apiVersion"] == "v1")
+}
+
+/// The objects that the usage of extended resources by the claims of a namespace depends on.
+#[derive(Debug, Default)]
+pub struct ExtendedDevices {
+    /// All DeviceClasses.
+    pub classes: Vec<Value>,
+    /// The claims of the namespace that have an [`owner_of_extended_claim`].
+    pub claims: Vec<Value>,
+    /// The pods that own these claims.
+    pub pods: Vec<Value>,
+}
+
+impl ExtendedDevices {
+    /// The extended resources that a claim uses, without those that its pod is charged for already.
+    pub fn usage(&self, claim: &Value, now: Timestamp) -> ResourceList {
+        let pod = self.charged_pod(claim);
+        let of_pod = pod.map(|pod| super::usage(known::pods(), pod, now));
+        let of_pod = of_pod.unwrap_or_default();
+        let mut out = ResourceList::new();
+        for (resource, count) in devices(claim) {
+            let class = resource.strip_suffix(CLASS_DEVICES).unwrap_or_default();
+            let object = self.classes.iter().find(|c| name(c) == class);
+            let explicit = object.and_then(|c| get(c, &["spec", "extendedResourceName"])?.as_str());
+            let implicit = format!("{DEVICE_CLASS}{class}");
+            for extended in explicit.into_iter().chain([&*implicit]) {
+                let sum = out.entry(format!("{REQUESTS}{extended}"));
+                let sum = sum.or_insert(Quantity::ZERO);
+                *sum = *sum + count;
+            }
+        }
+        out.retain(|resource, count| {
+            *count = *count - of_pod.get(resource).copied().unwrap_or(Quantity::ZERO);
+            !count.is_zero() && !count.is_negative()
+        });
+        out
+    }
+
+    /// The pod whose requests cover the claim. They cover one claim only: the one in its status, or else its oldest.
+    fn charged_pod(&self, claim: &Value) -> Option<&Value> {
+        let owner = text(owner_of_extended_claim(claim)?, &["uid"]);
+        let pod = self.pods.iter().find(|p| uid(p) == owner)?;
+        let named = text(
+            pod,
+            &["status", "extendedResourceClaimStatus", "resourceClaimName"],
+        );
+        let is_covered = if named.is_empty() {
+            let is_sibling =
+                |c: &&Value| owner_of_extended_claim(c).is_some_and(|o| o["uid"] == owner);
+            let mut siblings = self.claims.iter().filter(is_sibling);
+            siblings.all(|c| creation_order(c) >= creation_order(claim))
+        } else {
+            named == name(claim)
+        };
+        is_covered.then_some(pod)
+    }
+}
+
+fn creation_order(claim: &Value) -> (&str, &str) {
+    (text(claim, &["metadata", "creationTimestamp"]), name(claim))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn claim(name: &str, pod_uid: Option<&str>) -> Value {
+        let request = json!({"deviceClassName": "gpu", "allocationMode": "ExactCount", "count": 3});
+        let mut claim = json!({"metadata": {"name": name}, "spec": {"devices": {"requests": [{"exactly": request}]}}});
+        if let Some(uid) = pod_uid {
+            claim["metadata"]["annotations"] = json!({ANNOTATION: "true"});
+            claim["metadata"]["ownerReferences"] =
+                json!([{"apiVersion": "v1", "kind": "Pod", "uid": uid, "controller": true}]);
+        }
+        claim
+    }
+
+    #[test]
+    fn devices_count_as_extended_resources_unless_their_pod_is_charged() {
+        let container = json!({"name": "c", "resources": {"requests": {"x.io/gpu": "2"}}});
+        let mut objects = ExtendedDevices {
+            classes: vec![
+                json!({"metadata": {"name": "gpu"}, "spec": {"extendedResourceName": "x.io/gpu"}}),
+            ],
+            claims: vec![claim("a", Some("u")), claim("b", Some("u"))],
+            pods: vec![json!({"metadata": {"uid": "u"}, "spec": {"containers": [container]}})],
+        };
+        let charged = |objects: &ExtendedDevices, name: &str, pod_uid: Option<&str>| {
+            let usage = objects.usage(&claim(name, pod_uid), Timestamp::UNIX_EPOCH);
+            let implicit = usage["requests.deviceclass.resource.kubernetes.io/gpu"];
+            assert_eq!(implicit.units(), 3);
+            usage["requests.x.io/gpu"].units()
+        };
+        assert_eq!(charged(&objects, "plain", None), 3);
+        assert_eq!(charged(&objects, "a", Some("another")), 3);
+        assert_eq!(["a", "b"].map(|c| charged(&objects, c, Some("u"))), [1, 3]);
+        objects.pods[0]["status"] =
+            json!({"extendedResourceClaimStatus": {"resourceClaimName": "b"}});
+        assert_eq!(["a", "b"].map(|c| charged(&objects, c, Some("u"))), [3, 1]);
+    }
+}
