@@ -183,6 +183,8 @@ pub struct StorageClass {
     pub reclaim_policy: Option<String>,
     pub volume_binding_mode: Option<String>,
     #[serde(deserialize_with = "null_is_default")]
+    pub mount_options: Vec<String>,
+    #[serde(deserialize_with = "null_is_default")]
     pub allowed_topologies: Vec<TopologySelectorTerm>,
 }
 

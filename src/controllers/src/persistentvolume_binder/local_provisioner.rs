@@ -109,6 +109,9 @@ impl VolumeBinder {
                 },
             },
         });
+        if !class.mount_options.is_empty() {
+            volume["spec"]["mountOptions"] = json!(class.mount_options);
+        }
         if let Some(source) = source {
             volume["metadata"]["annotations"][local_volumes::COPY_OF] = source.directory.into();
         }

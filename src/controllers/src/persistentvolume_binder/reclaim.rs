@@ -45,7 +45,10 @@ impl VolumeBinder {
                 self.recorder.warning(ObjectRef::new(r, m), reason, message);
             }
             reclaim => {
-                self.set_volume_phase(volume, "Released").await?;
+                // An external provisioner reports with this phase that it cannot delete the volume.
+                if volume.status.phase != "Failed" {
+                    self.set_volume_phase(volume, "Released").await?;
+                }
                 if reclaim == Reclaim::Delete && !m.is_deleting() {
                     delete_if_unchanged(&self.client, r, m).await?;
                 }

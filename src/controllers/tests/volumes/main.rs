@@ -52,7 +52,7 @@ async fn a_local_volume_is_provisioned_on_the_selected_node_and_removed_with_its
     fake.put(
         known::storageclasses(),
         json!({"metadata": {"name": "local"}, "provisioner": "kontiki.dev/local",
-        "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer"}),
+        "reclaimPolicy": "Delete", "volumeBindingMode": "WaitForFirstConsumer", "mountOptions": ["noatime"]}),
     );
     fake.put(
         known::nodes(),
@@ -75,6 +75,7 @@ async fn a_local_volume_is_provisioned_on_the_selected_node_and_removed_with_its
         .expect("a name")
         .to_owned();
     assert_eq!(volume["spec"]["local"]["path"], format!("/volumes/{name}"));
+    assert_eq!(volume["spec"]["mountOptions"], json!(["noatime"]));
 
     // The claim stays while a pod uses it.
     let pod = json!({"metadata": {"namespace": "ns", "name": "p"},
@@ -125,6 +126,27 @@ async fn a_volume_that_was_created_by_hand_is_bound_and_keeps_its_data() {
         v[0]["status"]["phase"] == "Released"
     })
     .await;
+    tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_volume_that_has_failed_is_reclaimed_without_a_change_of_its_phase() {
+    let fake = FakeApi::default();
+    let volumes = known::persistentvolumes();
+    let metadata = json!({"name": "v", "finalizers": ["example.com/kept"],
+        "annotations": {"pv.kubernetes.io/provisioned-by": "kontiki.dev/local"}});
+    let spec = json!({"persistentVolumeReclaimPolicy": "Delete", "claimRef": {"namespace": "ns", "name": "gone", "uid": "u"}});
+    let status = json!({"phase": "Failed", "message": "the disk is broken"});
+    fake.put(
+        volumes,
+        json!({"metadata": metadata, "spec": spec, "status": status}),
+    );
+    let tasks = start(&fake);
+    fake.wait_for(volumes, "be deleted", |v| {
+        v[0]["metadata"]["deletionTimestamp"].is_string()
+    })
+    .await;
+    assert_eq!(fake.objects(volumes)[0]["status"], status);
     tasks.stop().await;
 }
 
