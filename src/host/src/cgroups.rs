@@ -18,9 +18,9 @@ pub use usage::{CgroupUsage, IoUsage};
 /// The mount point of cgroup hierarchies.
 const CGROUP_ROOT: &str = "/sys/fs/cgroup";
 /// The v1 hierarchies in which limits are set. The container runtime creates its cgroups in the other hierarchies itself.
-const LIMITED_V1: [&str; 3] = ["cpu", "memory", "pids"];
+const LIMITED_V1: [&str; 4] = ["cpu", "hugetlb", "memory", "pids"];
 /// The v2 controllers that are enabled for child groups.
-const CONTROLLERS_V2: [&str; 5] = ["cpuset", "cpu", "io", "memory", "pids"];
+const CONTROLLERS_V2: [&str; 6] = ["cpuset", "cpu", "hugetlb", "io", "memory", "pids"];
 const CPU_SHARES_MIN: u64 = 2;
 const CPU_SHARES_MAX: u64 = 262_144;
 
@@ -50,6 +50,16 @@ pub struct CgroupLimits {
     pub memory_max_bytes: Option<u64>,
     /// The limit of processes and threads.
     pub pids_max: Option<u64>,
+    /// The limits of huge pages in bytes, by the bytes of a page.
+    pub huge_pages_max_bytes: BTreeMap<u64, u64>,
+}
+
+/// The size of a huge page as the files of cgroups and container runtimes name it, as in `2MB`.
+pub fn huge_page_size_name(page_bytes: u64) -> String {
+    let units = [(30, "GB"), (20, "MB")];
+    let unit = units.into_iter().find(|(bits, _)| page_bytes >> bits > 0);
+    let (bits, unit) = unit.unwrap_or((10, "KB"));
+    format!("{}{unit}", page_bytes >> bits)
 }
 
 /// The capabilities of the kernel's memory controller.
@@ -155,7 +165,7 @@ impl KernelCgroups {
                 write(&dir(controller).join(file), &value)?;
             }
         }
-        Ok(())
+        limit_huge_pages(&dir("hugetlb"), "limit_in_bytes", limits)
     }
 
     fn apply_v2(&self, path: &str, limits: &CgroupLimits) -> Result<(), CgroupError> {
@@ -175,8 +185,20 @@ impl KernelCgroups {
                 write(&file, &value)?;
             }
         }
-        Ok(())
+        limit_huge_pages(&at, "max", limits)
     }
+}
+
+/// Writes the limits of huge pages to the files with this suffix, if the kernel has the controller.
+fn limit_huge_pages(dir: &Path, suffix: &str, limits: &CgroupLimits) -> Result<(), CgroupError> {
+    for (page_bytes, max_bytes) in &limits.huge_pages_max_bytes {
+        let size = huge_page_size_name(*page_bytes);
+        let file = dir.join(format!("hugetlb.{size}.{suffix}"));
+        if file.exists() {
+            write(&file, &max_bytes.to_string())?;
+        }
+    }
+    Ok(())
 }
 
 /// Enables the controllers of a group for its children. Each is written separately, because the kernel applies all or none of a
@@ -475,5 +497,11 @@ mod tests {
         assert_eq!(groups.children(parent), ["podx"]);
         groups.remove(parent).expect("removed");
         assert!(groups.directories(parent).is_empty());
+    }
+
+    #[test]
+    fn sizes_of_huge_pages_have_the_names_of_the_kernel() {
+        let names = [64 << 10, 2 << 20, 1 << 30].map(huge_page_size_name);
+        assert_eq!(names, ["64KB", "2MB", "1GB"]);
     }
 }

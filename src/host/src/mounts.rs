@@ -4,10 +4,18 @@ use std::fs;
 use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use rustix::fs::{Mode, OFlags};
 use rustix::mount::{MountFlags, UnmountFlags};
+
+mod bind_options;
+
+pub use bind_options::BindOptions;
+
+/// Whether the kernel has refused the tmpfs option `noswap`. It logs each refusal.
+static IS_NOSWAP_REFUSED: AtomicBool = AtomicBool::new(false);
 
 /// A mount could not be created, removed or listed.
 #[derive(Debug, thiserror::Error)]
@@ -35,6 +43,23 @@ pub trait Mounts: Send + Sync + 'static {
         size_bytes: Option<u64>,
         group: Option<u32>,
     ) -> Result<(), MountError>;
+
+    /// Mounts a world-writable file system of huge pages of this size on an existing directory. The group is as for a tmpfs.
+    ///
+    /// # Errors
+    /// The kernel refused, for instance because it has no pages of this size.
+    fn hugetlbfs(
+        &self,
+        target: &Path,
+        page_bytes: u64,
+        group: Option<u32>,
+    ) -> Result<(), MountError>;
+
+    /// Applies options to a bind mount. Restrictions that it has from its source stay.
+    ///
+    /// # Errors
+    /// The kernel refused.
+    fn remount(&self, target: &Path, options: BindOptions) -> Result<(), MountError>;
 
     /// Bind-mounts `source` on `target`, which has to exist and be of the same type (file or directory).
     ///
@@ -88,12 +113,29 @@ impl Mounts for KernelMounts {
             let flags = MountFlags::NOSUID | MountFlags::NODEV;
             rustix::mount::mount("tmpfs", target, "tmpfs", flags, options.as_c_str())
         };
-        match mount(",noswap") {
-            // Older kernels do not support `noswap`, and no kernel allows it in a user namespace.
-            Err(rustix::io::Errno::INVAL) => mount(""),
-            result => result,
-        }
-        .map_err(|e| failed("mount a tmpfs on", target, e.into()))
+        let mounted = mount_without_swap(&IS_NOSWAP_REFUSED, mount);
+        mounted.map_err(|e| failed("mount a tmpfs on", target, e.into()))
+    }
+
+    fn hugetlbfs(
+        &self,
+        target: &Path,
+        page_bytes: u64,
+        group: Option<u32>,
+    ) -> Result<(), MountError> {
+        let owner = group.map_or_else(String::new, |g| format!(",gid={g}"));
+        let options = std::ffi::CString::new(format!("pagesize={page_bytes},mode=0777{owner}"));
+        let options = options.expect("the options have no NUL");
+        let flags = MountFlags::NOSUID | MountFlags::NODEV;
+        rustix::mount::mount("hugetlbfs", target, "hugetlbfs", flags, options.as_c_str())
+            .map_err(|e| failed("mount huge pages on", target, e.into()))
+    }
+
+    fn remount(&self, target: &Path, options: BindOptions) -> Result<(), MountError> {
+        let current = rustix::fs::statvfs(target);
+        current
+            .and_then(|fs| rustix::mount::mount_remount(target, options.flags(fs.f_flag), ""))
+            .map_err(|e| failed("change the options of", target, e.into()))
     }
 
     fn bind(&self, source: &Path, target: &Path) -> Result<(), MountError> {
@@ -131,6 +173,23 @@ impl Mounts for KernelMounts {
         let text = fs::read(path).map_err(|e| failed("read", path, e))?;
         Ok(mount_points(&text, dir))
     }
+}
+
+/// Calls `mount` with the option `noswap`, unless the kernel refuses that option: kernels before 6.4 do, and all in a user namespace.
+fn mount_without_swap(
+    is_refused: &AtomicBool,
+    mut mount: impl FnMut(&str) -> rustix::io::Result<()>,
+) -> rustix::io::Result<()> {
+    if !is_refused.load(Ordering::Relaxed) {
+        match mount(",noswap") {
+            Err(rustix::io::Errno::INVAL) => {}
+            result => return result,
+        }
+    }
+    mount("")?;
+    // Only now it is certain that no other option was the invalid one.
+    is_refused.store(true, Ordering::Relaxed);
+    Ok(())
 }
 
 fn failed(what: &'static str, path: &Path, source: std::io::Error) -> MountError {
@@ -183,6 +242,19 @@ impl Mounts for FakeMounts {
     fn tmpfs(&self, target: &Path, _: Option<u64>, _: Option<u32>) -> Result<(), MountError> {
         self.mounted.lock().push(target.to_owned());
         Ok(())
+    }
+
+    fn hugetlbfs(&self, target: &Path, _: u64, _: Option<u32>) -> Result<(), MountError> {
+        self.mounted.lock().push(target.to_owned());
+        Ok(())
+    }
+
+    fn remount(&self, target: &Path, _: BindOptions) -> Result<(), MountError> {
+        if self.is_mounted(target)? {
+            return Ok(());
+        }
+        let no_mount = rustix::io::Errno::INVAL.into();
+        Err(failed("change the options of", target, no_mount))
     }
 
     fn bind(&self, _: &Path, target: &Path) -> Result<(), MountError> {
@@ -255,5 +327,45 @@ mod tests {
         KernelMounts
             .unmount(&dir.path().join("gone"))
             .expect("nothing to do");
+    }
+
+    #[test]
+    fn noswap_is_tried_until_it_is_the_reason_of_a_refusal() {
+        let is_refused = AtomicBool::new(false);
+        let tried = |is_size_valid: bool| {
+            let mut all = Vec::new();
+            let result = mount_without_swap(&is_refused, |option| {
+                all.push(option.to_owned());
+                let is_valid = is_size_valid && option.is_empty();
+                is_valid.then_some(()).ok_or(rustix::io::Errno::INVAL)
+            });
+            assert_eq!(result.is_ok(), is_size_valid);
+            all
+        };
+        assert_eq!(tried(false), [",noswap", ""]);
+        assert_eq!(tried(true), [",noswap", ""]);
+        assert_eq!(tried(true), [""]);
+    }
+
+    #[test]
+    fn a_bind_mount_gets_its_options_and_keeps_the_restrictions_of_its_source() {
+        use rustix::fs::StatVfsMountFlags as Flags;
+        let dir = tempfile::tempdir().expect("a directory");
+        let [source, target] = ["source", "target"].map(|name| dir.path().join(name));
+        for dir in [&source, &target] {
+            fs::create_dir(dir).expect("created");
+        }
+        KernelMounts.tmpfs(&source, None, None).expect("mounted");
+        KernelMounts.bind(&source, &target).expect("mounted");
+        let (options, _) = BindOptions::parse(&["noexec,noatime".to_owned()]);
+        let changed = KernelMounts.remount(&target, options);
+        let [of_target, of_source] = [&target, &source].map(|dir| {
+            let flags = rustix::fs::statvfs(dir).expect("mounted").f_flag;
+            KernelMounts.unmount(dir).expect("unmounted");
+            flags
+        });
+        changed.expect("changed");
+        assert!(of_target.contains(Flags::NOEXEC | Flags::NOATIME | Flags::NOSUID));
+        assert!(!of_source.contains(Flags::NOEXEC));
     }
 }

@@ -103,7 +103,8 @@ impl TreeCopy {
                     fs::mkdirat(to, name, Mode::RWXU)?;
                     self.directory(&open_dir(from, name)?, &open_dir(to, name)?, &path)?;
                 }
-                FileType::RegularFile => self.file(from, to, name, &found, path)?,
+                _ if self.link(to, name, &found, &path)? => {}
+                FileType::RegularFile => self.file(from, to, name)?,
                 _ => special_file(from, to, name, &found)?,
             }
         }
@@ -111,20 +112,25 @@ impl TreeCopy {
         self.attributes(from, to)
     }
 
-    fn file(
+    /// Creates a hard link if the inode was copied under another name. Returns whether it was.
+    fn link(
         &mut self,
-        from: &OwnedFd,
         to: &OwnedFd,
         name: &CStr,
         found: &Stat,
-        path: PathBuf,
-    ) -> Result<(), ReflinkError> {
+        path: &Path,
+    ) -> Result<bool, Errno> {
         if let Some(first) = self.linked.get(&found.st_ino) {
-            return Ok(fs::linkat(&self.root, first, to, name, AtFlags::empty())?);
+            fs::linkat(&self.root, first, to, name, AtFlags::empty())?;
+            return Ok(true);
         }
         if found.st_nlink > 1 && self.linked.len() < LINKED_FILES_MAX {
-            self.linked.insert(found.st_ino, path);
+            self.linked.insert(found.st_ino, path.to_owned());
         }
+        Ok(false)
+    }
+
+    fn file(&mut self, from: &OwnedFd, to: &OwnedFd, name: &CStr) -> Result<(), ReflinkError> {
         // A FIFO that has replaced the file must not block.
         let read = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let original = fs::openat(from, name, read, Mode::empty())?;
@@ -219,6 +225,9 @@ mod tests {
         std::fs::hard_link(&file, source.join("second")).expect("linked");
         symlink("/etc/passwd", source.join("link")).expect("linked");
         fs::mknodat(CWD, source.join("fifo"), FileType::Fifo, Mode::RUSR, 0).expect("created");
+        for name in ["link", "fifo"] {
+            std::fs::hard_link(source.join(name), source.join("a").join(name)).expect("linked");
+        }
         File::open(&file)
             .and_then(|f| f.sync_all())
             .expect("synced");
