@@ -109,6 +109,7 @@ impl TestNode {
                 pods: Arc::new(UnsyncedPods),
                 cgroups: Arc::new(KernelCgroups::default()),
                 host: Arc::new(KernelStats),
+                claims: Arc::default(),
                 machine: MachineInfo::detect(node.dir.path()),
                 metrics: Metrics::default(),
                 probe_metrics: Metrics::default(),

@@ -165,6 +165,8 @@ pub fn containerd_toml(c: &ContainerdConfig, host: HostRestrictions) -> String {
         "restrict_oom_score_adj = {}",
         host.oom_score_restricted
     ));
+    // By default containerd drops the limits of huge pages.
+    line("disable_hugetlb_controller = false".into());
     // CDI provides the devices of DRA drivers. containerd 1.6 has no CDI and ignores the setting.
     line("enable_cdi = true".into());
     // Network namespaces are mounted below the state directory, where the teardown finds them.

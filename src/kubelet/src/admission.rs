@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use crate::config::Config;
+use crate::huge_pages;
 use crate::machine_info::MachineInfo;
 use crate::pod::{ContainerPort, Pod, resources};
 use crate::pod_state::StatusReason;
@@ -13,8 +14,8 @@ use crate::preemption::{self, Requirement};
 const ALL_ADDRESSES: &str = "0.0.0.0";
 
 /// A resource that the node lacks.
-struct Shortage {
-    resource: &'static str,
+struct Shortage<'a> {
+    resource: &'a str,
     requested: i64,
     used: i64,
     capacity: i64,
@@ -34,7 +35,7 @@ fn shortages(
     others: &[Arc<Pod>],
     config: &Config,
     machine: &MachineInfo,
-) -> impl Iterator<Item = Shortage> {
+) -> impl Iterator<Item = Shortage<'static>> {
     let active = active_beside(pod, others);
     let sum = |of: fn(&Pod) -> i64| active.iter().map(|p| of(p)).sum::<i64>();
     let checks = [
@@ -67,7 +68,32 @@ fn shortages(
         .filter(|s| s.requested > 0 && s.requested + s.used > s.capacity)
 }
 
-impl std::fmt::Display for Shortage {
+/// The rejection of a pod for which too few huge pages are left. No pod is preempted for them.
+fn huge_pages_rejection(pod: &Pod, active: &[&Pod], machine: &MachineInfo) -> Option<StatusReason> {
+    let mut requests = huge_pages::requests(pod).into_iter();
+    requests.find_map(|(page_bytes, requested)| {
+        let of = |p: &&Pod| huge_pages::requests(p).remove(&page_bytes);
+        let name = huge_pages::resource_name(page_bytes);
+        let s = Shortage {
+            resource: &name,
+            requested,
+            used: active.iter().filter_map(of).fold(0, i64::saturating_add),
+            capacity: machine.huge_pages.0.get(&page_bytes).copied().unwrap_or(0),
+        };
+        (requested > 0 && requested > s.capacity - s.used).then(|| s.rejection())
+    })
+}
+
+impl Shortage<'_> {
+    fn rejection(&self) -> StatusReason {
+        StatusReason {
+            reason: format!("OutOf{}", self.resource),
+            message: self.to_string(),
+        }
+    }
+}
+
+impl std::fmt::Display for Shortage<'_> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(
             f,
@@ -117,12 +143,12 @@ pub fn rejection(
     // A critical pod can preempt other pods to get their resources.
     let mut lacking = shortages(pod, others, config, machine);
     if let Some(s) = lacking.next().filter(|_| !pod.is_critical()) {
-        return Some(StatusReason {
-            reason: format!("OutOf{}", s.resource),
-            message: s.to_string(),
-        });
+        return Some(s.rejection());
     }
     let active = active_beside(pod, others);
+    if let Some(rejection) = huge_pages_rejection(pod, &active, machine) {
+        return Some(rejection);
+    }
     let mut used = active.into_iter().flat_map(host_ports);
     used.any(|u| host_ports(pod).any(|p| conflicts(u, p)))
         .then(|| StatusReason {
@@ -278,5 +304,24 @@ mod tests {
         };
         assert_eq!(reason("windows").as_deref(), Some("PodOSNotSupported"));
         assert_eq!(reason("linux"), None);
+    }
+
+    #[test]
+    fn a_pod_is_rejected_if_others_have_the_huge_pages() {
+        let machine = MachineInfo {
+            huge_pages: huge_pages::HugePagePools([(2 << 20, 6 << 20)].into()),
+            ..MachineInfo::default()
+        };
+        let all = ["a", "b"].map(|uid| -> Arc<Pod> {
+            let spec = json!({"containers": [{"resources": {"limits": {"hugepages-2Mi": "4Mi"}}}]});
+            Arc::new(
+                serde_json::from_value(json!({"metadata": {"uid": uid}, "spec": spec}))
+                    .expect("a pod"),
+            )
+        });
+        let reason =
+            |others| rejection(&all[0], others, &testing::config(), &machine).map(|r| r.reason);
+        assert_eq!(reason(&all[..1]), None);
+        assert_eq!(reason(&all).as_deref(), Some("OutOfhugepages-2Mi"));
     }
 }

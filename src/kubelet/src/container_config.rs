@@ -124,11 +124,10 @@ pub fn config(
         stdin_once: c.stdin_once,
         tty: c.tty,
         linux: Some(cri::LinuxContainerConfig {
-            resources: Some(resources::container_resources(
-                pod,
-                c,
-                inputs.machine.memory_bytes,
-            )),
+            resources: Some(cri::LinuxContainerResources {
+                hugepage_limits: inputs.machine.huge_pages.container_limits(pod, c),
+                ..resources::container_resources(pod, c, inputs.machine.memory_bytes)
+            }),
             security_context: Some(security_context),
         }),
     })

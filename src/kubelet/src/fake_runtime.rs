@@ -2,7 +2,7 @@
 //! of a lab (a local test cluster).
 //!
 //! A container with the command `exit CODE` exits as soon as it is started; other containers run until they are stopped. As in containerd,
-//! an event is sent before the list calls show the change.
+//! an event is sent before the list calls show the change, names are reserved, and a container starts only once and in a ready sandbox.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::convert::Infallible;
@@ -22,6 +22,9 @@ use tonic::codegen::Service;
 use tonic::{Request, Response, Status};
 
 use crate::cri::{containerd, snapshots, v1};
+
+#[cfg(test)]
+pub(crate) mod crashes;
 
 /// The generated servers.
 mod servers {
@@ -102,25 +105,34 @@ impl FakeRuntime {
     /// # Errors
     /// The socket cannot be created.
     pub fn serve(socket: &Path, pods: Ipv4Addr) -> std::io::Result<FakeRuntime> {
-        let runtime = FakeRuntime {
-            pods,
-            state: Arc::default(),
-            events: broadcast::Sender::new(1024),
-        };
+        let runtime = FakeRuntime::new(pods);
         let listener = tokio::net::UnixListener::bind(socket)?;
         let incoming = unfold(listener, async |l| {
             let accepted = l.accept().await.map(|(stream, _)| stream);
             Some((accepted, l))
         });
-        let services = Services {
-            runtime: RuntimeServiceServer::new(runtime.clone()),
-            images: ImageServiceServer::new(runtime.clone()),
-            events: EventsServer::new(runtime.clone()),
-            snapshots: SnapshotsServer::new(runtime.clone()),
-        };
         let server = tonic::transport::Server::builder();
-        tokio::spawn(server.serve_with_incoming(services, incoming.boxed()));
+        tokio::spawn(server.serve_with_incoming(runtime.services(), incoming.boxed()));
         Ok(runtime)
+    }
+
+    /// An empty runtime that is not served yet.
+    pub(crate) fn new(pods: Ipv4Addr) -> FakeRuntime {
+        FakeRuntime {
+            pods,
+            state: Arc::default(),
+            events: broadcast::Sender::new(1024),
+        }
+    }
+
+    /// The services of its socket.
+    pub(crate) fn services(&self) -> Services {
+        Services {
+            runtime: RuntimeServiceServer::new(self.clone()),
+            images: ImageServiceServer::new(self.clone()),
+            events: EventsServer::new(self.clone()),
+            snapshots: SnapshotsServer::new(self.clone()),
+        }
     }
 
     /// The configurations of all containers, the oldest first.
@@ -188,6 +200,26 @@ impl RuntimeState {
         format!("{kind}{:04}", self.serial)
     }
 
+    fn check_ready(&self, sandbox_id: &str) -> Result<(), Status> {
+        let (sandbox, _) = found(self.sandboxes.get(sandbox_id))?;
+        if sandbox.state() != v1::PodSandboxState::SandboxReady {
+            return Err(Status::unknown("the sandbox is not running"));
+        }
+        Ok(())
+    }
+
+    /// Stops a sandbox and kills its containers.
+    fn stop_sandbox(&mut self, id: &str) -> Result<(), Status> {
+        let (sandbox, _) = found(self.sandboxes.get_mut(id))?;
+        sandbox.set_state(v1::PodSandboxState::SandboxNotready);
+        for c in self.containers.values_mut().filter(|c| c.sandbox_id == id) {
+            let code = c.exit.map_or(137, |(code, _)| code);
+            c.exit = Some((code, 0));
+        }
+        self.age_exits();
+        Ok(())
+    }
+
     /// Counts a relist for the containers that have exited.
     fn age_exits(&mut self) {
         for c in self.containers.values_mut() {
@@ -213,6 +245,12 @@ impl RuntimeService for FakeRuntime {
         let request = request.into_inner();
         let config = request.config.unwrap_or_default();
         let mut s = self.state.lock();
+        if s.sandboxes
+            .values()
+            .any(|(other, _)| other.metadata == config.metadata)
+        {
+            return Err(Status::unknown("failed to reserve sandbox name"));
+        }
         s.handlers.push(request.runtime_handler);
         let id = s.id("sandbox");
         let sandbox = v1::PodSandbox {
@@ -236,10 +274,7 @@ impl RuntimeService for FakeRuntime {
     ) -> Result<Response<v1::StopPodSandboxResponse>, Status> {
         let id = request.into_inner().pod_sandbox_id;
         self.send_exit(&id);
-        let mut s = self.state.lock();
-        found(s.sandboxes.get_mut(&id))?
-            .0
-            .set_state(v1::PodSandboxState::SandboxNotready);
+        self.state.lock().stop_sandbox(&id)?;
         Ok(Response::new(v1::StopPodSandboxResponse {}))
     }
 
@@ -297,6 +332,13 @@ impl RuntimeService for FakeRuntime {
         let request = request.into_inner();
         let config = request.config.unwrap_or_default();
         let mut s = self.state.lock();
+        s.check_ready(&request.pod_sandbox_id)?;
+        let has_name = |c: &Container| {
+            c.config.metadata == config.metadata && c.config.labels == config.labels
+        };
+        if s.containers.values().any(has_name) {
+            return Err(Status::unknown("failed to reserve container name"));
+        }
         let id = s.id("container");
         let status = v1::ContainerStatus {
             id: id.clone(),
@@ -328,7 +370,12 @@ impl RuntimeService for FakeRuntime {
         let id = request.into_inner().container_id;
         self.send_change("/tasks/start", &id);
         let mut s = self.state.lock();
+        s.check_ready(&found(s.containers.get(&id))?.sandbox_id)?;
         let c = found(s.containers.get_mut(&id))?;
+        if c.status.state() != v1::ContainerState::ContainerCreated {
+            return Err(Status::unknown("the container was started before"));
+        }
+        c.exit = None;
         c.status.started_at = now();
         c.status.set_state(v1::ContainerState::ContainerRunning);
         if let [exit, code] = &c.config.command[..]
@@ -567,7 +614,7 @@ impl Events for FakeRuntime {
 
 /// Routes requests to the services of the socket.
 #[derive(Clone)]
-struct Services {
+pub(crate) struct Services {
     runtime: RuntimeServiceServer<FakeRuntime>,
     images: ImageServiceServer<FakeRuntime>,
     events: EventsServer<FakeRuntime>,

@@ -34,12 +34,15 @@ pub mod env;
 pub mod events;
 pub mod eviction;
 pub mod fake_runtime;
+#[cfg(test)]
+mod fault_tests;
 mod generated;
 mod go_duration;
 mod grpc_server;
 mod host;
 pub mod host_stats;
 pub mod hosts_file;
+pub mod huge_pages;
 pub mod image_gc;
 pub mod images;
 pub mod labels;
@@ -66,6 +69,7 @@ pub mod prober;
 mod pulled_images;
 pub mod registry_credentials;
 mod resource_manager;
+mod restart_rounds;
 pub mod root_dir;
 mod runtime_class;
 pub mod runtime_features;
@@ -210,6 +214,7 @@ impl Kubelet {
             pods: lister.clone(),
             cgroups: i.cgroups.clone(),
             host: host.clone(),
+            claims: i.volumes.used_claims(),
             machine: i.machine.clone(),
             metrics: metrics.clone(),
             probe_metrics: i.prober.metrics.registry.clone(),

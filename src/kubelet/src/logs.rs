@@ -32,6 +32,14 @@ pub fn pod_log_dir(pod_logs_dir: &Path, namespace: &str, name: &str, uid: &str) 
     pod_logs_dir.join(pod_log_dir_name(namespace, name, uid))
 }
 
+/// The existing directory of the logs of a pod whose name is unknown.
+pub(crate) fn find_pod_log_dir(pod_logs_dir: &Path, uid: &str) -> Option<PathBuf> {
+    let suffix = format!("_{uid}");
+    let mut entries = std::fs::read_dir(pod_logs_dir).ok()?.flatten();
+    let found = entries.find(|e| e.file_name().to_string_lossy().ends_with(&suffix));
+    found.map(|e| e.path())
+}
+
 /// The path of a container's log in the directory of its pod.
 pub fn container_log_path(container: &str, attempt: u32) -> String {
     format!("{container}/{attempt}.log")

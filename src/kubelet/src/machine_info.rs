@@ -7,6 +7,7 @@ use kontiki_host::cgroups::CgroupLimits;
 use crate::config::Config;
 use crate::config::threshold::Signal;
 use crate::host_stats::{HostStats, KernelStats};
+use crate::huge_pages::HugePagePools;
 use crate::pod::resources::shares_of_millis;
 
 /// Facts about the machine that do not change until a reboot.
@@ -18,6 +19,8 @@ pub struct MachineInfo {
     pub memory_bytes: i64,
     /// Bytes of swap space when the kubelet started.
     pub swap_bytes: i64,
+    /// The huge pages when the kubelet started. They are part of `memory_bytes`.
+    pub huge_pages: HugePagePools,
     /// Whether the kernel enforces AppArmor profiles.
     pub has_apparmor: bool,
     /// Bytes of the file system with the pods' files.
@@ -67,6 +70,7 @@ impl MachineInfo {
                 .map_or(1, |n| u32::try_from(n.get()).unwrap_or(u32::MAX)),
             memory_bytes: memory_bytes(&meminfo, "MemTotal:"),
             swap_bytes: memory_bytes(&meminfo, "SwapTotal:"),
+            huge_pages: HugePagePools::detect(Path::new("/sys/kernel/mm/hugepages")),
             has_apparmor: line("/sys/module/apparmor/parameters/enabled") == "Y",
             disk_bytes: i64::try_from(disk).unwrap_or(i64::MAX),
             pids_max: KernelStats.processes().max,
@@ -90,7 +94,7 @@ impl MachineInfo {
         let kept = c
             .eviction
             .hard_threshold(Signal::MemoryAvailable, self.memory_bytes);
-        (self.memory_bytes - c.reserved.memory_bytes - kept).max(0)
+        (self.memory_bytes - self.huge_pages.total_bytes() - c.reserved.memory_bytes - kept).max(0)
     }
 
     /// The local storage that pods can request.

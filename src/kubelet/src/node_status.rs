@@ -19,6 +19,7 @@ use crate::config::Config;
 use crate::config::threshold::Pressure;
 use crate::cri::{Runtime, v1 as cri};
 use crate::device_manager::{DeviceCount, DeviceManager};
+use crate::huge_pages;
 use crate::machine_info::MachineInfo;
 use crate::node_health::{NodeHealth, SharedNodeHealth};
 use crate::pod::Condition;
@@ -37,9 +38,10 @@ const DEVICES_DELAY: Duration = Duration::from_millis(100);
 const IMAGES_MAX: usize = 50;
 
 /// The node's `declaredFeatures`, which the API server checks before it allows certain changes to pods on this node.
-const DECLARED_FEATURES: [&str; 2] = [
+const DECLARED_FEATURES: [&str; 3] = [
     "InPlacePodLevelResourcesVerticalScaling",
     "InPlacePodVerticalScalingInitContainers",
+    "RestartAllContainersOnContainerExits",
 ];
 
 /// The dependencies shared by the components that write the Node object.
@@ -111,14 +113,17 @@ fn labels(c: &Config, machine: &MachineInfo) -> BTreeMap<String, String> {
 /// The node's status without its conditions.
 fn status(c: &Config, machine: &MachineInfo, runtime: &RuntimeInfo, kubelet_port: u16) -> Value {
     let resources = |cpu_millis: i64, memory_bytes: i64, disk: i64| {
-        json!({
+        let mut all = json!({
             "cpu": Quantity::from_millis(cpu_millis).to_string(),
             "memory": format!("{}Ki", memory_bytes / 1024),
             "ephemeral-storage": disk.to_string(),
             "pods": c.pods_max.to_string(),
-            "hugepages-1Gi": "0",
-            "hugepages-2Mi": "0",
-        })
+        });
+        for (page_bytes, bytes) in &machine.huge_pages.0 {
+            let name = huge_pages::resource_name(*page_bytes);
+            all[name] = Quantity::from_bytes(*bytes).to_string().into();
+        }
+        all
     };
     let images: Vec<Value> = runtime
         .images
@@ -508,7 +513,8 @@ mod tests {
         c.reserved.storage_bytes = 200;
         let m = MachineInfo {
             cpus: 2,
-            memory_bytes: 103 << 20,
+            memory_bytes: 107 << 20,
+            huge_pages: huge_pages::HugePagePools([(2 << 20, 4 << 20)].into()),
             disk_bytes: 1000,
             ..MachineInfo::default()
         };
@@ -519,8 +525,9 @@ mod tests {
         );
         assert_eq!(
             (&s["capacity"]["memory"], &s["allocatable"]["memory"]),
-            (&json!("105472Ki"), &json!("2048Ki"))
+            (&json!("109568Ki"), &json!("2048Ki"))
         );
+        assert_eq!(s["allocatable"]["hugepages-2Mi"], "4Mi");
         assert_eq!(s["allocatable"]["pods"], "110");
         // The eviction threshold keeps a tenth of the disk free.
         assert_eq!(s["allocatable"]["ephemeral-storage"], "700");

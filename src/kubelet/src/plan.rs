@@ -52,6 +52,8 @@ pub enum Command {
         attempt: u32,
         /// The ID of the container's sandbox.
         sandbox_id: String,
+        /// How often all containers of the pod were restarted before.
+        round: u32,
     },
     /// Stop a container: its preStop hook, SIGTERM, SIGKILL.
     StopContainer {

@@ -47,7 +47,7 @@ use crate::static_pods::{PodKey, StaticPods, key_of};
 use crate::status::{self, StatusInput};
 use crate::user_namespaces::UserNamespaces;
 use crate::volumes::Volumes;
-use crate::{events, runtime_status, termination_message};
+use crate::{events, restart_rounds, runtime_status, termination_message};
 
 /// The number of concurrent syncs. They are short, because they do not wait for operations.
 const WORKERS: usize = 4;
@@ -456,6 +456,9 @@ impl PodWorkers {
         let pod = self.allocate(&mut s, pod);
         let applied = i.allocations.applied(&pod.metadata.uid);
         self.back_off_image_pulls(&mut s, &pod, now);
+        if s.worker == PodWorkerState::Sync {
+            restart_rounds::mark_earlier(&pod, &mut s.runtime.observed);
+        }
         let plan = plan::plan(&PlanInput {
             pod: &pod,
             state: &s,

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use crate::cri::{Runtime, RuntimeError, v1 as cri};
 use crate::labels::{
     CONTAINER_NAME_LABEL, GRACE_PERIOD_ANNOTATION, HASH_ANNOTATION, MESSAGE_PATH_ANNOTATION,
-    MESSAGE_POLICY_ANNOTATION, POD_UID_LABEL,
+    MESSAGE_POLICY_ANNOTATION, POD_UID_LABEL, ROUND_ANNOTATION,
 };
 use crate::pod::{Container, Pod};
 
@@ -44,6 +44,8 @@ pub enum RestartReason {
     SpecChanged,
     /// The container's liveness or startup probe has failed.
     ProbeFailed,
+    /// The exit of another container restarts all containers of the pod. The restart does not count as a crash.
+    AllContainers,
 }
 
 /// A container.
@@ -89,11 +91,26 @@ pub struct ContainerStatus {
     pub grace_seconds: i64,
     /// Set if the kubelet has stopped the container in order to restart it.
     pub restart: Option<RestartReason>,
+    /// How often all containers of the pod were restarted before it was created.
+    pub round: u32,
+    /// Whether all containers of the pod are to be restarted, or were, since it was created.
+    pub is_of_earlier_round: bool,
 }
 
 impl ContainerStatus {
+    /// Whether the restart of this exited container is delayed by the crash backoff.
+    pub fn has_crashed(&self) -> bool {
+        !matches!(
+            self.restart,
+            Some(RestartReason::SpecChanged | RestartReason::AllContainers)
+        )
+    }
+
     /// Whether this exited container, with the spec `c`, is to be restarted while the pod runs.
     pub fn is_restarted(&self, pod: &Pod, c: &Container) -> bool {
+        if self.is_of_earlier_round {
+            return true;
+        }
         let is_init = !c.is_sidecar() && pod.spec.init_containers.iter().any(|i| i.name == c.name);
         if is_init && self.exit_code == 0 {
             return false;
@@ -309,6 +326,8 @@ fn container_status(sandbox_id: String, s: cri::ContainerStatus) -> ContainerSta
             .map(|m| m.host_path.clone()),
         message_from_log: annotation(MESSAGE_POLICY_ANNOTATION) == "FallbackToLogsOnError",
         grace_seconds: annotation(GRACE_PERIOD_ANNOTATION).parse().unwrap_or(30),
+        round: annotation(ROUND_ANNOTATION).parse().unwrap_or(0),
+        is_of_earlier_round: false,
         reason: s.reason,
         message: s.message,
         log_path: s.log_path,

@@ -35,6 +35,7 @@ use crate::cri::Runtime;
 use crate::host_stats::HostStats;
 use crate::machine_info::MachineInfo;
 use crate::pod::PodLister;
+use crate::volumes::UsedClaims;
 
 mod access;
 mod cadvisor;
@@ -87,6 +88,8 @@ pub struct ServerSources {
     pub cgroups: Arc<dyn Cgroups>,
     /// The node's memory and disks.
     pub host: Arc<dyn HostStats>,
+    /// The usage of the volumes of claims.
+    pub claims: Arc<UsedClaims>,
     /// Facts about the machine.
     pub machine: MachineInfo,
     /// The kubelet's metrics.
@@ -118,6 +121,7 @@ pub async fn serve(
         node: NodeSources {
             cgroups: sources.cgroups,
             host: sources.host,
+            claims: sources.claims,
             machine: sources.machine,
             cgroup_root: config.cgroup_root.clone(),
             root_dir: config.root_dir.clone(),

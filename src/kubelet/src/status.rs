@@ -327,9 +327,12 @@ fn container_status(i: &StatusInput<'_>, c: &Container, is_init: bool) -> Value 
                 "message": format!("back-off {delay}s restarting failed container={} pod={}_{}({})",
                     c.name, i.pod.metadata.name, i.pod.metadata.namespace, i.pod.metadata.uid),
             }});
-        } else if i.state.start_failure(&c.name).is_some() {
+        } else if i.state.start_failure(&c.name).is_some() && s.is_restarted(i.pod, c) {
             last = state;
             state = waiting(i, c);
+        } else if s.is_of_earlier_round && !i.pod.metadata.is_deleting() {
+            last = state;
+            state = json!({"waiting": {"reason": "RestartingAllContainers"}});
         }
     }
     if last.as_object().is_none_or(Map::is_empty)
@@ -341,8 +344,9 @@ fn container_status(i: &StatusInput<'_>, c: &Container, is_init: bool) -> Value 
         }
     }
     let is_running = latest.is_some_and(|s| s.state == ContainerState::Running);
-    let has_succeeded =
-        latest.is_some_and(|s| s.state == ContainerState::Exited && s.exit_code == 0);
+    let has_succeeded = latest.is_some_and(|s| {
+        s.state == ContainerState::Exited && s.exit_code == 0 && !s.is_of_earlier_round
+    });
     let ready = if is_init {
         has_succeeded
     } else {

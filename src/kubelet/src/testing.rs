@@ -5,7 +5,9 @@ use std::sync::Arc;
 
 use crate::config::Config;
 
+pub(crate) mod csi_driver;
 pub(crate) mod device_plugin;
+pub(crate) mod faults;
 pub(crate) mod kubelet;
 pub(crate) mod plugin;
 

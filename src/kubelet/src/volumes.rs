@@ -28,7 +28,7 @@ pub mod atomic_writer;
 mod claimed;
 mod claims;
 mod container_mounts;
-mod csi;
+pub(crate) mod csi;
 mod disk_mount;
 pub mod empty_dir;
 pub mod host_path;
@@ -61,7 +61,7 @@ use nfs::NfsPlugin;
 use projected::{ProjectedPlugin, ProjectedVolume};
 use size_limits::SizeLimits;
 use token::TokenCache;
-use usage::UsedClaims;
+pub use usage::UsedClaims;
 
 /// The paths of a pod's volumes on the node, by volume name.
 pub type VolumePaths = std::collections::HashMap<String, PathBuf>;
@@ -273,6 +273,11 @@ impl Volumes {
     pub(crate) fn start(&self, metrics: &Metrics, tasks: &Tasks) {
         self.csi.start(tasks);
         self.used_claims.start(&self.csi, metrics, tasks);
+    }
+
+    /// The claims that pods use, with their last measured usage.
+    pub(crate) fn used_claims(&self) -> Arc<UsedClaims> {
+        self.used_claims.clone()
     }
 
     /// The project quotas of local volumes.

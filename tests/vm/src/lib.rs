@@ -212,7 +212,17 @@ fn quoted(text: &str) -> String {
 
 /// The directory with the unpacked kernel package.
 fn kernel() -> Result<PathBuf> {
-    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../scripts/vm-kernel");
+    prepared_by("vm-kernel")
+}
+
+/// Runs a script of `tests/scripts`, and returns the path that it prints.
+///
+/// # Errors
+/// The script fails.
+pub fn prepared_by(script: &str) -> Result<PathBuf> {
+    let script = Path::new(env!("CARGO_MANIFEST_DIR"))
+        .join("../scripts")
+        .join(script);
     let out = Command::new(&script).output()?;
     if !out.status.success() {
         let why = String::from_utf8_lossy(&out.stderr);

@@ -65,4 +65,29 @@ mod long {
             .with_env("KONTIKI_TEST_HAS_QUOTAS", "1")
             .run_suites(&[(suite("src/host/src/lib.rs")?, &tests)])
     }
+
+    #[test]
+    fn volumes_work_with_nfs_and_iscsi_servers_and_huge_pages() -> anyhow::Result<()> {
+        let tools = tempfile::tempdir()?;
+        let mut unpack = std::process::Command::new("tar");
+        unpack
+            .arg("-xf")
+            .arg(kontiki_vm::prepared_by("storage-tools")?);
+        anyhow::ensure!(unpack.current_dir(&tools).status()?.success());
+        Vm::new(TIMEOUT)
+            .with_programs(&["mount", "umount", "blkid", "mkfs.ext4", "fallocate"])
+            .with_file("/etc/mke2fs.conf", "/etc/mke2fs.conf")
+            .with_file(tools.path(), "/")
+            .with_modules(&[
+                "kernel/drivers/scsi",
+                "kernel/fs/fscache",
+                "kernel/fs/lockd",
+                "kernel/fs/netfs",
+                "kernel/fs/nfs",
+                "kernel/fs/nfs_common",
+                "kernel/fs/nfsd",
+            ])
+            .with_env("KONTIKI_TEST_IN_VM", "1")
+            .run_suites(&[(suite("src/kubelet/src/lib.rs")?, &["::in_vm::"])])
+    }
 }

@@ -13,6 +13,7 @@ use crate::crash_backoff::{CrashBackoff, after};
 use crate::pod::resources::{max_limits, pod_limits};
 use crate::pod::{Container, ContainerStatusView, Pod, RestartPolicy};
 use crate::pod_state::{NodeResources, Operation};
+use crate::restart_rounds;
 use crate::runtime_status::{
     ContainerState, ContainerStatus, PodRuntimeStatus, RestartReason, SandboxStatus,
 };
@@ -34,6 +35,9 @@ pub(super) fn sync_pod(i: &PlanInput<'_>, p: &mut Plan) {
     resize(i, p);
     for c in &i.pod.spec.ephemeral_containers {
         start_ephemeral(i, p, sandbox, c);
+    }
+    if !end_earlier_round(i, p) {
+        return;
     }
     for (index, c) in i.pod.spec.init_containers.iter().enumerate() {
         let is_initialized = is_initialized(i, index);
@@ -59,11 +63,29 @@ pub(super) fn sync_pod(i: &PlanInput<'_>, p: &mut Plan) {
     }
 }
 
+/// Kills the containers from before a restart of all containers, without hooks and grace period. Returns whether new ones may start.
+fn end_earlier_round(i: &PlanInput<'_>, p: &mut Plan) -> bool {
+    let mut is_ended = true;
+    for c in i.observed().running().filter(|c| c.is_of_earlier_round) {
+        let message = format!(
+            "Stopping container {}, all containers are restarted",
+            c.name
+        );
+        p.push_stop(i, c, 0, message, None);
+        is_ended = false;
+    }
+    let is_starting = || i.pod.all_containers().any(|c| i.is_starting(&c.name));
+    is_ended && !(restart_rounds::is_between_rounds(i.observed()) && is_starting())
+}
+
 /// Whether an init container has succeeded. Later containers imply that it has, even if the runtime no longer lists it.
 fn is_initialized(i: &PlanInput<'_>, index: usize) -> bool {
     let spec = &i.pod.spec;
     let newest = i.observed().sandboxes.first();
-    let latest = |name: &str| newest.and_then(|s| i.observed().latest_in(&s.id, name));
+    let latest = |name: &str| {
+        let latest = i.observed().latest_in(&newest?.id, name);
+        latest.filter(|c| !c.is_of_earlier_round)
+    };
     let mut later = spec.init_containers[index + 1..]
         .iter()
         .chain(&spec.containers);
@@ -168,7 +190,7 @@ fn sync_container(i: &PlanInput<'_>, p: &mut Plan, sandbox: &SandboxStatus, c: &
                 let finished_at = status.finished_at.unwrap_or(status.created_at);
                 let at =
                     CrashBackoff::restart_at(i.state.crash_backoff(&c.name), finished_at, i.now);
-                if at > i.now && status.restart != Some(RestartReason::SpecChanged) {
+                if at > i.now && status.has_crashed() {
                     p.wake(at);
                 } else {
                     start(i, p, sandbox, c);
@@ -248,5 +270,6 @@ fn start(i: &PlanInput<'_>, p: &mut Plan, sandbox: &SandboxStatus, c: &Container
         name: c.name.clone(),
         attempt: next_attempt(i.pod, i.observed(), &c.name),
         sandbox_id: sandbox.id.clone(),
+        round: restart_rounds::current(i.pod, i.observed()),
     });
 }

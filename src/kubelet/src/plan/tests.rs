@@ -11,6 +11,7 @@ use crate::runtime_status::SandboxStatus;
 use crate::volumes::VolumePaths;
 
 mod clock;
+mod restart_all;
 
 fn at(second: i64) -> Timestamp {
     Timestamp::from_second(1_000_000 + second).expect("in range")
@@ -154,6 +155,7 @@ fn start_of(name: &str, attempt: u32) -> Command {
         name: name.into(),
         attempt,
         sandbox_id: "s".into(),
+        round: 0,
     }
 }
 

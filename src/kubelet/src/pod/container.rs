@@ -64,25 +64,37 @@ impl Container {
     /// Whether the container is restarted after an exit: by one of its restart rules, or else by its own policy, or else by the pod's
     /// policy. Not called for an init container that has succeeded.
     pub fn restarts_after(&self, exit_code: i32, of_pod: RestartPolicy) -> bool {
-        let matches = |rule: &RestartRule| {
-            let codes = rule.exit_codes.as_ref();
-            codes.is_some_and(|c| c.values.contains(&exit_code) == (c.operator == "In"))
-        };
-        self.restart_policy_rules.iter().any(matches)
+        self.restart_rule(exit_code).is_some()
             || match self.restart_policy.unwrap_or(of_pod) {
                 RestartPolicy::Always => true,
                 RestartPolicy::OnFailure => exit_code != 0,
                 RestartPolicy::Never => false,
             }
     }
+
+    /// The first of its rules that matches an exit code.
+    pub fn restart_rule(&self, exit_code: i32) -> Option<&RestartRule> {
+        self.restart_policy_rules.iter().find(|rule| {
+            let codes = rule.exit_codes.as_ref();
+            codes.is_some_and(|c| c.values.contains(&exit_code) == (c.operator == "In"))
+        })
+    }
 }
 
-/// `core/v1` ContainerRestartRule, whose action is `Restart`.
+/// `core/v1` ContainerRestartRule.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 #[allow(missing_docs, reason = "the fields are core/v1's")]
 pub struct RestartRule {
+    pub action: String,
     pub exit_codes: Option<ExitCodes>,
+}
+
+impl RestartRule {
+    /// Whether all containers of the pod are restarted, and not only the container with this rule.
+    pub fn restarts_all(&self) -> bool {
+        self.action == "RestartAllContainers"
+    }
 }
 
 /// `core/v1` ContainerRestartRuleOnExitCodes.

@@ -181,7 +181,7 @@ pub(crate) fn pod_sum(pod: &Pod, of: impl Fn(&Container) -> Option<i64>) -> i64 
 }
 
 /// Returns the pod-level request, or else the sum over the containers, plus the pod overhead.
-fn pod_request(pod: &Pod, resource: &str, amount: fn(Quantity) -> i64) -> i64 {
+pub(crate) fn pod_request(pod: &Pod, resource: &str, amount: fn(Quantity) -> i64) -> i64 {
     let of_pod = pod.spec.resources.as_ref();
     of_pod
         .and_then(|r| r.request(resource))
@@ -249,7 +249,7 @@ pub fn pod_limits(pod: &Pod) -> CgroupLimits {
         cpu_quota_us: quota.and_then(positive),
         cpu_period_us: 100_000,
         memory_max_bytes: pod_limit(pod, "memory", Quantity::units).and_then(positive),
-        pids_max: None,
+        ..CgroupLimits::default()
     }
 }
 
@@ -262,6 +262,7 @@ pub fn max_limits(a: &CgroupLimits, b: &CgroupLimits) -> CgroupLimits {
         cpu_period_us: a.cpu_period_us,
         memory_max_bytes: most(a.memory_max_bytes, b.memory_max_bytes),
         pids_max: most(a.pids_max, b.pids_max),
+        huge_pages_max_bytes: a.huge_pages_max_bytes.clone(),
     }
 }
 

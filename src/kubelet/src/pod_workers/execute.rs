@@ -42,8 +42,14 @@ impl PodWorkers {
                 name,
                 attempt,
                 sandbox_id,
+                round,
             } => {
-                self.start(state, pod, &name, attempt, &sandbox_id).await;
+                let planned = start::PlannedStart {
+                    attempt,
+                    round,
+                    sandbox_id,
+                };
+                self.start(state, pod, &name, planned).await;
             }
             Command::StopContainer {
                 id,

@@ -16,7 +16,7 @@ use crate::events;
 use crate::images::is_pull_failure;
 use crate::pod::Pod;
 use crate::pod_state::{Operation, PodState, PodWorkerState, SharedPodState, StatusReason};
-use crate::runtime_status::{ContainerState, RestartReason};
+use crate::runtime_status::ContainerState;
 
 /// How long a container shows `ErrImagePull` before it shows `ImagePullBackOff`.
 pub(super) const ERR_IMAGE_PULL_SHOWN_FOR: Duration = Duration::from_secs(2);
@@ -66,9 +66,7 @@ impl PodWorkers {
         for c in pod.all_containers() {
             let latest = s.runtime.observed.latest(&c.name);
             let Some(exited) = latest.filter(|l| {
-                l.state == ContainerState::Exited
-                    && l.restart != Some(RestartReason::SpecChanged)
-                    && l.is_restarted(pod, c)
+                l.state == ContainerState::Exited && l.has_crashed() && l.is_restarted(pod, c)
             }) else {
                 continue;
             };

@@ -250,3 +250,33 @@ async fn a_critical_pod_takes_the_place_of_another_one() {
     })
     .await;
 }
+
+#[tokio::test]
+async fn a_rule_restarts_all_containers_and_its_container_backs_off() {
+    let k = TestKubelet::start();
+    let rules = json!([{"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}}]);
+    let init = json!([
+        {"name": "init", "image": "example/i:1", "command": ["exit", "0"]},
+        {"name": "sidecar", "image": "example/i:1", "restartPolicy": "Always"},
+    ]);
+    let source =
+        json!({"command": ["exit", "42"], "restartPolicy": "Never", "restartPolicyRules": rules});
+    k.put_pod(
+        "p",
+        json!({"restartPolicy": "Never", "initContainers": init}),
+        &source,
+    );
+    k.wait("p", "began its third round", |s| {
+        let (init, source) = (&s["initContainerStatuses"], &s["containerStatuses"][0]);
+        s["phase"] == "Running"
+            && [&init[0], &init[1]]
+                .iter()
+                .all(|c| c["restartCount"].as_u64() >= Some(2))
+            && source["state"]["waiting"]["reason"] == "CrashLoopBackOff"
+            && source["lastState"]["terminated"]["exitCode"] == 42
+            && s["conditions"]
+                .to_string()
+                .contains("AllContainersRestarting")
+    })
+    .await;
+}

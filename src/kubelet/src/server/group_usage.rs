@@ -82,6 +82,7 @@ impl Group {
 pub(super) struct NodeSources {
     pub(super) cgroups: Arc<dyn Cgroups>,
     pub(super) host: Arc<dyn HostStats>,
+    pub(super) claims: Arc<crate::volumes::UsedClaims>,
     pub(super) machine: MachineInfo,
     pub(super) cgroup_root: String,
     pub(super) root_dir: PathBuf,
@@ -255,6 +256,7 @@ mod tests {
             ..cri::Container::default()
         };
         let sources = NodeSources {
+            claims: Arc::default(),
             cgroups: Arc::new(cgroups),
             host: Arc::new(FakeStats::default()),
             machine: MachineInfo::default(),

@@ -10,6 +10,7 @@ use super::group_usage::{Group, GroupScope, InterfaceUsage, NodeSources};
 use crate::logs::pod_log_dir;
 use crate::volumes::VolumePlugin as _;
 use crate::volumes::empty_dir::EmptyDirPlugin;
+use crate::volumes::projected::ProjectedPlugin;
 
 fn swap(time: &Value, used_bytes: u64, limit_bytes: Option<u64>) -> Value {
     let mut out = json!({"time": time, "swapUsageBytes": used_bytes});
@@ -69,7 +70,7 @@ pub(super) fn add_groups(summary: &mut Value, node: &NodeSources, groups: &[Grou
     }
 }
 
-/// Adds the usage of logs, `emptyDir` volumes and local storage of pods, and of the image file system. This walks whole directories.
+/// Adds the usage of logs, volumes and local storage of pods, and of the image file system. This walks whole directories.
 pub(super) fn add_files(summary: &mut Value, node: &NodeSources, images_dir: Option<&Path>) {
     let time = summary["node"]["memory"]["time"].clone();
     let entry = |dir: &Path, used: DiskUsage| {
@@ -102,9 +103,10 @@ pub(super) fn add_files(summary: &mut Value, node: &NodeSources, images_dir: Opt
             c["logs"] = entry(&dir, used);
         }
         let pod_dir = node.root_dir.join("pods").join(&uid);
-        let dirs = std::fs::read_dir(pod_dir.join("volumes").join(EmptyDirPlugin::DIR_NAME));
-        let mut volumes = Vec::new();
-        for found in dirs.into_iter().flatten().flatten() {
+        let plugins = [EmptyDirPlugin::DIR_NAME, ProjectedPlugin::DIR_NAME];
+        let dirs = plugins.map(|plugin| std::fs::read_dir(pod_dir.join("volumes").join(plugin)));
+        let mut volumes = node.claims.volume_stats(&uid);
+        for found in dirs.into_iter().flatten().flatten().flatten() {
             let dir = found.path();
             let used = node.host.disk_usage(&dir);
             // A volume in memory is a file system of its own.
@@ -141,6 +143,7 @@ mod tests {
         let used = |bytes| DiskUsage { bytes, inodes: 1 };
         host.0.lock().directories = [("cache".into(), used(100)), ("c".into(), used(20))].into();
         let node = NodeSources {
+            claims: Arc::default(),
             cgroups: Arc::new(FakeCgroups::default()),
             host: Arc::new(host),
             machine: MachineInfo::default(),

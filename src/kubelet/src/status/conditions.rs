@@ -6,8 +6,8 @@ use serde_json::Value;
 use super::StatusInput;
 
 use crate::pod::Condition;
-use crate::preemption;
 use crate::runtime_status::ContainerState;
+use crate::{preemption, restart_rounds};
 
 const PENDING: &str = "PodResizePending";
 const IN_PROGRESS: &str = "PodResizeInProgress";
@@ -111,6 +111,7 @@ pub(super) fn conditions(
     add("Ready", ready, Some(ready_reason), ready_message);
     add("ContainersReady", containers_ready, Some(reason), message);
     add("PodScheduled", true, None, None);
+    out.extend(restart_rounds::is_possible(i.pod).then(|| all_containers_restarting(i, phase)));
     out.extend(resize(i).into_iter().filter(|_| !is_completed));
     if i.state.termination.is_some_and(|t| t.is_disruption) {
         let reason = "TerminationByKubelet".to_owned();
@@ -135,6 +136,26 @@ pub(super) fn conditions(
             .cloned(),
     );
     out
+}
+
+/// The condition of a pod whose rules can restart all its containers.
+fn all_containers_restarting(i: &StatusInput<'_>, phase: &str) -> Condition {
+    let (is_restarting, reason) = match phase {
+        "Succeeded" => (false, Some("PodCompleted")),
+        "Failed" => (false, Some("PodFailed")),
+        _ if restart_rounds::is_between_rounds(i.observed()) => {
+            (true, Some("RestartAllContainersStarted"))
+        }
+        _ => (false, None),
+    };
+    let message = is_restarting.then(|| "container exited with restart policy rule".to_owned());
+    condition(
+        i,
+        "AllContainersRestarting",
+        is_restarting,
+        reason.map(str::to_owned),
+        message,
+    )
 }
 
 /// Returns the conditions of an unfinished in-place resize.

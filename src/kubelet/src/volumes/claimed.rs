@@ -105,12 +105,18 @@ impl Volumes {
         if volume.is_block() || volume.spec.host_path.is_some() {
             return;
         }
+        // The quota of a provisioned volume is found by a comparison with its parent directory.
+        let provisioned = volume
+            .spec
+            .local
+            .as_ref()
+            .filter(|_| volume.is_provisioned_here());
         let used = UsedClaim {
             labels: ClaimLabels {
                 namespace: claim.namespace.clone(),
                 persistentvolumeclaim: claim.name.clone(),
             },
-            path: path.to_owned(),
+            path: provisioned.map_or(path, |local| &local.path).to_owned(),
             csi: volume.csi(read_only),
             size_bytes: volume.is_provisioned_here().then(|| volume.size_bytes()),
         };
@@ -129,16 +135,18 @@ impl Volumes {
             return self.csi.set_up(c, &csi).await;
         }
         if let Some(path) = &spec.host_path {
+            self.report_ignored_options(c.pod, name, &spec.mount_options.join(","));
             return self.host_path.set_up(c, path).await;
         }
         if let Some(local) = &spec.local {
             let dir = self.volumes_dir(&c.pod.metadata.uid);
             let dir = dir.join(super::local::DIR_NAME).join(name);
-            let (path, limit) = self.local.set_up(c, volume, local, dir).await?;
-            if limit == Some(SizeLimit::Unsupported) {
-                self.report_unlimited(bound, &path);
+            let prepared = self.local.set_up(c, volume, local, dir).await?;
+            if prepared.limit == Some(SizeLimit::Unsupported) {
+                self.report_unlimited(bound, &local.path);
             }
-            return Ok(path);
+            self.report_ignored_options(c.pod, name, &prepared.ignored_options.join(","));
+            return Ok(prepared.path);
         }
         if let Some(nfs) = &spec.nfs {
             let source = NfsSource {
@@ -165,6 +173,17 @@ impl Volumes {
         Err(VolumeError::Invalid(format!(
             "PV {name:?} is of a kind that this node cannot mount"
         )))
+    }
+
+    /// Warns of mount options that have no effect, if there are any.
+    fn report_ignored_options(&self, pod: &Pod, volume: &str, options: &str) {
+        if !options.is_empty() {
+            let text = format!(
+                "volume {volume:?} is a directory and cannot have the mount options {options}"
+            );
+            self.recorder
+                .warning(events::pod(pod), "MountOptionsIgnored", text);
+        }
     }
 
     /// Reports that the size of a volume is not enforced.

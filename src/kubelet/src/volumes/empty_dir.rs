@@ -1,4 +1,4 @@
-//! `emptyDir` volumes: creates a directory or mounts a tmpfs with the lifetime of the pod.
+//! `emptyDir` volumes: creates a directory or mounts a tmpfs or huge pages, with the lifetime of the pod.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, lchown};
@@ -10,6 +10,8 @@ use kontiki_host::mounts::Mounts;
 
 use super::ownership::fs_group;
 use super::{VolumeContext, VolumeError, VolumePlugin, ensure_tmpfs, file_error};
+use crate::huge_pages;
+use crate::pod::resources::pod_limits;
 use crate::pod::volume::EmptyDirSource;
 
 /// The plugin.
@@ -35,15 +37,30 @@ impl VolumePlugin for EmptyDirPlugin {
         source: &EmptyDirSource,
     ) -> Result<PathBuf, VolumeError> {
         let group = fs_group(c.pod)?;
-        if source.medium.as_deref() == Some("Memory") {
-            let size = source.size_limit.as_ref().map(|s| s.quantity().units());
-            let size = size.and_then(|s| u64::try_from(s).ok()).filter(|s| *s > 0);
-            ensure_tmpfs(&*self.mounts, &c.dir, size, group)?;
-        } else if !c.dir.is_dir() {
-            create(&c.dir, group)?;
+        match source.medium.as_deref().unwrap_or_default() {
+            "" if c.dir.is_dir() => {}
+            "" => create(&c.dir, group)?,
+            "Memory" => ensure_tmpfs(&*self.mounts, &c.dir, tmpfs_bytes(c, source), group)?,
+            medium => {
+                let page_bytes = huge_pages::volume_page_bytes(c.pod, medium);
+                let page_bytes = page_bytes.map_err(VolumeError::Invalid)?;
+                fs::create_dir_all(&c.dir).map_err(file_error("create", &c.dir))?;
+                if !self.mounts.is_mounted(&c.dir)? {
+                    self.mounts.hugetlbfs(&c.dir, page_bytes, group)?;
+                }
+            }
         }
         Ok(c.dir.clone())
     }
+}
+
+/// The size of a volume in memory: its own limit, that of its pod's memory or the allocatable memory of the node, whichever is lowest.
+fn tmpfs_bytes(c: &VolumeContext<'_>, source: &EmptyDirSource) -> Option<u64> {
+    let own = source.size_limit.as_ref().map(|s| s.quantity().units());
+    let limits = own.into_iter().chain([c.downward.node_memory_bytes]);
+    let limits = limits.filter_map(|bytes| u64::try_from(bytes).ok());
+    let limits = limits.chain(pod_limits(c.pod).memory_max_bytes);
+    limits.filter(|bytes| *bytes > 0).min()
 }
 
 /// Creates the directory under a temporary name, and renames it once its mode and group are set. An existing directory is therefore

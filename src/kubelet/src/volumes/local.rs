@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kontiki_api::local_volumes::PROVISIONER;
-use kontiki_host::mounts::Mounts;
+use kontiki_host::mounts::{BindOptions, Mounts};
 
 use super::claims::{LocalSource, PersistentVolume, storage};
 use super::host_tools::HostTools;
@@ -20,7 +20,7 @@ use super::ownership::{self, fs_group};
 use super::size_limits::{SizeLimit, SizeLimits};
 use super::{VolumeContext, VolumeError, disk_mount, empty_dir, file_error};
 
-/// The directory below `volumes` of a pod in which disks are mounted.
+/// The directory below `volumes` of a pod in which disks, and directories with mount options, are mounted.
 pub(super) const DIR_NAME: &str = "kubernetes.io~local-volume";
 
 /// The local volumes of this node.
@@ -29,6 +29,25 @@ pub(super) struct LocalVolumes {
     mounts: Arc<dyn Mounts>,
     tools: Arc<dyn HostTools>,
     locks: PathLocks,
+}
+
+/// A local volume that containers can mount.
+pub(super) struct PreparedVolume<'a> {
+    pub(super) path: PathBuf,
+    /// Whether the size of a provisioned volume is enforced.
+    pub(super) limit: Option<SizeLimit>,
+    /// The mount options that a directory cannot have.
+    pub(super) ignored_options: Vec<&'a str>,
+}
+
+impl PreparedVolume<'_> {
+    fn at(path: PathBuf) -> Self {
+        PreparedVolume {
+            path,
+            limit: None,
+            ignored_options: Vec::new(),
+        }
+    }
 }
 
 impl PersistentVolume {
@@ -60,15 +79,15 @@ impl LocalVolumes {
         }
     }
 
-    /// Prepares a volume for a pod. A disk is mounted on `mount_point`. Also returns whether the size of a provisioned volume is enforced.
-    pub(super) async fn set_up(
+    /// Prepares a volume for a pod. A disk, or a directory with mount options, is mounted on `mount_point`.
+    pub(super) async fn set_up<'a>(
         &self,
         c: &VolumeContext<'_>,
-        volume: &PersistentVolume,
+        volume: &'a PersistentVolume,
         source: &LocalSource,
         mount_point: PathBuf,
-    ) -> Result<(PathBuf, Option<SizeLimit>), VolumeError> {
-        let mut path = source.path.clone();
+    ) -> Result<PreparedVolume<'a>, VolumeError> {
+        let path = source.path.clone();
         let _locked = self.locks.lock(&source.path).await;
         let mut limit = None;
         if volume.is_provisioned_here() {
@@ -82,18 +101,39 @@ impl LocalVolumes {
             // The path must exist: the runtime would create a missing directory, on a different disk than intended.
             let found = fs::metadata(&path).map_err(file_error("find", &path))?;
             match (found.file_type().is_block_device(), volume.is_block()) {
-                (true, true) => return Ok((path, None)),
+                (true, true) => return Ok(PreparedVolume::at(path)),
                 (true, false) => {
                     self.mount_disk(source, &mount_point, &volume.spec.mount_options)
                         .await?;
-                    path = mount_point;
+                    ownership::give_to_group(c.pod, &mount_point).await?;
+                    return Ok(PreparedVolume::at(mount_point));
                 }
                 (false, false) if found.is_dir() => {}
                 (false, is_block) => return Err(wrong_type(&path, is_block)),
             }
         }
         ownership::give_to_group(c.pod, &path).await?;
-        Ok((path, limit))
+        let (options, ignored_options) = BindOptions::parse(&volume.spec.mount_options);
+        let path = if options.is_empty() {
+            path
+        } else {
+            self.bind(&path, &mount_point, options)?;
+            mount_point
+        };
+        Ok(PreparedVolume {
+            path,
+            limit,
+            ignored_options,
+        })
+    }
+
+    fn bind(&self, source: &Path, dir: &Path, options: BindOptions) -> Result<(), VolumeError> {
+        fs::create_dir_all(dir).map_err(file_error("create", dir))?;
+        if !self.mounts.is_mounted(dir)? {
+            self.mounts.bind(source, dir)?;
+        }
+        // Also for an existing mount: the kubelet may have ended between the two steps.
+        Ok(self.mounts.remount(dir, options)?)
     }
 
     /// Each pod has a mount of its own; the kernel shares the file system among them.

@@ -1,6 +1,7 @@
 //! `nfs` volumes: mounts an export of an NFS server with the host's `mount`.
 
 use std::fs;
+use std::net::Ipv6Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -62,8 +63,13 @@ fn arguments(source: &NfsSource, options: &[String], dir: &Path) -> Vec<String> 
     if !options.is_empty() {
         args.extend(["-o".to_owned(), options.join(",")]);
     }
+    let (server, path) = (&source.server, &source.path);
+    let exported = if server.parse::<Ipv6Addr>().is_ok() {
+        format!("[{server}]:{path}")
+    } else {
+        format!("{server}:{path}")
+    };
     // Neither the export nor the directory can be mistaken for an option.
-    let exported = format!("{}:{}", source.server, source.path);
     args.extend([
         "--".to_owned(),
         exported,
@@ -100,6 +106,9 @@ mod tests {
         let args = arguments(&source, &["nfsvers=4.2".to_owned()], Path::new("/v"));
         let expected = ["-t", "nfs", "-o", "nfsvers=4.2,ro", "--", "-o:/data", "/v"];
         assert_eq!(args, expected);
+        let server = "fd00::1".to_owned();
+        let args = arguments(&NfsSource { server, ..source }, &[], Path::new("/v"));
+        assert_eq!(args[5], "[fd00::1]:/data");
     }
 
     #[tokio::test]

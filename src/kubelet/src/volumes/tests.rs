@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kontiki_api::catalogue::known;
 use kontiki_base::SystemClock;
-use kontiki_host::mounts::FakeMounts;
+use kontiki_host::mounts::{BindOptions, FakeMounts, KernelMounts};
 use kontiki_reconcile::Client;
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use super::*;
 use crate::pod::volume::ClaimSource;
 
 mod csi;
-mod fake_driver;
+mod in_vm;
 
 const UID: &str = "u";
 
@@ -109,6 +109,14 @@ impl Mounts for SlowMounts {
     }
 
     fn tmpfs(&self, _: &Path, _: Option<u64>, _: Option<u32>) -> Result<(), MountError> {
+        Ok(())
+    }
+
+    fn hugetlbfs(&self, _: &Path, _: u64, _: Option<u32>) -> Result<(), MountError> {
+        Ok(())
+    }
+
+    fn remount(&self, _: &Path, _: BindOptions) -> Result<(), MountError> {
         Ok(())
     }
 
@@ -221,6 +229,17 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
     assert_eq!(status["capacity"]["storage"], "2Gi");
     assert_eq!(status["conditions"], json!([]));
 
+    fs::write(path.join("file"), vec![1; 1 << 20]).expect("written");
+    v.used_claims.measure(&v.csi).await;
+    let stats = v.used_claims.volume_stats(UID).remove(0);
+    assert_eq!(stats["pvcRef"], json!({"namespace": "n", "name": "data"}));
+    assert_eq!(stats["capacityBytes"], 2_u64 << 30);
+    assert_eq!(
+        stats["usedBytes"].as_u64().map(|bytes| bytes >> 20),
+        Some(1)
+    );
+    assert!(v.used_claims.volume_stats("another").is_empty());
+
     v.tear_down(UID, v.volume_dirs(UID).into())
         .await
         .expect("torn down");
@@ -250,6 +269,36 @@ async fn the_directory_of_a_local_volume_that_was_created_by_hand_has_to_exist()
         set_up(&v, &pod, &none).await.expect("it exists")["data"],
         path
     );
+}
+
+#[tokio::test]
+async fn a_local_directory_has_its_mount_options_and_a_tmpfs_the_limit_of_its_pod() {
+    use rustix::fs::{StatVfsMountFlags, statvfs};
+    let dir = tempfile::tempdir().expect("a directory");
+    let api = FakeApi::default();
+    let v = volumes_of(&api, dir.path(), Arc::new(KernelMounts));
+    let pod = pod(json!({
+        "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}, {"name": "fast", "emptyDir": {"medium": "Memory"}}],
+        "containers": [{"name": "c", "resources": {"limits": {"memory": "8Mi"}}}],
+    }));
+    let claim = json!({"metadata": {"namespace": "n", "name": "data"}, "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}});
+    let claim = api.put(known::persistentvolumeclaims(), claim);
+    let disk = dir.path().join("disk");
+    fs::create_dir(&disk).expect("created");
+    let spec = json!({"local": {"path": disk}, "mountOptions": ["noexec", "discard"], "claimRef": {"uid": claim["metadata"]["uid"]}});
+    api.put(
+        known::persistentvolumes(),
+        json!({"metadata": {"name": "v"}, "spec": spec}),
+    );
+    let paths = set_up(&v, &pod, &ConfigObjects::default()).await;
+    let paths = paths.expect("set up");
+    let [data, fast] = ["data", "fast"].map(|name| statvfs(&paths[name]).expect("mounted"));
+    fs::write(paths["data"].join("file"), "kept").expect("written");
+    let torn_down = v.tear_down(UID, vec![v.pod_dir(UID)]).await;
+    torn_down.expect("torn down");
+    assert!(data.f_flag.contains(StatVfsMountFlags::NOEXEC));
+    assert_eq!(fast.f_blocks * fast.f_frsize, 8 << 20);
+    assert!(disk.join("file").exists(), "the data outlives the pod");
 }
 
 #[tokio::test]

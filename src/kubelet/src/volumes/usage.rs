@@ -1,21 +1,27 @@
-//! Periodically measures the usage of the volumes of PersistentVolumeClaims, for upstream's `kubelet_volume_stats_*` metrics.
+//! Periodically measures the usage of the volumes of PersistentVolumeClaims, for upstream's `kubelet_volume_stats_*` metrics and for
+//! `/stats/summary`.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use jiff::Timestamp;
+use kontiki_api::object::time_text;
 use kontiki_base::{Metrics, Tasks, chain};
 use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
+use serde_json::json;
 
 use super::VolumeError;
 use super::csi::{CsiPlugin, CsiVolume, VolumeUsage};
 
 /// How often the usage is measured (upstream's `volumeStatsAggPeriod`).
 const INTERVAL: Duration = Duration::from_secs(60);
+/// The longest wait for the usage of one directory. The measurement goes on with the other volumes then.
+const READ_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The labels of the metrics.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, EncodeLabelSet)]
@@ -35,24 +41,47 @@ pub(super) struct UsedClaim {
     pub(super) size_bytes: Option<u64>,
 }
 
-/// The claims that the pods of the node use, by the uid of the pod and the name of its volume.
+/// The claims that the pods of the node use, and their usage.
 #[derive(Default)]
-pub(super) struct UsedClaims(Mutex<HashMap<(String, String), UsedClaim>>);
+pub struct UsedClaims {
+    /// By the uid of the pod and the name of its volume.
+    claims: Mutex<BTreeMap<(String, String), UsedClaim>>,
+    /// The last measurement, and when it ended.
+    measured: Mutex<(BTreeMap<ClaimLabels, VolumeUsage>, Timestamp)>,
+    /// The paths that a thread still reads. A file system on the network can block it for good.
+    reading: Arc<Mutex<HashSet<PathBuf>>>,
+}
 
 impl UsedClaims {
     pub(super) fn insert(&self, pod_uid: &str, volume: &str, claim: UsedClaim) {
         let key = (pod_uid.to_owned(), volume.to_owned());
-        self.0.lock().insert(key, claim);
+        self.claims.lock().insert(key, claim);
     }
 
     pub(super) fn remove(&self, pod_uid: &str) {
-        self.0.lock().retain(|(uid, _), _| uid != pod_uid);
+        self.claims.lock().retain(|(uid, _), _| uid != pod_uid);
     }
 
     fn by_claim(&self) -> BTreeMap<ClaimLabels, UsedClaim> {
-        let all = self.0.lock();
+        let all = self.claims.lock();
         let claims = all.values().map(|c| (c.labels.clone(), c.clone()));
         claims.collect()
+    }
+
+    /// The `VolumeStats` of the stats API for the measured claims of a pod.
+    pub(crate) fn volume_stats(&self, pod_uid: &str) -> Vec<serde_json::Value> {
+        let (claims, measured) = (self.claims.lock(), self.measured.lock());
+        let of_pod = claims.iter().filter(|((uid, _), _)| uid == pod_uid);
+        let stats = of_pod.filter_map(|((_, volume), UsedClaim { labels, .. })| {
+            let u = measured.0.get(labels)?;
+            Some(json!({
+                "name": volume, "time": time_text(measured.1),
+                "pvcRef": {"name": labels.persistentvolumeclaim, "namespace": labels.namespace},
+                "capacityBytes": u.capacity_bytes, "availableBytes": u.available_bytes, "usedBytes": u.used_bytes,
+                "inodes": u.inodes, "inodesFree": u.inodes_free, "inodesUsed": u.inodes_used,
+            }))
+        });
+        stats.collect()
     }
 
     /// Starts to measure the usage.
@@ -66,18 +95,7 @@ impl UsedClaims {
             let measure = async move {
                 loop {
                     tokio::time::sleep(INTERVAL).await;
-                    let mut all = Vec::new();
-                    for (labels, claim) in claims.by_claim() {
-                        match usage(&csi, &claim).await {
-                            Ok(Some(usage)) => all.push((labels, usage)),
-                            Ok(None) => {}
-                            Err(e) => {
-                                let claim = labels.persistentvolumeclaim;
-                                tracing::debug!(claim, error = chain(&e), "no usage of a volume");
-                            }
-                        }
-                    }
-                    metrics.set(&all);
+                    metrics.set(&claims.measure(&csi).await);
                 }
             };
             async move {
@@ -85,19 +103,48 @@ impl UsedClaims {
             }
         });
     }
-}
 
-async fn usage(csi: &CsiPlugin, claim: &UsedClaim) -> Result<Option<VolumeUsage>, VolumeError> {
-    if let Some(volume) = &claim.csi {
-        return csi.usage(volume, &claim.path).await;
+    /// Measures all claims, and keeps the result for [`UsedClaims::volume_stats`].
+    pub(super) async fn measure(&self, csi: &CsiPlugin) -> Vec<(ClaimLabels, VolumeUsage)> {
+        let mut all = Vec::new();
+        for (labels, claim) in self.by_claim() {
+            match self.usage(csi, &claim).await {
+                Ok(usage) => all.extend(usage.map(|usage| (labels, usage))),
+                Err(e) => {
+                    let claim = labels.persistentvolumeclaim;
+                    tracing::debug!(claim, error = chain(&e), "no usage of a volume");
+                }
+            }
+        }
+        *self.measured.lock() = (all.iter().cloned().collect(), Timestamp::now());
+        all
     }
-    let (path, size_bytes) = (claim.path.clone(), claim.size_bytes);
-    // A file system on the network may not respond.
-    let read = tokio::task::spawn_blocking(move || usage_of_directory(&path, size_bytes));
-    let usage = read.await.expect("reading does not panic");
-    usage
-        .map(Some)
-        .map_err(super::file_error("read the usage of", &claim.path))
+
+    async fn usage(
+        &self,
+        csi: &CsiPlugin,
+        claim: &UsedClaim,
+    ) -> Result<Option<VolumeUsage>, VolumeError> {
+        if let Some(volume) = &claim.csi {
+            return csi.usage(volume, &claim.path).await;
+        }
+        let (path, size_bytes) = (claim.path.clone(), claim.size_bytes);
+        if !self.reading.lock().insert(path.clone()) {
+            return Ok(None);
+        }
+        let reading = self.reading.clone();
+        let read = tokio::task::spawn_blocking(move || {
+            let usage = usage_of_directory(&path, size_bytes);
+            reading.lock().remove(&path);
+            usage
+        });
+        let usage = match tokio::time::timeout(READ_TIMEOUT, read).await {
+            Ok(joined) => joined.expect("reading does not panic"),
+            Err(elapsed) => Err(elapsed.into()),
+        };
+        let failed = super::file_error("read the usage of", &claim.path);
+        usage.map(Some).map_err(failed)
+    }
 }
 
 /// Measures a directory. Without a quota the kernel reports only the whole disk, so a directory with a capacity is walked instead.

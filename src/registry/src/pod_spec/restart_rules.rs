@@ -8,8 +8,7 @@ use crate::fields::get_field;
 use crate::validation::{Errors, not_supported};
 
 const POLICIES: [&str; 3] = ["Always", "Never", "OnFailure"];
-/// The kubelet does not implement `RestartAllContainers`.
-const ACTIONS: [&str; 1] = ["Restart"];
+const ACTIONS: [&str; 2] = ["Restart", "RestartAllContainers"];
 const OPERATORS: [&str; 2] = ["In", "NotIn"];
 const RULES_MAX: usize = 20;
 const EXIT_CODES_MAX: usize = 255;
@@ -83,7 +82,7 @@ mod tests {
         );
         assert_eq!(
             error_fields(
-                &json!({"restartPolicy": "Often", "restartPolicyRules": [{"action": "RestartAllContainers"}]})
+                &json!({"restartPolicy": "Often", "restartPolicyRules": [{"action": "Stop"}]})
             ),
             [
                 "c.restartPolicy",

@@ -34,23 +34,26 @@ impl PodWorkers {
 
     async fn try_clean_up(&self, pod: &Pod, is_deleted: bool) -> Result<(), String> {
         let (i, m) = (&self.0, &pod.metadata);
+        // The directory of the pod is removed last: a restarted kubelet finds the rest by it.
+        let groups = resources::pod_cgroup_candidates(&i.config.cgroup_root, &m.uid);
+        let removed = groups.iter().try_for_each(|g| i.cgroups.remove(g));
+        removed.map_err(|e| chain(&e))?;
         let mut dirs = Vec::new();
         if is_deleted {
-            dirs.push(i.volumes.pod_dir(&m.uid));
+            let root = &i.config.pod_logs_dir;
             // A pod that is known only from its leftover files has no name.
-            if !m.name.is_empty() {
-                let root = &i.config.pod_logs_dir;
+            if m.name.is_empty() {
+                dirs.extend(logs::find_pod_log_dir(root, &m.uid));
+            } else {
                 dirs.push(logs::pod_log_dir(root, &m.namespace, &m.name, &m.uid));
             }
+            dirs.push(i.volumes.pod_dir(&m.uid));
         } else {
             dirs.extend(i.volumes.volume_dirs(&m.uid));
         }
         let torn_down = i.volumes.tear_down(&m.uid, dirs).await;
         torn_down.map_err(|e| chain(&e))?;
-        i.user_namespaces.release(&m.uid).map_err(|e| chain(&e))?;
-        let groups = resources::pod_cgroup_candidates(&i.config.cgroup_root, &m.uid);
-        let removed = groups.iter().try_for_each(|g| i.cgroups.remove(g));
-        removed.map_err(|e| chain(&e))
+        i.user_namespaces.release(&m.uid).map_err(|e| chain(&e))
     }
 
     pub(super) async fn delete_pod(&self, state: &Mutex<PodState>, pod: &Pod) {

@@ -52,12 +52,13 @@ impl PodWorkers {
     ) -> Result<VolumePaths, String> {
         let i = &self.0;
         let m = &pod.metadata;
-        self.create_cgroup(state, pod)?;
+        // The directory comes first: a restarted kubelet finds by it what is left of a deleted pod.
         let pod_dir = i.volumes.pod_dir(&m.uid);
         let log_dir = logs::pod_log_dir(&i.config.pod_logs_dir, &m.namespace, &m.name, &m.uid);
         for dir in [&pod_dir, &log_dir] {
             fs::create_dir_all(dir).map_err(|e| format!("cannot create {}: {e}", dir.display()))?;
         }
+        self.create_cgroup(state, pod)?;
         i.allocations.save(&m.uid, &pod_dir);
         let references = ConfigReferences::of_volumes(pod);
         let objects = i
@@ -100,11 +101,12 @@ impl PodWorkers {
             let applied = i.allocations.applied(&pod.metadata.uid).applied_to(pod);
             limits = resources::max_limits(&limits, &resources::pod_limits(&applied));
         }
-        let with_pids = CgroupLimits {
+        let all = CgroupLimits {
+            huge_pages_max_bytes: i.machine.huge_pages.pod_limits(pod),
             pids_max: i.machine.pod_pids_max(&i.config),
             ..limits.clone()
         };
-        apply(&group, &with_pids)?;
+        apply(&group, &all)?;
         state.lock().cgroup_limits = Some(limits);
         Ok(())
     }

@@ -18,13 +18,14 @@ use crate::crash_backoff::CrashBackoff;
 use crate::cri::v1 as cri;
 use crate::env::{self, Service};
 use crate::images::is_pull_failure;
+use crate::labels::ROUND_ANNOTATION;
 use crate::pod::{Container, Pod};
 use crate::pod_state::{
     NodeResources, OperationFailure, PodState, RetryDelay, StartFailure, StatusReason,
 };
 use crate::pod_workers::PodWorkers;
 use crate::probe::ProbeTarget;
-use crate::runtime_status::{ContainerState, RestartReason};
+use crate::runtime_status::ContainerState;
 use crate::{events, hosts_file, sandbox_config, volumes};
 
 const PULL_RETRY: RetryDelay = RetryDelay {
@@ -43,6 +44,13 @@ const START_RETRY: RetryDelay = RetryDelay {
 /// The maximum age of the cached ConfigMaps and Secrets that a container is created from.
 pub(super) const CONFIG_AGE_MAX: Duration = Duration::from_secs(1);
 const POST_START_HOOK_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The fields of [`crate::plan::Command::StartContainer`] that identify the new container.
+pub(super) struct PlannedStart {
+    pub(super) attempt: u32,
+    pub(super) round: u32,
+    pub(super) sandbox_id: String,
+}
 
 /// Why a container was not started.
 pub(super) struct StartError {
@@ -80,8 +88,7 @@ impl PodWorkers {
         state: &Mutex<PodState>,
         pod: &Pod,
         name: &str,
-        attempt: u32,
-        sandbox_id: &str,
+        planned: PlannedStart,
     ) {
         let i = &self.0;
         let Some(c) = pod.container(name) else {
@@ -96,10 +103,7 @@ impl PodWorkers {
         };
         // The start is not cancelled from here on, because the runtime would keep a half-created container.
         let result = match images {
-            Ok(images) => {
-                self.create_and_start(state, pod, c, attempt, sandbox_id, images)
-                    .await
-            }
+            Ok(images) => self.create_and_start(state, pod, c, planned, images).await,
             Err(e) => Err(e),
         };
         match result {
@@ -146,18 +150,17 @@ impl PodWorkers {
         state: &Mutex<PodState>,
         pod: &Pod,
         c: &Container,
-        attempt: u32,
-        sandbox_id: &str,
+        planned: PlannedStart,
         images: ContainerImages,
     ) -> Result<(), StartError> {
-        let i = &self.0;
+        let (i, attempt) = (&self.0, planned.attempt);
         // Read before the new container exists: its predecessor decides whether this start counts as a restart after a crash.
         let (sandbox_attempt, ip, crashed_at) = {
             let s = state.lock();
             let observed = &s.runtime.observed;
-            let predecessor = observed.latest(&c.name).filter(|p| {
-                p.state == ContainerState::Exited && p.restart != Some(RestartReason::SpecChanged)
-            });
+            let predecessor = observed
+                .latest(&c.name)
+                .filter(|p| p.state == ContainerState::Exited && p.has_crashed());
             (
                 observed.sandboxes.first().map_or(0, |s| s.attempt),
                 observed.ips().first().cloned().unwrap_or_default(),
@@ -177,12 +180,17 @@ impl PodWorkers {
         let claimed = self.claimed_devices(pod, c).await;
         config.cdi_devices.extend(claimed.map_err(config_error)?);
         assigned.add_to_config(&mut config);
+        if planned.round > 0 {
+            config
+                .annotations
+                .insert(ROUND_ANNOTATION.into(), planned.round.to_string());
+        }
         let resolv_conf = fs::read_to_string(&i.config.resolv_conf).unwrap_or_default();
         let mut sandbox = sandbox_config::config(pod, sandbox_attempt, &i.config, &resolv_conf);
         let completed = self.apply_features(state, pod, c, &mut config, &mut sandbox);
         completed.await.map_err(config_error)?;
         let request = cri::CreateContainerRequest {
-            pod_sandbox_id: sandbox_id.to_owned(),
+            pod_sandbox_id: planned.sandbox_id,
             config: Some(config),
             sandbox_config: Some(sandbox),
         };

@@ -20,6 +20,7 @@ use crate::root_dir::RootDir;
 use crate::volumes::{VolumeError, entries, file_error};
 
 const DATA_FILE: &str = "vol_data.json";
+const UNFINISHED_DATA_FILE: &str = "..vol_data.json";
 /// The directory of the plugin's volumes in the directory of a pod.
 const POD_PLUGIN_DIR: &str = "kubernetes.io~csi";
 const DEVICES: &str = "volumeDevices";
@@ -61,7 +62,7 @@ impl VolumeData {
         let text = serde_json::to_vec(self).expect("strings are valid JSON");
         let write = || -> io::Result<()> {
             fs::create_dir_all(dir)?;
-            let unfinished = dir.join(format!("..{DATA_FILE}"));
+            let unfinished = dir.join(UNFINISHED_DATA_FILE);
             let file = fs::File::create(&unfinished)?;
             io::Write::write_all(&mut &file, &text)?;
             file.sync_all()?;
@@ -71,9 +72,10 @@ impl VolumeData {
     }
 
     pub(super) fn remove(dir: &Path) -> Result<(), VolumeError> {
-        let path = dir.join(DATA_FILE);
-        let removed = absent_is_fine(fs::remove_file(&path));
-        removed.map_err(file_error("remove", &path))?;
+        for path in [UNFINISHED_DATA_FILE, DATA_FILE].map(|name| dir.join(name)) {
+            let removed = absent_is_fine(fs::remove_file(&path));
+            removed.map_err(file_error("remove", &path))?;
+        }
         absent_is_fine(fs::remove_dir(dir)).map_err(file_error("remove", dir))
     }
 

@@ -77,10 +77,8 @@ impl Disk {
 
     /// The file that udev creates for the disk.
     fn device(&self, by_path: &Path) -> PathBuf {
-        by_path.join(format!(
-            "ip-{}-iscsi-{}-lun-{}",
-            self.portal, self.iqn, self.lun
-        ))
+        let portal = self.portal.replace(['[', ']'], "");
+        by_path.join(format!("ip-{portal}-iscsi-{}-lun-{}", self.iqn, self.lun))
     }
 
     /// Logs in to the target unless the device exists, and returns the device's path. `secret` has the CHAP credentials.
@@ -154,7 +152,11 @@ impl Disk {
             }
             // The kubelet logs in after a reboot, if the volume is still needed.
             set(&node, "node.startup", "manual").await?;
-            run(&node, &["--login"]).await
+            // Another disk of the target may have a session, which has not seen this disk. Without a session the scan fails.
+            match run(&node, &["--rescan"]).await {
+                Err(CommandError::Failed { .. }) => run(&node, &["--login"]).await,
+                scanned => scanned,
+            }
         };
         let logged_in = login.await;
         logged_in.map_err(|e| failed("attach disk:", &e))?;

@@ -3,7 +3,7 @@
 use async_trait::async_trait;
 use kontiki_base::CancellationToken;
 use kontiki_host::command::{CommandError, Program};
-use kontiki_host::mounts::{FakeMounts, MountError};
+use kontiki_host::mounts::{BindOptions, FakeMounts, MountError};
 use parking_lot::Mutex;
 
 use super::*;
@@ -32,6 +32,12 @@ impl HostTools for FakeHost {
                     stderr: String::new(),
                 });
             }
+            _ if last == "--rescan" => {
+                return Err(CommandError::Failed {
+                    program: program.name,
+                    stderr: "iscsiadm: No session found.".into(),
+                });
+            }
             "mount" => self
                 .mounts
                 .bind(Path::new("/"), Path::new(last))
@@ -48,6 +54,14 @@ impl HostTools for FakeHost {
 impl Mounts for FakeHost {
     fn tmpfs(&self, target: &Path, _: Option<u64>, _: Option<u32>) -> Result<(), MountError> {
         self.mounts.tmpfs(target, None, None)
+    }
+
+    fn hugetlbfs(&self, target: &Path, page_bytes: u64, _: Option<u32>) -> Result<(), MountError> {
+        self.mounts.hugetlbfs(target, page_bytes, None)
+    }
+
+    fn remount(&self, target: &Path, options: BindOptions) -> Result<(), MountError> {
+        self.mounts.remount(target, options)
     }
 
     fn bind(&self, source: &Path, target: &Path) -> Result<(), MountError> {

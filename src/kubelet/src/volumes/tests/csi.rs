@@ -3,8 +3,8 @@
 use kontiki_api::{Resource, catalogue};
 use tonic::Status;
 
-use super::fake_driver::{FakeDriver, Fault, NAME};
 use super::*;
+use crate::testing::csi_driver::{FakeDriver, Fault, NAME};
 use crate::testing::plugin::until;
 
 fn storage_resource(plural: &str) -> &'static Resource {

@@ -252,7 +252,10 @@ fn validate_ips(errors: &mut Errors, at: &Path, ips: &[Value], known: &[Value]) 
 /// Containers that have terminated and are not restarted stay terminated.
 fn validate_container_transitions(errors: &mut Errors, at: &Path, new: &Value, old: &Value) {
     let policy = text(old, &["spec", "restartPolicy"]);
-    if policy == "Always" {
+    let containers = ["containers", "initContainers"].into_iter();
+    let containers = containers.flat_map(|key| list(old, &["spec", key]));
+    let mut rules = containers.flat_map(|c| list(c, &["restartPolicyRules"]));
+    if policy == "Always" || rules.any(|r| r["action"] == "RestartAllContainers") {
         return;
     }
     for (list_name, specs) in [

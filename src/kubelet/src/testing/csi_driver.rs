@@ -1,13 +1,15 @@
 //! [`FakeDriver`]: an in-memory CSI driver for tests, with the sidecar that registers it. Its calls can be made to fail or hang.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kontiki_host::mounts::{FakeMounts, Mounts};
 use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
 use crate::plugin_watcher::v1 as registration;
+use crate::testing::faults::SeededFaults;
 use crate::testing::plugin::registration_server::{Registration, RegistrationServer};
 use crate::testing::plugin::serve;
 use crate::volumes::csi::v1;
@@ -19,11 +21,11 @@ mod servers {
 
 use servers::csi::node_server::{Node, NodeServer};
 
-pub(super) const NAME: &str = "fake.csi.example.com";
+pub(crate) const NAME: &str = "fake.csi.example.com";
 
 /// A fault that is injected into a call.
 #[derive(Clone, Debug)]
-pub(super) enum Fault {
+pub(crate) enum Fault {
     /// The call never returns.
     Hang,
     /// The call fails with this status.
@@ -35,22 +37,41 @@ struct State {
     calls: Vec<String>,
     faults: HashMap<&'static str, Fault>,
     published: Option<v1::NodePublishVolumeRequest>,
+    /// The ids of the published volumes, by target path.
+    targets: BTreeMap<PathBuf, String>,
+    /// The lock of each volume, which a call holds until it has had its effect.
+    locks: HashMap<String, Arc<tokio::sync::Mutex<()>>>,
+    /// The calls that CSI forbids.
+    violations: Vec<String>,
     /// The registration status that the kubelet has sent.
     registered: Option<registration::RegistrationStatus>,
 }
 
 /// The fake driver. Clones share its state.
 #[derive(Clone)]
-pub(super) struct FakeDriver {
+pub(crate) struct FakeDriver {
     /// The kubelet's directory, which the driver knows as `/var/lib/kubelet`.
     root: PathBuf,
+    mounts: Arc<FakeMounts>,
+    seeded: SeededFaults,
     state: Arc<Mutex<State>>,
 }
 
 impl FakeDriver {
     /// Serves a driver below the kubelet's directory until the test's async runtime stops.
-    pub(super) fn serve(root: &Path) -> FakeDriver {
+    pub(crate) fn serve(root: &Path) -> FakeDriver {
+        FakeDriver::serve_with(root, Arc::default(), SeededFaults::new(0))
+    }
+
+    /// The same with the mounts of a node, and with faults in the calls that change something.
+    pub(crate) fn serve_with(
+        root: &Path,
+        mounts: Arc<FakeMounts>,
+        seeded: SeededFaults,
+    ) -> FakeDriver {
         let driver = FakeDriver {
+            mounts,
+            seeded,
             root: root.to_owned(),
             state: Arc::default(),
         };
@@ -66,7 +87,7 @@ impl FakeDriver {
     }
 
     /// Injects a fault into a call, or clears it with `None`.
-    pub(super) fn set_fault(&self, call: &'static str, fault: Option<Fault>) {
+    pub(crate) fn set_fault(&self, call: &'static str, fault: Option<Fault>) {
         let mut s = self.state.lock();
         match fault {
             Some(fault) => s.faults.insert(call, fault),
@@ -75,34 +96,98 @@ impl FakeDriver {
     }
 
     /// Returns and clears the recorded mutating calls, in order.
-    pub(super) fn take_calls(&self) -> Vec<String> {
+    pub(crate) fn take_calls(&self) -> Vec<String> {
         std::mem::take(&mut self.state.lock().calls)
     }
 
-    pub(super) fn has_call(&self, name: &str) -> bool {
+    pub(crate) fn has_call(&self, name: &str) -> bool {
         self.state.lock().calls.iter().any(|c| c.starts_with(name))
     }
 
     /// The last request to publish a volume.
-    pub(super) fn published(&self) -> v1::NodePublishVolumeRequest {
+    pub(crate) fn published(&self) -> v1::NodePublishVolumeRequest {
         self.state.lock().published.clone().expect("there was one")
     }
 
-    pub(super) fn registered(&self) -> Option<registration::RegistrationStatus> {
+    pub(crate) fn registered(&self) -> Option<registration::RegistrationStatus> {
         self.state.lock().registered.clone()
     }
 
-    async fn call(&self, name: &'static str, volume: &str) -> Result<(), Status> {
-        let fault = {
+    /// The paths that volumes are published at.
+    pub(crate) fn targets(&self) -> Vec<PathBuf> {
+        self.state.lock().targets.keys().cloned().collect()
+    }
+
+    /// The calls so far that CSI forbids.
+    pub(crate) fn violations(&self) -> Vec<String> {
+        self.state.lock().violations.clone()
+    }
+
+    /// Records a call, and has its effect unless a fault prevents that.
+    async fn call(
+        &self,
+        name: &'static str,
+        volume: &str,
+        effect: impl FnOnce(&FakeDriver) -> Result<(), Status> + Send + 'static,
+    ) -> Result<(), Status> {
+        let (fault, lock) = {
             let mut s = self.state.lock();
             s.calls.push(format!("{name} {volume}"));
-            s.faults.get(name).cloned()
+            let lock = s.locks.entry(volume.to_owned()).or_default().clone();
+            (s.faults.get(name).cloned(), lock)
         };
         match fault {
-            None => Ok(()),
-            Some(Fault::Hang) => std::future::pending().await,
-            Some(Fault::Fail(status)) => Err(status),
+            None => {}
+            Some(Fault::Hang) => return std::future::pending().await,
+            Some(Fault::Fail(status)) => return Err(status),
         }
+        let pending = |_| Status::aborted("an operation is pending for the volume");
+        let (locked, driver) = (lock.try_lock_owned().map_err(pending)?, self.clone());
+        let call = async move {
+            let _locked = locked;
+            effect(&driver)
+        };
+        self.seeded.apply(call).await
+    }
+
+    fn is_mounted(&self, path: &Path) -> bool {
+        self.mounts.is_mounted(path).expect("it is a fake")
+    }
+
+    fn mount(&self, path: &Path) {
+        if !self.is_mounted(path) {
+            self.mounts.bind(&self.root, path).expect("it is a fake");
+        }
+    }
+
+    fn unstage(&self, request: &v1::NodeUnstageVolumeRequest) {
+        let (mut s, volume) = (self.state.lock(), &request.volume_id);
+        if s.targets.values().any(|id| id == volume) {
+            s.violations
+                .push(format!("{volume} was unstaged while it was published"));
+        }
+        let staging = self.path(&request.staging_target_path);
+        self.mounts.unmount(&staging).expect("it is a fake");
+    }
+
+    fn publish(&self, request: v1::NodePublishVolumeRequest) -> Result<(), Status> {
+        let staging = &request.staging_target_path;
+        if !staging.is_empty() && !self.is_mounted(&self.path(staging)) {
+            return Err(Status::failed_precondition("the volume is not staged"));
+        }
+        let target = self.path(&request.target_path);
+        std::fs::create_dir_all(&target)?;
+        self.mount(&target);
+        let mut s = self.state.lock();
+        s.targets.insert(target, request.volume_id.clone());
+        s.published = Some(request);
+        Ok(())
+    }
+
+    fn unpublish(&self, target: &Path) {
+        self.mounts.unmount(target).expect("it is a fake");
+        self.state.lock().targets.remove(target);
+        let _never_published = std::fs::remove_dir(target);
     }
 
     /// Translates a path from a request to the path in the test's directory.
@@ -168,7 +253,13 @@ impl Node for FakeDriver {
         &self,
         request: Request<v1::NodeStageVolumeRequest>,
     ) -> Result<Response<v1::NodeStageVolumeResponse>, Status> {
-        self.call("stage", &request.get_ref().volume_id).await?;
+        let staging = self.path(&request.get_ref().staging_target_path);
+        let stage = move |driver: &FakeDriver| {
+            driver.mount(&staging);
+            Ok(())
+        };
+        self.call("stage", &request.get_ref().volume_id, stage)
+            .await?;
         Ok(Response::new(v1::NodeStageVolumeResponse {}))
     }
 
@@ -176,7 +267,12 @@ impl Node for FakeDriver {
         &self,
         request: Request<v1::NodeUnstageVolumeRequest>,
     ) -> Result<Response<v1::NodeUnstageVolumeResponse>, Status> {
-        self.call("unstage", &request.get_ref().volume_id).await?;
+        let volume = request.get_ref().volume_id.clone();
+        let unstage = move |driver: &FakeDriver| {
+            driver.unstage(request.get_ref());
+            Ok(())
+        };
+        self.call("unstage", &volume, unstage).await?;
         Ok(Response::new(v1::NodeUnstageVolumeResponse {}))
     }
 
@@ -184,10 +280,9 @@ impl Node for FakeDriver {
         &self,
         request: Request<v1::NodePublishVolumeRequest>,
     ) -> Result<Response<v1::NodePublishVolumeResponse>, Status> {
-        let request = request.into_inner();
-        self.call("publish", &request.volume_id).await?;
-        std::fs::create_dir_all(self.path(&request.target_path))?;
-        self.state.lock().published = Some(request);
+        let volume = request.get_ref().volume_id.clone();
+        let publish = |driver: &FakeDriver| driver.publish(request.into_inner());
+        self.call("publish", &volume, publish).await?;
         Ok(Response::new(v1::NodePublishVolumeResponse {}))
     }
 
@@ -196,8 +291,13 @@ impl Node for FakeDriver {
         request: Request<v1::NodeUnpublishVolumeRequest>,
     ) -> Result<Response<v1::NodeUnpublishVolumeResponse>, Status> {
         let request = request.into_inner();
-        self.call("unpublish", &request.volume_id).await?;
-        let _never_published = std::fs::remove_dir(self.path(&request.target_path));
+        let target = self.path(&request.target_path);
+        let unpublish = move |driver: &FakeDriver| {
+            driver.unpublish(&target);
+            Ok(())
+        };
+        self.call("unpublish", &request.volume_id, unpublish)
+            .await?;
         Ok(Response::new(v1::NodeUnpublishVolumeResponse {}))
     }
 
@@ -205,7 +305,8 @@ impl Node for FakeDriver {
         &self,
         request: Request<v1::NodeExpandVolumeRequest>,
     ) -> Result<Response<v1::NodeExpandVolumeResponse>, Status> {
-        self.call("expand", &request.get_ref().volume_id).await?;
+        self.call("expand", &request.get_ref().volume_id, |_| Ok(()))
+            .await?;
         Ok(Response::new(v1::NodeExpandVolumeResponse::default()))
     }
 }

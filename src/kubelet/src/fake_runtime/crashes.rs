@@ -1,0 +1,63 @@
+//! Crashes of the containers and sandboxes of a [`FakeRuntime`], and its contents for checks of invariants.
+
+use super::FakeRuntime;
+use crate::cri::v1;
+use crate::labels::{CONTAINER_NAME_LABEL, POD_NAME_LABEL};
+
+/// A container whose process is alive.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct LiveContainer {
+    pub(crate) id: String,
+    pub(crate) pod: String,
+    pub(crate) name: String,
+    pub(crate) mounts: Vec<v1::Mount>,
+}
+
+impl FakeRuntime {
+    /// The containers whose processes are alive.
+    pub(crate) fn live_containers(&self) -> Vec<LiveContainer> {
+        let s = self.state.lock();
+        let all = s.containers.values();
+        let live = all.filter(|c| {
+            c.status.state() == v1::ContainerState::ContainerRunning && c.exit.is_none()
+        });
+        let live = live.map(|c| LiveContainer {
+            id: c.status.id.clone(),
+            pod: c.config.labels[POD_NAME_LABEL].clone(),
+            name: c.config.labels[CONTAINER_NAME_LABEL].clone(),
+            mounts: c.config.mounts.clone(),
+        });
+        live.collect()
+    }
+
+    /// All sandboxes.
+    pub(crate) fn sandboxes(&self) -> Vec<v1::PodSandbox> {
+        let s = self.state.lock();
+        s.sandboxes.values().map(|(s, _)| s.clone()).collect()
+    }
+
+    /// Lets the process of a container exit with an error.
+    pub(crate) fn crash_container(&self, id: &str) {
+        self.send_exit(id);
+        if let Some(c) = self.state.lock().containers.get_mut(id) {
+            c.exit.get_or_insert((1, 0));
+        }
+    }
+
+    /// Lets the process of a sandbox exit. Its containers keep running.
+    pub(crate) fn crash_sandbox(&self, id: &str) {
+        self.send_exit(id);
+        if let Some((sandbox, _)) = self.state.lock().sandboxes.get_mut(id) {
+            sandbox.set_state(v1::PodSandboxState::SandboxNotready);
+        }
+    }
+
+    /// Ends all processes, as a power cut does.
+    pub(crate) fn cut_power(&self) {
+        let mut s = self.state.lock();
+        let ids: Vec<String> = s.sandboxes.keys().cloned().collect();
+        for id in ids {
+            s.stop_sandbox(&id).expect("it was listed");
+        }
+    }
+}

@@ -1,0 +1,146 @@
+//! The conditions that hold under faults, and after them. Each function returns the first difference.
+
+use std::collections::BTreeSet;
+use std::fmt::Debug;
+use std::path::{Path, PathBuf};
+
+use kontiki_api::catalogue::known;
+use kontiki_api::object::{list, name, text};
+use kontiki_host::cgroups::Cgroups;
+use kontiki_host::mounts::Mounts;
+use serde_json::Value;
+
+use super::node::FaultyNode;
+use super::pods::MOUNTED;
+use crate::cri::v1::PodSandboxState;
+use crate::labels::POD_NAME_LABEL;
+use crate::testing::csi_driver::NAME;
+
+fn is_empty<T: Debug>(what: &str, items: impl IntoIterator<Item = T>) -> Result<(), String> {
+    let items: Vec<T> = items.into_iter().collect();
+    if items.is_empty() {
+        return Ok(());
+    }
+    Err(format!("{what}: {items:?}"))
+}
+
+/// No container runs twice or without its volumes, and the driver is called in the order of CSI.
+pub(super) fn hold_always(node: &FaultyNode) -> Result<(), String> {
+    // The containers that are alive both before and after the list of mounts were alive when it was read.
+    let before = node.runtime.live_containers();
+    let mounts = node.mounts.below(Path::new("/")).expect("it is a fake");
+    let after = node.runtime.live_containers();
+    let mut names = BTreeSet::new();
+    let doubled = after.iter().filter(|c| !names.insert((&c.pod, &c.name)));
+    is_empty("doubled containers", doubled)?;
+    let volumes = after
+        .iter()
+        .filter(|c| before.contains(c))
+        .flat_map(|c| &c.mounts);
+    let missing = volumes.filter(|m| {
+        m.container_path.starts_with(MOUNTED) && !mounts.contains(&PathBuf::from(&m.host_path))
+    });
+    is_empty(
+        "volumes of running containers that are not mounted",
+        missing,
+    )?;
+    is_empty("calls that CSI forbids", node.driver.violations())
+}
+
+/// Each pod runs or has completed, its status names its containers, and nothing else runs.
+pub(super) fn pods_match_their_specs(node: &FaultyNode) -> Result<(), String> {
+    let pods = node.api.objects(known::pods());
+    if let Some(pod) = pods.iter().find(|pod| !has_converged(pod)) {
+        let events = node.api.objects(known::events());
+        let events = events
+            .iter()
+            .filter(|e| e["involvedObject"]["name"] == name(pod) && e["type"] == "Warning");
+        let messages: Vec<&str> = events.map(|e| text(e, &["message"])).collect();
+        return Err(format!(
+            "a pod has not converged: {pod}\nits warnings: {messages:#?}"
+        ));
+    }
+    let running = pods
+        .iter()
+        .flat_map(statuses)
+        .filter(|s| s["state"]["running"].is_object());
+    let reported: BTreeSet<String> = running
+        .map(|s| text(s, &["containerID"]).to_owned())
+        .collect();
+    let live = node.runtime.live_containers().into_iter();
+    let live: BTreeSet<String> = live.map(|c| format!("containerd://{}", c.id)).collect();
+    is_empty(
+        "containers that only the API or only the runtime has",
+        reported.symmetric_difference(&live),
+    )?;
+    let sandboxes = node.runtime.sandboxes();
+    let ready = sandboxes
+        .iter()
+        .filter(|s| s.state() == PodSandboxState::SandboxReady);
+    let mut with_sandbox: Vec<&str> = ready.map(|s| &*s.labels[POD_NAME_LABEL]).collect();
+    with_sandbox.sort_unstable();
+    let running: Vec<&str> = pods
+        .iter()
+        .filter(|p| p["status"]["phase"] == "Running")
+        .map(name)
+        .collect();
+    if with_sandbox != running {
+        return Err(format!(
+            "{running:?} run, and {with_sandbox:?} have ready sandboxes"
+        ));
+    }
+    Ok(())
+}
+
+fn statuses(pod: &Value) -> impl Iterator<Item = &Value> {
+    let init = list(pod, &["status", "initContainerStatuses"]);
+    init.iter()
+        .chain(list(pod, &["status", "containerStatuses"]))
+}
+
+fn has_converged(pod: &Value) -> bool {
+    let status = &pod["status"];
+    if pod["metadata"]["deletionTimestamp"].is_string() {
+        return false;
+    }
+    if pod["spec"]["restartPolicy"] == "Never" {
+        let once = &status["containerStatuses"][0];
+        return status["phase"] == "Succeeded"
+            && once["state"]["terminated"]["exitCode"] == 0
+            && once["restartCount"] == 0;
+    }
+    status["phase"] == "Running" && statuses(pod).all(|s| s["ready"] == true)
+}
+
+/// After the deletion of all pods the node has nothing of them.
+pub(super) fn nothing_is_left(node: &FaultyNode) -> Result<(), String> {
+    is_empty("pods", node.api.objects(known::pods()))?;
+    is_empty("sandboxes", node.runtime.sandboxes())?;
+    is_empty("containers", node.runtime.configs())?;
+    is_empty(
+        "the number of views of images",
+        Some(node.runtime.views()).filter(|views| *views > 0),
+    )?;
+    is_empty("published volumes", node.driver.targets())?;
+    is_empty(
+        "mounts",
+        node.mounts.below(Path::new("/")).expect("it is a fake"),
+    )?;
+    let root = &node.config.root_dir;
+    let staging = root.join("plugins/kubernetes.io/csi").join(NAME);
+    for dir in [&root.join("pods"), &node.config.pod_logs_dir, &staging] {
+        let entries = std::fs::read_dir(dir).into_iter().flatten().flatten();
+        is_empty("directories", entries.map(|e| e.path()))?;
+    }
+    is_empty(
+        "control groups",
+        node.cgroups.children("/kubepods/besteffort"),
+    )?;
+    let nodes = node.api.objects(known::nodes());
+    is_empty(
+        "volumes in use",
+        nodes
+            .iter()
+            .flat_map(|n| list(n, &["status", "volumesInUse"])),
+    )
+}

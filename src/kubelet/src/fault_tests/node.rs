@@ -1,0 +1,144 @@
+//! [`FaultyNode`]: the fakes that outlive a kubelet, and a kubelet that can be killed.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kontiki_api::catalogue::known;
+use kontiki_base::{Metrics, Tasks};
+use kontiki_host::cgroups::{Cgroups, FakeCgroups};
+use kontiki_host::mounts::{FakeMounts, Mounts};
+use kontiki_reconcile::client::DeleteOptions;
+use kontiki_reconcile::fake::FakeApi;
+use kontiki_reconcile::{CallError, Client};
+
+use super::pods;
+use crate::fake_runtime::FakeRuntime;
+use crate::host_stats::FakeStats;
+use crate::testing::csi_driver::FakeDriver;
+use crate::testing::faults::{FaultyService, SeededFaults};
+use crate::{Config, Host, Kubelet, testing};
+
+/// A kubelet with its own executor. The end of the executor ends each task at the point where it waits, and no task can clean up.
+struct KubeletProcess {
+    _executor: tokio::runtime::Runtime,
+    _tasks: Tasks,
+}
+
+/// A node whose runtime, CSI driver and API have faults.
+pub(super) struct FaultyNode {
+    kubelet: Option<KubeletProcess>,
+    /// Runs the fakes.
+    executor: tokio::runtime::Runtime,
+    pub(super) config: Config,
+    pub(super) faults: SeededFaults,
+    pub(super) api: FakeApi,
+    pub(super) runtime: FakeRuntime,
+    pub(super) driver: FakeDriver,
+    pub(super) mounts: Arc<FakeMounts>,
+    pub(super) cgroups: Arc<FakeCgroups>,
+    _dir: tempfile::TempDir,
+}
+
+fn executor() -> tokio::runtime::Runtime {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    let executor = builder.worker_threads(1).enable_all().build();
+    executor.expect("threads can be started")
+}
+
+impl FaultyNode {
+    /// A node without a kubelet, and with its faults switched off.
+    pub(super) fn new(seed: u64) -> FaultyNode {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut config = testing::config();
+        config.cri_socket = dir.path().join("cri.sock");
+        config.root_dir = dir.path().join("kubelet");
+        config.pod_logs_dir = dir.path().join("logs");
+        let (api, faults) = (FakeApi::default(), SeededFaults::new(seed));
+        pods::create_sources(&api);
+        let of_api = faults.clone();
+        api.fail_when(move |_| {
+            of_api.strikes().then(|| CallError::Unavailable {
+                reason: "injected error".into(),
+                maybe_done: false,
+            })
+        });
+        let (executor, mounts) = (executor(), Arc::new(FakeMounts::default()));
+        let runtime = FakeRuntime::new([10, 244, 0, 0].into());
+        let driver = {
+            let _entered = executor.enter();
+            let service = FaultyService {
+                service: runtime.services(),
+                faults: faults.clone(),
+            };
+            testing::plugin::serve(&config.cri_socket, service);
+            FakeDriver::serve_with(&config.root_dir, mounts.clone(), faults.clone())
+        };
+        FaultyNode {
+            kubelet: None,
+            executor,
+            config,
+            faults,
+            api,
+            runtime,
+            driver,
+            mounts,
+            cgroups: Arc::default(),
+            _dir: dir,
+        }
+    }
+
+    /// Starts a kubelet. Returns `false` if one runs already.
+    pub(super) fn start_kubelet(&mut self) -> bool {
+        if self.kubelet.is_some() {
+            return false;
+        }
+        let host = Host {
+            mounts: self.mounts.clone(),
+            cgroups: self.cgroups.clone(),
+            stats: Arc::new(FakeStats::unloaded()),
+        };
+        let (executor, tasks, metrics) = (executor(), Tasks::default(), Metrics::default());
+        let start = Kubelet::start(self.config.clone(), self.api.api(), host, &metrics, &tasks);
+        let started = executor.block_on(Box::pin(start));
+        started.expect("the kubelet starts");
+        self.kubelet = Some(KubeletProcess {
+            _executor: executor,
+            _tasks: tasks,
+        });
+        true
+    }
+
+    pub(super) fn kill_kubelet(&mut self) {
+        self.kubelet = None;
+    }
+
+    /// Ends all processes, mounts and control groups. Files stay.
+    pub(super) fn cut_power(&mut self) {
+        self.kill_kubelet();
+        self.runtime.cut_power();
+        for mount in self.mounts.below(Path::new("/")).expect("it is a fake") {
+            self.mounts.unmount(&mount).expect("it is a fake");
+        }
+        self.cgroups.remove("/").expect("it is a fake");
+    }
+
+    /// Deletes a pod gracefully.
+    pub(super) fn delete_pod(&self, name: &str) {
+        let (client, options) = (
+            Client::new(self.api.api(), "test"),
+            DeleteOptions::default(),
+        );
+        let delete = || client.delete(known::pods(), pods::NAMESPACE, name, &options);
+        while self
+            .executor
+            .block_on(delete())
+            .is_err_and(|e| !e.is_not_found())
+        {}
+    }
+
+    pub(super) fn pause(&self, duration: Duration) {
+        self.executor
+            .block_on(async { tokio::time::sleep(duration).await });
+    }
+}

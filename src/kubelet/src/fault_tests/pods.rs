@@ -1,0 +1,91 @@
+//! The pods of a scenario, and the objects that they need.
+
+use kontiki_api::catalogue::{self, known};
+use kontiki_reconcile::fake::FakeApi;
+use rand::Rng;
+use rand::rngs::StdRng;
+use serde_json::{Value, json};
+
+use crate::testing::csi_driver::NAME;
+
+pub(super) const NAMESPACE: &str = "default";
+/// The volumes below this path in containers are mount points on the node.
+pub(super) const MOUNTED: &str = "/mounted/";
+/// The claims that pods share. Each is bound to the CSI volume of the same name.
+const CLAIMS: [&str; 3] = ["first", "second", "third"];
+
+/// Creates the objects that the volumes of pods refer to.
+pub(super) fn create_sources(api: &FakeApi) {
+    let drivers = catalogue::by_name("storage.k8s.io", "v1", "csidrivers");
+    let spec =
+        json!({"attachRequired": false, "volumeLifecycleModes": ["Persistent", "Ephemeral"]});
+    api.put(
+        drivers.expect("it is in the catalogue"),
+        json!({"metadata": {"name": NAME}, "spec": spec}),
+    );
+    let metadata = |name: &str| json!({"namespace": NAMESPACE, "name": name});
+    api.put(
+        known::configmaps(),
+        json!({"metadata": metadata("settings"), "data": {"key": "value"}}),
+    );
+    for name in CLAIMS {
+        let claim = json!({"metadata": metadata(name), "spec": {"volumeName": name}, "status": {"phase": "Bound"}});
+        let claim = api.put(known::persistentvolumeclaims(), claim);
+        let spec = json!({
+            "accessModes": ["ReadWriteOnce"], "csi": {"driver": NAME, "volumeHandle": name}, "claimRef": {"uid": claim["metadata"]["uid"]},
+        });
+        api.put(
+            known::persistentvolumes(),
+            json!({"metadata": {"name": name}, "spec": spec}),
+        );
+    }
+}
+
+/// A pod with some volumes, perhaps with an init container and a sidecar. It runs two containers for good, or one container once.
+pub(super) fn draw(name: &str, random: &mut StdRng) -> Value {
+    let claim = CLAIMS[random.random_range(0..CLAIMS.len())];
+    let mounted = |name: &str| json!({"name": name, "mountPath": format!("{MOUNTED}{name}")});
+    let choices = [
+        (
+            json!({"name": "claim", "persistentVolumeClaim": {"claimName": claim}}),
+            mounted("claim"),
+        ),
+        (
+            json!({"name": "inline", "csi": {"driver": NAME}}),
+            mounted("inline"),
+        ),
+        (
+            json!({"name": "memory", "emptyDir": {"medium": "Memory"}}),
+            mounted("memory"),
+        ),
+        (
+            json!({"name": "config", "configMap": {"name": "settings"}}),
+            mounted("config"),
+        ),
+        (
+            json!({"name": "disk", "emptyDir": {}}),
+            json!({"name": "disk", "mountPath": format!("{MOUNTED}part"), "subPath": "part"}),
+        ),
+        (
+            json!({"name": "image", "image": {"reference": "example/data:1"}}),
+            json!({"name": "image", "mountPath": "/image"}),
+        ),
+    ];
+    let chosen = choices.into_iter().filter(|_| random.random_bool(0.5));
+    let (volumes, mounts): (Vec<Value>, Vec<Value>) = chosen.unzip();
+    let container = |name: &str, command: &[&str]| json!({"name": name, "image": "example/i:1", "command": command, "volumeMounts": mounts});
+    let mut sidecar = container("sidecar", &[]);
+    sidecar["restartPolicy"] = "Always".into();
+    let init = [container("init", &["exit", "0"]), sidecar].into_iter();
+    let init: Vec<Value> = init.filter(|_| random.random_bool(0.4)).collect();
+    let (policy, containers) = if random.random_bool(0.25) {
+        ("Never", json!([container("once", &["exit", "0"])]))
+    } else {
+        ("Always", json!([container("a", &[]), container("b", &[])]))
+    };
+    json!({
+        "metadata": {"namespace": NAMESPACE, "name": name},
+        "spec": {"nodeName": "node1", "restartPolicy": policy, "volumes": volumes, "initContainers": init, "containers": containers},
+        "status": {"phase": "Pending"},
+    })
+}

@@ -1,0 +1,51 @@
+//! Plans for the restart rule action `RestartAllContainers`.
+
+use super::*;
+use crate::restart_rounds::mark_earlier;
+
+fn commands(case: &mut Case) -> Vec<String> {
+    mark_earlier(&case.pod, &mut case.state.runtime.observed);
+    let described = case.commands().into_iter().map(|command| match command {
+        Command::StartContainer {
+            name,
+            attempt,
+            round,
+            ..
+        } => format!("start {name}-{attempt} in round {round}"),
+        Command::StopContainer {
+            id, grace_seconds, ..
+        } => format!("stop {id} in {grace_seconds} s"),
+        other => format!("{other:?}"),
+    });
+    described.collect()
+}
+
+#[test]
+fn all_containers_are_killed_and_start_again_with_the_init_containers() {
+    let rule =
+        json!({"action": "RestartAllContainers", "exitCodes": {"operator": "In", "values": [42]}});
+    let source = json!({"name": "source", "restartPolicy": "Never", "restartPolicyRules": [rule]});
+    let spec = json!({"restartPolicy": "Never", "initContainers": [{"name": "init"}], "containers": [source, {"name": "other"}]});
+    let mut case = Case::of(pod(spec))
+        .sandbox("s", 0, true)
+        .container("init", 0, ContainerState::Exited, 0)
+        .container("source", 0, ContainerState::Exited, 42)
+        .container("other", 0, ContainerState::Running, 0);
+    assert_eq!(commands(&mut case), ["stop other-0 in 0 s"]);
+    case.observed().containers[0].state = ContainerState::Exited;
+    case.state.operations.insert(starting("other"));
+    assert!(
+        commands(&mut case).is_empty(),
+        "a start of the old round is not finished"
+    );
+    case.state.operations.clear();
+    assert_eq!(commands(&mut case), ["start init-1 in round 1"]);
+    case = case.container("init", 1, ContainerState::Running, 0);
+    case.observed().containers[0].round = 1;
+    assert!(commands(&mut case).is_empty());
+    case.observed().containers[0].state = ContainerState::Exited;
+    assert_eq!(
+        commands(&mut case),
+        ["start source-1 in round 1", "start other-1 in round 1"]
+    );
+}

@@ -1,0 +1,157 @@
+//! Volumes with real servers, tools and kernel drivers. These tests change their machine, so only `tests/vm` runs them, in a virtual one.
+
+use std::process::Command;
+
+use kontiki_host::cgroups::{CgroupLimits, Cgroups, KernelCgroups};
+
+use super::*;
+
+const TARGET: &str = "iqn.2026-01.dev.kontiki:disks";
+
+/// The kernel's NFS server with the export `/`, for version 4 alone, which needs no portmapper.
+const START_NFS: &str = r"
+mkdir -p /tmp/export /var/lib/nfs/v4recovery
+mount -t tmpfs tmpfs /tmp/export
+touch /var/lib/nfs/etab /var/lib/nfs/rmtab
+modprobe nfsd
+mount -t nfsd nfsd /proc/fs/nfsd
+exportfs -i -o rw,fsid=0,no_root_squash,no_subtree_check 127.0.0.1:/tmp/export
+rpc.mountd -N 2 -N 3
+rpc.nfsd -N 3 2
+echo Y >/proc/fs/nfsd/v4_end_grace
+";
+
+/// udev, the initiator's daemon, and tgt with one disk behind CHAP.
+const START_ISCSI: &str = r"
+mkdir -p /run/lock /var/run/tgtd /etc/iscsi
+modprobe -a iscsi_tcp sd_mod
+udevadm control --ping 2>/dev/null || systemd-udevd --daemon --resolve-names=never
+echo InitiatorName=iqn.2026-01.dev.kontiki:node >/etc/iscsi/initiatorname.iscsi
+touch /etc/iscsi/iscsid.conf
+iscsid
+tgtd
+until tgtadm --op show --mode system >/dev/null 2>&1; do sleep 1; done
+truncate -s 16M /tmp/lun1 /tmp/lun2
+tgtadm --lld iscsi --op new --mode target --tid 1 --targetname $TARGET
+tgtadm --lld iscsi --op new --mode logicalunit --tid 1 --lun 1 --backing-store /tmp/lun1
+tgtadm --lld iscsi --op new --mode account --user node --password secret-secret
+tgtadm --lld iscsi --op bind --mode account --tid 1 --user node
+tgtadm --lld iscsi --op bind --mode target --tid 1 --initiator-address ALL
+";
+
+fn shell(script: &str) {
+    assert!(
+        std::env::var_os("KONTIKI_TEST_IN_VM").is_some(),
+        "tests/vm/tests/kernel.rs runs this test"
+    );
+    let status = Command::new("/bin/sh")
+        .env("TARGET", TARGET)
+        .args(["-ec", script])
+        .status();
+    assert!(status.expect("there is a shell").success(), "{script}");
+}
+
+/// Sets up the only volume of a pod, and returns its path.
+async fn mount(v: &Volumes, uid: &str, mut volume: Value) -> Result<PathBuf, String> {
+    volume["name"] = "v".into();
+    let container = json!({"name": "c", "resources": {"limits": {"hugepages-2Mi": "2Mi"}}});
+    let mut pod = pod(json!({"volumes": [volume], "containers": [container]}));
+    pod.metadata.uid = uid.to_owned();
+    Ok(set_up(v, &pod, &ConfigObjects::default()).await?["v"].clone())
+}
+
+async fn unmount(v: &Volumes, uid: &str) {
+    let torn_down = v.tear_down(uid, vec![v.pod_dir(uid)]).await;
+    torn_down.expect("torn down");
+}
+
+#[tokio::test]
+async fn an_nfs_export_is_shared_and_keeps_its_files() {
+    shell(START_NFS);
+    let dir = tempfile::tempdir().expect("a directory");
+    let v = volumes(dir.path(), Arc::new(KernelMounts));
+    let nfs = |path: &str, read_only: bool| json!({"nfs": {"server": "127.0.0.1", "path": path, "readOnly": read_only}});
+    let writer = mount(&v, "writer", nfs("/", false)).await.expect("mounted");
+    let reader = mount(&v, "reader", nfs("/", true)).await.expect("mounted");
+    fs::write(writer.join("file"), "shared").expect("written");
+    assert_eq!(fs::read(reader.join("file")).expect("read"), b"shared");
+    let refused = fs::write(reader.join("other"), "").expect_err("it is read-only");
+    assert_eq!(refused.kind(), io::ErrorKind::ReadOnlyFilesystem);
+    let message = mount(&v, "lost", nfs("/missing", false))
+        .await
+        .expect_err("it is not exported");
+    assert!(message.contains("No such file or directory"), "{message}");
+    for uid in ["writer", "reader", "lost"] {
+        unmount(&v, uid).await;
+    }
+    assert!(KernelMounts.below(dir.path()).expect("listed").is_empty());
+    assert_eq!(fs::read("/tmp/export/file").expect("read"), b"shared");
+}
+
+#[tokio::test]
+async fn iscsi_disks_share_a_session_and_keep_their_files() {
+    shell(START_ISCSI);
+    let (dir, api) = (
+        tempfile::tempdir().expect("a directory"),
+        FakeApi::default(),
+    );
+    for (name, password) in [
+        ("right", "c2VjcmV0LXNlY3JldA=="),
+        ("wrong", "d3Jvbmctd3Jvbmctd3Jvbmc="),
+    ] {
+        let data = json!({"node.session.auth.username": "bm9kZQ==", "node.session.auth.password": password});
+        api.put(
+            known::secrets(),
+            json!({"metadata": {"namespace": "n", "name": name}, "data": data}),
+        );
+    }
+    let disk = |lun: u8, secret: &str| json!({"iscsi": {"targetPortal": "127.0.0.1", "iqn": TARGET, "lun": lun, "chapAuthSession": true, "secretRef": {"name": secret}}});
+    let sessions = || entries(Path::new("/sys/class/iscsi_session")).len();
+    let v = volumes_of(&api, dir.path(), Arc::new(KernelMounts));
+    let message = mount(&v, "first", disk(1, "wrong"))
+        .await
+        .expect_err("the target refuses");
+    assert!(message.contains("authorization failure"), "{message}");
+    let first = mount(&v, "first", disk(1, "right")).await.expect("mounted");
+    fs::write(first.join("file"), "kept").expect("written");
+
+    // This disk is newer than the session.
+    shell(
+        "tgtadm --lld iscsi --op new --mode logicalunit --tid 1 --lun 2 --backing-store /tmp/lun2",
+    );
+    let second = mount(&v, "second", disk(2, "right"))
+        .await
+        .expect("mounted");
+    assert!(!second.join("file").exists());
+
+    // A restarted kubelet knows the disks by their records.
+    let v = volumes_of(&api, dir.path(), Arc::new(KernelMounts));
+    unmount(&v, "first").await;
+    assert_eq!(sessions(), 1);
+    unmount(&v, "second").await;
+    assert_eq!(sessions(), 0);
+    let again = mount(&v, "again", disk(1, "right")).await.expect("mounted");
+    assert_eq!(fs::read(again.join("file")).expect("read"), b"kept");
+    unmount(&v, "again").await;
+    assert!(KernelMounts.below(dir.path()).expect("listed").is_empty());
+}
+
+#[tokio::test]
+async fn a_control_group_limits_the_huge_pages_of_a_volume() {
+    shell("echo 4 >/proc/sys/vm/nr_hugepages");
+    let dir = tempfile::tempdir().expect("a directory");
+    let v = volumes(dir.path(), Arc::new(KernelMounts));
+    let pages = mount(&v, UID, json!({"emptyDir": {"medium": "HugePages"}})).await;
+    let limits = CgroupLimits {
+        huge_pages_max_bytes: [(2 << 20, 2 << 20)].into(),
+        ..CgroupLimits::default()
+    };
+    KernelCgroups::default()
+        .apply("/pods/one", &limits)
+        .expect("applied");
+    shell(&format!(
+        "mkdir /sys/fs/cgroup/pods/one/c; echo $$ >/sys/fs/cgroup/pods/one/c/cgroup.procs; cd {}; fallocate -l 2M first; ! fallocate -l 2M second",
+        pages.expect("mounted").display()
+    ));
+    unmount(&v, UID).await;
+}
