@@ -88,7 +88,7 @@ pub struct Containerd {
     config: ContainerdConfig,
 }
 
-enum Process {
+enum ContainerdProcess {
     Child(Child),
     Adopted(Pid),
 }
@@ -119,9 +119,9 @@ impl Containerd {
         let running = match adopt(&config) {
             Some(pid) => {
                 tracing::info!(pid = pid.as_raw_nonzero(), "adopted the running containerd");
-                Process::Adopted(pid)
+                ContainerdProcess::Adopted(pid)
             }
-            None => Process::Child(spawn(&config)?),
+            None => ContainerdProcess::Child(spawn(&config)?),
         };
         let (supervised, token) = (config.clone(), tasks.token().clone());
         tasks.spawn("containerd", async move {
@@ -140,16 +140,16 @@ impl Containerd {
     }
 }
 
-async fn supervise(config: &ContainerdConfig, mut running: Process) {
+async fn supervise(config: &ContainerdConfig, mut running: ContainerdProcess) {
     let mut backoff = Backoff::new(RESTART_DELAY_INITIAL, RESTART_DELAY_MAX);
     loop {
         let since = Instant::now();
         match running {
-            Process::Child(mut child) => {
+            ContainerdProcess::Child(mut child) => {
                 let status = child.wait().await;
                 tracing::warn!(?status, log = %config.log.display(), "containerd exited, restarting it");
             }
-            Process::Adopted(pid) => {
+            ContainerdProcess::Adopted(pid) => {
                 while uses_config(pid, config) {
                     tokio::time::sleep(ADOPTED_POLL_INTERVAL).await;
                 }
@@ -165,7 +165,7 @@ async fn supervise(config: &ContainerdConfig, mut running: Process) {
         running = loop {
             tokio::time::sleep(backoff.next_delay()).await;
             match spawn(config) {
-                Ok(child) => break Process::Child(child),
+                Ok(child) => break ContainerdProcess::Child(child),
                 Err(e) => tracing::error!(error = chain(&e), "cannot start containerd, retrying"),
             }
         };

@@ -15,7 +15,7 @@ const KILL_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A process in `/proc`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Process {
+struct ProcEntry {
     pid: i32,
     parent: i32,
     /// The command line, joined by spaces.
@@ -76,9 +76,9 @@ fn remove(dir: &Path) {
 }
 
 /// The shims of the containerd at this socket, and all their descendants.
-fn processes_of_socket(all: &[Process], socket: &Path) -> Vec<i32> {
+fn processes_of_socket(all: &[ProcEntry], socket: &Path) -> Vec<i32> {
     let address = format!("-address {}", socket.display());
-    let is_shim = |p: &Process| {
+    let is_shim = |p: &ProcEntry| {
         p.same_mount_namespace
             && p.command.contains("containerd-shim")
             && p.command
@@ -96,7 +96,7 @@ fn processes_of_socket(all: &[Process], socket: &Path) -> Vec<i32> {
     found
 }
 
-fn processes() -> Vec<Process> {
+fn processes() -> Vec<ProcEntry> {
     let Ok(entries) = fs::read_dir("/proc") else {
         return Vec::new();
     };
@@ -106,7 +106,7 @@ fn processes() -> Vec<Process> {
         .collect()
 }
 
-fn process(pid: i32) -> Option<Process> {
+fn process(pid: i32) -> Option<ProcEntry> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // The name in parentheses may itself contain spaces and parentheses.
     let mut rest = stat.rsplit_once(')')?.1.split_whitespace();
@@ -117,7 +117,7 @@ fn process(pid: i32) -> Option<Process> {
         .trim_end()
         .to_owned();
     let mount_namespace = |process: &str| fs::read_link(format!("/proc/{process}/ns/mnt")).ok();
-    (state != "Z").then_some(Process {
+    (state != "Z").then_some(ProcEntry {
         pid,
         parent,
         command,
@@ -131,14 +131,14 @@ mod tests {
 
     #[test]
     fn only_shims_of_the_socket_and_their_descendants_are_killed() {
-        let p = |pid, parent, command: &str| Process {
+        let p = |pid, parent, command: &str| ProcEntry {
             pid,
             parent,
             command: command.into(),
             same_mount_namespace: true,
         };
         let shim = "/usr/bin/containerd-shim-runc-v2 -namespace k8s.io -id a -address /run/x.sock";
-        let other_namespace = Process {
+        let other_namespace = ProcEntry {
             same_mount_namespace: false,
             ..p(40, 1, shim)
         };

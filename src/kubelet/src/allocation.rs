@@ -87,9 +87,10 @@ pub fn container_resize(pod: &Pod, c: &Container, applied: &PodResources) -> Con
     let Some(old) = applied.containers.get(&c.name) else {
         return ContainerResize::None;
     };
-    let limit = |own: &Resources, of_pod: Option<&Resources>, resource: &str| -> Option<Quantity> {
-        own.limit(resource).or_else(|| of_pod?.limit(resource))
-    };
+    let limit =
+        |own: &Resources, pod_level: Option<&Resources>, resource: &str| -> Option<Quantity> {
+            own.limit(resource).or_else(|| pod_level?.limit(resource))
+        };
     let mut out = ContainerResize::None;
     for r in RESIZABLE {
         let limits_differ = limit(&c.resources, pod.spec.resources.as_ref(), r)

@@ -64,7 +64,7 @@ pub struct ConfigReferences {
 
 impl ConfigReferences {
     /// Collects the references in the environment variables of the pod's containers.
-    pub fn of_env(pod: &Pod) -> ConfigReferences {
+    pub fn from_env(pod: &Pod) -> ConfigReferences {
         let mut r = ConfigReferences::default();
         for c in pod.container_lists().into_iter().flat_map(|(_, l)| l) {
             for f in &c.env_from {
@@ -84,7 +84,7 @@ impl ConfigReferences {
     }
 
     /// Collects the references in the pod's volumes.
-    pub fn of_volumes(pod: &Pod) -> ConfigReferences {
+    pub fn from_volumes(pod: &Pod) -> ConfigReferences {
         let mut r = ConfigReferences::default();
         for v in &pod.spec.volumes {
             match &v.source {

@@ -86,13 +86,13 @@ pub fn resource_value(
     let (kind, name) = resource
         .split_once('.')
         .ok_or_else(|| format!("unsupported container resource: {resource}"))?;
-    let of_node = match name {
+    let node_allocatable = match name {
         "cpu" => Quantity::from_millis(context.node_cpu_millis),
         "memory" => Quantity::from_bytes(context.node_memory_bytes),
         _ => Quantity::ZERO,
     };
     let value = match kind {
-        "limits" => c.resources.limit(name).unwrap_or(of_node),
+        "limits" => c.resources.limit(name).unwrap_or(node_allocatable),
         "requests" => c.resources.request(name).unwrap_or(Quantity::ZERO),
         _ => return Err(format!("unsupported container resource: {resource}")),
     };

@@ -32,11 +32,11 @@ pub(crate) mod health;
 mod tests;
 
 use checkpoint::{ClaimRecord, PreparedDevice};
-use drivers::Drivers;
+use drivers::DraDrivers;
 
 /// The claims of the pods of this node (upstream's `dra.Manager`).
 pub(crate) struct DraManager {
-    pub(crate) drivers: Arc<Drivers>,
+    pub(crate) drivers: Arc<DraDrivers>,
     pods_dir: PathBuf,
     client: Client,
     /// The claims of pods that have any, by the pod's uid.
@@ -59,7 +59,7 @@ impl DraManager {
                 Err(error) => tracing::warn!(error, "the prepared devices of a pod are not known"),
             }
         }
-        let drivers = Drivers::new(&config.node_name, client.clone(), drivers::WIPING_DELAY);
+        let drivers = DraDrivers::new(&config.node_name, client.clone(), drivers::WIPING_DELAY);
         DraManager {
             drivers: Arc::new(drivers),
             pods_dir,
@@ -70,7 +70,7 @@ impl DraManager {
     }
 
     /// Whether claims of a pod are still to be unprepared.
-    pub(crate) fn has_claims_of(&self, pod_uid: &str) -> bool {
+    pub(crate) fn pod_has_claims(&self, pod_uid: &str) -> bool {
         self.records.lock().contains_key(pod_uid)
     }
 

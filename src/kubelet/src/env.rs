@@ -115,7 +115,9 @@ impl View for Service {
 }
 
 /// Returns the variables for Services: `<NAME>_SERVICE_HOST` and so on, and the Docker link variables.
-pub fn of_services<'a>(services: impl Iterator<Item = &'a Service>) -> BTreeMap<String, String> {
+pub fn service_variables<'a>(
+    services: impl Iterator<Item = &'a Service>,
+) -> BTreeMap<String, String> {
     let mut out = BTreeMap::new();
     for s in services {
         let ip = match s.spec.cluster_ip.as_deref() {
@@ -162,7 +164,7 @@ pub fn of_services<'a>(services: impl Iterator<Item = &'a Service>) -> BTreeMap<
 ///
 /// # Errors
 /// A value cannot be determined.
-pub fn of_container(
+pub fn container_variables(
     pod: &Pod,
     c: &Container,
     objects: &ConfigObjects,
@@ -359,7 +361,7 @@ mod tests {
     #[test]
     fn services_have_variables_unless_they_are_headless() {
         let all = [service("my-web", "10.96.0.5"), service("quiet", "None")];
-        let env = of_services(all.iter());
+        let env = service_variables(all.iter());
         assert_eq!(env["MY_WEB_SERVICE_HOST"], "10.96.0.5");
         assert_eq!(env["MY_WEB_SERVICE_PORT_HTTP_WEB"], "80");
         assert_eq!(env["MY_WEB_PORT_80_TCP"], "tcp://10.96.0.5:80");
@@ -388,7 +390,7 @@ mod tests {
         ]
         .into();
         let c = &pod.spec.containers[0];
-        let env = of_container(
+        let env = container_variables(
             &pod,
             c,
             &m,
@@ -407,7 +409,7 @@ mod tests {
         assert_eq!(env, want.map(|(k, v)| (k.to_owned(), v.to_owned())));
         let mut c = c.clone();
         c.env_from[0].config_map_ref.as_mut().expect("there").name = "gone".into();
-        let e = of_container(
+        let e = container_variables(
             &pod,
             &c,
             &m,

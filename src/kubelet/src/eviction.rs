@@ -34,7 +34,7 @@ mod usage;
 
 use local_storage::Violation;
 use message::ContainerUse;
-use observe::{NodeState, SignalReader};
+use observe::{NodeSignals, SignalReader};
 use rank::Candidate;
 use tracker::{ThresholdTracker, met};
 use usage::{Layers, PodMeter};
@@ -111,7 +111,7 @@ impl EvictionManager {
     }
 
     /// Reads the signals.
-    async fn observe(&self) -> NodeState {
+    async fn observe(&self) -> NodeSignals {
         let config = &self.workers.0.config;
         let reader = SignalReader {
             host: self.host.clone(),
@@ -189,7 +189,7 @@ impl EvictionManager {
         &self,
         active: Vec<ActivePod>,
         threshold: Threshold,
-        node: &NodeState,
+        node: &NodeSignals,
     ) -> Vec<String> {
         let resource = threshold.signal.resource();
         let config = &self.workers.0.config;

@@ -32,8 +32,8 @@ fn page_bytes(size: &str) -> Option<i64> {
 }
 
 fn resources_of(pod: &Pod) -> impl Iterator<Item = &Resources> {
-    let of_containers = pod.all_containers().map(|c| &c.resources);
-    of_containers.chain(&pod.spec.resources)
+    let container_resources = pod.all_containers().map(|c| &c.resources);
+    container_resources.chain(&pod.spec.resources)
 }
 
 /// The bytes that a pod requests, by the bytes of a page. Requests equal limits.
@@ -112,9 +112,9 @@ impl HugePagePools {
     /// The limits of a container: its own, or else those of the pod as a whole, or else 0.
     pub(crate) fn container_limits(&self, pod: &Pod, c: &Container) -> Vec<cri::HugepageLimit> {
         let limit_in = |resources: &Resources, size: i64| {
-            let of_size =
+            let has_size =
                 |name: &str| name.strip_prefix(HUGE_PAGES).and_then(page_bytes) == Some(size);
-            let (_, limit) = resources.limits.iter().find(|(name, _)| of_size(name))?;
+            let (_, limit) = resources.limits.iter().find(|(name, _)| has_size(name))?;
             Some(limit.quantity().units().unsigned_abs())
         };
         let limits = self.limited_sizes().map(|size| {

@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_references_are_refused_in_upstreams_words() {
+    fn invalid_references_are_refused_with_upstreams_messages() {
         let error = |image: &str| ImageReference::parse(image).expect_err(image);
         let format = "invalid reference format";
         for image in [

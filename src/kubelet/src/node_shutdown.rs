@@ -57,7 +57,9 @@ pub(crate) async fn run(workers: &PodWorkers, token: &CancellationToken) {
             workers.terminate(uid, why, how);
         }
         let deadline = Instant::now() + group.grace_period;
-        while !uids.iter().all(|u| workers.has_reported_end(u)) && Instant::now() < deadline {
+        while !uids.iter().all(|u| workers.has_reported_final_status(u))
+            && Instant::now() < deadline
+        {
             tokio::select! {
                 () = token.cancelled() => return,
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
@@ -100,7 +102,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn pods_end_with_upstreams_reason_and_new_ones_are_rejected() {
+    async fn pods_terminate_with_upstreams_reason_and_new_pods_are_rejected() {
         let k = TestKubelet::start_with(|c| c.shutdown_groups = groups(&[(0, 20)]));
         k.put_pod("p", json!({}), &json!({}));
         k.wait("p", "ran", |s| s["phase"] == "Running").await;

@@ -251,7 +251,7 @@ async fn read_runtime(runtime: &Runtime) -> RuntimeInfo {
     let request = cri::StatusRequest { verbose: false };
     info.error = match runtime.status(request).await {
         Ok(response) => {
-            info.features = Some(crate::runtime_features::of_node(&response));
+            info.features = Some(crate::runtime_features::node_status_fields(&response));
             let conditions = response.status.map(|s| s.conditions).unwrap_or_default();
             let unmet = conditions.into_iter().find(|c| {
                 !c.status && matches!(c.r#type.as_str(), "RuntimeReady" | "NetworkReady")

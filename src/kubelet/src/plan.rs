@@ -152,7 +152,7 @@ impl PlanInput<'_> {
 
 /// The next steps for a pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Plan {
+pub struct PodPlan {
     /// The stage that the pod has reached.
     pub worker: PodWorkerState,
     /// The commands to run now.
@@ -161,7 +161,7 @@ pub struct Plan {
     pub wake_at: Option<Timestamp>,
 }
 
-impl Plan {
+impl PodPlan {
     /// Whether the pod's containers are no longer kept running.
     pub fn is_terminating(&self) -> bool {
         self.worker != PodWorkerState::Sync
@@ -210,10 +210,10 @@ impl Plan {
 }
 
 /// Plans the next steps for a pod.
-pub fn plan(i: &PlanInput<'_>) -> Plan {
-    let mut p = Plan {
+pub fn plan(i: &PlanInput<'_>) -> PodPlan {
+    let mut p = PodPlan {
         worker: next_worker_state(i),
-        ..Plan::default()
+        ..PodPlan::default()
     };
     match p.worker {
         PodWorkerState::Sync => sync::sync_pod(i, &mut p),

@@ -34,7 +34,7 @@ const EVENT_STREAM_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The state of a sandbox or container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
+enum ItemPhase {
     Created,
     Running,
     Exited,
@@ -46,7 +46,7 @@ enum Phase {
 struct ListedItem {
     /// The UID of the item's pod; empty if the kubelet did not create the item.
     pod_uid: String,
-    phase: Phase,
+    phase: ItemPhase,
 }
 
 /// All sandboxes and containers, by id.
@@ -158,19 +158,19 @@ async fn relist_periodically(
     }
 }
 
-fn sandbox_phase(s: &cri::PodSandbox) -> Phase {
+fn sandbox_phase(s: &cri::PodSandbox) -> ItemPhase {
     match s.state() {
-        cri::PodSandboxState::SandboxReady => Phase::Running,
-        cri::PodSandboxState::SandboxNotready => Phase::Exited,
+        cri::PodSandboxState::SandboxReady => ItemPhase::Running,
+        cri::PodSandboxState::SandboxNotready => ItemPhase::Exited,
     }
 }
 
-fn container_phase(c: &cri::Container) -> Phase {
+fn container_phase(c: &cri::Container) -> ItemPhase {
     match c.state() {
-        cri::ContainerState::ContainerCreated => Phase::Created,
-        cri::ContainerState::ContainerRunning => Phase::Running,
-        cri::ContainerState::ContainerExited => Phase::Exited,
-        cri::ContainerState::ContainerUnknown => Phase::Unknown,
+        cri::ContainerState::ContainerCreated => ItemPhase::Created,
+        cri::ContainerState::ContainerRunning => ItemPhase::Running,
+        cri::ContainerState::ContainerExited => ItemPhase::Exited,
+        cri::ContainerState::ContainerUnknown => ItemPhase::Unknown,
     }
 }
 
@@ -194,8 +194,11 @@ async fn list(
         .into_iter()
         .map(|c| (container_phase(&c), c.id, c.labels))
         .collect();
-    let running = |all: &[(Phase, String, HashMap<String, String>)]| {
-        let count = all.iter().filter(|(p, ..)| *p == Phase::Running).count();
+    let running = |all: &[(ItemPhase, String, HashMap<String, String>)]| {
+        let count = all
+            .iter()
+            .filter(|(p, ..)| *p == ItemPhase::Running)
+            .count();
         i64::try_from(count).unwrap_or(i64::MAX)
     };
     metrics.running_pods.set(running(&sandboxes));
@@ -269,7 +272,7 @@ mod tests {
 
     #[test]
     fn pods_with_new_changed_or_vanished_items_are_reported() {
-        let items = |of: &[(&str, &str, Phase)]| -> ListedItems {
+        let items = |of: &[(&str, &str, ItemPhase)]| -> ListedItems {
             let item = |uid: &str, phase| ListedItem {
                 pod_uid: uid.to_owned(),
                 phase,
@@ -278,7 +281,7 @@ mod tests {
                 .map(|(id, uid, phase)| ((*id).to_owned(), item(uid, *phase)))
                 .collect()
         };
-        let (running, exited) = (Phase::Running, Phase::Exited);
+        let (running, exited) = (ItemPhase::Running, ItemPhase::Exited);
         let previous = items(&[
             ("a", "p1", running),
             ("b", "p2", running),

@@ -37,7 +37,7 @@ const WORKERS: usize = 4;
 
 /// The information that a plugin reports in `GetInfo`.
 #[derive(Clone, Debug)]
-pub(crate) struct Plugin {
+pub(crate) struct PluginInfo {
     pub(crate) name: String,
     /// The host path of the plugin's service socket.
     pub(crate) endpoint: PathBuf,
@@ -62,7 +62,7 @@ pub(crate) trait PluginHandler: Send + Sync {
     fn plugin_type(&self) -> &'static str;
 
     /// Registers a plugin, or registers it again after its restart.
-    async fn register(&self, plugin: Plugin) -> Result<(), RegistrationError>;
+    async fn register(&self, plugin: PluginInfo) -> Result<(), RegistrationError>;
 
     /// Removes the plugin that registered through this socket, if it is of this handler's type. The call is retried after an error.
     async fn unregister(&self, registration_socket: &Path) -> Result<(), CallError>;
@@ -191,7 +191,7 @@ impl Registrations {
         let info = call_with_timeout(CALL_TIMEOUT, client.get_info(v1::InfoRequest {})).await;
         let info = info.map_err(unreachable)?;
         let kind = info.r#type;
-        let plugin = Plugin {
+        let plugin = PluginInfo {
             name: info.name.clone(),
             endpoint: if info.endpoint.is_empty() {
                 socket.to_owned()

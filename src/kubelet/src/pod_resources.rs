@@ -32,11 +32,11 @@ pub(crate) fn serve(
     dra: Arc<DraManager>,
     tasks: &Tasks,
 ) {
-    let service = PodResourcesListerServer::new(Lister { pods, manager, dra });
+    let service = PodResourcesListerServer::new(PodResourcesService { pods, manager, dra });
     grpc_server::serve(&root_dir.join(DIR), service, tasks);
 }
 
-struct Lister {
+struct PodResourcesService {
     pods: NodePods,
     manager: Arc<ResourceManager>,
     dra: Arc<DraManager>,
@@ -69,9 +69,11 @@ fn cpu_ids(cpus: CpuSet) -> Vec<i64> {
     cpus.into_iter().map(i64::from).collect()
 }
 
-impl Lister {
+impl PodResourcesService {
     fn container(&self, pod: &Pod, c: &Container) -> v1::ContainerResources {
-        let assignment = self.manager.of_container(&pod.metadata.uid, &c.name);
+        let assignment = self
+            .manager
+            .container_assignment(&pod.metadata.uid, &c.name);
         let mut devices = Vec::new();
         for (name, assigned) in &assignment.devices {
             let resource = self.manager.devices.resource(name);
@@ -125,7 +127,7 @@ impl Lister {
 }
 
 #[tonic::async_trait]
-impl PodResourcesLister for Lister {
+impl PodResourcesLister for PodResourcesService {
     async fn list(
         &self,
         _: Request<v1::Empty>,

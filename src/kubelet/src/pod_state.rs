@@ -269,7 +269,7 @@ impl PodState {
 
     /// Makes retries and the volume refresh due if their delay began after `now`. The clock was set back in that case, and they would
     /// otherwise wait until it has caught up.
-    pub(crate) fn follow_clock(&mut self, now: Timestamp) {
+    pub(crate) fn handle_clock_rollback(&mut self, now: Timestamp) {
         let starts = self
             .containers
             .values_mut()
@@ -328,7 +328,7 @@ impl PodStates {
     }
 
     /// Whether a pod of this namespace and name is deleted and not finished.
-    pub(crate) fn is_ending(&self, (namespace, name): &(String, String)) -> bool {
+    pub(crate) fn is_terminating(&self, (namespace, name): &(String, String)) -> bool {
         let all: Vec<SharedPodState> = self.0.lock().values().cloned().collect();
         all.iter().any(|state| {
             let s = state.lock();

@@ -33,7 +33,7 @@ use crate::env::Service;
 use crate::machine_info::MachineInfo;
 use crate::metrics::KubeletMetrics;
 use crate::node_health::SharedNodeHealth;
-use crate::plan::{self, Command, Plan, PlanInput};
+use crate::plan::{self, Command, PlanInput, PodPlan};
 use crate::pleg::{self, Relist};
 use crate::pod::{NodePods, Pod};
 use crate::pod_state::{
@@ -187,12 +187,12 @@ impl PodWorkers {
         i.runtime_classes
             .run(&i.tasks, api, classes, Selection::default());
         let workers = self.clone();
-        let of_api = &i.pods.assigned;
-        of_api.add_event_handler(move |e| workers.on_assigned_pod_event(e));
+        let assigned_pods = &i.pods.assigned;
+        assigned_pods.add_event_handler(move |e| workers.on_assigned_pod_event(e));
         let workers = self.clone();
         let statics = &i.pods.statics;
         statics.add_event_handler(move |e| workers.on_pod_event(e));
-        of_api.run(&i.tasks, api, known::pods(), assigned);
+        assigned_pods.run(&i.tasks, api, known::pods(), assigned);
         kontiki_reconcile::run(&i.tasks, &i.queue, WORKERS, Arc::new(self.clone()));
         self.run_static_pods();
         MirrorPods(self.clone()).run();
@@ -299,7 +299,7 @@ impl PodWorkers {
         }
         changed.extend(pods.keys().filter(|u| !i.states.contains(u)).cloned());
         let is_unwanted = |m: &ObjectMeta| {
-            i.static_pods.replaces(m) || (is_listed && !i.static_pods.wants(&m.uid))
+            i.static_pods.replaces(m) || (is_listed && !i.static_pods.has_pod(&m.uid))
         };
         changed.retain(|u| i.states.contains(u) || pods.get(u).is_some_and(is_unwanted));
         for uid in changed {
@@ -443,14 +443,14 @@ impl PodWorkers {
         pod: &Arc<Pod>,
         probes: &HashMap<String, ProbeResults>,
         now: Timestamp,
-    ) -> Option<(Arc<Pod>, Plan)> {
+    ) -> Option<(Arc<Pod>, PodPlan)> {
         let i = &self.0;
         let mut s = state.lock();
         // An operation that has ended during the observation would be planned again. Its end has queued the pod.
         s.runtime.observed_at?;
         // The clock is read under the lock, because an operation can have recorded a time after `now`.
-        s.follow_clock(i.clock.now());
-        s.has_prepared_claims = i.dra.has_claims_of(&pod.metadata.uid);
+        s.handle_clock_rollback(i.clock.now());
+        s.has_prepared_claims = i.dra.pod_has_claims(&pod.metadata.uid);
         self.admit(&mut s, pod);
         self.check_deadline(&mut s, pod, now);
         let pod = self.allocate(&mut s, pod);

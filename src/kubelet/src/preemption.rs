@@ -90,17 +90,17 @@ pub(crate) fn victims(
     let possible = others.iter().filter(|o| can_preempt(pod, o));
     let missing = remaining(requirements, possible.clone());
     if !missing.is_empty() {
-        let shown: String = missing
+        let missing_text: String = missing
             .iter()
             .map(|r| format!("(res: {}, q: {}), ", r.resource, r.amount))
             .collect();
         return Err(format!(
-            "preemption: error finding a set of pods to preempt: no set of running pods found to reclaim resources: [{shown}]"
+            "preemption: error finding a set of pods to preempt: no set of running pods found to reclaim resources: [{missing_text}]"
         ));
     }
     let of = |qos| -> Vec<Arc<Pod>> {
-        let of_class = possible.clone().filter(|p| Qos::of(p) == qos);
-        of_class.cloned().collect()
+        let in_class = possible.clone().filter(|p| Qos::of(p) == qos);
+        in_class.cloned().collect()
     };
     let [best_effort, burstable, guaranteed] =
         [Qos::BestEffort, Qos::Burstable, Qos::Guaranteed].map(of);
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn few_pods_end_and_guaranteed_ones_last() {
+    fn few_pods_are_preempted_and_guaranteed_pods_last() {
         let others = [
             pod("small", "100m", false, 0),
             pod("medium", "300m", false, 0),

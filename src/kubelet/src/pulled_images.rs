@@ -58,9 +58,9 @@ pub(crate) enum PullCredentials {
     #[default]
     None,
     /// The node's credentials, which are available to all pods.
-    OfNode(AuthConfig),
+    Node(AuthConfig),
     /// Credentials from one of the pod's pull secrets.
-    OfPod(AuthConfig),
+    Pod(AuthConfig),
 }
 
 /// The records of all images.
@@ -107,12 +107,12 @@ impl PulledImages {
         let Some(names) = records.pulled.get(id) else {
             return !records.pulling.contains(image.reference);
         };
-        let of_pod = |c: &PullCredentials| match c {
-            PullCredentials::OfPod(auth) => Some(hash(auth)),
+        let pod_credentials = |c: &PullCredentials| match c {
+            PullCredentials::Pod(auth) => Some(hash(auth)),
             _ => None,
         };
         names.get(image.name).is_some_and(|access| {
-            let mut hashes = credentials.iter().filter_map(of_pod);
+            let mut hashes = credentials.iter().filter_map(pod_credentials);
             access.everyone || hashes.any(|h| access.credentials.contains(&h))
         })
     }
@@ -132,7 +132,7 @@ impl PulledImages {
     }
 
     /// Clears the record of an interrupted pull, because the image is not on the node.
-    pub(crate) fn forget_pull(&self, image: NamedImage<'_>) {
+    pub(crate) fn clear_interrupted_pull(&self, image: NamedImage<'_>) {
         let mut records = self.records.lock();
         if records.pulling.remove(image.reference) {
             self.save(&mut records);
@@ -152,11 +152,11 @@ impl PulledImages {
         let names = records.pulled.entry(id.to_owned()).or_default();
         let access = names.entry(image.name.to_owned()).or_default();
         match used {
-            PullCredentials::OfPod(auth) if access.credentials.len() < CREDENTIALS_MAX => {
+            PullCredentials::Pod(auth) if access.credentials.len() < CREDENTIALS_MAX => {
                 access.credentials.insert(hash(auth));
             }
-            PullCredentials::OfPod(_) => {}
-            PullCredentials::OfNode(_) | PullCredentials::None => access.everyone = true,
+            PullCredentials::Pod(_) => {}
+            PullCredentials::Node(_) | PullCredentials::None => access.everyone = true,
         }
         self.save(&mut records);
     }
@@ -201,7 +201,7 @@ impl RecordedPull<'_> {
 impl Drop for RecordedPull<'_> {
     fn drop(&mut self) {
         if self.is_removed_by_drop {
-            self.images.forget_pull(self.image);
+            self.images.clear_interrupted_pull(self.image);
         }
     }
 }
@@ -215,8 +215,8 @@ mod tests {
         name: "r.example/web",
     };
 
-    fn of_pod(password: &str) -> PullCredentials {
-        PullCredentials::OfPod(AuthConfig {
+    fn pod_credentials(password: &str) -> PullCredentials {
+        PullCredentials::Pod(AuthConfig {
             password: password.to_owned(),
             ..AuthConfig::default()
         })
@@ -229,16 +229,22 @@ mod tests {
         let present: BTreeSet<String> = ["a".to_owned()].into();
         assert!(images.allows("a", WEB, &[]), "the user has loaded it");
         let pull = images.begin_pull(WEB);
-        pull.finish("a", &of_pod("secret"), &present);
+        pull.finish("a", &pod_credentials("secret"), &present);
 
         let images = PulledImages::open(dir.path());
-        assert!(images.allows("a", WEB, &[of_pod("other"), of_pod("secret")]));
-        assert!(!images.allows("a", WEB, &[]) && !images.allows("a", WEB, &[of_pod("other")]));
+        assert!(images.allows(
+            "a",
+            WEB,
+            &[pod_credentials("other"), pod_credentials("secret")]
+        ));
+        assert!(
+            !images.allows("a", WEB, &[]) && !images.allows("a", WEB, &[pod_credentials("other")])
+        );
         let copy = NamedImage {
             name: "r.example/copy",
             ..WEB
         };
-        assert!(!images.allows("a", copy, &[of_pod("secret")]));
+        assert!(!images.allows("a", copy, &[pod_credentials("secret")]));
         let pull = images.begin_pull(WEB);
         pull.finish("a", &PullCredentials::None, &present);
         assert!(images.allows("a", WEB, &[]), "anyone can pull it");
@@ -250,10 +256,10 @@ mod tests {
         let images = PulledImages::open(dir.path());
         std::mem::forget(images.begin_pull(WEB));
         let images = PulledImages::open(dir.path());
-        assert!(!images.allows("a", WEB, &[of_pod("secret")]));
+        assert!(!images.allows("a", WEB, &[pod_credentials("secret")]));
         drop(images.begin_pull(WEB));
         assert!(!images.allows("a", WEB, &[]), "it is still not known");
-        images.forget_pull(WEB);
+        images.clear_interrupted_pull(WEB);
         assert!(images.allows("a", WEB, &[]), "the user has loaded it since");
         drop(images.begin_pull(WEB));
         assert!(

@@ -31,7 +31,7 @@ struct DockerAuth {
 }
 
 /// The node's own credentials in the form of a pull secret, if it has any.
-pub fn of_node(file: Option<&Path>) -> Option<ConfigData> {
+pub fn node_credentials(file: Option<&Path>) -> Option<ConfigData> {
     let json = std::fs::read(file?).ok()?;
     Some([(".dockerconfigjson".to_owned(), json)].into())
 }
@@ -194,10 +194,10 @@ mod tests {
     fn a_node_without_credentials_has_none() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("config.json");
-        assert_eq!(of_node(Some(&path)), None);
+        assert_eq!(node_credentials(Some(&path)), None);
         let json = r#"{"auths": {"r.example": {"username": "node", "password": "p"}}}"#;
         std::fs::write(&path, json).expect("written");
-        let of_node = of_node(Some(&path)).expect("there");
-        assert_eq!(users("r.example/app", &of_node), ["node:p"]);
+        let node_credentials = node_credentials(Some(&path)).expect("there");
+        assert_eq!(users("r.example/app", &node_credentials), ["node:p"]);
     }
 }

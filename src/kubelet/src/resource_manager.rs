@@ -182,7 +182,7 @@ impl ResourceManager {
     }
 
     /// Returns the exclusive resources of a container.
-    pub(crate) fn of_container(&self, uid: &str, name: &str) -> ContainerAssignment {
+    pub(crate) fn container_assignment(&self, uid: &str, name: &str) -> ContainerAssignment {
         let pods = self.pods.lock();
         let found = pods.get(uid).and_then(|p| p.containers.get(name));
         found.cloned().unwrap_or_default()

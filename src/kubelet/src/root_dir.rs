@@ -53,16 +53,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pods_know_the_directory_by_upstreams_name() {
+    fn paths_are_translated_to_and_from_upstreams_directory() {
         let root = RootDir::new(Path::new("/data/kubelet"));
         let paths = [
             ("/var/lib/kubelet", "/data/kubelet"),
             ("/var/lib/kubelet/pods/u", "/data/kubelet/pods/u"),
             ("/var/lib/kubelets", "/var/lib/kubelets"),
         ];
-        for (of_pods, of_node) in paths {
-            assert_eq!(root.to_host_path(Path::new(of_pods)), Path::new(of_node));
-            assert_eq!(root.to_pod_path(Path::new(of_node)), of_pods);
+        for (pod_path, host_path) in paths {
+            assert_eq!(root.to_host_path(Path::new(pod_path)), Path::new(host_path));
+            assert_eq!(root.to_pod_path(Path::new(host_path)), pod_path);
         }
     }
 }

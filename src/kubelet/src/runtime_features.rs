@@ -25,7 +25,7 @@ impl PodFeatures {
         let mut mounts = containers.flat_map(|c| &c.volume_mounts);
         pod.has_user_namespace()
             || pod.has_strict_groups()
-            || mounts.any(VolumeMount::asks_for_recursive_read_only)
+            || mounts.any(VolumeMount::requests_recursive_read_only)
     }
 
     /// Returns the features of a handler. An empty name is the default handler, and `None` means that the RuntimeClass is missing.
@@ -53,7 +53,7 @@ impl PodFeatures {
                 m.name
             ));
         }
-        Ok(self.recursive_read_only && m.asks_for_recursive_read_only())
+        Ok(self.recursive_read_only && m.requests_recursive_read_only())
     }
 }
 
@@ -67,7 +67,7 @@ pub(crate) fn no_user_namespaces(handler: &str) -> String {
 }
 
 /// `runtimeHandlers` and `features` of the Node's status. They are null, which a merge patch removes, if the runtime reports none.
-pub(crate) fn of_node(status: &cri::StatusResponse) -> (Value, Value) {
+pub(crate) fn node_status_fields(status: &cri::StatusResponse) -> (Value, Value) {
     let mut handlers: Vec<&cri::RuntimeHandler> = status.runtime_handlers.iter().collect();
     // The handlers are sorted because containerd reports them in varying order.
     handlers.sort_by_key(|h| &h.name);
@@ -108,9 +108,12 @@ mod tests {
             [Some(""), Some("vm"), Some("other"), None].map(has),
             [true, false, false, false]
         );
-        let (handlers, features) = of_node(&status);
+        let (handlers, features) = node_status_fields(&status);
         let first = json!({"name": "", "features": {"recursiveReadOnlyMounts": true, "userNamespaces": true}});
         assert_eq!((&handlers[0], features), (&first, Value::Null));
-        assert_eq!(of_node(&cri::StatusResponse::default()).0, Value::Null);
+        assert_eq!(
+            node_status_fields(&cri::StatusResponse::default()).0,
+            Value::Null
+        );
     }
 }

@@ -30,7 +30,7 @@ pub(crate) struct StaticPods {
     /// The pods that should run. The lock is held while one of them is started, terminated or changed.
     pub(crate) wanted: Mutex<BTreeMap<PodKey, Arc<StaticPod>>>,
     /// The UID and the last written status of each mirror pod.
-    pub(crate) shown: Mutex<HashMap<PodKey, (String, Value)>>,
+    pub(crate) mirror_statuses: Mutex<HashMap<PodKey, (String, Value)>>,
     /// The progress of the kubelet's startup.
     pub(crate) start: watch::Sender<StartProgress>,
 }
@@ -48,7 +48,7 @@ pub(crate) struct StartProgress {
 
 impl StaticPods {
     /// Whether a manifest defines the pod with this UID.
-    pub(crate) fn wants(&self, uid: &str) -> bool {
+    pub(crate) fn has_pod(&self, uid: &str) -> bool {
         self.wanted.lock().values().any(|w| w.uid() == uid)
     }
 

@@ -117,10 +117,10 @@ pub fn compute(i: &StatusInput<'_>) -> Value {
         s.insert("containerStatuses".into(), main.into());
     }
     if let Some(allocated) = &spec.resources {
-        let mut of_pod = json!({});
+        let mut pod_level = json!({});
         let applied = i.applied.pod.as_ref().unwrap_or(allocated);
-        resources(&mut of_pod, allocated, applied);
-        s.extend(of_pod.as_object().cloned().unwrap_or_default());
+        resources(&mut pod_level, allocated, applied);
+        s.extend(pod_level.as_object().cloned().unwrap_or_default());
     }
     if !ephemeral.is_empty() {
         s.insert("ephemeralContainerStatuses".into(), ephemeral.into());

@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn no_range_is_chosen_while_that_of_a_pod_is_unknown() {
+    fn no_range_is_allocated_while_the_range_of_a_pod_is_unknown() {
         let dir = pods_dir();
         let all = UserNamespaces::new(dir.path().to_owned(), IdPool::default());
         for text in ["", r#"{"version": 1, "ids": {"first": 0, "count": 65536}}"#] {

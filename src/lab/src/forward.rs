@@ -192,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paused_backends_have_a_lower_priority_and_those_that_are_down_none() {
+    fn paused_backends_have_a_lower_priority_and_down_backends_are_unusable() {
         let backend = Backend::new(Ipv4Addr::LOCALHOST.into());
         assert!(backend.usable().is_none());
         backend.set_up();

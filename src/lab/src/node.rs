@@ -16,7 +16,7 @@ use crate::disk::{FILLER, MOUNT_POINT, SlowDisk};
 use crate::forward::Backend;
 use crate::lab_dir::LabDir;
 use crate::node_init::{CONNECTED, MOUNTED, NodeSpec, PROGRAM_NAME};
-use crate::process::{ProcessStat, children, command_name, of_namespace};
+use crate::process::{ProcessStat, children, command_name, namespace_processes};
 use crate::programs::current_exe;
 use crate::protocol::Power;
 use crate::topology::{NodeConfig, NodeRole};
@@ -261,7 +261,7 @@ impl LabNode {
     pub(crate) fn pause(&mut self) -> Result<(), Error> {
         let init = self.running_pid()?;
         for _ in 0..PAUSE_ROUNDS_MAX {
-            let unstopped: Vec<u32> = of_namespace(init)
+            let unstopped: Vec<u32> = namespace_processes(init)
                 .into_iter()
                 .filter(|pid| ProcessStat::of(*pid).is_some_and(|s| !matches!(s.state, 'T' | 'Z')))
                 .collect();
@@ -284,7 +284,7 @@ impl LabNode {
         if !self.paused {
             return;
         }
-        for pid in of_namespace(init) {
+        for pid in namespace_processes(init) {
             signal(pid, Signal::CONT);
         }
         self.paused = false;

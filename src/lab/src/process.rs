@@ -127,7 +127,7 @@ pub(crate) fn command_name(pid: u32) -> Option<String> {
 }
 
 /// The processes in the PID namespace of `init`, beginning with `init`.
-pub(crate) fn of_namespace(init: u32) -> Vec<u32> {
+pub(crate) fn namespace_processes(init: u32) -> Vec<u32> {
     let namespace = |pid: u32| std::fs::read_link(format!("/proc/{pid}/ns/pid")).ok();
     let Some(wanted) = namespace(init) else {
         return Vec::new();

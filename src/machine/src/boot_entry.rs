@@ -35,7 +35,7 @@ impl Slot {
     const ALL: [Slot; 2] = [Slot::A, Slot::B];
 
     /// The slot whose root file system is in the partition with this name.
-    pub fn of_partition(name: &str) -> Option<Slot> {
+    pub fn from_partition_name(name: &str) -> Option<Slot> {
         Slot::ALL.into_iter().find(|s| s.partition() == name)
     }
 
@@ -92,7 +92,7 @@ impl BootEntry {
         let options = text.lines().find_map(|l| l.strip_prefix("options "))?;
         let (root, arguments) = options.split_once(' ').unwrap_or((options, ""));
         Some(BootEntry {
-            slot: Slot::of_partition(root.strip_prefix("root=PARTLABEL=")?)?,
+            slot: Slot::from_partition_name(root.strip_prefix("root=PARTLABEL=")?)?,
             arguments: arguments.to_owned(),
         })
     }

@@ -85,7 +85,7 @@ pub(crate) fn running_slot() -> Option<Slot> {
     let device = fs::metadata("/").ok()?.st_dev();
     let (major, minor) = (major(device), minor(device));
     let entry = format!("/sys/dev/block/{major}:{minor}");
-    Slot::of_partition(&partitions::name_of(entry.as_ref())?)
+    Slot::from_partition_name(&partitions::name_of(entry.as_ref())?)
 }
 
 /// The boot loader entries on the ESP, which stays mounted for the lifetime of this value.

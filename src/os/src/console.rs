@@ -134,12 +134,12 @@ mod tests {
     async fn an_update_without_a_change_is_not_shown() {
         let tasks = Tasks::default();
         let console = Console::start(MachineStatus::default(), &tasks);
-        let mut seen = console.0.subscribe();
+        let mut receiver = console.0.subscribe();
         console.update(|s| s.health = String::new());
-        assert!(!seen.has_changed().expect("the console is open"));
+        assert!(!receiver.has_changed().expect("the console is open"));
         console.update(|s| s.health = "ready".into());
-        assert!(seen.has_changed().expect("the console is open"));
-        assert_eq!(seen.borrow_and_update().health, "ready");
+        assert!(receiver.has_changed().expect("the console is open"));
+        assert_eq!(receiver.borrow_and_update().health, "ready");
         tasks.stop().await;
     }
 }

@@ -94,11 +94,11 @@ fn limit(path: &Path) -> Option<u64> {
 }
 
 /// A file with a name and a number in each line.
-struct Table(String);
+struct KeyedValues(String);
 
-impl Table {
-    fn read(path: &Path) -> Table {
-        Table(fs::read_to_string(path).unwrap_or_default())
+impl KeyedValues {
+    fn read(path: &Path) -> KeyedValues {
+        KeyedValues(fs::read_to_string(path).unwrap_or_default())
     }
 
     fn get(&self, name: &str) -> u64 {
@@ -132,9 +132,9 @@ impl KernelCgroups {
 }
 
 fn usage_v2(dir: &Path) -> CgroupUsage {
-    let cpu = Table::read(&dir.join("cpu.stat"));
-    let memory = Table::read(&dir.join("memory.stat"));
-    let events = Table::read(&dir.join("memory.events"));
+    let cpu = KeyedValues::read(&dir.join("cpu.stat"));
+    let memory = KeyedValues::read(&dir.join("memory.stat"));
+    let events = KeyedValues::read(&dir.join("memory.events"));
     let nanos = |name: &str| cpu.get(name).saturating_mul(1000);
     let cpu_max = fs::read_to_string(dir.join("cpu.max")).unwrap_or_default();
     let (quota, period) = cpu_max.trim().split_once(' ').unwrap_or_default();
@@ -185,11 +185,11 @@ fn io_v2(text: &str) -> BTreeMap<String, IoUsage> {
 }
 
 fn usage_v1(dir: &dyn Fn(&str) -> PathBuf) -> CgroupUsage {
-    let cpu = Table::read(&dir("cpu").join("cpu.stat"));
-    let time = Table::read(&dir("cpuacct").join("cpuacct.stat"));
+    let cpu = KeyedValues::read(&dir("cpu").join("cpu.stat"));
+    let time = KeyedValues::read(&dir("cpuacct").join("cpuacct.stat"));
     let memory_dir = dir("memory");
-    let memory = Table::read(&memory_dir.join("memory.stat"));
-    let events = Table::read(&memory_dir.join("memory.oom_control"));
+    let memory = KeyedValues::read(&memory_dir.join("memory.stat"));
+    let events = KeyedValues::read(&memory_dir.join("memory.oom_control"));
     let memory_limit_bytes = limit(&memory_dir.join("memory.limit_in_bytes"));
     let file = |name: &str| {
         let path = dir("blkio").join(format!("blkio.throttle.{name}_recursive"));

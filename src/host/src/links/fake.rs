@@ -174,8 +174,8 @@ impl Vxlans for FakeLinks {
 
     async fn forwarding(&self, link: &str) -> Result<BTreeMap<Mac, IpAddr>, LinkError> {
         let s = self.0.lock();
-        let of_link = s.forwarding.iter().filter(|((l, _), _)| l == link);
-        Ok(of_link.map(|((_, mac), to)| (*mac, *to)).collect())
+        let link_entries = s.forwarding.iter().filter(|((l, _), _)| l == link);
+        Ok(link_entries.map(|((_, mac), to)| (*mac, *to)).collect())
     }
 
     async fn ensure_forwarding(
@@ -201,11 +201,11 @@ impl Vxlans for FakeLinks {
         family: IpFamily,
     ) -> Result<BTreeMap<IpAddr, Mac>, LinkError> {
         let s = self.0.lock();
-        let of_link = s
+        let link_entries = s
             .neighbours
             .iter()
             .filter(|((l, ip), _)| l == link && ip.family() == family);
-        Ok(of_link.map(|((_, ip), mac)| (*ip, *mac)).collect())
+        Ok(link_entries.map(|((_, ip), mac)| (*ip, *mac)).collect())
     }
 
     async fn ensure_neighbour(

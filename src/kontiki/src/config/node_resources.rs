@@ -10,7 +10,9 @@ use kontiki_kubelet::ReservedResources;
 use kontiki_kubelet::config::id_pool::IDS_PER_POD_MIN;
 use kontiki_kubelet::config::memory::{MemoryConfig, SwapBehavior};
 use kontiki_kubelet::config::sysctls::SysctlAllowlist;
-use kontiki_kubelet::config::threshold::{Signal, Statements, ThresholdStatements, default_hard};
+use kontiki_kubelet::config::threshold::{
+    Signal, ThresholdTexts, UnparsedThresholds, default_hard,
+};
 use kontiki_kubelet::config::{
     EvictionConfig, IMAGE_PULLS_MAX_DEFAULT, ImageGcConfig, ShutdownGroup, ShutdownGroups,
     TopologyConfig,
@@ -46,7 +48,7 @@ fn pair(text: &str) -> Option<(String, String)> {
     Some((name.trim().to_owned(), value.trim().to_owned()))
 }
 
-fn statements(flag: &str, texts: Option<&Vec<String>>) -> Result<Statements> {
+fn statements(flag: &str, texts: Option<&Vec<String>>) -> Result<ThresholdTexts> {
     let all = parse_list(flag, texts.cloned(), pair, "memory.available<100Mi")?;
     Ok(all.into_iter().collect())
 }
@@ -88,7 +90,7 @@ fn eviction(options: &Options) -> Result<EvictionConfig> {
         let parsed = period(flag, Some(&text), Duration::ZERO)?;
         soft_grace_periods.insert(signal, parsed);
     }
-    let thresholds = ThresholdStatements {
+    let thresholds = UnparsedThresholds {
         hard: match &options.eviction_hard {
             Some(texts) => statements("--eviction-hard", Some(texts))?,
             None => default_hard(),

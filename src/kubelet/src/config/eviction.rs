@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::threshold::{Signal, Threshold, ThresholdStatements, default_hard};
+use super::threshold::{Signal, Threshold, UnparsedThresholds, default_hard};
 
 /// The settings of the eviction manager.
 #[derive(Clone, Debug, PartialEq)]
@@ -18,9 +18,9 @@ pub struct EvictionConfig {
 impl Default for EvictionConfig {
     /// Returns upstream's defaults.
     fn default() -> Self {
-        let hard = ThresholdStatements {
+        let hard = UnparsedThresholds {
             hard: default_hard(),
-            ..ThresholdStatements::default()
+            ..UnparsedThresholds::default()
         };
         EvictionConfig {
             thresholds: hard.parse().expect("the defaults are valid"),

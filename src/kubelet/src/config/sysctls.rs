@@ -41,11 +41,14 @@ pub(crate) fn normalized(name: &str) -> String {
 
 /// Returns the kind of namespace that isolates a sysctl, as upstream's messages name it.
 fn namespace(name: &str) -> Option<&'static str> {
-    let of_ipc = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."];
+    let ipc_prefixes = ["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."];
     if name.starts_with("net.") {
         Some("Net")
     } else {
-        of_ipc.iter().any(|p| name.starts_with(p)).then_some("IPC")
+        ipc_prefixes
+            .iter()
+            .any(|p| name.starts_with(p))
+            .then_some("IPC")
     }
 }
 

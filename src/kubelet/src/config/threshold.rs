@@ -163,10 +163,10 @@ fn error<T>(message: impl Into<String>) -> Result<T, ThresholdError> {
 }
 
 /// Unparsed threshold values, by signal name.
-pub type Statements = BTreeMap<String, String>;
+pub type ThresholdTexts = BTreeMap<String, String>;
 
 /// Upstream's default hard thresholds.
-pub fn default_hard() -> Statements {
+pub fn default_hard() -> ThresholdTexts {
     [
         ("memory.available", "100Mi"),
         ("nodefs.available", "10%"),
@@ -180,18 +180,18 @@ pub fn default_hard() -> Statements {
 
 /// The unparsed thresholds of a kubelet configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ThresholdStatements {
+pub struct UnparsedThresholds {
     /// `evictionHard`.
-    pub hard: Statements,
+    pub hard: ThresholdTexts,
     /// `evictionSoft`.
-    pub soft: Statements,
+    pub soft: ThresholdTexts,
     /// `evictionSoftGracePeriod`, in seconds.
     pub soft_grace_periods: BTreeMap<String, Duration>,
     /// `evictionMinimumReclaim`.
-    pub min_reclaim: Statements,
+    pub min_reclaim: ThresholdTexts,
 }
 
-impl ThresholdStatements {
+impl UnparsedThresholds {
     /// Parses the thresholds.
     ///
     /// # Errors
@@ -237,14 +237,14 @@ impl ThresholdStatements {
             }
         }
         // The kernel enforces the memory limit of the cgroup of all pods, so pods have to be evicted before it is reached.
-        let of_pods = out
+        let allocatable = out
             .iter()
             .find(|t| t.signal == Signal::MemoryAvailable && t.is_hard())
             .map(|t| Threshold {
                 signal: Signal::AllocatableMemoryAvailable,
                 ..*t
             });
-        out.extend(of_pods);
+        out.extend(allocatable);
         Ok(out)
     }
 }
@@ -288,18 +288,18 @@ fn value(signal: &str, text: &str, what: &str) -> Result<ThresholdValue, Thresho
 mod tests {
     use super::*;
 
-    fn statements(all: &[(&str, &str)]) -> Statements {
+    fn statements(all: &[(&str, &str)]) -> ThresholdTexts {
         let own = |(k, v): &(&str, &str)| ((*k).to_owned(), (*v).to_owned());
         all.iter().map(own).collect()
     }
 
     #[test]
     fn soft_thresholds_need_a_grace_period() {
-        let mut s = ThresholdStatements {
+        let mut s = UnparsedThresholds {
             hard: statements(&[("nodefs.available", "10%"), ("imagefs.available", "0%")]),
             soft: statements(&[("memory.available", "1Gi")]),
             min_reclaim: statements(&[("nodefs.available", "500Mi")]),
-            ..ThresholdStatements::default()
+            ..UnparsedThresholds::default()
         };
         let e = s.parse().expect_err("no grace period").to_string();
         let want =
@@ -322,15 +322,15 @@ mod tests {
 
     #[test]
     fn the_memory_of_all_pods_has_the_threshold_of_the_nodes_memory() {
-        let defaults = ThresholdStatements {
+        let defaults = UnparsedThresholds {
             hard: default_hard(),
-            ..ThresholdStatements::default()
+            ..UnparsedThresholds::default()
         };
         let all = defaults.parse().expect("valid");
-        let of_pods = all
+        let allocatable = all
             .iter()
             .find(|t| t.signal == Signal::AllocatableMemoryAvailable);
-        let value = of_pods.map(|t| t.value);
+        let value = allocatable.map(|t| t.value);
         assert_eq!(value, Some(ThresholdValue::Quantity(100 << 20)));
         assert_eq!(all.len(), 6);
     }
@@ -347,9 +347,9 @@ mod tests {
             ("memory.available", "NaN%", "must be >= 0%: NaN%"),
             ("memory.available", "x%", "is no percentage"),
         ] {
-            let s = ThresholdStatements {
+            let s = UnparsedThresholds {
                 hard: statements(&[(signal, value)]),
-                ..ThresholdStatements::default()
+                ..UnparsedThresholds::default()
             };
             let e = s.parse().expect_err(value).to_string();
             assert!(e.contains(want), "{value}: {e}");

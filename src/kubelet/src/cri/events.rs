@@ -51,7 +51,7 @@ impl Runtime {
         match self.events.clone().subscribe(request).await {
             Ok(response) => {
                 let events = response.into_inner().map_err(move |s| failed(call, &s));
-                let read = events.try_filter_map(async |e| Ok(of_containerd(&e)));
+                let read = events.try_filter_map(async |e| Ok(from_containerd_event(&e)));
                 return Ok(read.boxed());
             }
             Err(s) if s.code() != Code::Unimplemented => return Err(failed(call, &s)),
@@ -62,14 +62,14 @@ impl Runtime {
         let response = self.runtime.clone().get_container_events(request).await;
         let events = response.map_err(|s| failed(call, &s))?.into_inner();
         Ok(events
-            .map_ok(of_cri)
+            .map_ok(from_cri_event)
             .map_err(move |s| failed(call, &s))
             .boxed())
     }
 }
 
 /// Converts an event of containerd; `None` if it is about an additional process in a container, such as an exec.
-fn of_containerd(e: &containerd::Envelope) -> Option<RuntimeEvent> {
+fn from_containerd_event(e: &containerd::Envelope) -> Option<RuntimeEvent> {
     let (_, change) = TOPICS.iter().find(|(topic, _)| *topic == e.topic)?;
     let body = &e.event.as_ref()?.value[..];
     let id = if *change == Change::Exited {
@@ -84,7 +84,7 @@ fn of_containerd(e: &containerd::Envelope) -> Option<RuntimeEvent> {
     })
 }
 
-fn of_cri(e: v1::ContainerEventResponse) -> RuntimeEvent {
+fn from_cri_event(e: v1::ContainerEventResponse) -> RuntimeEvent {
     let change = match e.container_event_type() {
         v1::ContainerEventType::ContainerCreatedEvent => Change::Created,
         v1::ContainerEventType::ContainerStartedEvent => Change::Started,
@@ -108,7 +108,7 @@ mod tests {
                 container_id: "c".into(),
                 id: id.into(),
             };
-            of_containerd(&containerd::Envelope {
+            from_containerd_event(&containerd::Envelope {
                 namespace: "k8s.io".into(),
                 topic: "/tasks/exit".into(),
                 event: Some(containerd::Any {

@@ -14,7 +14,7 @@ use super::{
     Device, DeviceManager, DevicePlugin, DeviceResource, PluginState, RESOURCES_MAX, v1beta1 as api,
 };
 use crate::grpc_server;
-use crate::plugin_watcher::{Plugin, PluginHandler, RegistrationError};
+use crate::plugin_watcher::{PluginHandler, PluginInfo, RegistrationError};
 use crate::topology_manager::NumaMask;
 
 /// The version of the API.
@@ -180,7 +180,7 @@ impl PluginHandler for Registrar {
         "DevicePlugin"
     }
 
-    async fn register(&self, plugin: Plugin) -> Result<(), RegistrationError> {
+    async fn register(&self, plugin: PluginInfo) -> Result<(), RegistrationError> {
         let (name, by) = (&plugin.name, Some(&*plugin.registration_socket));
         validate(name, &plugin.supported_versions).map_err(RegistrationError::Invalid)?;
         let registered = self.0.register(name, &plugin.endpoint, by).await;

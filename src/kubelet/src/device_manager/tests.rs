@@ -4,7 +4,7 @@ use tokio::io::AsyncWriteExt;
 
 use super::*;
 use crate::grpc_server::SOCKET;
-use crate::plugin_watcher::Plugin;
+use crate::plugin_watcher::PluginInfo;
 use crate::testing::device_plugin::{FakePlugin, GPU};
 use crate::testing::plugin::until;
 
@@ -44,14 +44,14 @@ async fn the_counts_follow_the_health_of_devices_and_of_their_plugin() {
 }
 
 #[tokio::test]
-async fn the_end_of_a_replaced_plugin_does_not_concern_its_successor() {
+async fn the_exit_of_a_replaced_plugin_does_not_affect_its_successor() {
     let dir = tempfile::tempdir().expect("a directory");
     let manager = serve(dir.path());
     let old = FakePlugin::start(dir.path(), &[0]).await;
     wait_for_count(&manager, 1, 1).await;
     let new = FakePlugin::serve(dir.path(), &[0, 0]);
     let (watcher, by) = (manager.plugin_handler(), Path::new("registry.sock"));
-    let plugin = Plugin {
+    let plugin = PluginInfo {
         name: GPU.to_owned(),
         endpoint: new.socket(),
         supported_versions: vec!["v1alpha".to_owned(), "v1beta1".to_owned()],

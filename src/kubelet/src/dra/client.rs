@@ -1,4 +1,4 @@
-//! [`Driver`]: the gRPC client of a DRA driver.
+//! [`DraDriver`]: the gRPC client of a DRA driver.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub(super) const SERVICES: [&str; 2] = ["v1.DRAPlugin", "v1beta1.DRAPlugin"];
 
 /// A registered driver. Each call has a connection of its own, so that a restarted driver is reached at once.
 #[derive(Clone, Debug)]
-pub(super) struct Driver {
+pub(super) struct DraDriver {
     pub(super) socket: PathBuf,
     /// One of [`SERVICES`].
     pub(super) service: &'static str,
@@ -58,7 +58,7 @@ macro_rules! call {
     }};
 }
 
-impl Driver {
+impl DraDriver {
     /// Prepares the driver's devices of a claim.
     ///
     /// # Errors
@@ -73,7 +73,7 @@ impl Driver {
         result.map(|r| r.devices)
     }
 
-    /// Reverses [`Driver::prepare`].
+    /// Reverses [`DraDriver::prepare`].
     ///
     /// # Errors
     /// The call fails or times out, or the driver reports an error for the claim.

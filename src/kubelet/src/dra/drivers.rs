@@ -1,4 +1,4 @@
-//! [`Drivers`]: the registered DRA drivers. The ResourceSlices of an absent driver are deleted, so that no pod is scheduled for devices
+//! [`DraDrivers`]: the registered DRA drivers. The ResourceSlices of an absent driver are deleted, so that no pod is scheduled for devices
 //! that cannot be prepared.
 
 use std::collections::HashMap;
@@ -16,9 +16,9 @@ use kontiki_reconcile::{
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::client::{Driver, SERVICES};
+use super::client::{DraDriver, SERVICES};
 use super::health::DeviceHealth;
-use crate::plugin_watcher::{Plugin, PluginHandler, RegistrationError};
+use crate::plugin_watcher::{PluginHandler, PluginInfo, RegistrationError};
 
 /// How long a driver can be absent, as during an update, before its ResourceSlices are deleted (upstream's `defaultWipingDelay`).
 pub(super) const WIPING_DELAY: Duration = Duration::from_secs(30);
@@ -27,7 +27,7 @@ const CHECKS_PER_DELAY: u32 = 3;
 
 /// The key of a check in the work queue.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Subject {
+pub(crate) enum DriverCheck {
     /// Lists the drivers that have ResourceSlices on this node, when the kubelet starts.
     Node,
     /// Checks whether the driver of this name is running.
@@ -36,7 +36,7 @@ pub(crate) enum Subject {
 
 struct Registration {
     name: String,
-    driver: Driver,
+    driver: DraDriver,
     registration_socket: PathBuf,
 }
 
@@ -48,22 +48,22 @@ enum Absence {
 }
 
 /// The DRA drivers of the node.
-pub(crate) struct Drivers {
+pub(crate) struct DraDrivers {
     node_name: String,
     client: Client,
     wiping_delay: Duration,
     /// The registrations, newest last. During a rolling update a driver has two.
     registrations: Mutex<Vec<Registration>>,
     absences: Mutex<HashMap<String, Absence>>,
-    queue: WorkQueue<Subject>,
+    queue: WorkQueue<DriverCheck>,
     pub(crate) health: Arc<DeviceHealth>,
     /// Set by `start`.
     tasks: OnceLock<Tasks>,
 }
 
-impl Drivers {
-    pub(super) fn new(node_name: &str, client: Client, wiping_delay: Duration) -> Drivers {
-        Drivers {
+impl DraDrivers {
+    pub(super) fn new(node_name: &str, client: Client, wiping_delay: Duration) -> DraDrivers {
+        DraDrivers {
             node_name: node_name.to_owned(),
             client,
             wiping_delay,
@@ -78,7 +78,7 @@ impl Drivers {
     /// Starts watching device health and deleting the ResourceSlices of absent drivers.
     pub(crate) fn start(self: &Arc<Self>, tasks: &Tasks) {
         self.tasks.get_or_init(|| tasks.clone());
-        self.queue.add(Subject::Node);
+        self.queue.add(DriverCheck::Node);
         run(tasks, &self.queue, 1, self.clone());
     }
 
@@ -86,7 +86,7 @@ impl Drivers {
     ///
     /// # Errors
     /// No instance listens.
-    pub(super) async fn get(&self, name: &str) -> Result<Driver, String> {
+    pub(super) async fn get(&self, name: &str) -> Result<DraDriver, String> {
         for driver in self.instances(name) {
             if driver.is_listening().await {
                 return Ok(driver);
@@ -95,10 +95,10 @@ impl Drivers {
         Err(format!("DRA driver {name} is not registered"))
     }
 
-    fn instances(&self, name: &str) -> Vec<Driver> {
+    fn instances(&self, name: &str) -> Vec<DraDriver> {
         let all = self.registrations.lock();
-        let of_name = all.iter().rev().filter(|r| r.name == name);
-        of_name.map(|r| r.driver.clone()).collect()
+        let with_name = all.iter().rev().filter(|r| r.name == name);
+        with_name.map(|r| r.driver.clone()).collect()
     }
 
     async fn slices(&self) -> Result<Vec<ResourceSlice>, CallError> {
@@ -158,17 +158,17 @@ impl Drivers {
 }
 
 #[async_trait]
-impl Reconciler<Subject> for Drivers {
+impl Reconciler<DriverCheck> for DraDrivers {
     fn name(&self) -> &'static str {
         "dra-drivers"
     }
 
-    async fn reconcile(&self, subject: &Subject) -> Result<Action, CallError> {
+    async fn reconcile(&self, subject: &DriverCheck) -> Result<Action, CallError> {
         match subject {
-            Subject::Driver(name) => self.check(name).await,
-            Subject::Node => {
+            DriverCheck::Driver(name) => self.check(name).await,
+            DriverCheck::Node => {
                 for slice in self.slices().await? {
-                    self.queue.add(Subject::Driver(slice.spec.driver));
+                    self.queue.add(DriverCheck::Driver(slice.spec.driver));
                 }
                 Ok(Action::AwaitChange)
             }
@@ -177,12 +177,12 @@ impl Reconciler<Subject> for Drivers {
 }
 
 #[async_trait]
-impl PluginHandler for Drivers {
+impl PluginHandler for DraDrivers {
     fn plugin_type(&self) -> &'static str {
         "DRAPlugin"
     }
 
-    async fn register(&self, plugin: Plugin) -> Result<(), RegistrationError> {
+    async fn register(&self, plugin: PluginInfo) -> Result<(), RegistrationError> {
         let (name, supported) = (plugin.name, plugin.supported_versions);
         let Some(service) = SERVICES
             .into_iter()
@@ -198,13 +198,13 @@ impl PluginHandler for Drivers {
         all.retain(|r| r.registration_socket != plugin.registration_socket);
         all.push(Registration {
             name: name.clone(),
-            driver: Driver {
+            driver: DraDriver {
                 socket: plugin.endpoint,
                 service,
             },
             registration_socket: plugin.registration_socket,
         });
-        self.queue.add(Subject::Driver(name));
+        self.queue.add(DriverCheck::Driver(name));
         Ok(())
     }
 
@@ -216,7 +216,7 @@ impl PluginHandler for Drivers {
         {
             let driver = all.remove(at).name;
             tracing::info!(driver, "a DRA driver has unregistered");
-            self.queue.add(Subject::Driver(driver));
+            self.queue.add(DriverCheck::Driver(driver));
         }
         Ok(())
     }

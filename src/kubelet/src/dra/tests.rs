@@ -32,7 +32,7 @@ fn claiming(claim: &str) -> Value {
 async fn register(
     driver: &FakeDriver,
     root: &Path,
-    drivers: &Arc<Drivers>,
+    drivers: &Arc<DraDrivers>,
     tasks: &Tasks,
 ) -> RegistrationStatus {
     driver.state.lock().registered = None;
@@ -122,7 +122,7 @@ async fn a_shared_claim_is_unprepared_after_its_last_pod_also_by_the_next_kubele
     assert_eq!(f.driver.take_calls(), ["prepare shared"]);
     manager.unprepare("b").await.expect("unprepared");
     assert_eq!(f.driver.take_calls(), ["unprepare shared"]);
-    assert!(!f.manager().await.has_claims_of("b"));
+    assert!(!f.manager().await.pod_has_claims("b"));
 }
 
 #[tokio::test]
@@ -157,7 +157,7 @@ async fn a_device_is_unprepared_after_a_failure_and_before_another_claim_gets_it
 }
 
 #[tokio::test]
-async fn slices_are_deleted_when_their_driver_stays_away() {
+async fn resource_slices_are_deleted_when_their_driver_stays_absent() {
     let f = Fixture::new("v1.DRAPlugin");
     for (name, driver, node) in [
         ("own", NAME, "node1"),
@@ -169,7 +169,7 @@ async fn slices_are_deleted_when_their_driver_stays_away() {
         f.api.put(known::resourceslices(), slice);
     }
     let (client, tasks) = (Client::new(f.api.api(), "kubelet"), Tasks::default());
-    let drivers = Arc::new(Drivers::new("node1", client, Duration::from_millis(30)));
+    let drivers = Arc::new(DraDrivers::new("node1", client, Duration::from_millis(30)));
     register(&f.driver, f.dir.path(), &drivers, &tasks).await;
     drivers.start(&tasks);
     let wait_for = async |names: &[&str]| {
@@ -192,7 +192,7 @@ async fn slices_are_deleted_when_their_driver_stays_away() {
 #[tokio::test]
 async fn a_driver_of_another_version_is_refused() {
     let f = Fixture::new("v1alpha4.Node");
-    let drivers = Arc::new(Drivers::new(
+    let drivers = Arc::new(DraDrivers::new(
         "node1",
         Client::new(f.api.api(), "kubelet"),
         Duration::ZERO,

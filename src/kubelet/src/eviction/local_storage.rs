@@ -143,12 +143,12 @@ mod tests {
             check(&usage(51, 5, 5)),
             "Usage of EmptyDir volume \"v\" exceeds the limit \"50Mi\". "
         );
-        let of_container = usage(50, 5, 6);
+        let container_over_limit = usage(50, 5, 6);
         assert_eq!(
-            check(&of_container),
+            check(&container_over_limit),
             "Container a exceeded its local ephemeral storage limit \"10Mi\". "
         );
-        assert_eq!(violation(&pod, &of_container, true), None);
+        assert_eq!(violation(&pod, &container_over_limit, true), None);
         assert_eq!(
             check(&usage(50, 0, 51)),
             "Pod ephemeral local storage usage exceeds the total limit of containers 100Mi. "

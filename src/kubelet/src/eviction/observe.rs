@@ -10,7 +10,7 @@ use crate::config::threshold::Signal;
 use crate::host_stats::HostStats;
 
 /// The observed signals, and whether the node has a dedicated image file system.
-pub(super) struct NodeState {
+pub(super) struct NodeSignals {
     pub(super) observations: Observations,
     /// Whether images and writable layers have a file system of their own.
     pub(super) has_image_fs: bool,
@@ -36,7 +36,7 @@ fn signed(n: u64) -> i64 {
 
 impl SignalReader {
     /// Reads the signals. This can block on a failing disk.
-    pub(super) fn read(&self) -> NodeState {
+    pub(super) fn read(&self) -> NodeSignals {
         let mut out = Observations::new();
         let mut add = |signal, available: i64, capacity: i64| {
             let observation = Observation {
@@ -79,7 +79,7 @@ impl SignalReader {
             add(Signal::PidAvailable, available, signed(processes.max));
         }
         let device = |fs: Option<crate::host_stats::FileSystemStats>| fs.map(|fs| fs.device);
-        NodeState {
+        NodeSignals {
             observations: out,
             has_image_fs: image_fs.is_some() && device(image_fs) != device(node_fs),
         }

@@ -61,9 +61,9 @@ mod tests {
 
     #[test]
     fn pods_that_exceed_their_requests_go_first_then_those_of_low_priority() {
-        let of_memory = ["unknown", "greedier", "greedy", "important", "modest"];
-        assert_eq!(order(StarvedResource::Memory), of_memory);
-        let of_pids = ["unknown", "greedier", "greedy", "modest", "important"];
-        assert_eq!(order(StarvedResource::Pids), of_pids);
+        let by_memory = ["unknown", "greedier", "greedy", "important", "modest"];
+        assert_eq!(order(StarvedResource::Memory), by_memory);
+        let by_pids = ["unknown", "greedier", "greedy", "modest", "important"];
+        assert_eq!(order(StarvedResource::Pids), by_pids);
     }
 }

@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn a_condition_outlasts_its_cause_and_the_node_acts_until_enough_is_reclaimed() {
+    fn a_condition_stays_for_the_transition_period_and_eviction_continues_until_min_reclaim() {
         let all = [threshold(Signal::MemoryAvailable, 100, 0)];
         let mut t = ThresholdTracker::default();
         let start = Instant::now();
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lack_of_memory_is_dealt_with_first() {
+    fn memory_pressure_is_handled_first() {
         let all = [
             threshold(Signal::PidAvailable, 1, 0),
             threshold(Signal::NodeFsAvailable, 1, 0),

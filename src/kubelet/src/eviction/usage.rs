@@ -88,7 +88,7 @@ impl PodMeter {
     /// Returns a pod's usage of the resource of a signal.
     pub(super) fn pod(&self, p: &ActivePod, signal: Signal) -> Option<i64> {
         let group = pod_cgroup(&self.cgroup_root, &p.pod);
-        let of_disk = || {
+        let pod_disk_usage = || {
             let usage = self.storage(p);
             let layers = usage.layers.values().copied().sum();
             let is_image_fs =
@@ -107,8 +107,8 @@ impl PodMeter {
                 Some(signed(self.cgroups.usage(&group)?.working_set_bytes()))
             }
             StarvedResource::Pids => Some(signed(self.cgroups.usage(&group)?.tasks)),
-            StarvedResource::Storage => Some(signed(of_disk().bytes)),
-            StarvedResource::Inodes => Some(signed(of_disk().inodes)),
+            StarvedResource::Storage => Some(signed(pod_disk_usage().bytes)),
+            StarvedResource::Inodes => Some(signed(pod_disk_usage().inodes)),
         }
     }
 

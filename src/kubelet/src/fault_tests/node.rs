@@ -56,9 +56,9 @@ impl FaultyNode {
         config.pod_logs_dir = dir.path().join("logs");
         let (api, faults) = (FakeApi::default(), SeededFaults::new(seed));
         pods::create_sources(&api);
-        let of_api = faults.clone();
+        let api_faults = faults.clone();
         api.fail_when(move |_| {
-            of_api.strikes().then(|| CallError::Unavailable {
+            api_faults.strikes().then(|| CallError::Unavailable {
                 reason: "injected error".into(),
                 maybe_done: false,
             })

@@ -26,53 +26,53 @@ const HIGH_BIT: u8 = 0x80;
 
 /// The part of a header field that a string belongs to.
 #[derive(Clone, Copy)]
-enum Part {
+enum FieldPart {
     Name { is_authority: bool },
     Value { is_authority: bool },
 }
 
 /// The parser state: the meaning of the next byte of a header block.
 #[derive(Clone, Copy, Default)]
-enum Next {
+enum ParserState {
     #[default]
     Field,
     RestOfIndex {
         has_value: bool,
     },
-    Length(Part),
+    Length(FieldPart),
     RestOfLength {
-        part: Part,
+        part: FieldPart,
         length: usize,
         shift: u32,
     },
     Text {
-        part: Part,
+        part: FieldPart,
         left: usize,
     },
 }
 
-impl Next {
-    fn value(is_authority: bool) -> Next {
-        Next::Length(Part::Value { is_authority })
+impl ParserState {
+    fn value(is_authority: bool) -> ParserState {
+        ParserState::Length(FieldPart::Value { is_authority })
     }
 
-    fn text(part: Part, left: usize) -> Next {
+    fn text(part: FieldPart, left: usize) -> ParserState {
         match (part, left) {
-            (Part::Name { is_authority }, 0) => Next::value(is_authority),
-            (Part::Value { .. }, 0) => Next::Field,
-            _ => Next::Text { part, left },
+            (FieldPart::Name { is_authority }, 0) => ParserState::value(is_authority),
+            (FieldPart::Value { .. }, 0) => ParserState::Field,
+            _ => ParserState::Text { part, left },
         }
     }
 
-    fn after_length(part: Part, length: usize) -> Next {
+    fn after_length(part: FieldPart, length: usize) -> ParserState {
         let is_authority = length == AUTHORITY.len();
         match part {
-            Part::Name { .. } => Next::text(Part::Name { is_authority }, length),
-            Part::Value { .. } => Next::text(part, length),
+            FieldPart::Name { .. } => ParserState::text(FieldPart::Name { is_authority }, length),
+            FieldPart::Value { .. } => ParserState::text(part, length),
         }
     }
 
-    fn after_first(byte: u8) -> Next {
+    fn after_first(byte: u8) -> ParserState {
         // The bits of the index, and whether a value follows it.
         let (bits, has_value) = match byte {
             0x80.. => (0x7f, false),
@@ -81,39 +81,39 @@ impl Next {
             _ => (0x0f, true),
         };
         match byte & bits {
-            index if index == bits => Next::RestOfIndex { has_value },
-            _ if !has_value => Next::Field,
-            0 => Next::Length(Part::Name {
+            index if index == bits => ParserState::RestOfIndex { has_value },
+            _ if !has_value => ParserState::Field,
+            0 => ParserState::Length(FieldPart::Name {
                 is_authority: false,
             }),
-            index => Next::value(index == AUTHORITY_INDEX),
+            index => ParserState::value(index == AUTHORITY_INDEX),
         }
     }
 
     /// Reads a byte, and changes it if it belongs to the authority.
-    fn advance(self, byte: &mut u8) -> Next {
+    fn advance(self, byte: &mut u8) -> ParserState {
         let (has_high_bit, low) = (*byte & HIGH_BIT != 0, *byte & !HIGH_BIT);
         match self {
-            Next::Field => Next::after_first(*byte),
-            Next::RestOfIndex { .. } if has_high_bit => self,
-            Next::RestOfIndex { has_value: true } => Next::value(false),
-            Next::RestOfIndex { has_value: false } => Next::Field,
-            Next::Length(part) => {
-                if let Part::Value { is_authority: true } = part {
+            ParserState::Field => ParserState::after_first(*byte),
+            ParserState::RestOfIndex { .. } if has_high_bit => self,
+            ParserState::RestOfIndex { has_value: true } => ParserState::value(false),
+            ParserState::RestOfIndex { has_value: false } => ParserState::Field,
+            ParserState::Length(part) => {
+                if let FieldPart::Value { is_authority: true } = part {
                     *byte = low;
                 }
                 let length = usize::from(low);
                 if low == !HIGH_BIT {
                     let shift = 0;
-                    return Next::RestOfLength {
+                    return ParserState::RestOfLength {
                         part,
                         length,
                         shift,
                     };
                 }
-                Next::after_length(part, length)
+                ParserState::after_length(part, length)
             }
-            Next::RestOfLength {
+            ParserState::RestOfLength {
                 part,
                 length,
                 shift,
@@ -121,23 +121,23 @@ impl Next {
                 let more = usize::from(low).checked_shl(shift).unwrap_or(0);
                 let (length, shift) = (length.saturating_add(more), shift.saturating_add(7));
                 if has_high_bit {
-                    return Next::RestOfLength {
+                    return ParserState::RestOfLength {
                         part,
                         length,
                         shift,
                     };
                 }
-                Next::after_length(part, length)
+                ParserState::after_length(part, length)
             }
-            Next::Text { mut part, left } => {
+            ParserState::Text { mut part, left } => {
                 match &mut part {
-                    Part::Name { is_authority } => {
+                    FieldPart::Name { is_authority } => {
                         *is_authority = *is_authority && AUTHORITY[AUTHORITY.len() - left] == *byte;
                     }
-                    Part::Value { is_authority: true } => *byte = b'a',
-                    Part::Value { .. } => {}
+                    FieldPart::Value { is_authority: true } => *byte = b'a',
+                    FieldPart::Value { .. } => {}
                 }
-                Next::text(part, left - 1)
+                ParserState::text(part, left - 1)
             }
         }
     }
@@ -151,7 +151,7 @@ struct Rewriter {
     /// Bytes of the current frame that were read, with its header.
     frame_read: usize,
     padding_bytes: usize,
-    next: Next,
+    next: ParserState,
 }
 
 impl Rewriter {
@@ -161,8 +161,8 @@ impl Rewriter {
             return;
         }
         let at = self.frame_read;
-        if let Some(of_header) = self.header.get_mut(at) {
-            *of_header = *byte;
+        if let Some(header_byte) = self.header.get_mut(at) {
+            *header_byte = *byte;
             self.padding_bytes = 0;
         }
         let [high, middle, low, kind, flags, ..] = self.header;
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_that_overflows_swallows_the_rest() {
+    fn a_length_that_overflows_consumes_the_remaining_input() {
         let block: [&[u8]; 3] = [b"\x00", &[0xff; 40], b"\x7f\x41\x01/"];
         let bytes = [vec![0; PREFACE_BYTES], frame(HEADERS, 4, &block)].concat();
         assert_eq!(rewritten(bytes.clone()), bytes);

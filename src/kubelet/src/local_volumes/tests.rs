@@ -143,7 +143,7 @@ async fn a_copy_that_fails_leaves_no_directory_and_no_frozen_pod() {
 }
 
 #[tokio::test]
-async fn a_copy_is_void_if_a_pod_starts_during_it() {
+async fn a_copy_is_discarded_if_a_pod_starts_during_it() {
     let node = TestNode::new();
     let (cgroups, late) = (node.cgroups.clone(), node.put_pod("late", "data"));
     let copy_tree: CopyTree = Box::new(move |source, target, deadline| {

@@ -88,7 +88,7 @@ fn fixed_width(time: &str) -> String {
 /// The state of a line that was too long to buffer and continues in the next input.
 #[derive(Clone, Copy)]
 struct Overlong {
-    shown: bool,
+    is_selected: bool,
     full: bool,
 }
 
@@ -130,9 +130,9 @@ impl Formatter {
             });
             bytes = rest;
             if let Some(o) = self.overlong {
-                self.show_if(o.shown, piece, out);
+                self.append_if(o.is_selected, piece, out);
                 if newline.is_some() {
-                    self.show_if(o.shown && o.full, b"\n", out);
+                    self.append_if(o.is_selected && o.full, b"\n", out);
                     self.overlong = None;
                 }
                 continue;
@@ -163,7 +163,7 @@ impl Formatter {
 
     fn line(&mut self, line: &[u8], ended: bool, out: &mut Vec<u8>) -> Overlong {
         let hidden = Overlong {
-            shown: false,
+            is_selected: false,
             full: false,
         };
         let Some(line) = parse(line) else {
@@ -191,13 +191,13 @@ impl Formatter {
             self.show(b"\n", out);
         }
         Overlong {
-            shown: true,
+            is_selected: true,
             full: line.full,
         }
     }
 
-    fn show_if(&mut self, shown: bool, bytes: &[u8], out: &mut Vec<u8>) {
-        if shown {
+    fn append_if(&mut self, is_selected: bool, bytes: &[u8], out: &mut Vec<u8>) {
+        if is_selected {
             self.show(bytes, out);
         }
     }
@@ -224,7 +224,7 @@ mod tests {
         2026-11-20T10:00:03.000000001Z stderr F and a half\n\
         2026-11-20T10:00:04Z stdout F:tag \n";
 
-    fn shown(options: &LogOptions, block_bytes: usize) -> String {
+    fn format_log(options: &LogOptions, block_bytes: usize) -> String {
         let (mut f, mut out) = (Formatter::new(options.clone()), Vec::new());
         for block in LOG.as_bytes().chunks(block_bytes) {
             f.feed(block, &mut out);
@@ -237,7 +237,7 @@ mod tests {
     fn partial_lines_are_joined_for_any_block_size() {
         for block_bytes in [1, 7, 64, 4096] {
             assert_eq!(
-                shown(&LogOptions::default(), block_bytes),
+                format_log(&LogOptions::default(), block_bytes),
                 "one\ntwo three\nand a half\n\n"
             );
         }
@@ -251,7 +251,7 @@ mod tests {
             ..LogOptions::default()
         };
         assert_eq!(
-            shown(&o, 5),
+            format_log(&o, 5),
             "2026-11-20T10:00:01.250000000+02:00 two and a half\n"
         );
         let o = LogOptions {
@@ -260,14 +260,14 @@ mod tests {
             ..LogOptions::default()
         };
         let want = "2026-11-20T10:00:00.100000000Z one\n2026-11-20T10:00:02.000000000Z three\n2026-11-20T10:00:04.000000000Z \n";
-        assert_eq!(shown(&o, 5), want);
+        assert_eq!(format_log(&o, 5), want);
     }
 
     #[test]
     fn older_lines_are_left_out() {
         let since = "2026-11-20T10:00:02Z".parse().expect("a time");
         assert_eq!(
-            shown(
+            format_log(
                 &LogOptions {
                     since: Some(since),
                     ..LogOptions::default()
@@ -278,7 +278,7 @@ mod tests {
         );
         let since = "2026-11-20T11:00:00Z".parse().expect("a time");
         assert_eq!(
-            shown(
+            format_log(
                 &LogOptions {
                     since: Some(since),
                     ..LogOptions::default()
@@ -293,7 +293,7 @@ mod tests {
     fn the_byte_limit_can_end_within_a_line() {
         for (limit, want) in [(0, ""), (2, "on"), (4, "one\n"), (6, "one\ntw")] {
             assert_eq!(
-                shown(
+                format_log(
                     &LogOptions {
                         limit_bytes: Some(limit),
                         ..LogOptions::default()

@@ -6,7 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kontiki_host::cgroups::CgroupLimits;
 
-use super::{Command, Plan, PlanInput};
+use super::{Command, PlanInput, PodPlan};
 use crate::allocation::{ContainerResize, ResizeDiff, container_resize};
 use crate::container_config::hash;
 use crate::crash_backoff::{CrashBackoff, after};
@@ -23,7 +23,7 @@ const VOLUME_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 /// The number of containers kept for each name: the current container, and the previous one for its status and log.
 const CONTAINERS_KEPT: u32 = 2;
 
-pub(super) fn sync_pod(i: &PlanInput<'_>, p: &mut Plan) {
+pub(super) fn sync_pod(i: &PlanInput<'_>, p: &mut PodPlan) {
     let NodeResources::Ready { refreshed_at, .. } = i.state.resources else {
         return p.push_pod_step(i, Command::SetUp);
     };
@@ -64,7 +64,7 @@ pub(super) fn sync_pod(i: &PlanInput<'_>, p: &mut Plan) {
 }
 
 /// Kills the containers from before a restart of all containers, without hooks and grace period. Returns whether new ones may start.
-fn end_earlier_round(i: &PlanInput<'_>, p: &mut Plan) -> bool {
+fn end_earlier_round(i: &PlanInput<'_>, p: &mut PodPlan) -> bool {
     let mut is_ended = true;
     for c in i.observed().running().filter(|c| c.is_of_earlier_round) {
         let message = format!(
@@ -94,7 +94,7 @@ fn is_initialized(i: &PlanInput<'_>, index: usize) -> bool {
         || later.any(|c| latest(&c.name).is_some())
 }
 
-fn refresh_volumes(i: &PlanInput<'_>, p: &mut Plan, refreshed_at: Timestamp) {
+fn refresh_volumes(i: &PlanInput<'_>, p: &mut PodPlan, refreshed_at: Timestamp) {
     if i.pod.spec.volumes.is_empty() || i.state.operations.contains(&Operation::RefreshVolumes) {
         return;
     }
@@ -106,7 +106,7 @@ fn refresh_volumes(i: &PlanInput<'_>, p: &mut Plan, refreshed_at: Timestamp) {
     }
 }
 
-fn resize(i: &PlanInput<'_>, p: &mut Plan) {
+fn resize(i: &PlanInput<'_>, p: &mut PodPlan) {
     let limits = i.state.cgroup_limits.as_ref();
     let diff = ResizeDiff::new(i.pod, i.observed(), i.applied, limits);
     if !diff.is_applicable() || i.state.operations.contains(&Operation::Resize) {
@@ -118,7 +118,7 @@ fn resize(i: &PlanInput<'_>, p: &mut Plan) {
     }
 }
 
-fn replace_sandbox(i: &PlanInput<'_>, p: &mut Plan) {
+fn replace_sandbox(i: &PlanInput<'_>, p: &mut PodPlan) {
     // Containers in a broken sandbox have lost their network.
     let running: Vec<&ContainerStatus> = i.observed().running().collect();
     for c in &running {
@@ -140,7 +140,7 @@ fn replace_sandbox(i: &PlanInput<'_>, p: &mut Plan) {
 
 /// Removes containers that were never started or have been replaced, and older sandboxes without containers. The previous container of each
 /// name is kept for its status and log, even if it is in another sandbox.
-fn remove_superseded(i: &PlanInput<'_>, p: &mut Plan, current: &SandboxStatus) {
+fn remove_superseded(i: &PlanInput<'_>, p: &mut PodPlan, current: &SandboxStatus) {
     let mut newer: HashMap<&str, u32> = HashMap::new();
     let mut in_use: HashSet<&str> = HashSet::new();
     for c in &i.observed().containers {
@@ -166,7 +166,12 @@ fn remove_superseded(i: &PlanInput<'_>, p: &mut Plan, current: &SandboxStatus) {
 }
 
 /// Starts, restarts or stops a container as its spec and policy require. Returns whether it runs and has started up.
-fn sync_container(i: &PlanInput<'_>, p: &mut Plan, sandbox: &SandboxStatus, c: &Container) -> bool {
+fn sync_container(
+    i: &PlanInput<'_>,
+    p: &mut PodPlan,
+    sandbox: &SandboxStatus,
+    c: &Container,
+) -> bool {
     if i.is_starting(&c.name) {
         return false;
     }
@@ -202,7 +207,7 @@ fn sync_container(i: &PlanInput<'_>, p: &mut Plan, sandbox: &SandboxStatus, c: &
 }
 
 /// Stops a running container whose probe has failed, or whose changed spec requires a new container.
-fn stop_if_outdated(i: &PlanInput<'_>, p: &mut Plan, c: &Container, status: &ContainerStatus) {
+fn stop_if_outdated(i: &PlanInput<'_>, p: &mut PodPlan, c: &Container, status: &ContainerStatus) {
     let (name, grace) = (&c.name, i.pod.grace_seconds());
     let failed = i.probes.get(&status.id).and_then(|r| r.failed);
     let (message, grace, reason) = if let Some((probe, own_grace)) = failed {
@@ -223,7 +228,7 @@ fn stop_if_outdated(i: &PlanInput<'_>, p: &mut Plan, c: &Container, status: &Con
 }
 
 /// Starts an ephemeral container, unless it has been started before.
-fn start_ephemeral(i: &PlanInput<'_>, p: &mut Plan, sandbox: &SandboxStatus, c: &Container) {
+fn start_ephemeral(i: &PlanInput<'_>, p: &mut PodPlan, sandbox: &SandboxStatus, c: &Container) {
     let was_started = match i.observed().latest(&c.name) {
         Some(s) => s.state != ContainerState::Created,
         // The container was removed with its sandbox.
@@ -250,7 +255,7 @@ pub fn next_attempt(pod: &Pod, observed: &PodRuntimeStatus, name: &str) -> u32 {
     }
 }
 
-fn start(i: &PlanInput<'_>, p: &mut Plan, sandbox: &SandboxStatus, c: &Container) {
+fn start(i: &PlanInput<'_>, p: &mut PodPlan, sandbox: &SandboxStatus, c: &Container) {
     // The start waits until the pod's cgroup is large enough; the end of that resize triggers the next plan.
     let fits = |limits: &CgroupLimits| max_limits(limits, &pod_limits(i.pod)) == *limits;
     if !i.state.cgroup_limits.as_ref().is_none_or(fits) {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use super::{Command, Plan, PlanInput};
+use super::{Command, PlanInput, PodPlan};
 use crate::crash_backoff::after;
 use crate::pod_state::NodeResources;
 use crate::runtime_status::ContainerStatus;
@@ -15,7 +15,7 @@ const SIDECAR_GRACE_SECONDS_MIN: i64 = 2;
 const EVICTED_STATUS_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Stops the containers, then the sandbox.
-pub(super) fn sync_terminating_pod(i: &PlanInput<'_>, p: &mut Plan, since: Timestamp) {
+pub(super) fn sync_terminating_pod(i: &PlanInput<'_>, p: &mut PodPlan, since: Timestamp) {
     stop_containers(i, p, since);
     // A container that is still being started is stopped in a later round.
     if i.observed().running().next().is_some() || !i.state.operations.is_empty() {
@@ -27,7 +27,7 @@ pub(super) fn sync_terminating_pod(i: &PlanInput<'_>, p: &mut Plan, since: Times
 }
 
 /// Cleans up a terminated pod: the volumes and the cgroup immediately, and the rest when the pod is deleted.
-pub(super) fn sync_terminated_pod(i: &PlanInput<'_>, p: &mut Plan, since: Timestamp) {
+pub(super) fn sync_terminated_pod(i: &PlanInput<'_>, p: &mut PodPlan, since: Timestamp) {
     if !i.state.operations.is_empty() {
         return;
     }
@@ -61,7 +61,7 @@ pub(super) fn sync_terminated_pod(i: &PlanInput<'_>, p: &mut Plan, since: Timest
 }
 
 /// Removes the containers of an evicted pod. Their writable layers may be what fills the disk, and would cause further evictions.
-fn remove_evicted_containers(i: &PlanInput<'_>, p: &mut Plan, since: Timestamp) {
+fn remove_evicted_containers(i: &PlanInput<'_>, p: &mut PodPlan, since: Timestamp) {
     let is_evicted = i
         .state
         .failure
@@ -80,7 +80,7 @@ fn remove_evicted_containers(i: &PlanInput<'_>, p: &mut Plan, since: Timestamp) 
 }
 
 /// Stops all containers. Sidecars are stopped after the other containers, one at a time, in reverse order.
-fn stop_containers(i: &PlanInput<'_>, p: &mut Plan, since: Timestamp) {
+fn stop_containers(i: &PlanInput<'_>, p: &mut PodPlan, since: Timestamp) {
     let init = i.pod.spec.init_containers.iter();
     let sidecars: Vec<&str> = init
         .filter(|c| c.is_sidecar())

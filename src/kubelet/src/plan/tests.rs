@@ -109,7 +109,7 @@ impl Case {
         &mut self.state.runtime.observed
     }
 
-    fn plan(&self) -> Plan {
+    fn plan(&self) -> PodPlan {
         plan(&PlanInput {
             pod: &self.pod,
             state: &self.state,
@@ -180,7 +180,7 @@ fn a_healthy_pod_is_left_alone() {
     let c = Case::of(web())
         .sandbox("s", 0, true)
         .container("web", 0, ContainerState::Running, 0);
-    assert_eq!(c.plan(), Plan::default());
+    assert_eq!(c.plan(), PodPlan::default());
 }
 
 #[test]
@@ -189,9 +189,9 @@ fn a_failed_set_up_is_retried_after_its_delay() {
     c.state.pod_failure = failure(at(130));
     assert_eq!(
         c.plan(),
-        Plan {
+        PodPlan {
             wake_at: Some(at(130)),
-            ..Plan::default()
+            ..PodPlan::default()
         }
     );
 }
@@ -287,9 +287,9 @@ fn crash_backoff_doubles_until_a_long_run_resets_it() {
     c.state.containers.insert("web".into(), crashed(second));
     assert_eq!(
         c.plan(),
-        Plan {
+        PodPlan {
             wake_at: Some(at(110)),
-            ..Plan::default()
+            ..PodPlan::default()
         }
     );
     assert_eq!(

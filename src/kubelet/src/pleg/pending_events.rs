@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use super::{ListedItems, Phase};
+use super::{ItemPhase, ListedItems};
 use crate::cri::events::{Change, RuntimeEvent};
 
 /// The delay after the first relist that does not show an event's change. It doubles with each further relist.
@@ -42,7 +42,7 @@ impl PendingEvents {
         self.0.retain(|id, e| {
             e.relists += 1;
             let phase = listed.get(id).map(|s| s.phase);
-            !is_shown(e.change, phase) && e.relists < RELISTS_MAX
+            !is_visible(e.change, phase) && e.relists < RELISTS_MAX
         });
         let relists = self.0.values().map(|e| e.relists).min()?;
         let delay = RELIST_DELAY_INITIAL * 2u32.saturating_pow(relists - 1);
@@ -51,11 +51,11 @@ impl PendingEvents {
 }
 
 /// Whether an item has reached the phase that follows from a change, or a later one.
-fn is_shown(change: Change, phase: Option<Phase>) -> bool {
+fn is_visible(change: Change, phase: Option<ItemPhase>) -> bool {
     match change {
         Change::Created => phase.is_some(),
-        Change::Started => phase.is_some_and(|p| p != Phase::Created),
-        Change::Exited => phase.is_none_or(|p| p == Phase::Exited),
+        Change::Started => phase.is_some_and(|p| p != ItemPhase::Created),
+        Change::Exited => phase.is_none_or(|p| p == ItemPhase::Exited),
         Change::Removed => phase.is_none(),
     }
 }
@@ -65,7 +65,7 @@ mod tests {
     use super::*;
     use crate::pleg::ListedItem;
 
-    fn listed(phase: Phase) -> ListedItems {
+    fn listed(phase: ItemPhase) -> ListedItems {
         let pod_uid = "u".to_owned();
         [("c".to_owned(), ListedItem { pod_uid, phase })].into()
     }
@@ -73,18 +73,26 @@ mod tests {
     #[test]
     fn an_event_is_pending_until_a_relist_shows_it() {
         let all = [
-            (Change::Created, ListedItems::new(), listed(Phase::Created)),
+            (
+                Change::Created,
+                ListedItems::new(),
+                listed(ItemPhase::Created),
+            ),
             (
                 Change::Started,
-                listed(Phase::Created),
-                listed(Phase::Running),
+                listed(ItemPhase::Created),
+                listed(ItemPhase::Running),
             ),
             (
                 Change::Exited,
-                listed(Phase::Running),
-                listed(Phase::Exited),
+                listed(ItemPhase::Running),
+                listed(ItemPhase::Exited),
             ),
-            (Change::Removed, listed(Phase::Exited), ListedItems::new()),
+            (
+                Change::Removed,
+                listed(ItemPhase::Exited),
+                ListedItems::new(),
+            ),
         ];
         for (change, before, after) in all {
             let mut u = PendingEvents::default();

@@ -63,9 +63,9 @@ impl Container {
 
     /// Whether the container is restarted after an exit: by one of its restart rules, or else by its own policy, or else by the pod's
     /// policy. Not called for an init container that has succeeded.
-    pub fn restarts_after(&self, exit_code: i32, of_pod: RestartPolicy) -> bool {
+    pub fn restarts_after(&self, exit_code: i32, pod_policy: RestartPolicy) -> bool {
         self.restart_rule(exit_code).is_some()
-            || match self.restart_policy.unwrap_or(of_pod) {
+            || match self.restart_policy.unwrap_or(pod_policy) {
                 RestartPolicy::Always => true,
                 RestartPolicy::OnFailure => exit_code != 0,
                 RestartPolicy::Never => false,

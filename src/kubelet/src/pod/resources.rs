@@ -104,7 +104,7 @@ impl Qos {
             }
         };
         match &pod.spec.resources {
-            Some(of_pod) => count(of_pod),
+            Some(pod_level) => count(pod_level),
             None => pod.all_containers().for_each(|c| count(&c.resources)),
         }
         match (any, guaranteed) {
@@ -182,8 +182,8 @@ pub(crate) fn pod_sum(pod: &Pod, of: impl Fn(&Container) -> Option<i64>) -> i64 
 
 /// Returns the pod-level request, or else the sum over the containers, plus the pod overhead.
 pub(crate) fn pod_request(pod: &Pod, resource: &str, amount: fn(Quantity) -> i64) -> i64 {
-    let of_pod = pod.spec.resources.as_ref();
-    of_pod
+    let pod_level = pod.spec.resources.as_ref();
+    pod_level
         .and_then(|r| r.request(resource))
         .map_or_else(
             || pod_sum(pod, |c| c.resources.request(resource).map(amount)),
@@ -226,8 +226,8 @@ fn overhead(pod: &Pod, resource: &str) -> Option<Quantity> {
 
 /// Returns the pod-level limit, or else the sum of the containers' limits if all set one.
 fn pod_limit(pod: &Pod, resource: &str, amount: fn(Quantity) -> i64) -> Option<i64> {
-    let of_pod = pod.spec.resources.as_ref().and_then(|r| r.limit(resource));
-    let limit = match of_pod {
+    let pod_level = pod.spec.resources.as_ref().and_then(|r| r.limit(resource));
+    let limit = match pod_level {
         Some(limit) => amount(limit),
         None if pod
             .all_containers()
@@ -268,8 +268,8 @@ pub fn max_limits(a: &CgroupLimits, b: &CgroupLimits) -> CgroupLimits {
 
 /// The limit of a container, which defaults to the pod-level limit.
 fn container_limit(pod: &Pod, c: &Container, resource: &str) -> Option<Quantity> {
-    let of_pod = || pod.spec.resources.as_ref()?.limit(resource);
-    c.resources.limit(resource).or_else(of_pod)
+    let pod_level = || pod.spec.resources.as_ref()?.limit(resource);
+    c.resources.limit(resource).or_else(pod_level)
 }
 
 /// The limit of a container's memory in bytes.
@@ -345,11 +345,11 @@ fn oom_score_adj(pod: &Pod, c: &Container, node_memory_bytes: i64) -> i64 {
 
 /// Returns each container's share of the pod-level memory request that exceeds the containers' own requests.
 fn unassigned_memory_bytes(pod: &Pod) -> i64 {
-    let of_pod = pod.spec.resources.as_ref();
-    let Some(whole) = of_pod.and_then(|r| r.request("memory")) else {
+    let pod_level = pod.spec.resources.as_ref();
+    let Some(whole) = pod_level.and_then(|r| r.request("memory")) else {
         return 0;
     };
-    let of_containers = pod_sum(pod, |c| c.resources.request("memory").map(Quantity::units));
+    let containers_sum = pod_sum(pod, |c| c.resources.request("memory").map(Quantity::units));
     let containers = pod.spec.containers.len()
         + pod
             .spec
@@ -358,7 +358,7 @@ fn unassigned_memory_bytes(pod: &Pod) -> i64 {
             .filter(|c| c.is_sidecar())
             .count();
     let count = i64::try_from(containers.max(1)).unwrap_or(i64::MAX);
-    (whole.units() - of_containers).max(0) / count
+    (whole.units() - containers_sum).max(0) / count
 }
 
 #[cfg(test)]
@@ -447,11 +447,11 @@ mod tests {
         );
         assert_eq!(limits.memory_max_bytes, Some(129 << 20));
         assert_eq!(Qos::of(&p), Qos::Burstable);
-        let of_container = container_resources(&p, &p.spec.containers[0], 1 << 30);
-        assert_eq!(of_container.cpu_quota, 200_000);
-        assert_eq!(of_container.memory_limit_in_bytes, 128 << 20);
+        let container_level = container_resources(&p, &p.spec.containers[0], 1 << 30);
+        assert_eq!(container_level.cpu_quota, 200_000);
+        assert_eq!(container_level.memory_limit_in_bytes, 128 << 20);
         // Each of the two containers gets a share of 32 MiB, on a node with 1 GiB.
-        assert_eq!(of_container.oom_score_adj, 969);
+        assert_eq!(container_level.oom_score_adj, 969);
         let (whole, overhead) = sandbox_resources(&p);
         assert_eq!(
             (whole.memory_limit_in_bytes, overhead.memory_limit_in_bytes),

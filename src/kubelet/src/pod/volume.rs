@@ -340,7 +340,7 @@ pub struct VolumeMount {
 
 impl VolumeMount {
     /// Whether the mounts below the volume are to be read-only too.
-    pub fn asks_for_recursive_read_only(&self) -> bool {
+    pub fn requests_recursive_read_only(&self) -> bool {
         matches!(
             self.recursive_read_only.as_deref(),
             Some("Enabled" | "IfPossible")

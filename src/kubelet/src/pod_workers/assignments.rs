@@ -117,7 +117,7 @@ impl PodWorkers {
         let release_deadline = Instant::now() + RELEASE_WAIT_MAX;
         let (mut disconnects, mut awaited) = (0, String::new());
         loop {
-            let is_release_expected = self.release_ended_pods();
+            let is_release_expected = self.release_terminated_pods();
             let until = match manager.assign(pod).await {
                 Ok(()) => return Ok(()),
                 Err(AssignError::AwaitsPlugin { resource, until }) => {
@@ -154,7 +154,7 @@ impl PodWorkers {
 
     /// Releases the resources of terminated pods without waiting for their cleanup, which may never run. Returns whether other pods are
     /// still terminating.
-    pub(super) fn release_ended_pods(&self) -> bool {
+    pub(super) fn release_terminated_pods(&self) -> bool {
         let i = &self.0;
         let mut is_any_terminating = false;
         for uid in i.assignments.pod_uids() {
@@ -169,7 +169,7 @@ impl PodWorkers {
                 None => {
                     i.pods.assigned.has_synced()
                         && i.static_pods.start.borrow().has_running_pods
-                        && !i.static_pods.wants(&uid)
+                        && !i.static_pods.has_pod(&uid)
                         && !i.pods.list().iter().any(|p| p.metadata.uid == uid)
                 }
             };

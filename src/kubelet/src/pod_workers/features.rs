@@ -67,8 +67,8 @@ impl PodWorkers {
     ) -> Result<(), String> {
         let features = state.lock().runtime.features.clone();
         // The mounts of volumes come first, in the order of the spec.
-        for (mount, of_spec) in config.mounts.iter_mut().zip(&c.volume_mounts) {
-            mount.recursive_read_only = features.is_recursive(of_spec)?;
+        for (mount, spec_mount) in config.mounts.iter_mut().zip(&c.volume_mounts) {
+            mount.recursive_read_only = features.is_recursive(spec_mount)?;
         }
         if let Some(resources) = config.linux.as_mut().and_then(|l| l.resources.as_mut()) {
             self.swap_policy().apply(pod, c, resources);

@@ -109,7 +109,7 @@ impl PodWorkers {
     }
 
     /// Whether the pod is cleaned up and the API has its last status.
-    pub(crate) fn has_reported_end(&self, uid: &str) -> bool {
+    pub(crate) fn has_reported_final_status(&self, uid: &str) -> bool {
         let is_reported = self.0.states.get(uid).is_none_or(|state| {
             let s = state.lock();
             let phase = s.status.written.as_ref().map(|w| &w["phase"]);

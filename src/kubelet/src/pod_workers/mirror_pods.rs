@@ -40,8 +40,8 @@ fn next_step(uid: Option<&str>, mirror: Option<&Pod>) -> MirrorStep {
         return uid.map_or(MirrorStep::Nothing, |_| MirrorStep::Create);
     };
     let m = &mirror.metadata;
-    let shown = m.annotations.get(MIRROR_ANNOTATION).map(String::as_str);
-    if uid.is_some() && shown == uid && !m.is_deleting() {
+    let mirrored_uid = m.annotations.get(MIRROR_ANNOTATION).map(String::as_str);
+    if uid.is_some() && mirrored_uid == uid && !m.is_deleting() {
         MirrorStep::ShowStatus
     } else {
         MirrorStep::Delete
@@ -117,7 +117,7 @@ impl MirrorPods {
         }
     }
 
-    async fn show_status(
+    async fn copy_status(
         &self,
         key: &PodKey,
         uid: &str,
@@ -132,12 +132,12 @@ impl MirrorPods {
         };
         status["observedGeneration"] = m.generation.into();
         let view = PodStatus::deserialize(&status).unwrap_or_default();
-        let shown = (m.uid.clone(), status);
-        let is_shown = i.static_pods.shown.lock().get(key) == Some(&shown);
-        if is_shown && is_unchanged(&mirror.status, &view) {
+        let mirror_status = (m.uid.clone(), status);
+        let is_written = i.static_pods.mirror_statuses.lock().get(key) == Some(&mirror_status);
+        if is_written && is_unchanged(&mirror.status, &view) {
             return Ok(Action::AwaitChange);
         }
-        let patch = json!({"metadata": {"uid": m.uid}, "status": shown.1});
+        let patch = json!({"metadata": {"uid": m.uid}, "status": mirror_status.1});
         let (pods, name) = (known::pods(), (&*m.namespace, &*m.name));
         let patched = i
             .client
@@ -146,7 +146,10 @@ impl MirrorPods {
             Err(e) if e.is_not_found() => return Ok(Action::AwaitChange),
             patched => patched?,
         };
-        i.static_pods.shown.lock().insert(key.clone(), shown);
+        i.static_pods
+            .mirror_statuses
+            .lock()
+            .insert(key.clone(), mirror_status);
         i.pods.assigned.observe_write(&patched);
         Ok(Action::AwaitChange)
     }
@@ -164,7 +167,7 @@ impl Reconciler<PodKey> for MirrorPods {
         i.pods.assigned.wait_for_sync().await;
         let running = self.running(key);
         let is_expected =
-            || i.static_pods.wanted.lock().contains_key(key) || i.states.is_ending(key);
+            || i.static_pods.wanted.lock().contains_key(key) || i.states.is_terminating(key);
         if running.is_none() && is_expected() {
             // The key is queued again when the static pod starts or terminates.
             return Ok(Action::AwaitChange);
@@ -174,10 +177,10 @@ impl Reconciler<PodKey> for MirrorPods {
         match (next_step(uid, mirror.as_deref()), running, mirror) {
             (MirrorStep::Create, Some(pod), _) => self.create(&pod).await,
             (MirrorStep::ShowStatus, Some(pod), Some(mirror)) => {
-                self.show_status(key, pod.uid(), &mirror).await
+                self.copy_status(key, pod.uid(), &mirror).await
             }
             (MirrorStep::Delete, _, Some(mirror)) => {
-                i.static_pods.shown.lock().remove(key);
+                i.static_pods.mirror_statuses.lock().remove(key);
                 self.delete(&mirror).await
             }
             _ => Ok(Action::AwaitChange),

@@ -21,15 +21,15 @@ impl PodWorkers {
     /// node has capacity for them.
     pub(super) fn allocate(&self, s: &mut PodState, pod: &Arc<Pod>) -> Arc<Pod> {
         let i = &self.0;
-        let is_ending = s.is_deleted || pod.metadata.is_deleting();
-        if is_ending || s.failure.is_some() || pod.is_terminal() {
+        let is_terminating = s.is_deleted || pod.metadata.is_deleting();
+        if is_terminating || s.failure.is_some() || pod.is_terminal() {
             s.resize = ResizeState::default();
             return i.allocations.admitted(pod);
         }
         let allocated = i.allocations.admitted(pod);
         let reject = |others: &[Arc<Pod>]| {
-            let of_swap = self.swap_policy().resize_rejection(&allocated, pod);
-            of_swap
+            let swap_rejection = self.swap_policy().resize_rejection(&allocated, pod);
+            swap_rejection
                 .or_else(|| i.assignments.resize_rejection(&allocated, pod))
                 .or_else(|| admission::resize_rejection(pod, others, &i.config, &i.machine))
         };

@@ -21,17 +21,17 @@ impl PodWorkers {
         self.0.tasks.spawn("shared-cpus", async move {
             tokio::select! {
                 () = token.cancelled() => {}
-                () = workers.follow_shared_cpus() => {}
+                () = workers.watch_shared_cpus() => {}
             }
         });
     }
 
-    async fn follow_shared_cpus(&self) {
+    async fn watch_shared_cpus(&self) {
         let mut changes = self.0.assignments.subscribe();
         // The cpuset that was last set for each container, by container ID.
         let mut moved: HashMap<String, String> = HashMap::new();
         loop {
-            self.release_ended_pods();
+            self.release_terminated_pods();
             moved = self.move_containers(&moved).await;
             // Waits for a change or for the interval, whichever comes first.
             let _ = tokio::time::timeout(CHECK_INTERVAL, changes.changed()).await;

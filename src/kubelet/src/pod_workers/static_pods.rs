@@ -33,12 +33,12 @@ impl PodWorkers {
         i.tasks.spawn("static-pods", async move {
             tokio::select! {
                 () = token.cancelled() => {}
-                () = workers.follow_manifests(&dir) => {}
+                () = workers.watch_manifests(&dir) => {}
             }
         });
     }
 
-    async fn follow_manifests(&self, dir: &Path) {
+    async fn watch_manifests(&self, dir: &Path) {
         let flags = WatchFlags::CREATE
             | WatchFlags::CLOSE_WRITE
             | WatchFlags::ATTRIB
@@ -138,7 +138,8 @@ impl PodWorkers {
                 i.pods.statics.remove(namespace, name);
             }
             (None, Some(manifest))
-                if i.static_pods.start.borrow().has_running_pods && !i.states.is_ending(key) =>
+                if i.static_pods.start.borrow().has_running_pods
+                    && !i.states.is_terminating(key) =>
             {
                 i.pods.statics.insert(Pod::clone(&manifest.pod));
             }
@@ -149,7 +150,7 @@ impl PodWorkers {
     }
 
     /// Stores the status of a static pod, which is then copied to its mirror pod.
-    pub(super) fn keep_static_status(&self, state: &SharedPodState, pod: &Pod, status: Value) {
+    pub(super) fn store_static_status(&self, state: &SharedPodState, pod: &Pod, status: Value) {
         let i = &self.0;
         let mut new = PodStatus::deserialize(&status).unwrap_or_default();
         {

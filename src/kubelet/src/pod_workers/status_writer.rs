@@ -102,7 +102,7 @@ impl PodWorkers {
         is_final: bool,
     ) {
         if pod.is_static {
-            return self.keep_static_status(state, pod, status);
+            return self.store_static_status(state, pod, status);
         }
         let uid = pod.metadata.uid.clone();
         {

@@ -233,7 +233,7 @@ async fn an_ephemeral_container_shares_the_process_namespace_of_its_target() {
 }
 
 #[tokio::test]
-async fn a_critical_pod_takes_the_place_of_another_one() {
+async fn a_critical_pod_preempts_another_pod() {
     let k = TestKubelet::start_with(|c| c.pods_max = 1);
     k.put_pod("web", json!({}), &json!({}));
     k.wait("web", "ran", |s| s["phase"] == "Running").await;

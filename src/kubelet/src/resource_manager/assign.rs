@@ -38,7 +38,7 @@ fn unexpected(cause: &str) -> StatusReason {
 }
 
 impl AssignError {
-    fn of_call(prefix: &str, status: &Status) -> AssignError {
+    fn from_plugin_call(prefix: &str, status: &Status) -> AssignError {
         let why = unexpected(&format!("{prefix}{}", rpc_error(status)));
         // Only errors of the transport have a source.
         if status.code() == Code::Unavailable || std::error::Error::source(status).is_some() {
@@ -83,8 +83,8 @@ impl ResourceManager {
         while let Some((container, resource, ids)) = unprepared() {
             let prepared = self.prepare(pod, &resource, ids).await?;
             let mut pods = self.pods.lock();
-            let of_pod = pods.get_mut(uid);
-            if let Some(c) = of_pod.and_then(|p| p.containers.get_mut(&container)) {
+            let pod_assignment = pods.get_mut(uid);
+            if let Some(c) = pod_assignment.and_then(|p| p.containers.get_mut(&container)) {
                 c.devices.insert(resource, prepared);
             }
         }
@@ -128,8 +128,8 @@ impl ResourceManager {
         let cpus: CpuSet = assigned().flat_map(|c| &c.cpus).copied().collect();
         let blocks = assigned().filter_map(|c| c.memory);
         let devices = plugins.into_iter().map(|(resource, (plugin, devices))| {
-            let of_resource = assigned().filter_map(|c| c.devices.get(&resource));
-            let ids: DeviceIds = of_resource.flat_map(|d| &d.ids).cloned().collect();
+            let resource_devices = assigned().filter_map(|c| c.devices.get(&resource));
+            let ids: DeviceIds = resource_devices.flat_map(|d| &d.ids).cloned().collect();
             (resource, (plugin, DevicePool::new(devices, &ids)))
         });
         Ok(Pools {
@@ -178,14 +178,14 @@ impl ResourceManager {
 
     async fn choose(&self, pod: &Pod) -> Result<PodAssignment, AssignError> {
         let mut pools = self.pools(pod)?;
-        let of_pod = match self.topology.scope {
+        let pod_hint = match self.topology.scope {
             TopologyScope::Pod => Some(self.align(&pools, pod, None)?),
             TopologyScope::Container => None,
         };
         let mut out = PodAssignment::default();
         for (at, c) in pod.all_containers().enumerate() {
             let is_init = at < pod.spec.init_containers.len() && !c.is_sidecar();
-            let hint = of_pod.map_or_else(|| self.align(&pools, pod, Some(c)), Ok)?;
+            let hint = pod_hint.map_or_else(|| self.align(&pools, pod, Some(c)), Ok)?;
             let chosen = self.choose_for(&mut pools, pod, c, hint, is_init).await?;
             out.containers.insert(c.name.clone(), chosen);
             out.order.push(c.name.clone());
@@ -214,7 +214,7 @@ impl ResourceManager {
                 let prefix = "device plugin GetPreferredAllocation rpc failed with err: ";
                 preferred = response
                     .await
-                    .map_err(|e| AssignError::of_call(prefix, &e))?;
+                    .map_err(|e| AssignError::from_plugin_call(prefix, &e))?;
             }
             let devices = DeviceAssignment {
                 ids: pool.assign(choice, &preferred, is_init),
@@ -250,7 +250,7 @@ impl ResourceManager {
         }
         let needs_pre_start = plugin.needs_pre_start();
         match plugin.allocate(&ids).await {
-            Err(e) => Err(AssignError::of_call("", &e)),
+            Err(e) => Err(AssignError::from_plugin_call("", &e)),
             Ok(None) => failed("no containers return in allocation response"),
             Ok(response) => Ok(DeviceAssignment {
                 ids,

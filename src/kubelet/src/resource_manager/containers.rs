@@ -25,7 +25,7 @@ impl StartOptions {
     /// Adds variables, mounts and device files. Entries from the pod's spec take precedence.
     pub(crate) fn add_to_inputs(&self, inputs: &mut ContainerInputs, root_dir: &Path) {
         let root = RootDir::new(root_dir);
-        let of_node = |path: &str| root.to_host_path(Path::new(path)).display().to_string();
+        let to_host_path = |path: &str| root.to_host_path(Path::new(path)).display().to_string();
         for response in &self.responses {
             for (name, value) in &response.envs {
                 if !inputs.env.iter().any(|(n, _)| n == name) {
@@ -37,7 +37,7 @@ impl StartOptions {
                 if !inputs.mounts.iter().any(|m| m.container_path == *path) {
                     inputs.mounts.push(cri::Mount {
                         container_path: path.clone(),
-                        host_path: of_node(&mount.host_path),
+                        host_path: to_host_path(&mount.host_path),
                         readonly: mount.read_only,
                         ..cri::Mount::default()
                     });
@@ -48,7 +48,7 @@ impl StartOptions {
                 if !inputs.devices.iter().any(|d| d.container_path == *path) {
                     inputs.devices.push(cri::Device {
                         container_path: path.clone(),
-                        host_path: of_node(&device.host_path),
+                        host_path: to_host_path(&device.host_path),
                         permissions: device.permissions.clone(),
                     });
                 }
@@ -100,7 +100,7 @@ impl ResourceManager {
         uid: &str,
         container: &str,
     ) -> Result<StartOptions, String> {
-        let assignment = self.of_container(uid, container);
+        let assignment = self.container_assignment(uid, container);
         let mut responses = Vec::new();
         for (resource, devices) in assignment.devices {
             match self.devices.resource(&resource).map(|r| r.plugin) {
@@ -133,7 +133,7 @@ impl ResourceManager {
         let containers = containers.and_then(Value::as_array_mut);
         for container in containers.into_iter().flatten() {
             let name = container["name"].as_str().unwrap_or_default();
-            for (name, devices) in self.of_container(uid, name).devices {
+            for (name, devices) in self.container_assignment(uid, name).devices {
                 let resource = self.devices.resource(&name);
                 let health = |id: &String| {
                     let health = resource.as_ref().map_or("Unknown", |r| r.health(id));

@@ -142,7 +142,7 @@ async fn the_scope_decides_whether_containers_of_a_pod_share_a_node() {
 }
 
 #[tokio::test]
-async fn containers_use_what_init_containers_had_but_not_what_sidecars_have() {
+async fn containers_reuse_the_resources_of_init_containers_but_not_of_sidecars() {
     let node = TestNode::new(1, TopologyPolicy::SingleNumaNode);
     let manager = node.open();
     node.plug(&manager, &[0, 0]).await;
@@ -225,7 +225,7 @@ async fn exclusive_resources_are_not_resized() {
 }
 
 #[tokio::test]
-async fn what_does_not_fit_the_machine_or_this_version_is_refused() {
+async fn a_configuration_that_does_not_fit_the_machine_or_a_newer_checkpoint_is_refused() {
     let error = |node: &TestNode| check(&node.config, &node.machine).err().unwrap_or_default();
     assert!(error(&TestNode::new(9, TopologyPolicy::None)).contains("at most 8"));
     let mut node = TestNode::new(2, TopologyPolicy::Restricted);

@@ -30,10 +30,10 @@ pub(crate) fn rejection(
         let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
         return reject("SupplementalGroupsPolicyNotSupported", message.to_owned());
     }
-    let of_pod = spec.security_context.iter().map(|s| &s.app_armor_profile);
-    let of_containers = pod.all_containers().flat_map(|c| &c.security_context);
-    let mut profiles = of_pod
-        .chain(of_containers.map(|s| &s.app_armor_profile))
+    let pod_profile = spec.security_context.iter().map(|s| &s.app_armor_profile);
+    let container_contexts = pod.all_containers().flat_map(|c| &c.security_context);
+    let mut profiles = pod_profile
+        .chain(container_contexts.map(|s| &s.app_armor_profile))
         .flatten();
     if !machine.has_apparmor && profiles.any(|p| p.kind != "Unconfined") {
         let message = "Cannot enforce AppArmor: AppArmor is not enabled on the host";

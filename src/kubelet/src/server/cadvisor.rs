@@ -6,12 +6,12 @@ use std::path::Path;
 
 use kontiki_host::cgroups::IoUsage;
 
-use super::group_usage::{Group, NodeSources, escaped};
+use super::group_usage::{CgroupSample, NodeSources, escaped};
 use crate::host_stats::FileSystemStats;
 use crate::machine_info::MachineInfo;
 
 /// The metrics as Prometheus text.
-pub(super) fn encode(node: &NodeSources, groups: &[Group]) -> String {
+pub(super) fn encode(node: &NodeSources, groups: &[CgroupSample]) -> String {
     let mut out = MetricText::default();
     out.machine(&node.machine, node.host.memory().total_bytes);
     out.usage(groups);
@@ -42,13 +42,13 @@ fn seconds(nanos: u64) -> f64 {
 }
 
 /// Reads the value of a metric; `None` if the cgroup does not have it.
-type Value = fn(&Group) -> Option<f64>;
+type MetricReader = fn(&CgroupSample) -> Option<f64>;
 
 #[expect(
     clippy::cast_precision_loss,
     reason = "metrics are floating-point numbers"
 )]
-const USAGE: [(&str, &str, Value); 24] = [
+const USAGE: [(&str, &str, MetricReader); 24] = [
     ("container_cpu_user_seconds_total", "counter", |g| {
         Some(seconds(g.usage.cpu_user_nanos))
     }),
@@ -176,7 +176,7 @@ impl MetricText {
         }
     }
 
-    fn usage(&mut self, groups: &[Group]) {
+    fn usage(&mut self, groups: &[CgroupSample]) {
         let name = "container_cpu_usage_seconds_total";
         self.begin(name, "counter");
         for g in groups {
@@ -197,7 +197,7 @@ impl MetricText {
         clippy::cast_precision_loss,
         reason = "metrics are floating-point numbers"
     )]
-    fn io(&mut self, groups: &[Group]) {
+    fn io(&mut self, groups: &[CgroupSample]) {
         let numbers = groups.iter().flat_map(|g| g.usage.io.keys());
         let devices: BTreeMap<&String, String> = numbers.map(|n| (n, device_name(n))).collect();
         for (name, value) in IO {
@@ -215,7 +215,7 @@ impl MetricText {
         clippy::cast_precision_loss,
         reason = "metrics are floating-point numbers"
     )]
-    fn network(&mut self, groups: &[Group]) {
+    fn network(&mut self, groups: &[CgroupSample]) {
         let counters = ["bytes", "packets", "errors", "packets_dropped"];
         for direction in ["receive", "transmit"] {
             for (n, counter) in counters.into_iter().enumerate() {

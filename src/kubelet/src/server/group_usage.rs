@@ -26,7 +26,7 @@ pub(super) struct InterfaceUsage {
 
 /// The workload that a cgroup contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum GroupScope {
+pub(super) enum CgroupScope {
     /// The whole node, or all pods of a QoS class.
     #[default]
     Node,
@@ -37,8 +37,8 @@ pub(super) enum GroupScope {
 
 /// A cgroup with its usage and its metric labels.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Group {
-    pub(super) scope: GroupScope,
+pub(super) struct CgroupSample {
+    pub(super) scope: CgroupScope,
     /// The metric labels in cAdvisor's format, without braces.
     pub(super) labels: String,
     /// Container, namespace and pod.
@@ -48,21 +48,21 @@ pub(super) struct Group {
     pub(super) interfaces: Vec<InterfaceUsage>,
 }
 
-impl Group {
+impl CgroupSample {
     fn new(
-        scope: GroupScope,
+        scope: CgroupScope,
         [id, image, name]: [&str; 3],
         of: &HashMap<String, String>,
         usage: CgroupUsage,
-    ) -> Group {
+    ) -> CgroupSample {
         let label = |k: &str| of.get(k).map(|v| escaped(v)).unwrap_or_default();
         let container = match scope {
-            GroupScope::Container => label(CONTAINER_NAME_LABEL),
+            CgroupScope::Container => label(CONTAINER_NAME_LABEL),
             _ => String::new(),
         };
         let owner = [container, label(POD_NAMESPACE_LABEL), label(POD_NAME_LABEL)];
         let [container, namespace, pod] = &owner;
-        Group {
+        CgroupSample {
             scope,
             labels: format!(
                 "container=\"{container}\",id=\"{}\",image=\"{}\",name=\"{}\",namespace=\"{namespace}\",pod=\"{pod}\"",
@@ -72,7 +72,7 @@ impl Group {
             ),
             owner,
             usage,
-            ..Group::default()
+            ..CgroupSample::default()
         }
     }
 }
@@ -130,7 +130,7 @@ impl NodeSources {
     ///
     /// # Errors
     /// The runtime does not list its containers.
-    pub(super) async fn read(&self, runtime: &Runtime) -> Result<Vec<Group>, ApiError> {
+    pub(super) async fn read(&self, runtime: &Runtime) -> Result<Vec<CgroupSample>, ApiError> {
         let containers = runtime.list_containers(cri::ListContainersRequest::default());
         let sandboxes = runtime.list_pod_sandbox(cri::ListPodSandboxRequest::default());
         let listed = tokio::try_join!(containers, sandboxes);
@@ -146,11 +146,11 @@ impl NodeSources {
         &self,
         sandboxes: Vec<cri::PodSandbox>,
         containers: Vec<cri::Container>,
-    ) -> Vec<Group> {
+    ) -> Vec<CgroupSample> {
         let none = HashMap::new();
         let mut out = Vec::new();
-        let of_pods = pods_cgroup(&self.cgroup_root);
-        let classes = ["", "/burstable", "/besteffort"].map(|c| format!("{of_pods}{c}"));
+        let pods_root = pods_cgroup(&self.cgroup_root);
+        let classes = ["", "/burstable", "/besteffort"].map(|c| format!("{pods_root}{c}"));
         for id in std::iter::once("/".to_owned()).chain(classes) {
             let Some(mut usage) = self.cgroups.usage(&id) else {
                 continue;
@@ -160,10 +160,15 @@ impl NodeSources {
                 let memory = self.host.memory();
                 usage.memory_bytes = memory.total_bytes.saturating_sub(memory.available_bytes);
             }
-            out.push(Group::new(GroupScope::Node, [&id, "", ""], &none, usage));
+            out.push(CgroupSample::new(
+                CgroupScope::Node,
+                [&id, "", ""],
+                &none,
+                usage,
+            ));
         }
         let mut pods: HashMap<String, String> = HashMap::new();
-        let mut group_of = |labels: &HashMap<String, String>, out: &mut Vec<Group>| {
+        let mut group_of = |labels: &HashMap<String, String>, out: &mut Vec<CgroupSample>| {
             let uid = labels.get(POD_UID_LABEL)?;
             if let Some(known) = pods.get(uid) {
                 return Some(known.clone());
@@ -171,7 +176,12 @@ impl NodeSources {
             let mut candidates = pod_cgroup_candidates(&self.cgroup_root, uid).into_iter();
             let (id, usage) =
                 candidates.find_map(|g| Some((g.clone(), self.cgroups.usage(&g)?)))?;
-            out.push(Group::new(GroupScope::Pod, [&id, "", ""], labels, usage));
+            out.push(CgroupSample::new(
+                CgroupScope::Pod,
+                [&id, "", ""],
+                labels,
+                usage,
+            ));
             pods.insert(uid.clone(), id.clone());
             Some(id)
         };
@@ -183,10 +193,10 @@ impl NodeSources {
             if let Some(usage) = self.cgroups.usage(&id) {
                 let process = self.cgroups.process(&id);
                 let names = [&*id, "pause", &*s.id];
-                out.push(Group {
+                out.push(CgroupSample {
                     created_nanos: Some(s.created_at),
                     interfaces: process.map(interfaces).unwrap_or_default(),
-                    ..Group::new(GroupScope::Sandbox, names, &s.labels, usage)
+                    ..CgroupSample::new(CgroupScope::Sandbox, names, &s.labels, usage)
                 });
             }
         }
@@ -204,9 +214,9 @@ impl NodeSources {
                     }
                 });
                 let names = [&*id, image, &*c.id];
-                out.push(Group {
+                out.push(CgroupSample {
                     created_nanos: Some(c.created_at),
-                    ..Group::new(GroupScope::Container, names, &c.labels, usage)
+                    ..CgroupSample::new(CgroupScope::Container, names, &c.labels, usage)
                 });
             }
         }

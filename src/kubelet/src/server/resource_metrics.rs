@@ -2,13 +2,13 @@
 
 use std::fmt::Write as _;
 
-use super::group_usage::{Group, GroupScope};
+use super::group_usage::{CgroupSample, CgroupScope};
 use super::stats::{NodeUsage, seconds};
 
 /// Reads the value of a metric.
-type Value = fn(&Group) -> String;
+type MetricReader = fn(&CgroupSample) -> String;
 
-const METRICS: [(&str, &str, Value); 3] = [
+const METRICS: [(&str, &str, MetricReader); 3] = [
     ("cpu_usage_seconds_total", "counter", |g| {
         seconds(g.usage.cpu_nanos).to_string()
     }),
@@ -21,25 +21,25 @@ const METRICS: [(&str, &str, Value); 3] = [
 ];
 
 /// The metrics as Prometheus text, with the time of the measurement.
-pub(super) fn encode(groups: &[Group], n: &NodeUsage) -> String {
+pub(super) fn encode(groups: &[CgroupSample], n: &NodeUsage) -> String {
     let mut t = String::new();
     let mut write = |line: std::fmt::Arguments<'_>| {
         t.write_fmt(line)
             .expect("writing to a String does not fail");
     };
     let at = n.measured_nanos / 1_000_000;
-    let of_node = [
+    let node_values = [
         seconds(n.cpu_nanos).to_string(),
         n.working_set_bytes().to_string(),
         n.swap_bytes.to_string(),
     ];
     let of = |scope| groups.iter().filter(move |g| g.scope == scope);
-    for ((name, kind, value), of_node) in METRICS.into_iter().zip(of_node) {
+    for ((name, kind, value), node_values) in METRICS.into_iter().zip(node_values) {
         write(format_args!(
-            "# TYPE node_{name} {kind}\nnode_{name} {of_node} {at}\n"
+            "# TYPE node_{name} {kind}\nnode_{name} {node_values} {at}\n"
         ));
         write(format_args!("# TYPE container_{name} {kind}\n"));
-        for g in of(GroupScope::Container) {
+        for g in of(CgroupScope::Container) {
             let [c, ns, p] = &g.owner;
             write(format_args!(
                 "container_{name}{{container=\"{c}\",namespace=\"{ns}\",pod=\"{p}\"}} {} {at}\n",
@@ -47,7 +47,7 @@ pub(super) fn encode(groups: &[Group], n: &NodeUsage) -> String {
             ));
         }
         write(format_args!("# TYPE pod_{name} {kind}\n"));
-        for g in of(GroupScope::Pod) {
+        for g in of(CgroupScope::Pod) {
             let [_, ns, p] = &g.owner;
             write(format_args!(
                 "pod_{name}{{namespace=\"{ns}\",pod=\"{p}\"}} {} {at}\n",
@@ -56,7 +56,7 @@ pub(super) fn encode(groups: &[Group], n: &NodeUsage) -> String {
         }
     }
     write(format_args!("# TYPE container_swap_limit_bytes gauge\n"));
-    for g in of(GroupScope::Container) {
+    for g in of(CgroupScope::Container) {
         let [c, ns, p] = &g.owner;
         if let Some(limit) = g.usage.swap_limit_bytes {
             write(format_args!(
@@ -65,7 +65,7 @@ pub(super) fn encode(groups: &[Group], n: &NodeUsage) -> String {
         }
     }
     write(format_args!("# TYPE container_start_time_seconds gauge\n"));
-    for g in of(GroupScope::Container) {
+    for g in of(CgroupScope::Container) {
         let [c, ns, p] = &g.owner;
         let nanos = u64::try_from(g.created_nanos.unwrap_or(0)).unwrap_or(0);
         write(format_args!(

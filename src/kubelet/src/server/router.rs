@@ -231,8 +231,8 @@ async fn dispatch(
 /// `/stats/summary`. With `only_cpu_and_memory` no directory is read.
 async fn summary(state: &ServerState, query: &Query) -> Result<Value, ApiError> {
     let usage = stats::usage(&state.runtime).await?;
-    let of_node = stats::NodeUsage::read(&state.node.root_dir);
-    let mut summary = stats::summary(&state.node_name, &usage, &of_node);
+    let node_values = stats::NodeUsage::read(&state.node.root_dir);
+    let mut summary = stats::summary(&state.node_name, &usage, &node_values);
     let groups = state.node.read(&state.runtime).await?;
     summary_details::add_groups(&mut summary, &state.node, &groups);
     if query.flag("only_cpu_and_memory") {

@@ -254,7 +254,7 @@ mod tests {
                 },
             )[..],
         );
-        let mut seen = Vec::new();
+        let mut decoded_frames = Vec::new();
         let mut lasts = Vec::new();
         while let Some(Frame::Data {
             stream: 5,
@@ -262,11 +262,11 @@ mod tests {
             data,
         }) = c.decode(&mut bytes).expect("decoded")
         {
-            seen.extend_from_slice(&data);
+            decoded_frames.extend_from_slice(&data);
             lasts.push(last);
         }
         assert_eq!(
-            (seen, lasts, bytes.len()),
+            (decoded_frames, lasts, bytes.len()),
             (data.to_vec(), vec![false, true], 0)
         );
     }
@@ -288,12 +288,12 @@ mod tests {
             .iter()
             .flat_map(|f| encoded(&mut c, f.clone()))
             .collect();
-        let (mut buffer, mut seen) = (BytesMut::new(), Vec::new());
+        let (mut buffer, mut decoded_frames) = (BytesMut::new(), Vec::new());
         for b in bytes {
             buffer.put_u8(b);
-            seen.extend(c.decode(&mut buffer).expect("decoded"));
+            decoded_frames.extend(c.decode(&mut buffer).expect("decoded"));
         }
-        assert_eq!(seen, frames);
+        assert_eq!(decoded_frames, frames);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use kontiki_api::object::text;
 use kontiki_host::DiskUsage;
 use serde_json::{Value, json};
 
-use super::group_usage::{Group, GroupScope, InterfaceUsage, NodeSources};
+use super::group_usage::{CgroupSample, CgroupScope, InterfaceUsage, NodeSources};
 use crate::logs::pod_log_dir;
 use crate::volumes::VolumePlugin as _;
 use crate::volumes::empty_dir::EmptyDirPlugin;
@@ -33,14 +33,14 @@ fn items<'a>(v: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value>
 }
 
 /// Adds the swap, network and process statistics of the cgroups.
-pub(super) fn add_groups(summary: &mut Value, node: &NodeSources, groups: &[Group]) {
+pub(super) fn add_groups(summary: &mut Value, node: &NodeSources, groups: &[CgroupSample]) {
     let time = summary["node"]["memory"]["time"].clone();
     let (used, all) = (node.host.memory().swap_used_bytes, node.machine.swap_bytes);
     summary["node"]["swap"] = swap(&time, used, u64::try_from(all).ok());
     let processes = node.host.processes();
     summary["node"]["rlimit"] =
         json!({"time": time, "maxpid": processes.max, "curproc": processes.running});
-    let swap_of = |g: &Group| swap(&time, g.usage.swap_bytes, g.usage.swap_limit_bytes);
+    let swap_of = |g: &CgroupSample| swap(&time, g.usage.swap_bytes, g.usage.swap_limit_bytes);
     for pod in items(summary, "pods") {
         let [namespace, name] = ["namespace", "name"].map(|k| text(pod, &["podRef", k]).to_owned());
         for g in groups
@@ -48,18 +48,18 @@ pub(super) fn add_groups(summary: &mut Value, node: &NodeSources, groups: &[Grou
             .filter(|g| g.owner[1] == namespace && g.owner[2] == name)
         {
             match (g.scope, g.interfaces.first()) {
-                (GroupScope::Pod, _) => {
+                (CgroupScope::Pod, _) => {
                     pod["swap"] = swap_of(g);
                     pod["process_stats"] = json!({"process_count": g.usage.tasks});
                 }
-                (GroupScope::Sandbox, Some(first)) => {
+                (CgroupScope::Sandbox, Some(first)) => {
                     let default = g.interfaces.iter().find(|i| i.name == "eth0");
                     let mut network = interface(default.unwrap_or(first));
                     network["time"] = time.clone();
                     network["interfaces"] = g.interfaces.iter().map(interface).collect();
                     pod["network"] = network;
                 }
-                (GroupScope::Container, _) => {
+                (CgroupScope::Container, _) => {
                     for c in items(pod, "containers").filter(|c| c["name"] == g.owner[0]) {
                         c["swap"] = swap_of(g);
                     }
@@ -151,15 +151,15 @@ mod tests {
             root_dir: dir.path().to_owned(),
             pod_logs_dir: dir.path().join("logs"),
         };
-        let container = Group {
-            scope: GroupScope::Container,
+        let container = CgroupSample {
+            scope: CgroupScope::Container,
             owner: ["c", "n", "p"].map(str::to_owned),
             usage: CgroupUsage {
                 swap_bytes: 4,
                 swap_limit_bytes: Some(10),
                 ..CgroupUsage::default()
             },
-            ..Group::default()
+            ..CgroupSample::default()
         };
         let mut summary = json!({"node": {}, "pods": [{
             "podRef": {"namespace": "n", "name": "p", "uid": "u"},

@@ -244,7 +244,7 @@ spec:
     }
 
     #[test]
-    fn what_cannot_run_without_an_api_server_is_refused() {
+    fn manifests_that_cannot_run_without_an_api_server_are_refused() {
         let error = |manifest: &str| read(manifest).expect_err("refused").to_string();
         let with = |field: &str| format!("{WEB}  {field}\n");
         for (manifest, expected) in [

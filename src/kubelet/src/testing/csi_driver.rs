@@ -33,7 +33,7 @@ pub(crate) enum Fault {
 }
 
 #[derive(Default)]
-struct State {
+struct FakeDriverState {
     calls: Vec<String>,
     faults: HashMap<&'static str, Fault>,
     published: Option<v1::NodePublishVolumeRequest>,
@@ -54,7 +54,7 @@ pub(crate) struct FakeDriver {
     root: PathBuf,
     mounts: Arc<FakeMounts>,
     seeded: SeededFaults,
-    state: Arc<Mutex<State>>,
+    state: Arc<Mutex<FakeDriverState>>,
 }
 
 impl FakeDriver {
@@ -191,8 +191,8 @@ impl FakeDriver {
     }
 
     /// Translates a path from a request to the path in the test's directory.
-    fn path(&self, of_driver: &str) -> PathBuf {
-        let path = Path::new(of_driver).strip_prefix("/var/lib/kubelet");
+    fn path(&self, request_path: &str) -> PathBuf {
+        let path = Path::new(request_path).strip_prefix("/var/lib/kubelet");
         self.root
             .join(path.expect("it is in the kubelet's directory"))
     }

@@ -77,9 +77,9 @@ impl TestKubelet {
     /// Waits until the status of a pod matches.
     pub(crate) async fn wait(&self, name: &str, what: &str, good: impl Fn(&Value) -> bool) {
         let wanted = |pods: &[Value]| {
-            let of_name = |p: &&Value| p["metadata"]["name"] == name;
+            let has_name = |p: &&Value| p["metadata"]["name"] == name;
             pods.iter()
-                .find(of_name)
+                .find(has_name)
                 .is_some_and(|p| good(&p["status"]))
         };
         self.api.wait_for(known::pods(), what, wanted).await;

@@ -325,6 +325,6 @@ fn text_of<'a>(condition: &'a Value, key: &str) -> &'a str {
 }
 
 fn has_condition(conditions: &[Value], kind: &str) -> bool {
-    let mut of_kind = conditions.iter().filter(|c| text_of(c, "type") == kind);
-    of_kind.any(|c| text_of(c, "status") == "True")
+    let mut matching = conditions.iter().filter(|c| text_of(c, "type") == kind);
+    matching.any(|c| text_of(c, "status") == "True")
 }

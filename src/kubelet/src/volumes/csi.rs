@@ -39,7 +39,7 @@ crate::generated::generated_module! {
 }
 
 use layout::{Layout, StagedPaths};
-use registration::Drivers;
+use registration::RegisteredDrivers;
 
 /// The number of concurrent unstage operations. Each can block for as long as its driver hangs.
 const UNSTAGE_WORKERS: usize = 4;
@@ -51,7 +51,7 @@ pub(super) struct CsiPlugin {
     mounts: Arc<dyn Mounts>,
     client: Client,
     tokens: Arc<TokenCache>,
-    drivers: Drivers,
+    drivers: RegisteredDrivers,
     locks: PathLocks,
     /// The volumes that this kubelet has staged.
     staged: Mutex<HashSet<PathBuf>>,
@@ -77,7 +77,7 @@ impl CsiPlugin {
             mounts,
             client,
             tokens,
-            drivers: Drivers::default(),
+            drivers: RegisteredDrivers::default(),
             locks: PathLocks::default(),
             staged: Mutex::default(),
             republished: Mutex::default(),

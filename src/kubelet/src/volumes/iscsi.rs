@@ -19,7 +19,7 @@ use crate::root_dir::RootDir;
 
 mod session;
 
-use session::Disk;
+use session::IscsiDisk;
 
 const DIR_NAME: &str = "kubernetes.io~iscsi";
 /// The directory in which udev names disks by their targets.
@@ -62,7 +62,7 @@ impl IscsiPlugin {
     }
 
     /// The directory that a disk is mounted on for the node.
-    fn global_dir(&self, disk: &Disk) -> PathBuf {
+    fn global_dir(&self, disk: &IscsiDisk) -> PathBuf {
         let plugin = self.root.join("plugins/kubernetes.io/iscsi");
         plugin.join(disk.dir_name())
     }
@@ -74,7 +74,7 @@ impl IscsiPlugin {
     }
 
     /// The records of all pods, with their paths.
-    fn records(&self) -> Vec<(PathBuf, Disk)> {
+    fn records(&self) -> Vec<(PathBuf, IscsiDisk)> {
         let pods = entries(&self.root.join("pods")).into_iter();
         let dirs = pods.map(|uid| self.records_dir(&uid));
         let paths = dirs.flat_map(|dir| {
@@ -94,7 +94,7 @@ impl IscsiPlugin {
         c: &VolumeContext<'_>,
         v: IscsiVolume<'_>,
     ) -> Result<PathBuf, VolumeError> {
-        let disk = Disk::new(v.source)?;
+        let disk = IscsiDisk::new(v.source)?;
         let _locked = self.locks.lock(Path::new(&disk.iqn)).await;
         let uid = &c.pod.metadata.uid;
         let records = self.records_dir(uid);
@@ -124,7 +124,7 @@ impl IscsiPlugin {
             self.mounts.bind(&global, &dir)?;
         }
         if !v.read_only {
-            ownership::give_to_group(c.pod, &dir).await?;
+            ownership::apply_fs_group(c.pod, &dir).await?;
         }
         Ok(dir)
     }
@@ -146,7 +146,7 @@ impl IscsiPlugin {
             let name = record.file_name().unwrap_or_default().to_string_lossy();
             self.mounts.unmount(&self.pod_dir(pod_uid, &name))?;
             let others = self.records().into_iter();
-            let others: Vec<Disk> = others
+            let others: Vec<IscsiDisk> = others
                 .filter(|(path, _)| *path != record)
                 .map(|(_, disk)| disk)
                 .collect();

@@ -105,14 +105,14 @@ impl LocalVolumes {
                 (true, false) => {
                     self.mount_disk(source, &mount_point, &volume.spec.mount_options)
                         .await?;
-                    ownership::give_to_group(c.pod, &mount_point).await?;
+                    ownership::apply_fs_group(c.pod, &mount_point).await?;
                     return Ok(PreparedVolume::at(mount_point));
                 }
                 (false, false) if found.is_dir() => {}
                 (false, is_block) => return Err(wrong_type(&path, is_block)),
             }
         }
-        ownership::give_to_group(c.pod, &path).await?;
+        ownership::apply_fs_group(c.pod, &path).await?;
         let (options, ignored_options) = BindOptions::parse(&volume.spec.mount_options);
         let path = if options.is_empty() {
             path

@@ -22,14 +22,14 @@ pub(super) fn fs_group(pod: &Pod) -> Result<Option<u32>, VolumeError> {
 
 /// Returns the `runAsUser` of the containers if all have the same.
 pub(super) fn common_user(pod: &Pod) -> Result<Option<u32>, VolumeError> {
-    let of_pod = pod
+    let pod_level = pod
         .spec
         .security_context
         .as_ref()
         .and_then(|s| s.run_as_user);
     let mut users = pod.all_containers().map(|c| {
         let own = c.security_context.as_ref().and_then(|s| s.run_as_user);
-        own.or(of_pod)
+        own.or(pod_level)
     });
     let first = users.next().flatten();
     let common = first.filter(|_| users.all(|u| u == first));
@@ -38,7 +38,7 @@ pub(super) fn common_user(pod: &Pod) -> Result<Option<u32>, VolumeError> {
 
 /// Changes the group of a persistent volume's files to the pod's `fsGroup`, if it has one. With the policy `OnRootMismatch`, a volume whose
 /// root directory already has the group and mode is skipped.
-pub(super) async fn give_to_group(pod: &Pod, dir: &Path) -> Result<(), VolumeError> {
+pub(super) async fn apply_fs_group(pod: &Pod, dir: &Path) -> Result<(), VolumeError> {
     let Some(group) = fs_group(pod)? else {
         return Ok(());
     };
@@ -162,8 +162,8 @@ mod tests {
             serde_json::from_value(json!({"metadata": {"name": "p"}, "spec": spec})).expect("a pod")
         };
         let user = |containers: Value| {
-            let of_pod = json!({"securityContext": {"runAsUser": 7}, "containers": containers});
-            common_user(&pod(of_pod)).expect("in range")
+            let pod_level = json!({"securityContext": {"runAsUser": 7}, "containers": containers});
+            common_user(&pod(pod_level)).expect("in range")
         };
         let own = json!({"name": "b", "securityContext": {"runAsUser": 8}});
         assert_eq!(user(json!([{"name": "a"}, {"name": "b"}])), Some(7));

@@ -71,8 +71,8 @@ impl UsedClaims {
     /// The `VolumeStats` of the stats API for the measured claims of a pod.
     pub(crate) fn volume_stats(&self, pod_uid: &str) -> Vec<serde_json::Value> {
         let (claims, measured) = (self.claims.lock(), self.measured.lock());
-        let of_pod = claims.iter().filter(|((uid, _), _)| uid == pod_uid);
-        let stats = of_pod.filter_map(|((_, volume), UsedClaim { labels, .. })| {
+        let pod_claims = claims.iter().filter(|((uid, _), _)| uid == pod_uid);
+        let stats = pod_claims.filter_map(|((_, volume), UsedClaim { labels, .. })| {
             let u = measured.0.get(labels)?;
             Some(json!({
                 "name": volume, "time": time_text(measured.1),
@@ -183,10 +183,10 @@ fn usage_of_file_system(path: &Path) -> std::io::Result<VolumeUsage> {
 }
 
 /// Reads the value of a metric.
-type Value = fn(&VolumeUsage) -> i64;
+type MetricReader = fn(&VolumeUsage) -> i64;
 
 /// The metrics, under upstream's names.
-const METRICS: [(&str, &str, Value); 6] = [
+const METRICS: [(&str, &str, MetricReader); 6] = [
     ("capacity_bytes", "Capacity in bytes of the volume", |u| {
         u.capacity_bytes
     }),
@@ -210,11 +210,11 @@ const METRICS: [(&str, &str, Value); 6] = [
 ];
 
 #[derive(Clone)]
-struct UsageMetrics(Vec<(Family<ClaimLabels, Gauge>, Value)>);
+struct UsageMetrics(Vec<(Family<ClaimLabels, Gauge>, MetricReader)>);
 
 impl UsageMetrics {
     fn new(metrics: &Metrics) -> UsageMetrics {
-        let register = |(name, help, value): (&str, &str, Value)| {
+        let register = |(name, help, value): (&str, &str, MetricReader)| {
             let name = format!("kubelet_volume_stats_{name}");
             (metrics.register(&name, help, Family::default()), value)
         };

@@ -49,8 +49,8 @@ async fn only_administrators_have_access() {
         .into();
     let issue = |ca: &Ca, profile| ca.issue(&profile).expect("issued");
     let (machine, tasks) = (Arc::new(FakeMachine::default()), Tasks::default());
-    let shown = issue(&ca, Profile::machine(Lifetime::Year));
-    let served = serve(&shown, ca.cert_pem(), machine.clone(), &tasks).await;
+    let server_keys = issue(&ca, Profile::machine(Lifetime::Year));
+    let served = serve(&server_keys, ca.cert_pem(), machine.clone(), &tasks).await;
     let address = format!("[::1]:{}", served.expect("served").port());
     let connect = async |by: &Ca, group: &str| {
         let identity = issue(by, Profile::client("me", group));
@@ -129,11 +129,11 @@ async fn the_connection_of_a_vanished_client_is_closed() {
     let ca = Ca::create("a").expect("made");
     let issue = |profile| ca.issue(&profile).expect("issued");
     let tasks = Tasks::default();
-    let (machine, shown) = (
+    let (machine, server_keys) = (
         Arc::new(FakeMachine::default()),
         issue(Profile::machine(Lifetime::Year)),
     );
-    let served = serve(&shown, ca.cert_pem(), machine, &tasks).await;
+    let served = serve(&server_keys, ca.cert_pem(), machine, &tasks).await;
     let port = served.expect("served").port();
     // A proxy that can stop forwarding without closing its connections, as a vanished host does.
     let proxy = TcpListener::bind("127.0.0.1:0").await.expect("a port");

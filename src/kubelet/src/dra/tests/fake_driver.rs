@@ -29,7 +29,7 @@ use servers::v1beta1::dra_plugin_server as server_v1beta1;
 pub(super) const NAME: &str = "fake.example.com";
 
 #[derive(Default)]
-pub(super) struct State {
+pub(super) struct FakeDriverState {
     /// The received calls, as in `prepare CLAIM`.
     pub(super) calls: Vec<String>,
     /// The error of each claim in responses, or empty.
@@ -43,7 +43,7 @@ pub(super) struct State {
 pub(super) struct FakeDriver {
     service: &'static str,
     pub(super) socket: PathBuf,
-    pub(super) state: Arc<Mutex<State>>,
+    pub(super) state: Arc<Mutex<FakeDriverState>>,
 }
 
 impl FakeDriver {

@@ -23,6 +23,6 @@ fn a_retry_does_not_wait_for_a_clock_that_was_set_back() {
         count: 1,
     });
     assert_eq!(c.commands(), []);
-    c.state.follow_clock(at(100));
+    c.state.handle_clock_rollback(at(100));
     assert_eq!(c.commands(), [Command::CreateSandbox { attempt: 0 }]);
 }

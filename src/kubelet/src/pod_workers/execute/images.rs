@@ -23,7 +23,7 @@ pub(super) struct ContainerImages {
     /// The container's own image.
     pub(super) own: cri::Image,
     /// The images of the container's image volumes, by volume name.
-    pub(super) of_volumes: Vec<(String, cri::Image)>,
+    pub(super) volume_images: Vec<(String, cri::Image)>,
 }
 
 impl PodWorkers {
@@ -36,7 +36,7 @@ impl PodWorkers {
         let about = events::container(pod, &c.name);
         let policy = PullPolicy::of(c.image_pull_policy.as_deref(), &c.image);
         let own = self.ensure_image(pod, &about, &c.image, policy).await?;
-        let mut of_volumes = Vec::new();
+        let mut volume_images = Vec::new();
         for v in &pod.spec.volumes {
             let VolumeSource::Image(source) = &v.source else {
                 continue;
@@ -47,9 +47,9 @@ impl PodWorkers {
             let policy = PullPolicy::of(source.pull_policy.as_deref(), &source.reference);
             let (about, image) = (events::pod(pod), &source.reference);
             let image = self.ensure_image(pod, &about, image, policy).await?;
-            of_volumes.push((v.name.clone(), image));
+            volume_images.push((v.name.clone(), image));
         }
-        Ok(ContainerImages { own, of_volumes })
+        Ok(ContainerImages { own, volume_images })
     }
 
     /// Mounts the images of a container's volumes, unless another container has mounted them.
@@ -102,7 +102,7 @@ impl PodWorkers {
             })?;
         }
         if found.is_none() && policy != PullPolicy::Always {
-            i.pulled_images.forget_pull(named);
+            i.pulled_images.clear_interrupted_pull(named);
         }
         let is_allowed = |credentials: &[PullCredentials]| {
             let id = found.as_ref().map(|f| &f.id);
@@ -163,7 +163,7 @@ impl PodWorkers {
         for used in credentials {
             let auth = match &used {
                 PullCredentials::None => None,
-                PullCredentials::OfNode(auth) | PullCredentials::OfPod(auth) => Some(auth.clone()),
+                PullCredentials::Node(auth) | PullCredentials::Pod(auth) => Some(auth.clone()),
             };
             if let Err(e) = i.runtime.pull_image(image.reference, auth).await {
                 errors.push(e);
@@ -184,7 +184,7 @@ impl PodWorkers {
             return Ok(found);
         }
         if matches!(i.runtime.image(image.reference).await, Ok(None)) {
-            i.pulled_images.forget_pull(image);
+            i.pulled_images.clear_interrupted_pull(image);
         }
         Err(PullError::new(&errors))
     }
@@ -244,13 +244,14 @@ impl PodWorkers {
             let reason = "FailedToRetrieveImagePullSecret";
             i.recorder.warning(events::pod(pod), reason, message);
         }
-        let of_pod = references.secrets.iter().filter_map(|s| objects.secret(s));
-        let of_pod = registry_credentials::for_image(image, of_pod);
-        let of_node = registry_credentials::of_node(i.config.registry_credentials.as_deref());
-        let of_node = registry_credentials::for_image(image, of_node.iter());
-        let of_pod = of_pod.into_iter().map(PullCredentials::OfPod);
-        let of_node = of_node.into_iter().map(PullCredentials::OfNode);
-        of_pod.chain(of_node).collect()
+        let pod_credentials = references.secrets.iter().filter_map(|s| objects.secret(s));
+        let pod_credentials = registry_credentials::for_image(image, pod_credentials);
+        let node_credentials =
+            registry_credentials::node_credentials(i.config.registry_credentials.as_deref());
+        let node_credentials = registry_credentials::for_image(image, node_credentials.iter());
+        let pod_credentials = pod_credentials.into_iter().map(PullCredentials::Pod);
+        let node_credentials = node_credentials.into_iter().map(PullCredentials::Node);
+        pod_credentials.chain(node_credentials).collect()
     }
 }
 

@@ -112,9 +112,9 @@ impl PodWorkers {
         };
         let applied_limit = |c: &Container| {
             let own = applied.containers.get(&c.name);
-            let of_pod = applied.pod.as_ref().and_then(|r| r.limit("memory"));
+            let pod_level = applied.pod.as_ref().and_then(|r| r.limit("memory"));
             own.and_then(|r| r.limit("memory"))
-                .or(of_pod)
+                .or(pod_level)
                 .map(Quantity::units)
         };
         let memory = |l: &CgroupLimits| l.memory_max_bytes.and_then(|n| i64::try_from(n).ok());

@@ -60,7 +60,7 @@ impl PodWorkers {
         }
         self.create_cgroup(state, pod)?;
         i.allocations.save(&m.uid, &pod_dir);
-        let references = ConfigReferences::of_volumes(pod);
+        let references = ConfigReferences::from_volumes(pod);
         let objects = i
             .config_cache
             .get(&m.namespace, &references, CONFIG_AGE_MAX)
@@ -136,7 +136,7 @@ impl PodWorkers {
         terminating: &CancellationToken,
     ) -> Result<(), String> {
         let i = &self.0;
-        let references = ConfigReferences::of_volumes(pod);
+        let references = ConfigReferences::from_volumes(pod);
         let objects = i
             .config_cache
             .get(&pod.metadata.namespace, &references, config_cache::AGE_MAX)

@@ -168,7 +168,7 @@ impl PodWorkers {
             )
         };
         self.admit_to_network(state, pod).await?;
-        self.mount_images(pod, &images.of_volumes).await?;
+        self.mount_images(pod, &images.volume_images).await?;
         let mut inputs = self.inputs(state, pod, c, attempt, images.own).await?;
         let assigned = self
             .start_options(state, pod, c)
@@ -258,7 +258,7 @@ impl PodWorkers {
         image: cri::Image,
     ) -> Result<ContainerInputs, StartError> {
         let i = &self.0;
-        let references = ConfigReferences::of_env(pod);
+        let references = ConfigReferences::from_env(pod);
         let objects = i
             .config_cache
             .get(&pod.metadata.namespace, &references, CONFIG_AGE_MAX)
@@ -287,7 +287,7 @@ impl PodWorkers {
             )
         };
         let services = self.service_env(pod);
-        let env = env::of_container(pod, c, &objects, &downward, &services, &volume_paths)
+        let env = env::container_variables(pod, c, &objects, &downward, &services, &volume_paths)
             .map_err(|e| config_error(e.to_string()))?;
         let mut mounts = i
             .volumes
@@ -364,6 +364,6 @@ impl PodWorkers {
             .get("default", "kubernetes")
             .filter(|_| ns != "default" || linked.is_empty());
         let all: Vec<&Service> = linked.iter().map(|s| &**s).chain(api.as_deref()).collect();
-        env::of_services(all.into_iter())
+        env::service_variables(all.into_iter())
     }
 }

@@ -14,7 +14,7 @@ use super::*;
 #[derive(Default)]
 struct FakeReviews {
     /// The kinds of the reviews so far.
-    seen: Mutex<Vec<&'static str>>,
+    review_kinds: Mutex<Vec<&'static str>>,
     is_down: Mutex<bool>,
 }
 
@@ -31,7 +31,7 @@ impl Api for FakeReviews {
         if *self.is_down.lock() {
             return Err(unavailable());
         }
-        self.seen.lock().push(request.resource.kind);
+        self.review_kinds.lock().push(request.resource.kind);
         let mut review: Value = serde_json::from_slice(&request.body).expect("JSON");
         let spec = &review["spec"];
         review["status"] = if request.resource.kind == "TokenReview" {
@@ -90,7 +90,7 @@ impl Fixture {
 
     /// The number of reviews since the last call.
     fn reviews(&self) -> usize {
-        std::mem::take(&mut *self.api.seen.lock()).len()
+        std::mem::take(&mut *self.api.review_kinds.lock()).len()
     }
 }
 

@@ -1,4 +1,4 @@
-//! [`Driver`]: the gRPC client of a CSI driver's node service.
+//! [`CsiDriverClient`]: the gRPC client of a CSI driver's node service.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -69,7 +69,7 @@ impl Capabilities {
 
 /// A registered driver. Each call has a connection of its own, so that a restarted driver is reached at once.
 #[derive(Clone, Debug)]
-pub(super) struct Driver {
+pub(super) struct CsiDriverClient {
     pub(super) socket: PathBuf,
 }
 
@@ -89,7 +89,7 @@ macro_rules! calls {
     };
 }
 
-impl Driver {
+impl CsiDriverClient {
     calls! {
         /// Mounts a volume for all pods of the node.
         node_stage_volume(NodeStageVolumeRequest) -> NodeStageVolumeResponse within CALL_TIMEOUT;

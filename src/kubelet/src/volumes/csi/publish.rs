@@ -10,7 +10,7 @@ use base64::engine::general_purpose::STANDARD;
 use kontiki_api::catalogue::known;
 use serde::Deserialize;
 
-use super::client::{Capabilities, Driver};
+use super::client::{Capabilities, CsiDriverClient};
 use super::driver_object::DriverOptions;
 use super::layout::{PublishedPaths, VolumeData};
 use super::stage::remove_target;
@@ -91,7 +91,7 @@ impl CsiPlugin {
         &self,
         c: &VolumeContext<'_>,
         v: &CsiVolume,
-        driver: &Driver,
+        driver: &CsiDriverClient,
         options: &DriverOptions,
         paths: &PublishedPaths,
     ) -> Result<(), VolumeError> {
@@ -141,7 +141,7 @@ impl CsiPlugin {
             return Err(e.into());
         }
         if !capabilities.has(Type::VolumeMountGroup) && options.sets_group(v) {
-            ownership::give_to_group(c.pod, &paths.target).await?;
+            ownership::apply_fs_group(c.pod, &paths.target).await?;
         }
         Ok(())
     }

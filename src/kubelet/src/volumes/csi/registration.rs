@@ -9,29 +9,29 @@ use kontiki_base::chain;
 use kontiki_reconcile::{Action, CallError, Reconciler};
 use parking_lot::Mutex;
 
-use super::client::{Driver, DriverError};
+use super::client::{CsiDriverClient, DriverError};
 use super::{CsiPlugin, v1};
-use crate::plugin_watcher::{Plugin, PluginHandler, RegistrationError};
+use crate::plugin_watcher::{PluginHandler, PluginInfo, RegistrationError};
 
 /// The retry delay for creating the CSINode while the Node does not exist.
 const NODE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A driver and the socket that registered it.
 struct RegisteredDriver {
-    driver: Driver,
+    driver: CsiDriverClient,
     registration_socket: PathBuf,
 }
 
 /// The registered drivers, by name.
 #[derive(Default)]
-pub(super) struct Drivers(Mutex<HashMap<String, RegisteredDriver>>);
+pub(super) struct RegisteredDrivers(Mutex<HashMap<String, RegisteredDriver>>);
 
-impl Drivers {
+impl RegisteredDrivers {
     /// The driver of this name.
     ///
     /// # Errors
     /// It is not registered.
-    pub(super) fn get(&self, name: &str) -> Result<Driver, DriverError> {
+    pub(super) fn get(&self, name: &str) -> Result<CsiDriverClient, DriverError> {
         let all = self.0.lock();
         let found = all.get(name).map(|r| r.driver.clone());
         found.ok_or_else(|| DriverError::NotRegistered(name.to_owned()))
@@ -74,7 +74,7 @@ impl PluginHandler for CsiPlugin {
         "CSIPlugin"
     }
 
-    async fn register(&self, plugin: Plugin) -> Result<(), RegistrationError> {
+    async fn register(&self, plugin: PluginInfo) -> Result<(), RegistrationError> {
         let (name, versions) = (&plugin.name, &plugin.supported_versions);
         // Directories are named after drivers.
         if name.is_empty() || name.contains('/') || name.starts_with('.') {
@@ -88,7 +88,7 @@ impl PluginHandler for CsiPlugin {
                 plugin.endpoint.display()
             )));
         }
-        let driver = Driver {
+        let driver = CsiDriverClient {
             socket: plugin.endpoint,
         };
         let node = driver.node_get_info(v1::NodeGetInfoRequest {}).await;

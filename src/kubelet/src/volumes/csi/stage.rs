@@ -19,7 +19,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use super::client::{Capabilities, Driver};
+use super::client::{Capabilities, CsiDriverClient};
 use super::driver_object::DriverOptions;
 use super::layout::{StagedPaths, VolumeData};
 use super::v1::node_service_capability::rpc::Type;
@@ -65,7 +65,7 @@ impl CsiPlugin {
     pub(super) async fn stage(
         &self,
         v: &CsiVolume,
-        driver: &Driver,
+        driver: &CsiDriverClient,
         options: &DriverOptions,
         capabilities: &Capabilities,
         group: Option<i64>,

@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn access_modes_depend_on_what_the_driver_knows() {
+    fn access_modes_depend_on_the_capabilities_of_the_driver() {
         let mode = |name: &str, has_multi_writer| {
             let volume = CsiVolume {
                 access_modes: vec![name.to_owned()],

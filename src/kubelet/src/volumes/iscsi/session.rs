@@ -25,7 +25,7 @@ const CHAP_KEYS: [&str; 4] = ["username", "password", "username_in", "password_i
 
 /// A disk of an iSCSI target.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Disk {
+pub(super) struct IscsiDisk {
     /// Address and port.
     pub(super) portal: String,
     pub(super) iqn: String,
@@ -33,12 +33,12 @@ pub(super) struct Disk {
     pub(super) interface: String,
 }
 
-impl Disk {
+impl IscsiDisk {
     /// Returns the disk of a volume.
     ///
     /// # Errors
     /// The portal or the target's names are not valid in a path.
-    pub(super) fn new(s: &IscsiSource) -> Result<Disk, VolumeError> {
+    pub(super) fn new(s: &IscsiSource) -> Result<IscsiDisk, VolumeError> {
         let names = [&s.target_portal, &s.iqn, &s.iscsi_interface];
         if let Some(name) = names.into_iter().find(|n| n.contains('/')) {
             let message = format!("iscsi: {name:?} is not a valid name");
@@ -49,7 +49,7 @@ impl Disk {
             Some((_, rest)) => rest.starts_with(':'),
             None => portal.contains(':'),
         };
-        Ok(Disk {
+        Ok(IscsiDisk {
             portal: if has_port {
                 portal.clone()
             } else {
@@ -71,7 +71,7 @@ impl Disk {
         Path::new(&interface).join(format!("{}-{}-lun-{}", self.portal, self.iqn, self.lun))
     }
 
-    pub(super) fn is_same_target(&self, other: &Disk) -> bool {
+    pub(super) fn is_same_target(&self, other: &IscsiDisk) -> bool {
         (&self.portal, &self.iqn, &self.interface) == (&other.portal, &other.iqn, &other.interface)
     }
 

@@ -180,7 +180,7 @@ async fn a_driver_that_hangs_delays_neither_other_volumes_nor_the_end_of_its_pod
 }
 
 #[tokio::test]
-async fn what_a_driver_has_done_is_reversed_by_the_next_kubelet() {
+async fn volumes_are_unpublished_and_unstaged_after_a_kubelet_restart() {
     let mut f = Fixture::start().await;
     let pod = f.claim("u1");
     let refused = Status::invalid_argument("no such volume");
