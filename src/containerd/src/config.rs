@@ -127,38 +127,40 @@ fn quoted(path: &Path) -> String {
 }
 
 /// The text of containerd's configuration file.
-pub fn containerd_toml(c: &ContainerdConfig, host: HostRestrictions) -> String {
+pub fn containerd_toml(config: &ContainerdConfig, host: HostRestrictions) -> String {
     let snapshotter = if host.root_is_overlay {
         "native"
     } else {
         "overlayfs"
     };
-    let mut t = String::from("# Generated at each start; changes are overwritten.\nversion = 2\n");
-    let mut line = |text: String| writeln!(t, "{text}").expect("writing to a String does not fail");
+    let mut toml =
+        String::from("# Generated at each start; changes are overwritten.\nversion = 2\n");
+    let mut line =
+        |text: String| writeln!(toml, "{text}").expect("writing to a String does not fail");
     // Naming the binary makes the file change with it, which restarts containerd.
-    line(format!("# For {}.", quoted(&c.binary)));
-    line(format!("root = {}", quoted(&c.root)));
-    line(format!("state = {}", quoted(&c.state)));
+    line(format!("# For {}.", quoted(&config.binary)));
+    line(format!("root = {}", quoted(&config.root)));
+    line(format!("state = {}", quoted(&config.state)));
     // Each unused snapshotter costs a probe at start.
     line("disabled_plugins = [\"io.containerd.snapshotter.v1.aufs\", \"io.containerd.snapshotter.v1.btrfs\", \
           \"io.containerd.snapshotter.v1.devmapper\", \"io.containerd.snapshotter.v1.zfs\", \
           \"io.containerd.internal.v1.tracing\", \"io.containerd.tracing.processor.v1.otlp\"]"
         .into());
-    line(format!("\n[grpc]\naddress = {}", quoted(&c.socket)));
+    line(format!("\n[grpc]\naddress = {}", quoted(&config.socket)));
     line(format!(
         "\n[ttrpc]\naddress = {}",
-        quoted(&c.socket.with_extension("sock.ttrpc"))
+        quoted(&config.socket.with_extension("sock.ttrpc"))
     ));
-    if !c.cgroup_parent.is_empty() {
+    if !config.cgroup_parent.is_empty() {
         line(format!(
             "\n[cgroup]\npath = {}",
-            quoted(&Path::new(&c.cgroup_parent).join("containerd"))
+            quoted(&Path::new(&config.cgroup_parent).join("containerd"))
         ));
     }
     line("\n[plugins.\"io.containerd.grpc.v1.cri\"]".into());
     line(format!(
         "sandbox_image = {}",
-        quoted(Path::new(&c.sandbox_image))
+        quoted(Path::new(&config.sandbox_image))
     ));
     line(format!("disable_apparmor = {}", host.apparmor_unavailable));
     line(format!(
@@ -174,7 +176,7 @@ pub fn containerd_toml(c: &ContainerdConfig, host: HostRestrictions) -> String {
     line("stream_server_address = \"127.0.0.1\"\nstream_server_port = \"0\"".into());
     line(format!(
         "\n[plugins.\"io.containerd.grpc.v1.cri\".registry]\nconfig_path = {}",
-        quoted(&c.registries)
+        quoted(&config.registries)
     ));
     line("\n[plugins.\"io.containerd.grpc.v1.cri\".containerd]".into());
     line(format!("snapshotter = {}", quoted(Path::new(snapshotter))));
@@ -184,10 +186,10 @@ pub fn containerd_toml(c: &ContainerdConfig, host: HostRestrictions) -> String {
     line("\n[plugins.\"io.containerd.grpc.v1.cri\".cni]".into());
     line(format!(
         "bin_dir = {}\nconf_dir = {}",
-        quoted(&c.cni_bin_dir),
-        quoted(&c.cni_conf_dir)
+        quoted(&config.cni_bin_dir),
+        quoted(&config.cni_conf_dir)
     ));
-    t
+    toml
 }
 
 #[cfg(test)]
@@ -196,8 +198,8 @@ mod tests {
 
     #[test]
     fn host_restrictions_are_reflected_in_the_configuration() {
-        let c = ContainerdConfig::new(Path::new("/d"), Path::new("/r"));
-        let unrestricted = containerd_toml(&c, HostRestrictions::default());
+        let config = ContainerdConfig::new(Path::new("/d"), Path::new("/r"));
+        let unrestricted = containerd_toml(&config, HostRestrictions::default());
         assert!(
             unrestricted.contains("snapshotter = \"overlayfs\"")
                 && unrestricted.contains("disable_apparmor = false")
@@ -215,7 +217,7 @@ mod tests {
         let restricted = containerd_toml(
             &ContainerdConfig {
                 cgroup_parent: "/k".into(),
-                ..c
+                ..config
             },
             restrictions,
         );
@@ -232,12 +234,12 @@ mod tests {
     #[test]
     fn programs_beside_containerd_have_precedence() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut c = ContainerdConfig::new(Path::new("/d"), Path::new("/r"));
-        c.binary = dir.path().join("containerd");
+        let mut config = ContainerdConfig::new(Path::new("/d"), Path::new("/r"));
+        config.binary = dir.path().join("containerd");
         std::fs::write(dir.path().join("sh"), "").expect("written");
-        let found = find_program("sh", &c.search_path());
+        let found = find_program("sh", &config.search_path());
         assert_eq!(found, Some(dir.path().join("sh")));
-        assert_eq!(find_program("no-such-program", &c.search_path()), None);
+        assert_eq!(find_program("no-such-program", &config.search_path()), None);
     }
 
     #[test]

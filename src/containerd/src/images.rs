@@ -19,11 +19,12 @@ const CRI_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 const CRI_SYNC_POLL_INTERVAL: Duration = Duration::from_millis(30);
 
 fn ctr(config: &ContainerdConfig) -> Command {
-    let mut c = Command::new(config.binary.with_file_name("ctr"));
-    c.arg("--address")
+    let mut command = Command::new(config.binary.with_file_name("ctr"));
+    command
+        .arg("--address")
         .arg(&config.socket)
         .args(["--namespace", NAMESPACE]);
-    c
+    command
 }
 
 async fn output(
@@ -69,9 +70,9 @@ pub async fn ensure_pause_image(config: &ContainerdConfig) -> Result<(), Error> 
     {
         return Ok(());
     }
-    let mut c = ctr(config);
-    c.args(["images", "import", "-"]);
-    output(c, "images import", Some(&crate::pause::archive())).await?;
+    let mut command = ctr(config);
+    command.args(["images", "import", "-"]);
+    output(command, "images import", Some(&crate::pause::archive())).await?;
     let deadline = tokio::time::Instant::now() + CRI_SYNC_TIMEOUT;
     while !is_managed_by_cri(config, &config.sandbox_image).await? {
         if tokio::time::Instant::now() > deadline {
@@ -87,9 +88,9 @@ pub async fn ensure_pause_image(config: &ContainerdConfig) -> Result<(), Error> 
 }
 
 async fn is_managed_by_cri(config: &ContainerdConfig, image: &str) -> Result<bool, Error> {
-    let mut c = ctr(config);
-    c.args(["images", "ls", &format!("name=={image}")]);
-    Ok(output(c, "images ls", None)
+    let mut command = ctr(config);
+    command.args(["images", "ls", &format!("name=={image}")]);
+    Ok(output(command, "images ls", None)
         .await?
         .contains(CRI_MANAGED_LABEL))
 }
@@ -120,9 +121,9 @@ pub struct Image {
 /// Containerd does not run.
 pub async fn list(config: &ContainerdConfig) -> Result<Vec<Image>, Error> {
     check_reachable(config).await?;
-    let mut c = ctr(config);
-    c.args(["images", "ls"]);
-    Ok(parse_image_list(&output(c, "images ls", None).await?))
+    let mut command = ctr(config);
+    command.args(["images", "ls"]);
+    Ok(parse_image_list(&output(command, "images ls", None).await?))
 }
 
 /// Parses the table of `ctr images ls`: reference, media type, digest, size with its unit, and more.
@@ -148,9 +149,9 @@ fn parse_image_list(table: &str) -> Vec<Image> {
 /// The file is not an image archive, or containerd does not run.
 pub async fn import_file(config: &ContainerdConfig, path: &Path) -> Result<(), Error> {
     check_reachable(config).await?;
-    let mut c = ctr(config);
-    c.args(["images", "import"]).arg(path);
-    output(c, &format!("images import {}", path.display()), None).await?;
+    let mut command = ctr(config);
+    command.args(["images", "import"]).arg(path);
+    output(command, &format!("images import {}", path.display()), None).await?;
     tracing::info!(archive = %path.display(), "images imported");
     Ok(())
 }

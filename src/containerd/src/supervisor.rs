@@ -291,9 +291,9 @@ mod tests {
     #[tokio::test]
     async fn an_error_about_a_missing_binary_names_its_package() {
         let dir = tempfile::tempdir().expect("a directory");
-        let mut c = ContainerdConfig::new(dir.path(), dir.path());
-        c.binary = dir.path().join("containerd");
-        let e = Containerd::start(c, &Tasks::default())
+        let mut config = ContainerdConfig::new(dir.path(), dir.path());
+        config.binary = dir.path().join("containerd");
+        let e = Containerd::start(config, &Tasks::default())
             .await
             .expect_err("nothing there");
         assert!(
@@ -305,8 +305,8 @@ mod tests {
     #[test]
     fn a_foreign_process_is_not_adopted() {
         let dir = tempfile::tempdir().expect("a directory");
-        let c = ContainerdConfig::new(dir.path(), dir.path());
-        fs::write(c.pid_file(), std::process::id().to_string()).expect("written");
-        assert_eq!(adopt(&c), None);
+        let config = ContainerdConfig::new(dir.path(), dir.path());
+        fs::write(config.pid_file(), std::process::id().to_string()).expect("written");
+        assert_eq!(adopt(&config), None);
     }
 }

@@ -220,36 +220,36 @@ fn write(file: &Path, value: &str) -> Result<(), CgroupError> {
     fs::write(file, value).map_err(failed("write", file))
 }
 
-fn files_v1(l: &CgroupLimits) -> Vec<(&'static str, &'static str, String)> {
+fn files_v1(limits: &CgroupLimits) -> Vec<(&'static str, &'static str, String)> {
     let mut out = Vec::new();
-    if let Some(shares) = l.cpu_shares {
+    if let Some(shares) = limits.cpu_shares {
         out.push(("cpu", "cpu.shares", shares.to_string()));
     }
-    if let Some(quota) = l.cpu_quota_us {
-        out.push(("cpu", "cpu.cfs_period_us", l.cpu_period_us.to_string()));
+    if let Some(quota) = limits.cpu_quota_us {
+        out.push(("cpu", "cpu.cfs_period_us", limits.cpu_period_us.to_string()));
         out.push(("cpu", "cpu.cfs_quota_us", quota.to_string()));
     }
-    if let Some(bytes) = l.memory_max_bytes {
+    if let Some(bytes) = limits.memory_max_bytes {
         out.push(("memory", "memory.limit_in_bytes", bytes.to_string()));
     }
-    if let Some(pids) = l.pids_max {
+    if let Some(pids) = limits.pids_max {
         out.push(("pids", "pids.max", pids.to_string()));
     }
     out
 }
 
-fn files_v2(l: &CgroupLimits) -> Vec<(&'static str, String)> {
+fn files_v2(limits: &CgroupLimits) -> Vec<(&'static str, String)> {
     let mut out = Vec::new();
-    if let Some(shares) = l.cpu_shares {
+    if let Some(shares) = limits.cpu_shares {
         out.push(("cpu.weight", weight_of_shares(shares).to_string()));
     }
-    if let Some(quota) = l.cpu_quota_us {
-        out.push(("cpu.max", format!("{quota} {}", l.cpu_period_us)));
+    if let Some(quota) = limits.cpu_quota_us {
+        out.push(("cpu.max", format!("{quota} {}", limits.cpu_period_us)));
     }
-    if let Some(bytes) = l.memory_max_bytes {
+    if let Some(bytes) = limits.memory_max_bytes {
         out.push(("memory.max", bytes.to_string()));
     }
-    if let Some(pids) = l.pids_max {
+    if let Some(pids) = limits.pids_max {
         out.push(("pids.max", pids.to_string()));
     }
     out

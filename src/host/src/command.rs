@@ -114,11 +114,11 @@ mod tests {
 
     #[tokio::test]
     async fn an_error_about_a_missing_program_names_its_package() {
-        let p = Program {
+        let program = Program {
             name: "kontiki-no-such-program",
             package: "no-such-package",
         };
-        let e = p.run(&[], b"").await.expect_err("it does not exist");
+        let e = program.run(&[], b"").await.expect_err("it does not exist");
         assert!(
             e.to_string().contains("apt-get install no-such-package"),
             "{e}"

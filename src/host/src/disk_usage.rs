@@ -102,12 +102,13 @@ struct Walk {
 }
 
 impl Walk {
-    fn count(&mut self, s: &Stat) {
-        let is_linked = FileType::from_raw_mode(s.st_mode) != FileType::Directory && s.st_nlink > 1;
-        if is_linked && self.linked.len() < LINKED_FILES_MAX && !self.linked.insert(s.st_ino) {
+    fn count(&mut self, stat: &Stat) {
+        let is_linked =
+            FileType::from_raw_mode(stat.st_mode) != FileType::Directory && stat.st_nlink > 1;
+        if is_linked && self.linked.len() < LINKED_FILES_MAX && !self.linked.insert(stat.st_ino) {
             return;
         }
-        let blocks = u64::try_from(s.st_blocks).unwrap_or(0);
+        let blocks = u64::try_from(stat.st_blocks).unwrap_or(0);
         self.usage = self.usage
             + DiskUsage {
                 bytes: blocks.saturating_mul(BLOCK_BYTES),

@@ -112,16 +112,17 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("kontiki-sysctl-{}", std::process::id()));
         std::fs::create_dir_all(dir.join("net")).expect("a directory");
         std::fs::write(dir.join("net/x"), "1\n").expect("a file");
-        let s = ProcSys { root: dir.clone() };
-        s.set("net/x", "1").expect("nothing to do");
+        let sysctls = ProcSys { root: dir.clone() };
+        sysctls.set("net/x", "1").expect("nothing to do");
         assert_eq!(
             std::fs::read_to_string(dir.join("net/x")).expect("there"),
             "1\n"
         );
-        s.set("net/x", "0").expect("writable");
-        assert_eq!(s.get("net/x").expect("there"), "0");
+        sysctls.set("net/x", "0").expect("writable");
+        assert_eq!(sysctls.get("net/x").expect("there"), "0");
         assert!(
-            s.set("net/none", "0")
+            sysctls
+                .set("net/none", "0")
                 .expect_err("no such setting")
                 .is_missing()
         );

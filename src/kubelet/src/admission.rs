@@ -199,16 +199,16 @@ pub fn resize_rejection(
     config: &Config,
     machine: &MachineInfo,
 ) -> Option<StatusReason> {
-    let s = shortages(pod, others, config, machine).next()?;
-    if s.requested <= s.capacity {
+    let lacking = shortages(pod, others, config, machine).next()?;
+    if lacking.requested <= lacking.capacity {
         return Some(StatusReason {
             reason: "Deferred".into(),
-            message: s.to_string(),
+            message: lacking.to_string(),
         });
     }
     let message = format!(
         "Node didn't have enough capacity: {}, requested: {}, capacity: {}",
-        s.resource, s.requested, s.capacity
+        lacking.resource, lacking.requested, lacking.capacity
     );
     Some(StatusReason {
         reason: "Infeasible".into(),

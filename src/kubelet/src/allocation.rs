@@ -83,8 +83,12 @@ pub enum ContainerResize {
 }
 
 /// Returns how to resize a container from the resources in `applied` to the resources in its spec.
-pub fn container_resize(pod: &Pod, c: &Container, applied: &PodResources) -> ContainerResize {
-    let Some(old) = applied.containers.get(&c.name) else {
+pub fn container_resize(
+    pod: &Pod,
+    container: &Container,
+    applied: &PodResources,
+) -> ContainerResize {
+    let Some(old) = applied.containers.get(&container.name) else {
         return ContainerResize::None;
     };
     let limit =
@@ -93,12 +97,15 @@ pub fn container_resize(pod: &Pod, c: &Container, applied: &PodResources) -> Con
         };
     let mut out = ContainerResize::None;
     for r in RESIZABLE {
-        let limits_differ = limit(&c.resources, pod.spec.resources.as_ref(), r)
+        let limits_differ = limit(&container.resources, pod.spec.resources.as_ref(), r)
             != limit(old, applied.pod.as_ref(), r);
-        if !limits_differ && !c.resources.differs(old, r) {
+        if !limits_differ && !container.resources.differs(old, r) {
             continue;
         }
-        let policy = c.resize_policy.iter().find(|p| p.resource_name == r);
+        let policy = container
+            .resize_policy
+            .iter()
+            .find(|p| p.resource_name == r);
         if policy.is_some_and(|p| p.restart_policy == "RestartContainer") {
             return ContainerResize::Restart;
         }
@@ -305,10 +312,10 @@ impl Allocations {
     }
 
     /// Records that the runtime has applied the resources of a container.
-    pub(crate) fn set_applied(&self, uid: &str, c: &Container) {
+    pub(crate) fn set_applied(&self, uid: &str, container: &Container) {
         if let Some(a) = self.0.lock().by_uid.get_mut(uid) {
             let containers = &mut a.applied.containers;
-            containers.insert(c.name.clone(), c.resources.clone());
+            containers.insert(container.name.clone(), container.resources.clone());
         }
     }
 

@@ -65,41 +65,47 @@ pub struct ConfigReferences {
 impl ConfigReferences {
     /// Collects the references in the environment variables of the pod's containers.
     pub fn from_env(pod: &Pod) -> ConfigReferences {
-        let mut r = ConfigReferences::default();
+        let mut references = ConfigReferences::default();
         for c in pod.container_lists().into_iter().flat_map(|(_, l)| l) {
             for f in &c.env_from {
-                r.config_maps
+                references
+                    .config_maps
                     .extend(f.config_map_ref.iter().map(|x| x.name.clone()));
-                r.secrets
+                references
+                    .secrets
                     .extend(f.secret_ref.iter().map(|x| x.name.clone()));
             }
             for s in c.env.iter().filter_map(|e| e.value_from.as_ref()) {
-                r.config_maps
+                references
+                    .config_maps
                     .extend(s.config_map_key_ref.iter().map(|x| x.name.clone()));
-                r.secrets
+                references
+                    .secrets
                     .extend(s.secret_key_ref.iter().map(|x| x.name.clone()));
             }
         }
-        r
+        references
     }
 
     /// Collects the references in the pod's volumes.
     pub fn from_volumes(pod: &Pod) -> ConfigReferences {
-        let mut r = ConfigReferences::default();
+        let mut references = ConfigReferences::default();
         for v in &pod.spec.volumes {
             match &v.source {
-                VolumeSource::ConfigMap(s) => r.add_config_map(s),
-                VolumeSource::Secret(s) => r.add_secret(s),
+                VolumeSource::ConfigMap(s) => references.add_config_map(s),
+                VolumeSource::Secret(s) => references.add_secret(s),
                 VolumeSource::Projected(s) => {
                     for p in &s.sources {
-                        p.config_map.iter().for_each(|s| r.add_config_map(s));
-                        p.secret.iter().for_each(|s| r.add_secret(s));
+                        p.config_map
+                            .iter()
+                            .for_each(|s| references.add_config_map(s));
+                        p.secret.iter().for_each(|s| references.add_secret(s));
                     }
                 }
                 _ => {}
             }
         }
-        r
+        references
     }
 
     fn add_config_map(&mut self, source: &ConfigMapSource) {
@@ -173,22 +179,22 @@ impl ConfigCache {
         refs: &ConfigReferences,
         age_max: Duration,
     ) -> Result<ConfigObjects, CallError> {
-        let mut m = ConfigObjects::default();
+        let mut objects = ConfigObjects::default();
         for name in &refs.config_maps {
-            m.config_maps.insert(
+            objects.config_maps.insert(
                 name.clone(),
                 self.object(ObjectKind::ConfigMap, namespace, name, age_max)
                     .await?,
             );
         }
         for name in &refs.secrets {
-            m.secrets.insert(
+            objects.secrets.insert(
                 name.clone(),
                 self.object(ObjectKind::Secret, namespace, name, age_max)
                     .await?,
             );
         }
-        Ok(m)
+        Ok(objects)
     }
 
     async fn object(

@@ -35,8 +35,8 @@ pub struct ContainerInputs {
 }
 
 /// The hash of the fields whose change requires a new container: name and image.
-pub fn hash(c: &Container) -> String {
-    let digest = Sha256::digest(format!("{}\0{}", c.name, c.image));
+pub fn hash(container: &Container) -> String {
+    let digest = Sha256::digest(format!("{}\0{}", container.name, container.image));
     digest[..4].iter().map(|b| format!("{b:02x}")).collect()
 }
 
@@ -46,7 +46,7 @@ pub fn hash(c: &Container) -> String {
 /// The container would run as root against its security context.
 pub fn config(
     pod: &Pod,
-    c: &Container,
+    container: &Container,
     attempt: u32,
     inputs: ContainerInputs,
     config: &Config,
@@ -60,16 +60,17 @@ pub fn config(
     };
     let expanded = |args: &[String]| args.iter().map(|a| expand(a, value)).collect::<Vec<_>>();
     let mut labels = pod_labels(pod);
-    labels.insert(CONTAINER_NAME_LABEL.into(), c.name.clone());
+    labels.insert(CONTAINER_NAME_LABEL.into(), container.name.clone());
     let annotations = HashMap::from([
-        (HASH_ANNOTATION.to_owned(), hash(c)),
+        (HASH_ANNOTATION.to_owned(), hash(container)),
         (
             MESSAGE_PATH_ANNOTATION.to_owned(),
-            message_path(c).to_owned(),
+            message_path(container).to_owned(),
         ),
         (
             MESSAGE_POLICY_ANNOTATION.to_owned(),
-            c.termination_message_policy
+            container
+                .termination_message_policy
                 .clone()
                 .unwrap_or_else(|| "File".into()),
         ),
@@ -81,7 +82,7 @@ pub fn config(
     ]);
     let mut security_context = security::container(
         pod,
-        c,
+        container,
         &inputs.image,
         &inputs.machine,
         &config.root_dir.join("seccomp"),
@@ -95,17 +96,17 @@ pub fn config(
     }
     Ok(cri::ContainerConfig {
         metadata: Some(cri::ContainerMetadata {
-            name: c.name.clone(),
+            name: container.name.clone(),
             attempt,
         }),
         image: Some(cri::ImageSpec {
             image: inputs.image.id.clone(),
-            user_specified_image: c.image.clone(),
+            user_specified_image: container.image.clone(),
             ..cri::ImageSpec::default()
         }),
-        command: expanded(&c.command),
-        args: expanded(&c.args),
-        working_dir: c.working_dir.clone().unwrap_or_default(),
+        command: expanded(&container.command),
+        args: expanded(&container.args),
+        working_dir: container.working_dir.clone().unwrap_or_default(),
         envs: inputs
             .env
             .iter()
@@ -119,14 +120,14 @@ pub fn config(
         cdi_devices: Vec::new(),
         labels,
         annotations,
-        log_path: logs::container_log_path(&c.name, attempt),
-        stdin: c.stdin,
-        stdin_once: c.stdin_once,
-        tty: c.tty,
+        log_path: logs::container_log_path(&container.name, attempt),
+        stdin: container.stdin,
+        stdin_once: container.stdin_once,
+        tty: container.tty,
         linux: Some(cri::LinuxContainerConfig {
             resources: Some(cri::LinuxContainerResources {
-                hugepage_limits: inputs.machine.huge_pages.container_limits(pod, c),
-                ..resources::container_resources(pod, c, inputs.machine.memory_bytes)
+                hugepage_limits: inputs.machine.huge_pages.container_limits(pod, container),
+                ..resources::container_resources(pod, container, inputs.machine.memory_bytes)
             }),
             security_context: Some(security_context),
         }),
@@ -134,8 +135,9 @@ pub fn config(
 }
 
 /// The path of the termination message in the container.
-pub fn message_path(c: &Container) -> &str {
-    c.termination_message_path
+pub fn message_path(container: &Container) -> &str {
+    container
+        .termination_message_path
         .as_deref()
         .filter(|p| !p.is_empty())
         .unwrap_or("/dev/termination-log")
@@ -164,12 +166,12 @@ mod tests {
             "spec": {"containers": [{"name": "c", "image": "i:1", "command": ["run"], "args": ["--x=$(X)", "$$(X)"]}]},
         }))
         .expect("a pod");
-        let c = &pod.spec.containers[0];
+        let container = &pod.spec.containers[0];
         let inputs = ContainerInputs {
             env: vec![("X".into(), "7".into())],
             ..ContainerInputs::default()
         };
-        let made = config(&pod, c, 2, inputs, &testing::config()).expect("allowed");
+        let made = config(&pod, container, 2, inputs, &testing::config()).expect("allowed");
         assert_eq!(made.args, ["--x=7", "$(X)"]);
         assert_eq!(
             (
@@ -178,10 +180,10 @@ mod tests {
             ),
             ("c/2.log", "2")
         );
-        let mut other = c.clone();
+        let mut other = container.clone();
         other.args.clear();
-        assert_eq!(hash(c), hash(&other));
+        assert_eq!(hash(container), hash(&other));
         other.image = "i:2".into();
-        assert_ne!(hash(c), hash(&other));
+        assert_ne!(hash(container), hash(&other));
     }
 }

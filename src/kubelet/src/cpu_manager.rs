@@ -28,11 +28,14 @@ pub(crate) struct CpuPool<'a> {
 }
 
 /// Returns the number of exclusive CPUs that a container gets.
-pub(crate) fn exclusive_cpus(pod: &Pod, c: &Container) -> i64 {
+pub(crate) fn exclusive_cpus(pod: &Pod, container: &Container) -> i64 {
     if pod.spec.resources.is_some() || Qos::of(pod) != Qos::Guaranteed {
         return 0;
     }
-    let millis = c.resources.request("cpu").map_or(0, Quantity::millis);
+    let millis = container
+        .resources
+        .request("cpu")
+        .map_or(0, Quantity::millis);
     if millis % MILLIS_PER_CPU == 0 {
         millis / MILLIS_PER_CPU
     } else {

@@ -10,8 +10,8 @@ const DELAY_MAX: Duration = Duration::from_secs(300);
 const RESET_AFTER: Duration = Duration::from_secs(600);
 
 /// Adds a duration to a time, saturating at the maximum timestamp.
-pub(crate) fn after(t: Timestamp, d: Duration) -> Timestamp {
-    t.checked_add(SignedDuration::try_from(d).unwrap_or(SignedDuration::MAX))
+pub(crate) fn after(time: Timestamp, duration: Duration) -> Timestamp {
+    time.checked_add(SignedDuration::try_from(duration).unwrap_or(SignedDuration::MAX))
         .unwrap_or(Timestamp::MAX)
 }
 

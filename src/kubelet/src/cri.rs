@@ -127,11 +127,11 @@ impl RuntimeError {
     }
 }
 
-fn failed(call: &'static str, s: &Status) -> RuntimeError {
+fn failed(call: &'static str, status: &Status) -> RuntimeError {
     RuntimeError::Failed {
         call,
-        message: s.message().to_owned(),
-        code: s.code(),
+        message: status.message().to_owned(),
+        code: status.code(),
     }
 }
 

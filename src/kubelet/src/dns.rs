@@ -46,7 +46,7 @@ fn parse_resolv_conf(resolv_conf: &str) -> cri::DnsConfig {
 }
 
 /// The resolver configuration of the pod's policy.
-fn by_policy(pod: &Pod, r: &NodeDns<'_>) -> cri::DnsConfig {
+fn by_policy(pod: &Pod, node_dns: &NodeDns<'_>) -> cri::DnsConfig {
     let policy = pod.spec.dns_policy.as_deref().unwrap_or("ClusterFirst");
     let cluster = match policy {
         "None" => return cri::DnsConfig::default(),
@@ -54,11 +54,11 @@ fn by_policy(pod: &Pod, r: &NodeDns<'_>) -> cri::DnsConfig {
         "ClusterFirstWithHostNet" => true,
         _ => false,
     };
-    let node = parse_resolv_conf(r.resolv_conf);
-    if !cluster || r.cluster_dns.is_empty() {
+    let node = parse_resolv_conf(node_dns.resolv_conf);
+    if !cluster || node_dns.cluster_dns.is_empty() {
         return node;
     }
-    let domain = r.cluster_domain;
+    let domain = node_dns.cluster_domain;
     let mut searches = vec![
         format!("{}.svc.{domain}", pod.metadata.namespace),
         format!("svc.{domain}"),
@@ -66,7 +66,7 @@ fn by_policy(pod: &Pod, r: &NodeDns<'_>) -> cri::DnsConfig {
     ];
     extend_unique(&mut searches, &node.searches);
     cri::DnsConfig {
-        servers: r.cluster_dns.iter().map(IpAddr::to_string).collect(),
+        servers: node_dns.cluster_dns.iter().map(IpAddr::to_string).collect(),
         searches,
         options: vec!["ndots:5".into()],
     }
@@ -96,31 +96,31 @@ fn add_pod_config(out: &mut cri::DnsConfig, own: &DnsConfig) {
 }
 
 /// Removes entries beyond the limits. Returns upstream's messages about them.
-fn apply_limits(c: &mut cri::DnsConfig) -> Vec<String> {
+fn apply_limits(config: &mut cri::DnsConfig) -> Vec<String> {
     let mut messages = Vec::new();
-    if c.servers.len() > NAMESERVERS_MAX {
-        c.servers.truncate(NAMESERVERS_MAX);
+    if config.servers.len() > NAMESERVERS_MAX {
+        config.servers.truncate(NAMESERVERS_MAX);
         messages.push(format!(
             "Nameserver limits were exceeded, some nameservers have been omitted, the applied nameserver line is: {}",
-            c.servers.join(" ")
+            config.servers.join(" ")
         ));
     }
-    let before = c.searches.len();
-    c.searches.truncate(SEARCHES_MAX);
-    while c.searches.join(" ").len() > SEARCH_LINE_CHARS_MAX {
-        c.searches.pop();
+    let before = config.searches.len();
+    config.searches.truncate(SEARCHES_MAX);
+    while config.searches.join(" ").len() > SEARCH_LINE_CHARS_MAX {
+        config.searches.pop();
     }
-    if c.searches.len() < before {
+    if config.searches.len() < before {
         messages.push(format!(
             "Search Line limits were exceeded, some search paths have been omitted, the applied search line is: {}",
-            c.searches.join(" ")
+            config.searches.join(" ")
         ));
     }
     messages
 }
 
-fn unlimited_config(pod: &Pod, r: &NodeDns<'_>) -> cri::DnsConfig {
-    let mut out = by_policy(pod, r);
+fn unlimited_config(pod: &Pod, node_dns: &NodeDns<'_>) -> cri::DnsConfig {
+    let mut out = by_policy(pod, node_dns);
     if let Some(own) = &pod.spec.dns_config {
         add_pod_config(&mut out, own);
     }
@@ -128,15 +128,15 @@ fn unlimited_config(pod: &Pod, r: &NodeDns<'_>) -> cri::DnsConfig {
 }
 
 /// The resolver configuration of a pod.
-pub fn config(pod: &Pod, r: &NodeDns<'_>) -> cri::DnsConfig {
-    let mut out = unlimited_config(pod, r);
+pub fn config(pod: &Pod, node_dns: &NodeDns<'_>) -> cri::DnsConfig {
+    let mut out = unlimited_config(pod, node_dns);
     apply_limits(&mut out);
     out
 }
 
 /// Messages for events about entries that exceed the limits and are left out.
-pub fn omissions(pod: &Pod, r: &NodeDns<'_>) -> Vec<String> {
-    apply_limits(&mut unlimited_config(pod, r))
+pub fn omissions(pod: &Pod, node_dns: &NodeDns<'_>) -> Vec<String> {
+    apply_limits(&mut unlimited_config(pod, node_dns))
 }
 
 /// The domain of a pod that has a subdomain, as `sub.ns.svc.cluster.local`.
@@ -182,10 +182,10 @@ mod tests {
 
     #[test]
     fn cluster_first_searches_the_namespace_first() {
-        let c = configured(json!({}));
-        assert_eq!(c.servers, ["10.96.0.10"]);
+        let config = configured(json!({}));
+        assert_eq!(config.servers, ["10.96.0.10"]);
         assert_eq!(
-            c.searches,
+            config.searches,
             [
                 "n.svc.cluster.local",
                 "svc.cluster.local",
@@ -193,7 +193,7 @@ mod tests {
                 "example.com"
             ]
         );
-        assert_eq!(c.options, ["ndots:5"]);
+        assert_eq!(config.options, ["ndots:5"]);
     }
 
     #[test]
@@ -212,37 +212,41 @@ mod tests {
 
     #[test]
     fn a_pods_own_configuration_is_added_and_its_options_win() {
-        let c = configured(
+        let config = configured(
             json!({"dnsPolicy": "None", "dnsConfig": {"nameservers": ["192.0.2.9"], "searches": ["a.b"]}}),
         );
         assert_eq!(
-            (c.servers.as_slice(), c.searches.as_slice()),
+            (config.servers.as_slice(), config.searches.as_slice()),
             (&["192.0.2.9".to_owned()][..], &["a.b".to_owned()][..])
         );
-        let c = configured(
+        let config = configured(
             json!({"dnsConfig": {"options": [{"name": "ndots", "value": "2"}, {"name": "edns0"}]}}),
         );
-        assert_eq!(c.options, ["ndots:2", "edns0"]);
+        assert_eq!(config.options, ["ndots:2", "edns0"]);
     }
 
     #[test]
     fn duplicates_and_entries_beyond_the_limits_are_left_out() {
         let own = json!({"nameservers": ["10.96.0.10", "192.0.2.2", "192.0.2.3", "192.0.2.4"],
                          "searches": ["svc.cluster.local", "a.b"], "options": [{"name": "debug", "value": ""}]});
-        let c = configured(json!({"dnsConfig": own}));
-        assert_eq!(c.servers, ["10.96.0.10", "192.0.2.2", "192.0.2.3"]);
-        assert_eq!(c.searches[3..], ["example.com", "a.b"]);
-        assert_eq!(c.options, ["ndots:5", "debug"]);
+        let config = configured(json!({"dnsConfig": own}));
+        assert_eq!(config.servers, ["10.96.0.10", "192.0.2.2", "192.0.2.3"]);
+        assert_eq!(config.searches[3..], ["example.com", "a.b"]);
+        assert_eq!(config.options, ["ndots:5", "debug"]);
 
         let long: Vec<String> = (0..31)
             .map(|i| format!("{i}.{}.example", "x".repeat(60)))
             .collect();
-        let mut c = cri::DnsConfig {
+        let mut config = cri::DnsConfig {
             searches: long.clone(),
             ..cri::DnsConfig::default()
         };
-        let messages = apply_limits(&mut c);
-        assert_eq!((c.searches.len(), messages.len()), (28, 1), "{messages:?}");
+        let messages = apply_limits(&mut config);
+        assert_eq!(
+            (config.searches.len(), messages.len()),
+            (28, 1),
+            "{messages:?}"
+        );
         assert!(messages[0].ends_with(&long[27]), "{messages:?}");
     }
 }

@@ -25,19 +25,19 @@ pub struct DownwardContext {
 /// # Errors
 /// The downward API does not support the field.
 pub fn field_value(pod: &Pod, path: &str, context: &DownwardContext) -> Result<String, String> {
-    let m = &pod.metadata;
+    let metadata = &pod.metadata;
     if let Some(key) = subscript(path, "metadata.labels") {
-        return Ok(m.labels.get(key).cloned().unwrap_or_default());
+        return Ok(metadata.labels.get(key).cloned().unwrap_or_default());
     }
     if let Some(key) = subscript(path, "metadata.annotations") {
-        return Ok(m.annotations.get(key).cloned().unwrap_or_default());
+        return Ok(metadata.annotations.get(key).cloned().unwrap_or_default());
     }
     Ok(match path {
-        "metadata.name" => m.name.clone(),
-        "metadata.namespace" => m.namespace.clone(),
-        "metadata.uid" => m.uid.clone(),
-        "metadata.labels" => listing(&m.labels),
-        "metadata.annotations" => listing(&m.annotations),
+        "metadata.name" => metadata.name.clone(),
+        "metadata.namespace" => metadata.namespace.clone(),
+        "metadata.uid" => metadata.uid.clone(),
+        "metadata.labels" => listing(&metadata.labels),
+        "metadata.annotations" => listing(&metadata.annotations),
         "spec.nodeName" => pod.spec.node_name.clone().unwrap_or_default(),
         "spec.serviceAccountName" => pod.spec.service_account_name.clone().unwrap_or_default(),
         "status.hostIP" => context
@@ -78,7 +78,7 @@ fn listing(map: &std::collections::BTreeMap<String, String>) -> String {
 /// # Errors
 /// The downward API does not support the resource.
 pub fn resource_value(
-    c: &Container,
+    container: &Container,
     resource: &str,
     divisor: Quantity,
     context: &DownwardContext,
@@ -92,8 +92,8 @@ pub fn resource_value(
         _ => Quantity::ZERO,
     };
     let value = match kind {
-        "limits" => c.resources.limit(name).unwrap_or(node_allocatable),
-        "requests" => c.resources.request(name).unwrap_or(Quantity::ZERO),
+        "limits" => container.resources.limit(name).unwrap_or(node_allocatable),
+        "requests" => container.resources.request(name).unwrap_or(Quantity::ZERO),
         _ => return Err(format!("unsupported container resource: {resource}")),
     };
     let ceil = |n: i64, d: i64| n.div_euclid(d.max(1)) + i64::from(n.rem_euclid(d.max(1)) != 0);
@@ -121,16 +121,16 @@ mod tests {
         let pod: Pod =
             serde_json::from_value(json!({"metadata": {"labels": {"b": "x\"y", "a": "1"}}}))
                 .expect("a pod");
-        let f = DownwardContext::default();
+        let context = DownwardContext::default();
         assert_eq!(
-            field_value(&pod, "metadata.labels", &f),
+            field_value(&pod, "metadata.labels", &context),
             Ok("a=\"1\"\nb=\"x\\\"y\"".into())
         );
         assert_eq!(
-            field_value(&pod, "metadata.labels['a']", &f),
+            field_value(&pod, "metadata.labels['a']", &context),
             Ok("1".into())
         );
-        assert!(field_value(&pod, "spec.containers", &f).is_err());
+        assert!(field_value(&pod, "spec.containers", &context).is_err());
     }
 
     #[test]
@@ -139,31 +139,31 @@ mod tests {
             json!({"name": "c", "resources": {"limits": {"cpu": "1500m", "memory": "64Mi"}}}),
         )
         .expect("a container");
-        let f = DownwardContext {
+        let context = DownwardContext {
             node_cpu_millis: 4000,
             node_memory_bytes: 1 << 30,
             ..DownwardContext::default()
         };
         let q = |s: &str| s.parse::<Quantity>().expect("a quantity");
         assert_eq!(
-            resource_value(&c, "limits.cpu", Quantity::ZERO, &f),
+            resource_value(&c, "limits.cpu", Quantity::ZERO, &context),
             Ok("2".into())
         );
         assert_eq!(
-            resource_value(&c, "limits.cpu", q("1m"), &f),
+            resource_value(&c, "limits.cpu", q("1m"), &context),
             Ok("1500".into())
         );
         assert_eq!(
-            resource_value(&c, "limits.memory", q("1Mi"), &f),
+            resource_value(&c, "limits.memory", q("1Mi"), &context),
             Ok("64".into())
         );
         let bare = Container::default();
         assert_eq!(
-            resource_value(&bare, "limits.memory", q("1Mi"), &f),
+            resource_value(&bare, "limits.memory", q("1Mi"), &context),
             Ok("1024".into())
         );
         assert_eq!(
-            resource_value(&bare, "requests.cpu", Quantity::ZERO, &f),
+            resource_value(&bare, "requests.cpu", Quantity::ZERO, &context),
             Ok("0".into())
         );
     }

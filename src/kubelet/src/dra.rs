@@ -139,22 +139,27 @@ impl DraManager {
         pod: &Pod,
         entry: &PodResourceClaim,
     ) -> Result<Option<ClaimRecord>, String> {
-        let m = &pod.metadata;
+        let metadata = &pod.metadata;
         if entry.is_pending() {
-            return Err(format!("pod {:?}: ResourceClaim not created yet", m.key()));
+            return Err(format!(
+                "pod {:?}: ResourceClaim not created yet",
+                metadata.key()
+            ));
         }
         let Some(name) = &entry.resource_claim_name else {
             return Ok(None);
         };
-        let claim = self.client.get(known::resourceclaims(), &m.namespace, name);
+        let claim = self
+            .client
+            .get(known::resourceclaims(), &metadata.namespace, name);
         let claim: ResourceClaim = claim
             .await
             .map_err(|e| format!("fetch ResourceClaim {name}: {}", chain(&e)))?;
-        entry.check_owner(m, &claim.metadata)?;
-        if !claim.is_reserved_for(&m.uid) {
+        entry.check_owner(metadata, &claim.metadata)?;
+        if !claim.is_reserved_for(&metadata.uid) {
             return Err(format!(
                 "pod {} ({}) is not allowed to use ResourceClaim {name} ({})",
-                m.name, m.uid, claim.metadata.uid
+                metadata.name, metadata.uid, claim.metadata.uid
             ));
         }
         Ok(Some(ClaimRecord {
@@ -270,9 +275,13 @@ impl DraManager {
     ///
     /// # Errors
     /// A claim that the container uses is not prepared.
-    pub(crate) fn cdi_devices(&self, pod: &Pod, c: &Container) -> Result<Vec<String>, String> {
+    pub(crate) fn cdi_devices(
+        &self,
+        pod: &Pod,
+        container: &Container,
+    ) -> Result<Vec<String>, String> {
         let mut names: Vec<String> = Vec::new();
-        let devices = self.devices_of(pod, c)?.into_values().flatten();
+        let devices = self.devices_of(pod, container)?.into_values().flatten();
         for name in devices.flat_map(|d| d.cdi_devices) {
             if !names.contains(&name) {
                 names.push(name);
@@ -288,15 +297,15 @@ impl DraManager {
     pub(crate) fn devices_of(
         &self,
         pod: &Pod,
-        c: &Container,
+        container: &Container,
     ) -> Result<BTreeMap<String, Vec<PreparedDevice>>, String> {
         let mut all: BTreeMap<String, Vec<PreparedDevice>> = BTreeMap::new();
-        let own = c.resources.claims.iter();
+        let own = container.resources.claims.iter();
         let own = own.map(|used| (text(used, &["name"]), text(used, &["request"])));
         let extended = pod.status.extended_resource_claim_status.iter();
         let extended = extended
             .flat_map(|s| &s.request_mappings)
-            .filter(|m| m.container_name == c.name);
+            .filter(|m| m.container_name == container.name);
         // The entry of the claim for extended resources has no name.
         for (name, request) in own.chain(extended.map(|m| ("", m.request_name.as_str()))) {
             if let Some((claim, devices)) = self.devices_for(pod, name, request)? {

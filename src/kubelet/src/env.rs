@@ -166,7 +166,7 @@ pub fn service_variables<'a>(
 /// A value cannot be determined.
 pub fn container_variables(
     pod: &Pod,
-    c: &Container,
+    container: &Container,
     objects: &ConfigObjects,
     context: &DownwardContext,
     services: &BTreeMap<String, String>,
@@ -182,7 +182,7 @@ pub fn container_variables(
             order.push(name);
         }
     };
-    for from in &c.env_from {
+    for from in &container.env_from {
         let prefix = from.prefix.as_deref().unwrap_or_default();
         let sources = [
             from.config_map_ref
@@ -212,7 +212,7 @@ pub fn container_variables(
             }
         }
     }
-    for e in &c.env {
+    for e in &container.env {
         let value = match (&e.value, &e.value_from) {
             (Some(v), _) => {
                 let known = |n: &str| values.get(n).or_else(|| services.get(n)).cloned();
@@ -220,7 +220,7 @@ pub fn container_variables(
             }
             (None, Some(source)) => match &source.file_key_ref {
                 Some(r) => file_value(r, volumes)?,
-                None => referenced_value(pod, c, source, objects, context)?,
+                None => referenced_value(pod, container, source, objects, context)?,
             },
             (None, None) => Some(String::new()),
         };
@@ -243,15 +243,15 @@ pub fn container_variables(
 }
 
 fn file_value(
-    r: &FileKeyRef,
+    reference: &FileKeyRef,
     volumes: &HashMap<String, PathBuf>,
 ) -> Result<Option<String>, EnvError> {
-    let (path, key) = (r.path.clone(), r.key.clone());
-    let Some(volume) = volumes.get(&r.volume_name) else {
-        let why = format!("the pod has no volume {:?}", r.volume_name);
+    let (path, key) = (reference.path.clone(), reference.key.clone());
+    let Some(volume) = volumes.get(&reference.volume_name) else {
+        let why = format!("the pod has no volume {:?}", reference.volume_name);
         return Err(EnvError::File { path, why });
     };
-    let optional = r.optional == Some(true);
+    let optional = reference.optional == Some(true);
     match file::value(volume, &path, &key) {
         Ok(None) if !optional => Err(EnvError::MissingInFile { path, key }),
         Ok(value) => Ok(value),
@@ -265,7 +265,7 @@ fn file_value(
 
 fn referenced_value(
     pod: &Pod,
-    c: &Container,
+    container: &Container,
     source: &EnvVarSource,
     objects: &ConfigObjects,
     context: &DownwardContext,
@@ -280,7 +280,7 @@ fn referenced_value(
             .container_name
             .as_deref()
             .and_then(|n| pod.container(n))
-            .unwrap_or(c);
+            .unwrap_or(container);
         let divisor = r
             .divisor
             .as_ref()
@@ -382,18 +382,18 @@ mod tests {
                 ]}]},
         }))
         .expect("a pod");
-        let mut m = ConfigObjects::default();
-        m.insert_config_map("cm", Some([("k".to_owned(), b"v".to_vec())].into()));
+        let mut objects = ConfigObjects::default();
+        objects.insert_config_map("cm", Some([("k".to_owned(), b"v".to_vec())].into()));
         let services = [
             ("S".to_owned(), "s".to_owned()),
             ("A".to_owned(), "not me".to_owned()),
         ]
         .into();
-        let c = &pod.spec.containers[0];
+        let container = &pod.spec.containers[0];
         let env = container_variables(
             &pod,
-            c,
-            &m,
+            container,
+            &objects,
             &DownwardContext::default(),
             &services,
             &HashMap::new(),
@@ -407,12 +407,16 @@ mod tests {
             ("S", "s"),
         ];
         assert_eq!(env, want.map(|(k, v)| (k.to_owned(), v.to_owned())));
-        let mut c = c.clone();
-        c.env_from[0].config_map_ref.as_mut().expect("there").name = "gone".into();
+        let mut container = container.clone();
+        container.env_from[0]
+            .config_map_ref
+            .as_mut()
+            .expect("there")
+            .name = "gone".into();
         let e = container_variables(
             &pod,
-            &c,
-            &m,
+            &container,
+            &objects,
             &DownwardContext::default(),
             &services,
             &HashMap::new(),

@@ -137,8 +137,12 @@ impl FakeRuntime {
 
     /// The configurations of all containers, the oldest first.
     pub fn configs(&self) -> Vec<v1::ContainerConfig> {
-        let s = self.state.lock();
-        s.containers.values().map(|c| c.config.clone()).collect()
+        let state = self.state.lock();
+        state
+            .containers
+            .values()
+            .map(|c| c.config.clone())
+            .collect()
     }
 
     /// Reports the features of containerd 2 from now on. By default the runtime reports no features, like containerd 1.
@@ -244,15 +248,16 @@ impl RuntimeService for FakeRuntime {
     ) -> Result<Response<v1::RunPodSandboxResponse>, Status> {
         let request = request.into_inner();
         let config = request.config.unwrap_or_default();
-        let mut s = self.state.lock();
-        if s.sandboxes
+        let mut state = self.state.lock();
+        if state
+            .sandboxes
             .values()
             .any(|(other, _)| other.metadata == config.metadata)
         {
             return Err(Status::unknown("failed to reserve sandbox name"));
         }
-        s.handlers.push(request.runtime_handler);
-        let id = s.id("sandbox");
+        state.handlers.push(request.runtime_handler);
+        let id = state.id("sandbox");
         let sandbox = v1::PodSandbox {
             id: id.clone(),
             metadata: config.metadata,
@@ -261,8 +266,8 @@ impl RuntimeService for FakeRuntime {
             labels: config.labels,
         };
         self.send_change("/containers/create", &id);
-        let address = free_address(self.pods, &s.sandboxes);
-        s.sandboxes.insert(id.clone(), (sandbox, address));
+        let address = free_address(self.pods, &state.sandboxes);
+        state.sandboxes.insert(id.clone(), (sandbox, address));
         Ok(Response::new(v1::RunPodSandboxResponse {
             pod_sandbox_id: id,
         }))
@@ -284,9 +289,9 @@ impl RuntimeService for FakeRuntime {
     ) -> Result<Response<v1::RemovePodSandboxResponse>, Status> {
         let id = request.into_inner().pod_sandbox_id;
         self.send_change("/containers/delete", &id);
-        let mut s = self.state.lock();
-        s.sandboxes.remove(&id);
-        s.containers.retain(|_, c| c.sandbox_id != id);
+        let mut state = self.state.lock();
+        state.sandboxes.remove(&id);
+        state.containers.retain(|_, c| c.sandbox_id != id);
         Ok(Response::new(v1::RemovePodSandboxResponse {}))
     }
 
@@ -294,8 +299,8 @@ impl RuntimeService for FakeRuntime {
         &self,
         request: Request<v1::PodSandboxStatusRequest>,
     ) -> Result<Response<v1::PodSandboxStatusResponse>, Status> {
-        let s = self.state.lock();
-        let (sandbox, address) = found(s.sandboxes.get(&request.into_inner().pod_sandbox_id))?;
+        let state = self.state.lock();
+        let (sandbox, address) = found(state.sandboxes.get(&request.into_inner().pod_sandbox_id))?;
         let network = v1::PodSandboxNetworkStatus {
             ip: address.to_string(),
             additional_ips: Vec::new(),
@@ -317,8 +322,8 @@ impl RuntimeService for FakeRuntime {
         request: Request<v1::ListPodSandboxRequest>,
     ) -> Result<Response<v1::ListPodSandboxResponse>, Status> {
         let selector = request.into_inner().filter.unwrap_or_default();
-        let s = self.state.lock();
-        let all = s.sandboxes.values().map(|(sandbox, _)| sandbox);
+        let state = self.state.lock();
+        let all = state.sandboxes.values().map(|(sandbox, _)| sandbox);
         let items = all.filter(|s| matches(&s.labels, &selector.label_selector));
         Ok(Response::new(v1::ListPodSandboxResponse {
             items: items.cloned().collect(),
@@ -331,15 +336,15 @@ impl RuntimeService for FakeRuntime {
     ) -> Result<Response<v1::CreateContainerResponse>, Status> {
         let request = request.into_inner();
         let config = request.config.unwrap_or_default();
-        let mut s = self.state.lock();
-        s.check_ready(&request.pod_sandbox_id)?;
+        let mut state = self.state.lock();
+        state.check_ready(&request.pod_sandbox_id)?;
         let has_name = |c: &Container| {
             c.config.metadata == config.metadata && c.config.labels == config.labels
         };
-        if s.containers.values().any(has_name) {
+        if state.containers.values().any(has_name) {
             return Err(Status::unknown("failed to reserve container name"));
         }
-        let id = s.id("container");
+        let id = state.id("container");
         let status = v1::ContainerStatus {
             id: id.clone(),
             metadata: config.metadata.clone(),
@@ -357,7 +362,7 @@ impl RuntimeService for FakeRuntime {
             status,
             exit: None,
         };
-        s.containers.insert(id.clone(), container);
+        state.containers.insert(id.clone(), container);
         Ok(Response::new(v1::CreateContainerResponse {
             container_id: id,
         }))
@@ -369,25 +374,29 @@ impl RuntimeService for FakeRuntime {
     ) -> Result<Response<v1::StartContainerResponse>, Status> {
         let id = request.into_inner().container_id;
         self.send_change("/tasks/start", &id);
-        let mut s = self.state.lock();
-        s.check_ready(&found(s.containers.get(&id))?.sandbox_id)?;
-        let c = found(s.containers.get_mut(&id))?;
-        if c.status.state() != v1::ContainerState::ContainerCreated {
+        let mut state = self.state.lock();
+        state.check_ready(&found(state.containers.get(&id))?.sandbox_id)?;
+        let container = found(state.containers.get_mut(&id))?;
+        if container.status.state() != v1::ContainerState::ContainerCreated {
             return Err(Status::unknown("the container was started before"));
         }
-        c.exit = None;
-        c.status.started_at = now();
-        c.status.set_state(v1::ContainerState::ContainerRunning);
-        if let [exit, code] = &c.config.command[..]
+        container.exit = None;
+        container.status.started_at = now();
+        container
+            .status
+            .set_state(v1::ContainerState::ContainerRunning);
+        if let [exit, code] = &container.config.command[..]
             && exit == "exit"
         {
             let Ok(code) = code.parse() else {
                 // containerd reports this exit code for a command that it cannot run.
-                (c.status.exit_code, c.status.finished_at) = (128, now());
-                c.status.set_state(v1::ContainerState::ContainerExited);
+                (container.status.exit_code, container.status.finished_at) = (128, now());
+                container
+                    .status
+                    .set_state(v1::ContainerState::ContainerExited);
                 return Err(Status::unknown("the exit code is no number"));
             };
-            c.exit = Some((code, RELISTS_BEFORE_EXIT));
+            container.exit = Some((code, RELISTS_BEFORE_EXIT));
             self.send_exit(&id);
         }
         Ok(Response::new(v1::StartContainerResponse {}))
@@ -399,11 +408,11 @@ impl RuntimeService for FakeRuntime {
     ) -> Result<Response<v1::StopContainerResponse>, Status> {
         let id = request.into_inner().container_id;
         self.send_exit(&id);
-        let mut s = self.state.lock();
-        found(s.containers.get_mut(&id))?
+        let mut state = self.state.lock();
+        found(state.containers.get_mut(&id))?
             .exit
             .get_or_insert((137, 0));
-        s.age_exits();
+        state.age_exits();
         Ok(Response::new(v1::StopContainerResponse {}))
     }
 
@@ -422,12 +431,12 @@ impl RuntimeService for FakeRuntime {
         request: Request<v1::ListContainersRequest>,
     ) -> Result<Response<v1::ListContainersResponse>, Status> {
         let filter = request.into_inner().filter;
-        let mut s = self.state.lock();
+        let mut state = self.state.lock();
         if filter.is_none() {
-            s.age_exits();
+            state.age_exits();
         }
         let selector = filter.unwrap_or_default().label_selector;
-        let all = s.containers.values();
+        let all = state.containers.values();
         let containers = all.filter(|c| matches(&c.config.labels, &selector));
         let listed = containers.map(|c| v1::Container {
             id: c.status.id.clone(),
@@ -449,10 +458,10 @@ impl RuntimeService for FakeRuntime {
         &self,
         request: Request<v1::ContainerStatusRequest>,
     ) -> Result<Response<v1::ContainerStatusResponse>, Status> {
-        let s = self.state.lock();
-        let c = found(s.containers.get(&request.into_inner().container_id))?;
+        let state = self.state.lock();
+        let container = found(state.containers.get(&request.into_inner().container_id))?;
         Ok(Response::new(v1::ContainerStatusResponse {
-            status: Some(c.status.clone()),
+            status: Some(container.status.clone()),
         }))
     }
 
@@ -461,9 +470,9 @@ impl RuntimeService for FakeRuntime {
         request: Request<v1::UpdateContainerResourcesRequest>,
     ) -> Result<Response<v1::UpdateContainerResourcesResponse>, Status> {
         let request = request.into_inner();
-        let mut s = self.state.lock();
-        found(s.containers.get(&request.container_id))?;
-        s.updates.push(request.linux.unwrap_or_default());
+        let mut state = self.state.lock();
+        found(state.containers.get(&request.container_id))?;
+        state.updates.push(request.linux.unwrap_or_default());
         Ok(Response::new(v1::UpdateContainerResourcesResponse {}))
     }
 
@@ -507,9 +516,9 @@ impl RuntimeService for FakeRuntime {
         &self,
         request: Request<v1::ExecSyncRequest>,
     ) -> Result<Response<v1::ExecSyncResponse>, Status> {
-        let s = self.state.lock();
-        let c = found(s.containers.get(&request.into_inner().container_id))?;
-        if c.exit.is_some() {
+        let state = self.state.lock();
+        let container = found(state.containers.get(&request.into_inner().container_id))?;
+        if container.exit.is_some() {
             return Err(Status::unknown("the container is not running"));
         }
         Ok(Response::new(v1::ExecSyncResponse::default()))

@@ -3,16 +3,20 @@
 use std::time::Duration;
 
 /// A duration as Go prints it after rounding it to milliseconds, as in `1m2.5s` or `120ms`.
-pub(crate) fn go_duration(d: Duration) -> String {
-    if d < Duration::from_secs(1) {
-        return match d.as_millis() {
+pub(crate) fn go_duration(duration: Duration) -> String {
+    if duration < Duration::from_secs(1) {
+        return match duration.as_millis() {
             0 => "0s".to_owned(),
             millis => format!("{millis}ms"),
         };
     }
-    let seconds = format!("{}.{:03}", d.as_secs() % 60, d.subsec_millis());
+    let seconds = format!(
+        "{}.{:03}",
+        duration.as_secs() % 60,
+        duration.subsec_millis()
+    );
     let seconds = seconds.trim_end_matches('0').trim_end_matches('.');
-    match (d.as_secs() / 3600, d.as_secs() / 60 % 60) {
+    match (duration.as_secs() / 3600, duration.as_secs() / 60 % 60) {
         (0, 0) => format!("{seconds}s"),
         (0, minutes) => format!("{minutes}m{seconds}s"),
         (hours, minutes) => format!("{hours}h{minutes}m{seconds}s"),

@@ -69,13 +69,13 @@ impl HostStats for KernelStats {
 
     fn file_system(&self, path: &Path) -> Option<FileSystemStats> {
         let device = rustix::fs::stat(path).ok()?.st_dev;
-        let s = rustix::fs::statvfs(path).ok()?;
+        let stats = rustix::fs::statvfs(path).ok()?;
         Some(FileSystemStats {
             device,
-            capacity_bytes: s.f_blocks.saturating_mul(s.f_frsize),
-            available_bytes: s.f_bavail.saturating_mul(s.f_frsize),
-            inodes: s.f_files,
-            inodes_free: s.f_ffree,
+            capacity_bytes: stats.f_blocks.saturating_mul(stats.f_frsize),
+            available_bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
+            inodes: stats.f_files,
+            inodes_free: stats.f_ffree,
         })
     }
 

@@ -110,7 +110,11 @@ impl HugePagePools {
     }
 
     /// The limits of a container: its own, or else those of the pod as a whole, or else 0.
-    pub(crate) fn container_limits(&self, pod: &Pod, c: &Container) -> Vec<cri::HugepageLimit> {
+    pub(crate) fn container_limits(
+        &self,
+        pod: &Pod,
+        container: &Container,
+    ) -> Vec<cri::HugepageLimit> {
         let limit_in = |resources: &Resources, size: i64| {
             let has_size =
                 |name: &str| name.strip_prefix(HUGE_PAGES).and_then(page_bytes) == Some(size);
@@ -118,7 +122,9 @@ impl HugePagePools {
             Some(limit.quantity().units().unsigned_abs())
         };
         let limits = self.limited_sizes().map(|size| {
-            let mut levels = [&c.resources].into_iter().chain(&pod.spec.resources);
+            let mut levels = [&container.resources]
+                .into_iter()
+                .chain(&pod.spec.resources);
             cri::HugepageLimit {
                 page_size: huge_page_size_name(size.unsigned_abs()),
                 limit: levels.find_map(|r| limit_in(r, size)).unwrap_or(0),

@@ -200,13 +200,13 @@ impl ImageGc {
 
     /// Removes images if their file system is too full.
     async fn collect(&self) -> Result<(), String> {
-        let i = &self.0;
+        let inner = &self.0;
         // The records have to be current when space is needed, so images are listed each time.
         let unused = self.unused().await.map_err(|e| chain(&e))?;
         let directory = self.directory().await;
         let directory = directory.ok_or("the runtime does not report its file system")?;
-        let fs = i.host.file_system(&directory).unwrap_or_default();
-        let Some(excess) = excess_bytes(&i.config, &fs) else {
+        let fs = inner.host.file_system(&directory).unwrap_or_default();
+        let Some(excess) = excess_bytes(&inner.config, &fs) else {
             return Ok(());
         };
         let freed = self.remove(unused, excess).await;
@@ -221,8 +221,9 @@ impl ImageGc {
                 .min(100),
             size_text(fs.capacity_bytes),
         );
-        let node = ObjectRef::node(&i.node_name);
-        i.recorder
+        let node = ObjectRef::node(&inner.node_name);
+        inner
+            .recorder
             .warning(node, "FreeDiskSpaceFailed", message.clone());
         Err(message)
     }
@@ -238,9 +239,9 @@ impl ImageGc {
     }
 
     async fn unused(&self) -> Result<Vec<UnusedImage>, RuntimeError> {
-        let i = &self.0;
-        let images = i.runtime.list_images(cri::ListImagesRequest::default());
-        let containers = i
+        let inner = &self.0;
+        let images = inner.runtime.list_images(cri::ListImagesRequest::default());
+        let containers = inner
             .runtime
             .list_containers(cri::ListContainersRequest::default());
         let (images, containers) = tokio::try_join!(images, containers)?;
@@ -250,14 +251,14 @@ impl ImageGc {
             ids.extend(c.image.map(|i| i.image));
         }
         // Until the pods have been listed once, any image may be needed.
-        let Some(pods) = i.pods.list() else {
+        let Some(pods) = inner.pods.list() else {
             return Ok(Vec::new());
         };
         let pods = pods.iter().filter(|p| !p.is_terminal());
         let mut names: HashSet<&str> = pods.flat_map(|p| images_of(p)).collect();
-        names.extend(i.pinned.iter().map(String::as_str));
-        let (images, min_age, now) = (images.images, i.config.min_age, Instant::now());
-        let mut records = i.records.lock();
+        names.extend(inner.pinned.iter().map(String::as_str));
+        let (images, min_age, now) = (images.images, inner.config.min_age, Instant::now());
+        let mut records = inner.records.lock();
         Ok(unused_images(
             &mut records,
             &images,

@@ -29,11 +29,11 @@ pub const GRACE_PERIOD_ANNOTATION: &str = "io.kubernetes.pod.terminationGracePer
 
 /// The labels that name the pod of a sandbox or container.
 pub fn pod_labels(pod: &Pod) -> HashMap<String, String> {
-    let m = &pod.metadata;
+    let metadata = &pod.metadata;
     [
-        (POD_NAME_LABEL, &m.name),
-        (POD_NAMESPACE_LABEL, &m.namespace),
-        (POD_UID_LABEL, &m.uid),
+        (POD_NAME_LABEL, &metadata.name),
+        (POD_NAMESPACE_LABEL, &metadata.namespace),
+        (POD_UID_LABEL, &metadata.uid),
     ]
     .map(|(k, v)| (k.to_owned(), v.clone()))
     .into()

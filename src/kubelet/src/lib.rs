@@ -134,14 +134,14 @@ pub enum Error {
 
 /// Starts image garbage collection and the eviction manager.
 fn protect_node(workers: &PodWorkers, host: Arc<dyn HostStats>, tasks: &Tasks) {
-    let i = &workers.0;
+    let inner = &workers.0;
     let images = ImageGc::new(
-        &i.config,
-        i.runtime.clone(),
+        &inner.config,
+        inner.runtime.clone(),
         host.clone(),
-        Arc::new(i.pods.clone()),
-        i.recorder.clone(),
-        i.metrics.clone(),
+        Arc::new(inner.pods.clone()),
+        inner.recorder.clone(),
+        inner.metrics.clone(),
     );
     images.start(tasks);
     EvictionManager::new(workers.clone(), host, images).start(tasks);
@@ -204,54 +204,54 @@ impl Kubelet {
         resource_manager::check(&config, &machine).map_err(Error::Assignments)?;
         let workers = PodWorkers::new(config, &api, host.mounts, host.cgroups, metrics, tasks);
         workers.limit_all_pods();
-        let i = &workers.0;
-        if i.config.memory.fails_with_swap && i.machine.swap_bytes > 0 {
+        let inner = &workers.0;
+        if inner.config.memory.fails_with_swap && inner.machine.swap_bytes > 0 {
             return Err(Error::SwapOn);
         }
-        let lister: Arc<dyn pod::PodLister> = Arc::new(i.pods.clone());
+        let lister: Arc<dyn pod::PodLister> = Arc::new(inner.pods.clone());
         let host = host.stats;
         let sources = ServerSources {
             pods: lister.clone(),
-            cgroups: i.cgroups.clone(),
+            cgroups: inner.cgroups.clone(),
             host: host.clone(),
-            claims: i.volumes.used_claims(),
-            machine: i.machine.clone(),
+            claims: inner.volumes.used_claims(),
+            machine: inner.machine.clone(),
             metrics: metrics.clone(),
-            probe_metrics: i.prober.metrics.registry.clone(),
+            probe_metrics: inner.prober.metrics.registry.clone(),
         };
-        let address = server::serve(&i.config, &api, &i.runtime, sources, tasks)
+        let address = server::serve(&inner.config, &api, &inner.runtime, sources, tasks)
             .await
             .map_err(|source| Error::Listen {
-                address: i.config.listen,
+                address: inner.config.listen,
                 source,
             })?;
-        logs::start_rotation(&i.config, &i.runtime, lister, tasks);
-        i.volumes.start(metrics, tasks);
+        logs::start_rotation(&inner.config, &inner.runtime, lister, tasks);
+        inner.volumes.start(metrics, tasks);
         workers.run_dra();
         let plugin_handlers = vec![
-            i.volumes.csi_handler(),
-            i.dra.drivers.clone(),
-            i.assignments.devices.plugin_handler(),
+            inner.volumes.csi_handler(),
+            inner.dra.drivers.clone(),
+            inner.assignments.devices.plugin_handler(),
         ];
-        plugin_watcher::start(&i.config.root_dir, plugin_handlers, tasks);
+        plugin_watcher::start(&inner.config.root_dir, plugin_handlers, tasks);
         workers.run(&api);
         protect_node(&workers, host, tasks);
         let node = NodeContext {
-            config: i.config.clone(),
-            machine: i.machine.clone(),
-            client: i.client.clone(),
-            runtime: i.runtime.clone(),
-            recorder: i.recorder.clone(),
-            clock: i.clock.clone(),
-            health: i.health.clone(),
-            devices: i.assignments.devices.clone(),
+            config: inner.config.clone(),
+            machine: inner.machine.clone(),
+            client: inner.client.clone(),
+            runtime: inner.runtime.clone(),
+            recorder: inner.recorder.clone(),
+            clock: inner.clock.clone(),
+            health: inner.health.clone(),
+            devices: inner.assignments.devices.clone(),
         };
         node_status::start(node.clone(), address.port(), tasks);
         let (root, disk) = (
-            i.config.root_dir.join(LOCAL_VOLUMES_DIR),
-            (&i.volumes, i.cgroups.clone()),
+            inner.config.root_dir.join(LOCAL_VOLUMES_DIR),
+            (&inner.volumes, inner.cgroups.clone()),
         );
-        local_volumes::start(&i.config, root, disk, i.client.clone(), tasks);
+        local_volumes::start(&inner.config, root, disk, inner.client.clone(), tasks);
         node_lease::start(node, tasks);
         Ok(Kubelet { address, workers })
     }

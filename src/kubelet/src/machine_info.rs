@@ -85,41 +85,42 @@ impl MachineInfo {
     }
 
     /// The CPU that pods can request, in thousandths of a core.
-    pub fn allocatable_cpu_millis(&self, c: &Config) -> i64 {
-        (i64::from(self.cpus) * 1000 - c.reserved.cpu_millis).max(0)
+    pub fn allocatable_cpu_millis(&self, config: &Config) -> i64 {
+        (i64::from(self.cpus) * 1000 - config.reserved.cpu_millis).max(0)
     }
 
     /// The allocatable memory: the capacity minus the reservations and the hard eviction threshold.
-    pub fn allocatable_memory_bytes(&self, c: &Config) -> i64 {
-        let kept = c
+    pub fn allocatable_memory_bytes(&self, config: &Config) -> i64 {
+        let kept = config
             .eviction
             .hard_threshold(Signal::MemoryAvailable, self.memory_bytes);
-        (self.memory_bytes - self.huge_pages.total_bytes() - c.reserved.memory_bytes - kept).max(0)
+        (self.memory_bytes - self.huge_pages.total_bytes() - config.reserved.memory_bytes - kept)
+            .max(0)
     }
 
     /// The local storage that pods can request.
-    pub fn allocatable_storage_bytes(&self, c: &Config) -> i64 {
-        let kept = c
+    pub fn allocatable_storage_bytes(&self, config: &Config) -> i64 {
+        let kept = config
             .eviction
             .hard_threshold(Signal::NodeFsAvailable, self.disk_bytes);
-        (self.disk_bytes - c.reserved.storage_bytes - kept).max(0)
+        (self.disk_bytes - config.reserved.storage_bytes - kept).max(0)
     }
 
     /// The PID limit of one pod, so that a fork bomb cannot starve other pods.
-    pub fn pod_pids_max(&self, c: &Config) -> Option<u64> {
-        let max = c.pod_pids_max.unwrap_or(self.pids_max / 4);
+    pub fn pod_pids_max(&self, config: &Config) -> Option<u64> {
+        let max = config.pod_pids_max.unwrap_or(self.pids_max / 4);
         Some(max).filter(|max| *max > 0)
     }
 
     /// The limits of the parent cgroup of all pods.
-    pub fn limits_of_all_pods(&self, c: &Config) -> CgroupLimits {
-        let memory = (self.memory_bytes - c.reserved.memory_bytes).max(0);
-        let shares = shares_of_millis(self.allocatable_cpu_millis(c));
+    pub fn limits_of_all_pods(&self, config: &Config) -> CgroupLimits {
+        let memory = (self.memory_bytes - config.reserved.memory_bytes).max(0);
+        let shares = shares_of_millis(self.allocatable_cpu_millis(config));
         CgroupLimits {
             cpu_shares: u64::try_from(shares).ok(),
             memory_max_bytes: u64::try_from(memory).ok().filter(|m| *m > 0),
-            pids_max: Some(self.pids_max.saturating_sub(c.reserved.pids))
-                .filter(|max| c.reserved.pids > 0 && *max > 0),
+            pids_max: Some(self.pids_max.saturating_sub(config.reserved.pids))
+                .filter(|max| config.reserved.pids > 0 && *max > 0),
             ..CgroupLimits::default()
         }
     }
@@ -159,10 +160,10 @@ mod tests {
 
     #[test]
     fn this_machine_has_processors_memory_and_a_disk() {
-        let m = MachineInfo::detect(Path::new("/nonexistent/x"));
+        let machine = MachineInfo::detect(Path::new("/nonexistent/x"));
         assert!(
-            m.cpus > 0 && m.memory_bytes > 1 << 20 && m.disk_bytes > 0,
-            "{m:?}"
+            machine.cpus > 0 && machine.memory_bytes > 1 << 20 && machine.disk_bytes > 0,
+            "{machine:?}"
         );
         assert_eq!(
             memory_bytes("MemFree: 1 kB\nMemTotal:       2 kB\n", "MemTotal:"),

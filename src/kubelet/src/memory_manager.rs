@@ -27,11 +27,14 @@ pub(crate) struct MemoryBlock {
 }
 
 /// Returns the bytes of a container's memory that are bound to NUMA nodes.
-pub(crate) fn bound_bytes(pod: &Pod, c: &Container) -> i64 {
+pub(crate) fn bound_bytes(pod: &Pod, container: &Container) -> i64 {
     if pod.spec.resources.is_some() || Qos::of(pod) != Qos::Guaranteed {
         return 0;
     }
-    c.resources.request("memory").map_or(0, Quantity::units)
+    container
+        .resources
+        .request("memory")
+        .map_or(0, Quantity::units)
 }
 
 /// Lists the directory entries named `<prefix><number><suffix>`, with their numbers.

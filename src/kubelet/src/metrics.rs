@@ -52,65 +52,65 @@ pub struct KubeletMetrics {
 
 impl KubeletMetrics {
     /// Creates and registers the metrics.
-    pub fn new(m: &Metrics) -> KubeletMetrics {
+    pub fn new(metrics: &Metrics) -> KubeletMetrics {
         let seconds = || Histogram::new(exponential_buckets(0.001, 2.0, 16));
         KubeletMetrics {
-            running_containers: m.register(
+            running_containers: metrics.register(
                 "kubelet_running_containers",
                 "Running containers.",
                 Gauge::default(),
             ),
-            running_pods: m.register(
+            running_pods: metrics.register(
                 "kubelet_running_pods",
                 "Ready pod sandboxes.",
                 Gauge::default(),
             ),
-            started_containers: m.register(
+            started_containers: metrics.register(
                 "kubelet_started_containers",
                 "Containers started.",
                 Counter::default(),
             ),
-            started_containers_errors: m.register(
+            started_containers_errors: metrics.register(
                 "kubelet_started_containers_errors",
                 "Failed starts of containers.",
                 Counter::default(),
             ),
-            started_pods: m.register(
+            started_pods: metrics.register(
                 "kubelet_started_pods",
                 "Pod sandboxes started.",
                 Counter::default(),
             ),
-            started_pods_errors: m.register(
+            started_pods_errors: metrics.register(
                 "kubelet_started_pods_errors",
                 "Failed starts of pod sandboxes.",
                 Counter::default(),
             ),
-            started_user_namespaced_pods: m.register(
+            started_user_namespaced_pods: metrics.register(
                 "kubelet_started_user_namespaced_pods",
                 "Pod sandboxes with a user namespace started.",
                 Counter::default(),
             ),
-            started_user_namespaced_pods_errors: m.register(
+            started_user_namespaced_pods_errors: metrics.register(
                 "kubelet_started_user_namespaced_pods_errors",
                 "Failed starts of sandboxes and containers with a user namespace.",
                 Counter::default(),
             ),
-            relist_seconds: m.register(
+            relist_seconds: metrics.register(
                 "kubelet_pleg_relist_duration_seconds",
                 "Duration of relisting pods in PLEG.",
                 seconds(),
             ),
-            sandbox_seconds: m.register(
+            sandbox_seconds: metrics.register(
                 "kubelet_run_podsandbox_duration_seconds",
                 "Duration of sandbox starts.",
                 seconds(),
             ),
-            evictions: m.register(
+            evictions: metrics.register(
                 "kubelet_evictions",
                 "Pods evicted, by eviction signal.",
                 Family::default(),
             ),
-            removed_images: m.register(
+            removed_images: metrics.register(
                 "kubelet_image_garbage_collected",
                 "Unused images removed.",
                 Family::default(),

@@ -30,17 +30,17 @@ fn by_group(groups: &[ShutdownGroup], pods: Vec<ActivePod>) -> Vec<Vec<ActivePod
 /// Terminates all pods, one group after the other, and rejects new pods. Returns when the pods have terminated or their grace periods have
 /// expired, or early if the token is cancelled.
 pub(crate) async fn run(workers: &PodWorkers, token: &CancellationToken) {
-    let i = &workers.0;
-    let mut groups = i.config.shutdown_groups.clone();
+    let inner = &workers.0;
+    let mut groups = inner.config.shutdown_groups.clone();
     if groups.is_empty() {
         return;
     }
     groups.sort_by_key(|g| g.priority);
     tracing::info!("the machine stops: ending the node's pods");
-    let node = ObjectRef::node(&i.config.node_name);
+    let node = ObjectRef::node(&inner.config.node_name);
     let message = "Shutdown manager detected shutdown event";
-    i.recorder.normal(node, "NodeShutdown", message);
-    i.health.send_modify(|h| h.is_shutting_down = true);
+    inner.recorder.normal(node, "NodeShutdown", message);
+    inner.health.send_modify(|h| h.is_shutting_down = true);
     let pods = by_group(&groups, workers.active_pods());
     for (group, pods) in groups.iter().zip(pods) {
         let grace_seconds = i64::try_from(group.grace_period.as_secs()).unwrap_or(i64::MAX);
@@ -103,16 +103,18 @@ mod tests {
 
     #[tokio::test]
     async fn pods_terminate_with_upstreams_reason_and_new_pods_are_rejected() {
-        let k = TestKubelet::start_with(|c| c.shutdown_groups = groups(&[(0, 20)]));
-        k.put_pod("p", json!({}), &json!({}));
-        k.wait("p", "ran", |s| s["phase"] == "Running").await;
-        run(&k.workers, &CancellationToken::new()).await;
-        k.wait("p", "was ended", |s| {
-            s["phase"] == "Failed" && s["reason"] == "Terminated" && s["message"] == MESSAGE
-        })
-        .await;
-        k.put_pod("q", json!({}), &json!({}));
-        k.wait("q", "was rejected", |s| s["reason"] == "NodeShutdown")
+        let kubelet = TestKubelet::start_with(|c| c.shutdown_groups = groups(&[(0, 20)]));
+        kubelet.put_pod("p", json!({}), &json!({}));
+        kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
+        run(&kubelet.workers, &CancellationToken::new()).await;
+        kubelet
+            .wait("p", "was ended", |s| {
+                s["phase"] == "Failed" && s["reason"] == "Terminated" && s["message"] == MESSAGE
+            })
+            .await;
+        kubelet.put_pod("q", json!({}), &json!({}));
+        kubelet
+            .wait("q", "was rejected", |s| s["reason"] == "NodeShutdown")
             .await;
     }
 }

@@ -95,10 +95,10 @@ pub(crate) fn start(node: NodeContext, kubelet_port: u16, tasks: &Tasks) {
     });
 }
 
-fn labels(c: &Config, machine: &MachineInfo) -> BTreeMap<String, String> {
+fn labels(config: &Config, machine: &MachineInfo) -> BTreeMap<String, String> {
     let arch = machine.architecture;
     let mut out: BTreeMap<String, String> = [
-        ("kubernetes.io/hostname", c.node_name.as_str()),
+        ("kubernetes.io/hostname", config.node_name.as_str()),
         ("kubernetes.io/os", "linux"),
         ("kubernetes.io/arch", arch),
         ("beta.kubernetes.io/os", "linux"),
@@ -106,18 +106,23 @@ fn labels(c: &Config, machine: &MachineInfo) -> BTreeMap<String, String> {
     ]
     .map(|(k, v)| (k.to_owned(), v.to_owned()))
     .into();
-    out.extend(c.node_labels.iter().cloned());
+    out.extend(config.node_labels.iter().cloned());
     out
 }
 
 /// The node's status without its conditions.
-fn status(c: &Config, machine: &MachineInfo, runtime: &RuntimeInfo, kubelet_port: u16) -> Value {
+fn status(
+    config: &Config,
+    machine: &MachineInfo,
+    runtime: &RuntimeInfo,
+    kubelet_port: u16,
+) -> Value {
     let resources = |cpu_millis: i64, memory_bytes: i64, disk: i64| {
         let mut all = json!({
             "cpu": Quantity::from_millis(cpu_millis).to_string(),
             "memory": format!("{}Ki", memory_bytes / 1024),
             "ephemeral-storage": disk.to_string(),
-            "pods": c.pods_max.to_string(),
+            "pods": config.pods_max.to_string(),
         });
         for (page_bytes, bytes) in &machine.huge_pages.0 {
             let name = huge_pages::resource_name(*page_bytes);
@@ -133,11 +138,11 @@ fn status(c: &Config, machine: &MachineInfo, runtime: &RuntimeInfo, kubelet_port
     json!({
         "capacity": resources(i64::from(machine.cpus) * 1000, machine.memory_bytes, machine.disk_bytes),
         "allocatable": resources(
-            machine.allocatable_cpu_millis(c),
-            machine.allocatable_memory_bytes(c),
-            machine.allocatable_storage_bytes(c),
+            machine.allocatable_cpu_millis(config),
+            machine.allocatable_memory_bytes(config),
+            machine.allocatable_storage_bytes(config),
         ),
-        "addresses": addresses(c),
+        "addresses": addresses(config),
         "daemonEndpoints": {"kubeletEndpoint": {"Port": kubelet_port}},
         "nodeInfo": {
             "machineID": machine.machine_id,
@@ -146,8 +151,8 @@ fn status(c: &Config, machine: &MachineInfo, runtime: &RuntimeInfo, kubelet_port
             "kernelVersion": machine.kernel,
             "osImage": machine.os_image,
             "containerRuntimeVersion": runtime.version,
-            "kubeletVersion": c.version,
-            "kubeProxyVersion": c.version,
+            "kubeletVersion": config.version,
+            "kubeProxyVersion": config.version,
             "operatingSystem": "linux",
             "architecture": machine.architecture,
             "swap": (machine.swap_bytes > 0).then(|| json!({"capacity": machine.swap_bytes})),
@@ -379,14 +384,14 @@ async fn report_periodically(node: &NodeContext, kubelet_port: u16) {
 
 /// Writes the status, and registers the node if it has no Node object.
 async fn report(
-    i: &NodeContext,
+    context: &NodeContext,
     runtime: &RuntimeInfo,
     health: &NodeHealth,
     devices: &BTreeMap<String, DeviceCount>,
     kubelet_port: u16,
 ) -> Result<(), CallError> {
-    let (c, r) = (&i.config, known::nodes());
-    let node = match i.client.get::<NodeView>(r, "", &c.node_name).await {
+    let (c, r) = (&context.config, known::nodes());
+    let node = match context.client.get::<NodeView>(r, "", &c.node_name).await {
         Ok(n) => n,
         Err(e) if e.is_not_found() => {
             let taints: Vec<Value> = c
@@ -399,36 +404,36 @@ async fn report(
             let mut object = json!({
                 "apiVersion": "v1",
                 "kind": "Node",
-                "metadata": {"name": c.node_name, "labels": labels(c, &i.machine), "annotations": annotations},
+                "metadata": {"name": c.node_name, "labels": labels(c, &context.machine), "annotations": annotations},
                 "spec": {},
             });
             if !taints.is_empty() {
                 object["spec"]["taints"] = taints.into();
             }
-            match i.client.create(r, "", &object).await {
+            match context.client.create(r, "", &object).await {
                 Ok(_) => tracing::info!(node = c.node_name, "the node is registered"),
                 Err(e) if e.is_already_exists() => {}
                 Err(e) => return Err(e),
             }
-            i.client.get::<NodeView>(r, "", &c.node_name).await?
+            context.client.get::<NodeView>(r, "", &c.node_name).await?
         }
         Err(e) => return Err(e),
     };
-    let missing: BTreeMap<String, String> = labels(c, &i.machine)
+    let missing: BTreeMap<String, String> = labels(c, &context.machine)
         .into_iter()
         .filter(|(k, v)| node.metadata.labels.get(k) != Some(v))
         .collect();
     let mut resource_version = node.metadata.resource_version.clone();
     if !missing.is_empty() {
         let patch = json!({"metadata": {"labels": missing}});
-        let response = i
+        let response = context
             .client
             .patch(r, ("", &c.node_name), "", PatchKind::Merge, &patch)
             .await?;
         kontiki_api::object::text(&response, &["metadata", "resourceVersion"])
             .clone_into(&mut resource_version);
     }
-    let mut status = status(c, &i.machine, runtime, kubelet_port);
+    let mut status = status(c, &context.machine, runtime, kubelet_port);
     if let Some((handlers, features)) = runtime.features.clone() {
         status["runtimeHandlers"] = handlers;
         status["features"] = features;
@@ -441,21 +446,22 @@ async fn report(
         &node.status.conditions,
         runtime.error.as_deref(),
         health,
-        i.clock.now()
+        context.clock.now()
     ));
     // The status repeats conditions that other components own, so it must not overwrite a newer version.
     let patch = json!({"metadata": {"resourceVersion": resource_version}, "status": status});
-    i.client
+    context
+        .client
         .patch(r, ("", &c.node_name), "status", PatchKind::Merge, &patch)
         .await
         .map(drop)
 }
 
-fn addresses(c: &Config) -> Vec<Value> {
-    let internal = c.node_ips().into_iter();
+fn addresses(config: &Config) -> Vec<Value> {
+    let internal = config.node_ips().into_iter();
     let internal = internal.map(|ip| json!({"type": "InternalIP", "address": ip}));
     internal
-        .chain([json!({"type": "Hostname", "address": c.node_name})])
+        .chain([json!({"type": "Hostname", "address": config.node_name})])
         .collect()
 }
 
@@ -508,17 +514,17 @@ mod tests {
 
     #[test]
     fn the_status_has_the_allocatable_resources() {
-        let mut c = testing::config();
-        (c.reserved.cpu_millis, c.reserved.memory_bytes) = (100, 1 << 20);
-        c.reserved.storage_bytes = 200;
-        let m = MachineInfo {
+        let mut config = testing::config();
+        (config.reserved.cpu_millis, config.reserved.memory_bytes) = (100, 1 << 20);
+        config.reserved.storage_bytes = 200;
+        let machine = MachineInfo {
             cpus: 2,
             memory_bytes: 107 << 20,
             huge_pages: huge_pages::HugePagePools([(2 << 20, 4 << 20)].into()),
             disk_bytes: 1000,
             ..MachineInfo::default()
         };
-        let s = status(&c, &m, &RuntimeInfo::default(), 10250);
+        let s = status(&config, &machine, &RuntimeInfo::default(), 10250);
         assert_eq!(
             (&s["capacity"]["cpu"], &s["allocatable"]["cpu"]),
             (&json!("2"), &json!("1900m"))

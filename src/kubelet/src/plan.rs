@@ -152,7 +152,7 @@ impl PlanInput<'_> {
 
 /// The next steps for a pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PodPlan {
+pub struct PodWorkerPlan {
     /// The stage that the pod has reached.
     pub worker: PodWorkerState,
     /// The commands to run now.
@@ -161,7 +161,7 @@ pub struct PodPlan {
     pub wake_at: Option<Timestamp>,
 }
 
-impl PodPlan {
+impl PodWorkerPlan {
     /// Whether the pod's containers are no longer kept running.
     pub fn is_terminating(&self) -> bool {
         self.worker != PodWorkerState::Sync
@@ -172,17 +172,17 @@ impl PodPlan {
     }
 
     /// Adds a command unless its operation still runs.
-    fn push(&mut self, i: &PlanInput<'_>, command: Command) {
-        if !i.state.operations.contains(&command.operation()) {
+    fn push(&mut self, input: &PlanInput<'_>, command: Command) {
+        if !input.state.operations.contains(&command.operation()) {
             self.commands.push(command);
         }
     }
 
     /// Adds a pod-level command, unless one is running or the retry delay of the last failure has not expired.
-    fn push_pod_step(&mut self, i: &PlanInput<'_>, command: Command) {
-        match i.state.pod_failure {
-            _ if i.state.operations.contains(&Operation::Pod) => {}
-            Some(f) if f.retry_at > i.now => self.wake(f.retry_at),
+    fn push_pod_step(&mut self, input: &PlanInput<'_>, command: Command) {
+        match input.state.pod_failure {
+            _ if input.state.operations.contains(&Operation::Pod) => {}
+            Some(f) if f.retry_at > input.now => self.wake(f.retry_at),
             _ => self.commands.push(command),
         }
     }
@@ -190,17 +190,17 @@ impl PodPlan {
     /// Stops a container, unless it is already being stopped with an equal or shorter grace period.
     fn push_stop(
         &mut self,
-        i: &PlanInput<'_>,
-        c: &ContainerStatus,
+        input: &PlanInput<'_>,
+        status: &ContainerStatus,
         grace_seconds: i64,
         message: String,
         restart: Option<RestartReason>,
     ) {
-        let stopping = i.stopping_grace_seconds(&c.name);
+        let stopping = input.stopping_grace_seconds(&status.name);
         if stopping.is_none_or(|g| g > grace_seconds) {
             self.commands.push(Command::StopContainer {
-                id: c.id.clone(),
-                name: c.name.clone(),
+                id: status.id.clone(),
+                name: status.name.clone(),
                 grace_seconds,
                 message,
                 restart,
@@ -210,56 +210,61 @@ impl PodPlan {
 }
 
 /// Plans the next steps for a pod.
-pub fn plan(i: &PlanInput<'_>) -> PodPlan {
-    let mut p = PodPlan {
-        worker: next_worker_state(i),
-        ..PodPlan::default()
+pub fn plan(input: &PlanInput<'_>) -> PodWorkerPlan {
+    let mut plan = PodWorkerPlan {
+        worker: next_worker_state(input),
+        ..PodWorkerPlan::default()
     };
-    match p.worker {
-        PodWorkerState::Sync => sync::sync_pod(i, &mut p),
-        PodWorkerState::Terminating { since } => terminate::sync_terminating_pod(i, &mut p, since),
-        PodWorkerState::Terminated { since } => terminate::sync_terminated_pod(i, &mut p, since),
+    match plan.worker {
+        PodWorkerState::Sync => sync::sync_pod(input, &mut plan),
+        PodWorkerState::Terminating { since } => {
+            terminate::sync_terminating_pod(input, &mut plan, since)
+        }
+        PodWorkerState::Terminated { since } => {
+            terminate::sync_terminated_pod(input, &mut plan, since)
+        }
     }
-    p
+    plan
 }
 
-fn next_worker_state(i: &PlanInput<'_>) -> PodWorkerState {
-    let (since, was_terminated) = match i.state.worker {
-        PodWorkerState::Sync if !must_terminate(i) => return PodWorkerState::Sync,
-        PodWorkerState::Sync => (i.now, false),
+fn next_worker_state(input: &PlanInput<'_>) -> PodWorkerState {
+    let (since, was_terminated) = match input.state.worker {
+        PodWorkerState::Sync if !must_terminate(input) => return PodWorkerState::Sync,
+        PodWorkerState::Sync => (input.now, false),
         PodWorkerState::Terminating { since } => (since, false),
         PodWorkerState::Terminated { since } => (since, true),
     };
     // A newly created sandbox can be missing from the runtime's lists at first, so it can appear after the pod has terminated.
-    let runs = i.observed().running().next().is_some() || i.observed().ready_sandbox().is_some();
-    if !runs && (was_terminated || i.state.operations.is_empty()) {
+    let runs =
+        input.observed().running().next().is_some() || input.observed().ready_sandbox().is_some();
+    if !runs && (was_terminated || input.state.operations.is_empty()) {
         PodWorkerState::Terminated { since }
     } else {
         PodWorkerState::Terminating { since }
     }
 }
 
-fn must_terminate(i: &PlanInput<'_>) -> bool {
-    i.pod.metadata.is_deleting()
-        || i.state.is_deleted
-        || i.state.failure.is_some()
-        || i.pod.is_terminal()
-        || is_completed(i)
+fn must_terminate(input: &PlanInput<'_>) -> bool {
+    input.pod.metadata.is_deleting()
+        || input.state.is_deleted
+        || input.state.failure.is_some()
+        || input.pod.is_terminal()
+        || is_completed(input)
 }
 
 /// Whether all containers have exited and none is restarted, or an init container has failed and is not restarted.
-fn is_completed(i: &PlanInput<'_>) -> bool {
-    let spec = &i.pod.spec;
+fn is_completed(input: &PlanInput<'_>) -> bool {
+    let spec = &input.pod.spec;
     let exited = |c: &Container| {
-        let latest = i.observed().latest(&c.name);
+        let latest = input.observed().latest(&c.name);
         latest.filter(|s| s.state == ContainerState::Exited)
     };
     let is_done = |c: &Container| {
-        exited(c).is_some_and(|s| !s.is_restarted(i.pod, c)) && !i.is_starting(&c.name)
+        exited(c).is_some_and(|s| !s.is_restarted(input.pod, c)) && !input.is_starting(&c.name)
     };
     let mut init = spec.init_containers.iter().filter(|c| !c.is_sidecar());
     let init_failed =
-        init.any(|c| exited(c).is_some_and(|s| s.exit_code != 0 && !s.is_restarted(i.pod, c)));
+        init.any(|c| exited(c).is_some_and(|s| s.exit_code != 0 && !s.is_restarted(input.pod, c)));
     init_failed || (!spec.containers.is_empty() && spec.containers.iter().all(is_done))
 }
 

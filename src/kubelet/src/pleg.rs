@@ -158,15 +158,15 @@ async fn relist_periodically(
     }
 }
 
-fn sandbox_phase(s: &cri::PodSandbox) -> ItemPhase {
-    match s.state() {
+fn sandbox_phase(sandbox: &cri::PodSandbox) -> ItemPhase {
+    match sandbox.state() {
         cri::PodSandboxState::SandboxReady => ItemPhase::Running,
         cri::PodSandboxState::SandboxNotready => ItemPhase::Exited,
     }
 }
 
-fn container_phase(c: &cri::Container) -> ItemPhase {
-    match c.state() {
+fn container_phase(container: &cri::Container) -> ItemPhase {
+    match container.state() {
         cri::ContainerState::ContainerCreated => ItemPhase::Created,
         cri::ContainerState::ContainerRunning => ItemPhase::Running,
         cri::ContainerState::ContainerExited => ItemPhase::Exited,

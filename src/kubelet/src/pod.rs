@@ -318,11 +318,11 @@ impl Pod {
 
     /// All container lists, each with the name of its field in the spec.
     pub fn container_lists(&self) -> [(&'static str, &[Container]); 3] {
-        let s = &self.spec;
+        let spec = &self.spec;
         [
-            ("initContainers", &s.init_containers),
-            ("containers", &s.containers),
-            ("ephemeralContainers", &s.ephemeral_containers),
+            ("initContainers", &spec.init_containers),
+            ("containers", &spec.containers),
+            ("ephemeralContainers", &spec.ephemeral_containers),
         ]
     }
 
@@ -334,11 +334,11 @@ impl Pod {
 
     /// The last written status of the container of this name.
     pub fn container_status(&self, name: &str) -> Option<&ContainerStatusView> {
-        let s = &self.status;
+        let status = &self.status;
         let mut all = [
-            &s.init_container_statuses,
-            &s.container_statuses,
-            &s.ephemeral_container_statuses,
+            &status.init_container_statuses,
+            &status.container_statuses,
+            &status.ephemeral_container_statuses,
         ]
         .into_iter()
         .flatten();
@@ -395,21 +395,24 @@ mod tests {
             "status": {"phase": "Failed"},
         }))
         .expect("a pod");
-        let c = &pod.spec.containers[0];
+        let container = &pod.spec.containers[0];
         let port = |p: &Option<Probe>| {
             let p = p.as_ref().expect("a probe");
             p.http_get
                 .as_ref()
                 .map(|h| &h.port)
                 .or(p.tcp_socket.as_ref().map(|t| &t.port))
-                .and_then(|p| p.resolve(c))
+                .and_then(|p| p.resolve(container))
         };
         assert_eq!(
-            (port(&c.liveness_probe), port(&c.readiness_probe)),
+            (
+                port(&container.liveness_probe),
+                port(&container.readiness_probe)
+            ),
             (Some(8080), Some(81))
         );
         assert!(pod.spec.host_network && pod.is_terminal());
-        assert_eq!(PortRef::Name("nope".into()).resolve(c), None);
+        assert_eq!(PortRef::Name("nope".into()).resolve(container), None);
     }
 
     #[test]

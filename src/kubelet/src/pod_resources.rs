@@ -70,10 +70,10 @@ fn cpu_ids(cpus: CpuSet) -> Vec<i64> {
 }
 
 impl PodResourcesService {
-    fn container(&self, pod: &Pod, c: &Container) -> v1::ContainerResources {
+    fn container(&self, pod: &Pod, container: &Container) -> v1::ContainerResources {
         let assignment = self
             .manager
-            .container_assignment(&pod.metadata.uid, &c.name);
+            .container_assignment(&pod.metadata.uid, &container.name);
         let mut devices = Vec::new();
         for (name, assigned) in &assignment.devices {
             let resource = self.manager.devices.resource(name);
@@ -82,17 +82,21 @@ impl PodResourcesService {
             devices.extend(assigned.ids.iter().map(|id| device(name, id, nodes(id))));
         }
         v1::ContainerResources {
-            name: c.name.clone(),
+            name: container.name.clone(),
             devices,
             cpu_ids: cpu_ids(assignment.cpus),
             memory: Vec::from_iter(assignment.memory.map(|m| memory(m.bytes, m.nodes))),
-            dynamic_resources: self.dynamic_resources(pod, c),
+            dynamic_resources: self.dynamic_resources(pod, container),
         }
     }
 
     /// Returns the container's DRA devices; empty until its claims are prepared.
-    fn dynamic_resources(&self, pod: &Pod, c: &Container) -> Vec<v1::DynamicResource> {
-        let claims = self.dra.devices_of(pod, c).unwrap_or_default().into_iter();
+    fn dynamic_resources(&self, pod: &Pod, container: &Container) -> Vec<v1::DynamicResource> {
+        let claims = self
+            .dra
+            .devices_of(pod, container)
+            .unwrap_or_default()
+            .into_iter();
         let all = claims.map(|(claim_name, devices)| {
             let devices = devices.into_iter().map(|d| v1::ClaimResource {
                 cdi_devices: d

@@ -331,9 +331,9 @@ impl PodStates {
     pub(crate) fn is_terminating(&self, (namespace, name): &(String, String)) -> bool {
         let all: Vec<SharedPodState> = self.0.lock().values().cloned().collect();
         all.iter().any(|state| {
-            let s = state.lock();
-            let m = &s.pod.metadata;
-            s.is_deleted && m.name == *name && m.namespace == *namespace
+            let locked_state = state.lock();
+            let metadata = &locked_state.pod.metadata;
+            locked_state.is_deleted && metadata.name == *name && metadata.namespace == *namespace
         })
     }
 

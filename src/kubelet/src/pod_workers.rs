@@ -33,7 +33,7 @@ use crate::env::Service;
 use crate::machine_info::MachineInfo;
 use crate::metrics::KubeletMetrics;
 use crate::node_health::SharedNodeHealth;
-use crate::plan::{self, Command, PlanInput, PodPlan};
+use crate::plan::{self, Command, PlanInput, PodWorkerPlan};
 use crate::pleg::{self, Relist};
 use crate::pod::{NodePods, Pod};
 use crate::pod_state::{
@@ -176,24 +176,26 @@ impl PodWorkers {
 
     /// Starts to run the pods that are assigned to the node.
     pub(crate) fn run(&self, api: &Arc<dyn Api>) {
-        let i = &self.0;
+        let inner = &self.0;
         let assigned = Selection {
-            field_selector: format!("spec.nodeName={}", i.config.node_name),
+            field_selector: format!("spec.nodeName={}", inner.config.node_name),
             ..Selection::default()
         };
-        i.services
-            .run(&i.tasks, api, known::services(), Selection::default());
+        inner
+            .services
+            .run(&inner.tasks, api, known::services(), Selection::default());
         let classes = runtime_class::resource();
-        i.runtime_classes
-            .run(&i.tasks, api, classes, Selection::default());
+        inner
+            .runtime_classes
+            .run(&inner.tasks, api, classes, Selection::default());
         let workers = self.clone();
-        let assigned_pods = &i.pods.assigned;
+        let assigned_pods = &inner.pods.assigned;
         assigned_pods.add_event_handler(move |e| workers.on_assigned_pod_event(e));
         let workers = self.clone();
-        let statics = &i.pods.statics;
+        let statics = &inner.pods.statics;
         statics.add_event_handler(move |e| workers.on_pod_event(e));
-        assigned_pods.run(&i.tasks, api, known::pods(), assigned);
-        kontiki_reconcile::run(&i.tasks, &i.queue, WORKERS, Arc::new(self.clone()));
+        assigned_pods.run(&inner.tasks, api, known::pods(), assigned);
+        kontiki_reconcile::run(&inner.tasks, &inner.queue, WORKERS, Arc::new(self.clone()));
         self.run_static_pods();
         MirrorPods(self.clone()).run();
         self.run_assignments();
@@ -202,44 +204,50 @@ impl PodWorkers {
         // Existing pods can be distinguished from deleted pods only after the first list from the API server. Static pods do not wait for
         // it.
         let synced = async move {
-            let i = &workers.0;
-            i.static_pods.wait_for_manifests().await;
+            let inner = &workers.0;
+            inner.static_pods.wait_for_manifests().await;
             tokio::select! {
-                () = i.pods.assigned.wait_for_sync() => {}
-                () = i.static_pods.wait_for_pod() => {}
+                () = inner.pods.assigned.wait_for_sync() => {}
+                () = inner.static_pods.wait_for_pod() => {}
             }
         };
         let workers = self.clone();
-        pleg::start(&i.runtime, &i.metrics, &i.tasks, synced, move |relist| {
-            workers.on_relist(relist);
-        });
+        pleg::start(
+            &inner.runtime,
+            &inner.metrics,
+            &inner.tasks,
+            synced,
+            move |relist| {
+                workers.on_relist(relist);
+            },
+        );
     }
 
     /// Handles an event for a pod that is assigned to the node. Mirror pods are not run; they only represent static pods.
-    fn on_assigned_pod_event(&self, e: &Event<Pod>) {
-        if let Event::Updated { old, new } = e
+    fn on_assigned_pod_event(&self, event: &Event<Pod>) {
+        if let Event::Updated { old, new } = event
             && old.is_mirror() != new.is_mirror()
         {
             self.on_assigned_pod_event(&Event::Deleted(old.clone()));
             return self.on_assigned_pod_event(&Event::Added(new.clone()));
         }
-        let pod = e.object();
+        let pod = event.object();
         if pod.is_mirror() {
             self.0.mirrors.add(key_of(&pod.metadata));
         } else {
-            self.on_pod_event(e);
+            self.on_pod_event(event);
         }
     }
 
-    fn on_pod_event(&self, e: &Event<Pod>) {
-        let pod = e.object();
+    fn on_pod_event(&self, event: &Event<Pod>) {
+        let pod = event.object();
         // A new pod of the same name can replace a deleted pod without a deletion event in between.
-        if let Event::Updated { old, .. } = e
+        if let Event::Updated { old, .. } = event
             && old.metadata.uid != pod.metadata.uid
         {
             self.on_pod_deleted(old);
         }
-        if let Event::Deleted(p) = e {
+        if let Event::Deleted(p) = event {
             return self.on_pod_deleted(p);
         }
         if pod.is_terminal() {
@@ -251,14 +259,14 @@ impl PodWorkers {
             .states
             .get_or_insert(uid, || PodState::new(pod.clone()));
         {
-            let mut s = state.lock();
-            if s.pod.metadata.annotations != pod.metadata.annotations {
+            let mut locked_state = state.lock();
+            if locked_state.pod.metadata.annotations != pod.metadata.annotations {
                 // Environment variables and sub-paths can refer to annotations.
-                s.retry_starts();
+                locked_state.retry_starts();
             }
-            s.pod = pod.clone();
+            locked_state.pod = pod.clone();
             if pod.metadata.is_deleting() {
-                s.terminating.cancel();
+                locked_state.terminating.cancel();
             }
         }
         self.0.queue.add(uid.clone());
@@ -271,10 +279,10 @@ impl PodWorkers {
             .states
             .get_or_insert(uid, || PodState::new(pod.clone()));
         {
-            let mut s = state.lock();
-            s.is_deleted = true;
-            s.pod = pod.clone();
-            s.terminating.cancel();
+            let mut locked_state = state.lock();
+            locked_state.is_deleted = true;
+            locked_state.pod = pod.clone();
+            locked_state.terminating.cancel();
         }
         self.retry_pending_resizes();
         self.0.queue.add(uid.clone());
@@ -282,14 +290,14 @@ impl PodWorkers {
 
     /// Syncs the pods whose containers have changed, and terminates pods that exist neither in the API nor as a manifest.
     fn on_relist(&self, relist: Relist) {
-        let i = &self.0;
+        let inner = &self.0;
         let Relist {
             mut pods,
             mut changed,
         } = relist;
-        let is_listed = i.pods.assigned.has_synced();
-        if is_listed && !i.orphaned_dirs_listed.swap(true, Ordering::Relaxed) {
-            for uid in i.volumes.pod_uids() {
+        let is_listed = inner.pods.assigned.has_synced();
+        if is_listed && !inner.orphaned_dirs_listed.swap(true, Ordering::Relaxed) {
+            for uid in inner.volumes.pod_uids() {
                 let pod = ObjectMeta {
                     uid: uid.clone(),
                     ..ObjectMeta::default()
@@ -297,13 +305,13 @@ impl PodWorkers {
                 pods.entry(uid).or_insert(pod);
             }
         }
-        changed.extend(pods.keys().filter(|u| !i.states.contains(u)).cloned());
+        changed.extend(pods.keys().filter(|u| !inner.states.contains(u)).cloned());
         let is_unwanted = |m: &ObjectMeta| {
-            i.static_pods.replaces(m) || (is_listed && !i.static_pods.has_pod(&m.uid))
+            inner.static_pods.replaces(m) || (is_listed && !inner.static_pods.has_pod(&m.uid))
         };
-        changed.retain(|u| i.states.contains(u) || pods.get(u).is_some_and(is_unwanted));
+        changed.retain(|u| inner.states.contains(u) || pods.get(u).is_some_and(is_unwanted));
         for uid in changed {
-            let state = i.states.get_or_insert(&uid, || {
+            let state = inner.states.get_or_insert(&uid, || {
                 let metadata = pods.get(&uid).cloned().unwrap_or_default();
                 let pod = metadata.key();
                 tracing::info!(
@@ -321,18 +329,18 @@ impl PodWorkers {
                 }
             });
             state.lock().runtime.observed_at = None;
-            i.queue.add(uid);
+            inner.queue.add(uid);
         }
         self.start_static_pods();
     }
 
     fn downward_context(&self, ips: &[String]) -> DownwardContext {
-        let i = &self.0;
+        let inner = &self.0;
         DownwardContext {
             pod_ips: ips.to_vec(),
-            host_ips: i.config.node_ips(),
-            node_cpu_millis: i.machine.allocatable_cpu_millis(&i.config),
-            node_memory_bytes: i.machine.allocatable_memory_bytes(&i.config),
+            host_ips: inner.config.node_ips(),
+            node_cpu_millis: inner.machine.allocatable_cpu_millis(&inner.config),
+            node_memory_bytes: inner.machine.allocatable_memory_bytes(&inner.config),
         }
     }
 
@@ -341,46 +349,49 @@ impl PodWorkers {
         let uid = &pod.metadata.uid;
         let (node_ips, host_network) = (self.0.config.node_ips(), pod.spec.host_network);
         let mut cache = {
-            let r = &mut state.lock().runtime;
-            if r.observed_at
+            let runtime = &mut state.lock().runtime;
+            if runtime
+                .observed_at
                 .is_some_and(|at| at.elapsed() < OBSERVATION_AGE_MAX)
             {
                 return true;
             }
-            r.observed_at = Some(tokio::time::Instant::now());
-            std::mem::take(&mut r.cache)
+            runtime.observed_at = Some(tokio::time::Instant::now());
+            std::mem::take(&mut runtime.cache)
         };
         let observed =
             runtime_status::read(&self.0.runtime, uid, &node_ips, host_network, &mut cache).await;
-        let mut s = state.lock();
-        let r = &mut s.runtime;
-        r.cache = cache;
+        let mut locked_state = state.lock();
+        let runtime = &mut locked_state.runtime;
+        runtime.cache = cache;
         match observed {
             Ok(mut observed) => {
-                r.restarts
+                runtime
+                    .restarts
                     .retain(|id, _| observed.containers.iter().any(|c| c.id == *id));
-                r.released_sandboxes
+                runtime
+                    .released_sandboxes
                     .retain(|id| observed.sandboxes.iter().any(|s| s.id == *id));
                 for c in &mut observed.containers {
-                    c.restart = r.restarts.get(&c.id).copied();
+                    c.restart = runtime.restarts.get(&c.id).copied();
                 }
-                r.observed = observed;
+                runtime.observed = observed;
                 true
             }
             Err(e) => {
                 tracing::debug!(uid, error = chain(&e), "cannot read a pod's containers");
-                r.observed_at = None;
+                runtime.observed_at = None;
                 false
             }
         }
     }
 
     /// Fails a pod that has run for longer than its `activeDeadlineSeconds`.
-    fn check_deadline(&self, s: &mut PodState, pod: &Pod, now: Timestamp) {
+    fn check_deadline(&self, state: &mut PodState, pod: &Pod, now: Timestamp) {
         let (Some(limit), Some(started_at), None) = (
             pod.spec.active_deadline_seconds,
             started_at(pod),
-            &s.failure,
+            &state.failure,
         ) else {
             return;
         };
@@ -392,11 +403,11 @@ impl PodWorkers {
         self.0
             .recorder
             .normal(events::pod(pod), reason, message.clone());
-        s.failure = Some(StatusReason {
+        state.failure = Some(StatusReason {
             reason: reason.into(),
             message,
         });
-        s.terminating.cancel();
+        state.terminating.cancel();
     }
 
     async fn sync(&self, uid: &str) -> Action {
@@ -409,11 +420,13 @@ impl PodWorkers {
             return Action::RequeueAfter(RUNTIME_RETRY_DELAY);
         }
         let probes = {
-            let s = state.lock();
-            self.0
-                .prober
-                .sync(&pod, &s.runtime.observed, &s.terminating);
-            self.0.prober.results(&s.runtime.observed)
+            let locked_state = state.lock();
+            self.0.prober.sync(
+                &pod,
+                &locked_state.runtime.observed,
+                &locked_state.terminating,
+            );
+            self.0.prober.results(&locked_state.runtime.observed)
         };
         let now = self.0.clock.now();
         let Some((pod, plan)) = self.plan(&state, &pod, &probes, now) else {
@@ -422,9 +435,9 @@ impl PodWorkers {
         for command in plan.commands {
             self.start_operation(&state, &pod, command);
         }
-        let s = state.lock();
-        if s.is_finished() {
-            drop(s);
+        let locked_state = state.lock();
+        if locked_state.is_finished() {
+            drop(locked_state);
             self.0.prober.forget(&pod);
             self.0.volumes.forget(uid);
             self.0.allocations.remove(uid);
@@ -433,7 +446,7 @@ impl PodWorkers {
             self.update_static_pod(&key_of(&pod.metadata));
             return Action::AwaitChange;
         }
-        next_sync(&s, &pod, plan.wake_at, now)
+        next_sync(&locked_state, &pod, plan.wake_at, now)
     }
 
     /// Plans the next steps and reports the status. Returns the pod with its allocated resources.
@@ -443,58 +456,60 @@ impl PodWorkers {
         pod: &Arc<Pod>,
         probes: &HashMap<String, ProbeResults>,
         now: Timestamp,
-    ) -> Option<(Arc<Pod>, PodPlan)> {
-        let i = &self.0;
-        let mut s = state.lock();
+    ) -> Option<(Arc<Pod>, PodWorkerPlan)> {
+        let inner = &self.0;
+        let mut locked_state = state.lock();
         // An operation that has ended during the observation would be planned again. Its end has queued the pod.
-        s.runtime.observed_at?;
+        locked_state.runtime.observed_at?;
         // The clock is read under the lock, because an operation can have recorded a time after `now`.
-        s.handle_clock_rollback(i.clock.now());
-        s.has_prepared_claims = i.dra.pod_has_claims(&pod.metadata.uid);
-        self.admit(&mut s, pod);
-        self.check_deadline(&mut s, pod, now);
-        let pod = self.allocate(&mut s, pod);
-        let applied = i.allocations.applied(&pod.metadata.uid);
-        self.back_off_image_pulls(&mut s, &pod, now);
-        if s.worker == PodWorkerState::Sync {
-            restart_rounds::mark_earlier(&pod, &mut s.runtime.observed);
+        locked_state.handle_clock_rollback(inner.clock.now());
+        locked_state.has_prepared_claims = inner.dra.pod_has_claims(&pod.metadata.uid);
+        self.admit(&mut locked_state, pod);
+        self.check_deadline(&mut locked_state, pod, now);
+        let pod = self.allocate(&mut locked_state, pod);
+        let applied = inner.allocations.applied(&pod.metadata.uid);
+        self.back_off_image_pulls(&mut locked_state, &pod, now);
+        if locked_state.worker == PodWorkerState::Sync {
+            restart_rounds::mark_earlier(&pod, &mut locked_state.runtime.observed);
         }
         let plan = plan::plan(&PlanInput {
             pod: &pod,
-            state: &s,
+            state: &locked_state,
             probes,
             applied: &applied,
             now,
         });
-        s.worker = plan.worker;
+        locked_state.worker = plan.worker;
         if plan.is_terminating() {
-            s.terminating.cancel();
+            locked_state.terminating.cancel();
         }
-        let runtime = &mut s.runtime;
+        let runtime = &mut locked_state.runtime;
         let messages = &mut runtime.termination_messages;
-        termination_message::read(&pod, &runtime.observed, messages, &i.config);
-        let restart_at = self.crash_backoffs(&mut s, &pod, now);
-        let limits = s.cgroup_limits.as_ref();
-        let diff = ResizeDiff::new(&pod, &s.runtime.observed, &applied, limits);
-        let resize = self.resize_progress(&mut s, &pod, diff);
-        if !s.status.is_final && !self.awaits_assignment(&s, &pod) {
+        termination_message::read(&pod, &runtime.observed, messages, &inner.config);
+        let restart_at = self.crash_backoffs(&mut locked_state, &pod, now);
+        let limits = locked_state.cgroup_limits.as_ref();
+        let diff = ResizeDiff::new(&pod, &locked_state.runtime.observed, &applied, limits);
+        let resize = self.resize_progress(&mut locked_state, &pod, diff);
+        if !locked_state.status.is_final && !self.awaits_assignment(&locked_state, &pod) {
             let mut status = status::compute(&StatusInput {
                 pod: &pod,
-                state: &s,
+                state: &locked_state,
                 probes,
                 restart_at: &restart_at,
                 applied: &applied,
                 resize: resize.as_ref(),
-                host_ips: &i.config.node_ips(),
+                host_ips: &inner.config.node_ips(),
                 now,
             });
-            i.assignments
+            inner
+                .assignments
                 .add_device_health(&pod.metadata.uid, &mut status);
-            i.dra.add_device_health(&pod, &mut status);
-            let is_terminated =
-                matches!(s.worker, PodWorkerState::Terminated { .. }) && !s.has_prepared_claims;
-            let is_final = pod.metadata.is_deleting() && is_terminated && s.operations.is_empty();
-            drop(s);
+            inner.dra.add_device_health(&pod, &mut status);
+            let is_terminated = matches!(locked_state.worker, PodWorkerState::Terminated { .. })
+                && !locked_state.has_prepared_claims;
+            let is_final =
+                pod.metadata.is_deleting() && is_terminated && locked_state.operations.is_empty();
+            drop(locked_state);
             self.write_status(state, &pod, status, is_final);
         }
         Some((pod, plan))
@@ -525,13 +540,13 @@ fn started_at(pod: &Pod) -> Option<Timestamp> {
 }
 
 /// Returns when to sync the pod again even if nothing changes.
-fn next_sync(s: &PodState, pod: &Pod, wake_at: Option<Timestamp>, now: Timestamp) -> Action {
+fn next_sync(state: &PodState, pod: &Pod, wake_at: Option<Timestamp>, now: Timestamp) -> Action {
     let mut times: Vec<Timestamp> = wake_at.into_iter().collect();
-    let failures = s.containers.values().filter_map(|c| c.start.as_ref());
+    let failures = state.containers.values().filter_map(|c| c.start.as_ref());
     let shown_until = failures.map(|f| after(f.failure.at, ERR_IMAGE_PULL_SHOWN_FOR));
     times.extend(shown_until.filter(|t| *t > now));
-    if s.worker == PodWorkerState::Sync {
-        if s.resize.pending.is_some() {
+    if state.worker == PodWorkerState::Sync {
+        if state.resize.pending.is_some() {
             times.push(after(now, RESIZE_RETRY_INTERVAL));
         }
         let deadline = pod.spec.active_deadline_seconds;
@@ -559,10 +574,10 @@ struct OperationGuard {
 
 impl Drop for OperationGuard {
     fn drop(&mut self) {
-        let mut s = self.state.lock();
-        s.operations.remove(&self.operation);
-        s.runtime.observed_at = None;
-        drop(s);
+        let mut state = self.state.lock();
+        state.operations.remove(&self.operation);
+        state.runtime.observed_at = None;
+        drop(state);
         self.queue.add(self.uid.clone());
     }
 }

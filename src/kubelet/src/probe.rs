@@ -46,30 +46,33 @@ pub enum ProbeAction<'a> {
 /// # Errors
 /// The action failed or timed out.
 pub async fn run_action(
-    t: &ProbeTarget<'_>,
+    target: &ProbeTarget<'_>,
     action: ProbeAction<'_>,
     timeout: Duration,
 ) -> Result<(), String> {
     if let ProbeAction::Exec(e) = action {
-        return exec(t, e, timeout).await;
+        return exec(target, e, timeout).await;
     }
     let result = async {
         match action {
             ProbeAction::Exec(_) => Ok(()),
-            ProbeAction::HttpGet(h) => http_get(t, h).await,
+            ProbeAction::HttpGet(h) => http_get(target, h).await,
             ProbeAction::TcpSocket(s) => {
                 let port = s
                     .port
-                    .resolve(t.container)
+                    .resolve(target.container)
                     .ok_or("the port has no number")?;
                 tcp(
-                    s.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(t.ip),
+                    s.host
+                        .as_deref()
+                        .filter(|h| !h.is_empty())
+                        .unwrap_or(target.ip),
                     port,
                 )
                 .await
                 .map(drop)
             }
-            ProbeAction::Grpc(g) => grpc(t, g).await,
+            ProbeAction::Grpc(g) => grpc(target, g).await,
         }
     };
     match tokio::time::timeout(timeout, result).await {
@@ -81,8 +84,11 @@ pub async fn run_action(
     }
 }
 
-async fn exec(t: &ProbeTarget<'_>, e: &ExecAction, timeout: Duration) -> Result<(), String> {
-    let response = t.runtime.exec_sync(t.id, &e.command, timeout).await;
+async fn exec(target: &ProbeTarget<'_>, e: &ExecAction, timeout: Duration) -> Result<(), String> {
+    let response = target
+        .runtime
+        .exec_sync(target.id, &e.command, timeout)
+        .await;
     match response {
         Ok(a) if a.exit_code == 0 => Ok(()),
         Ok(a) => {
@@ -104,13 +110,21 @@ async fn tcp(host: &str, port: u16) -> Result<TcpStream, String> {
         .map_err(|e| format!("dial tcp {host}:{port}: {e}"))
 }
 
-async fn http_get(t: &ProbeTarget<'_>, h: &HttpGetAction) -> Result<(), String> {
-    let port = h
+async fn http_get(target: &ProbeTarget<'_>, action: &HttpGetAction) -> Result<(), String> {
+    let port = action
         .port
-        .resolve(t.container)
+        .resolve(target.container)
         .ok_or("the port has no number")?;
-    let host = h.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(t.ip);
-    let path = h.path.as_deref().filter(|p| !p.is_empty()).unwrap_or("/");
+    let host = action
+        .host
+        .as_deref()
+        .filter(|h| !h.is_empty())
+        .unwrap_or(target.ip);
+    let path = action
+        .path
+        .as_deref()
+        .filter(|p| !p.is_empty())
+        .unwrap_or("/");
     let path = if path.starts_with('/') {
         path.to_owned()
     } else {
@@ -123,11 +137,12 @@ async fn http_get(t: &ProbeTarget<'_>, h: &HttpGetAction) -> Result<(), String> 
     };
     let mut request = http::Request::get(&path).header(http::header::CONNECTION, "close");
     let named = |n: &str| {
-        h.http_headers
+        action
+            .http_headers
             .iter()
             .any(|x| x.name.eq_ignore_ascii_case(n))
     };
-    for x in &h.http_headers {
+    for x in &action.http_headers {
         request = request.header(&x.name, &x.value);
     }
     for (name, value) in [
@@ -143,7 +158,7 @@ async fn http_get(t: &ProbeTarget<'_>, h: &HttpGetAction) -> Result<(), String> 
         .body(Empty::<Bytes>::new())
         .map_err(|e| e.to_string())?;
     let stream = tcp(host, port).await?;
-    let status = if h
+    let status = if action
         .scheme
         .as_deref()
         .is_some_and(|s| s.eq_ignore_ascii_case("https"))
@@ -197,20 +212,21 @@ where
     }
 }
 
-async fn grpc(t: &ProbeTarget<'_>, g: &GrpcAction) -> Result<(), String> {
-    let host = if t.ip.contains(':') {
-        format!("[{}]", t.ip)
+async fn grpc(target: &ProbeTarget<'_>, action: &GrpcAction) -> Result<(), String> {
+    let host = if target.ip.contains(':') {
+        format!("[{}]", target.ip)
     } else {
-        t.ip.to_owned()
+        target.ip.to_owned()
     };
-    let endpoint = tonic::transport::Endpoint::from_shared(format!("http://{host}:{}", g.port));
+    let endpoint =
+        tonic::transport::Endpoint::from_shared(format!("http://{host}:{}", action.port));
     let channel = endpoint
         .map_err(|e| e.to_string())?
         .connect()
         .await
         .map_err(|e| e.to_string())?;
     let request = health::HealthCheckRequest {
-        service: g.service.clone().unwrap_or_default(),
+        service: action.service.clone().unwrap_or_default(),
     };
     let response = health::health_client::HealthClient::new(channel)
         .check(request)
@@ -252,13 +268,13 @@ mod tests {
     async fn probe(action: ProbeAction<'_>) -> Result<(), String> {
         let runtime = Runtime::new(std::path::Path::new("/nonexistent.sock"));
         let container = Container::default();
-        let t = ProbeTarget {
+        let target = ProbeTarget {
             runtime: &runtime,
             container: &container,
             id: "x",
             ip: "127.0.0.1",
         };
-        run_action(&t, action, Duration::from_secs(5)).await
+        run_action(&target, action, Duration::from_secs(5)).await
     }
 
     #[tokio::test]

@@ -171,7 +171,7 @@ fn remove(
 }
 
 /// Returns the results before the first probe. After a restart of the kubelet they are taken from the last written status.
-fn initial_results(pod: &Pod, c: &Container, id: &str) -> ProbeResults {
+fn initial_results(pod: &Pod, container: &Container, id: &str) -> ProbeResults {
     let mut statuses = pod
         .status
         .container_statuses
@@ -181,8 +181,9 @@ fn initial_results(pod: &Pod, c: &Container, id: &str) -> ProbeResults {
         let written_id = s.container_id.as_deref();
         written_id.is_some_and(|w| w.ends_with(id))
     });
-    let started = c.startup_probe.is_none() || written.and_then(|s| s.started) == Some(true);
-    let ready = c.readiness_probe.is_none() || written.is_some_and(|s| s.ready);
+    let started =
+        container.startup_probe.is_none() || written.and_then(|s| s.started) == Some(true);
+    let ready = container.readiness_probe.is_none() || written.is_some_and(|s| s.ready);
     ProbeResults {
         started,
         ready,
@@ -202,13 +203,13 @@ mod tests {
             {"name": "c", "containerID": "containerd://abc", "ready": true, "started": true},
         ]))
         .expect("read");
-        let c = Container {
+        let container = Container {
             readiness_probe: Some(Probe::default()),
             startup_probe: Some(Probe::default()),
             ..Container::default()
         };
         assert_eq!(
-            initial_results(&pod, &c, "abc"),
+            initial_results(&pod, &container, "abc"),
             ProbeResults {
                 started: true,
                 ready: true,
@@ -216,7 +217,7 @@ mod tests {
             }
         );
         assert_eq!(
-            initial_results(&pod, &c, "def"),
+            initial_results(&pod, &container, "def"),
             ProbeResults {
                 started: false,
                 ready: false,

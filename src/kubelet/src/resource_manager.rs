@@ -52,13 +52,16 @@ pub(crate) struct ResourceManager {
 }
 
 /// The limit of an extended resource, unless the scheduler has satisfied it with a resource claim.
-fn device_request(pod: &Pod, c: &Container, resource: &str) -> i64 {
+fn device_request(pod: &Pod, container: &Container, resource: &str) -> i64 {
     let claim = pod.status.extended_resource_claim_status.iter();
     let mut claimed = claim.flat_map(|claim| &claim.request_mappings);
-    if claimed.any(|m| m.container_name == c.name && m.resource_name == resource) {
+    if claimed.any(|m| m.container_name == container.name && m.resource_name == resource) {
         return 0;
     }
-    c.resources.limit(resource).map_or(0, Quantity::units)
+    container
+        .resources
+        .limit(resource)
+        .map_or(0, Quantity::units)
 }
 
 fn node_memory(config: &Config, machine: &MachineInfo) -> NodeMemory {
@@ -135,28 +138,33 @@ impl ResourceManager {
     }
 
     /// Returns the number of exclusive CPUs for a container.
-    fn cpu_request(&self, pod: &Pod, c: &Container) -> i64 {
-        self.cpus.as_ref().map_or(0, |_| exclusive_cpus(pod, c))
+    fn cpu_request(&self, pod: &Pod, container: &Container) -> i64 {
+        self.cpus
+            .as_ref()
+            .map_or(0, |_| exclusive_cpus(pod, container))
     }
 
     /// The bytes of a container that are bound to NUMA nodes.
-    fn memory_request(&self, pod: &Pod, c: &Container) -> i64 {
-        self.memory.as_ref().map_or(0, |_| bound_bytes(pod, c))
+    fn memory_request(&self, pod: &Pod, container: &Container) -> i64 {
+        self.memory
+            .as_ref()
+            .map_or(0, |_| bound_bytes(pod, container))
     }
 
     /// Returns the device plugin resources for which a container sets a limit.
     fn device_resources<'a>(
         &'a self,
         pod: &'a Pod,
-        c: &'a Container,
+        container: &'a Container,
     ) -> impl Iterator<Item = &'a String> {
-        let names = c.resources.limits.keys();
-        names.filter(|r| self.devices.resource(r).is_some() && device_request(pod, c, r) > 0)
+        let names = container.resources.limits.keys();
+        names
+            .filter(|r| self.devices.resource(r).is_some() && device_request(pod, container, r) > 0)
     }
 
     /// Whether a container requests devices of a plugin.
-    pub(crate) fn needs_devices(&self, pod: &Pod, c: &Container) -> bool {
-        self.device_resources(pod, c).next().is_some()
+    pub(crate) fn needs_devices(&self, pod: &Pod, container: &Container) -> bool {
+        self.device_resources(pod, container).next().is_some()
     }
 
     /// Whether a pod has an assignment.

@@ -47,8 +47,8 @@ fn spec_of<'a>(pod: &'a Pod, s: &ContainerStatus) -> Option<&'a Container> {
     pod.all_containers().find(|c| c.name == s.name)
 }
 
-fn matches_rule(c: &Container, s: &ContainerStatus) -> bool {
-    let rule = c.restart_rule(s.exit_code);
+fn matches_rule(container: &Container, s: &ContainerStatus) -> bool {
+    let rule = container.restart_rule(s.exit_code);
     s.state == ContainerState::Exited && rule.is_some_and(RestartRule::restarts_all)
 }
 

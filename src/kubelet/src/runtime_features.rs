@@ -46,14 +46,14 @@ impl PodFeatures {
     ///
     /// # Errors
     /// The mount requires it, and the runtime does not support it.
-    pub(crate) fn is_recursive(&self, m: &VolumeMount) -> Result<bool, String> {
-        if m.recursive_read_only.as_deref() == Some("Enabled") && !self.recursive_read_only {
+    pub(crate) fn is_recursive(&self, mount: &VolumeMount) -> Result<bool, String> {
+        if mount.recursive_read_only.as_deref() == Some("Enabled") && !self.recursive_read_only {
             return Err(format!(
                 "failed to resolve recursive read-only mode: volume {:?} requested recursive read-only mode, but it is not supported by the runtime",
-                m.name
+                mount.name
             ));
         }
-        Ok(self.recursive_read_only && m.requests_recursive_read_only())
+        Ok(self.recursive_read_only && mount.requests_recursive_read_only())
     }
 }
 

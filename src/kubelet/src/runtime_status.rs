@@ -106,16 +106,21 @@ impl ContainerStatus {
         )
     }
 
-    /// Whether this exited container, with the spec `c`, is to be restarted while the pod runs.
-    pub fn is_restarted(&self, pod: &Pod, c: &Container) -> bool {
+    /// Whether this exited container, with the spec `container`, is to be restarted while the pod runs.
+    pub fn is_restarted(&self, pod: &Pod, container: &Container) -> bool {
         if self.is_of_earlier_round {
             return true;
         }
-        let is_init = !c.is_sidecar() && pod.spec.init_containers.iter().any(|i| i.name == c.name);
+        let is_init = !container.is_sidecar()
+            && pod
+                .spec
+                .init_containers
+                .iter()
+                .any(|i| i.name == container.name);
         if is_init && self.exit_code == 0 {
             return false;
         }
-        self.restart.is_some() || c.restarts_after(self.exit_code, pod.spec.restart_policy)
+        self.restart.is_some() || container.restarts_after(self.exit_code, pod.spec.restart_policy)
     }
 }
 
@@ -284,19 +289,19 @@ async fn sandbox_ips(runtime: &Runtime, id: &str) -> Result<Vec<String>, Runtime
     Ok(all.filter(|ip| !ip.is_empty()).collect())
 }
 
-fn container_status(sandbox_id: String, s: cri::ContainerStatus) -> ContainerStatus {
-    let state = match s.state() {
+fn container_status(sandbox_id: String, status: cri::ContainerStatus) -> ContainerStatus {
+    let state = match status.state() {
         cri::ContainerState::ContainerCreated => ContainerState::Created,
         cri::ContainerState::ContainerRunning => ContainerState::Running,
         cri::ContainerState::ContainerExited => ContainerState::Exited,
         cri::ContainerState::ContainerUnknown => ContainerState::Unknown,
     };
-    let annotation = |k: &str| s.annotations.get(k).cloned().unwrap_or_default();
+    let annotation = |k: &str| status.annotations.get(k).cloned().unwrap_or_default();
     let message_path = annotation(MESSAGE_PATH_ANNOTATION);
-    let metadata = s.metadata.clone().unwrap_or_default();
+    let metadata = status.metadata.clone().unwrap_or_default();
     ContainerStatus {
         sandbox_id,
-        name: s
+        name: status
             .labels
             .get(CONTAINER_NAME_LABEL)
             .cloned()
@@ -304,11 +309,11 @@ fn container_status(sandbox_id: String, s: cri::ContainerStatus) -> ContainerSta
         attempt: metadata.attempt,
         state,
         hash: annotation(HASH_ANNOTATION),
-        created_at: time(s.created_at).unwrap_or_default(),
-        started_at: time(s.started_at),
-        finished_at: time(s.finished_at),
-        exit_code: s.exit_code,
-        image: s
+        created_at: time(status.created_at).unwrap_or_default(),
+        started_at: time(status.started_at),
+        finished_at: time(status.finished_at),
+        exit_code: status.exit_code,
+        image: status
             .image
             .map(|i| {
                 if i.user_specified_image.is_empty() {
@@ -318,8 +323,8 @@ fn container_status(sandbox_id: String, s: cri::ContainerStatus) -> ContainerSta
                 }
             })
             .unwrap_or_default(),
-        image_ref: s.image_ref,
-        message_file: s
+        image_ref: status.image_ref,
+        message_file: status
             .mounts
             .iter()
             .find(|m| m.container_path == message_path)
@@ -328,11 +333,11 @@ fn container_status(sandbox_id: String, s: cri::ContainerStatus) -> ContainerSta
         grace_seconds: annotation(GRACE_PERIOD_ANNOTATION).parse().unwrap_or(30),
         round: annotation(ROUND_ANNOTATION).parse().unwrap_or(0),
         is_of_earlier_round: false,
-        reason: s.reason,
-        message: s.message,
-        log_path: s.log_path,
-        user: s.user.and_then(|u| u.linux),
-        id: s.id,
+        reason: status.reason,
+        message: status.message,
+        log_path: status.log_path,
+        user: status.user.and_then(|u| u.linux),
+        id: status.id,
         restart: None,
     }
 }

@@ -10,32 +10,42 @@ use crate::pod::{Container, Pod, resources};
 use crate::security;
 
 /// The configuration of a pod's sandbox.
-pub fn config(pod: &Pod, attempt: u32, c: &Config, resolv_conf: &str) -> cri::PodSandboxConfig {
-    let m = &pod.metadata;
+pub fn config(
+    pod: &Pod,
+    attempt: u32,
+    config: &Config,
+    resolv_conf: &str,
+) -> cri::PodSandboxConfig {
+    let pod_metadata = &pod.metadata;
     let mut labels = pod_labels(pod);
-    for (k, v) in &m.labels {
+    for (k, v) in &pod_metadata.labels {
         labels.entry(k.clone()).or_insert_with(|| v.clone());
     }
-    let log_dir = logs::pod_log_dir(&c.pod_logs_dir, &m.namespace, &m.name, &m.uid);
+    let log_dir = logs::pod_log_dir(
+        &config.pod_logs_dir,
+        &pod_metadata.namespace,
+        &pod_metadata.name,
+        &pod_metadata.uid,
+    );
     let sysctls = pod.spec.security_context.iter().flat_map(|s| &s.sysctls);
     let (sandbox_resources, overhead) = resources::sandbox_resources(pod);
     let metadata = cri::PodSandboxMetadata {
-        name: m.name.clone(),
-        uid: m.uid.clone(),
-        namespace: m.namespace.clone(),
+        name: pod_metadata.name.clone(),
+        uid: pod_metadata.uid.clone(),
+        namespace: pod_metadata.namespace.clone(),
         attempt,
     };
     cri::PodSandboxConfig {
         metadata: Some(metadata),
-        hostname: hostname(pod, &c.cluster_domain),
+        hostname: hostname(pod, &config.cluster_domain),
         log_directory: log_dir.to_string_lossy().into_owned(),
-        dns_config: Some(dns::config(pod, &node_dns(c, resolv_conf))),
+        dns_config: Some(dns::config(pod, &node_dns(config, resolv_conf))),
         port_mappings: port_mappings(pod),
         labels,
-        annotations: m.annotations.clone().into_iter().collect(),
+        annotations: pod_metadata.annotations.clone().into_iter().collect(),
         linux: Some(cri::LinuxPodSandboxConfig {
-            cgroup_parent: resources::pod_cgroup(&c.cgroup_root, pod),
-            security_context: Some(security::sandbox(pod, &c.root_dir.join("seccomp"))),
+            cgroup_parent: resources::pod_cgroup(&config.cgroup_root, pod),
+            security_context: Some(security::sandbox(pod, &config.root_dir.join("seccomp"))),
             sysctls: sysctls
                 .map(|s| (normalized(&s.name), s.value.clone()))
                 .collect(),
@@ -46,10 +56,10 @@ pub fn config(pod: &Pod, attempt: u32, c: &Config, resolv_conf: &str) -> cri::Po
 }
 
 /// The node's DNS settings; `resolv_conf` is the contents of that file.
-pub fn node_dns<'a>(c: &'a Config, resolv_conf: &'a str) -> dns::NodeDns<'a> {
+pub fn node_dns<'a>(config: &'a Config, resolv_conf: &'a str) -> dns::NodeDns<'a> {
     dns::NodeDns {
-        cluster_dns: &c.cluster_dns,
-        cluster_domain: &c.cluster_domain,
+        cluster_dns: &config.cluster_dns,
+        cluster_domain: &config.cluster_domain,
         resolv_conf,
     }
 }
@@ -104,12 +114,15 @@ mod tests {
             "spec": {"containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 8080}, {"containerPort": 81}]}]},
         }))
         .expect("a pod");
-        let s = config(&pod, 3, &testing::config(), "");
-        assert_eq!(s.labels["app"], "x");
-        assert_eq!(s.labels[POD_UID_LABEL], "u");
-        assert_eq!((s.port_mappings.len(), s.hostname.as_str()), (1, "p"));
-        assert_eq!(s.metadata.map(|m| m.attempt), Some(3));
-        let linux = s.linux.expect("there");
+        let sandbox = config(&pod, 3, &testing::config(), "");
+        assert_eq!(sandbox.labels["app"], "x");
+        assert_eq!(sandbox.labels[POD_UID_LABEL], "u");
+        assert_eq!(
+            (sandbox.port_mappings.len(), sandbox.hostname.as_str()),
+            (1, "p")
+        );
+        assert_eq!(sandbox.metadata.map(|m| m.attempt), Some(3));
+        let linux = sandbox.linux.expect("there");
         assert_eq!(linux.cgroup_parent, "/kubepods/besteffort/podu");
     }
 
@@ -120,7 +133,10 @@ mod tests {
             "spec": {"hostNetwork": true, "containers": [{"name": "c", "ports": [{"containerPort": 80, "hostPort": 80}]}]},
         }))
         .expect("a pod");
-        let s = config(&pod, 0, &testing::config(), "");
-        assert_eq!((s.hostname.as_str(), s.port_mappings.len()), ("", 0));
+        let sandbox = config(&pod, 0, &testing::config(), "");
+        assert_eq!(
+            (sandbox.hostname.as_str(), sandbox.port_mappings.len()),
+            ("", 0)
+        );
     }
 }

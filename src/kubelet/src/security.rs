@@ -46,16 +46,16 @@ fn namespace_mode(shared_with_node: bool, otherwise: cri::NamespaceMode) -> i32 
 
 /// The namespaces of a pod's sandbox and of each of its containers.
 pub fn namespaces(pod: &Pod) -> cri::NamespaceOption {
-    let s = &pod.spec;
-    let own = if s.share_process_namespace {
+    let spec = &pod.spec;
+    let own = if spec.share_process_namespace {
         cri::NamespaceMode::Pod
     } else {
         cri::NamespaceMode::Container
     };
     cri::NamespaceOption {
-        network: namespace_mode(s.host_network, cri::NamespaceMode::Pod),
-        ipc: namespace_mode(s.host_ipc, cri::NamespaceMode::Pod),
-        pid: namespace_mode(s.host_pid, own),
+        network: namespace_mode(spec.host_network, cri::NamespaceMode::Pod),
+        ipc: namespace_mode(spec.host_ipc, cri::NamespaceMode::Pod),
+        pid: namespace_mode(spec.host_pid, own),
         target_id: String::new(),
         userns_options: None,
     }
@@ -128,24 +128,28 @@ fn groups_policy(pod: &Pod) -> cri::SupplementalGroupsPolicy {
 
 /// The security context of a sandbox.
 pub fn sandbox(pod: &Pod, seccomp_dir: &Path) -> cri::LinuxSandboxSecurityContext {
-    let s = pod.spec.security_context.clone().unwrap_or_default();
+    let pod_context = pod.spec.security_context.clone().unwrap_or_default();
     let privileged =
         |c: &Container| c.security_context.as_ref().and_then(|s| s.privileged) == Some(true);
     cri::LinuxSandboxSecurityContext {
         namespace_options: Some(namespaces(pod)),
-        selinux_options: selinux(s.se_linux_options.as_ref()),
-        run_as_user: int(s.run_as_user),
-        run_as_group: int(s.run_as_group.filter(|_| s.run_as_user.is_some())),
+        selinux_options: selinux(pod_context.se_linux_options.as_ref()),
+        run_as_user: int(pod_context.run_as_user),
+        run_as_group: int(pod_context
+            .run_as_group
+            .filter(|_| pod_context.run_as_user.is_some())),
         readonly_rootfs: false,
         supplemental_groups: groups(pod),
         supplemental_groups_policy: groups_policy(pod).into(),
         privileged: pod.all_containers().any(privileged),
-        seccomp: Some(profile(s.seccomp_profile.as_ref(), seccomp_dir).unwrap_or(
-            cri::SecurityProfile {
-                profile_type: 0,
-                localhost_ref: String::new(),
-            },
-        )),
+        seccomp: Some(
+            profile(pod_context.seccomp_profile.as_ref(), seccomp_dir).unwrap_or(
+                cri::SecurityProfile {
+                    profile_type: 0,
+                    localhost_ref: String::new(),
+                },
+            ),
+        ),
     }
 }
 
@@ -155,17 +159,17 @@ pub fn sandbox(pod: &Pod, seccomp_dir: &Path) -> cri::LinuxSandboxSecurityContex
 /// The container would run as root despite `runAsNonRoot`.
 pub fn container(
     pod: &Pod,
-    c: &Container,
+    container: &Container,
     image: &cri::Image,
     machine: &MachineInfo,
     seccomp_dir: &Path,
 ) -> Result<cri::LinuxContainerSecurityContext, SecurityError> {
-    let p = pod.spec.security_context.clone().unwrap_or_default();
-    let own = c.security_context.clone().unwrap_or_default();
-    let run_as_user = own.run_as_user.or(p.run_as_user);
-    let run_as_group = own.run_as_group.or(p.run_as_group);
-    if own.run_as_non_root.or(p.run_as_non_root) == Some(true) {
-        check_not_root(pod, c, run_as_user, image)?;
+    let pod_context = pod.spec.security_context.clone().unwrap_or_default();
+    let own = container.security_context.clone().unwrap_or_default();
+    let run_as_user = own.run_as_user.or(pod_context.run_as_user);
+    let run_as_group = own.run_as_group.or(pod_context.run_as_group);
+    if own.run_as_non_root.or(pod_context.run_as_non_root) == Some(true) {
+        check_not_root(pod, container, run_as_user, image)?;
     }
     // The runtime accepts a group only together with a user, so the image's user is set if the pod has none.
     let image_user = image.uid.as_ref().map_or(0, |u| u.value);
@@ -174,11 +178,14 @@ pub fn container(
         (None, Some(_)) if !by_name => Some(image_user),
         (user, _) => user,
     };
-    let seccomp = own.seccomp_profile.as_ref().or(p.seccomp_profile.as_ref());
+    let seccomp = own
+        .seccomp_profile
+        .as_ref()
+        .or(pod_context.seccomp_profile.as_ref());
     let apparmor = own
         .app_armor_profile
         .as_ref()
-        .or(p.app_armor_profile.as_ref());
+        .or(pod_context.app_armor_profile.as_ref());
     let (masked_paths, readonly_paths) =
         proc_mount::protected_paths(&own, &machine.thermal_throttle_paths);
     Ok(cri::LinuxContainerSecurityContext {
@@ -191,7 +198,7 @@ pub fn container(
         selinux_options: selinux(
             own.se_linux_options
                 .as_ref()
-                .or(p.se_linux_options.as_ref()),
+                .or(pod_context.se_linux_options.as_ref()),
         ),
         run_as_user: int(user),
         run_as_username: if by_name && run_as_group.is_some() {
@@ -214,19 +221,19 @@ pub fn container(
     })
 }
 
-fn forbids_new_privileges(s: &SecurityContext) -> bool {
-    s.allow_privilege_escalation == Some(false) && s.privileged != Some(true)
+fn forbids_new_privileges(context: &SecurityContext) -> bool {
+    context.allow_privilege_escalation == Some(false) && context.privileged != Some(true)
 }
 
 fn check_not_root(
     pod: &Pod,
-    c: &Container,
+    container: &Container,
     user: Option<i64>,
     image: &cri::Image,
 ) -> Result<(), SecurityError> {
     let root = || SecurityError::Root {
         pod: pod.key(),
-        container: c.name.clone(),
+        container: container.name.clone(),
     };
     match (user, &image.uid) {
         (Some(0), _) => Err(root()),
@@ -236,7 +243,7 @@ fn check_not_root(
             Err(SecurityError::UnknownUser {
                 user,
                 pod: pod.key(),
-                container: c.name.clone(),
+                container: container.name.clone(),
             })
         }
         (None, Some(uid)) if uid.value != 0 => Ok(()),

@@ -20,8 +20,8 @@ pub(crate) use manifest_files::ManifestFiles;
 /// Namespace and name.
 pub(crate) type PodKey = (String, String);
 
-pub(crate) fn key_of(m: &ObjectMeta) -> PodKey {
-    (m.namespace.clone(), m.name.clone())
+pub(crate) fn key_of(metadata: &ObjectMeta) -> PodKey {
+    (metadata.namespace.clone(), metadata.name.clone())
 }
 
 /// The pods that the manifests define, and the statuses of their mirror pods.
@@ -53,9 +53,11 @@ impl StaticPods {
     }
 
     /// Whether a manifest defines a different pod with the same namespace and name.
-    pub(crate) fn replaces(&self, m: &ObjectMeta) -> bool {
+    pub(crate) fn replaces(&self, metadata: &ObjectMeta) -> bool {
         let wanted = self.wanted.lock();
-        wanted.get(&key_of(m)).is_some_and(|w| w.uid() != m.uid)
+        wanted
+            .get(&key_of(metadata))
+            .is_some_and(|w| w.uid() != metadata.uid)
     }
 
     /// Waits until the manifests were read for the first time.

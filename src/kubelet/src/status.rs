@@ -58,44 +58,44 @@ impl StatusInput<'_> {
 }
 
 /// Computes the pod's new status.
-pub fn compute(i: &StatusInput<'_>) -> Value {
-    let spec = &i.pod.spec;
+pub fn compute(input: &StatusInput<'_>) -> Value {
+    let spec = &input.pod.spec;
     let init: Vec<Value> = spec
         .init_containers
         .iter()
-        .map(|c| container_status(i, c, !c.is_sidecar()))
+        .map(|c| container_status(input, c, !c.is_sidecar()))
         .collect();
     let main: Vec<Value> = spec
         .containers
         .iter()
-        .map(|c| container_status(i, c, false))
+        .map(|c| container_status(input, c, false))
         .collect();
     let ephemeral: Vec<Value> = spec
         .ephemeral_containers
         .iter()
-        .map(|c| ephemeral_status(i, c))
+        .map(|c| ephemeral_status(input, c))
         .collect();
-    let phase = phase(i);
+    let phase = phase(input);
     let mut s = Map::new();
     s.insert("phase".into(), phase.into());
-    s.insert("qosClass".into(), Qos::of(i.pod).as_str().into());
+    s.insert("qosClass".into(), Qos::of(input.pod).as_str().into());
     s.insert(
         "observedGeneration".into(),
-        i.pod.metadata.generation.into(),
+        input.pod.metadata.generation.into(),
     );
-    let start = i
+    let start = input
         .pod
         .status
         .start_time
         .clone()
-        .unwrap_or_else(|| time_text(i.now));
+        .unwrap_or_else(|| time_text(input.now));
     s.insert("startTime".into(), start.into());
-    s.insert("hostIP".into(), json!(i.host_ips.first()));
+    s.insert("hostIP".into(), json!(input.host_ips.first()));
     s.insert(
         "hostIPs".into(),
-        i.host_ips.iter().map(|ip| json!({"ip": ip})).collect(),
+        input.host_ips.iter().map(|ip| json!({"ip": ip})).collect(),
     );
-    let ips = i.observed().ips();
+    let ips = input.observed().ips();
     // Without a sandbox the pod has no addresses, and the merge patch then keeps the previous addresses.
     if let Some(first) = ips.first() {
         s.insert("podIP".into(), first.as_str().into());
@@ -106,10 +106,10 @@ pub fn compute(i: &StatusInput<'_>) -> Value {
     }
     s.insert(
         "conditions".into(),
-        json!(conditions(i, phase, &init, &main)),
+        json!(conditions(input, phase, &init, &main)),
     );
     // Clients show a waiting container instead of the reason for which the node has rejected the pod.
-    let is_rejected = phase == "Failed" && !has_created_containers(i);
+    let is_rejected = phase == "Failed" && !has_created_containers(input);
     if !init.is_empty() && !is_rejected {
         s.insert("initContainerStatuses".into(), init.into());
     }
@@ -118,17 +118,17 @@ pub fn compute(i: &StatusInput<'_>) -> Value {
     }
     if let Some(allocated) = &spec.resources {
         let mut pod_level = json!({});
-        let applied = i.applied.pod.as_ref().unwrap_or(allocated);
+        let applied = input.applied.pod.as_ref().unwrap_or(allocated);
         resources(&mut pod_level, allocated, applied);
         s.extend(pod_level.as_object().cloned().unwrap_or_default());
     }
     if !ephemeral.is_empty() {
         s.insert("ephemeralContainerStatuses".into(), ephemeral.into());
     }
-    let (reason, message): (Value, Value) = match &i.state.failure {
+    let (reason, message): (Value, Value) = match &input.state.failure {
         Some(f) => (f.reason.clone().into(), f.message.clone().into()),
         None => {
-            let status = &i.pod.status;
+            let status = &input.pod.status;
             (status.reason.clone().into(), status.message.clone().into())
         }
     };
@@ -141,20 +141,20 @@ pub fn compute(i: &StatusInput<'_>) -> Value {
 }
 
 /// Whether the pod has or had a container.
-fn has_created_containers(i: &StatusInput<'_>) -> bool {
-    let mut containers = i.pod.all_containers();
+fn has_created_containers(input: &StatusInput<'_>) -> bool {
+    let mut containers = input.pod.all_containers();
     let was_created = |name: &str| {
-        let written = i.pod.container_status(name);
+        let written = input.pod.container_status(name);
         written.is_some_and(ContainerStatusView::was_created)
     };
-    !i.observed().containers.is_empty() || containers.any(|c| was_created(&c.name))
+    !input.observed().containers.is_empty() || containers.any(|c| was_created(&c.name))
 }
 
-fn phase(i: &StatusInput<'_>) -> &'static str {
-    match phase_of_containers(i) {
+fn phase(input: &StatusInput<'_>) -> &'static str {
+    match phase_of_containers(input) {
         // The phase is not terminal while claims are prepared, because a terminal pod's devices are allocated to other pods.
-        "Succeeded" | "Failed" if i.state.has_prepared_claims && !i.pod.is_terminal() => {
-            if has_created_containers(i) {
+        "Succeeded" | "Failed" if input.state.has_prepared_claims && !input.pod.is_terminal() => {
+            if has_created_containers(input) {
                 "Running"
             } else {
                 "Pending"
@@ -164,32 +164,32 @@ fn phase(i: &StatusInput<'_>) -> &'static str {
     }
 }
 
-fn phase_of_containers(i: &StatusInput<'_>) -> &'static str {
-    match i.pod.status.phase.as_deref() {
+fn phase_of_containers(input: &StatusInput<'_>) -> &'static str {
+    match input.pod.status.phase.as_deref() {
         Some("Failed") => return "Failed",
         Some("Succeeded") => return "Succeeded",
         _ => {}
     }
-    let is_stopped = i.observed().running().next().is_none();
-    if i.state.failure.is_some() && is_stopped {
+    let is_stopped = input.observed().running().next().is_none();
+    if input.state.failure.is_some() && is_stopped {
         return "Failed";
     }
-    let spec = &i.pod.spec;
+    let spec = &input.pod.spec;
     let latest: Vec<Option<&ContainerStatus>> = spec
         .containers
         .iter()
-        .map(|c| i.observed().latest(&c.name))
+        .map(|c| input.observed().latest(&c.name))
         .collect();
     let exited = |c: &Container| {
-        let latest = i.observed().latest(&c.name);
+        let latest = input.observed().latest(&c.name);
         latest.filter(|s| s.state == ContainerState::Exited)
     };
     let is_completed = |c: &Container| {
-        exited(c).is_some_and(|s| i.pod.metadata.is_deleting() || !s.is_restarted(i.pod, c))
+        exited(c).is_some_and(|s| input.pod.metadata.is_deleting() || !s.is_restarted(input.pod, c))
     };
     let mut init = spec.init_containers.iter().filter(|c| !c.is_sidecar());
     let init_failed =
-        init.any(|c| exited(c).is_some_and(|s| s.exit_code != 0 && !s.is_restarted(i.pod, c)));
+        init.any(|c| exited(c).is_some_and(|s| s.exit_code != 0 && !s.is_restarted(input.pod, c)));
     if init_failed && is_stopped {
         return "Failed";
     }
@@ -207,7 +207,7 @@ fn phase_of_containers(i: &StatusInput<'_>) -> &'static str {
         };
     }
     let all_started = !latest.is_empty() && all.iter().filter(is_started).count() == latest.len();
-    let was_running = i.pod.status.phase.as_deref() == Some("Running");
+    let was_running = input.pod.status.phase.as_deref() == Some("Running");
     if all_started || was_running {
         "Running"
     } else {
@@ -215,29 +215,29 @@ fn phase_of_containers(i: &StatusInput<'_>) -> &'static str {
     }
 }
 
-fn running(c: &ContainerStatus) -> Value {
-    json!({"running": {"startedAt": time_text(c.started_at.unwrap_or(c.created_at))}})
+fn running(status: &ContainerStatus) -> Value {
+    json!({"running": {"startedAt": time_text(status.started_at.unwrap_or(status.created_at))}})
 }
 
-fn terminated(i: &StatusInput<'_>, c: &ContainerStatus) -> Value {
-    let reason = match (c.reason.as_str(), c.exit_code) {
+fn terminated(input: &StatusInput<'_>, status: &ContainerStatus) -> Value {
+    let reason = match (status.reason.as_str(), status.exit_code) {
         ("", 0) => "Completed",
         ("", _) => "Error",
         (r, _) => r,
     };
     let mut t = json!({
-        "exitCode": c.exit_code,
+        "exitCode": status.exit_code,
         "reason": reason,
-        "startedAt": c.started_at.map(time_text),
-        "finishedAt": c.finished_at.map(time_text),
-        "containerID": runtime_id(&c.id),
+        "startedAt": status.started_at.map(time_text),
+        "finishedAt": status.finished_at.map(time_text),
+        "containerID": runtime_id(&status.id),
     });
-    let messages = &i.state.runtime.termination_messages;
+    let messages = &input.state.runtime.termination_messages;
     let message = messages
-        .get(&c.id)
+        .get(&status.id)
         .filter(|m| !m.is_empty())
         .cloned()
-        .unwrap_or_else(|| c.message.clone());
+        .unwrap_or_else(|| status.message.clone());
     if !message.is_empty() {
         t["message"] = message.into();
     }
@@ -248,15 +248,15 @@ fn runtime_id(id: &str) -> String {
     format!("containerd://{id}")
 }
 
-fn waiting(i: &StatusInput<'_>, c: &Container) -> Value {
-    if let Some(f) = i.state.start_failure(&c.name) {
+fn waiting(input: &StatusInput<'_>, container: &Container) -> Value {
+    if let Some(f) = input.state.start_failure(&container.name) {
         let mut v = json!({"reason": f.reason.reason});
         if !f.reason.message.is_empty() {
             v["message"] = f.reason.message.as_str().into();
         }
         return json!({"waiting": v});
     }
-    let reason = if i.pod.spec.init_containers.is_empty() {
+    let reason = if input.pod.spec.init_containers.is_empty() {
         "ContainerCreating"
     } else {
         "PodInitializing"
@@ -264,73 +264,80 @@ fn waiting(i: &StatusInput<'_>, c: &Container) -> Value {
     json!({"waiting": {"reason": reason}})
 }
 
-fn ephemeral_status(i: &StatusInput<'_>, c: &Container) -> Value {
-    let mut s = container_status(i, c, false);
-    s["ready"] = false.into();
-    if let Some(s) = s.as_object_mut() {
-        s.remove("resources");
+fn ephemeral_status(input: &StatusInput<'_>, container: &Container) -> Value {
+    let mut status = container_status(input, container, false);
+    status["ready"] = false.into();
+    if let Some(status) = status.as_object_mut() {
+        status.remove("resources");
     }
     // An ephemeral container is removed with its sandbox, and is not recreated in the next sandbox.
-    let written = i.pod.container_status(&c.name);
-    if i.observed().latest(&c.name).is_none()
+    let written = input.pod.container_status(&container.name);
+    if input.observed().latest(&container.name).is_none()
         && let Some(w) = written.filter(|w| w.was_created())
     {
         let id = w.container_id.as_deref().unwrap_or_default();
-        s["containerID"] = id.into();
-        s["state"] = if w.state["terminated"].is_object() {
+        status["containerID"] = id.into();
+        status["state"] = if w.state["terminated"].is_object() {
             w.state.clone()
         } else {
             lost(id)
         };
     }
-    s
+    status
 }
 
 /// Computes a container's status. `is_init` is set for init containers other than sidecars; they are ready once they have succeeded.
-fn container_status(i: &StatusInput<'_>, c: &Container, is_init: bool) -> Value {
-    let latest = i
+fn container_status(input: &StatusInput<'_>, container: &Container, is_init: bool) -> Value {
+    let latest = input
         .observed()
-        .latest(&c.name)
+        .latest(&container.name)
         .filter(|s| s.state != ContainerState::Created);
     // While the next container is being created, the previous container is the newest one that has exited.
-    let previous = i.observed().containers.iter().find(|o| {
-        o.name == c.name
+    let previous = input.observed().containers.iter().find(|o| {
+        o.name == container.name
             && o.state == ContainerState::Exited
             && latest.is_none_or(|s| o.attempt < s.attempt)
     });
-    let written = i.pod.container_status(&c.name);
+    let written = input.pod.container_status(&container.name);
     if latest.is_none()
-        && i.pod.is_terminal()
+        && input.pod.is_terminal()
         && let Some(s) = written.and_then(lost::final_status)
     {
         return s;
     }
-    let restart_at = i.restart_at.get(&c.name).filter(|at| **at > i.now);
-    let mut last = previous.map_or_else(|| json!({}), |p| terminated(i, p));
+    let restart_at = input
+        .restart_at
+        .get(&container.name)
+        .filter(|at| **at > input.now);
+    let mut last = previous.map_or_else(|| json!({}), |p| terminated(input, p));
     let probes = latest
-        .and_then(|s| i.probes.get(&s.id))
+        .and_then(|s| input.probes.get(&s.id))
         .cloned()
         .unwrap_or_default();
     let mut state = match latest {
-        None => waiting(i, c),
+        None => waiting(input, container),
         Some(s) if s.state == ContainerState::Running => running(s),
         Some(s) if s.state == ContainerState::Unknown => lost(&runtime_id(&s.id)),
-        Some(s) => terminated(i, s),
+        Some(s) => terminated(input, s),
     };
     // A container that will be restarted is waiting, and its termination is its last state.
     if let Some(s) = latest.filter(|s| s.state == ContainerState::Exited) {
         if let Some(at) = restart_at {
-            let delay = at.duration_since(s.finished_at.unwrap_or(i.now)).as_secs();
+            let delay = at
+                .duration_since(s.finished_at.unwrap_or(input.now))
+                .as_secs();
             last = state;
             state = json!({"waiting": {
                 "reason": "CrashLoopBackOff",
                 "message": format!("back-off {delay}s restarting failed container={} pod={}_{}({})",
-                    c.name, i.pod.metadata.name, i.pod.metadata.namespace, i.pod.metadata.uid),
+                    container.name, input.pod.metadata.name, input.pod.metadata.namespace, input.pod.metadata.uid),
             }});
-        } else if i.state.start_failure(&c.name).is_some() && s.is_restarted(i.pod, c) {
+        } else if input.state.start_failure(&container.name).is_some()
+            && s.is_restarted(input.pod, container)
+        {
             last = state;
-            state = waiting(i, c);
-        } else if s.is_of_earlier_round && !i.pod.metadata.is_deleting() {
+            state = waiting(input, container);
+        } else if s.is_of_earlier_round && !input.pod.metadata.is_deleting() {
             last = state;
             state = json!({"waiting": {"reason": "RestartingAllContainers"}});
         }
@@ -353,8 +360,8 @@ fn container_status(i: &StatusInput<'_>, c: &Container, is_init: bool) -> Value 
         is_running && probes.started && probes.ready
     };
     let mut out = json!({
-        "name": c.name,
-        "image": latest.map(|s| s.image.as_str()).filter(|s| !s.is_empty()).unwrap_or(&c.image),
+        "name": container.name,
+        "image": latest.map(|s| s.image.as_str()).filter(|s| !s.is_empty()).unwrap_or(&container.image),
         "imageID": latest.map(|s| s.image_ref.as_str()).unwrap_or_default(),
         "ready": ready,
         "started": is_running && (is_init || probes.started),
@@ -362,9 +369,9 @@ fn container_status(i: &StatusInput<'_>, c: &Container, is_init: bool) -> Value 
         "state": state,
         "lastState": last,
     });
-    if !c.volume_mounts.is_empty() {
-        let features = &i.state.runtime.features;
-        let mounts = c.volume_mounts.iter();
+    if !container.volume_mounts.is_empty() {
+        let features = &input.state.runtime.features;
+        let mounts = container.volume_mounts.iter();
         out["volumeMounts"] = mounts.map(|m| mount_status(m, features)).collect();
     }
     if let Some(u) = latest.and_then(|s| s.user.as_ref()) {
@@ -372,8 +379,16 @@ fn container_status(i: &StatusInput<'_>, c: &Container, is_init: bool) -> Value 
     }
     if let Some(s) = latest {
         out["containerID"] = runtime_id(&s.id).into();
-        let applied = i.applied.containers.get(&c.name).filter(|_| is_running);
-        resources(&mut out, &c.resources, applied.unwrap_or(&c.resources));
+        let applied = input
+            .applied
+            .containers
+            .get(&container.name)
+            .filter(|_| is_running);
+        resources(
+            &mut out,
+            &container.resources,
+            applied.unwrap_or(&container.resources),
+        );
     } else if let Some(w) = written.filter(|w| w.was_created()) {
         // The old ID is kept so that the next container continues the restart count.
         out["containerID"] = w.container_id.as_deref().into();
@@ -381,10 +396,10 @@ fn container_status(i: &StatusInput<'_>, c: &Container, is_init: bool) -> Value 
     out
 }
 
-fn mount_status(m: &VolumeMount, features: &PodFeatures) -> Value {
-    let mut out = json!({"name": m.name, "mountPath": m.mount_path});
-    if m.read_only {
-        let is_recursive = features.is_recursive(m) == Ok(true);
+fn mount_status(mount: &VolumeMount, features: &PodFeatures) -> Value {
+    let mut out = json!({"name": mount.name, "mountPath": mount.mount_path});
+    if mount.read_only {
+        let is_recursive = features.is_recursive(mount) == Ok(true);
         out["readOnly"] = true.into();
         out["recursiveReadOnly"] = if is_recursive { "Enabled" } else { "Disabled" }.into();
     }

@@ -23,9 +23,12 @@ pub(crate) struct SwapPolicy<'a> {
 
 impl SwapPolicy<'_> {
     /// Returns a container's swap limit: the same fraction of the node's swap as its request is of the node's memory.
-    fn limit_bytes(&self, pod: &Pod, c: &Container) -> i64 {
-        let request = c.resources.request("memory").map_or(0, Quantity::units);
-        let limit = c.resources.limit("memory").map(Quantity::units);
+    fn limit_bytes(&self, pod: &Pod, container: &Container) -> i64 {
+        let request = container
+            .resources
+            .request("memory")
+            .map_or(0, Quantity::units);
+        let limit = container.resources.limit("memory").map(Quantity::units);
         let may_swap = self.config.swap_behavior == SwapBehavior::LimitedSwap
             && self.controller.is_unified
             && self.controller.limits_swap
@@ -42,20 +45,27 @@ impl SwapPolicy<'_> {
     }
 
     /// Adds the swap and OOM settings to a container's resources, whose memory limit is already set.
-    pub(crate) fn apply(&self, pod: &Pod, c: &Container, r: &mut cri::LinuxContainerResources) {
+    pub(crate) fn apply(
+        &self,
+        pod: &Pod,
+        container: &Container,
+        resources: &mut cri::LinuxContainerResources,
+    ) {
         if !self.controller.is_unified {
             if self.controller.limits_swap {
                 // cgroup v1 limits the sum of memory and swap.
-                r.memory_swap_limit_in_bytes = r.memory_limit_in_bytes;
+                resources.memory_swap_limit_in_bytes = resources.memory_limit_in_bytes;
             }
             return;
         }
         if self.controller.limits_swap {
-            let limit = self.limit_bytes(pod, c).to_string();
-            r.unified.insert("memory.swap.max".into(), limit);
+            let limit = self.limit_bytes(pod, container).to_string();
+            resources.unified.insert("memory.swap.max".into(), limit);
         }
         if !self.config.kills_single_process {
-            r.unified.insert("memory.oom.group".into(), "1".into());
+            resources
+                .unified
+                .insert("memory.oom.group".into(), "1".into());
         }
     }
 

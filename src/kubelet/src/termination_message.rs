@@ -38,9 +38,14 @@ pub fn read(
             .unwrap_or_default();
         if text.is_empty() && c.message_from_log && c.exit_code != 0 {
             let log = if c.log_path.is_empty() {
-                let m = &pod.metadata;
-                logs::pod_log_dir(&config.pod_logs_dir, &m.namespace, &m.name, &m.uid)
-                    .join(logs::container_log_path(&c.name, c.attempt))
+                let metadata = &pod.metadata;
+                logs::pod_log_dir(
+                    &config.pod_logs_dir,
+                    &metadata.namespace,
+                    &metadata.name,
+                    &metadata.uid,
+                )
+                .join(logs::container_log_path(&c.name, c.attempt))
             } else {
                 Path::new(&c.log_path).to_owned()
             };

@@ -32,7 +32,7 @@ pub(crate) fn config() -> Config {
         .expect("the provider has TLS 1.3")
         .with_no_client_auth()
         .with_cert_resolver(Arc::new(NoCertificate));
-    let mut c = Config::new("node1", IpAddr::from([127, 0, 0, 1]), Arc::new(tls));
-    c.listen = SocketAddr::from(([127, 0, 0, 1], 0));
-    c
+    let mut config = Config::new("node1", IpAddr::from([127, 0, 0, 1]), Arc::new(tls));
+    config.listen = SocketAddr::from(([127, 0, 0, 1], 0));
+    config
 }

@@ -338,51 +338,51 @@ impl Volumes {
     async fn refresh_volume(
         &self,
         pod: &Pod,
-        v: &Volume,
+        pod_volume: &Volume,
         inputs: VolumeInputs<'_>,
     ) -> Result<(), VolumeError> {
-        if v.source.shows_api_objects() {
-            return self.set_up_volume(pod, v, inputs).await.map(drop);
+        if pod_volume.source.shows_api_objects() {
+            return self.set_up_volume(pod, pod_volume, inputs).await.map(drop);
         }
-        let c = inputs.context(pod, PathBuf::new());
-        match &v.source {
+        let context = inputs.context(pod, PathBuf::new());
+        match &pod_volume.source {
             VolumeSource::Csi(s) => {
-                let volume = CsiVolume::inline(&pod.metadata.uid, &v.name, s);
-                self.csi.refresh(&c, &volume).await
+                let volume = CsiVolume::inline(&pod.metadata.uid, &pod_volume.name, s);
+                self.csi.refresh(&context, &volume).await
             }
-            _ => self.refresh_claim(&c, v).await,
+            _ => self.refresh_claim(&context, pod_volume).await,
         }
     }
 
     async fn set_up_volume(
         &self,
         pod: &Pod,
-        v: &Volume,
+        pod_volume: &Volume,
         inputs: VolumeInputs<'_>,
     ) -> Result<PathBuf, VolumeError> {
         let uid = &pod.metadata.uid;
-        let context = |plugin_dir: PathBuf| inputs.context(pod, plugin_dir.join(&v.name));
-        let projected = match &v.source {
+        let context = |plugin_dir: PathBuf| inputs.context(pod, plugin_dir.join(&pod_volume.name));
+        let projected = match &pod_volume.source {
             VolumeSource::EmptyDir(s) => {
-                let c = context(self.plugin_dir::<EmptyDirPlugin>(uid));
-                return self.empty_dir.set_up(&c, s).await;
+                let volume_context = context(self.plugin_dir::<EmptyDirPlugin>(uid));
+                return self.empty_dir.set_up(&volume_context, s).await;
             }
             VolumeSource::HostPath(s) => {
-                let c = context(self.plugin_dir::<HostPathPlugin>(uid));
-                return self.host_path.set_up(&c, s).await;
+                let volume_context = context(self.plugin_dir::<HostPathPlugin>(uid));
+                return self.host_path.set_up(&volume_context, s).await;
             }
             VolumeSource::Image(s) => {
-                let c = context(self.plugin_dir::<ImagePlugin>(uid));
-                return self.image.set_up(&c, s).await;
+                let volume_context = context(self.plugin_dir::<ImagePlugin>(uid));
+                return self.image.set_up(&volume_context, s).await;
             }
             VolumeSource::Nfs(s) => {
                 let dir = self.volumes_dir(uid).join(NfsPlugin::DIR_NAME);
-                return self.nfs.set_up(dir.join(&v.name), s, &[]).await;
+                return self.nfs.set_up(dir.join(&pod_volume.name), s, &[]).await;
             }
             VolumeSource::Iscsi(s) => {
                 let namespace = &pod.metadata.namespace;
                 let volume = IscsiVolume {
-                    name: &v.name,
+                    name: &pod_volume.name,
                     source: s,
                     options: &[],
                     read_only: s.read_only,
@@ -392,17 +392,17 @@ impl Volumes {
                 return self.iscsi.set_up(&context(PathBuf::new()), volume).await;
             }
             VolumeSource::Csi(s) => {
-                let volume = CsiVolume::inline(uid, &v.name, s);
+                let volume = CsiVolume::inline(uid, &pod_volume.name, s);
                 return self.csi.set_up(&context(PathBuf::new()), &volume).await;
             }
             VolumeSource::Claim(_) | VolumeSource::Ephemeral => {
-                let c = context(PathBuf::new());
-                return self.set_up_claim(&c, v).await;
+                let volume_context = context(PathBuf::new());
+                return self.set_up_claim(&volume_context, pod_volume).await;
             }
             VolumeSource::Unsupported(kind) => {
                 return Err(VolumeError::Invalid(format!(
                     "volume {:?} is of a kind that this node cannot mount: {kind}",
-                    v.name
+                    pod_volume.name
                 )));
             }
             VolumeSource::ConfigMap(s) => ProjectedVolume::from(s),
@@ -410,8 +410,8 @@ impl Volumes {
             VolumeSource::DownwardApi(s) => ProjectedVolume::from(s),
             VolumeSource::Projected(s) => ProjectedVolume::from(s),
         };
-        let c = context(self.plugin_dir::<ProjectedPlugin>(uid));
-        self.projected.set_up(&c, &projected).await
+        let volume_context = context(self.plugin_dir::<ProjectedPlugin>(uid));
+        self.projected.set_up(&volume_context, &projected).await
     }
 
     /// Mounts the image of an image volume before a container that uses it starts; see [`image`].

@@ -294,21 +294,22 @@ impl LabNode {
     /// Delays writes to the node's disk by up to `latency`.
     pub(crate) fn slow_disk(&mut self, latency: Duration) -> Result<(), Error> {
         let name = self.config.name.clone();
-        let r = self.running_mut()?;
-        r.slow = None;
+        let running = self.running_mut()?;
+        running.slow = None;
         // A trial freeze runs first, so that its error can be returned to the client.
-        let tried = r.disk.freeze().and_then(|()| r.disk.thaw());
+        let tried = running.disk.freeze().and_then(|()| running.disk.thaw());
         tried.map_err(Error::system(format!("slow the disk of {name} down")))?;
-        r.slow = Some(SlowDisk::start(r.disk.clone(), latency));
+        running.slow = Some(SlowDisk::start(running.disk.clone(), latency));
         Ok(())
     }
 
     /// Fills the node's disk.
     pub(crate) fn fill_disk(&mut self) -> Result<(), Error> {
         let name = self.config.name.clone();
-        let r = self.running_mut()?;
-        r.full = true;
-        r.disk
+        let running = self.running_mut()?;
+        running.full = true;
+        running
+            .disk
             .fill(FILLER)
             .map_err(Error::system(format!("fill the disk of {name}")))
     }

@@ -113,13 +113,15 @@ impl MachineConfig {
 
     /// The arguments of the program, and the token with which it joins.
     fn command(&self) -> (Vec<String>, Option<Secret>) {
-        let c = &self.cluster;
-        let token = match &c.init {
+        let cluster = &self.cluster;
+        let token = match &cluster.init {
             Some(init) => init.master_token.clone(),
-            None => c.token.clone(),
+            None => cluster.token.clone(),
         };
         let strings = |words: &[&str]| words.iter().map(|w| (*w).to_owned()).collect::<Vec<_>>();
-        let (Some(token), Some(pin), false) = (token, &c.ca_pin, c.endpoints.is_empty()) else {
+        let (Some(token), Some(pin), false) =
+            (token, &cluster.ca_pin, cluster.endpoints.is_empty())
+        else {
             let command = if self.role.runs_pods() {
                 "up"
             } else {
@@ -128,7 +130,7 @@ impl MachineConfig {
             return (strings(&[command]), None);
         };
         let mut arguments = strings(&["join"]);
-        arguments.extend(c.endpoints.iter().cloned());
+        arguments.extend(cluster.endpoints.iter().cloned());
         arguments.extend(strings(&["--discovery-token-ca-cert-hash", pin]));
         if self.role.is_master() {
             arguments.extend(strings(&["--server", "--wait"]));

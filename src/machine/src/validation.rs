@@ -148,8 +148,8 @@ pub(crate) fn validate(config: &MachineConfig) -> Vec<FieldError> {
     errors.0
 }
 
-fn cluster(role: Role, c: &ClusterConfig, errors: &mut ErrorList) {
-    for (i, endpoint) in c.endpoints.iter().enumerate() {
+fn cluster(role: Role, cluster: &ClusterConfig, errors: &mut ErrorList) {
+    for (i, endpoint) in cluster.endpoints.iter().enumerate() {
         if host_of(endpoint).is_none() {
             errors.add(
                 format!("cluster.endpoints[{i}]"),
@@ -157,7 +157,7 @@ fn cluster(role: Role, c: &ClusterConfig, errors: &mut ErrorList) {
             );
         }
     }
-    if let Some(pin) = &c.ca_pin {
+    if let Some(pin) = &cluster.ca_pin {
         let digits = pin.strip_prefix("sha256:").unwrap_or_default();
         if digits.len() != PIN_DIGITS || !digits.bytes().all(|b| b.is_ascii_hexdigit()) {
             errors.add(
@@ -166,11 +166,11 @@ fn cluster(role: Role, c: &ClusterConfig, errors: &mut ErrorList) {
             );
         }
     }
-    if let Some(t) = &c.token {
+    if let Some(t) = &cluster.token {
         token("cluster.token", t, errors);
     }
-    let Some(init) = &c.init else {
-        join(role, c, errors);
+    let Some(init) = &cluster.init else {
+        join(role, cluster, errors);
         return;
     };
     if role == Role::Worker {
@@ -179,17 +179,17 @@ fn cluster(role: Role, c: &ClusterConfig, errors: &mut ErrorList) {
             "a worker cannot bootstrap a cluster; remove this field, or change the role",
         );
     }
-    if c.token.is_some() {
+    if cluster.token.is_some() {
         errors.add(
             "cluster.token",
             "a machine that bootstraps a cluster has `cluster.init.masterToken` instead; remove this field",
         );
     }
-    bootstrap(c, init, errors);
+    bootstrap(cluster, init, errors);
 }
 
 /// Checks the fields that a machine needs to join a cluster.
-fn join(role: Role, c: &ClusterConfig, errors: &mut ErrorList) {
+fn join(role: Role, cluster: &ClusterConfig, errors: &mut ErrorList) {
     let command = if role.is_master() {
         "`kontiki token create --role server --print-join-command` on a master"
     } else {
@@ -203,15 +203,19 @@ fn join(role: Role, c: &ClusterConfig, errors: &mut ErrorList) {
     for (name, is_missing, what) in [
         (
             "endpoints",
-            c.endpoints.is_empty(),
+            cluster.endpoints.is_empty(),
             "the addresses of the masters as HOST:6443",
         ),
         (
             "token",
-            c.token.is_none(),
+            cluster.token.is_none(),
             "the token with which the machine joins",
         ),
-        ("caPin", c.ca_pin.is_none(), "the pin of the cluster's CA"),
+        (
+            "caPin",
+            cluster.ca_pin.is_none(),
+            "the pin of the cluster's CA",
+        ),
     ] {
         if is_missing {
             errors.add(
@@ -222,10 +226,10 @@ fn join(role: Role, c: &ClusterConfig, errors: &mut ErrorList) {
     }
 }
 
-fn bootstrap(c: &ClusterConfig, init: &InitConfig, errors: &mut ErrorList) {
+fn bootstrap(cluster: &ClusterConfig, init: &InitConfig, errors: &mut ErrorList) {
     if let Some(KeyPair { certificate, key }) = &init.ca {
         errors.check_pair("cluster.init.ca", certificate, key);
-    } else if c.ca_pin.is_some() {
+    } else if cluster.ca_pin.is_some() {
         errors.add(
             "cluster.caPin",
             "a new cluster has no CA yet; set `cluster.init.ca`, or remove the pin",
@@ -269,11 +273,11 @@ fn token(path: &str, t: &Secret, errors: &mut ErrorList) {
     }
 }
 
-fn node(n: &NodeConfig, errors: &mut ErrorList) {
-    if let Some(name) = &n.name {
+fn node(node: &NodeConfig, errors: &mut ErrorList) {
+    if let Some(name) = &node.name {
         errors.add_first("node.name", name, &names::dns1123_subdomain(name));
     }
-    for (key, value) in &n.labels {
+    for (key, value) in &node.labels {
         let path = field("node.labels", key);
         errors.add_first(&path, key, &names::qualified_name(key));
         errors.add_first(&path, value, &names::label_value(value));
@@ -284,7 +288,7 @@ fn node(n: &NodeConfig, errors: &mut ErrorList) {
             );
         }
     }
-    for (i, taint) in n.taints.iter().enumerate() {
+    for (i, taint) in node.taints.iter().enumerate() {
         let path = |name: &str| format!("node.taints[{i}].{name}");
         errors.add_first(&path("key"), &taint.key, &names::qualified_name(&taint.key));
         errors.add_first(
@@ -313,8 +317,8 @@ fn network(config: &MachineConfig, errors: &mut ErrorList) {
     }
 }
 
-fn link(path: &str, l: &LinkConfig, errors: &mut ErrorList) {
-    match (&l.name, &l.mac) {
+fn link(path: &str, link: &LinkConfig, errors: &mut ErrorList) {
+    match (&link.name, &link.mac) {
         (None, None) => errors.add(path, "required: the `name` or the `mac` of the link"),
         (Some(_), Some(_)) => errors.add(
             path,
@@ -336,13 +340,13 @@ fn link(path: &str, l: &LinkConfig, errors: &mut ErrorList) {
         ),
         _ => {}
     }
-    if l.dhcp == Some(false) && l.addresses.is_empty() {
+    if link.dhcp == Some(false) && link.addresses.is_empty() {
         errors.add(
             format!("{path}.addresses"),
             "required without `dhcp`: an address such as 192.0.2.10/24",
         );
     }
-    if let Some(mtu) = l.mtu
+    if let Some(mtu) = link.mtu
         && !MTU_BYTES.contains(&mtu)
     {
         let (least, most) = MTU_BYTES.into_inner();
@@ -351,9 +355,9 @@ fn link(path: &str, l: &LinkConfig, errors: &mut ErrorList) {
             format!("{mtu} is not between {least} and {most}"),
         );
     }
-    for (i, route) in l.routes.iter().enumerate() {
+    for (i, route) in link.routes.iter().enumerate() {
         // The addresses of a DHCP lease are not known here.
-        if !l.uses_dhcp() && !l.addresses.iter().any(|a| a.contains(&route.via)) {
+        if !link.uses_dhcp() && !link.addresses.iter().any(|a| a.contains(&route.via)) {
             errors.add(
                 format!("{path}.routes[{i}].via"),
                 format!(
@@ -365,7 +369,7 @@ fn link(path: &str, l: &LinkConfig, errors: &mut ErrorList) {
     }
 }
 
-fn registry(name: &str, r: &RegistryConfig, errors: &mut ErrorList) {
+fn registry(name: &str, registry: &RegistryConfig, errors: &mut ErrorList) {
     let path = field("registries", name);
     if !is_host(name.rsplit_once(':').map_or(name, |(host, _)| host)) || name.contains('/') {
         errors.add(
@@ -373,7 +377,7 @@ fn registry(name: &str, r: &RegistryConfig, errors: &mut ErrorList) {
             "not the name of a registry; write it as docker.io or registry.example.com:5000",
         );
     }
-    for (i, mirror) in r.mirrors.iter().enumerate() {
+    for (i, mirror) in registry.mirrors.iter().enumerate() {
         let rest = mirror
             .strip_prefix("https://")
             .or_else(|| mirror.strip_prefix("http://"));
@@ -385,8 +389,16 @@ fn registry(name: &str, r: &RegistryConfig, errors: &mut ErrorList) {
         }
     }
     for (one, other, missing) in [
-        (r.username.is_some(), r.password.is_some(), "password"),
-        (r.password.is_some(), r.username.is_some(), "username"),
+        (
+            registry.username.is_some(),
+            registry.password.is_some(),
+            "password",
+        ),
+        (
+            registry.password.is_some(),
+            registry.username.is_some(),
+            "username",
+        ),
     ] {
         if one && !other {
             errors.add(
@@ -395,10 +407,10 @@ fn registry(name: &str, r: &RegistryConfig, errors: &mut ErrorList) {
             );
         }
     }
-    if let Some(ca) = &r.ca {
+    if let Some(ca) = &registry.ca {
         errors.check_certificate(format!("{path}.ca"), ca);
     }
-    if r.ca.is_some() && r.skip_verify {
+    if registry.ca.is_some() && registry.skip_verify {
         errors.add(
             format!("{path}.skipVerify"),
             "`ca` and `skipVerify` exclude each other; remove one of them",
@@ -430,8 +442,8 @@ fn files(files: &[FileConfig], errors: &mut ErrorList) {
     }
 }
 
-fn options(o: &Options, errors: &mut ErrorList) {
-    let set = serde_json::to_value(o).unwrap_or_default();
+fn options(options: &Options, errors: &mut ErrorList) {
+    let set = serde_json::to_value(options).unwrap_or_default();
     for (name, message) in RESERVED_OPTIONS {
         if set.get(name).is_some() {
             errors.add(format!("options.{name}"), message);

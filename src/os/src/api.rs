@@ -215,10 +215,13 @@ impl Machine for MachineService {
 
     type LogsStream = ReceiverStream<Result<LogsResponse, Status>>;
 
-    async fn logs(&self, r: Request<LogsRequest>) -> Result<Response<Self::LogsStream>, Status> {
-        let r = r.into_inner();
-        let lines = usize::try_from(r.lines).unwrap_or(usize::MAX);
-        let stream = logs::read(r.source(), lines, r.follow).await;
+    async fn logs(
+        &self,
+        request: Request<LogsRequest>,
+    ) -> Result<Response<Self::LogsStream>, Status> {
+        let request = request.into_inner();
+        let lines = usize::try_from(request.lines).unwrap_or(usize::MAX);
+        let stream = logs::read(request.source(), lines, request.follow).await;
         stream
             .map(Response::new)
             .map_err(|e| Status::not_found(format!("there is no such log: {e}")))
@@ -234,9 +237,9 @@ impl Machine for MachineService {
 
     async fn apply_config(
         &self,
-        r: Request<ApplyConfigRequest>,
+        request: Request<ApplyConfigRequest>,
     ) -> Result<Response<ApplyConfigResponse>, Status> {
-        let ApplyConfigRequest { document, dry_run } = r.into_inner();
+        let ApplyConfigRequest { document, dry_run } = request.into_inner();
         let applied = self.machine.apply_config(&document, dry_run);
         let changes = applied.map_err(Status::failed_precondition)?;
         Ok(Response::new(ApplyConfigResponse { changes }))
@@ -244,16 +247,16 @@ impl Machine for MachineService {
 
     async fn bootstrap(
         &self,
-        r: Request<BootstrapRequest>,
+        request: Request<BootstrapRequest>,
     ) -> Result<Response<BootstrapResponse>, Status> {
-        let r = r.into_inner();
+        let request = request.into_inner();
         let init = InitConfig {
             ca: Some(KeyPair {
-                certificate: r.ca_certificate,
-                key: r.ca_key.into(),
+                certificate: request.ca_certificate,
+                key: request.ca_key.into(),
             }),
-            master_token: Some(r.master_token.into()),
-            worker_token: Some(r.worker_token.into()),
+            master_token: Some(request.master_token.into()),
+            worker_token: Some(request.worker_token.into()),
         };
         let result = self.machine.bootstrap(init);
         result.map_err(Status::failed_precondition)?;
@@ -262,9 +265,9 @@ impl Machine for MachineService {
 
     async fn upgrade(
         &self,
-        r: Request<Streaming<UpgradeRequest>>,
+        request: Request<Streaming<UpgradeRequest>>,
     ) -> Result<Response<UpgradeResponse>, Status> {
-        self.receive_upgrade(r.into_inner()).await?;
+        self.receive_upgrade(request.into_inner()).await?;
         self.machine.start_action(MachineAction::Reboot);
         Ok(Response::new(UpgradeResponse {}))
     }

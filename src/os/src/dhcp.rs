@@ -63,8 +63,8 @@ impl Lease {
         (self.duration / 2).max(RENEWAL_INTERVAL_MIN)
     }
 
-    fn from_message(m: &Message) -> Option<Lease> {
-        let option = |code| m.opts().get(code);
+    fn from_message(message: &Message) -> Option<Lease> {
+        let option = |code| message.opts().get(code);
         let addresses = |code| match option(code) {
             Some(
                 DhcpOption::DomainNameServer(a) | DhcpOption::NtpServers(a) | DhcpOption::Router(a),
@@ -84,7 +84,7 @@ impl Lease {
             }
         };
         Some(Lease {
-            address: Ipv4Net::with_netmask(m.yiaddr(), mask).ok()?,
+            address: Ipv4Net::with_netmask(message.yiaddr(), mask).ok()?,
             routes,
             dns: addresses(OptionCode::DomainNameServer),
             ntp: addresses(OptionCode::NtpServers),
@@ -221,12 +221,12 @@ impl DhcpClient {
 
 /// The type and the lease of a packet that responds to this request.
 fn parse_response(packet: &[u8], request: &Message) -> Option<(MessageType, Lease)> {
-    let m = Message::decode(&mut Decoder::new(packet)).ok()?;
-    let matches_request = m.xid() == request.xid() && m.chaddr() == request.chaddr();
-    let Some(DhcpOption::MessageType(kind)) = m.opts().get(OptionCode::MessageType) else {
+    let message = Message::decode(&mut Decoder::new(packet)).ok()?;
+    let matches_request = message.xid() == request.xid() && message.chaddr() == request.chaddr();
+    let Some(DhcpOption::MessageType(kind)) = message.opts().get(OptionCode::MessageType) else {
         return None;
     };
-    matches_request.then_some((*kind, Lease::from_message(&m)?))
+    matches_request.then_some((*kind, Lease::from_message(&message)?))
 }
 
 #[cfg(test)]
@@ -238,15 +238,18 @@ mod tests {
     }
 
     fn respond(request: &Message, options: Vec<DhcpOption>) -> Option<(MessageType, Lease)> {
-        let mut m = Message::default();
-        m.set_xid(request.xid())
+        let mut message = Message::default();
+        message
+            .set_xid(request.xid())
             .set_chaddr(request.chaddr())
             .set_yiaddr([192, 0, 2, 7]);
         for o in options {
-            m.opts_mut().insert(o);
+            message.opts_mut().insert(o);
         }
         let mut bytes = Vec::new();
-        m.encode(&mut Encoder::new(&mut bytes)).expect("encoded");
+        message
+            .encode(&mut Encoder::new(&mut bytes))
+            .expect("encoded");
         parse_response(&bytes, request)
     }
 

@@ -78,14 +78,14 @@ impl Links for FakeLinks {
     }
 
     async fn remove_link(&self, name: &str) -> Result<(), LinkError> {
-        let mut s = self.0.lock();
-        s.links.remove(name);
-        s.addresses.retain(|(l, _)| l != name);
-        s.routes.retain(|r| r.link != name);
-        s.vxlans.remove(name);
-        s.forwarding.retain(|(link, _), _| link != name);
-        s.neighbours.retain(|(link, _), _| link != name);
-        s.peers.retain(|(link, _), _| link != name);
+        let mut state = self.0.lock();
+        state.links.remove(name);
+        state.addresses.retain(|(l, _)| l != name);
+        state.routes.retain(|r| r.link != name);
+        state.vxlans.remove(name);
+        state.forwarding.retain(|(link, _), _| link != name);
+        state.neighbours.retain(|(link, _), _| link != name);
+        state.peers.retain(|(link, _), _| link != name);
         Ok(())
     }
 
@@ -96,9 +96,9 @@ impl Links for FakeLinks {
     async fn ensure_address(&self, link: &str, address: IpNet) -> Result<(), LinkError> {
         self.check_exists(link)?;
         let entry = (link.to_owned(), address);
-        let mut s = self.0.lock();
-        if !s.addresses.contains(&entry) {
-            s.addresses.push(entry);
+        let mut state = self.0.lock();
+        if !state.addresses.contains(&entry) {
+            state.addresses.push(entry);
         }
         Ok(())
     }
@@ -130,11 +130,11 @@ impl Links for FakeLinks {
         if !route.link.is_empty() {
             self.check_exists(&route.link)?;
         }
-        let mut s = self.0.lock();
-        s.routes.retain(|r| {
+        let mut state = self.0.lock();
+        state.routes.retain(|r| {
             (r.table, r.destination, r.metric) != (route.table, route.destination, route.metric)
         });
-        s.routes.push(route.clone());
+        state.routes.push(route.clone());
         Ok(())
     }
 
@@ -150,9 +150,9 @@ impl Links for FakeLinks {
     }
 
     async fn ensure_rule(&self, rule: &RoutingRule) -> Result<(), LinkError> {
-        let mut s = self.0.lock();
-        if !s.rules.contains(rule) {
-            s.rules.push(*rule);
+        let mut state = self.0.lock();
+        if !state.rules.contains(rule) {
+            state.rules.push(*rule);
         }
         Ok(())
     }
@@ -166,15 +166,15 @@ impl Links for FakeLinks {
 #[async_trait]
 impl Vxlans for FakeLinks {
     async fn ensure_vxlan(&self, vxlan: &Vxlan) -> Result<(), LinkError> {
-        let mut s = self.0.lock();
-        s.add_link(&vxlan.name, vxlan.mtu_bytes);
-        s.vxlans.insert(vxlan.name.clone(), vxlan.clone());
+        let mut state = self.0.lock();
+        state.add_link(&vxlan.name, vxlan.mtu_bytes);
+        state.vxlans.insert(vxlan.name.clone(), vxlan.clone());
         Ok(())
     }
 
     async fn forwarding(&self, link: &str) -> Result<BTreeMap<Mac, IpAddr>, LinkError> {
-        let s = self.0.lock();
-        let link_entries = s.forwarding.iter().filter(|((l, _), _)| l == link);
+        let state = self.0.lock();
+        let link_entries = state.forwarding.iter().filter(|((l, _), _)| l == link);
         Ok(link_entries.map(|((_, mac), to)| (*mac, *to)).collect())
     }
 
@@ -200,8 +200,8 @@ impl Vxlans for FakeLinks {
         link: &str,
         family: IpFamily,
     ) -> Result<BTreeMap<IpAddr, Mac>, LinkError> {
-        let s = self.0.lock();
-        let link_entries = s
+        let state = self.0.lock();
+        let link_entries = state
             .neighbours
             .iter()
             .filter(|((l, ip), _)| l == link && ip.family() == family);

@@ -102,26 +102,26 @@ impl RtLinks {
         Ok(all.iter().map(|m| (m.header.index, name_of(m))).collect())
     }
 
-    async fn route_message(&self, r: &Route) -> Result<RouteMessage, LinkError> {
-        let link = if r.link.is_empty() {
+    async fn route_message(&self, route: &Route) -> Result<RouteMessage, LinkError> {
+        let link = if route.link.is_empty() {
             None
         } else {
-            Some(self.index(&r.link).await?)
+            Some(self.index(&route.link).await?)
         };
-        Ok(routes::message(r, link))
+        Ok(routes::message(route, link))
     }
 
-    fn rule_request(&self, r: &RoutingRule) -> RuleAddRequest {
+    fn rule_request(&self, rule: &RoutingRule) -> RuleAddRequest {
         let mut request = self.handle.rule().add();
         let message = request.message_mut();
-        message.header.family = address_family(r.source.family());
-        message.header.src_len = r.source.prefix_len();
+        message.header.family = address_family(rule.source.family());
+        message.header.src_len = rule.source.prefix_len();
         message
             .attributes
-            .push(RuleAttribute::Source(r.source.network()));
+            .push(RuleAttribute::Source(rule.source.network()));
         request
-            .priority(r.priority)
-            .table_id(r.table)
+            .priority(rule.priority)
+            .table_id(rule.table)
             .action(RuleAction::ToTable)
     }
 
@@ -167,24 +167,24 @@ fn ignore_errors(result: Result<(), Error>, codes: &[i32]) -> Result<(), Error> 
     }
 }
 
-fn name_of(m: &LinkMessage) -> String {
-    let name = m.attributes.iter().find_map(|a| match a {
+fn name_of(message: &LinkMessage) -> String {
+    let name = message.attributes.iter().find_map(|a| match a {
         LinkAttribute::IfName(n) => Some(n.clone()),
         _ => None,
     });
     name.unwrap_or_default()
 }
 
-fn mtu_of(m: &LinkMessage) -> u32 {
-    let mtu = m.attributes.iter().find_map(|a| match a {
+fn mtu_of(message: &LinkMessage) -> u32 {
+    let mtu = message.attributes.iter().find_map(|a| match a {
         LinkAttribute::Mtu(mtu) => Some(*mtu),
         _ => None,
     });
     mtu.unwrap_or_default()
 }
 
-fn is_a(m: &LinkMessage, kind: &InfoKind) -> bool {
-    m.attributes.iter().any(|a| match a {
+fn is_a(message: &LinkMessage, kind: &InfoKind) -> bool {
+    message.attributes.iter().any(|a| match a {
         LinkAttribute::LinkInfo(info) => info
             .iter()
             .any(|i| matches!(i, LinkInfo::Kind(k) if k == kind)),
@@ -193,11 +193,11 @@ fn is_a(m: &LinkMessage, kind: &InfoKind) -> bool {
 }
 
 /// The description of a route in errors.
-fn describe(r: &Route) -> String {
-    if r.link.is_empty() {
-        r.destination.to_string()
+fn describe(route: &Route) -> String {
+    if route.link.is_empty() {
+        route.destination.to_string()
     } else {
-        format!("{} through {}", r.destination, r.link)
+        format!("{} through {}", route.destination, route.link)
     }
 }
 
@@ -341,17 +341,19 @@ impl Links for RtLinks {
         Ok(all.iter().filter_map(routes::rule).collect())
     }
 
-    async fn ensure_rule(&self, r: &RoutingRule) -> Result<(), LinkError> {
-        let result = self.rule_request(r).execute().await;
+    async fn ensure_rule(&self, rule: &RoutingRule) -> Result<(), LinkError> {
+        let result = self.rule_request(rule).execute().await;
         ignore_errors(result, &[EEXIST])
-            .map_err(failed("add the routing rule for", r.source.to_string()))
+            .map_err(failed("add the routing rule for", rule.source.to_string()))
     }
 
-    async fn remove_rule(&self, r: &RoutingRule) -> Result<(), LinkError> {
-        let message = self.rule_request(r).message_mut().clone();
+    async fn remove_rule(&self, rule: &RoutingRule) -> Result<(), LinkError> {
+        let message = self.rule_request(rule).message_mut().clone();
         let result = self.handle.rule().del(message).execute().await;
-        ignore_errors(result, &[ENOENT])
-            .map_err(failed("remove the routing rule for", r.source.to_string()))
+        ignore_errors(result, &[ENOENT]).map_err(failed(
+            "remove the routing rule for",
+            rule.source.to_string(),
+        ))
     }
 }
 

@@ -69,9 +69,9 @@ impl Runtime {
 }
 
 /// Converts an event of containerd; `None` if it is about an additional process in a container, such as an exec.
-fn from_containerd_event(e: &containerd::Envelope) -> Option<RuntimeEvent> {
-    let (_, change) = TOPICS.iter().find(|(topic, _)| *topic == e.topic)?;
-    let body = &e.event.as_ref()?.value[..];
+fn from_containerd_event(event: &containerd::Envelope) -> Option<RuntimeEvent> {
+    let (_, change) = TOPICS.iter().find(|(topic, _)| *topic == event.topic)?;
+    let body = &event.event.as_ref()?.value[..];
     let id = if *change == Change::Exited {
         let exit = containerd::TaskExit::decode(body).ok()?;
         Some(exit.container_id).filter(|id| *id == exit.id)?
@@ -84,15 +84,15 @@ fn from_containerd_event(e: &containerd::Envelope) -> Option<RuntimeEvent> {
     })
 }
 
-fn from_cri_event(e: v1::ContainerEventResponse) -> RuntimeEvent {
-    let change = match e.container_event_type() {
+fn from_cri_event(event: v1::ContainerEventResponse) -> RuntimeEvent {
+    let change = match event.container_event_type() {
         v1::ContainerEventType::ContainerCreatedEvent => Change::Created,
         v1::ContainerEventType::ContainerStartedEvent => Change::Started,
         v1::ContainerEventType::ContainerStoppedEvent => Change::Exited,
         v1::ContainerEventType::ContainerDeletedEvent => Change::Removed,
     };
     RuntimeEvent {
-        id: e.container_id,
+        id: event.container_id,
         change,
     }
 }

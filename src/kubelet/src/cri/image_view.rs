@@ -144,11 +144,11 @@ fn in_namespace<T>(message: T) -> Request<T> {
 }
 
 /// The source directories of a read-only mount.
-fn layers(m: &snapshots::Mount) -> Vec<PathBuf> {
-    if m.r#type != "overlay" {
-        return vec![PathBuf::from(&m.source)];
+fn layers(mount: &snapshots::Mount) -> Vec<PathBuf> {
+    if mount.r#type != "overlay" {
+        return vec![PathBuf::from(&mount.source)];
     }
-    let mut options = m.options.iter();
+    let mut options = mount.options.iter();
     let lower = options.find_map(|o| o.strip_prefix("lowerdir="));
     lower
         .unwrap_or_default()

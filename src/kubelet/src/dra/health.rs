@@ -53,12 +53,12 @@ impl DeviceHealth {
     }
 
     /// The entry of a device in the status of a container.
-    pub(super) fn status(&self, d: &PreparedDevice) -> Value {
-        let name = || format!("{}/{}/{}", d.driver, d.pool, d.device);
-        let id = d.cdi_devices.first().cloned().unwrap_or_else(name);
+    pub(super) fn status(&self, device: &PreparedDevice) -> Value {
+        let name = || format!("{}/{}/{}", device.driver, device.pool, device.device);
+        let id = device.cdi_devices.first().cloned().unwrap_or_else(name);
         let drivers = self.drivers.lock();
-        let key = (d.pool.clone(), d.device.clone());
-        let report = drivers.get(&d.driver).and_then(|all| all.get(&key));
+        let key = (device.pool.clone(), device.device.clone());
+        let report = drivers.get(&device.driver).and_then(|all| all.get(&key));
         let health = match report.map(|r| r.health) {
             Some(HealthStatus::Healthy) => "Healthy",
             Some(HealthStatus::Unhealthy) => "Unhealthy",

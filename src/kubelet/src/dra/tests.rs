@@ -88,14 +88,14 @@ impl Fixture {
 
 #[tokio::test]
 async fn a_shared_claim_is_unprepared_after_its_last_pod_also_by_the_next_kubelet() {
-    let f = Fixture::new("v1beta1.DRAPlugin");
-    put_claim(&f.api, "shared", "x", &["a", "b"]);
+    let fixture = Fixture::new("v1beta1.DRAPlugin");
+    put_claim(&fixture.api, "shared", "x", &["a", "b"]);
     let (a, b, other) = (
-        f.pod("a", "shared"),
-        f.pod("b", "shared"),
-        f.pod("c", "shared"),
+        fixture.pod("a", "shared"),
+        fixture.pod("b", "shared"),
+        fixture.pod("c", "shared"),
     );
-    let manager = f.manager().await;
+    let manager = fixture.manager().await;
     assert_eq!(
         tokio::join!(manager.prepare(&a), manager.prepare(&b)),
         (Ok(()), Ok(()))
@@ -108,9 +108,9 @@ async fn a_shared_claim_is_unprepared_after_its_last_pod_also_by_the_next_kubele
         refused.contains("is not allowed to use ResourceClaim shared"),
         "{refused}"
     );
-    assert_eq!(f.driver.take_calls(), ["prepare shared"]);
+    assert_eq!(fixture.driver.take_calls(), ["prepare shared"]);
 
-    let manager = f.manager().await;
+    let manager = fixture.manager().await;
     let devices = ["0", "1"].map(|id| format!("{NAME}/gpu=shared-{id}"));
     assert_eq!(
         manager.cdi_devices(&b, &b.spec.containers[0]),
@@ -119,25 +119,28 @@ async fn a_shared_claim_is_unprepared_after_its_last_pod_also_by_the_next_kubele
     // Prepares the pod again, as for a new sandbox after a reboot.
     manager.prepare(&b).await.expect("prepared");
     manager.unprepare("a").await.expect("released");
-    assert_eq!(f.driver.take_calls(), ["prepare shared"]);
+    assert_eq!(fixture.driver.take_calls(), ["prepare shared"]);
     manager.unprepare("b").await.expect("unprepared");
-    assert_eq!(f.driver.take_calls(), ["unprepare shared"]);
-    assert!(!f.manager().await.pod_has_claims("b"));
+    assert_eq!(fixture.driver.take_calls(), ["unprepare shared"]);
+    assert!(!fixture.manager().await.pod_has_claims("b"));
 }
 
 #[tokio::test]
 async fn a_device_is_unprepared_after_a_failure_and_before_another_claim_gets_it() {
-    let f = Fixture::new("v1.DRAPlugin");
-    put_claim(&f.api, "old", "x", &["a"]);
-    put_claim(&f.api, "new", "x", &["b"]);
-    let (a, b) = (f.pod("a", "old"), f.pod("b", "new"));
-    f.driver.state.lock().error = "on fire".into();
+    let fixture = Fixture::new("v1.DRAPlugin");
+    put_claim(&fixture.api, "old", "x", &["a"]);
+    put_claim(&fixture.api, "new", "x", &["b"]);
+    let (a, b) = (fixture.pod("a", "old"), fixture.pod("b", "new"));
+    fixture.driver.state.lock().error = "on fire".into();
     let failure = "NodePrepareResources failed for ResourceClaim old: on fire";
-    assert_eq!(f.manager().await.prepare(&a).await, Err(failure.into()));
-    let manager = f.manager().await;
+    assert_eq!(
+        fixture.manager().await.prepare(&a).await,
+        Err(failure.into())
+    );
+    let manager = fixture.manager().await;
     assert!(manager.cdi_devices(&a, &a.spec.containers[0]).is_err());
     assert!(manager.unprepare("a").await.is_err());
-    f.driver.state.lock().error.clear();
+    fixture.driver.state.lock().error.clear();
     let refused = manager.prepare(&b).await.expect_err("the device is in use");
     assert!(
         refused.ends_with("/p/x is still prepared for another ResourceClaim"),
@@ -146,7 +149,7 @@ async fn a_device_is_unprepared_after_a_failure_and_before_another_claim_gets_it
     manager.unprepare("a").await.expect("unprepared");
     manager.prepare(&b).await.expect("prepared");
     assert_eq!(
-        f.driver.take_calls(),
+        fixture.driver.take_calls(),
         [
             "prepare old",
             "unprepare old",
@@ -158,7 +161,7 @@ async fn a_device_is_unprepared_after_a_failure_and_before_another_claim_gets_it
 
 #[tokio::test]
 async fn resource_slices_are_deleted_when_their_driver_stays_absent() {
-    let f = Fixture::new("v1.DRAPlugin");
+    let fixture = Fixture::new("v1.DRAPlugin");
     for (name, driver, node) in [
         ("own", NAME, "node1"),
         ("gone", "gone.io", "node1"),
@@ -166,11 +169,11 @@ async fn resource_slices_are_deleted_when_their_driver_stays_absent() {
     ] {
         let slice =
             json!({"metadata": {"name": name}, "spec": {"driver": driver, "nodeName": node}});
-        f.api.put(known::resourceslices(), slice);
+        fixture.api.put(known::resourceslices(), slice);
     }
-    let (client, tasks) = (Client::new(f.api.api(), "kubelet"), Tasks::default());
+    let (client, tasks) = (Client::new(fixture.api.api(), "kubelet"), Tasks::default());
     let drivers = Arc::new(DraDrivers::new("node1", client, Duration::from_millis(30)));
-    register(&f.driver, f.dir.path(), &drivers, &tasks).await;
+    register(&fixture.driver, fixture.dir.path(), &drivers, &tasks).await;
     drivers.start(&tasks);
     let wait_for = async |names: &[&str]| {
         let are_left = |all: &[Value]| {
@@ -178,26 +181,33 @@ async fn resource_slices_are_deleted_when_their_driver_stays_absent() {
                 .map(kontiki_api::object::name)
                 .eq(names.iter().copied())
         };
-        f.api
+        fixture
+            .api
             .wait_for(known::resourceslices(), "delete slices", are_left)
             .await;
     };
     wait_for(&["far", "own"]).await;
     // The socket in `plugins_registry` stays, as it does when a driver is killed.
-    std::fs::remove_file(&f.driver.socket).expect("removed");
+    std::fs::remove_file(&fixture.driver.socket).expect("removed");
     wait_for(&["far"]).await;
     tasks.stop().await;
 }
 
 #[tokio::test]
 async fn a_driver_of_another_version_is_refused() {
-    let f = Fixture::new("v1alpha4.Node");
+    let fixture = Fixture::new("v1alpha4.Node");
     let drivers = Arc::new(DraDrivers::new(
         "node1",
-        Client::new(f.api.api(), "kubelet"),
+        Client::new(fixture.api.api(), "kubelet"),
         Duration::ZERO,
     ));
-    let status = register(&f.driver, f.dir.path(), &drivers, &Tasks::default()).await;
+    let status = register(
+        &fixture.driver,
+        fixture.dir.path(),
+        &drivers,
+        &Tasks::default(),
+    )
+    .await;
     assert!(
         !status.plugin_registered && status.error.contains("none of services"),
         "{status:?}"
@@ -207,39 +217,43 @@ async fn a_driver_of_another_version_is_refused() {
 
 #[tokio::test]
 async fn a_pod_starts_with_its_devices_and_ends_when_they_are_unprepared() {
-    let k = TestKubelet::start();
-    let i = &k.workers.0;
+    let kubelet = TestKubelet::start();
+    let inner = &kubelet.workers.0;
     let container = json!({"resources": {"claims": [{"name": "gpu", "request": "b"}]}});
-    let uid = k.put_pod("p", claiming("claim"), &container);
-    put_claim(&k.api, "claim", "x", &[&uid]);
+    let uid = kubelet.put_pod("p", claiming("claim"), &container);
+    put_claim(&kubelet.api, "claim", "x", &[&uid]);
     let missing = format!("DRA driver {NAME} is not registered");
     let is_reported = |e: &Value| {
         e["reason"] == "FailedPrepareDynamicResources" && text(e, &["message"]).ends_with(&missing)
     };
-    k.api
+    kubelet
+        .api
         .wait_for(known::events(), "miss the driver", |e| {
             e.iter().any(is_reported)
         })
         .await;
-    let driver = FakeDriver::serve(&i.config.root_dir, "v1.DRAPlugin");
+    let driver = FakeDriver::serve(&inner.config.root_dir, "v1.DRAPlugin");
     register(
         &driver,
-        &i.config.root_dir,
-        &i.dra.drivers,
+        &inner.config.root_dir,
+        &inner.dra.drivers,
         &Tasks::default(),
     )
     .await;
-    k.wait("p", "running", |s| s["phase"] == "Running").await;
-    let devices = k.runtime.configs().remove(0).cdi_devices;
+    kubelet
+        .wait("p", "running", |s| s["phase"] == "Running")
+        .await;
+    let devices = kubelet.runtime.configs().remove(0).cdi_devices;
     let names: Vec<String> = devices.into_iter().map(|d| d.name).collect();
     assert_eq!(names, [format!("{NAME}/gpu=claim-1")]);
     let health = json!([{"name": "claim:gpu/b", "resources": [{"resourceID": names[0], "health": "Unknown"}]}]);
     let has_health = |s: &Value| s["containerStatuses"][0]["allocatedResourcesStatus"] == health;
-    k.wait("p", "show its device", has_health).await;
+    kubelet.wait("p", "show its device", has_health).await;
 
     driver.state.lock().error = "busy".into();
     let options = kontiki_reconcile::DeleteOptions::default();
-    i.client
+    inner
+        .client
         .delete(known::pods(), "default", "p", &options)
         .await
         .expect("deleted");
@@ -254,13 +268,14 @@ async fn a_pod_starts_with_its_devices_and_ends_when_they_are_unprepared() {
     };
     until("the kubelet has tried twice", || attempts() >= 2).await;
     let has_exited = |s: &Value| s["containerStatuses"][0]["state"]["terminated"].is_object();
-    k.wait("p", "exited", has_exited).await;
+    kubelet.wait("p", "exited", has_exited).await;
     assert_eq!(
-        k.api.objects(known::pods())[0]["status"]["phase"],
+        kubelet.api.objects(known::pods())[0]["status"]["phase"],
         "Running"
     );
     driver.state.lock().error.clear();
-    k.api
+    kubelet
+        .api
         .wait_for(known::pods(), "remove the pod", <[Value]>::is_empty)
         .await;
 }

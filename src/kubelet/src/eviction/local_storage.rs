@@ -39,8 +39,8 @@ pub fn disk_volumes(pod: &Pod) -> impl Iterator<Item = (&str, &EmptyDirSource)> 
     })
 }
 
-fn size_limit(e: &EmptyDirSource) -> Option<Quantity> {
-    let limit = e.size_limit.as_ref()?.quantity();
+fn size_limit(source: &EmptyDirSource) -> Option<Quantity> {
+    let limit = source.size_limit.as_ref()?.quantity();
     (!limit.is_zero() && !limit.is_negative()).then_some(limit)
 }
 

@@ -9,7 +9,7 @@ use crate::testing::kubelet::TestKubelet;
 const GIB: u64 = 1 << 30;
 
 /// Returns a manager for a node without resource pressure.
-fn manager(k: &TestKubelet) -> (EvictionManager, Arc<FakeStats>) {
+fn manager(kubelet: &TestKubelet) -> (EvictionManager, Arc<FakeStats>) {
     let host = Arc::new(FakeStats::default());
     {
         let mut node = host.0.lock();
@@ -26,29 +26,29 @@ fn manager(k: &TestKubelet) -> (EvictionManager, Arc<FakeStats>) {
         };
         node.file_systems.insert("/".into(), disk);
     }
-    let i = &k.workers.0;
+    let inner = &kubelet.workers.0;
     let images = ImageGc::new(
-        &i.config,
-        i.runtime.clone(),
+        &inner.config,
+        inner.runtime.clone(),
         host.clone(),
-        Arc::new(i.pods.clone()),
-        i.recorder.clone(),
-        i.metrics.clone(),
+        Arc::new(inner.pods.clone()),
+        inner.recorder.clone(),
+        inner.metrics.clone(),
     );
-    let manager = EvictionManager::new(k.workers.clone(), host.clone(), images);
+    let manager = EvictionManager::new(kubelet.workers.clone(), host.clone(), images);
     (manager, host)
 }
 
 #[tokio::test]
 async fn a_full_disk_evicts_the_pod_that_fills_it() {
-    let k = TestKubelet::start();
+    let kubelet = TestKubelet::start();
     let volumes = |name: &str| json!({"volumes": [{"name": name, "emptyDir": {}}]});
-    k.put_pod("small", volumes("few"), &json!({}));
-    let large = k.put_pod("large", volumes("many"), &json!({}));
+    kubelet.put_pod("small", volumes("few"), &json!({}));
+    let large = kubelet.put_pod("large", volumes("many"), &json!({}));
     for name in ["small", "large"] {
-        k.wait(name, "ran", |s| s["phase"] == "Running").await;
+        kubelet.wait(name, "ran", |s| s["phase"] == "Running").await;
     }
-    let (mut manager, host) = manager(&k);
+    let (mut manager, host) = manager(&kubelet);
     assert!(manager.synchronize().await.is_empty());
     {
         let mut node = host.0.lock();
@@ -62,20 +62,21 @@ async fn a_full_disk_evicts_the_pod_that_fills_it() {
     }
     let evicted = manager.synchronize().await;
     assert_eq!(evicted, std::slice::from_ref(&large));
-    k.wait("large", "was evicted", |s| {
-        let message = s["message"].as_str().unwrap_or_default();
-        s["phase"] == "Failed"
-            && s["reason"] == "Evicted"
-            && message.starts_with(
-                "The node was low on resource: ephemeral-storage. Threshold quantity: 10737418",
-            )
-            && s["conditions"].to_string().contains("TerminationByKubelet")
-    })
-    .await;
+    kubelet
+        .wait("large", "was evicted", |s| {
+            let message = s["message"].as_str().unwrap_or_default();
+            s["phase"] == "Failed"
+                && s["reason"] == "Evicted"
+                && message.starts_with(
+                    "The node was low on resource: ephemeral-storage. Threshold quantity: 10737418",
+                )
+                && s["conditions"].to_string().contains("TerminationByKubelet")
+        })
+        .await;
     manager.wait_for_clean_up(&evicted).await;
     assert!(manager.workers.is_cleaned_up(&large));
     assert_eq!(
-        k.runtime.configs().len(),
+        kubelet.runtime.configs().len(),
         1,
         "its writable layer is removed"
     );
@@ -88,28 +89,30 @@ async fn a_full_disk_evicts_the_pod_that_fills_it() {
         .expect("there")
         .available_bytes = 50 * GIB;
     assert!(manager.synchronize().await.is_empty());
-    k.put_pod("late", json!({}), &json!({}));
-    k.wait("late", "was rejected", |s| {
-        s["message"] == "Pod was rejected: The node had condition: [DiskPressure]. "
-    })
-    .await;
+    kubelet.put_pod("late", json!({}), &json!({}));
+    kubelet
+        .wait("late", "was rejected", |s| {
+            s["message"] == "Pod was rejected: The node had condition: [DiskPressure]. "
+        })
+        .await;
 }
 
 #[tokio::test]
 async fn a_pod_is_evicted_when_its_volume_exceeds_its_limit() {
-    let k = TestKubelet::start();
+    let kubelet = TestKubelet::start();
     let volume = json!({"name": "v", "emptyDir": {"sizeLimit": "1Gi"}});
-    let uid = k.put_pod("p", json!({"volumes": [volume]}), &json!({}));
-    k.wait("p", "ran", |s| s["phase"] == "Running").await;
-    let (mut manager, host) = manager(&k);
+    let uid = kubelet.put_pod("p", json!({"volumes": [volume]}), &json!({}));
+    kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
+    let (mut manager, host) = manager(&kubelet);
     let usage = kontiki_host::DiskUsage {
         bytes: GIB + 1,
         inodes: 1,
     };
     host.0.lock().directories.insert("v".into(), usage);
     assert_eq!(manager.synchronize().await, [uid]);
-    k.wait("p", "was evicted", |s| {
-        s["message"] == "Usage of EmptyDir volume \"v\" exceeds the limit \"1Gi\". "
-    })
-    .await;
+    kubelet
+        .wait("p", "was evicted", |s| {
+            s["message"] == "Usage of EmptyDir volume \"v\" exceeds the limit \"1Gi\". "
+        })
+        .await;
 }

@@ -123,11 +123,11 @@ mod tests {
     #[test]
     fn a_condition_stays_for_the_transition_period_and_eviction_continues_until_min_reclaim() {
         let all = [threshold(Signal::MemoryAvailable, 100, 0)];
-        let mut t = ThresholdTracker::default();
+        let mut tracker = ThresholdTracker::default();
         let start = Instant::now();
         let mut at = |seconds, available| {
             let now = start + Duration::from_secs(seconds);
-            let a = t.observe(&all, PERIOD, &memory(available), now);
+            let a = tracker.observe(&all, PERIOD, &memory(available), now);
             (a.pressure.len(), a.starved.len())
         };
         assert_eq!(at(0, 100), (0, 0), "as much as the threshold is enough");
@@ -142,11 +142,11 @@ mod tests {
     #[test]
     fn a_soft_threshold_has_to_be_met_for_its_grace_period_without_a_break() {
         let all = [threshold(Signal::MemoryAvailable, 100, 60)];
-        let mut t = ThresholdTracker::default();
+        let mut tracker = ThresholdTracker::default();
         let start = Instant::now();
         let mut at = |seconds, available| {
             let now = start + Duration::from_secs(seconds);
-            let a = t.observe(&all, PERIOD, &memory(available), now);
+            let a = tracker.observe(&all, PERIOD, &memory(available), now);
             (a.pressure.len(), a.starved.len())
         };
         assert_eq!(at(0, 50), (1, 0), "the condition is reported at once");
@@ -163,8 +163,8 @@ mod tests {
             threshold(Signal::MemoryAvailable, 1, 0),
         ];
         let observations = all.iter().map(|t| (t.signal, Observation::default()));
-        let mut t = ThresholdTracker::default();
-        let a = t.observe(&all, PERIOD, &observations.collect(), Instant::now());
+        let mut tracker = ThresholdTracker::default();
+        let a = tracker.observe(&all, PERIOD, &observations.collect(), Instant::now());
         let signals: Vec<Signal> = a.starved.iter().map(|t| t.signal).collect();
         let want = [
             Signal::MemoryAvailable,

@@ -86,10 +86,10 @@ fn signed(n: u64) -> i64 {
 
 impl PodMeter {
     /// Returns a pod's usage of the resource of a signal.
-    pub(super) fn pod(&self, p: &ActivePod, signal: Signal) -> Option<i64> {
-        let group = pod_cgroup(&self.cgroup_root, &p.pod);
+    pub(super) fn pod(&self, active_pod: &ActivePod, signal: Signal) -> Option<i64> {
+        let group = pod_cgroup(&self.cgroup_root, &active_pod.pod);
         let pod_disk_usage = || {
-            let usage = self.storage(p);
+            let usage = self.storage(active_pod);
             let layers = usage.layers.values().copied().sum();
             let is_image_fs =
                 matches!(signal, Signal::ImageFsAvailable | Signal::ImageFsInodesFree);
@@ -113,28 +113,33 @@ impl PodMeter {
     }
 
     /// Returns a pod's usage of the node's disks.
-    pub(super) fn storage(&self, p: &ActivePod) -> StorageUsage {
-        let m = &p.pod.metadata;
+    pub(super) fn storage(&self, active_pod: &ActivePod) -> StorageUsage {
+        let metadata = &active_pod.pod.metadata;
         let volumes = self
             .root_dir
             .join("pods")
-            .join(&m.uid)
+            .join(&metadata.uid)
             .join("volumes")
             .join(EmptyDirPlugin::DIR_NAME);
-        let logs = pod_log_dir(&self.pod_logs_dir, &m.namespace, &m.name, &m.uid);
+        let logs = pod_log_dir(
+            &self.pod_logs_dir,
+            &metadata.namespace,
+            &metadata.name,
+            &metadata.uid,
+        );
         let measured = |name: &str, dir: PathBuf| (name.to_owned(), self.host.disk_usage(&dir));
         let mut layers: HashMap<String, DiskUsage> = HashMap::new();
-        for c in &p.observed.containers {
+        for c in &active_pod.observed.containers {
             if let Some(size) = self.layers.0.get(&c.id) {
                 let sum = layers.entry(c.name.clone()).or_default();
                 *sum = *sum + *size;
             }
         }
         StorageUsage {
-            volumes: disk_volumes(&p.pod)
+            volumes: disk_volumes(&active_pod.pod)
                 .map(|(name, _)| measured(name, volumes.join(name)))
                 .collect(),
-            logs: p
+            logs: active_pod
                 .pod
                 .all_containers()
                 .map(|c| measured(&c.name, logs.join(&c.name)))
@@ -144,14 +149,18 @@ impl PodMeter {
     }
 
     /// Returns the memory or storage usage of each container of a pod, for the eviction message.
-    pub(super) fn containers(&self, p: &ActivePod, resource: StarvedResource) -> Vec<ContainerUse> {
-        let group = pod_cgroup(&self.cgroup_root, &p.pod);
+    pub(super) fn containers(
+        &self,
+        active_pod: &ActivePod,
+        resource: StarvedResource,
+    ) -> Vec<ContainerUse> {
+        let group = pod_cgroup(&self.cgroup_root, &active_pod.pod);
         let name = match resource {
             StarvedResource::Memory => "memory",
             StarvedResource::Storage => STORAGE,
             StarvedResource::Inodes | StarvedResource::Pids => return Vec::new(),
         };
-        let storage = (resource == StarvedResource::Storage).then(|| self.storage(p));
+        let storage = (resource == StarvedResource::Storage).then(|| self.storage(active_pod));
         let usage = |container: &str| match &storage {
             Some(s) => {
                 let parts = [&s.logs, &s.layers].into_iter();
@@ -159,13 +168,13 @@ impl PodMeter {
                 Some(signed(sum.bytes))
             }
             None => {
-                let id = &p.observed.latest(container)?.id;
+                let id = &active_pod.observed.latest(container)?.id;
                 let usage = self.cgroups.usage(&format!("{group}/{id}"))?;
                 Some(signed(usage.working_set_bytes()))
             }
         };
-        let main = p.pod.spec.containers.iter();
-        let all = main.chain(&p.pod.spec.init_containers);
+        let main = active_pod.pod.spec.containers.iter();
+        let all = main.chain(&active_pod.pod.spec.init_containers);
         all.filter_map(|c| {
             Some(ContainerUse {
                 name: c.name.clone(),

@@ -16,8 +16,8 @@ pub(crate) struct LiveContainer {
 impl FakeRuntime {
     /// The containers whose processes are alive.
     pub(crate) fn live_containers(&self) -> Vec<LiveContainer> {
-        let s = self.state.lock();
-        let all = s.containers.values();
+        let state = self.state.lock();
+        let all = state.containers.values();
         let live = all.filter(|c| {
             c.status.state() == v1::ContainerState::ContainerRunning && c.exit.is_none()
         });
@@ -32,8 +32,8 @@ impl FakeRuntime {
 
     /// All sandboxes.
     pub(crate) fn sandboxes(&self) -> Vec<v1::PodSandbox> {
-        let s = self.state.lock();
-        s.sandboxes.values().map(|(s, _)| s.clone()).collect()
+        let state = self.state.lock();
+        state.sandboxes.values().map(|(s, _)| s.clone()).collect()
     }
 
     /// Lets the process of a container exit with an error.
@@ -54,10 +54,10 @@ impl FakeRuntime {
 
     /// Ends all processes, as a power cut does.
     pub(crate) fn cut_power(&self) {
-        let mut s = self.state.lock();
-        let ids: Vec<String> = s.sandboxes.keys().cloned().collect();
+        let mut state = self.state.lock();
+        let ids: Vec<String> = state.sandboxes.keys().cloned().collect();
         for id in ids {
-            s.stop_sandbox(&id).expect("it was listed");
+            state.stop_sandbox(&id).expect("it was listed");
         }
     }
 }

@@ -245,22 +245,22 @@ mod tests {
 
     #[test]
     fn a_single_stream_is_selected_with_timestamps() {
-        let o = LogOptions {
+        let options = LogOptions {
             stream: Some(LogStream::Stderr),
             timestamps: true,
             ..LogOptions::default()
         };
         assert_eq!(
-            format_log(&o, 5),
+            format_log(&options, 5),
             "2026-11-20T10:00:01.250000000+02:00 two and a half\n"
         );
-        let o = LogOptions {
+        let options = LogOptions {
             stream: Some(LogStream::Stdout),
             timestamps: true,
             ..LogOptions::default()
         };
         let want = "2026-11-20T10:00:00.100000000Z one\n2026-11-20T10:00:02.000000000Z three\n2026-11-20T10:00:04.000000000Z \n";
-        assert_eq!(format_log(&o, 5), want);
+        assert_eq!(format_log(&options, 5), want);
     }
 
     #[test]

@@ -210,7 +210,7 @@ mod tests {
             append(&path, text);
         }
         let runs = Arc::new(AtomicBool::new(true));
-        let mut r = open(
+        let mut reader = open(
             &path,
             LogOptions {
                 tail_lines: Some(2),
@@ -219,8 +219,8 @@ mod tests {
             &runs,
         )
         .await;
-        assert_eq!(next(&mut r).await.as_deref(), Some("two\nthree\n"));
-        assert_eq!(next(&mut r).await, None);
+        assert_eq!(next(&mut reader).await.as_deref(), Some("two\nthree\n"));
+        assert_eq!(next(&mut reader).await, None);
         let nowhere = dir.path().join("1.log");
         let missing = Reader::open(
             &nowhere,
@@ -240,7 +240,7 @@ mod tests {
             let path = dir.path().join("0.log");
             append(&path, "old");
             let runs = Arc::new(AtomicBool::new(true));
-            let mut r = open(
+            let mut reader = open(
                 &path,
                 LogOptions {
                     follow: true,
@@ -250,24 +250,24 @@ mod tests {
                 &runs,
             )
             .await;
-            if polled && let Some(f) = &mut r.follow {
+            if polled && let Some(f) = &mut reader.follow {
                 f.changes = DirChanges::poll(POLL_INTERVAL);
             }
             append(&path, "one");
-            assert_eq!(next(&mut r).await.as_deref(), Some("one\n"));
+            assert_eq!(next(&mut reader).await.as_deref(), Some("one\n"));
             let rotated = dir.path().join("0.log.20261120-100000");
             fs::rename(&path, &rotated).expect("renamed");
             // The runtime writes to the old file until it reopens the path.
             append(&rotated, "two");
-            assert_eq!(next(&mut r).await.as_deref(), Some("two\n"));
+            assert_eq!(next(&mut reader).await.as_deref(), Some("two\n"));
             append(&path, "three");
             append(&rotated, "late");
-            assert_eq!(next(&mut r).await.as_deref(), Some("late\n"));
-            assert_eq!(next(&mut r).await.as_deref(), Some("three\n"));
+            assert_eq!(next(&mut reader).await.as_deref(), Some("late\n"));
+            assert_eq!(next(&mut reader).await.as_deref(), Some("three\n"));
             append(&path, "last");
             runs.store(false, Ordering::SeqCst);
-            assert_eq!(next(&mut r).await.as_deref(), Some("last\n"));
-            assert_eq!(next(&mut r).await, None);
+            assert_eq!(next(&mut reader).await.as_deref(), Some("last\n"));
+            assert_eq!(next(&mut reader).await, None);
         }
     }
 }

@@ -60,14 +60,14 @@ impl Case {
     }
 
     fn sandbox(mut self, id: &str, attempt: u32, ready: bool) -> Case {
-        let s = SandboxStatus {
+        let sandbox = SandboxStatus {
             id: id.into(),
             attempt,
             ready,
             created_at: at(0),
             ips: vec!["10.244.0.2".into()],
         };
-        self.state.runtime.observed.sandboxes.insert(0, s);
+        self.state.runtime.observed.sandboxes.insert(0, sandbox);
         self
     }
 
@@ -81,7 +81,7 @@ impl Case {
         let spec = self.pod.container(name).expect("in the pod").clone();
         let observed = &mut self.state.runtime.observed;
         let sandbox = observed.sandboxes.first().expect("made before");
-        let c = ContainerStatus {
+        let status = ContainerStatus {
             id: format!("{name}-{attempt}"),
             sandbox_id: sandbox.id.clone(),
             name: name.into(),
@@ -99,9 +99,9 @@ impl Case {
                 ready: true,
                 failed: None,
             };
-            self.probes.insert(c.id.clone(), healthy);
+            self.probes.insert(status.id.clone(), healthy);
         }
-        observed.containers.insert(0, c);
+        observed.containers.insert(0, status);
         self
     }
 
@@ -109,7 +109,7 @@ impl Case {
         &mut self.state.runtime.observed
     }
 
-    fn plan(&self) -> PodPlan {
+    fn plan(&self) -> PodWorkerPlan {
         plan(&PlanInput {
             pod: &self.pod,
             state: &self.state,
@@ -161,37 +161,38 @@ fn start_of(name: &str, attempt: u32) -> Command {
 
 #[test]
 fn a_new_pod_is_set_up_before_its_sandbox_and_containers() {
-    let mut c = Case::of(web());
-    let ready = std::mem::take(&mut c.state.resources);
-    assert_eq!(c.commands(), [Command::SetUp]);
-    c.state.resources = ready;
-    assert_eq!(c.commands(), [Command::CreateSandbox { attempt: 0 }]);
-    c.state.operations.insert(Operation::Pod);
-    assert_eq!(c.commands(), []);
-    c.state.operations.clear();
-    let mut c = c.sandbox("s", 0, true);
-    assert_eq!(c.commands(), [start_of("web", 0)]);
-    c.state.operations.insert(starting("web"));
-    assert_eq!(c.commands(), []);
+    let mut case = Case::of(web());
+    let ready = std::mem::take(&mut case.state.resources);
+    assert_eq!(case.commands(), [Command::SetUp]);
+    case.state.resources = ready;
+    assert_eq!(case.commands(), [Command::CreateSandbox { attempt: 0 }]);
+    case.state.operations.insert(Operation::Pod);
+    assert_eq!(case.commands(), []);
+    case.state.operations.clear();
+    let mut case = case.sandbox("s", 0, true);
+    assert_eq!(case.commands(), [start_of("web", 0)]);
+    case.state.operations.insert(starting("web"));
+    assert_eq!(case.commands(), []);
 }
 
 #[test]
 fn a_healthy_pod_is_left_alone() {
-    let c = Case::of(web())
-        .sandbox("s", 0, true)
-        .container("web", 0, ContainerState::Running, 0);
-    assert_eq!(c.plan(), PodPlan::default());
+    let case =
+        Case::of(web())
+            .sandbox("s", 0, true)
+            .container("web", 0, ContainerState::Running, 0);
+    assert_eq!(case.plan(), PodWorkerPlan::default());
 }
 
 #[test]
 fn a_failed_set_up_is_retried_after_its_delay() {
-    let mut c = Case::of(web());
-    c.state.pod_failure = failure(at(130));
+    let mut case = Case::of(web());
+    case.state.pod_failure = failure(at(130));
     assert_eq!(
-        c.plan(),
-        PodPlan {
+        case.plan(),
+        PodWorkerPlan {
             wake_at: Some(at(130)),
-            ..PodPlan::default()
+            ..PodWorkerPlan::default()
         }
     );
 }
@@ -200,33 +201,35 @@ fn a_failed_set_up_is_retried_after_its_delay() {
 fn init_containers_run_one_after_the_other() {
     let spec =
         json!({"initContainers": [{"name": "a"}, {"name": "b"}], "containers": [{"name": "web"}]});
-    let c = Case::of(pod(spec.clone())).sandbox("s", 0, true);
-    assert_eq!(c.commands(), [start_of("a", 0)]);
-    let c = c.container("a", 0, ContainerState::Running, 0);
-    assert_eq!(c.commands(), []);
-    let c = Case::of(pod(spec))
-        .sandbox("s", 0, true)
-        .container("a", 0, ContainerState::Exited, 0);
-    assert_eq!(c.commands(), [start_of("b", 0)]);
-    let c = c.container("b", 0, ContainerState::Exited, 1);
+    let case = Case::of(pod(spec.clone())).sandbox("s", 0, true);
+    assert_eq!(case.commands(), [start_of("a", 0)]);
+    let case = case.container("a", 0, ContainerState::Running, 0);
+    assert_eq!(case.commands(), []);
+    let case =
+        Case::of(pod(spec))
+            .sandbox("s", 0, true)
+            .container("a", 0, ContainerState::Exited, 0);
+    assert_eq!(case.commands(), [start_of("b", 0)]);
+    let case = case.container("b", 0, ContainerState::Exited, 1);
     assert_eq!(
-        c.commands(),
+        case.commands(),
         [start_of("b", 1)],
         "restartPolicy Always retries it"
     );
-    let c = c.container("b", 1, ContainerState::Exited, 0);
-    assert_eq!(c.commands(), [start_of("web", 0)]);
+    let case = case.container("b", 1, ContainerState::Exited, 0);
+    assert_eq!(case.commands(), [start_of("web", 0)]);
 }
 
 #[test]
 fn a_failed_init_container_terminates_a_pod_with_restart_policy_never() {
     let spec = json!({"restartPolicy": "Never", "initContainers": [{"name": "a"}], "containers": [{"name": "web"}]});
-    let c = Case::of(pod(spec))
-        .sandbox("s", 0, true)
-        .container("a", 0, ContainerState::Exited, 1);
-    let p = c.plan();
-    assert!(p.is_terminating());
-    assert_eq!(p.commands, [Command::StopSandbox { id: "s".into() }]);
+    let case =
+        Case::of(pod(spec))
+            .sandbox("s", 0, true)
+            .container("a", 0, ContainerState::Exited, 1);
+    let plan = case.plan();
+    assert!(plan.is_terminating());
+    assert_eq!(plan.commands, [Command::StopSandbox { id: "s".into() }]);
 }
 
 #[test]
@@ -235,20 +238,17 @@ fn sidecars_start_first_and_stop_last() {
         "initContainers": [{"name": "side", "restartPolicy": "Always"}, {"name": "init"}],
         "containers": [{"name": "web"}], "terminationGracePeriodSeconds": 20,
     });
-    let c =
+    let case =
         Case::of(pod(spec))
             .sandbox("s", 0, true)
             .container("side", 0, ContainerState::Running, 0);
-    assert_eq!(c.commands(), [start_of("init", 0)]);
-    let mut c = c.container("init", 0, ContainerState::Exited, 0).container(
-        "web",
-        0,
-        ContainerState::Running,
-        0,
-    );
-    assert_eq!(c.commands(), []);
-    c.pod.metadata.deletion_timestamp = Some("now".into());
-    c.state.worker = PodWorkerState::Terminating { since: at(95) };
+    assert_eq!(case.commands(), [start_of("init", 0)]);
+    let mut case = case
+        .container("init", 0, ContainerState::Exited, 0)
+        .container("web", 0, ContainerState::Running, 0);
+    assert_eq!(case.commands(), []);
+    case.pod.metadata.deletion_timestamp = Some("now".into());
+    case.state.worker = PodWorkerState::Terminating { since: at(95) };
     let names = |cmds: Vec<Command>| -> Vec<(String, i64)> {
         cmds.into_iter()
             .map(|c| match c {
@@ -261,10 +261,10 @@ fn sidecars_start_first_and_stop_last() {
             })
             .collect()
     };
-    assert_eq!(names(c.commands()), [("web".to_owned(), 20)]);
-    c.observed().containers[0].state = ContainerState::Exited;
+    assert_eq!(names(case.commands()), [("web".to_owned(), 20)]);
+    case.observed().containers[0].state = ContainerState::Exited;
     assert_eq!(
-        names(c.commands()),
+        names(case.commands()),
         [("side".to_owned(), 15)],
         "five seconds have passed"
     );
@@ -272,24 +272,24 @@ fn sidecars_start_first_and_stop_last() {
 
 #[test]
 fn crash_backoff_doubles_until_a_long_run_resets_it() {
-    let mut c =
+    let mut case =
         Case::of(web())
             .sandbox("s", 0, true)
             .container("web", 0, ContainerState::Exited, 1);
     assert_eq!(
-        c.commands(),
+        case.commands(),
         [start_of("web", 1)],
         "the first restart is immediate"
     );
     let first = CrashBackoff::next(None, at(90), at(90));
     let second = CrashBackoff::next(Some(&first), at(95), at(95));
     assert_eq!((first.delay.as_secs(), second.delay.as_secs()), (10, 20));
-    c.state.containers.insert("web".into(), crashed(second));
+    case.state.containers.insert("web".into(), crashed(second));
     assert_eq!(
-        c.plan(),
-        PodPlan {
+        case.plan(),
+        PodWorkerPlan {
             wake_at: Some(at(110)),
-            ..PodPlan::default()
+            ..PodWorkerPlan::default()
         }
     );
     assert_eq!(
@@ -312,41 +312,41 @@ fn restart_policies_decide_which_containers_are_restarted() {
     ] {
         let spec =
             json!({"restartPolicy": policy, "containers": [{"name": "web"}, {"name": "other"}]});
-        let c = Case::of(pod(spec)).sandbox("s", 0, true);
-        let c = c
+        let case = Case::of(pod(spec)).sandbox("s", 0, true);
+        let case = case
             .container("web", 0, ContainerState::Exited, code)
             .container("other", 0, ContainerState::Running, 0);
-        assert_eq!(!c.commands().is_empty(), again, "{policy} {code}");
+        assert_eq!(!case.commands().is_empty(), again, "{policy} {code}");
     }
 }
 
 #[test]
 fn a_completed_pod_releases_its_network_and_volumes() {
     let spec = json!({"restartPolicy": "Never", "containers": [{"name": "web"}]});
-    let c = Case::of(pod(spec.clone())).sandbox("s", 0, true).container(
+    let case = Case::of(pod(spec.clone())).sandbox("s", 0, true).container(
         "web",
         0,
         ContainerState::Exited,
         0,
     );
-    assert_eq!(c.commands(), [Command::StopSandbox { id: "s".into() }]);
-    let mut c =
+    assert_eq!(case.commands(), [Command::StopSandbox { id: "s".into() }]);
+    let mut case =
         Case::of(pod(spec))
             .sandbox("s", 0, false)
             .container("web", 0, ContainerState::Exited, 0);
-    assert_eq!(c.commands(), [Command::CleanUp]);
-    c.state.resources = NodeResources::Released;
-    assert_eq!(c.commands(), []);
+    assert_eq!(case.commands(), [Command::CleanUp]);
+    case.state.resources = NodeResources::Released;
+    assert_eq!(case.commands(), []);
 }
 
 #[test]
 fn a_failed_probe_or_a_new_image_stops_the_container() {
-    let mut c =
+    let mut case =
         Case::of(web())
             .sandbox("s", 0, true)
             .container("web", 0, ContainerState::Running, 0);
     let failed = Some(("liveness", Some(3)));
-    c.probes.insert(
+    case.probes.insert(
         "web-0".into(),
         ProbeResults {
             started: true,
@@ -356,24 +356,24 @@ fn a_failed_probe_or_a_new_image_stops_the_container() {
     );
     assert!(
         matches!(
-            &c.commands()[..],
+            &case.commands()[..],
             [Command::StopContainer {
                 grace_seconds: 3,
                 ..
             }]
         ),
         "{:?}",
-        c.commands()
+        case.commands()
     );
-    c.state.operations.insert(stopping("web", 3));
-    assert_eq!(c.commands(), []);
-    let mut c =
+    case.state.operations.insert(stopping("web", 3));
+    assert_eq!(case.commands(), []);
+    let mut case =
         Case::of(web())
             .sandbox("s", 0, true)
             .container("web", 0, ContainerState::Running, 0);
-    c.pod.spec.containers[0].image = "other".into();
+    case.pod.spec.containers[0].image = "other".into();
     assert!(matches!(
-        &c.commands()[..],
+        &case.commands()[..],
         [Command::StopContainer {
             grace_seconds: 30,
             ..
@@ -383,51 +383,54 @@ fn a_failed_probe_or_a_new_image_stops_the_container() {
 
 #[test]
 fn a_broken_sandbox_is_replaced_and_removed() {
-    let c =
+    let case =
         Case::of(web())
             .sandbox("old", 0, false)
             .container("web", 0, ContainerState::Running, 0);
-    assert!(matches!(&c.commands()[..], [Command::StopContainer { .. }]));
-    let c =
+    assert!(matches!(
+        &case.commands()[..],
+        [Command::StopContainer { .. }]
+    ));
+    let case =
         Case::of(web())
             .sandbox("old", 0, false)
             .container("web", 0, ContainerState::Exited, 137);
-    assert_eq!(c.commands(), [Command::CreateSandbox { attempt: 1 }]);
+    assert_eq!(case.commands(), [Command::CreateSandbox { attempt: 1 }]);
     // The old sandbox is kept as long as it holds the previous container.
     let old = || "old".to_owned();
-    let mut c = c.sandbox("s", 1, true);
+    let mut case = case.sandbox("s", 1, true);
     assert_eq!(
-        c.commands(),
+        case.commands(),
         [Command::ReleaseSandbox { id: old() }, start_of("web", 1)]
     );
-    c.state.runtime.released_sandboxes.insert(old());
-    let c = c.container("web", 1, ContainerState::Exited, 1);
-    assert_eq!(c.commands(), [start_of("web", 2)]);
-    let c = c.container("web", 2, ContainerState::Running, 0);
-    assert_eq!(c.commands(), [Command::RemoveSandbox { id: old() }]);
+    case.state.runtime.released_sandboxes.insert(old());
+    let case = case.container("web", 1, ContainerState::Exited, 1);
+    assert_eq!(case.commands(), [start_of("web", 2)]);
+    let case = case.container("web", 2, ContainerState::Running, 0);
+    assert_eq!(case.commands(), [Command::RemoveSandbox { id: old() }]);
 }
 
 #[test]
 fn a_deleted_pod_is_stopped_and_reported_before_it_is_removed() {
-    let mut c =
+    let mut case =
         Case::of(web())
             .sandbox("s", 0, true)
             .container("web", 0, ContainerState::Running, 0);
-    c.pod.metadata.deletion_timestamp = Some("now".into());
-    c.pod.metadata.deletion_grace_period_seconds = Some(5);
+    case.pod.metadata.deletion_timestamp = Some("now".into());
+    case.pod.metadata.deletion_grace_period_seconds = Some(5);
     assert!(matches!(
-        &c.commands()[..],
+        &case.commands()[..],
         [Command::StopContainer {
             grace_seconds: 5,
             ..
         }]
     ));
-    c.state.operations.insert(stopping("web", 5));
-    assert_eq!(c.commands(), []);
-    c.pod.metadata.deletion_grace_period_seconds = Some(0);
+    case.state.operations.insert(stopping("web", 5));
+    assert_eq!(case.commands(), []);
+    case.pod.metadata.deletion_grace_period_seconds = Some(0);
     assert!(
         matches!(
-            &c.commands()[..],
+            &case.commands()[..],
             [Command::StopContainer {
                 grace_seconds: 0,
                 ..
@@ -435,30 +438,30 @@ fn a_deleted_pod_is_stopped_and_reported_before_it_is_removed() {
         ),
         "a shorter grace period overtakes"
     );
-    c.state.operations.clear();
-    c.observed().containers[0].state = ContainerState::Exited;
-    assert_eq!(c.commands(), [Command::StopSandbox { id: "s".into() }]);
-    c.observed().sandboxes[0].ready = false;
-    assert_eq!(c.commands(), [], "the final status is reported first");
-    c.state.status.is_final = true;
-    assert_eq!(c.commands(), [Command::RemoveSandbox { id: "s".into() }]);
-    c.state.runtime.observed = PodRuntimeStatus::default();
-    assert_eq!(c.commands(), [Command::CleanUp]);
-    c.state.resources = NodeResources::Removed;
-    assert_eq!(c.commands(), [Command::DeletePod]);
-    c.state.is_deleted = true;
-    assert_eq!(c.commands(), []);
+    case.state.operations.clear();
+    case.observed().containers[0].state = ContainerState::Exited;
+    assert_eq!(case.commands(), [Command::StopSandbox { id: "s".into() }]);
+    case.observed().sandboxes[0].ready = false;
+    assert_eq!(case.commands(), [], "the final status is reported first");
+    case.state.status.is_final = true;
+    assert_eq!(case.commands(), [Command::RemoveSandbox { id: "s".into() }]);
+    case.state.runtime.observed = PodRuntimeStatus::default();
+    assert_eq!(case.commands(), [Command::CleanUp]);
+    case.state.resources = NodeResources::Removed;
+    assert_eq!(case.commands(), [Command::DeletePod]);
+    case.state.is_deleted = true;
+    assert_eq!(case.commands(), []);
 }
 
 #[test]
 fn without_a_pod_object_the_grace_period_comes_from_the_containers() {
-    let mut c =
+    let mut case =
         Case::of(web())
             .sandbox("s", 0, true)
             .container("web", 0, ContainerState::Running, 0);
-    c.state.is_deleted = true;
+    case.state.is_deleted = true;
     assert!(matches!(
-        &c.commands()[..],
+        &case.commands()[..],
         [Command::StopContainer {
             grace_seconds: 7,
             ..
@@ -468,34 +471,40 @@ fn without_a_pod_object_the_grace_period_comes_from_the_containers() {
 
 #[test]
 fn attempts_continue_from_the_restart_count_in_the_status() {
-    let mut p = web();
-    assert_eq!(next_attempt(&p, &PodRuntimeStatus::default(), "web"), 0);
-    p.status.container_statuses =
+    let mut test_pod = web();
+    assert_eq!(
+        next_attempt(&test_pod, &PodRuntimeStatus::default(), "web"),
+        0
+    );
+    test_pod.status.container_statuses =
         serde_json::from_value(json!([{"name": "web", "restartCount": 4, "containerID": "x"}]))
             .expect("read");
-    assert_eq!(next_attempt(&p, &PodRuntimeStatus::default(), "web"), 5);
+    assert_eq!(
+        next_attempt(&test_pod, &PodRuntimeStatus::default(), "web"),
+        5
+    );
 }
 
 #[test]
 fn an_ephemeral_container_is_started_once() {
     let spec = json!({"containers": [{"name": "web"}], "ephemeralContainers": [{"name": "debug"}]});
-    let c = Case::of(pod(spec.clone())).sandbox("s", 0, true).container(
+    let case = Case::of(pod(spec.clone())).sandbox("s", 0, true).container(
         "web",
         0,
         ContainerState::Running,
         0,
     );
-    assert_eq!(c.commands(), [start_of("debug", 0)]);
-    let c = c.container("debug", 0, ContainerState::Exited, 1);
-    assert_eq!(c.commands(), []);
+    assert_eq!(case.commands(), [start_of("debug", 0)]);
+    let case = case.container("debug", 0, ContainerState::Exited, 1);
+    assert_eq!(case.commands(), []);
     // The ephemeral container was removed with its sandbox, but the status still lists it.
-    let mut c =
+    let mut case =
         Case::of(pod(spec))
             .sandbox("s", 1, true)
             .container("web", 1, ContainerState::Running, 0);
-    c.pod.status.ephemeral_container_statuses =
+    case.pod.status.ephemeral_container_statuses =
         serde_json::from_value(json!([{"name": "debug", "containerID": "x"}])).expect("read");
-    assert_eq!(c.commands(), []);
+    assert_eq!(case.commands(), []);
 }
 
 /// A pod whose only container runs with one CPU and now requests two.
@@ -514,21 +523,21 @@ fn resized(policy: &str) -> Case {
 
 #[test]
 fn a_running_container_is_resized_in_place() {
-    let mut c = resized("NotRequired");
-    assert_eq!(c.commands(), [Command::Resize]);
-    c.state.operations.insert(Operation::Resize);
-    assert_eq!(c.commands(), []);
-    c.state.operations.clear();
-    c.state.resize.failure = failure(at(130));
-    assert_eq!(c.plan().wake_at, Some(at(130)));
+    let mut case = resized("NotRequired");
+    assert_eq!(case.commands(), [Command::Resize]);
+    case.state.operations.insert(Operation::Resize);
+    assert_eq!(case.commands(), []);
+    case.state.operations.clear();
+    case.state.resize.failure = failure(at(130));
+    assert_eq!(case.plan().wake_at, Some(at(130)));
 }
 
 #[test]
 fn a_resize_restarts_a_container_whose_policy_requires_it() {
-    let mut c = resized("RestartContainer");
+    let mut case = resized("RestartContainer");
     assert!(
         matches!(
-            &c.commands()[..],
+            &case.commands()[..],
             [
                 Command::Resize,
                 Command::StopContainer {
@@ -538,37 +547,37 @@ fn a_resize_restarts_a_container_whose_policy_requires_it() {
             ]
         ),
         "{:?}",
-        c.commands()
+        case.commands()
     );
     // The container is restarted despite exit code 0 and without backoff, once the pod's cgroup is large enough.
-    let ended = &mut c.observed().containers[0];
+    let ended = &mut case.observed().containers[0];
     (ended.state, ended.restart) = (ContainerState::Exited, Some(RestartReason::SpecChanged));
     let crash = CrashBackoff::next(None, at(90), at(90));
-    c.state.containers.insert("web".into(), crashed(crash));
-    assert_eq!(c.commands(), [Command::Resize]);
-    c.state.cgroup_limits = Some(pod_limits(&c.pod));
-    assert_eq!(c.commands(), [start_of("web", 1)]);
+    case.state.containers.insert("web".into(), crashed(crash));
+    assert_eq!(case.commands(), [Command::Resize]);
+    case.state.cgroup_limits = Some(pod_limits(&case.pod));
+    assert_eq!(case.commands(), [start_of("web", 1)]);
 }
 
 #[test]
 fn a_container_that_failed_its_probe_is_restarted_after_exit_code_zero() {
     let spec = json!({"restartPolicy": "OnFailure", "containers": [{"name": "web"}]});
-    let c = Case::of(pod(spec)).sandbox("s", 0, true);
-    let mut c = c.container("web", 0, ContainerState::Exited, 0);
-    assert!(c.plan().is_terminating());
-    c.observed().containers[0].restart = Some(RestartReason::ProbeFailed);
-    assert_eq!(c.commands(), [start_of("web", 1)]);
+    let case = Case::of(pod(spec)).sandbox("s", 0, true);
+    let mut case = case.container("web", 0, ContainerState::Exited, 0);
+    assert!(case.plan().is_terminating());
+    case.observed().containers[0].restart = Some(RestartReason::ProbeFailed);
+    assert_eq!(case.commands(), [start_of("web", 1)]);
 }
 
 #[test]
 fn only_the_last_two_containers_of_a_name_are_kept() {
-    let c = Case::of(web()).sandbox("s", 0, true);
-    let c = c
+    let case = Case::of(web()).sandbox("s", 0, true);
+    let case = case
         .container("web", 0, ContainerState::Exited, 1)
         .container("web", 1, ContainerState::Exited, 1)
         .container("web", 2, ContainerState::Running, 0);
     assert_eq!(
-        c.commands(),
+        case.commands(),
         [Command::RemoveContainer { id: "web-0".into() }]
     );
 }

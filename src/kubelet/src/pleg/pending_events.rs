@@ -95,27 +95,31 @@ mod tests {
             ),
         ];
         for (change, before, after) in all {
-            let mut u = PendingEvents::default();
-            assert_eq!(u.confirm(&before), None);
-            u.add(RuntimeEvent {
+            let mut pending = PendingEvents::default();
+            assert_eq!(pending.confirm(&before), None);
+            pending.add(RuntimeEvent {
                 id: "c".into(),
                 change,
             });
-            let delays = [u.confirm(&before), u.confirm(&before), u.confirm(&before)];
+            let delays = [
+                pending.confirm(&before),
+                pending.confirm(&before),
+                pending.confirm(&before),
+            ];
             let ms = |n| Some(Duration::from_millis(n));
             assert_eq!(delays, [ms(5), ms(10), ms(20)], "{change:?}");
-            assert_eq!(u.confirm(&after), None, "{change:?}");
+            assert_eq!(pending.confirm(&after), None, "{change:?}");
         }
     }
 
     #[test]
     fn an_event_about_an_unlisted_container_is_dropped() {
-        let mut u = PendingEvents::default();
-        u.add(RuntimeEvent {
+        let mut pending = PendingEvents::default();
+        pending.add(RuntimeEvent {
             id: "c".into(),
             change: Change::Started,
         });
-        let delays: Vec<Duration> = std::iter::from_fn(|| u.confirm(&ListedItems::new()))
+        let delays: Vec<Duration> = std::iter::from_fn(|| pending.confirm(&ListedItems::new()))
             .take(100)
             .collect();
         assert_eq!(delays.len() + 1, RELISTS_MAX as usize);

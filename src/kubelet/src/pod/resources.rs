@@ -267,32 +267,36 @@ pub fn max_limits(a: &CgroupLimits, b: &CgroupLimits) -> CgroupLimits {
 }
 
 /// The limit of a container, which defaults to the pod-level limit.
-fn container_limit(pod: &Pod, c: &Container, resource: &str) -> Option<Quantity> {
+fn container_limit(pod: &Pod, container: &Container, resource: &str) -> Option<Quantity> {
     let pod_level = || pod.spec.resources.as_ref()?.limit(resource);
-    c.resources.limit(resource).or_else(pod_level)
+    container.resources.limit(resource).or_else(pod_level)
 }
 
 /// The limit of a container's memory in bytes.
-pub fn memory_limit_bytes(pod: &Pod, c: &Container) -> Option<i64> {
-    container_limit(pod, c, "memory").map(Quantity::units)
+pub fn memory_limit_bytes(pod: &Pod, container: &Container) -> Option<i64> {
+    container_limit(pod, container, "memory").map(Quantity::units)
 }
 
 /// A container's resources for the runtime.
 pub fn container_resources(
     pod: &Pod,
-    c: &Container,
+    container: &Container,
     node_memory_bytes: i64,
 ) -> cri::LinuxContainerResources {
-    let limit = container_limit(pod, c, "cpu").map(Quantity::millis);
-    let own = c.resources.requests.get("cpu").map(JsonQuantity::quantity);
+    let limit = container_limit(pod, container, "cpu").map(Quantity::millis);
+    let own = container
+        .resources
+        .requests
+        .get("cpu")
+        .map(JsonQuantity::quantity);
     let request = own.map(Quantity::millis).or(limit).unwrap_or(0);
     let quota = limit.map_or(0, quota_of_millis);
     cri::LinuxContainerResources {
         cpu_shares: shares_of_millis(request),
         cpu_quota: quota,
         cpu_period: if quota > 0 { CPU_PERIOD_US } else { 0 },
-        memory_limit_in_bytes: memory_limit_bytes(pod, c).unwrap_or(0),
-        oom_score_adj: oom_score_adj(pod, c, node_memory_bytes),
+        memory_limit_in_bytes: memory_limit_bytes(pod, container).unwrap_or(0),
+        oom_score_adj: oom_score_adj(pod, container, node_memory_bytes),
         ..cri::LinuxContainerResources::default()
     }
 }
@@ -322,7 +326,7 @@ pub fn sandbox_resources(
 }
 
 /// The `oom_score_adj` of a container, by upstream's rules.
-fn oom_score_adj(pod: &Pod, c: &Container, node_memory_bytes: i64) -> i64 {
+fn oom_score_adj(pod: &Pod, container: &Container, node_memory_bytes: i64) -> i64 {
     if pod.spec.priority >= Some(NODE_CRITICAL_PRIORITY) {
         return OOM_SCORE_GUARANTEED;
     }
@@ -331,8 +335,8 @@ fn oom_score_adj(pod: &Pod, c: &Container, node_memory_bytes: i64) -> i64 {
         Qos::BestEffort => 1000,
         Qos::Burstable => {
             let request = |c: &Container| c.resources.request("memory").map_or(0, Quantity::units);
-            let mut bytes = request(c);
-            if c.is_sidecar() {
+            let mut bytes = request(container);
+            if container.is_sidecar() {
                 // Sidecars are not killed before the main containers.
                 let least = pod.spec.containers.iter().map(request).min();
                 bytes = bytes.max(least.unwrap_or(0));
@@ -400,23 +404,23 @@ mod tests {
     #[test]
     fn a_pod_is_limited_only_if_all_containers_are() {
         let l = json!({"limits": {"cpu": "500m", "memory": "64Mi"}});
-        let p = pod(
+        let test_pod = pod(
             json!([{"name": "a", "resources": l}, {"name": "b", "resources": l}]),
             json!([]),
         );
-        let limits = pod_limits(&p);
+        let limits = pod_limits(&test_pod);
         assert_eq!(
             (limits.cpu_shares, limits.cpu_quota_us),
             (Some(1024), Some(100_000))
         );
         assert_eq!(limits.memory_max_bytes, Some(128 << 20));
-        let p = pod(
+        let test_pod = pod(
             json!([{"name": "a", "resources": l}, {"name": "b"}]),
             json!([]),
         );
-        assert_eq!(pod_limits(&p).memory_max_bytes, None);
+        assert_eq!(pod_limits(&test_pod).memory_max_bytes, None);
         assert_eq!(
-            container_resources(&p, &p.spec.containers[0], 1 << 30).cpu_quota,
+            container_resources(&test_pod, &test_pod.spec.containers[0], 1 << 30).cpu_quota,
             50_000
         );
     }
@@ -426,33 +430,33 @@ mod tests {
         let r = |cpu: &str| json!({"requests": {"cpu": cpu}});
         let main = json!([{"name": "m", "resources": r("100m")}]);
         let side = json!({"name": "s", "restartPolicy": "Always", "resources": r("50m")});
-        let p = pod(
+        let test_pod = pod(
             main.clone(),
             json!([side, {"name": "i", "resources": r("400m")}]),
         );
-        assert_eq!(cpu_request_millis(&p), 450);
+        assert_eq!(cpu_request_millis(&test_pod), 450);
         assert_eq!(cpu_request_millis(&pod(main, json!([side]))), 150);
     }
 
     #[test]
     fn pod_level_resources_override_those_of_the_containers() {
-        let mut p = pod(json!([{"name": "a"}, {"name": "b"}]), json!([]));
+        let mut test_pod = pod(json!([{"name": "a"}, {"name": "b"}]), json!([]));
         let whole = json!({"requests": {"cpu": "1", "memory": "64Mi"}, "limits": {"cpu": "2", "memory": "128Mi"}});
-        p.spec.resources = serde_json::from_value(whole).expect("resources");
-        p.spec.overhead = [("memory".to_owned(), JsonQuantity::Text("1Mi".into()))].into();
-        let limits = pod_limits(&p);
+        test_pod.spec.resources = serde_json::from_value(whole).expect("resources");
+        test_pod.spec.overhead = [("memory".to_owned(), JsonQuantity::Text("1Mi".into()))].into();
+        let limits = pod_limits(&test_pod);
         assert_eq!(
             (limits.cpu_shares, limits.cpu_quota_us),
             (Some(1024), Some(200_000))
         );
         assert_eq!(limits.memory_max_bytes, Some(129 << 20));
-        assert_eq!(Qos::of(&p), Qos::Burstable);
-        let container_level = container_resources(&p, &p.spec.containers[0], 1 << 30);
+        assert_eq!(Qos::of(&test_pod), Qos::Burstable);
+        let container_level = container_resources(&test_pod, &test_pod.spec.containers[0], 1 << 30);
         assert_eq!(container_level.cpu_quota, 200_000);
         assert_eq!(container_level.memory_limit_in_bytes, 128 << 20);
         // Each of the two containers gets a share of 32 MiB, on a node with 1 GiB.
         assert_eq!(container_level.oom_score_adj, 969);
-        let (whole, overhead) = sandbox_resources(&p);
+        let (whole, overhead) = sandbox_resources(&test_pod);
         assert_eq!(
             (whole.memory_limit_in_bytes, overhead.memory_limit_in_bytes),
             (128 << 20, 1 << 20)

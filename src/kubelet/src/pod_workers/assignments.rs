@@ -23,9 +23,9 @@ const CHANGE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 impl PodWorkers {
     /// Starts to serve device plugins and monitoring agents.
     pub(super) fn run_assignments(&self) {
-        let i = &self.0;
-        let (workers, token) = (self.clone(), i.tasks.token().clone());
-        let manager = i.assignments.clone();
+        let inner = &self.0;
+        let (workers, token) = (self.clone(), inner.tasks.token().clone());
+        let manager = inner.assignments.clone();
         let (mut devices, mut assignments) = (manager.devices.subscribe(), manager.subscribe());
         let follow = async move {
             loop {
@@ -44,29 +44,35 @@ impl PodWorkers {
                 tokio::time::sleep(CHANGE_INTERVAL_MIN).await;
             }
         };
-        i.tasks.spawn("assignments", async move {
+        inner.tasks.spawn("assignments", async move {
             token.run_until_cancelled(follow).await;
         });
-        i.assignments.devices.serve();
-        let (pods, manager) = (i.pods.clone(), i.assignments.clone());
-        pod_resources::serve(&i.config.root_dir, pods, manager, i.dra.clone(), &i.tasks);
+        inner.assignments.devices.serve();
+        let (pods, manager) = (inner.pods.clone(), inner.assignments.clone());
+        pod_resources::serve(
+            &inner.config.root_dir,
+            pods,
+            manager,
+            inner.dra.clone(),
+            &inner.tasks,
+        );
     }
 
     /// Whether the node can still reject a new pod. No status is written until that is decided, because clients would show waiting
     /// containers instead of the reason for the rejection.
-    pub(super) fn awaits_assignment(&self, s: &PodState, pod: &Pod) -> bool {
-        s.worker == PodWorkerState::Sync
+    pub(super) fn awaits_assignment(&self, state: &PodState, pod: &Pod) -> bool {
+        state.worker == PodWorkerState::Sync
             && pod.status.start_time.is_none()
-            && s.runtime.observed.sandboxes.is_empty()
+            && state.runtime.observed.sandboxes.is_empty()
             && self.0.assignments.is_pending(pod)
     }
 
     /// Assigns the resources of a pod, or rejects it. Returns whether it can be set up.
     pub(super) async fn assign_resources(&self, state: &Mutex<PodState>, pod: &Pod) -> bool {
         let (is_running, terminating) = {
-            let s = state.lock();
-            let is_running = s.runtime.observed.running().next().is_some();
-            (is_running, s.terminating.clone())
+            let locked_state = state.lock();
+            let is_running = locked_state.runtime.observed.running().next().is_some();
+            (is_running, locked_state.terminating.clone())
         };
         // Running containers are not touched, even if a policy is new or their assignment is lost.
         if is_running || !self.0.assignments.is_pending(pod) {
@@ -92,16 +98,18 @@ impl PodWorkers {
         &self,
         state: &Mutex<PodState>,
         pod: &Pod,
-        c: &Container,
+        container: &Container,
     ) -> Result<StartOptions, String> {
         let manager = &self.0.assignments;
         let options = Box::pin(async {
             // The pod ran before the plugin registered, or its assignment is lost.
-            if manager.needs_devices(pod, c) && manager.is_pending(pod) {
+            if manager.needs_devices(pod, container) && manager.is_pending(pod) {
                 let assigned = self.wait_for_assignment(pod).await;
                 assigned.map_err(|why| why.message)?;
             }
-            manager.prepare_start(&pod.metadata.uid, &c.name).await
+            manager
+                .prepare_start(&pod.metadata.uid, &container.name)
+                .await
         });
         let terminating = state.lock().terminating.clone();
         tokio::select! {
@@ -155,26 +163,28 @@ impl PodWorkers {
     /// Releases the resources of terminated pods without waiting for their cleanup, which may never run. Returns whether other pods are
     /// still terminating.
     pub(super) fn release_terminated_pods(&self) -> bool {
-        let i = &self.0;
+        let inner = &self.0;
         let mut is_any_terminating = false;
-        for uid in i.assignments.pod_uids() {
-            let has_ended = match i.states.get(&uid) {
+        for uid in inner.assignments.pod_uids() {
+            let has_ended = match inner.states.get(&uid) {
                 Some(state) => {
-                    let s = state.lock();
-                    let is_terminated = matches!(s.worker, PodWorkerState::Terminated { .. });
-                    let is_terminating = s.terminating.is_cancelled() || s.pod.is_terminal();
+                    let locked_state = state.lock();
+                    let is_terminated =
+                        matches!(locked_state.worker, PodWorkerState::Terminated { .. });
+                    let is_terminating =
+                        locked_state.terminating.is_cancelled() || locked_state.pod.is_terminal();
                     is_any_terminating |= is_terminating && !is_terminated;
                     is_terminated
                 }
                 None => {
-                    i.pods.assigned.has_synced()
-                        && i.static_pods.start.borrow().has_running_pods
-                        && !i.static_pods.has_pod(&uid)
-                        && !i.pods.list().iter().any(|p| p.metadata.uid == uid)
+                    inner.pods.assigned.has_synced()
+                        && inner.static_pods.start.borrow().has_running_pods
+                        && !inner.static_pods.has_pod(&uid)
+                        && !inner.pods.list().iter().any(|p| p.metadata.uid == uid)
                 }
             };
             if has_ended {
-                i.assignments.release(&uid);
+                inner.assignments.release(&uid);
             }
         }
         is_any_terminating

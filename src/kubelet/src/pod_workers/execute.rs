@@ -59,8 +59,8 @@ impl PodWorkers {
                 restart,
             } => {
                 if let Some(reason) = restart {
-                    let mut s = state.lock();
-                    s.runtime.restarts.insert(id.clone(), reason);
+                    let mut locked_state = state.lock();
+                    locked_state.runtime.restarts.insert(id.clone(), reason);
                 }
                 self.stop(state, pod, &name, &id, grace_seconds, &message)
                     .await;
@@ -80,11 +80,15 @@ impl PodWorkers {
         result: &Result<T, E>,
         retry: RetryDelay,
     ) {
-        let mut s = state.lock();
+        let mut locked_state = state.lock();
         let now: Timestamp = self.0.clock.now();
-        s.pod_failure = match result {
+        locked_state.pod_failure = match result {
             Ok(_) => None,
-            Err(_) => Some(OperationFailure::next(s.pod_failure.as_ref(), now, retry)),
+            Err(_) => Some(OperationFailure::next(
+                locked_state.pod_failure.as_ref(),
+                now,
+                retry,
+            )),
         };
     }
 

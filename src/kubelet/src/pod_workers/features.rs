@@ -61,17 +61,17 @@ impl PodWorkers {
         &self,
         state: &Mutex<PodState>,
         pod: &Pod,
-        c: &Container,
+        container: &Container,
         config: &mut cri::ContainerConfig,
         sandbox: &mut cri::PodSandboxConfig,
     ) -> Result<(), String> {
         let features = state.lock().runtime.features.clone();
         // The mounts of volumes come first, in the order of the spec.
-        for (mount, spec_mount) in config.mounts.iter_mut().zip(&c.volume_mounts) {
+        for (mount, spec_mount) in config.mounts.iter_mut().zip(&container.volume_mounts) {
             mount.recursive_read_only = features.is_recursive(spec_mount)?;
         }
         if let Some(resources) = config.linux.as_mut().and_then(|l| l.resources.as_mut()) {
-            self.swap_policy().apply(pod, c, resources);
+            self.swap_policy().apply(pod, container, resources);
         }
         if let Some(range) = self.user_namespace(state, pod).await? {
             range.apply_to_container(config);
@@ -81,13 +81,13 @@ impl PodWorkers {
     }
 
     pub(super) fn swap_policy(&self) -> SwapPolicy<'_> {
-        let i = &self.0;
+        let inner = &self.0;
         SwapPolicy {
-            config: i.config.memory,
-            machine: &i.machine,
-            controller: i
+            config: inner.config.memory,
+            machine: &inner.machine,
+            controller: inner
                 .cgroups
-                .memory_controller(&pods_cgroup(&i.config.cgroup_root)),
+                .memory_controller(&pods_cgroup(&inner.config.cgroup_root)),
         }
     }
 }
@@ -102,11 +102,11 @@ mod tests {
 
     #[tokio::test]
     async fn pods_with_host_users_false_have_ids_of_their_own_and_idmapped_mounts() {
-        let k = TestKubelet::start();
-        k.runtime.enable_features();
+        let kubelet = TestKubelet::start();
+        kubelet.runtime.enable_features();
         for (name, host_users) in [("a", false), ("b", false), ("c", true)] {
-            k.put_pod(name, json!({"hostUsers": host_users}), &json!({}));
-            k.wait(name, "ran", |s| s["phase"] == "Running").await;
+            kubelet.put_pod(name, json!({"hostUsers": host_users}), &json!({}));
+            kubelet.wait(name, "ran", |s| s["phase"] == "Running").await;
         }
         let ids = |c: &cri::ContainerConfig| {
             let security = c.linux.clone()?.security_context?;
@@ -114,39 +114,40 @@ mod tests {
             assert!(!c.mounts.is_empty() && c.mounts.iter().all(|m| m.gid_mappings == ids));
             Some(ids[0].host_id)
         };
-        let ids: Vec<Option<u32>> = k.runtime.configs().iter().map(ids).collect();
+        let ids: Vec<Option<u32>> = kubelet.runtime.configs().iter().map(ids).collect();
         assert!(
             matches!(ids[..], [Some(a), Some(b), None] if a != b),
             "{ids:?}"
         );
-        let metrics = &k.workers.0.metrics;
+        let metrics = &kubelet.workers.0.metrics;
         assert_eq!(metrics.started_user_namespaced_pods.get(), 2);
         assert_eq!(metrics.started_user_namespaced_pods_errors.get(), 0);
     }
 
     #[tokio::test]
     async fn a_pod_with_host_users_false_waits_for_a_runtime_with_user_namespaces() {
-        let k = TestKubelet::start();
-        k.put_pod("p", json!({"hostUsers": false}), &json!({}));
+        let kubelet = TestKubelet::start();
+        kubelet.put_pod("p", json!({"hostUsers": false}), &json!({}));
         let message = "Failed to create pod sandbox: can't set `spec.hostUsers: false`, runtime does not support user namespaces";
         let is_reported = |events: &[Value]| events.iter().any(|e| e["message"] == message);
-        k.api
+        kubelet
+            .api
             .wait_for(known::events(), "reported", is_reported)
             .await;
-        assert!(k.runtime.handlers().is_empty());
-        let metrics = &k.workers.0.metrics;
+        assert!(kubelet.runtime.handlers().is_empty());
+        let metrics = &kubelet.workers.0.metrics;
         assert!(metrics.started_user_namespaced_pods_errors.get() > 0);
-        k.runtime.enable_features();
-        k.wait("p", "ran", |s| s["phase"] == "Running").await;
+        kubelet.runtime.enable_features();
+        kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
     }
 
     #[tokio::test]
     async fn mounts_are_recursively_read_only_if_the_runtime_can_do_that() {
-        let k = TestKubelet::start();
+        let kubelet = TestKubelet::start();
         let put = |name: &str, mode: &str| {
             let mount = json!({"name": "v", "mountPath": "/v", "readOnly": true, "recursiveReadOnly": mode});
             let volumes = json!({"volumes": [{"name": "v", "emptyDir": {}}]});
-            k.put_pod(name, volumes, &json!({"volumeMounts": [mount]}));
+            kubelet.put_pod(name, volumes, &json!({"volumeMounts": [mount]}));
         };
         let runs_with = |mode: &'static str| {
             move |s: &Value| {
@@ -155,15 +156,17 @@ mod tests {
             }
         };
         put("optional", "IfPossible");
-        k.wait("optional", "ran", runs_with("Disabled")).await;
+        kubelet.wait("optional", "ran", runs_with("Disabled")).await;
         put("required", "Enabled");
-        k.wait("required", "was refused", |s| {
-            s["containerStatuses"][0]["state"]["waiting"]["reason"] == "CreateContainerConfigError"
-        })
-        .await;
-        k.runtime.enable_features();
-        k.wait("required", "ran", runs_with("Enabled")).await;
-        let configs = k.runtime.configs();
+        kubelet
+            .wait("required", "was refused", |s| {
+                s["containerStatuses"][0]["state"]["waiting"]["reason"]
+                    == "CreateContainerConfigError"
+            })
+            .await;
+        kubelet.runtime.enable_features();
+        kubelet.wait("required", "ran", runs_with("Enabled")).await;
+        let configs = kubelet.runtime.configs();
         let recursive: Vec<bool> = configs
             .iter()
             .map(|c| c.mounts[0].recursive_read_only)

@@ -23,28 +23,28 @@ pub(crate) struct ActivePod {
 impl PodWorkers {
     /// Limits the parent cgroup of all pods to the resources that are not reserved for the system.
     pub(crate) fn limit_all_pods(&self) {
-        let i = &self.0;
-        let limits = i.machine.limits_of_all_pods(&i.config);
-        let group = pods_cgroup(&i.config.cgroup_root);
-        if let Err(e) = i.cgroups.apply(&group, &limits) {
+        let inner = &self.0;
+        let limits = inner.machine.limits_of_all_pods(&inner.config);
+        let group = pods_cgroup(&inner.config.cgroup_root);
+        if let Err(e) = inner.cgroups.apply(&group, &limits) {
             tracing::warn!(error = chain(&e), "the limits of all pods are not set");
         }
     }
 
     /// Returns the pods that the node runs, except terminating pods.
     pub(crate) fn active_pods(&self) -> Vec<ActivePod> {
-        let i = &self.0;
-        let pods = i.pods.list().into_iter();
+        let inner = &self.0;
+        let pods = inner.pods.list().into_iter();
         pods.filter_map(|pod| {
-            let state = i.states.get(&pod.metadata.uid)?;
-            let s = state.lock();
-            let runs = s.is_admission_decided
-                && s.worker == PodWorkerState::Sync
-                && s.failure.is_none()
+            let state = inner.states.get(&pod.metadata.uid)?;
+            let locked_state = state.lock();
+            let runs = locked_state.is_admission_decided
+                && locked_state.worker == PodWorkerState::Sync
+                && locked_state.failure.is_none()
                 && !pod.is_terminal();
             runs.then(|| ActivePod {
                 pod: pod.clone(),
-                observed: s.runtime.observed.clone(),
+                observed: locked_state.runtime.observed.clone(),
             })
         })
         .collect()
@@ -55,13 +55,13 @@ impl PodWorkers {
         let Some(state) = self.0.states.get(uid) else {
             return;
         };
-        let mut s = state.lock();
-        if s.failure.is_none() {
-            s.failure = Some(why);
+        let mut locked_state = state.lock();
+        if locked_state.failure.is_none() {
+            locked_state.failure = Some(why);
         }
-        s.termination = Some(how);
-        s.terminating.cancel();
-        drop(s);
+        locked_state.termination = Some(how);
+        locked_state.terminating.cancel();
+        drop(locked_state);
         self.0.queue.add(uid.to_owned());
     }
 
@@ -92,10 +92,10 @@ impl PodWorkers {
     /// Whether no container of the pod runs and its volumes are removed.
     pub(crate) fn is_cleaned_up(&self, uid: &str) -> bool {
         self.0.states.get(uid).is_none_or(|state| {
-            let s = state.lock();
-            matches!(s.worker, PodWorkerState::Terminated { .. })
+            let locked_state = state.lock();
+            matches!(locked_state.worker, PodWorkerState::Terminated { .. })
                 && matches!(
-                    s.resources,
+                    locked_state.resources,
                     NodeResources::Released | NodeResources::Removed
                 )
         })
@@ -111,28 +111,29 @@ impl PodWorkers {
     /// Whether the pod is cleaned up and the API has its last status.
     pub(crate) fn has_reported_final_status(&self, uid: &str) -> bool {
         let is_reported = self.0.states.get(uid).is_none_or(|state| {
-            let s = state.lock();
-            let phase = s.status.written.as_ref().map(|w| &w["phase"]);
-            s.status.is_final || phase.is_some_and(|p| p == "Failed" || p == "Succeeded")
+            let locked_state = state.lock();
+            let phase = locked_state.status.written.as_ref().map(|w| &w["phase"]);
+            locked_state.status.is_final || phase.is_some_and(|p| p == "Failed" || p == "Succeeded")
         });
         is_reported && self.is_cleaned_up(uid)
     }
 
     /// Removes the exited containers of terminated pods with their writable layers. Their status stays in the API.
     pub(crate) async fn remove_dead_containers(&self) {
-        let i = &self.0;
-        for pod in i.pods.list() {
-            let Some(state) = i.states.get(&pod.metadata.uid) else {
+        let inner = &self.0;
+        for pod in inner.pods.list() {
+            let Some(state) = inner.states.get(&pod.metadata.uid) else {
                 continue;
             };
             let dead: Vec<String> = {
-                let s = state.lock();
-                let is_terminated = matches!(s.worker, PodWorkerState::Terminated { .. });
+                let locked_state = state.lock();
+                let is_terminated =
+                    matches!(locked_state.worker, PodWorkerState::Terminated { .. });
                 // The containers are kept until their exit codes are in the pod's status.
-                if !is_terminated || !pod.is_terminal() || s.status.is_writing {
+                if !is_terminated || !pod.is_terminal() || locked_state.status.is_writing {
                     continue;
                 }
-                let exited = s.runtime.observed.containers.iter();
+                let exited = locked_state.runtime.observed.containers.iter();
                 exited
                     .filter(|c| c.state == ContainerState::Exited)
                     .map(|c| c.id.clone())
@@ -140,7 +141,7 @@ impl PodWorkers {
             };
             for container_id in dead {
                 let request = cri::RemoveContainerRequest { container_id };
-                if let Err(e) = i.runtime.remove_container(request).await {
+                if let Err(e) = inner.runtime.remove_container(request).await {
                     tracing::warn!(error = chain(&e), "cannot remove an exited container");
                 }
             }

@@ -39,9 +39,12 @@ fn next_step(uid: Option<&str>, mirror: Option<&Pod>) -> MirrorStep {
     let Some(mirror) = mirror else {
         return uid.map_or(MirrorStep::Nothing, |_| MirrorStep::Create);
     };
-    let m = &mirror.metadata;
-    let mirrored_uid = m.annotations.get(MIRROR_ANNOTATION).map(String::as_str);
-    if uid.is_some() && mirrored_uid == uid && !m.is_deleting() {
+    let metadata = &mirror.metadata;
+    let mirrored_uid = metadata
+        .annotations
+        .get(MIRROR_ANNOTATION)
+        .map(String::as_str);
+    if uid.is_some() && mirrored_uid == uid && !metadata.is_deleting() {
         MirrorStep::ShowStatus
     } else {
         MirrorStep::Delete
@@ -71,17 +74,17 @@ impl MirrorPods {
 
     /// The static pod that runs under this name, and its manifest.
     fn running(&self, key: &PodKey) -> Option<Arc<StaticPod>> {
-        let i = &self.0.0;
-        let running = i.pods.statics.get(&key.0, &key.1)?;
-        let wanted = i.static_pods.wanted.lock();
+        let inner = &self.0.0;
+        let running = inner.pods.statics.get(&key.0, &key.1)?;
+        let wanted = inner.static_pods.wanted.lock();
         let manifest = wanted.get(key)?;
         (manifest.uid() == running.metadata.uid).then(|| manifest.clone())
     }
 
     async fn create(&self, pod: &StaticPod) -> Result<Action, CallError> {
-        let i = &self.0.0;
-        let name = &i.config.node_name;
-        let node: NodeView = match i.client.get(known::nodes(), "", name).await {
+        let inner = &self.0.0;
+        let name = &inner.config.node_name;
+        let node: NodeView = match inner.client.get(known::nodes(), "", name).await {
             Err(e) if e.is_not_found() => return Ok(Action::RequeueAfter(NODE_RETRY_DELAY)),
             node => node?,
         };
@@ -97,19 +100,22 @@ impl MirrorPods {
         let annotations = map_mut(&mut object, &["metadata", "annotations"]);
         annotations.insert(MIRROR_ANNOTATION.into(), pod.uid().into());
         let namespace = &pod.pod.metadata.namespace;
-        let created = i.client.create(known::pods(), namespace, &object).await?;
-        i.pods.assigned.observe_write(&created);
+        let created = inner
+            .client
+            .create(known::pods(), namespace, &object)
+            .await?;
+        inner.pods.assigned.observe_write(&created);
         Ok(Action::AwaitChange)
     }
 
     async fn delete(&self, mirror: &Pod) -> Result<Action, CallError> {
-        let m = &mirror.metadata;
+        let metadata = &mirror.metadata;
         let options = DeleteOptions {
             grace_period_seconds: Some(0),
-            ..DeleteOptions::for_uid(&m.uid)
+            ..DeleteOptions::for_uid(&metadata.uid)
         };
         let client = &self.0.0.client;
-        let deleted = client.delete(known::pods(), &m.namespace, &m.name, &options);
+        let deleted = client.delete(known::pods(), &metadata.namespace, &metadata.name, &options);
         match deleted.await {
             // NotFound and Conflict mean that the pod is deleted or replaced, which the watch will report.
             Err(e) if !e.is_not_found() && !e.is_conflict() => Err(e),
@@ -123,34 +129,35 @@ impl MirrorPods {
         uid: &str,
         mirror: &Pod,
     ) -> Result<Action, CallError> {
-        let i = &self.0.0;
-        let m = &mirror.metadata;
-        let state = i.states.get(uid);
+        let inner = &self.0.0;
+        let metadata = &mirror.metadata;
+        let state = inner.states.get(uid);
         let written = state.and_then(|s| s.lock().status.written.clone());
         let Some(mut status) = written else {
             return Ok(Action::AwaitChange);
         };
-        status["observedGeneration"] = m.generation.into();
+        status["observedGeneration"] = metadata.generation.into();
         let view = PodStatus::deserialize(&status).unwrap_or_default();
-        let mirror_status = (m.uid.clone(), status);
-        let is_written = i.static_pods.mirror_statuses.lock().get(key) == Some(&mirror_status);
+        let mirror_status = (metadata.uid.clone(), status);
+        let is_written = inner.static_pods.mirror_statuses.lock().get(key) == Some(&mirror_status);
         if is_written && is_unchanged(&mirror.status, &view) {
             return Ok(Action::AwaitChange);
         }
-        let patch = json!({"metadata": {"uid": m.uid}, "status": mirror_status.1});
-        let (pods, name) = (known::pods(), (&*m.namespace, &*m.name));
-        let patched = i
+        let patch = json!({"metadata": {"uid": metadata.uid}, "status": mirror_status.1});
+        let (pods, name) = (known::pods(), (&*metadata.namespace, &*metadata.name));
+        let patched = inner
             .client
             .patch(pods, name, "status", PatchKind::Merge, &patch);
         let patched: Value = match patched.await {
             Err(e) if e.is_not_found() => return Ok(Action::AwaitChange),
             patched => patched?,
         };
-        i.static_pods
+        inner
+            .static_pods
             .mirror_statuses
             .lock()
             .insert(key.clone(), mirror_status);
-        i.pods.assigned.observe_write(&patched);
+        inner.pods.assigned.observe_write(&patched);
         Ok(Action::AwaitChange)
     }
 }
@@ -162,17 +169,18 @@ impl Reconciler<PodKey> for MirrorPods {
     }
 
     async fn reconcile(&self, key: &PodKey) -> Result<Action, CallError> {
-        let i = &self.0.0;
-        i.static_pods.wait_for_manifests().await;
-        i.pods.assigned.wait_for_sync().await;
+        let inner = &self.0.0;
+        inner.static_pods.wait_for_manifests().await;
+        inner.pods.assigned.wait_for_sync().await;
         let running = self.running(key);
-        let is_expected =
-            || i.static_pods.wanted.lock().contains_key(key) || i.states.is_terminating(key);
+        let is_expected = || {
+            inner.static_pods.wanted.lock().contains_key(key) || inner.states.is_terminating(key)
+        };
         if running.is_none() && is_expected() {
             // The key is queued again when the static pod starts or terminates.
             return Ok(Action::AwaitChange);
         }
-        let mirror = i.pods.mirror(&key.0, &key.1);
+        let mirror = inner.pods.mirror(&key.0, &key.1);
         let uid = running.as_ref().map(|r| r.uid());
         match (next_step(uid, mirror.as_deref()), running, mirror) {
             (MirrorStep::Create, Some(pod), _) => self.create(&pod).await,
@@ -180,7 +188,7 @@ impl Reconciler<PodKey> for MirrorPods {
                 self.copy_status(key, pod.uid(), &mirror).await
             }
             (MirrorStep::Delete, _, Some(mirror)) => {
-                i.static_pods.mirror_statuses.lock().remove(key);
+                inner.static_pods.mirror_statuses.lock().remove(key);
                 self.delete(&mirror).await
             }
             _ => Ok(Action::AwaitChange),

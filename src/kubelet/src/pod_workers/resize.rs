@@ -19,30 +19,31 @@ pub(super) const RESIZE_RETRY_INTERVAL: Duration = Duration::from_secs(180);
 impl PodWorkers {
     /// Returns the pod with the resources in its spec replaced by the allocated resources. Changed resources are allocated first if the
     /// node has capacity for them.
-    pub(super) fn allocate(&self, s: &mut PodState, pod: &Arc<Pod>) -> Arc<Pod> {
-        let i = &self.0;
-        let is_terminating = s.is_deleted || pod.metadata.is_deleting();
-        if is_terminating || s.failure.is_some() || pod.is_terminal() {
-            s.resize = ResizeState::default();
-            return i.allocations.admitted(pod);
+    pub(super) fn allocate(&self, state: &mut PodState, pod: &Arc<Pod>) -> Arc<Pod> {
+        let inner = &self.0;
+        let is_terminating = state.is_deleted || pod.metadata.is_deleting();
+        if is_terminating || state.failure.is_some() || pod.is_terminal() {
+            state.resize = ResizeState::default();
+            return inner.allocations.admitted(pod);
         }
-        let allocated = i.allocations.admitted(pod);
+        let allocated = inner.allocations.admitted(pod);
         let reject = |others: &[Arc<Pod>]| {
             let swap_rejection = self.swap_policy().resize_rejection(&allocated, pod);
             swap_rejection
-                .or_else(|| i.assignments.resize_rejection(&allocated, pod))
-                .or_else(|| admission::resize_rejection(pod, others, &i.config, &i.machine))
+                .or_else(|| inner.assignments.resize_rejection(&allocated, pod))
+                .or_else(|| admission::resize_rejection(pod, others, &inner.config, &inner.machine))
         };
-        match i.allocations.resize(pod, || i.pods.list(), reject) {
+        match inner.allocations.resize(pod, || inner.pods.list(), reject) {
             ResizeOutcome::Unchanged => {
-                s.resize.pending = None;
-                i.allocations.admitted(pod)
+                state.resize.pending = None;
+                inner.allocations.admitted(pod)
             }
             ResizeOutcome::Granted => {
                 let message = format!("Pod resize started: {}", summary(pod, None));
-                i.recorder
+                inner
+                    .recorder
                     .normal(events::pod(pod), "ResizeStarted", message);
-                s.resize = ResizeState {
+                state.resize = ResizeState {
                     started_generation: Some(pod.metadata.generation),
                     ..ResizeState::default()
                 };
@@ -50,14 +51,14 @@ impl PodWorkers {
                 pod.clone()
             }
             ResizeOutcome::Rejected(why) => {
-                if s.resize.pending.as_ref().map(|p| &p.reason) != Some(&why.reason) {
+                if state.resize.pending.as_ref().map(|p| &p.reason) != Some(&why.reason) {
                     let details = summary(pod, Some(&why.message));
                     let message = format!("Pod resize {}: {details}", why.reason);
                     let event = format!("Resize{}", why.reason);
-                    i.recorder.warning(events::pod(pod), &event, message);
+                    inner.recorder.warning(events::pod(pod), &event, message);
                 }
-                s.resize.pending = Some(why);
-                i.allocations.admitted(pod)
+                state.resize.pending = Some(why);
+                inner.allocations.admitted(pod)
             }
         }
     }
@@ -72,18 +73,18 @@ impl PodWorkers {
     /// The progress of a granted resize, until it is complete.
     pub(super) fn resize_progress(
         &self,
-        s: &mut PodState,
+        state: &mut PodState,
         pod: &Pod,
         diff: ResizeDiff,
     ) -> Option<ResizeProgress> {
         if !diff.is_empty() {
-            let generation = s.resize.started_generation;
+            let generation = state.resize.started_generation;
             return Some(ResizeProgress {
                 generation: generation.unwrap_or(pod.metadata.generation),
-                error: s.resize.error.clone(),
+                error: state.resize.error.clone(),
             });
         }
-        if s.resize.started_generation.take().is_some() {
+        if state.resize.started_generation.take().is_some() {
             let message = format!("Pod resize completed: {}", summary(pod, None));
             let about = events::pod(pod);
             self.0.recorder.normal(about, "ResizeCompleted", message);

@@ -24,13 +24,13 @@ const POLL_INTERVAL: Duration = Duration::from_secs(20);
 impl PodWorkers {
     /// Starts reading the manifests, and rereads them after each change.
     pub(super) fn run_static_pods(&self) {
-        let i = &self.0;
-        let Some(dir) = i.config.static_pods_path.clone() else {
-            let start = &i.static_pods.start;
+        let inner = &self.0;
+        let Some(dir) = inner.config.static_pods_path.clone() else {
+            let start = &inner.static_pods.start;
             return start.send_modify(|s| s.has_manifests = true);
         };
-        let (workers, token) = (self.clone(), i.tasks.token().clone());
-        i.tasks.spawn("static-pods", async move {
+        let (workers, token) = (self.clone(), inner.tasks.token().clone());
+        inner.tasks.spawn("static-pods", async move {
             tokio::select! {
                 () = token.cancelled() => {}
                 () = workers.watch_manifests(&dir) => {}
@@ -59,8 +59,12 @@ impl PodWorkers {
     }
 
     async fn read_manifests(&self, dir: &Path, mut files: ManifestFiles) -> ManifestFiles {
-        let i = &self.0;
-        let (path, node, now) = (dir.to_owned(), i.config.node_name.clone(), i.clock.now());
+        let inner = &self.0;
+        let (path, node, now) = (
+            dir.to_owned(),
+            inner.config.node_name.clone(),
+            inner.clock.now(),
+        );
         let read = tokio::task::spawn_blocking(move || {
             let invalid = files.read(&path, &node, now);
             (files, invalid)
@@ -78,8 +82,8 @@ impl PodWorkers {
                     let (path, error) = (manifest.path.display(), manifest.error);
                     tracing::error!(manifest = %path, error, "a static pod has no valid manifest");
                     let message = format!("Error validating the pod of {path}, ignoring: {error}");
-                    let about = ObjectRef::node(&i.config.node_name);
-                    i.recorder.warning(about, "FailedValidation", message);
+                    let about = ObjectRef::node(&inner.config.node_name);
+                    inner.recorder.warning(about, "FailedValidation", message);
                 }
             }
             Err(e) => {
@@ -92,13 +96,13 @@ impl PodWorkers {
 
     /// Starts and terminates static pods to match the manifests.
     fn update_static_pods(&self, files: &ManifestFiles) {
-        let s = &self.0.static_pods;
+        let static_pods = &self.0.static_pods;
         let new = files.pods();
         let has_static_pods = !new.is_empty();
         let mut keys: BTreeSet<PodKey> = new.keys().cloned().collect();
-        let old = std::mem::replace(&mut *s.wanted.lock(), new);
+        let old = std::mem::replace(&mut *static_pods.wanted.lock(), new);
         keys.extend(old.into_keys());
-        s.start.send_modify(|s| {
+        static_pods.start.send_modify(|s| {
             s.has_manifests = true;
             s.has_static_pods |= has_static_pods;
         });
@@ -109,8 +113,8 @@ impl PodWorkers {
 
     /// Starts all static pods, once the pods from before the kubelet's restart are known.
     pub(super) fn start_static_pods(&self) {
-        let s = &self.0.static_pods;
-        let is_first = s.start.send_if_modified(|s| {
+        let static_pods = &self.0.static_pods;
+        let is_first = static_pods.start.send_if_modified(|s| {
             let is_first = !s.has_running_pods;
             s.has_running_pods = true;
             is_first
@@ -118,7 +122,7 @@ impl PodWorkers {
         if !is_first {
             return;
         }
-        let keys: Vec<PodKey> = s.wanted.lock().keys().cloned().collect();
+        let keys: Vec<PodKey> = static_pods.wanted.lock().keys().cloned().collect();
         for key in keys {
             self.update_static_pod(&key);
         }
@@ -127,42 +131,42 @@ impl PodWorkers {
     /// Starts or terminates the static pod of this name to match its manifest. A changed pod starts only after the old pod has terminated,
     /// because both can use the same host ports and files.
     pub(super) fn update_static_pod(&self, key: &PodKey) {
-        let i = &self.0;
+        let inner = &self.0;
         let (namespace, name) = (&*key.0, &*key.1);
-        let wanted = i.static_pods.wanted.lock();
+        let wanted = inner.static_pods.wanted.lock();
         let manifest = wanted.get(key);
-        let running = i.pods.statics.get(namespace, name);
+        let running = inner.pods.statics.get(namespace, name);
         match (&running, manifest) {
-            (None, None) if i.pods.mirror(namespace, name).is_none() => return,
+            (None, None) if inner.pods.mirror(namespace, name).is_none() => return,
             (Some(running), _) if manifest.is_none_or(|m| m.uid() != running.metadata.uid) => {
-                i.pods.statics.remove(namespace, name);
+                inner.pods.statics.remove(namespace, name);
             }
             (None, Some(manifest))
-                if i.static_pods.start.borrow().has_running_pods
-                    && !i.states.is_terminating(key) =>
+                if inner.static_pods.start.borrow().has_running_pods
+                    && !inner.states.is_terminating(key) =>
             {
-                i.pods.statics.insert(Pod::clone(&manifest.pod));
+                inner.pods.statics.insert(Pod::clone(&manifest.pod));
             }
             _ => {}
         }
         drop(wanted);
-        i.mirrors.add(key.clone());
+        inner.mirrors.add(key.clone());
     }
 
     /// Stores the status of a static pod, which is then copied to its mirror pod.
     pub(super) fn store_static_status(&self, state: &SharedPodState, pod: &Pod, status: Value) {
-        let i = &self.0;
+        let inner = &self.0;
         let mut new = PodStatus::deserialize(&status).unwrap_or_default();
         {
-            let mut s = state.lock();
-            if s.is_deleted || s.status.written.as_ref() == Some(&status) {
+            let mut locked_state = state.lock();
+            if locked_state.is_deleted || locked_state.status.written.as_ref() == Some(&status) {
                 return;
             }
-            s.status.written = Some(status);
+            locked_state.status.written = Some(status);
         }
         let key = key_of(&pod.metadata);
-        let wanted = i.static_pods.wanted.lock();
-        let Some(current) = i.pods.statics.get(&key.0, &key.1) else {
+        let wanted = inner.static_pods.wanted.lock();
+        let Some(current) = inner.pods.statics.get(&key.0, &key.1) else {
             return;
         };
         if current.metadata.uid != pod.metadata.uid {
@@ -170,12 +174,12 @@ impl PodWorkers {
         }
         // As with a patch in the API, the last address is kept when the pod no longer has one.
         new.pod_ip = new.pod_ip.or_else(|| current.status.pod_ip.clone());
-        i.pods.statics.insert(Pod {
+        inner.pods.statics.insert(Pod {
             status: new,
             ..Pod::clone(&current)
         });
         drop(wanted);
-        i.mirrors.add(key);
+        inner.mirrors.add(key);
     }
 }
 

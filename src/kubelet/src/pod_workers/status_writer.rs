@@ -27,8 +27,8 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(5);
 
 impl PodWorkers {
     /// Changes the reason of containers that wait for the next image pull to `ImagePullBackOff`.
-    pub(super) fn back_off_image_pulls(&self, s: &mut PodState, pod: &Pod, now: Timestamp) {
-        for (name, c) in &mut s.containers {
+    pub(super) fn back_off_image_pulls(&self, state: &mut PodState, pod: &Pod, now: Timestamp) {
+        for (name, c) in &mut state.containers {
             let Some(f) = &mut c.start else { continue };
             let is_waiting =
                 after(f.failure.at, ERR_IMAGE_PULL_SHOWN_FOR) <= now && f.failure.retry_at > now;
@@ -55,35 +55,36 @@ impl PodWorkers {
     /// The restart times of crashed containers that are in backoff, by name.
     pub(super) fn crash_backoffs(
         &self,
-        s: &mut PodState,
+        state: &mut PodState,
         pod: &Pod,
         now: Timestamp,
     ) -> HashMap<String, Timestamp> {
         let mut out = HashMap::new();
-        if s.worker != PodWorkerState::Sync {
+        if state.worker != PodWorkerState::Sync {
             return out;
         }
         for c in pod.all_containers() {
-            let latest = s.runtime.observed.latest(&c.name);
+            let latest = state.runtime.observed.latest(&c.name);
             let Some(exited) = latest.filter(|l| {
                 l.state == ContainerState::Exited && l.has_crashed() && l.is_restarted(pod, c)
             }) else {
                 continue;
             };
             let finished_at = exited.finished_at.unwrap_or(exited.created_at);
-            let restart_at = CrashBackoff::restart_at(s.crash_backoff(&c.name), finished_at, now);
+            let restart_at =
+                CrashBackoff::restart_at(state.crash_backoff(&c.name), finished_at, now);
             let start = Operation::StartContainer(c.name.clone());
-            if restart_at <= now || s.operations.contains(&start) {
+            if restart_at <= now || state.operations.contains(&start) {
                 continue;
             }
             let id = Some(exited.id.clone());
-            let failures = s.containers.entry(c.name.clone()).or_default();
+            let failures = state.containers.entry(c.name.clone()).or_default();
             if failures.backoff_recorded_for != id {
                 failures.backoff_recorded_for = id;
-                let m = &pod.metadata;
+                let metadata = &pod.metadata;
                 let message = format!(
                     "Back-off restarting failed container {} in pod {}_{}({})",
-                    c.name, m.name, m.namespace, m.uid
+                    c.name, metadata.name, metadata.namespace, metadata.uid
                 );
                 let about = events::container(pod, &c.name);
                 self.0.recorder.warning(about, "BackOff", message);
@@ -106,19 +107,19 @@ impl PodWorkers {
         }
         let uid = pod.metadata.uid.clone();
         {
-            let mut s = state.lock();
-            if s.is_deleted || s.status.is_writing {
+            let mut locked_state = state.lock();
+            if locked_state.is_deleted || locked_state.status.is_writing {
                 return;
             }
-            if s.status.written.as_ref() == Some(&status) {
-                if is_final && !s.status.is_final {
-                    s.status.is_final = true;
-                    drop(s);
+            if locked_state.status.written.as_ref() == Some(&status) {
+                if is_final && !locked_state.status.is_final {
+                    locked_state.status.is_final = true;
+                    drop(locked_state);
                     self.0.queue.add(uid);
                 }
                 return;
             }
-            s.status.is_writing = true;
+            locked_state.status.is_writing = true;
         }
         let (workers, state, pod) = (self.clone(), state.clone(), pod.clone());
         let task = format!("status-{}", pod.key());
@@ -126,8 +127,8 @@ impl PodWorkers {
             let result = patch_status(&workers.0.client, &pod, &status).await;
             let mut delay = Duration::ZERO;
             {
-                let mut s = state.lock();
-                let reported = &mut s.status;
+                let mut locked_state = state.lock();
+                let reported = &mut locked_state.status;
                 reported.is_writing = false;
                 let failures = reported.backoff.take();
                 match &result {
@@ -158,16 +159,16 @@ impl PodWorkers {
 
 /// Patches the status of the pod with exactly this UID. Returns the stored object.
 async fn patch_status(client: &Client, pod: &Pod, status: &Value) -> Result<Value, CallError> {
-    let m = &pod.metadata;
+    let metadata = &pod.metadata;
     // The status repeats conditions that other components own, so it must not overwrite a newer version.
     let patch = json!({
-        "metadata": {"uid": m.uid, "resourceVersion": m.resource_version},
+        "metadata": {"uid": metadata.uid, "resourceVersion": metadata.resource_version},
         "status": status,
     });
     client
         .patch(
             known::pods(),
-            (&m.namespace, &m.name),
+            (&metadata.namespace, &metadata.name),
             "status",
             PatchKind::Merge,
             &patch,

@@ -135,15 +135,15 @@ mod tests {
         let metadata = json!({"name": "p", "namespace": "n", "uid": "u"});
         let pod = json!({"metadata": metadata, "spec": {"containers": [{"name": "c"}]}});
         let pod: Pod = serde_json::from_value(pod).expect("a pod");
-        let m = ProbeMetrics::default();
+        let metrics = ProbeMetrics::default();
         for is_success in [true, false, false] {
-            m.record(&pod, "c", "Liveness", is_success, Duration::ZERO);
+            metrics.record(&pod, "c", "Liveness", is_success, Duration::ZERO);
         }
-        let text = m.registry.encode();
+        let text = metrics.registry.encode();
         let want = "prober_probe_total{probe_type=\"Liveness\",result=\"failed\",container=\"c\",pod=\"p\",namespace=\"n\",pod_uid=\"u\"} 2";
         assert!(text.contains(want), "{text}");
         assert!(text.contains("prober_probe_duration_seconds_count{"));
-        m.forget(&pod);
-        assert!(!m.registry.encode().contains("pod=\"p\""));
+        metrics.forget(&pod);
+        assert!(!metrics.registry.encode().contains("pod=\"p\""));
     }
 }

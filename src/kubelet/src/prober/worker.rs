@@ -68,9 +68,13 @@ pub(super) struct ProbeWorker {
 impl ProbeWorker {
     /// Runs the startup probe until it succeeds, then the readiness and liveness probes.
     pub(super) async fn run(&self) {
-        let c = &self.container;
+        let container = &self.container;
         let results = self.prober.container_results(&self.id);
-        if let Some(p) = c.startup_probe.as_ref().filter(|_| !results.started) {
+        if let Some(p) = container
+            .startup_probe
+            .as_ref()
+            .filter(|_| !results.started)
+        {
             let startup = self.repeat("Startup", p, |r, success| {
                 r.started |= success;
                 if !success {
@@ -87,13 +91,13 @@ impl ProbeWorker {
             }
         }
         let readiness = async {
-            if let Some(p) = &c.readiness_probe {
+            if let Some(p) = &container.readiness_probe {
                 self.repeat("Readiness", p, |r, success| r.ready = success)
                     .await;
             }
         };
         let liveness = async {
-            if let Some(p) = &c.liveness_probe {
+            if let Some(p) = &container.liveness_probe {
                 let liveness = self.repeat("Liveness", p, |r, success| {
                     if !success {
                         r.failed = Some(("liveness", p.termination_grace_period_seconds));
@@ -109,15 +113,25 @@ impl ProbeWorker {
     async fn repeat(
         &self,
         kind: &'static str,
-        p: &Probe,
+        probe: &Probe,
         update: impl Fn(&mut ProbeResults, bool),
     ) {
         let seconds = |n: u32| Duration::from_secs(n.into());
-        let period = seconds(p.period_seconds.unwrap_or(PERIOD_SECONDS_DEFAULT).max(1));
-        let timeout = seconds(p.timeout_seconds.unwrap_or(TIMEOUT_SECONDS_DEFAULT).max(1));
-        let initial_delay = seconds(p.initial_delay_seconds.unwrap_or(0));
+        let period = seconds(
+            probe
+                .period_seconds
+                .unwrap_or(PERIOD_SECONDS_DEFAULT)
+                .max(1),
+        );
+        let timeout = seconds(
+            probe
+                .timeout_seconds
+                .unwrap_or(TIMEOUT_SECONDS_DEFAULT)
+                .max(1),
+        );
+        let initial_delay = seconds(probe.initial_delay_seconds.unwrap_or(0));
         let is_startup = kind == "Startup";
-        let action = match (&p.exec, &p.http_get, &p.tcp_socket, &p.grpc) {
+        let action = match (&probe.exec, &probe.http_get, &probe.tcp_socket, &probe.grpc) {
             (Some(e), ..) => ProbeAction::Exec(e),
             (_, Some(h), ..) => ProbeAction::HttpGet(h),
             (_, _, Some(t), _) => ProbeAction::TcpSocket(t),
@@ -134,7 +148,7 @@ impl ProbeWorker {
         } else {
             tokio::time::sleep(initial_delay.saturating_sub(age)).await;
         }
-        let mut counter = ThresholdCounter::new(p);
+        let mut counter = ThresholdCounter::new(probe);
         let mut ticks = tokio::time::interval(period);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
@@ -179,14 +193,14 @@ mod tests {
 
     #[test]
     fn thresholds_count_consecutive_results() {
-        let p = Probe {
+        let probe = Probe {
             failure_threshold: Some(3),
             success_threshold: Some(2),
             ..Probe::default()
         };
-        let mut c = ThresholdCounter::new(&p);
+        let mut counter = ThresholdCounter::new(&probe);
         let results = [false, false, true, false, false, false, true, true];
-        let reached: Vec<Option<bool>> = results.into_iter().map(|r| c.add(r)).collect();
+        let reached: Vec<Option<bool>> = results.into_iter().map(|r| counter.add(r)).collect();
         let (none, good, bad) = (None, Some(true), Some(false));
         assert_eq!(reached, [none, none, none, none, none, bad, none, good]);
     }

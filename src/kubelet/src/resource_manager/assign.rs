@@ -197,14 +197,14 @@ impl ResourceManager {
         &self,
         pools: &mut Pools<'_>,
         pod: &Pod,
-        c: &Container,
+        container: &Container,
         hint: Hint,
         is_init: bool,
     ) -> Result<ContainerAssignment, AssignError> {
         let shortage = |cause: String| AssignError::Shortage(unexpected(&cause));
         let mut out = ContainerAssignment::default();
         for (resource, (plugin, pool)) in &mut pools.devices {
-            let Some(count) = count(device_request(pod, c, resource)) else {
+            let Some(count) = count(device_request(pod, container, resource)) else {
                 continue;
             };
             let choice = pool.choose(resource, count, hint).map_err(shortage)?;
@@ -223,10 +223,11 @@ impl ResourceManager {
             };
             out.devices.insert(resource.clone(), devices);
         }
-        if let (Some(pool), Some(cpus)) = (&mut pools.cpus, count(self.cpu_request(pod, c))) {
+        if let (Some(pool), Some(cpus)) = (&mut pools.cpus, count(self.cpu_request(pod, container)))
+        {
             out.cpus = pool.assign(cpus, hint, is_init).map_err(shortage)?;
         }
-        let bytes = self.memory_request(pod, c);
+        let bytes = self.memory_request(pod, container);
         if let Some(pool) = pools.memory.as_mut().filter(|_| bytes > 0) {
             out.memory = Some(pool.assign(bytes, hint, is_init).map_err(shortage)?);
         }

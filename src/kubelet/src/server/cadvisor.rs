@@ -160,15 +160,15 @@ impl MetricText {
         clippy::cast_precision_loss,
         reason = "metrics are floating-point numbers"
     )]
-    fn machine(&mut self, m: &MachineInfo, memory_bytes: u64) {
+    fn machine(&mut self, machine: &MachineInfo, memory_bytes: u64) {
         let labels = format!(
             "boot_id=\"{}\",machine_id=\"{}\",system_uuid=\"{}\"",
-            escaped(&m.boot_id),
-            escaped(&m.machine_id),
-            escaped(&m.system_uuid)
+            escaped(&machine.boot_id),
+            escaped(&machine.machine_id),
+            escaped(&machine.system_uuid)
         );
         for (name, value) in [
-            ("machine_cpu_cores", f64::from(m.cpus)),
+            ("machine_cpu_cores", f64::from(machine.cpus)),
             ("machine_memory_bytes", memory_bytes as f64),
         ] {
             self.begin(name, "gauge");

@@ -30,29 +30,29 @@ fn thresholds(
 }
 
 /// Returns the response body.
-pub(super) fn configuration(c: &Config) -> Value {
-    let eviction = &c.eviction;
+pub(super) fn configuration(config: &Config) -> Value {
+    let eviction = &config.eviction;
     let all = &eviction.thresholds;
     let soft = |t: &Threshold| !t.is_hard();
-    let reserved = &c.reserved;
-    let groups = c.shutdown_groups.iter().map(
+    let reserved = &config.reserved;
+    let groups = config.shutdown_groups.iter().map(
         |g| json!({"priority": g.priority, "shutdownGracePeriodSeconds": g.grace_period.as_secs()}),
     );
-    let topology = &c.topology;
+    let topology = &config.topology;
     let reserved_memory = topology.reserved_memory_bytes.iter().map(
         |(node, bytes)| json!({"numaNode": node, "limits": {"memory": Quantity::from_bytes(*bytes).to_string()}}),
     );
     let mut out = json!({"kubeletconfig": {
-        "address": c.listen.ip(),
-        "port": c.listen.port(),
+        "address": config.listen.ip(),
+        "port": config.listen.port(),
         "cgroupDriver": "cgroupfs",
-        "cgroupRoot": if c.cgroup_root.is_empty() { "/" } else { &c.cgroup_root },
-        "clusterDNS": c.cluster_dns,
-        "clusterDomain": c.cluster_domain,
-        "containerLogMaxFiles": c.log_files_max,
-        "containerLogMaxSize": Quantity::from_bytes(i64::try_from(c.log_bytes_max).unwrap_or(i64::MAX)).to_string(),
-        "containerRuntimeEndpoint": format!("unix://{}", c.cri_socket.display()),
-        "cpuManagerPolicy": if c.has_static_cpus { "static" } else { "none" },
+        "cgroupRoot": if config.cgroup_root.is_empty() { "/" } else { &config.cgroup_root },
+        "clusterDNS": config.cluster_dns,
+        "clusterDomain": config.cluster_domain,
+        "containerLogMaxFiles": config.log_files_max,
+        "containerLogMaxSize": Quantity::from_bytes(i64::try_from(config.log_bytes_max).unwrap_or(i64::MAX)).to_string(),
+        "containerRuntimeEndpoint": format!("unix://{}", config.cri_socket.display()),
+        "cpuManagerPolicy": if config.has_static_cpus { "static" } else { "none" },
         "enforceNodeAllocatable": ["pods"],
         "evictionHard": thresholds(all, |t| t.is_hard().then(|| value(t.value))),
         "evictionSoft": thresholds(all, |t| soft(t).then(|| value(t.value))),
@@ -60,9 +60,9 @@ pub(super) fn configuration(c: &Config) -> Value {
         "evictionMinimumReclaim": thresholds(all, |t| t.min_reclaim.map(value)),
         "evictionPressureTransitionPeriod": go_duration(eviction.pressure_transition_period),
         "evictionMaxPodGracePeriod": eviction.max_pod_grace_seconds,
-        "imageGCHighThresholdPercent": c.image_gc.high_threshold_percent,
-        "imageGCLowThresholdPercent": c.image_gc.low_threshold_percent,
-        "imageMinimumGCAge": go_duration(c.image_gc.min_age),
+        "imageGCHighThresholdPercent": config.image_gc.high_threshold_percent,
+        "imageGCLowThresholdPercent": config.image_gc.low_threshold_percent,
+        "imageMinimumGCAge": go_duration(config.image_gc.min_age),
         // The sum of the system and Kubernetes reservations.
         "kubeReserved": {
             "cpu": Quantity::from_millis(reserved.cpu_millis).to_string(),
@@ -70,19 +70,19 @@ pub(super) fn configuration(c: &Config) -> Value {
             "ephemeral-storage": Quantity::from_bytes(reserved.storage_bytes).to_string(),
             "pid": reserved.pids.to_string(),
         },
-        "maxPods": c.pods_max,
-        "memorySwap": {"swapBehavior": c.memory.swap_behavior.name()},
-        "failSwapOn": c.memory.fails_with_swap,
-        "singleProcessOOMKill": c.memory.kills_single_process,
-        "userNamespaces": {"idsPerPod": c.id_pool.ids_per_pod()},
-        "allowedUnsafeSysctls": c.sysctls.patterns(),
-        "podLogsDir": c.pod_logs_dir,
-        "podPidsLimit": c.pod_pids_max,
-        "resolvConf": c.resolv_conf,
-        "maxParallelImagePulls": c.image_pulls_max,
-        "serializeImagePulls": c.image_pulls_max == 1,
+        "maxPods": config.pods_max,
+        "memorySwap": {"swapBehavior": config.memory.swap_behavior.name()},
+        "failSwapOn": config.memory.fails_with_swap,
+        "singleProcessOOMKill": config.memory.kills_single_process,
+        "userNamespaces": {"idsPerPod": config.id_pool.ids_per_pod()},
+        "allowedUnsafeSysctls": config.sysctls.patterns(),
+        "podLogsDir": config.pod_logs_dir,
+        "podPidsLimit": config.pod_pids_max,
+        "resolvConf": config.resolv_conf,
+        "maxParallelImagePulls": config.image_pulls_max,
+        "serializeImagePulls": config.image_pulls_max == 1,
         "shutdownGracePeriodByPodPriority": groups.collect::<Vec<_>>(),
-        "staticPodPath": c.static_pods_path,
+        "staticPodPath": config.static_pods_path,
     }});
     let fields = &mut out["kubeletconfig"];
     fields["topologyManagerPolicy"] = topology.policy.name().into();
@@ -104,16 +104,16 @@ mod tests {
 
     #[test]
     fn the_configuration_has_upstreams_fields() {
-        let c = &configuration(&testing::config())["kubeletconfig"];
+        let config = &configuration(&testing::config())["kubeletconfig"];
         let hard = json!({
             "memory.available": "100Mi", "nodefs.available": "10%", "nodefs.inodesFree": "5%",
             "imagefs.available": "15%", "imagefs.inodesFree": "5%",
         });
-        assert_eq!(c["topologyManagerScope"], "container");
-        assert_eq!(c["evictionHard"], hard);
-        assert_eq!(c["evictionPressureTransitionPeriod"], "5m0s");
+        assert_eq!(config["topologyManagerScope"], "container");
+        assert_eq!(config["evictionHard"], hard);
+        assert_eq!(config["evictionPressureTransitionPeriod"], "5m0s");
         assert_eq!(
-            (&c["maxPods"], &c["containerLogMaxSize"]),
+            (&config["maxPods"], &config["containerLogMaxSize"]),
             (&json!(110), &json!("10Mi"))
         );
     }

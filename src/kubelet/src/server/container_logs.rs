@@ -21,8 +21,8 @@ use crate::logs::{IsRunning, LogOptions, LogStream, Reader};
 use crate::pod::Pod;
 
 /// Parses the parameters of PodLogOptions.
-fn options(q: &Query, now: Timestamp) -> Result<LogOptions, ApiError> {
-    let since = match (q.get("sinceTime"), q.number("sinceSeconds")?) {
+fn options(query: &Query, now: Timestamp) -> Result<LogOptions, ApiError> {
+    let since = match (query.get("sinceTime"), query.number("sinceSeconds")?) {
         (Some(_), Some(_)) => {
             return Err(ApiError::bad_request(
                 "at most one of sinceTime or sinceSeconds may be specified",
@@ -38,7 +38,7 @@ fn options(q: &Query, now: Timestamp) -> Result<LogOptions, ApiError> {
         ),
         (None, None) => None,
     };
-    let stream = match q.get("stream") {
+    let stream = match query.get("stream") {
         None | Some("All") => None,
         Some("Stdout") => Some(LogStream::Stdout),
         Some("Stderr") => Some(LogStream::Stderr),
@@ -49,11 +49,11 @@ fn options(q: &Query, now: Timestamp) -> Result<LogOptions, ApiError> {
         }
     };
     Ok(LogOptions {
-        follow: q.flag("follow"),
-        tail_lines: q.number("tailLines")?,
+        follow: query.flag("follow"),
+        tail_lines: query.number("tailLines")?,
         since,
-        timestamps: q.flag("timestamps"),
-        limit_bytes: q.number("limitBytes")?,
+        timestamps: query.flag("timestamps"),
+        limit_bytes: query.number("limitBytes")?,
         stream,
     })
 }

@@ -21,17 +21,17 @@ const METRICS: [(&str, &str, MetricReader); 3] = [
 ];
 
 /// The metrics as Prometheus text, with the time of the measurement.
-pub(super) fn encode(groups: &[CgroupSample], n: &NodeUsage) -> String {
-    let mut t = String::new();
+pub(super) fn encode(groups: &[CgroupSample], node_usage: &NodeUsage) -> String {
+    let mut text = String::new();
     let mut write = |line: std::fmt::Arguments<'_>| {
-        t.write_fmt(line)
+        text.write_fmt(line)
             .expect("writing to a String does not fail");
     };
-    let at = n.measured_nanos / 1_000_000;
+    let at = node_usage.measured_nanos / 1_000_000;
     let node_values = [
-        seconds(n.cpu_nanos).to_string(),
-        n.working_set_bytes().to_string(),
-        n.swap_bytes.to_string(),
+        seconds(node_usage.cpu_nanos).to_string(),
+        node_usage.working_set_bytes().to_string(),
+        node_usage.swap_bytes.to_string(),
     ];
     let of = |scope| groups.iter().filter(move |g| g.scope == scope);
     for ((name, kind, value), node_values) in METRICS.into_iter().zip(node_values) {
@@ -76,5 +76,5 @@ pub(super) fn encode(groups: &[CgroupSample], n: &NodeUsage) -> String {
     for name in ["scrape_error", "resource_scrape_error"] {
         write(format_args!("# TYPE {name} gauge\n{name} 0\n"));
     }
-    t
+    text
 }

@@ -23,10 +23,11 @@ pub(super) fn full(bytes: impl Into<Bytes>) -> Body {
 
 /// A response with this content type.
 pub(super) fn content(content_type: &'static str, body: Body) -> Response<Body> {
-    let mut r = Response::new(body);
-    r.headers_mut()
+    let mut response = Response::new(body);
+    response
+        .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
-    r
+    response
 }
 
 /// A JSON response.
@@ -36,15 +37,16 @@ pub(super) fn json(value: &Value) -> Response<Body> {
 
 /// An error as a `Status`.
 pub(super) fn error(e: &ApiError) -> Response<Body> {
-    let mut r = json(&e.0.to_value());
-    *r.status_mut() = StatusCode::from_u16(e.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let mut response = json(&e.0.to_value());
+    *response.status_mut() =
+        StatusCode::from_u16(e.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     if e.reason() == Reason::TooManyRequests {
-        r.headers_mut().insert(
+        response.headers_mut().insert(
             RETRY_AFTER,
             HeaderValue::from(e.0.retry_after_seconds.max(1)),
         );
     }
-    r
+    response
 }
 
 /// The API error for a failed call to the runtime.

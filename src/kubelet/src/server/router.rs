@@ -33,8 +33,8 @@ pub(super) struct RequestLabels {
     code: u16,
 }
 
-pub(super) fn requests_metric(m: &Metrics) -> Family<RequestLabels, Counter> {
-    m.register(
+pub(super) fn requests_metric(metrics: &Metrics) -> Family<RequestLabels, Counter> {
+    metrics.register(
         "kubelet_http_requests",
         "HTTP requests to the kubelet.",
         Family::default(),

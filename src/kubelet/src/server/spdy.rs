@@ -209,7 +209,7 @@ mod tests {
 
     #[test]
     fn headers_are_sent_in_stored_blocks() {
-        let mut c = Codec::default();
+        let mut codec = Codec::default();
         let open = |stream| Frame::Open {
             stream,
             headers: vec![("k", "vv".into())],
@@ -221,14 +221,14 @@ mod tests {
             &stored[..],
         ]
         .concat();
-        assert_eq!(encoded(&mut c, open(1)), first);
+        assert_eq!(encoded(&mut codec, open(1)), first);
         let second = [
             b"\x80\x03\x00\x01\x00\x00\x00\x23\x00\x00\x00\x03\0\0\0\0\0\0",
             &stored[..],
         ]
         .concat();
         assert_eq!(
-            encoded(&mut c, open(3)),
+            encoded(&mut codec, open(3)),
             second,
             "the zlib stream continues"
         );
@@ -242,11 +242,11 @@ mod tests {
 
     #[test]
     fn large_data_is_split_into_frames() {
-        let mut c = Codec::default();
+        let mut codec = Codec::default();
         let data = Bytes::from(vec![7; DATA_BYTES_MAX + 1]);
         let mut bytes = BytesMut::from(
             &encoded(
-                &mut c,
+                &mut codec,
                 Frame::Data {
                     stream: 5,
                     last: true,
@@ -260,7 +260,7 @@ mod tests {
             stream: 5,
             last,
             data,
-        }) = c.decode(&mut bytes).expect("decoded")
+        }) = codec.decode(&mut bytes).expect("decoded")
         {
             decoded_frames.extend_from_slice(&data);
             lasts.push(last);
@@ -273,7 +273,7 @@ mod tests {
 
     #[test]
     fn frames_are_decoded_from_single_bytes() {
-        let mut c = Codec::default();
+        let mut codec = Codec::default();
         let frames = [
             Frame::Ping { id: 2 },
             Frame::Reset { stream: 3 },
@@ -286,12 +286,12 @@ mod tests {
         ];
         let bytes: Vec<u8> = frames
             .iter()
-            .flat_map(|f| encoded(&mut c, f.clone()))
+            .flat_map(|f| encoded(&mut codec, f.clone()))
             .collect();
         let (mut buffer, mut decoded_frames) = (BytesMut::new(), Vec::new());
         for b in bytes {
             buffer.put_u8(b);
-            decoded_frames.extend(c.decode(&mut buffer).expect("decoded"));
+            decoded_frames.extend(codec.decode(&mut buffer).expect("decoded"));
         }
         assert_eq!(decoded_frames, frames);
     }

@@ -17,10 +17,10 @@ use crate::pod::{ContainerStatusView, Pod};
 /// The unit of `/proc/stat` (`USER_HZ`), which is the same on all architectures.
 const TICKS_PER_SECOND: u64 = 100;
 
-fn container_status(s: &ContainerStatusView) -> Value {
+fn container_status(status: &ContainerStatusView) -> Value {
     json!({
-        "name": s.name, "restartCount": s.restart_count, "ready": s.ready, "started": s.started,
-        "containerID": s.container_id, "state": s.state, "lastState": s.last_state,
+        "name": status.name, "restartCount": status.restart_count, "ready": status.ready, "started": status.started,
+        "containerID": status.container_id, "state": status.state, "lastState": status.last_state,
     })
 }
 
@@ -265,7 +265,7 @@ fn by_pod(usage: &[ContainerUsage]) -> BTreeMap<[&str; 3], Vec<&ContainerUsage>>
 }
 
 /// The `Summary` of the stats API.
-pub(super) fn summary(node_name: &str, usage: &[ContainerUsage], n: &NodeUsage) -> Value {
+pub(super) fn summary(node_name: &str, usage: &[ContainerUsage], node_usage: &NodeUsage) -> Value {
     let container = |u: &&ContainerUsage| {
         json!({
             "name": u.container,
@@ -291,18 +291,20 @@ pub(super) fn summary(node_name: &str, usage: &[ContainerUsage], n: &NodeUsage) 
             ]),
         })
     };
-    let used = n.fs_bytes.saturating_sub(n.fs_available_bytes);
+    let used = node_usage
+        .fs_bytes
+        .saturating_sub(node_usage.fs_available_bytes);
     json!({
         "node": {
             "nodeName": node_name,
-            "startTime": time(n.booted_nanos),
-            "cpu": timed(n.measured_nanos, &[("usageCoreNanoSeconds", Some(n.cpu_nanos))]),
-            "memory": timed(n.measured_nanos, &[
-                ("availableBytes", Some(n.available_bytes)), ("workingSetBytes", Some(n.working_set_bytes())),
+            "startTime": time(node_usage.booted_nanos),
+            "cpu": timed(node_usage.measured_nanos, &[("usageCoreNanoSeconds", Some(node_usage.cpu_nanos))]),
+            "memory": timed(node_usage.measured_nanos, &[
+                ("availableBytes", Some(node_usage.available_bytes)), ("workingSetBytes", Some(node_usage.working_set_bytes())),
             ]),
-            "fs": timed(n.measured_nanos, &[
-                ("availableBytes", Some(n.fs_available_bytes)), ("capacityBytes", Some(n.fs_bytes)), ("usedBytes", Some(used)),
-                ("inodes", Some(n.fs_inodes)), ("inodesFree", Some(n.fs_inodes_free)),
+            "fs": timed(node_usage.measured_nanos, &[
+                ("availableBytes", Some(node_usage.fs_available_bytes)), ("capacityBytes", Some(node_usage.fs_bytes)), ("usedBytes", Some(used)),
+                ("inodes", Some(node_usage.fs_inodes)), ("inodesFree", Some(node_usage.fs_inodes_free)),
             ]),
         },
         "pods": by_pod(usage).into_iter().map(pod).collect::<Vec<_>>(),

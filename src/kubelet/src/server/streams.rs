@@ -117,13 +117,13 @@ fn choose_framing(kind: StreamKind, offered: &[String]) -> Result<WebSocketFrami
         .ok_or_else(unknown)
 }
 
-fn requested_streams(q: &Query) -> Result<RequestedStreams, ApiError> {
-    let tty = q.flag("tty");
+fn requested_streams(query: &Query) -> Result<RequestedStreams, ApiError> {
+    let tty = query.flag("tty");
     // A terminal has a single output stream, and the runtime rejects a separate stderr.
     let streams = RequestedStreams {
-        stdin: q.flag("input"),
-        stdout: q.flag("output"),
-        stderr: q.flag("error") && !tty,
+        stdin: query.flag("input"),
+        stdout: query.flag("output"),
+        stderr: query.flag("error") && !tty,
         tty,
     };
     if !streams.stdin && !streams.stdout && !streams.stderr {
@@ -135,11 +135,11 @@ fn requested_streams(q: &Query) -> Result<RequestedStreams, ApiError> {
 }
 
 /// The ports of a port-forward over channels.
-fn ports(q: &Query) -> Result<Vec<u16>, ApiError> {
+fn ports(query: &Query) -> Result<Vec<u16>, ApiError> {
     let invalid = |p: &str| ApiError::bad_request(format!("{p:?} is not a port"));
-    let list = q
+    let list = query
         .all("port")
-        .chain(q.all("ports"))
+        .chain(query.all("ports"))
         .flat_map(|p| p.split(','));
     let ports: Vec<u16> = list
         .map(|p| p.parse().ok().filter(|n| *n != 0).ok_or_else(|| invalid(p)))
@@ -160,10 +160,10 @@ async fn runtime_url(
     state: &ServerState,
     kind: StreamKind,
     container: ContainerRef<'_>,
-    q: &Query,
+    query: &Query,
     streams: RequestedStreams,
 ) -> Result<String, ApiError> {
-    let r = &state.runtime;
+    let runtime = &state.runtime;
     let RequestedStreams {
         stdin,
         stdout,
@@ -172,66 +172,71 @@ async fn runtime_url(
     } = streams;
     let url = match kind {
         StreamKind::Exec => {
-            let cmd: Vec<String> = q.all("command").map(str::to_owned).collect();
+            let cmd: Vec<String> = query.all("command").map(str::to_owned).collect();
             if cmd.is_empty() {
                 return Err(ApiError::bad_request("you must specify a command"));
             }
-            let container_id = container.container(r).await?;
-            r.exec(cri::ExecRequest {
-                container_id,
-                cmd,
-                tty,
-                stdin,
-                stdout,
-                stderr,
-            })
-            .await
-            .map(|a| a.url)
+            let container_id = container.container(runtime).await?;
+            runtime
+                .exec(cri::ExecRequest {
+                    container_id,
+                    cmd,
+                    tty,
+                    stdin,
+                    stdout,
+                    stderr,
+                })
+                .await
+                .map(|a| a.url)
         }
         StreamKind::Attach => {
-            let container_id = container.container(r).await?;
-            r.attach(cri::AttachRequest {
-                container_id,
-                stdin,
-                tty,
-                stdout,
-                stderr,
-            })
-            .await
-            .map(|a| a.url)
+            let container_id = container.container(runtime).await?;
+            runtime
+                .attach(cri::AttachRequest {
+                    container_id,
+                    stdin,
+                    tty,
+                    stdout,
+                    stderr,
+                })
+                .await
+                .map(|a| a.url)
         }
         StreamKind::PortForward => {
-            let pod_sandbox_id = container.sandbox(r).await?;
-            r.port_forward(cri::PortForwardRequest {
-                pod_sandbox_id,
-                port: Vec::new(),
-            })
-            .await
-            .map(|a| a.url)
+            let pod_sandbox_id = container.sandbox(runtime).await?;
+            runtime
+                .port_forward(cri::PortForwardRequest {
+                    pod_sandbox_id,
+                    port: Vec::new(),
+                })
+                .await
+                .map(|a| a.url)
         }
     };
     url.map_err(|e| runtime_error(&e))
 }
 
 fn switching(upgrade: &'static str) -> Response<Body> {
-    let mut r = Response::new(response::full(""));
-    *r.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    r.headers_mut()
+    let mut response = Response::new(response::full(""));
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    response
+        .headers_mut()
         .insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-    r.headers_mut()
+    response
+        .headers_mut()
         .insert(UPGRADE, HeaderValue::from_static(upgrade));
-    r
+    response
 }
 
 fn switching_to_websocket(key: &HeaderValue, protocol: &str) -> Response<Body> {
-    let mut r = switching("websocket");
+    let mut response = switching("websocket");
     let accept = HeaderValue::from_str(&derive_accept_key(key.as_bytes()))
         .expect("base64 is a header's value");
-    r.headers_mut().insert(SEC_WEBSOCKET_ACCEPT, accept);
+    response.headers_mut().insert(SEC_WEBSOCKET_ACCEPT, accept);
     if let (false, Ok(name)) = (protocol.is_empty(), HeaderValue::from_str(protocol)) {
-        r.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, name);
+        response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, name);
     }
-    r
+    response
 }
 
 async fn websocket(io: TokioIo<Upgraded>) -> remote_command::ClientSocket {

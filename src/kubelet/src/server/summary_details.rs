@@ -20,9 +20,10 @@ fn swap(time: &Value, used_bytes: u64, limit_bytes: Option<u64>) -> Value {
     out
 }
 
-fn interface(i: &InterfaceUsage) -> Value {
-    let ([rx_bytes, _, rx_errors, _], [tx_bytes, _, tx_errors, _]) = (i.received, i.transmitted);
-    json!({"name": i.name, "rxBytes": rx_bytes, "rxErrors": rx_errors, "txBytes": tx_bytes, "txErrors": tx_errors})
+fn interface(interface: &InterfaceUsage) -> Value {
+    let ([rx_bytes, _, rx_errors, _], [tx_bytes, _, tx_errors, _]) =
+        (interface.received, interface.transmitted);
+    json!({"name": interface.name, "rxBytes": rx_bytes, "rxErrors": rx_errors, "txBytes": tx_bytes, "txErrors": tx_errors})
 }
 
 fn items<'a>(v: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value> + use<'a> {

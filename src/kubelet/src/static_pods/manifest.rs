@@ -223,11 +223,11 @@ spec:
     #[test]
     fn a_manifest_becomes_a_pod_of_this_node() {
         let web = read(WEB).expect("valid");
-        let m = &web.pod.metadata;
-        assert_eq!(m.key(), "default/web-node1");
-        assert_eq!(m.uid.len(), 2 * UID_BYTES);
-        assert_eq!(m.annotations[SOURCE_ANNOTATION], "file");
-        assert_eq!(m.annotations[HASH_ANNOTATION], m.uid);
+        let metadata = &web.pod.metadata;
+        assert_eq!(metadata.key(), "default/web-node1");
+        assert_eq!(metadata.uid.len(), 2 * UID_BYTES);
+        assert_eq!(metadata.annotations[SOURCE_ANNOTATION], "file");
+        assert_eq!(metadata.annotations[HASH_ANNOTATION], metadata.uid);
         assert!(web.pod.is_critical());
         assert_eq!(web.object["spec"]["nodeName"], "node1");
         assert_eq!(web.object["spec"]["restartPolicy"], "Always");

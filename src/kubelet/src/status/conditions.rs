@@ -15,12 +15,12 @@ const DISRUPTION_TARGET: &str = "DisruptionTarget";
 
 /// Returns the kubelet's conditions, followed by the unchanged conditions of other components.
 pub(super) fn conditions(
-    i: &StatusInput<'_>,
+    input: &StatusInput<'_>,
     phase: &str,
     init: &[Value],
     main: &[Value],
 ) -> Vec<Condition> {
-    let spec = &i.pod.spec;
+    let spec = &input.pod.spec;
     let is_completed = matches!(phase, "Succeeded" | "Failed");
     let names_without = |of: &[Value], holds: &dyn Fn(&Value) -> bool| -> Vec<String> {
         of.iter()
@@ -49,9 +49,9 @@ pub(super) fn conditions(
             reason.map(str::to_owned)
         };
         let message = if ok { None } else { message };
-        out.push(condition(i, kind, ok, reason, message));
+        out.push(condition(input, kind, ok, reason, message));
     };
-    let has_sandbox = i.observed().ready_sandbox().is_some();
+    let has_sandbox = input.observed().ready_sandbox().is_some();
     add(
         "PodReadyToStartContainers",
         has_sandbox && !is_completed,
@@ -61,7 +61,8 @@ pub(super) fn conditions(
     let uninitialized = names_without(init, &is_initialized);
     // The runtime can have lost init containers after the main containers were started.
     let main_started = spec.containers.iter().any(|c| {
-        i.observed()
+        input
+            .observed()
             .latest(&c.name)
             .is_some_and(|s| s.state != ContainerState::Created)
     });
@@ -91,7 +92,8 @@ pub(super) fn conditions(
         .iter()
         .map(|g| g.condition_type.as_str())
         .filter(|g| {
-            !i.pod
+            !input
+                .pod
                 .status
                 .conditions
                 .iter()
@@ -111,15 +113,23 @@ pub(super) fn conditions(
     add("Ready", ready, Some(ready_reason), ready_message);
     add("ContainersReady", containers_ready, Some(reason), message);
     add("PodScheduled", true, None, None);
-    out.extend(restart_rounds::is_possible(i.pod).then(|| all_containers_restarting(i, phase)));
-    out.extend(resize(i).into_iter().filter(|_| !is_completed));
-    if i.state.termination.is_some_and(|t| t.is_disruption) {
+    out.extend(
+        restart_rounds::is_possible(input.pod).then(|| all_containers_restarting(input, phase)),
+    );
+    out.extend(resize(input).into_iter().filter(|_| !is_completed));
+    if input.state.termination.is_some_and(|t| t.is_disruption) {
         let reason = "TerminationByKubelet".to_owned();
-        let message = i.state.failure.as_ref().map(|f| match &*f.reason {
+        let message = input.state.failure.as_ref().map(|f| match &*f.reason {
             preemption::REASON => preemption::CONDITION_MESSAGE.to_owned(),
             _ => f.message.clone(),
         });
-        out.push(condition(i, DISRUPTION_TARGET, true, Some(reason), message));
+        out.push(condition(
+            input,
+            DISRUPTION_TARGET,
+            true,
+            Some(reason),
+            message,
+        ));
     }
 
     let own: Vec<String> = out
@@ -128,7 +138,8 @@ pub(super) fn conditions(
         .chain([PENDING.to_owned(), IN_PROGRESS.to_owned()])
         .collect();
     out.extend(
-        i.pod
+        input
+            .pod
             .status
             .conditions
             .iter()
@@ -139,18 +150,18 @@ pub(super) fn conditions(
 }
 
 /// The condition of a pod whose rules can restart all its containers.
-fn all_containers_restarting(i: &StatusInput<'_>, phase: &str) -> Condition {
+fn all_containers_restarting(input: &StatusInput<'_>, phase: &str) -> Condition {
     let (is_restarting, reason) = match phase {
         "Succeeded" => (false, Some("PodCompleted")),
         "Failed" => (false, Some("PodFailed")),
-        _ if restart_rounds::is_between_rounds(i.observed()) => {
+        _ if restart_rounds::is_between_rounds(input.observed()) => {
             (true, Some("RestartAllContainersStarted"))
         }
         _ => (false, None),
     };
     let message = is_restarting.then(|| "container exited with restart policy rule".to_owned());
     condition(
-        i,
+        input,
         "AllContainersRestarting",
         is_restarting,
         reason.map(str::to_owned),
@@ -159,41 +170,41 @@ fn all_containers_restarting(i: &StatusInput<'_>, phase: &str) -> Condition {
 }
 
 /// Returns the conditions of an unfinished in-place resize.
-fn resize(i: &StatusInput<'_>) -> Vec<Condition> {
+fn resize(input: &StatusInput<'_>) -> Vec<Condition> {
     let mut out = Vec::new();
-    if let Some(p) = &i.state.resize.pending {
+    if let Some(p) = &input.state.resize.pending {
         let (reason, message) = (p.reason.clone(), p.message.clone());
-        out.push(condition(i, PENDING, true, Some(reason), Some(message)));
+        out.push(condition(input, PENDING, true, Some(reason), Some(message)));
     }
-    if let Some(progress) = i.resize {
+    if let Some(progress) = input.resize {
         let reason = progress.error.as_ref().map(|_| "Error".to_owned());
         out.push(Condition {
             observed_generation: Some(progress.generation).filter(|g| *g > 0),
-            ..condition(i, IN_PROGRESS, true, reason, progress.error.clone())
+            ..condition(input, IN_PROGRESS, true, reason, progress.error.clone())
         });
     }
     out
 }
 
 fn condition(
-    i: &StatusInput<'_>,
+    input: &StatusInput<'_>,
     kind: &str,
     ok: bool,
     reason: Option<String>,
     message: Option<String>,
 ) -> Condition {
     let status = if ok { "True" } else { "False" };
-    let previous = i.pod.status.conditions.iter().find(|c| c.kind == kind);
+    let previous = input.pod.status.conditions.iter().find(|c| c.kind == kind);
     let since = previous
         .filter(|c| c.status == status)
         .and_then(|c| c.last_transition_time.clone());
     Condition {
         kind: kind.to_owned(),
         status: status.to_owned(),
-        observed_generation: Some(i.pod.metadata.generation).filter(|g| *g > 0),
+        observed_generation: Some(input.pod.metadata.generation).filter(|g| *g > 0),
         last_heartbeat_time: None,
         last_probe_time: None,
-        last_transition_time: since.or_else(|| Some(time_text(i.now))),
+        last_transition_time: since.or_else(|| Some(time_text(input.now))),
         reason,
         message,
     }

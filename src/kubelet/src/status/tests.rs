@@ -50,15 +50,15 @@ struct Case {
     resize: Option<ResizeProgress>,
 }
 
-fn status(pod: &Pod, observed: PodRuntimeStatus, mut c: Case) -> Value {
-    c.state.runtime.observed = observed;
+fn status(pod: &Pod, observed: PodRuntimeStatus, mut case: Case) -> Value {
+    case.state.runtime.observed = observed;
     compute(&StatusInput {
         pod,
-        state: &c.state,
-        probes: &c.probes,
-        restart_at: &c.restart_at,
-        applied: &c.applied,
-        resize: c.resize.as_ref(),
+        state: &case.state,
+        probes: &case.probes,
+        restart_at: &case.restart_at,
+        applied: &case.applied,
+        resize: case.resize.as_ref(),
         host_ips: &[[192, 0, 2, 1].into()],
         now: Timestamp::from_second(120).expect("in range"),
     })
@@ -86,24 +86,27 @@ fn healthy(id: &str) -> Case {
 
 #[test]
 fn a_pod_goes_from_pending_to_running_and_ready() {
-    let p = pod(json!({"containers": [{"name": "c", "image": "i"}]}));
-    let s = status(&p, PodRuntimeStatus::default(), Case::default());
-    assert_eq!(s["phase"], "Pending");
+    let test_pod = pod(json!({"containers": [{"name": "c", "image": "i"}]}));
+    let pod_status = status(&test_pod, PodRuntimeStatus::default(), Case::default());
+    assert_eq!(pod_status["phase"], "Pending");
     assert_eq!(
-        s["containerStatuses"][0]["state"]["waiting"]["reason"],
+        pod_status["containerStatuses"][0]["state"]["waiting"]["reason"],
         "ContainerCreating"
     );
-    assert_eq!(condition_of(&s, "PodReadyToStartContainers"), "False");
-    let s = status(
-        &p,
+    assert_eq!(
+        condition_of(&pod_status, "PodReadyToStartContainers"),
+        "False"
+    );
+    let pod_status = status(
+        &test_pod,
         with_sandbox(vec![container("c", 0, ContainerState::Running, 0)]),
         healthy("c0"),
     );
     assert_eq!(
-        (&s["phase"], &s["podIP"]),
+        (&pod_status["phase"], &pod_status["podIP"]),
         (&json!("Running"), &json!("10.244.0.9"))
     );
-    assert_eq!(s["observedGeneration"], 2);
+    assert_eq!(pod_status["observedGeneration"], 2);
     for c in [
         "Ready",
         "ContainersReady",
@@ -111,17 +114,17 @@ fn a_pod_goes_from_pending_to_running_and_ready() {
         "PodScheduled",
         "PodReadyToStartContainers",
     ] {
-        assert_eq!(condition_of(&s, c), "True", "{c}");
+        assert_eq!(condition_of(&pod_status, c), "True", "{c}");
     }
 }
 
 #[test]
 fn with_init_containers_all_containers_wait_for_initialization() {
-    let p = pod(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "c"}]}));
+    let test_pod = pod(json!({"initContainers": [{"name": "i"}], "containers": [{"name": "c"}]}));
     for observed in [PodRuntimeStatus::default(), with_sandbox(vec![])] {
-        let s = status(&p, observed, Case::default());
+        let pod_status = status(&test_pod, observed, Case::default());
         for list in ["initContainerStatuses", "containerStatuses"] {
-            let reason = &s[list][0]["state"]["waiting"]["reason"];
+            let reason = &pod_status[list][0]["state"]["waiting"]["reason"];
             assert_eq!(reason, "PodInitializing", "{list}");
         }
     }
@@ -129,27 +132,30 @@ fn with_init_containers_all_containers_wait_for_initialization() {
 
 #[test]
 fn an_unready_container_or_readiness_gate_makes_the_pod_unready() {
-    let p = pod(json!({"containers": [{"name": "c"}]}));
-    let s = status(
-        &p,
+    let test_pod = pod(json!({"containers": [{"name": "c"}]}));
+    let pod_status = status(
+        &test_pod,
         with_sandbox(vec![container("c", 0, ContainerState::Running, 0)]),
         Case::default(),
     );
     assert_eq!(
-        (s["phase"].as_str(), condition_of(&s, "Ready").as_str()),
+        (
+            pod_status["phase"].as_str(),
+            condition_of(&pod_status, "Ready").as_str()
+        ),
         (Some("Running"), "False")
     );
-    let p =
+    let test_pod =
         pod(json!({"readinessGates": [{"conditionType": "x/y"}], "containers": [{"name": "c"}]}));
-    let s = status(
-        &p,
+    let pod_status = status(
+        &test_pod,
         with_sandbox(vec![container("c", 0, ContainerState::Running, 0)]),
         healthy("c0"),
     );
     assert_eq!(
         (
-            condition_of(&s, "ContainersReady").as_str(),
-            condition_of(&s, "Ready").as_str()
+            condition_of(&pod_status, "ContainersReady").as_str(),
+            condition_of(&pod_status, "Ready").as_str()
         ),
         ("True", "False")
     );
@@ -157,77 +163,84 @@ fn an_unready_container_or_readiness_gate_makes_the_pod_unready() {
 
 #[test]
 fn a_container_in_crash_backoff_has_its_termination_as_last_state() {
-    let p = pod(json!({"containers": [{"name": "c"}]}));
+    let test_pod = pod(json!({"containers": [{"name": "c"}]}));
     let until = Timestamp::from_second(130).expect("in range");
     let c = Case {
         restart_at: [("c".to_owned(), until)].into(),
         ..Case::default()
     };
-    let s = status(
-        &p,
+    let pod_status = status(
+        &test_pod,
         with_sandbox(vec![container("c", 3, ContainerState::Exited, 2)]),
         c,
     );
-    let c = &s["containerStatuses"][0];
+    let c = &pod_status["containerStatuses"][0];
     assert_eq!(c["state"]["waiting"]["reason"], "CrashLoopBackOff");
     assert_eq!(c["lastState"]["terminated"]["exitCode"], 2);
     assert_eq!(
-        (&c["restartCount"], &s["phase"]),
+        (&c["restartCount"], &pod_status["phase"]),
         (&json!(3), &json!("Running"))
     );
 }
 
 #[test]
 fn the_final_phase_follows_from_exit_codes_or_the_kubelets_reason() {
-    let p = pod(json!({"restartPolicy": "Never", "containers": [{"name": "a"}, {"name": "b"}]}));
+    let test_pod =
+        pod(json!({"restartPolicy": "Never", "containers": [{"name": "a"}, {"name": "b"}]}));
     let both = |code| {
         with_sandbox(vec![
             container("a", 0, ContainerState::Exited, 0),
             container("b", 0, ContainerState::Exited, code),
         ])
     };
-    assert_eq!(status(&p, both(0), Case::default())["phase"], "Succeeded");
-    assert_eq!(status(&p, both(1), Case::default())["phase"], "Failed");
-    let mut c = Case::default();
-    c.state.failure = Some(StatusReason {
+    assert_eq!(
+        status(&test_pod, both(0), Case::default())["phase"],
+        "Succeeded"
+    );
+    assert_eq!(
+        status(&test_pod, both(1), Case::default())["phase"],
+        "Failed"
+    );
+    let mut case = Case::default();
+    case.state.failure = Some(StatusReason {
         reason: "DeadlineExceeded".into(),
         message: "too long".into(),
     });
-    let s = status(&p, PodRuntimeStatus::default(), c);
+    let pod_status = status(&test_pod, PodRuntimeStatus::default(), case);
     assert_eq!(
-        (&s["phase"], &s["reason"]),
+        (&pod_status["phase"], &pod_status["reason"]),
         (&json!("Failed"), &json!("DeadlineExceeded"))
     );
     // No container is reported as waiting, because `kubectl get pods` would show that instead of the reason.
-    assert_eq!(s.get("containerStatuses"), None);
+    assert_eq!(pod_status.get("containerStatuses"), None);
 }
 
 #[test]
 fn the_last_state_is_kept_when_the_runtime_has_lost_the_container() {
-    let mut p = pod(json!({"containers": [{"name": "c"}]}));
+    let mut test_pod = pod(json!({"containers": [{"name": "c"}]}));
     let last = json!({"terminated": {"exitCode": 9}});
-    p.status.container_statuses =
+    test_pod.status.container_statuses =
         serde_json::from_value(json!([{"name": "c", "restartCount": 1, "lastState": last}]))
             .expect("read");
-    let s = status(
-        &p,
+    let pod_status = status(
+        &test_pod,
         with_sandbox(vec![container("c", 1, ContainerState::Running, 0)]),
         healthy("c1"),
     );
-    assert_eq!(s["containerStatuses"][0]["lastState"], last);
+    assert_eq!(pod_status["containerStatuses"][0]["lastState"], last);
 }
 
 #[test]
 fn a_container_that_vanished_while_it_ran_has_an_unknown_end() {
-    let mut p = pod(json!({"containers": [{"name": "c"}]}));
+    let mut test_pod = pod(json!({"containers": [{"name": "c"}]}));
     let running = json!({"running": {"startedAt": "1970-01-01T00:00:05Z"}});
     let written = json!([{"name": "c", "restartCount": 1, "containerID": "x", "state": running}]);
-    p.status.container_statuses = serde_json::from_value(written).expect("read");
+    test_pod.status.container_statuses = serde_json::from_value(written).expect("read");
     // The last state is kept before the next container exists, and while it runs.
     let next = container("c", 2, ContainerState::Running, 0);
     for containers in [vec![], vec![next]] {
-        let s = status(&p, with_sandbox(containers), Case::default());
-        let last = &s["containerStatuses"][0]["lastState"]["terminated"];
+        let pod_status = status(&test_pod, with_sandbox(containers), Case::default());
+        let last = &pod_status["containerStatuses"][0]["lastState"]["terminated"];
         assert_eq!(last["reason"], "ContainerStatusUnknown");
     }
     // The runtime still has the old container, and is creating the next one.
@@ -235,41 +248,45 @@ fn a_container_that_vanished_while_it_ran_has_an_unknown_end() {
         container("c", 2, ContainerState::Created, 0),
         container("c", 1, ContainerState::Exited, 3),
     ];
-    let s = status(&p, with_sandbox(both), Case::default());
-    let last = &s["containerStatuses"][0]["lastState"]["terminated"];
+    let pod_status = status(&test_pod, with_sandbox(both), Case::default());
+    let last = &pod_status["containerStatuses"][0]["lastState"]["terminated"];
     assert_eq!(last["exitCode"], 3);
 }
 
 #[test]
 fn an_ended_pod_keeps_its_status_when_its_containers_are_removed() {
-    let mut p = pod(json!({"restartPolicy": "Never", "containers": [{"name": "c"}]}));
+    let mut test_pod = pod(json!({"restartPolicy": "Never", "containers": [{"name": "c"}]}));
     let exited = vec![container("c", 0, ContainerState::Exited, 0)];
-    let end = status(&p, with_sandbox(exited), Case::default());
-    p.status = serde_json::from_value(end.clone()).expect("read");
-    let s = status(&p, with_sandbox(vec![]), Case::default());
-    assert_eq!(s["containerStatuses"], end["containerStatuses"]);
-    assert_eq!(s["phase"], "Succeeded");
+    let end = status(&test_pod, with_sandbox(exited), Case::default());
+    test_pod.status = serde_json::from_value(end.clone()).expect("read");
+    let pod_status = status(&test_pod, with_sandbox(vec![]), Case::default());
+    assert_eq!(pod_status["containerStatuses"], end["containerStatuses"]);
+    assert_eq!(pod_status["phase"], "Succeeded");
 }
 
 #[test]
 fn an_ephemeral_container_does_not_affect_readiness_and_keeps_its_state() {
     let spec = json!({"containers": [{"name": "c"}], "ephemeralContainers": [{"name": "debug"}]});
-    let mut p = pod(spec);
+    let mut test_pod = pod(spec);
     let both = vec![
         container("c", 0, ContainerState::Running, 0),
         container("debug", 0, ContainerState::Exited, 1),
     ];
-    let s = status(&p, with_sandbox(both), healthy("c0"));
-    let end = s["ephemeralContainerStatuses"].clone();
+    let pod_status = status(&test_pod, with_sandbox(both), healthy("c0"));
+    let end = pod_status["ephemeralContainerStatuses"].clone();
     assert_eq!(end[0]["state"]["terminated"]["exitCode"], 1);
-    assert_eq!(condition_of(&s, "Ready"), "True");
-    p.status.ephemeral_container_statuses = serde_json::from_value(end.clone()).expect("read");
-    let s = status(
-        &p,
+    assert_eq!(condition_of(&pod_status, "Ready"), "True");
+    test_pod.status.ephemeral_container_statuses =
+        serde_json::from_value(end.clone()).expect("read");
+    let pod_status = status(
+        &test_pod,
         with_sandbox(vec![container("c", 1, ContainerState::Running, 0)]),
         healthy("c1"),
     );
-    assert_eq!(s["ephemeralContainerStatuses"][0]["state"], end[0]["state"]);
+    assert_eq!(
+        pod_status["ephemeralContainerStatuses"][0]["state"],
+        end[0]["state"]
+    );
 }
 
 #[test]
@@ -289,29 +306,29 @@ fn a_resize_shows_allocated_and_applied_resources() {
         error: Some("no".into()),
     };
     let mut p = of("2");
-    let s = status(&p, observed(), case(Some(progress)));
-    let c = &s["containerStatuses"][0];
+    let pod_status = status(&p, observed(), case(Some(progress)));
+    let c = &pod_status["containerStatuses"][0];
     assert_eq!(c["allocatedResources"], json!({"cpu": "2"}));
     assert_eq!(c["resources"], json!({"requests": {"cpu": "1"}}));
-    assert_eq!(condition_of(&s, "PodResizeInProgress"), "True");
+    assert_eq!(condition_of(&pod_status, "PodResizeInProgress"), "True");
     // The condition is removed when the resize is complete.
-    p.status.conditions = serde_json::from_value(s["conditions"].clone()).expect("read");
-    let s = status(&p, observed(), case(None));
-    let conditions = s["conditions"].to_string();
+    p.status.conditions = serde_json::from_value(pod_status["conditions"].clone()).expect("read");
+    let pod_status = status(&p, observed(), case(None));
+    let conditions = pod_status["conditions"].to_string();
     assert!(!conditions.contains("Resize"), "{conditions}");
 }
 
 #[test]
 fn foreign_conditions_and_unchanged_transition_times_are_kept() {
-    let mut p = pod(json!({"containers": [{"name": "c"}]}));
-    p.status.conditions = serde_json::from_value(json!([
+    let mut test_pod = pod(json!({"containers": [{"name": "c"}]}));
+    test_pod.status.conditions = serde_json::from_value(json!([
         {"type": "x/y", "status": "True"},
         {"type": "PodScheduled", "status": "True", "lastTransitionTime": "1970-01-01T00:00:05Z"},
     ]))
     .expect("read");
-    let s = status(&p, with_sandbox(vec![]), Case::default());
-    assert_eq!(condition_of(&s, "x/y"), "True");
-    let scheduled = s["conditions"]
+    let pod_status = status(&test_pod, with_sandbox(vec![]), Case::default());
+    assert_eq!(condition_of(&pod_status, "x/y"), "True");
+    let scheduled = pod_status["conditions"]
         .as_array()
         .expect("a list")
         .iter()

@@ -88,10 +88,10 @@ impl FakeDriver {
 
     /// Injects a fault into a call, or clears it with `None`.
     pub(crate) fn set_fault(&self, call: &'static str, fault: Option<Fault>) {
-        let mut s = self.state.lock();
+        let mut state = self.state.lock();
         match fault {
-            Some(fault) => s.faults.insert(call, fault),
-            None => s.faults.remove(call),
+            Some(fault) => state.faults.insert(call, fault),
+            None => state.faults.remove(call),
         };
     }
 
@@ -131,10 +131,10 @@ impl FakeDriver {
         effect: impl FnOnce(&FakeDriver) -> Result<(), Status> + Send + 'static,
     ) -> Result<(), Status> {
         let (fault, lock) = {
-            let mut s = self.state.lock();
-            s.calls.push(format!("{name} {volume}"));
-            let lock = s.locks.entry(volume.to_owned()).or_default().clone();
-            (s.faults.get(name).cloned(), lock)
+            let mut state = self.state.lock();
+            state.calls.push(format!("{name} {volume}"));
+            let lock = state.locks.entry(volume.to_owned()).or_default().clone();
+            (state.faults.get(name).cloned(), lock)
         };
         match fault {
             None => {}
@@ -178,9 +178,9 @@ impl FakeDriver {
         let target = self.path(&request.target_path);
         std::fs::create_dir_all(&target)?;
         self.mount(&target);
-        let mut s = self.state.lock();
-        s.targets.insert(target, request.volume_id.clone());
-        s.published = Some(request);
+        let mut state = self.state.lock();
+        state.targets.insert(target, request.volume_id.clone());
+        state.published = Some(request);
         Ok(())
     }
 

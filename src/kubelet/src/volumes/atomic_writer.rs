@@ -181,43 +181,43 @@ mod tests {
     #[test]
     fn an_update_replaces_all_files_by_one_link() {
         let dir = tempfile::tempdir().expect("a directory");
-        let d = dir.path();
-        let data = || fs::read_link(d.join(DATA)).expect("a link");
-        write(d, &files(&[("a", "1"), ("sub/b", "2")]), None).expect("written");
+        let root = dir.path();
+        let data = || fs::read_link(root.join(DATA)).expect("a link");
+        write(root, &files(&[("a", "1"), ("sub/b", "2")]), None).expect("written");
         let before = data();
-        write(d, &files(&[("a", "1"), ("sub/b", "2")]), None).expect("same");
+        write(root, &files(&[("a", "1"), ("sub/b", "2")]), None).expect("same");
         assert_eq!(before, data(), "nothing changed");
-        write(d, &files(&[("a", "9")]), None).expect("written");
-        assert_eq!(fs::read_to_string(d.join("a")).expect("there"), "9");
-        assert!(!d.join("sub").exists() && !d.join(before).exists());
-        let names = fs::read_dir(d).expect("readable").count();
+        write(root, &files(&[("a", "9")]), None).expect("written");
+        assert_eq!(fs::read_to_string(root.join("a")).expect("there"), "9");
+        assert!(!root.join("sub").exists() && !root.join(before).exists());
+        let names = fs::read_dir(root).expect("readable").count();
         assert_eq!(names, 3, "the link, its directory, one name");
-        write(d, &VolumeFiles::new(), None).expect("emptied");
-        assert!(d.join(DATA).exists());
+        write(root, &VolumeFiles::new(), None).expect("emptied");
+        assert!(root.join(DATA).exists());
     }
 
     #[test]
     fn files_of_an_interrupted_update_are_removed() {
         let dir = tempfile::tempdir().expect("a directory");
-        let d = dir.path();
-        write(d, &files(&[("a", "1")]), None).expect("written");
-        fs::create_dir(d.join("..2026_01_01_00_00_00.1")).expect("made");
-        symlink("..2026_01_01_00_00_00.1", d.join(DATA_NEXT)).expect("linked");
-        write(d, &files(&[("a", "2")]), None).expect("written");
-        assert_eq!(fs::read_to_string(d.join("a")).expect("there"), "2");
-        assert_eq!(fs::read_dir(d).expect("readable").count(), 3);
+        let root = dir.path();
+        write(root, &files(&[("a", "1")]), None).expect("written");
+        fs::create_dir(root.join("..2026_01_01_00_00_00.1")).expect("made");
+        symlink("..2026_01_01_00_00_00.1", root.join(DATA_NEXT)).expect("linked");
+        write(root, &files(&[("a", "2")]), None).expect("written");
+        assert_eq!(fs::read_to_string(root.join("a")).expect("there"), "2");
+        assert_eq!(fs::read_dir(root).expect("readable").count(), 3);
     }
 
     #[test]
     fn the_group_can_read_all_files() {
         let dir = tempfile::tempdir().expect("a directory");
-        let d = dir.path();
-        let mode = |p: &str| fs::metadata(d.join(p)).expect("there").mode() & 0o7777;
+        let root = dir.path();
+        let mode = |p: &str| fs::metadata(root.join(p)).expect("there").mode() & 0o7777;
         // The test's own group, so that no privileges are needed.
-        let group = fs::metadata(d).expect("there").gid();
-        write(d, &files(&[("sub/a", "1")]), None).expect("written");
+        let group = fs::metadata(root).expect("there").gid();
+        write(root, &files(&[("sub/a", "1")]), None).expect("written");
         assert_eq!(mode("sub/a"), 0o600);
-        write(d, &files(&[("sub/a", "1")]), Some(group)).expect("written");
+        write(root, &files(&[("sub/a", "1")]), Some(group)).expect("written");
         assert_eq!((mode("sub/a"), mode("sub")), (0o640, 0o2755));
     }
 

@@ -31,11 +31,11 @@ const RESIZE_CONDITIONS: [&str; 4] = [
 const NODE_RESIZE_STATES: [&str; 2] = ["NodeResizePending", "NodeResizeInProgress"];
 
 /// The claim of a volume, and whether it was created for the pod.
-fn claim_of(pod: &Pod, v: &Volume) -> Option<(ClaimSource, bool)> {
-    match &v.source {
+fn claim_of(pod: &Pod, volume: &Volume) -> Option<(ClaimSource, bool)> {
+    match &volume.source {
         VolumeSource::Claim(source) => Some((source.clone(), false)),
         VolumeSource::Ephemeral => {
-            let claim_name = format!("{}-{}", pod.metadata.name, v.name);
+            let claim_name = format!("{}-{}", pod.metadata.name, volume.name);
             let source = ClaimSource {
                 claim_name,
                 read_only: false,
@@ -53,8 +53,8 @@ pub(crate) fn uses_claim(pod: &Pod, name: &str) -> bool {
 }
 
 /// Checks that the containers of a pod use a volume according to its `volumeMode`.
-fn check_mode(pod: &Pod, v: &Volume, is_block: bool) -> Result<(), VolumeError> {
-    let name = &v.name;
+fn check_mode(pod: &Pod, volume: &Volume, is_block: bool) -> Result<(), VolumeError> {
+    let name = &volume.name;
     let mut containers = pod.all_containers();
     let is_wrong = |c: &crate::pod::Container| {
         if is_block {
@@ -80,27 +80,37 @@ impl Volumes {
     /// Sets up a volume that has a claim.
     pub(super) async fn set_up_claim(
         &self,
-        c: &VolumeContext<'_>,
-        v: &Volume,
+        context: &VolumeContext<'_>,
+        pod_volume: &Volume,
     ) -> Result<PathBuf, VolumeError> {
-        let Some((source, is_ephemeral)) = claim_of(c.pod, v) else {
-            let message = format!("volume {:?} has no claim", v.name);
+        let Some((source, is_ephemeral)) = claim_of(context.pod, pod_volume) else {
+            let message = format!("volume {:?} has no claim", pod_volume.name);
             return Err(VolumeError::Invalid(message));
         };
-        let bound = claims::bound(&self.client, c.pod, &source.claim_name, is_ephemeral).await?;
+        let bound =
+            claims::bound(&self.client, context.pod, &source.claim_name, is_ephemeral).await?;
         let volume = &bound.volume;
-        check_mode(c.pod, v, volume.is_block())?;
-        let set_up = self.set_up_persistent(c, &bound, source.read_only).await;
+        check_mode(context.pod, pod_volume, volume.is_block())?;
+        let set_up = self
+            .set_up_persistent(context, &bound, source.read_only)
+            .await;
         let name = &volume.metadata.name;
         let path = set_up.map_err(|e| e.in_step("MountVolume.SetUp", name))?;
-        let expanded = self.expand(c.pod, &bound, source.read_only).await;
+        let expanded = self.expand(context.pod, &bound, source.read_only).await;
         expanded.map_err(|e| e.in_step("MountVolume.Setup failed while expanding volume", name))?;
-        self.track_usage(c.pod, v, &bound, &path, source.read_only);
+        self.track_usage(context.pod, pod_volume, &bound, &path, source.read_only);
         Ok(path)
     }
 
     /// Registers a file system volume for usage metrics.
-    fn track_usage(&self, pod: &Pod, v: &Volume, bound: &BoundClaim, path: &Path, read_only: bool) {
+    fn track_usage(
+        &self,
+        pod: &Pod,
+        pod_volume: &Volume,
+        bound: &BoundClaim,
+        path: &Path,
+        read_only: bool,
+    ) {
         let (claim, volume) = (&bound.claim.metadata, &bound.volume);
         if volume.is_block() || volume.spec.host_path.is_some() {
             return;
@@ -120,32 +130,33 @@ impl Volumes {
             csi: volume.csi(read_only),
             size_bytes: volume.is_provisioned_here().then(|| volume.size_bytes()),
         };
-        self.used_claims.insert(&pod.metadata.uid, &v.name, used);
+        self.used_claims
+            .insert(&pod.metadata.uid, &pod_volume.name, used);
     }
 
     async fn set_up_persistent(
         &self,
-        c: &VolumeContext<'_>,
+        context: &VolumeContext<'_>,
         bound: &BoundClaim,
         read_only: bool,
     ) -> Result<PathBuf, VolumeError> {
         let volume = &bound.volume;
         let (name, spec) = (&volume.metadata.name, &volume.spec);
         if let Some(csi) = volume.csi(read_only) {
-            return self.csi.set_up(c, &csi).await;
+            return self.csi.set_up(context, &csi).await;
         }
         if let Some(path) = &spec.host_path {
-            self.report_ignored_options(c.pod, name, &spec.mount_options.join(","));
-            return self.host_path.set_up(c, path).await;
+            self.report_ignored_options(context.pod, name, &spec.mount_options.join(","));
+            return self.host_path.set_up(context, path).await;
         }
         if let Some(local) = &spec.local {
-            let dir = self.volumes_dir(&c.pod.metadata.uid);
+            let dir = self.volumes_dir(&context.pod.metadata.uid);
             let dir = dir.join(super::local::DIR_NAME).join(name);
-            let prepared = self.local.set_up(c, volume, local, dir).await?;
+            let prepared = self.local.set_up(context, volume, local, dir).await?;
             if prepared.limit == Some(SizeLimit::Unsupported) {
                 self.report_unlimited(bound, &local.path);
             }
-            self.report_ignored_options(c.pod, name, &prepared.ignored_options.join(","));
+            self.report_ignored_options(context.pod, name, &prepared.ignored_options.join(","));
             return Ok(prepared.path);
         }
         if let Some(nfs) = &spec.nfs {
@@ -153,12 +164,12 @@ impl Volumes {
                 read_only: read_only || nfs.read_only,
                 ..nfs.clone()
             };
-            let dir = self.volumes_dir(&c.pod.metadata.uid);
+            let dir = self.volumes_dir(&context.pod.metadata.uid);
             let dir = dir.join(NfsPlugin::DIR_NAME).join(name);
             return self.nfs.set_up(dir, &source, &spec.mount_options).await;
         }
         if let Some(iscsi) = &spec.iscsi {
-            let namespace = &c.pod.metadata.namespace;
+            let namespace = &context.pod.metadata.namespace;
             let secret = self.csi.secrets(iscsi.secret_ref.as_ref(), namespace);
             let volume = IscsiVolume {
                 name,
@@ -168,7 +179,7 @@ impl Volumes {
                 is_block: volume.is_block(),
                 secret: secret.await?,
             };
-            return self.iscsi.set_up(c, volume).await;
+            return self.iscsi.set_up(context, volume).await;
         }
         Err(VolumeError::Invalid(format!(
             "PV {name:?} is of a kind that this node cannot mount"
@@ -201,20 +212,21 @@ impl Volumes {
     /// Brings the volume of a claim up to date while its pod runs.
     pub(super) async fn refresh_claim(
         &self,
-        c: &VolumeContext<'_>,
-        v: &Volume,
+        context: &VolumeContext<'_>,
+        volume: &Volume,
     ) -> Result<(), VolumeError> {
-        let Some((source, is_ephemeral)) = claim_of(c.pod, v) else {
+        let Some((source, is_ephemeral)) = claim_of(context.pod, volume) else {
             return Ok(());
         };
-        let bound = claims::bound(&self.client, c.pod, &source.claim_name, is_ephemeral).await?;
+        let bound =
+            claims::bound(&self.client, context.pod, &source.claim_name, is_ephemeral).await?;
         if let Some(csi) = bound.volume.csi(source.read_only) {
-            self.csi.refresh(c, &csi).await?;
+            self.csi.refresh(context, &csi).await?;
         }
-        if let Err(e) = self.expand(c.pod, &bound, source.read_only).await {
+        if let Err(e) = self.expand(context.pod, &bound, source.read_only).await {
             let name = &bound.volume.metadata.name;
             let e = e.in_step("NodeExpandVolume.NodeExpandVolume", name);
-            self.report_resize(c.pod, &bound, true, "VolumeResizeFailed", &chain(&e));
+            self.report_resize(context.pod, &bound, true, "VolumeResizeFailed", &chain(&e));
         }
         if let Some(local) = bound
             .volume
@@ -224,7 +236,7 @@ impl Volumes {
             .filter(|_| bound.volume.is_provisioned_here())
         {
             // The volume's size may have changed.
-            self.track_usage(c.pod, v, &bound, &local.path, source.read_only);
+            self.track_usage(context.pod, volume, &bound, &local.path, source.read_only);
         }
         Ok(())
     }

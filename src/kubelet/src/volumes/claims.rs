@@ -142,14 +142,14 @@ pub(super) async fn bound(
     name: &str,
     is_ephemeral: bool,
 ) -> Result<BoundClaim, VolumeError> {
-    let m = &pod.metadata;
+    let metadata = &pod.metadata;
     let claims = known::persistentvolumeclaims();
-    let claim: Claim = get(client, claims, &m.namespace, name).await?;
+    let claim: Claim = get(client, claims, &metadata.namespace, name).await?;
     let owner = claim.metadata.controller();
-    if is_ephemeral && owner.is_none_or(|o| o.uid != m.uid) {
+    if is_ephemeral && owner.is_none_or(|o| o.uid != metadata.uid) {
         return Err(VolumeError::Invalid(format!(
             "PVC {0}/{name} was not created for pod {0}/{1} (pod is not owner)",
-            m.namespace, m.name
+            metadata.namespace, metadata.name
         )));
     }
     let volume_name = &claim.spec.volume_name;

@@ -88,9 +88,9 @@ fn absolute(path: &str) -> String {
     }
 }
 
-fn sub_path(m: &VolumeMount, env: &[(String, String)]) -> Result<Option<String>, VolumeError> {
-    let Some(expr) = m.sub_path_expr.as_deref().filter(|e| !e.is_empty()) else {
-        return Ok(m.sub_path.clone().filter(|s| !s.is_empty()));
+fn sub_path(mount: &VolumeMount, env: &[(String, String)]) -> Result<Option<String>, VolumeError> {
+    let Some(expr) = mount.sub_path_expr.as_deref().filter(|e| !e.is_empty()) else {
+        return Ok(mount.sub_path.clone().filter(|s| !s.is_empty()));
     };
     let is_missing = Cell::new(false);
     let expanded = expand(expr, |name| {
@@ -105,8 +105,8 @@ fn sub_path(m: &VolumeMount, env: &[(String, String)]) -> Result<Option<String>,
     Ok(Some(expanded))
 }
 
-fn propagation(m: &VolumeMount) -> cri::MountPropagation {
-    match m.mount_propagation.as_deref() {
+fn propagation(mount: &VolumeMount) -> cri::MountPropagation {
+    match mount.mount_propagation.as_deref() {
         Some("HostToContainer") => cri::MountPropagation::PropagationHostToContainer,
         Some("Bidirectional") => cri::MountPropagation::PropagationBidirectional,
         _ => cri::MountPropagation::PropagationPrivate,

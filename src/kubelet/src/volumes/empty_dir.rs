@@ -33,33 +33,38 @@ impl VolumePlugin for EmptyDirPlugin {
 
     async fn set_up(
         &self,
-        c: &VolumeContext<'_>,
+        context: &VolumeContext<'_>,
         source: &EmptyDirSource,
     ) -> Result<PathBuf, VolumeError> {
-        let group = fs_group(c.pod)?;
+        let group = fs_group(context.pod)?;
         match source.medium.as_deref().unwrap_or_default() {
-            "" if c.dir.is_dir() => {}
-            "" => create(&c.dir, group)?,
-            "Memory" => ensure_tmpfs(&*self.mounts, &c.dir, tmpfs_bytes(c, source), group)?,
+            "" if context.dir.is_dir() => {}
+            "" => create(&context.dir, group)?,
+            "Memory" => ensure_tmpfs(
+                &*self.mounts,
+                &context.dir,
+                tmpfs_bytes(context, source),
+                group,
+            )?,
             medium => {
-                let page_bytes = huge_pages::volume_page_bytes(c.pod, medium);
+                let page_bytes = huge_pages::volume_page_bytes(context.pod, medium);
                 let page_bytes = page_bytes.map_err(VolumeError::Invalid)?;
-                fs::create_dir_all(&c.dir).map_err(file_error("create", &c.dir))?;
-                if !self.mounts.is_mounted(&c.dir)? {
-                    self.mounts.hugetlbfs(&c.dir, page_bytes, group)?;
+                fs::create_dir_all(&context.dir).map_err(file_error("create", &context.dir))?;
+                if !self.mounts.is_mounted(&context.dir)? {
+                    self.mounts.hugetlbfs(&context.dir, page_bytes, group)?;
                 }
             }
         }
-        Ok(c.dir.clone())
+        Ok(context.dir.clone())
     }
 }
 
 /// The size of a volume in memory: its own limit, that of its pod's memory or the allocatable memory of the node, whichever is lowest.
-fn tmpfs_bytes(c: &VolumeContext<'_>, source: &EmptyDirSource) -> Option<u64> {
+fn tmpfs_bytes(context: &VolumeContext<'_>, source: &EmptyDirSource) -> Option<u64> {
     let own = source.size_limit.as_ref().map(|s| s.quantity().units());
-    let limits = own.into_iter().chain([c.downward.node_memory_bytes]);
+    let limits = own.into_iter().chain([context.downward.node_memory_bytes]);
     let limits = limits.filter_map(|bytes| u64::try_from(bytes).ok());
-    let limits = limits.chain(pod_limits(c.pod).memory_max_bytes);
+    let limits = limits.chain(pod_limits(context.pod).memory_max_bytes);
     limits.filter(|bytes| *bytes > 0).min()
 }
 

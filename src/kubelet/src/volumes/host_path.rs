@@ -72,13 +72,13 @@ mod tests {
     #[test]
     fn types_are_checked_or_created() {
         let dir = tempfile::tempdir().expect("a directory");
-        let d = dir.path();
-        check(&d.join("a/b"), "DirectoryOrCreate").expect("made");
-        check(&d.join("f"), "FileOrCreate").expect("made");
-        check(&d.join("f"), "File").expect("is one");
+        let root = dir.path();
+        check(&root.join("a/b"), "DirectoryOrCreate").expect("made");
+        check(&root.join("f"), "FileOrCreate").expect("made");
+        check(&root.join("f"), "File").expect("is one");
         check(Path::new("/dev/null"), "CharDevice").expect("is one");
-        assert!(check(&d.join("f"), "Directory").is_err());
-        assert!(check(&d.join("no"), "Directory").is_err());
-        assert!(check(&d.join("a"), "Socket").is_err());
+        assert!(check(&root.join("f"), "Directory").is_err());
+        assert!(check(&root.join("no"), "Directory").is_err());
+        assert!(check(&root.join("a"), "Socket").is_err());
     }
 }

@@ -64,9 +64,13 @@ impl VolumePlugin for ImagePlugin {
 
     const DIR_NAME: &'static str = "kubernetes.io~image";
 
-    async fn set_up(&self, c: &VolumeContext<'_>, _: &ImageSource) -> Result<PathBuf, VolumeError> {
-        fs::create_dir_all(&c.dir).map_err(file_error("create", &c.dir))?;
-        Ok(c.dir.clone())
+    async fn set_up(
+        &self,
+        context: &VolumeContext<'_>,
+        _: &ImageSource,
+    ) -> Result<PathBuf, VolumeError> {
+        fs::create_dir_all(&context.dir).map_err(file_error("create", &context.dir))?;
+        Ok(context.dir.clone())
     }
 
     async fn tear_down(&self, pod_uid: &str, volume: &str) -> Result<(), VolumeError> {

@@ -91,40 +91,40 @@ impl IscsiPlugin {
     /// Attaches a disk and mounts it for a pod. Returns the path of the file system or of the block device.
     pub(super) async fn set_up(
         &self,
-        c: &VolumeContext<'_>,
-        v: IscsiVolume<'_>,
+        context: &VolumeContext<'_>,
+        volume: IscsiVolume<'_>,
     ) -> Result<PathBuf, VolumeError> {
-        let disk = IscsiDisk::new(v.source)?;
+        let disk = IscsiDisk::new(volume.source)?;
         let _locked = self.locks.lock(Path::new(&disk.iqn)).await;
-        let uid = &c.pod.metadata.uid;
+        let uid = &context.pod.metadata.uid;
         let records = self.records_dir(uid);
         fs::create_dir_all(&records).map_err(file_error("create", &records))?;
-        let record = records.join(v.name);
+        let record = records.join(volume.name);
         let text = serde_json::to_vec(&disk).expect("strings are valid JSON");
         fs::write(&record, text).map_err(file_error("write", &record))?;
         let tools = &*self.tools;
         let device = disk
-            .attach(tools, &self.by_path, v.source, &v.secret)
+            .attach(tools, &self.by_path, volume.source, &volume.secret)
             .await?;
-        if v.is_block {
+        if volume.is_block {
             return Ok(device);
         }
         let global = self.global_dir(&disk);
         if !self.mounts.is_mounted(&global)? {
             fs::create_dir_all(&global).map_err(file_error("create", &global))?;
-            let mut options = v.options.to_vec();
-            if v.read_only {
+            let mut options = volume.options.to_vec();
+            if volume.read_only {
                 options.push("ro".into());
             }
-            disk_mount::mount(tools, &device, &global, &v.source.fs_type, &options).await?;
+            disk_mount::mount(tools, &device, &global, &volume.source.fs_type, &options).await?;
         }
-        let dir = self.pod_dir(uid, v.name);
+        let dir = self.pod_dir(uid, volume.name);
         if !self.mounts.is_mounted(&dir)? {
             fs::create_dir_all(&dir).map_err(file_error("create", &dir))?;
             self.mounts.bind(&global, &dir)?;
         }
-        if !v.read_only {
-            ownership::apply_fs_group(c.pod, &dir).await?;
+        if !volume.read_only {
+            ownership::apply_fs_group(context.pod, &dir).await?;
         }
         Ok(dir)
     }

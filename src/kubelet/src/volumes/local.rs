@@ -82,7 +82,7 @@ impl LocalVolumes {
     /// Prepares a volume for a pod. A disk, or a directory with mount options, is mounted on `mount_point`.
     pub(super) async fn set_up<'a>(
         &self,
-        c: &VolumeContext<'_>,
+        context: &VolumeContext<'_>,
         volume: &'a PersistentVolume,
         source: &LocalSource,
         mount_point: PathBuf,
@@ -92,7 +92,8 @@ impl LocalVolumes {
         let mut limit = None;
         if volume.is_provisioned_here() {
             if !path.is_dir() {
-                let (limits, dir, group) = (self.limits.clone(), path.clone(), fs_group(c.pod)?);
+                let (limits, dir, group) =
+                    (self.limits.clone(), path.clone(), fs_group(context.pod)?);
                 let created = tokio::task::spawn_blocking(move || create(&limits, &dir, group));
                 created.await.expect("changing files does not panic")?;
             }
@@ -105,14 +106,14 @@ impl LocalVolumes {
                 (true, false) => {
                     self.mount_disk(source, &mount_point, &volume.spec.mount_options)
                         .await?;
-                    ownership::apply_fs_group(c.pod, &mount_point).await?;
+                    ownership::apply_fs_group(context.pod, &mount_point).await?;
                     return Ok(PreparedVolume::at(mount_point));
                 }
                 (false, false) if found.is_dir() => {}
                 (false, is_block) => return Err(wrong_type(&path, is_block)),
             }
         }
-        ownership::apply_fs_group(c.pod, &path).await?;
+        ownership::apply_fs_group(context.pod, &path).await?;
         let (options, ignored_options) = BindOptions::parse(&volume.spec.mount_options);
         let path = if options.is_empty() {
             path

@@ -33,52 +33,52 @@ pub struct ProjectedVolume {
 }
 
 impl From<&ConfigMapSource> for ProjectedVolume {
-    fn from(s: &ConfigMapSource) -> ProjectedVolume {
+    fn from(source: &ConfigMapSource) -> ProjectedVolume {
         let projection = VolumeProjection {
-            config_map: Some(s.clone()),
+            config_map: Some(source.clone()),
             ..VolumeProjection::default()
         };
         ProjectedVolume {
             projections: vec![projection],
-            mode: s.default_mode.unwrap_or(MODE_DEFAULT),
+            mode: source.default_mode.unwrap_or(MODE_DEFAULT),
             in_memory: false,
         }
     }
 }
 
 impl From<&SecretSource> for ProjectedVolume {
-    fn from(s: &SecretSource) -> ProjectedVolume {
+    fn from(source: &SecretSource) -> ProjectedVolume {
         let projection = VolumeProjection {
-            secret: Some(s.clone()),
+            secret: Some(source.clone()),
             ..VolumeProjection::default()
         };
         ProjectedVolume {
             projections: vec![projection],
-            mode: s.default_mode.unwrap_or(MODE_DEFAULT),
+            mode: source.default_mode.unwrap_or(MODE_DEFAULT),
             in_memory: true,
         }
     }
 }
 
 impl From<&DownwardApiSource> for ProjectedVolume {
-    fn from(s: &DownwardApiSource) -> ProjectedVolume {
+    fn from(source: &DownwardApiSource) -> ProjectedVolume {
         let projection = VolumeProjection {
-            downward_api: Some(s.clone()),
+            downward_api: Some(source.clone()),
             ..VolumeProjection::default()
         };
         ProjectedVolume {
             projections: vec![projection],
-            mode: s.default_mode.unwrap_or(MODE_DEFAULT),
+            mode: source.default_mode.unwrap_or(MODE_DEFAULT),
             in_memory: false,
         }
     }
 }
 
 impl From<&ProjectedSource> for ProjectedVolume {
-    fn from(s: &ProjectedSource) -> ProjectedVolume {
+    fn from(source: &ProjectedSource) -> ProjectedVolume {
         ProjectedVolume {
-            projections: s.sources.clone(),
-            mode: s.default_mode.unwrap_or(MODE_DEFAULT),
+            projections: source.sources.clone(),
+            mode: source.default_mode.unwrap_or(MODE_DEFAULT),
             in_memory: true,
         }
     }
@@ -98,15 +98,15 @@ impl VolumePlugin for ProjectedPlugin {
 
     async fn set_up(
         &self,
-        c: &VolumeContext<'_>,
+        context: &VolumeContext<'_>,
         source: &ProjectedVolume,
     ) -> Result<PathBuf, VolumeError> {
-        let files = self.files(c, source).await?;
+        let files = self.files(context, source).await?;
         if source.in_memory {
-            ensure_tmpfs(&*self.mounts, &c.dir, None, None)?;
+            ensure_tmpfs(&*self.mounts, &context.dir, None, None)?;
         }
-        atomic_writer::write(&c.dir, &files, fs_group(c.pod)?)?;
-        Ok(c.dir.clone())
+        atomic_writer::write(&context.dir, &files, fs_group(context.pod)?)?;
+        Ok(context.dir.clone())
     }
 }
 
@@ -122,7 +122,7 @@ impl ProjectedPlugin {
 
     async fn files(
         &self,
-        c: &VolumeContext<'_>,
+        context: &VolumeContext<'_>,
         volume: &ProjectedVolume,
     ) -> Result<VolumeFiles, VolumeError> {
         let mode = volume.mode;
@@ -136,7 +136,7 @@ impl ProjectedPlugin {
                     optional: m.optional == Some(true),
                     mode,
                 };
-                out.extend(selection.files(c.pod, c.objects.config_map(&m.name))?);
+                out.extend(selection.files(context.pod, context.objects.config_map(&m.name))?);
             }
             if let Some(s) = &p.secret {
                 let selection = KeySelection {
@@ -146,13 +146,13 @@ impl ProjectedPlugin {
                     optional: s.optional == Some(true),
                     mode,
                 };
-                out.extend(selection.files(c.pod, c.objects.secret(&s.secret_name))?);
+                out.extend(selection.files(context.pod, context.objects.secret(&s.secret_name))?);
             }
             if let Some(d) = &p.downward_api {
-                out.extend(downward_api_files(c, d, mode)?);
+                out.extend(downward_api_files(context, d, mode)?);
             }
             if let Some(t) = &p.service_account_token {
-                out.insert(t.path.clone(), self.token_file(c, t, mode).await?);
+                out.insert(t.path.clone(), self.token_file(context, t, mode).await?);
             }
         }
         Ok(out)
@@ -161,17 +161,17 @@ impl ProjectedPlugin {
     /// Only the containers' common user or the pod's group can read a token. Without either, containers can run as any user.
     async fn token_file(
         &self,
-        c: &VolumeContext<'_>,
-        t: &ServiceAccountTokenProjection,
+        context: &VolumeContext<'_>,
+        projection: &ServiceAccountTokenProjection,
         mode: u32,
     ) -> Result<VolumeFile, VolumeError> {
-        let user = common_user(c.pod)?;
-        let is_private = user.is_some() || fs_group(c.pod)?.is_some();
-        let audience = t.audience.as_deref().filter(|a| !a.is_empty());
-        let seconds = t
+        let user = common_user(context.pod)?;
+        let is_private = user.is_some() || fs_group(context.pod)?.is_some();
+        let audience = projection.audience.as_deref().filter(|a| !a.is_empty());
+        let seconds = projection
             .expiration_seconds
             .unwrap_or(TOKEN_EXPIRATION_SECONDS_DEFAULT);
-        let token = self.tokens.get(c.pod, audience, seconds).await;
+        let token = self.tokens.get(context.pod, audience, seconds).await;
         Ok(VolumeFile {
             content: token.map_err(VolumeError::Token)?.token.into_bytes(),
             mode: if is_private { 0o600 } else { mode },
@@ -224,22 +224,24 @@ impl KeySelection<'_> {
 }
 
 fn downward_api_files(
-    c: &VolumeContext<'_>,
+    context: &VolumeContext<'_>,
     source: &DownwardApiSource,
     mode: u32,
 ) -> Result<VolumeFiles, VolumeError> {
     let mut out = VolumeFiles::new();
     for f in &source.items {
         let value = if let Some(field) = &f.field_ref {
-            field_value(c.pod, &field.field_path, c.downward)
+            field_value(context.pod, &field.field_path, context.downward)
         } else if let Some(r) = &f.resource_field_ref {
             let name = r.container_name.as_deref().unwrap_or_default();
             let divisor = r
                 .divisor
                 .as_ref()
                 .map_or(Quantity::ZERO, JsonQuantity::quantity);
-            match c.pod.container(name) {
-                Some(container) => resource_value(container, &r.resource, divisor, c.downward),
+            match context.pod.container(name) {
+                Some(container) => {
+                    resource_value(container, &r.resource, divisor, context.downward)
+                }
                 None => Err(format!("container {name:?} not found")),
             }
         } else {

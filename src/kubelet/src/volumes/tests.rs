@@ -46,20 +46,24 @@ fn volumes_of(api: &FakeApi, root: &Path, mounts: Arc<dyn Mounts>) -> Volumes {
 }
 
 /// Sets up all volumes of a pod. An error is returned as the text of its event.
-async fn set_up(v: &Volumes, pod: &Pod, objects: &ConfigObjects) -> Result<VolumePaths, String> {
+async fn set_up(
+    volumes: &Volumes,
+    pod: &Pod,
+    objects: &ConfigObjects,
+) -> Result<VolumePaths, String> {
     let inputs = VolumeInputs {
         objects,
         downward: &DownwardContext::default(),
         terminating: &CancellationToken::new(),
     };
-    let set_up = v.set_up(pod, inputs).await;
+    let set_up = volumes.set_up(pod, inputs).await;
     set_up.map_err(|e| kontiki_base::chain(&e))
 }
 
 fn keys() -> ConfigObjects {
-    let mut m = ConfigObjects::default();
-    m.insert_secret("keys", Some([("k".to_owned(), b"v".to_vec())].into()));
-    m
+    let mut objects = ConfigObjects::default();
+    objects.insert_secret("keys", Some([("k".to_owned(), b"v".to_vec())].into()));
+    objects
 }
 
 #[tokio::test]
@@ -76,13 +80,15 @@ async fn volumes_are_completed_after_a_missing_secret_and_after_a_reboot() {
         "containers": [{"name": "c"}],
     }));
     let before_boot = Arc::new(FakeMounts::default());
-    let v = volumes(dir.path(), before_boot.clone());
+    let pod_volumes = volumes(dir.path(), before_boot.clone());
     let mut none = ConfigObjects::default();
     none.insert_secret("keys", None);
-    let late = set_up(&v, &pod, &none).await.expect_err("it is missing");
+    let late = set_up(&pod_volumes, &pod, &none)
+        .await
+        .expect_err("it is missing");
     let text = "MountVolume.SetUp failed for volume \"keys\" : secret \"keys\" not found";
     assert_eq!(late, text);
-    let paths = set_up(&v, &pod, &keys()).await.expect("set up");
+    let paths = set_up(&pod_volumes, &pod, &keys()).await.expect("set up");
     let mode = |p: &Path| fs::metadata(p).expect("there").mode() & 0o7777;
     assert_eq!(mode(&paths["keys"].join("k")), 0o440);
     assert_eq!(mode(&paths["disk"]), 0o2777);
@@ -90,8 +96,8 @@ async fn volumes_are_completed_after_a_missing_secret_and_after_a_reboot() {
     // Changes by containers are kept, and tmpfs volumes are mounted again.
     fs::set_permissions(&paths["disk"], fs::Permissions::from_mode(0o700)).expect("changed");
     let after_boot = Arc::new(FakeMounts::default());
-    let v = volumes(dir.path(), after_boot.clone());
-    set_up(&v, &pod, &keys()).await.expect("set up");
+    let pod_volumes = volumes(dir.path(), after_boot.clone());
+    set_up(&pod_volumes, &pod, &keys()).await.expect("set up");
     assert_eq!(mode(&paths["disk"]), 0o700);
     for mounts in [before_boot, after_boot] {
         let mut mounted = mounts.below(dir.path()).expect("listed");
@@ -139,8 +145,8 @@ impl Mounts for SlowMounts {
 async fn removing_volumes_does_not_block_the_async_runtime() {
     let dir = tempfile::tempdir().expect("a directory");
     let (ran, runs) = mpsc::channel();
-    let v = volumes(dir.path(), Arc::new(SlowMounts(runs.into())));
-    let file = v.pod_dir(UID).join("volumes/x");
+    let pod_volumes = volumes(dir.path(), Arc::new(SlowMounts(runs.into())));
+    let file = pod_volumes.pod_dir(UID).join("volumes/x");
     fs::create_dir_all(&file).expect("made");
     let other = async {
         // The mounts are listed before and after they are unmounted.
@@ -148,16 +154,19 @@ async fn removing_volumes_does_not_block_the_async_runtime() {
             ran.send(()).expect("awaited");
         }
     };
-    let (removed, ()) = tokio::join!(v.tear_down(UID, vec![v.pod_dir(UID)]), other);
+    let (removed, ()) = tokio::join!(
+        pod_volumes.tear_down(UID, vec![pod_volumes.pod_dir(UID)]),
+        other
+    );
     removed.expect("removed");
-    assert!(!v.pod_dir(UID).exists());
+    assert!(!pod_volumes.pod_dir(UID).exists());
 }
 
 #[tokio::test]
 async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod() {
     let dir = tempfile::tempdir().expect("a directory");
     let api = FakeApi::default();
-    let v = volumes_of(&api, dir.path(), Arc::new(FakeMounts::default()));
+    let pod_volumes = volumes_of(&api, dir.path(), Arc::new(FakeMounts::default()));
     let group = fs::metadata(dir.path()).expect("there").gid();
     let pod = pod(json!({
         "securityContext": {"fsGroup": group},
@@ -165,7 +174,7 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
         "containers": [{"name": "c", "volumeMounts": [{"name": "data", "mountPath": "/data"}]}],
     }));
     let none = ConfigObjects::default();
-    let set_up = async || set_up(&v, &pod, &none).await;
+    let set_up = async || set_up(&pod_volumes, &pod, &none).await;
     let message = |e: Result<VolumePaths, String>| {
         let text = e.expect_err("not yet");
         let (_, cause) = text.split_once(" : ").expect("it names the step");
@@ -200,7 +209,7 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
     assert_eq!(paths["data"], path);
     let found = fs::metadata(&path).expect("it was created");
     assert_eq!((found.gid(), found.mode() & 0o7777), (group, 0o2777));
-    let mounts = v
+    let mounts = pod_volumes
         .mounts(&pod, &pod.spec.containers[0], &paths, &[])
         .expect("mounts");
     assert!(mounts[0].readonly);
@@ -224,23 +233,27 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
         downward: &DownwardContext::default(),
         terminating: &CancellationToken::new(),
     };
-    v.refresh(&writable, inputs).await.expect("refreshed");
+    pod_volumes
+        .refresh(&writable, inputs)
+        .await
+        .expect("refreshed");
     let status = &api.object(claims, "n", "data").expect("there")["status"];
     assert_eq!(status["capacity"]["storage"], "2Gi");
     assert_eq!(status["conditions"], json!([]));
 
     fs::write(path.join("file"), vec![1; 1 << 20]).expect("written");
-    v.used_claims.measure(&v.csi).await;
-    let stats = v.used_claims.volume_stats(UID).remove(0);
+    pod_volumes.used_claims.measure(&pod_volumes.csi).await;
+    let stats = pod_volumes.used_claims.volume_stats(UID).remove(0);
     assert_eq!(stats["pvcRef"], json!({"namespace": "n", "name": "data"}));
     assert_eq!(stats["capacityBytes"], 2_u64 << 30);
     assert_eq!(
         stats["usedBytes"].as_u64().map(|bytes| bytes >> 20),
         Some(1)
     );
-    assert!(v.used_claims.volume_stats("another").is_empty());
+    assert!(pod_volumes.used_claims.volume_stats("another").is_empty());
 
-    v.tear_down(UID, v.volume_dirs(UID).into())
+    pod_volumes
+        .tear_down(UID, pod_volumes.volume_dirs(UID).into())
         .await
         .expect("torn down");
     assert!(path.exists(), "the volume outlives the pod");
@@ -250,7 +263,7 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
 async fn the_directory_of_a_local_volume_that_was_created_by_hand_has_to_exist() {
     let dir = tempfile::tempdir().expect("a directory");
     let api = FakeApi::default();
-    let v = volumes_of(&api, dir.path(), Arc::new(FakeMounts::default()));
+    let pod_volumes = volumes_of(&api, dir.path(), Arc::new(FakeMounts::default()));
     let pod =
         pod(json!({"volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]}));
     let claim = json!({"metadata": {"namespace": "n", "name": "data"}, "spec": {"volumeName": "v"}, "status": {"phase": "Bound"}});
@@ -262,11 +275,13 @@ async fn the_directory_of_a_local_volume_that_was_created_by_hand_has_to_exist()
         json!({"metadata": {"name": "v"}, "spec": spec}),
     );
     let none = ConfigObjects::default();
-    let text = set_up(&v, &pod, &none).await.expect_err("it is missing");
+    let text = set_up(&pod_volumes, &pod, &none)
+        .await
+        .expect_err("it is missing");
     assert!(text.contains("cannot find"), "{text}");
     fs::create_dir(&path).expect("created");
     assert_eq!(
-        set_up(&v, &pod, &none).await.expect("it exists")["data"],
+        set_up(&pod_volumes, &pod, &none).await.expect("it exists")["data"],
         path
     );
 }
@@ -276,7 +291,7 @@ async fn a_local_directory_has_its_mount_options_and_a_tmpfs_the_limit_of_its_po
     use rustix::fs::{StatVfsMountFlags, statvfs};
     let dir = tempfile::tempdir().expect("a directory");
     let api = FakeApi::default();
-    let v = volumes_of(&api, dir.path(), Arc::new(KernelMounts));
+    let pod_volumes = volumes_of(&api, dir.path(), Arc::new(KernelMounts));
     let pod = pod(json!({
         "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}, {"name": "fast", "emptyDir": {"medium": "Memory"}}],
         "containers": [{"name": "c", "resources": {"limits": {"memory": "8Mi"}}}],
@@ -290,11 +305,13 @@ async fn a_local_directory_has_its_mount_options_and_a_tmpfs_the_limit_of_its_po
         known::persistentvolumes(),
         json!({"metadata": {"name": "v"}, "spec": spec}),
     );
-    let paths = set_up(&v, &pod, &ConfigObjects::default()).await;
+    let paths = set_up(&pod_volumes, &pod, &ConfigObjects::default()).await;
     let paths = paths.expect("set up");
     let [data, fast] = ["data", "fast"].map(|name| statvfs(&paths[name]).expect("mounted"));
     fs::write(paths["data"].join("file"), "kept").expect("written");
-    let torn_down = v.tear_down(UID, vec![v.pod_dir(UID)]).await;
+    let torn_down = pod_volumes
+        .tear_down(UID, vec![pod_volumes.pod_dir(UID)])
+        .await;
     torn_down.expect("torn down");
     assert!(data.f_flag.contains(StatVfsMountFlags::NOEXEC));
     assert_eq!(fast.f_blocks * fast.f_frsize, 8 << 20);
@@ -305,7 +322,7 @@ async fn a_local_directory_has_its_mount_options_and_a_tmpfs_the_limit_of_its_po
 async fn the_claim_of_an_ephemeral_volume_has_to_be_owned_by_its_pod() {
     let dir = tempfile::tempdir().expect("a directory");
     let api = FakeApi::default();
-    let v = volumes_of(&api, dir.path(), Arc::new(FakeMounts::default()));
+    let pod_volumes = volumes_of(&api, dir.path(), Arc::new(FakeMounts::default()));
     let pod = pod(json!({
         "volumes": [{"name": "data", "ephemeral": {"volumeClaimTemplate": {}}}],
         "containers": [{"name": "c"}],
@@ -313,7 +330,7 @@ async fn the_claim_of_an_ephemeral_volume_has_to_be_owned_by_its_pod() {
     let claim =
         json!({"metadata": {"namespace": "n", "name": "p-data"}, "spec": {"volumeName": "v"}});
     api.put(known::persistentvolumeclaims(), claim);
-    let refused = set_up(&v, &pod, &ConfigObjects::default()).await;
+    let refused = set_up(&pod_volumes, &pod, &ConfigObjects::default()).await;
     let text = refused.expect_err("the claim has no owner");
     let cause = "PVC n/p-data was not created for pod n/p (pod is not owner)";
     assert!(text.ends_with(cause), "{text}");

@@ -113,14 +113,14 @@ impl TokenCache {
         audience: Option<&str>,
         seconds: i64,
     ) -> Result<ServiceAccountToken, CallError> {
-        let m = &pod.metadata;
+        let metadata = &pod.metadata;
         let body = json!({
             "apiVersion": "authentication.k8s.io/v1",
             "kind": "TokenRequest",
             "spec": {
                 "audiences": audience.map(|a| vec![a]).unwrap_or_default(),
                 "expirationSeconds": seconds,
-                "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": m.name, "uid": m.uid},
+                "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": metadata.name, "uid": metadata.uid},
             },
         });
         let account = pod
@@ -133,7 +133,7 @@ impl TokenCache {
             .client
             .create_subresource(
                 known::serviceaccounts(),
-                (&m.namespace, account),
+                (&metadata.namespace, account),
                 "token",
                 &body,
             )

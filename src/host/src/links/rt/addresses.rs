@@ -11,19 +11,19 @@ use rtnetlink::packet_route::address::{
 };
 
 /// The address in a message.
-pub(super) fn address(m: &AddressMessage) -> Option<IpNet> {
+pub(super) fn address(message: &AddressMessage) -> Option<IpNet> {
     // On point-to-point links `Address` is the peer's address, and `Local` is the link's own.
-    let local = m.attributes.iter().find_map(|a| match a {
+    let local = message.attributes.iter().find_map(|a| match a {
         AddressAttribute::Local(ip) => Some(*ip),
         _ => None,
     });
     let ip = local.or_else(|| {
-        m.attributes.iter().find_map(|a| match a {
+        message.attributes.iter().find_map(|a| match a {
             AddressAttribute::Address(ip) => Some(*ip),
             _ => None,
         })
     })?;
-    IpNet::new(ip, m.header.prefix_len).ok()
+    IpNet::new(ip, message.header.prefix_len).ok()
 }
 
 /// A message about an address of the link with this index.
@@ -43,14 +43,14 @@ pub(super) fn message(index: u32, address: IpNet) -> AddressMessage {
 
 /// Gives a new address a lifetime, and prevents its selection as a source address: IPv4 prefers addresses of a wider scope, and IPv6 avoids
 /// deprecated addresses, which have a preferred lifetime of zero.
-pub(super) fn make_temporary(m: &mut AddressMessage, lifetime: Duration) {
-    if m.header.family == AddressFamily::Inet {
-        m.header.scope = AddressScope::Host;
+pub(super) fn make_temporary(message: &mut AddressMessage, lifetime: Duration) {
+    if message.header.family == AddressFamily::Inet {
+        message.header.scope = AddressScope::Host;
     } else {
         // The caller has already checked for duplicates. The kernel's own detection would make the address unusable for a second.
-        m.header.flags = AddressHeaderFlags::Nodad;
+        message.header.flags = AddressHeaderFlags::Nodad;
     }
     let mut times = CacheInfo::default();
     times.ifa_valid = u32::try_from(lifetime.as_secs().max(1)).unwrap_or(u32::MAX);
-    m.attributes.push(AddressAttribute::CacheInfo(times));
+    message.attributes.push(AddressAttribute::CacheInfo(times));
 }

@@ -34,40 +34,46 @@ fn from_route_address(address: &RouteAddress) -> Option<IpAddr> {
 }
 
 /// Converts a route to a message; `link` is the index of its link, if it has one.
-pub(super) fn message(r: &Route, link: Option<u32>) -> RouteMessage {
-    let mut b = RouteMessageBuilder::<IpAddr>::new().protocol(r.protocol.into());
+pub(super) fn message(route: &Route, link: Option<u32>) -> RouteMessage {
+    let mut b = RouteMessageBuilder::<IpAddr>::new().protocol(route.protocol.into());
     if let Some(index) = link {
         b = b.output_interface(index);
     }
-    b = match (r.kind, r.gateway) {
+    b = match (route.kind, route.gateway) {
         (RouteKind::Local, _) => b
             .kind(RouteType::Local)
             .scope(RouteScope::Host)
             .table_id(TABLE_LOCAL),
-        (RouteKind::Unreachable, _) => b.kind(RouteType::Unreachable).table_id(r.table),
-        (RouteKind::Unicast, None) => b.scope(RouteScope::Link).table_id(r.table),
-        (RouteKind::Unicast, Some(_)) => b.table_id(r.table),
+        (RouteKind::Unreachable, _) => b.kind(RouteType::Unreachable).table_id(route.table),
+        (RouteKind::Unicast, None) => b.scope(RouteScope::Link).table_id(route.table),
+        (RouteKind::Unicast, Some(_)) => b.table_id(route.table),
     };
-    if r.onlink {
+    if route.onlink {
         b = b.onlink();
     }
 
-    if r.metric > 0 {
-        b = b.priority(r.metric);
+    if route.metric > 0 {
+        b = b.priority(route.metric);
     }
     let mut message = b.build();
-    message.header.address_family = address_family(r.destination.family());
-    message.header.destination_prefix_length = r.destination.prefix_len();
-    let destination = to_route_address(r.destination.network());
+    message.header.address_family = address_family(route.destination.family());
+    message.header.destination_prefix_length = route.destination.prefix_len();
+    let destination = to_route_address(route.destination.network());
     let attributes = &mut message.attributes;
     attributes.push(RouteAttribute::Destination(destination));
-    attributes.extend(r.gateway.map(to_route_address).map(RouteAttribute::Gateway));
     attributes.extend(
-        r.source
+        route
+            .gateway
+            .map(to_route_address)
+            .map(RouteAttribute::Gateway),
+    );
+    attributes.extend(
+        route
+            .source
             .map(to_route_address)
             .map(RouteAttribute::PrefSource),
     );
-    if let Some(mtu) = r.mtu_bytes {
+    if let Some(mtu) = route.mtu_bytes {
         let metrics = vec![RouteMetric::Mtu(mtu)];
         message.attributes.push(RouteAttribute::Metrics(metrics));
     }
@@ -75,38 +81,42 @@ pub(super) fn message(r: &Route, link: Option<u32>) -> RouteMessage {
 }
 
 /// Converts a message to a route; `None` for types that [`RouteKind`] lacks.
-pub(super) fn route(m: &RouteMessage, family: IpFamily, names: &[(u32, String)]) -> Option<Route> {
-    let kind = match m.header.kind {
+pub(super) fn route(
+    message: &RouteMessage,
+    family: IpFamily,
+    names: &[(u32, String)],
+) -> Option<Route> {
+    let kind = match message.header.kind {
         RouteType::Unicast => RouteKind::Unicast,
         RouteType::Unreachable => RouteKind::Unreachable,
         _ => return None,
     };
-    let mut r = Route {
+    let mut route = Route {
         kind,
-        onlink: m.header.flags.contains(RouteFlags::Onlink),
-        table: u32::from(m.header.table),
-        protocol: m.header.protocol.into(),
+        onlink: message.header.flags.contains(RouteFlags::Onlink),
+        table: u32::from(message.header.table),
+        protocol: message.header.protocol.into(),
         ..Route::default()
     };
     let mut destination = family.unspecified();
-    for a in &m.attributes {
+    for a in &message.attributes {
         match a {
             RouteAttribute::Destination(d) => destination = from_route_address(d)?,
             // IPv6 reports the loopback link for unreachable routes.
             RouteAttribute::Oif(i) if kind == RouteKind::Unicast => {
                 let name = names.iter().find(|(n, _)| n == i);
-                r.link = name.map(|(_, name)| name.clone())?;
+                route.link = name.map(|(_, name)| name.clone())?;
             }
-            RouteAttribute::Gateway(g) => r.gateway = from_route_address(g),
-            RouteAttribute::PrefSource(s) => r.source = from_route_address(s),
-            RouteAttribute::Table(t) => r.table = *t,
+            RouteAttribute::Gateway(g) => route.gateway = from_route_address(g),
+            RouteAttribute::PrefSource(s) => route.source = from_route_address(s),
+            RouteAttribute::Table(t) => route.table = *t,
             RouteAttribute::Priority(metric)
                 if (family, *metric) != (IpFamily::V6, METRIC_IPV6_DEFAULT) =>
             {
-                r.metric = *metric;
+                route.metric = *metric;
             }
             RouteAttribute::Metrics(all) => {
-                r.mtu_bytes = all.iter().find_map(|metric| match metric {
+                route.mtu_bytes = all.iter().find_map(|metric| match metric {
                     RouteMetric::Mtu(mtu) => Some(*mtu),
                     _ => None,
                 });
@@ -114,14 +124,14 @@ pub(super) fn route(m: &RouteMessage, family: IpFamily, names: &[(u32, String)])
             _ => {}
         }
     }
-    r.destination = IpNet::new(destination, m.header.destination_prefix_length).ok()?;
-    (r.table != TABLE_LOCAL).then_some(r)
+    route.destination = IpNet::new(destination, message.header.destination_prefix_length).ok()?;
+    (route.table != TABLE_LOCAL).then_some(route)
 }
 
 /// Converts a message to a rule; `None` if the rule matches on more than the source address.
-pub(super) fn rule(m: &RuleMessage) -> Option<RoutingRule> {
-    let (mut source, mut priority, mut table) = (None, 0, u32::from(m.header.table));
-    for a in &m.attributes {
+pub(super) fn rule(message: &RuleMessage) -> Option<RoutingRule> {
+    let (mut source, mut priority, mut table) = (None, 0, u32::from(message.header.table));
+    for a in &message.attributes {
         match a {
             RuleAttribute::Source(s) => source = Some(*s),
             RuleAttribute::Priority(p) => priority = *p,
@@ -130,8 +140,8 @@ pub(super) fn rule(m: &RuleMessage) -> Option<RoutingRule> {
             _ => return None,
         }
     }
-    let source = IpNet::new(source?, m.header.src_len).ok()?;
-    (m.header.action == RuleAction::ToTable).then_some(RoutingRule {
+    let source = IpNet::new(source?, message.header.src_len).ok()?;
+    (message.header.action == RuleAction::ToTable).then_some(RoutingRule {
         priority,
         source,
         table,

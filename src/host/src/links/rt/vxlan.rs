@@ -17,16 +17,16 @@ use rtnetlink::{LinkUnspec, LinkVxlan};
 use super::{ENODEV, ENOENT, RtLinks, address_family, failed, ignore_errors, is_a, mtu_of};
 use crate::links::{LinkError, Links, Mac, Vxlan, Vxlans};
 
-fn local_attribute(v: &Vxlan) -> InfoVxlan {
-    match v.local {
+fn local_attribute(vxlan: &Vxlan) -> InfoVxlan {
+    match vxlan.local {
         IpAddr::V4(ip) => InfoVxlan::Local(ip),
         IpAddr::V6(ip) => InfoVxlan::Local6(ip),
     }
 }
 
 /// Whether an existing link has the wanted values of all attributes that cannot be changed.
-fn has_fixed_attributes(m: &LinkMessage, v: &Vxlan) -> bool {
-    let data = m.attributes.iter().find_map(|a| match a {
+fn has_fixed_attributes(message: &LinkMessage, vxlan: &Vxlan) -> bool {
+    let data = message.attributes.iter().find_map(|a| match a {
         LinkAttribute::LinkInfo(info) => info.iter().find_map(|i| match i {
             LinkInfo::Data(InfoData::Vxlan(data)) => Some(data),
             _ => None,
@@ -34,25 +34,25 @@ fn has_fixed_attributes(m: &LinkMessage, v: &Vxlan) -> bool {
         _ => None,
     });
     let wanted = [
-        InfoVxlan::Id(v.vni),
-        InfoVxlan::Port(v.port),
-        local_attribute(v),
+        InfoVxlan::Id(vxlan.vni),
+        InfoVxlan::Port(vxlan.port),
+        local_attribute(vxlan),
         InfoVxlan::Learning(false),
     ];
     data.is_some_and(|data| wanted.iter().all(|w| data.contains(w)))
 }
 
-pub(super) fn mac_of(m: &LinkMessage) -> Option<Mac> {
-    m.attributes.iter().find_map(|a| match a {
+pub(super) fn mac_of(message: &LinkMessage) -> Option<Mac> {
+    message.attributes.iter().find_map(|a| match a {
         LinkAttribute::Address(bytes) => bytes.as_slice().try_into().ok().map(Mac),
         _ => None,
     })
 }
 
 /// Parses an entry of a neighbour table or forwarding database.
-fn entry(m: &NeighbourMessage) -> Option<(Mac, IpAddr)> {
+fn entry(message: &NeighbourMessage) -> Option<(Mac, IpAddr)> {
     let (mut mac, mut address) = (None, None);
-    for a in &m.attributes {
+    for a in &message.attributes {
         match a {
             NeighbourAttribute::LinkLayerAddress(bytes) => {
                 mac = bytes.as_slice().try_into().ok().map(Mac);
@@ -117,42 +117,42 @@ impl RtLinks {
 
 #[async_trait]
 impl Vxlans for RtLinks {
-    async fn ensure_vxlan(&self, v: &Vxlan) -> Result<(), LinkError> {
-        let mut found = self.message(&v.name).await?;
+    async fn ensure_vxlan(&self, vxlan: &Vxlan) -> Result<(), LinkError> {
+        let mut found = self.message(&vxlan.name).await?;
         if let Some(m) = &found {
             if !is_a(m, &InfoKind::Vxlan) {
-                return Err(LinkError::NotAVxlan(v.name.clone()));
+                return Err(LinkError::NotAVxlan(vxlan.name.clone()));
             }
-            if !has_fixed_attributes(m, v) {
-                self.remove_link(&v.name).await?;
+            if !has_fixed_attributes(m, vxlan) {
+                self.remove_link(&vxlan.name).await?;
                 found = None;
             }
         }
         let Some(m) = found else {
-            let new = LinkVxlan::new(&v.name, v.vni);
-            let new = match v.local {
+            let new = LinkVxlan::new(&vxlan.name, vxlan.vni);
+            let new = match vxlan.local {
                 IpAddr::V4(ip) => new.local(ip),
                 IpAddr::V6(ip) => new.local6(ip),
             };
             let new = new
-                .port(v.port)
+                .port(vxlan.port)
                 .learning(false)
                 // The inner packets have their own checksums. Over IPv6 the outer checksum is mandatory and stays enabled.
                 .udp_csum(false)
-                .address(v.mac.0.to_vec())
-                .mtu(v.mtu_bytes)
+                .address(vxlan.mac.0.to_vec())
+                .mtu(vxlan.mtu_bytes)
                 .up()
                 .build();
             let made = self.handle.link().add(new).execute().await;
-            return made.map_err(failed("create VXLAN link", &*v.name));
+            return made.map_err(failed("create VXLAN link", &*vxlan.name));
         };
-        if mac_of(&m) != Some(v.mac) || mtu_of(&m) != v.mtu_bytes {
+        if mac_of(&m) != Some(vxlan.mac) || mtu_of(&m) != vxlan.mtu_bytes {
             let change = LinkUnspec::new_with_index(m.header.index)
-                .address(v.mac.0.to_vec())
-                .mtu(v.mtu_bytes)
+                .address(vxlan.mac.0.to_vec())
+                .mtu(vxlan.mtu_bytes)
                 .build();
             let changed = self.handle.link().set(change).execute().await;
-            changed.map_err(failed("change VXLAN link", &*v.name))?;
+            changed.map_err(failed("change VXLAN link", &*vxlan.name))?;
         }
         self.set_up(&m).await
     }

@@ -76,9 +76,9 @@ impl FakeDriver {
     }
 
     fn record(&self, call: &str, claim: &v1::Claim) -> String {
-        let mut s = self.state.lock();
-        s.calls.push(format!("{call} {}", claim.name));
-        s.error.clone()
+        let mut state = self.state.lock();
+        state.calls.push(format!("{call} {}", claim.name));
+        state.error.clone()
     }
 }
 

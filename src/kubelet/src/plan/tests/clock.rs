@@ -4,25 +4,25 @@ use super::*;
 
 #[test]
 fn a_crashed_container_does_not_wait_for_a_clock_that_was_set_back() {
-    let mut c =
+    let mut case =
         Case::of(web())
             .sandbox("s", 0, true)
             .container("web", 0, ContainerState::Exited, 1);
-    c.observed().containers[0].finished_at = Some(at(3700));
+    case.observed().containers[0].finished_at = Some(at(3700));
     let backoff = CrashBackoff::next(None, at(3690), at(3690));
-    c.state.containers.insert("web".into(), crashed(backoff));
-    assert_eq!(c.commands(), [start_of("web", 1)]);
+    case.state.containers.insert("web".into(), crashed(backoff));
+    assert_eq!(case.commands(), [start_of("web", 1)]);
 }
 
 #[test]
 fn a_retry_does_not_wait_for_a_clock_that_was_set_back() {
-    let mut c = Case::of(web());
-    c.state.pod_failure = Some(OperationFailure {
+    let mut case = Case::of(web());
+    case.state.pod_failure = Some(OperationFailure {
         at: at(3700),
         retry_at: at(3701),
         count: 1,
     });
-    assert_eq!(c.commands(), []);
-    c.state.handle_clock_rollback(at(100));
-    assert_eq!(c.commands(), [Command::CreateSandbox { attempt: 0 }]);
+    assert_eq!(case.commands(), []);
+    case.state.handle_clock_rollback(at(100));
+    assert_eq!(case.commands(), [Command::CreateSandbox { attempt: 0 }]);
 }

@@ -13,130 +13,137 @@ use crate::testing::device_plugin::{FakePlugin, GPU};
 use crate::testing::kubelet::TestKubelet;
 use crate::testing::plugin::until;
 
-fn root_dir(k: &TestKubelet) -> PathBuf {
-    k.workers.0.config.root_dir.clone()
+fn root_dir(kubelet: &TestKubelet) -> PathBuf {
+    kubelet.workers.0.config.root_dir.clone()
 }
 
 fn gpus(count: u32) -> Value {
     json!({"resources": {"limits": {GPU: count}}, "args": ["$(GPUS)"]})
 }
 
-async fn wait_until_running(k: &TestKubelet, name: &str) {
-    k.wait(name, "ran", |s| s["phase"] == "Running").await;
+async fn wait_until_running(kubelet: &TestKubelet, name: &str) {
+    kubelet.wait(name, "ran", |s| s["phase"] == "Running").await;
 }
 
-async fn wait_for_health(k: &TestKubelet, health: &str) {
+async fn wait_for_health(kubelet: &TestKubelet, health: &str) {
     let want = json!([{"name": GPU, "resources": [{"resourceID": "d1", "health": health}]}]);
-    k.wait("p", health, |s| {
-        s["containerStatuses"][0]["allocatedResourcesStatus"] == want
-    })
-    .await;
+    kubelet
+        .wait("p", health, |s| {
+            s["containerStatuses"][0]["allocatedResourcesStatus"] == want
+        })
+        .await;
 }
 
 #[tokio::test]
 async fn a_container_gets_what_the_plugin_returns_and_shows_the_health_of_its_device() {
-    let k = TestKubelet::start();
-    let plugin = FakePlugin::start(&root_dir(&k), &[0, 0]).await;
-    k.put_pod("p", json!({}), &gpus(1));
-    wait_until_running(&k, "p").await;
+    let kubelet = TestKubelet::start();
+    let plugin = FakePlugin::start(&root_dir(&kubelet), &[0, 0]).await;
+    kubelet.put_pod("p", json!({}), &gpus(1));
+    wait_until_running(&kubelet, "p").await;
     let calls = ["Prefer d0,d1", "Allocate d1", "PreStart d1"];
     assert_eq!(plugin.calls(), calls);
-    let config = &k.runtime.configs()[0];
+    let config = &kubelet.runtime.configs()[0];
     assert_eq!(config.args, ["d1"]);
     let mut envs = config.envs.iter();
     assert!(envs.any(|e| e.key == "GPUS" && e.value == "d1"));
     let mount = config.mounts.iter().find(|m| m.container_path == "/driver");
     let mount = mount.map(|m| (PathBuf::from(&m.host_path), m.readonly));
-    assert_eq!(mount, Some((root_dir(&k).join("driver"), true)));
+    assert_eq!(mount, Some((root_dir(&kubelet).join("driver"), true)));
     assert_eq!(config.devices[0].host_path, "/dev/host/d1");
     assert_eq!(config.annotations[GPU], "d1");
     assert_eq!(config.cdi_devices[0].name, "example.com/gpu=d1");
-    wait_for_health(&k, "Healthy").await;
+    wait_for_health(&kubelet, "Healthy").await;
     plugin.set_unhealthy("d1");
-    wait_for_health(&k, "Unhealthy").await;
+    wait_for_health(&kubelet, "Unhealthy").await;
     plugin.stop();
-    wait_for_health(&k, "Unknown").await;
+    wait_for_health(&kubelet, "Unknown").await;
 }
 
 #[tokio::test]
 async fn a_device_is_refused_until_its_pod_is_deleted() {
-    let k = TestKubelet::start();
-    FakePlugin::start(&root_dir(&k), &[0]).await;
-    k.put_pod("first", json!({}), &gpus(1));
-    wait_until_running(&k, "first").await;
-    k.put_pod("second", json!({}), &gpus(1));
+    let kubelet = TestKubelet::start();
+    FakePlugin::start(&root_dir(&kubelet), &[0]).await;
+    kubelet.put_pod("first", json!({}), &gpus(1));
+    wait_until_running(&kubelet, "first").await;
+    kubelet.put_pod("second", json!({}), &gpus(1));
     let message = "Pod was rejected: Allocate failed due to requested number of devices unavailable for example.com/gpu. \
                    Requested: 1, Available: 0, which is unexpected";
-    k.wait("second", "was rejected", |s| {
-        s["reason"] == "UnexpectedAdmissionError"
-            && s["message"] == message
-            && s["containerStatuses"].is_null()
-    })
-    .await;
-    k.api.remove(known::pods(), "default", "first");
-    k.put_pod("third", json!({}), &gpus(1));
-    wait_until_running(&k, "third").await;
+    kubelet
+        .wait("second", "was rejected", |s| {
+            s["reason"] == "UnexpectedAdmissionError"
+                && s["message"] == message
+                && s["containerStatuses"].is_null()
+        })
+        .await;
+    kubelet.api.remove(known::pods(), "default", "first");
+    kubelet.put_pod("third", json!({}), &gpus(1));
+    wait_until_running(&kubelet, "third").await;
 }
 
 #[tokio::test]
 async fn a_pod_waits_for_a_plugin_that_restarts() {
-    let k = TestKubelet::start();
-    let plugin = FakePlugin::start(&root_dir(&k), &[0, 0]).await;
-    k.put_pod("p", json!({}), &gpus(1));
-    wait_for_health(&k, "Healthy").await;
+    let kubelet = TestKubelet::start();
+    let plugin = FakePlugin::start(&root_dir(&kubelet), &[0, 0]).await;
+    kubelet.put_pod("p", json!({}), &gpus(1));
+    wait_for_health(&kubelet, "Healthy").await;
     plugin.stop();
-    wait_for_health(&k, "Unknown").await;
-    k.put_pod("waiting", json!({}), &gpus(1));
+    wait_for_health(&kubelet, "Unknown").await;
+    kubelet.put_pod("waiting", json!({}), &gpus(1));
     let is_recorded = |all: &[Value]| all.iter().any(|e| e["reason"] == "WaitingForDevicePlugin");
-    k.api.wait_for(known::events(), "waited", is_recorded).await;
-    let restarted = FakePlugin::start(&root_dir(&k), &[0, 0]).await;
-    wait_until_running(&k, "waiting").await;
+    kubelet
+        .api
+        .wait_for(known::events(), "waited", is_recorded)
+        .await;
+    let restarted = FakePlugin::start(&root_dir(&kubelet), &[0, 0]).await;
+    wait_until_running(&kubelet, "waiting").await;
     assert!(restarted.calls().contains(&"Allocate d0".to_owned()));
 }
 
 #[tokio::test]
 async fn a_plugin_that_hangs_or_fails_affects_only_its_pod() {
-    let k = TestKubelet::start();
-    let plugin = FakePlugin::start(&root_dir(&k), &[0, 0]).await;
+    let kubelet = TestKubelet::start();
+    let plugin = FakePlugin::start(&root_dir(&kubelet), &[0, 0]).await;
     plugin.set_fault("Allocate", None);
-    k.put_pod("hangs", json!({}), &gpus(1));
+    kubelet.put_pod("hangs", json!({}), &gpus(1));
     until("Allocate is called", || plugin.calls().len() == 2).await;
-    k.put_pod("plain", json!({}), &json!({}));
-    wait_until_running(&k, "plain").await;
+    kubelet.put_pod("plain", json!({}), &json!({}));
+    wait_until_running(&kubelet, "plain").await;
     plugin.set_fault("Allocate", Some(Status::internal("broken")));
     // The second pod also gets the device of the first pod, whose call to the plugin is abandoned.
-    k.api.remove(known::pods(), "default", "hangs");
-    k.put_pod("fails", json!({}), &gpus(2));
+    kubelet.api.remove(known::pods(), "default", "hangs");
+    kubelet.put_pod("fails", json!({}), &gpus(2));
     let cause = "due to rpc error: code = Internal desc = broken,";
-    k.wait("fails", "was rejected", |s| {
-        s["message"].as_str().is_some_and(|m| m.contains(cause))
-    })
-    .await;
+    kubelet
+        .wait("fails", "was rejected", |s| {
+            s["message"].as_str().is_some_and(|m| m.contains(cause))
+        })
+        .await;
 }
 
 #[tokio::test]
 async fn a_container_does_not_start_before_its_devices_are_reset() {
-    let k = TestKubelet::start();
-    let plugin = FakePlugin::start(&root_dir(&k), &[0]).await;
+    let kubelet = TestKubelet::start();
+    let plugin = FakePlugin::start(&root_dir(&kubelet), &[0]).await;
     plugin.set_fault("PreStart", Some(Status::internal("busy")));
-    k.put_pod("p", json!({}), &gpus(1));
-    k.wait("p", "waited", |s| {
-        let waiting = &s["containerStatuses"][0]["state"]["waiting"];
-        waiting["reason"] == "CreateContainerConfigError"
-    })
-    .await;
-    assert!(k.runtime.configs().is_empty());
-    FakePlugin::start(&root_dir(&k), &[0]).await;
-    wait_until_running(&k, "p").await;
+    kubelet.put_pod("p", json!({}), &gpus(1));
+    kubelet
+        .wait("p", "waited", |s| {
+            let waiting = &s["containerStatuses"][0]["state"]["waiting"];
+            waiting["reason"] == "CreateContainerConfigError"
+        })
+        .await;
+    assert!(kubelet.runtime.configs().is_empty());
+    FakePlugin::start(&root_dir(&kubelet), &[0]).await;
+    wait_until_running(&kubelet, "p").await;
 }
 
 #[tokio::test]
 async fn monitoring_agents_read_the_devices_of_containers() {
-    let k = TestKubelet::start();
-    FakePlugin::start(&root_dir(&k), &[0, 1]).await;
-    k.put_pod("p", json!({}), &gpus(1));
-    wait_until_running(&k, "p").await;
-    let socket = root_dir(&k).join(pod_resources::DIR).join(SOCKET);
+    let kubelet = TestKubelet::start();
+    FakePlugin::start(&root_dir(&kubelet), &[0, 1]).await;
+    kubelet.put_pod("p", json!({}), &gpus(1));
+    wait_until_running(&kubelet, "p").await;
+    let socket = root_dir(&kubelet).join(pod_resources::DIR).join(SOCKET);
     let connected = PodResourcesListerClient::connect(format!("unix:{}", socket.display())).await;
     let mut client = connected.expect("served");
     let list = client.list(v1::Empty {}).await.expect("listed");

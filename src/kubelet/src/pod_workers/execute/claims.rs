@@ -23,9 +23,9 @@ const CONTAINERD_WITH_CDI: [u64; 3] = [1, 7, 2];
 impl PodWorkers {
     /// Starts to watch the DRA drivers, and requeues the pods with claims when the health of a device changes.
     pub(crate) fn run_dra(&self) {
-        let i = &self.0;
-        i.dra.drivers.start(&i.tasks);
-        let (workers, mut changes) = (self.clone(), i.dra.drivers.health.subscribe());
+        let inner = &self.0;
+        inner.dra.drivers.start(&inner.tasks);
+        let (workers, mut changes) = (self.clone(), inner.dra.drivers.health.subscribe());
         let follow = async move {
             while changes.changed().await.is_ok() {
                 for uid in workers.0.dra.pod_uids() {
@@ -34,8 +34,8 @@ impl PodWorkers {
                 tokio::time::sleep(HEALTH_INTERVAL_MIN).await;
             }
         };
-        let token = i.tasks.token().clone();
-        i.tasks.spawn("dra-health-changes", async move {
+        let token = inner.tasks.token().clone();
+        inner.tasks.spawn("dra-health-changes", async move {
             token.run_until_cancelled(follow).await;
         });
     }
@@ -79,9 +79,9 @@ impl PodWorkers {
     pub(super) async fn claimed_devices(
         &self,
         pod: &Pod,
-        c: &Container,
+        container: &Container,
     ) -> Result<Vec<cri::CdiDevice>, String> {
-        let names = self.0.dra.cdi_devices(pod, c)?;
+        let names = self.0.dra.cdi_devices(pod, container)?;
         if !names.is_empty() {
             let request = cri::VersionRequest {
                 version: "v1".into(),

@@ -13,13 +13,13 @@ use crate::pod_workers::PodWorkers;
 
 impl PodWorkers {
     pub(super) async fn clean_up(&self, state: &Mutex<PodState>, pod: &Pod) {
-        let m = &pod.metadata;
-        let is_deleted = state.lock().is_deleted || m.is_deleting();
+        let metadata = &pod.metadata;
+        let is_deleted = state.lock().is_deleted || metadata.is_deleting();
         let result = self.try_clean_up(pod, is_deleted).await;
         self.finish_pod_step(state, &result, TERMINATION_RETRY);
         match result {
             Ok(()) => {
-                self.0.assignments.release(&m.uid);
+                self.0.assignments.release(&metadata.uid);
                 state.lock().resources = if is_deleted {
                     NodeResources::Removed
                 } else {
@@ -27,7 +27,11 @@ impl PodWorkers {
                 };
             }
             Err(error) => {
-                tracing::debug!(uid = m.uid, error, "cannot clean up a pod, it is retried");
+                tracing::debug!(
+                    uid = metadata.uid,
+                    error,
+                    "cannot clean up a pod, it is retried"
+                );
             }
         }
     }
@@ -57,18 +61,18 @@ impl PodWorkers {
     }
 
     pub(super) async fn delete_pod(&self, state: &Mutex<PodState>, pod: &Pod) {
-        let m = &pod.metadata;
+        let metadata = &pod.metadata;
         let options = DeleteOptions {
             grace_period_seconds: Some(0),
             preconditions: Some(Preconditions {
-                uid: Some(m.uid.clone()),
+                uid: Some(metadata.uid.clone()),
                 resource_version: None,
             }),
             propagation_policy: None,
         };
         let client = &self.0.client;
         let result = client
-            .delete(known::pods(), &m.namespace, &m.name, &options)
+            .delete(known::pods(), &metadata.namespace, &metadata.name, &options)
             .await;
         let retry = match &result {
             Err(e) if !e.is_not_found() && !e.is_conflict() => {

@@ -8,10 +8,15 @@ use crate::probe::{ProbeAction, ProbeTarget, run_action};
 /// Runs a hook. The error is the message of its event.
 pub(super) async fn run_hook(
     target: &ProbeTarget<'_>,
-    h: &LifecycleHandler,
+    handler: &LifecycleHandler,
     timeout: Duration,
 ) -> Result<(), String> {
-    let action = match (&h.exec, &h.http_get, &h.tcp_socket, &h.sleep) {
+    let action = match (
+        &handler.exec,
+        &handler.http_get,
+        &handler.tcp_socket,
+        &handler.sleep,
+    ) {
         (Some(e), ..) => ProbeAction::Exec(e),
         (_, Some(g), ..) => ProbeAction::HttpGet(g),
         (_, _, Some(s), _) => ProbeAction::TcpSocket(s),

@@ -31,17 +31,19 @@ impl PodWorkers {
     pub(super) async fn pull_images(
         &self,
         pod: &Pod,
-        c: &Container,
+        container: &Container,
     ) -> Result<ContainerImages, StartError> {
-        let about = events::container(pod, &c.name);
-        let policy = PullPolicy::of(c.image_pull_policy.as_deref(), &c.image);
-        let own = self.ensure_image(pod, &about, &c.image, policy).await?;
+        let about = events::container(pod, &container.name);
+        let policy = PullPolicy::of(container.image_pull_policy.as_deref(), &container.image);
+        let own = self
+            .ensure_image(pod, &about, &container.image, policy)
+            .await?;
         let mut volume_images = Vec::new();
         for v in &pod.spec.volumes {
             let VolumeSource::Image(source) = &v.source else {
                 continue;
             };
-            if !c.volume_mounts.iter().any(|m| m.name == v.name) {
+            if !container.volume_mounts.iter().any(|m| m.name == v.name) {
                 continue;
             }
             let policy = PullPolicy::of(source.pull_policy.as_deref(), &source.reference);
@@ -78,9 +80,11 @@ impl PodWorkers {
         image: &str,
         policy: PullPolicy,
     ) -> Result<cri::Image, StartError> {
-        let i = &self.0;
+        let inner = &self.0;
         let failed = |event, reason, message: String| {
-            i.recorder.warning(about.clone(), event, message.clone());
+            inner
+                .recorder
+                .warning(about.clone(), event, message.clone());
             StartError::new(reason, message).for_image(image)
         };
         let parsed = ImageReference::parse(image).map_err(|e| {
@@ -96,17 +100,17 @@ impl PodWorkers {
         };
         let mut found = None;
         if policy != PullPolicy::Always {
-            found = i.runtime.image(image).await.map_err(|e| {
+            found = inner.runtime.image(image).await.map_err(|e| {
                 let message = format!("Failed to inspect image \"\": {}", e.go_text());
                 failed("InspectFailed", "ImageInspectError", message)
             })?;
         }
         if found.is_none() && policy != PullPolicy::Always {
-            i.pulled_images.clear_interrupted_pull(named);
+            inner.pulled_images.clear_interrupted_pull(named);
         }
         let is_allowed = |credentials: &[PullCredentials]| {
             let id = found.as_ref().map(|f| &f.id);
-            id.is_some_and(|id| i.pulled_images.allows(id, named, credentials))
+            id.is_some_and(|id| inner.pulled_images.allows(id, named, credentials))
         };
         // Most images are available to all pods, in which case no Secret has to be read.
         let needs_credentials = match &found {
@@ -124,7 +128,7 @@ impl PodWorkers {
             let message = format!(
                 "Container image \"{image}\" already present on machine and can be accessed by the pod"
             );
-            i.recorder.normal(about.clone(), "Pulled", message);
+            inner.recorder.normal(about.clone(), "Pulled", message);
             return Ok(found);
         }
         if policy == PullPolicy::Never {
@@ -135,10 +139,10 @@ impl PodWorkers {
             return Err(failed(reason, reason, message));
         }
         let message = format!("Pulling image \"{image}\"");
-        i.recorder.normal(about.clone(), "Pulling", message);
+        inner.recorder.normal(about.clone(), "Pulling", message);
         self.pull(about, named, credentials).await.map_err(|e| {
             let message = format!("Failed to pull image \"{image}\": {}", e.text);
-            i.recorder.warning(about.clone(), "Failed", message);
+            inner.recorder.warning(about.clone(), "Failed", message);
             let (reason, message) = pull_failure(image, &e.message, &e.text);
             StartError::new(reason, message).for_image(image)
         })
@@ -151,25 +155,25 @@ impl PodWorkers {
         image: NamedImage<'_>,
         mut credentials: Vec<PullCredentials>,
     ) -> Result<cri::Image, PullError> {
-        let i = &self.0;
+        let inner = &self.0;
         if credentials.is_empty() {
             credentials.push(PullCredentials::None);
         }
         let waiting_since = Instant::now();
-        let _permit = i.image_pulls.acquire().await;
+        let _permit = inner.image_pulls.acquire().await;
         let since = Instant::now();
-        let pull = i.pulled_images.begin_pull(image);
+        let pull = inner.pulled_images.begin_pull(image);
         let mut errors: Vec<RuntimeError> = Vec::new();
         for used in credentials {
             let auth = match &used {
                 PullCredentials::None => None,
                 PullCredentials::Node(auth) | PullCredentials::Pod(auth) => Some(auth.clone()),
             };
-            if let Err(e) = i.runtime.pull_image(image.reference, auth).await {
+            if let Err(e) = inner.runtime.pull_image(image.reference, auth).await {
                 errors.push(e);
                 continue;
             }
-            let found = i.runtime.image(image.reference).await;
+            let found = inner.runtime.image(image.reference).await;
             let found = found.map_err(|e| PullError::new(&[e]))?;
             let found = found.ok_or_else(|| PullError::of("the pulled image cannot be found"))?;
             self.record_pull(pull, &found, &used).await;
@@ -180,11 +184,11 @@ impl PodWorkers {
                 go_duration(waiting_since.elapsed()),
                 found.size
             );
-            i.recorder.normal(about.clone(), "Pulled", message);
+            inner.recorder.normal(about.clone(), "Pulled", message);
             return Ok(found);
         }
-        if matches!(i.runtime.image(image.reference).await, Ok(None)) {
-            i.pulled_images.clear_interrupted_pull(image);
+        if matches!(inner.runtime.image(image.reference).await, Ok(None)) {
+            inner.pulled_images.clear_interrupted_pull(image);
         }
         Err(PullError::new(&errors))
     }
@@ -195,8 +199,8 @@ impl PodWorkers {
         found: &cri::Image,
         used: &PullCredentials,
     ) {
-        let i = &self.0;
-        let listed = i.runtime.list_images(cri::ListImagesRequest::default());
+        let inner = &self.0;
+        let listed = inner.runtime.list_images(cri::ListImagesRequest::default());
         match listed.await {
             Ok(listed) => {
                 let ids = listed.images.into_iter().map(|i| i.id);
@@ -216,13 +220,13 @@ impl PodWorkers {
         pod: &Pod,
         image: &ImageReference<'_>,
     ) -> Vec<PullCredentials> {
-        let i = &self.0;
+        let inner = &self.0;
         let secrets = pod.spec.image_pull_secrets.iter().map(|s| &s.name);
         let references = ConfigReferences {
             secrets: secrets.filter(|n| !n.is_empty()).cloned().collect(),
             ..ConfigReferences::default()
         };
-        let objects = i
+        let objects = inner
             .config_cache
             .get(&pod.metadata.namespace, &references, CONFIG_AGE_MAX)
             .await
@@ -242,12 +246,12 @@ impl PodWorkers {
                 missing.join(", ")
             );
             let reason = "FailedToRetrieveImagePullSecret";
-            i.recorder.warning(events::pod(pod), reason, message);
+            inner.recorder.warning(events::pod(pod), reason, message);
         }
         let pod_credentials = references.secrets.iter().filter_map(|s| objects.secret(s));
         let pod_credentials = registry_credentials::for_image(image, pod_credentials);
         let node_credentials =
-            registry_credentials::node_credentials(i.config.registry_credentials.as_deref());
+            registry_credentials::node_credentials(inner.config.registry_credentials.as_deref());
         let node_credentials = registry_credentials::for_image(image, node_credentials.iter());
         let pod_credentials = pod_credentials.into_iter().map(PullCredentials::Pod);
         let node_credentials = node_credentials.into_iter().map(PullCredentials::Node);

@@ -33,23 +33,26 @@ impl PodWorkers {
         // The allocation is saved even after a failure, because some containers may have been resized.
         self.0.allocations.save(uid, &self.0.volumes.pod_dir(uid));
         let now = self.0.clock.now();
-        let mut s = state.lock();
-        let resize = &mut s.resize;
+        let mut locked_state = state.lock();
+        let resize = &mut locked_state.resize;
         let next = |_: &String| OperationFailure::next(resize.failure.as_ref(), now, RESIZE_RETRY);
         resize.failure = result.as_ref().err().map(next);
         resize.error = result.err();
     }
 
     async fn try_resize(&self, state: &Mutex<PodState>, pod: &Arc<Pod>) -> Result<(), String> {
-        let i = &self.0;
+        let inner = &self.0;
         let uid = &pod.metadata.uid;
         let new = pod_limits(pod);
         let (observed, current) = {
-            let s = state.lock();
-            (s.runtime.observed.clone(), s.cgroup_limits.clone())
+            let locked_state = state.lock();
+            (
+                locked_state.runtime.observed.clone(),
+                locked_state.cgroup_limits.clone(),
+            )
         };
         let current = current.unwrap_or_else(|| new.clone());
-        let applied = i.allocations.applied(uid);
+        let applied = inner.allocations.applied(uid);
         let running: Vec<(&Container, &ContainerStatus)> = pod
             .all_containers()
             .filter_map(|c| Some((c, observed.latest(&c.name)?)))
@@ -62,21 +65,21 @@ impl PodWorkers {
             if container_resize(pod, c, &applied) != ContainerResize::InPlace {
                 continue;
             }
-            let mut resources = container_resources(pod, c, i.machine.memory_bytes);
+            let mut resources = container_resources(pod, c, inner.machine.memory_bytes);
             self.swap_policy().apply(pod, c, &mut resources);
             let request = cri::UpdateContainerResourcesRequest {
                 container_id: status.id.clone(),
                 linux: Some(resources),
             };
-            let updated = i.runtime.update_container_resources(request).await;
+            let updated = inner.runtime.update_container_resources(request).await;
             updated.map_err(|e| chain(&e))?;
-            i.allocations.set_applied(uid, c);
+            inner.allocations.set_applied(uid, c);
         }
         // Containers that have to be restarted still have their old resources.
-        let applied = i.allocations.applied(uid);
+        let applied = inner.allocations.applied(uid);
         if !ResizeDiff::new(pod, &observed, &applied, None).restart {
             self.set_cgroup_limits(state, pod, new)?;
-            i.allocations.set_pod_applied(pod);
+            inner.allocations.set_pod_applied(pod);
         }
         Ok(())
     }
@@ -87,12 +90,15 @@ impl PodWorkers {
         pod: &Pod,
         limits: CgroupLimits,
     ) -> Result<(), String> {
-        let i = &self.0;
+        let inner = &self.0;
         if state.lock().cgroup_limits.as_ref() == Some(&limits) {
             return Ok(());
         }
-        let group = pod_cgroup(&i.config.cgroup_root, pod);
-        i.cgroups.apply(&group, &limits).map_err(|e| chain(&e))?;
+        let group = pod_cgroup(&inner.config.cgroup_root, pod);
+        inner
+            .cgroups
+            .apply(&group, &limits)
+            .map_err(|e| chain(&e))?;
         state.lock().cgroup_limits = Some(limits);
         Ok(())
     }

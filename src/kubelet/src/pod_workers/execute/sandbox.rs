@@ -22,7 +22,7 @@ const HOSTNAME_BYTES_MAX: usize = 64;
 
 impl PodWorkers {
     pub(super) async fn create_sandbox(&self, state: &Mutex<PodState>, pod: &Pod, attempt: u32) {
-        let i = &self.0;
+        let inner = &self.0;
         if !self.prepare_claims(state, pod).await {
             return;
         }
@@ -31,20 +31,21 @@ impl PodWorkers {
         self.finish_pod_step(state, &result, SANDBOX_RETRY);
         match result {
             Ok(()) => {
-                i.metrics.started_pods.inc();
+                inner.metrics.started_pods.inc();
                 if pod.has_user_namespace() {
-                    i.metrics.started_user_namespaced_pods.inc();
+                    inner.metrics.started_user_namespaced_pods.inc();
                 }
                 let elapsed = started.elapsed().as_secs_f64();
-                i.metrics.sandbox_seconds.observe(elapsed);
+                inner.metrics.sandbox_seconds.observe(elapsed);
             }
             Err(error) => {
-                i.metrics.started_pods_errors.inc();
+                inner.metrics.started_pods_errors.inc();
                 if pod.has_user_namespace() {
-                    i.metrics.started_user_namespaced_pods_errors.inc();
+                    inner.metrics.started_user_namespaced_pods_errors.inc();
                 }
                 let message = format!("Failed to create pod sandbox: {error}");
-                i.recorder
+                inner
+                    .recorder
                     .warning(events::pod(pod), "FailedCreatePodSandBox", message);
             }
         }
@@ -56,14 +57,15 @@ impl PodWorkers {
         pod: &Pod,
         attempt: u32,
     ) -> Result<(), String> {
-        let i = &self.0;
-        let resolv_conf = fs::read_to_string(&i.config.resolv_conf).unwrap_or_default();
-        let resolver = sandbox_config::node_dns(&i.config, &resolv_conf);
+        let inner = &self.0;
+        let resolv_conf = fs::read_to_string(&inner.config.resolv_conf).unwrap_or_default();
+        let resolver = sandbox_config::node_dns(&inner.config, &resolv_conf);
         for message in dns::omissions(pod, &resolver) {
-            i.recorder
+            inner
+                .recorder
                 .warning(events::pod(pod), "DNSConfigForming", message);
         }
-        let mut config = sandbox_config::config(pod, attempt, &i.config, &resolv_conf);
+        let mut config = sandbox_config::config(pod, attempt, &inner.config, &resolv_conf);
         let (name, length) = (&config.hostname, config.hostname.len());
         if length > HOSTNAME_BYTES_MAX {
             return Err(format!(
@@ -76,9 +78,9 @@ impl PodWorkers {
         }
         let request = cri::RunPodSandboxRequest {
             config: Some(config),
-            runtime_handler: runtime_class::handler(&i.runtime_classes, pod)?,
+            runtime_handler: runtime_class::handler(&inner.runtime_classes, pod)?,
         };
-        let created = i.runtime.run_pod_sandbox(request).await;
+        let created = inner.runtime.run_pod_sandbox(request).await;
         created.map(drop).map_err(|e| e.go_text())
     }
 

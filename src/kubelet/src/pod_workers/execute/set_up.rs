@@ -50,42 +50,47 @@ impl PodWorkers {
         state: &Mutex<PodState>,
         pod: &Arc<Pod>,
     ) -> Result<VolumePaths, String> {
-        let i = &self.0;
-        let m = &pod.metadata;
+        let inner = &self.0;
+        let metadata = &pod.metadata;
         // The directory comes first: a restarted kubelet finds by it what is left of a deleted pod.
-        let pod_dir = i.volumes.pod_dir(&m.uid);
-        let log_dir = logs::pod_log_dir(&i.config.pod_logs_dir, &m.namespace, &m.name, &m.uid);
+        let pod_dir = inner.volumes.pod_dir(&metadata.uid);
+        let log_dir = logs::pod_log_dir(
+            &inner.config.pod_logs_dir,
+            &metadata.namespace,
+            &metadata.name,
+            &metadata.uid,
+        );
         for dir in [&pod_dir, &log_dir] {
             fs::create_dir_all(dir).map_err(|e| format!("cannot create {}: {e}", dir.display()))?;
         }
         self.create_cgroup(state, pod)?;
-        i.allocations.save(&m.uid, &pod_dir);
+        inner.allocations.save(&metadata.uid, &pod_dir);
         let references = ConfigReferences::from_volumes(pod);
-        let objects = i
+        let objects = inner
             .config_cache
-            .get(&m.namespace, &references, CONFIG_AGE_MAX)
+            .get(&metadata.namespace, &references, CONFIG_AGE_MAX)
             .await
             .map_err(|e| chain(&e))?;
         let (downward, terminating) = {
-            let s = state.lock();
-            let downward = self.downward_context(s.runtime.observed.ips());
-            (downward, s.terminating.clone())
+            let locked_state = state.lock();
+            let downward = self.downward_context(locked_state.runtime.observed.ips());
+            (downward, locked_state.terminating.clone())
         };
         let inputs = VolumeInputs {
             objects: &objects,
             downward: &downward,
             terminating: &terminating,
         };
-        let set_up = i.volumes.set_up(pod, inputs).await;
+        let set_up = inner.volumes.set_up(pod, inputs).await;
         set_up.map_err(|e| chain(&e))
     }
 
     fn create_cgroup(&self, state: &Mutex<PodState>, pod: &Arc<Pod>) -> Result<(), String> {
-        let i = &self.0;
+        let inner = &self.0;
         let apply = |path: &str, limits: &CgroupLimits| {
-            i.cgroups.apply(path, limits).map_err(|e| chain(&e))
+            inner.cgroups.apply(path, limits).map_err(|e| chain(&e))
         };
-        let group = resources::pod_cgroup(&i.config.cgroup_root, pod);
+        let group = resources::pod_cgroup(&inner.config.cgroup_root, pod);
         if Qos::of(pod) == Qos::BestEffort {
             let qos_group = group.rsplit_once('/').map_or("", |(parent, _)| parent);
             let limits = CgroupLimits {
@@ -98,12 +103,12 @@ impl PodWorkers {
         let is_running = state.lock().runtime.observed.running().next().is_some();
         if is_running {
             // Running containers can still have other resources, until they are resized.
-            let applied = i.allocations.applied(&pod.metadata.uid).applied_to(pod);
+            let applied = inner.allocations.applied(&pod.metadata.uid).applied_to(pod);
             limits = resources::max_limits(&limits, &resources::pod_limits(&applied));
         }
         let all = CgroupLimits {
-            huge_pages_max_bytes: i.machine.huge_pages.pod_limits(pod),
-            pids_max: i.machine.pod_pids_max(&i.config),
+            huge_pages_max_bytes: inner.machine.huge_pages.pod_limits(pod),
+            pids_max: inner.machine.pod_pids_max(&inner.config),
             ..limits.clone()
         };
         apply(&group, &all)?;
@@ -114,11 +119,11 @@ impl PodWorkers {
     /// Updates the volumes that project API objects. The update is cancelled if the pod terminates.
     pub(super) async fn refresh_volumes(&self, state: &Mutex<PodState>, pod: &Pod) {
         let terminating = {
-            let mut s = state.lock();
-            if let NodeResources::Ready { refreshed_at, .. } = &mut s.resources {
+            let mut locked_state = state.lock();
+            if let NodeResources::Ready { refreshed_at, .. } = &mut locked_state.resources {
                 *refreshed_at = self.0.clock.now();
             }
-            s.terminating.clone()
+            locked_state.terminating.clone()
         };
         let result = tokio::select! {
             () = terminating.cancelled() => return,
@@ -135,9 +140,9 @@ impl PodWorkers {
         pod: &Pod,
         terminating: &CancellationToken,
     ) -> Result<(), String> {
-        let i = &self.0;
+        let inner = &self.0;
         let references = ConfigReferences::from_volumes(pod);
-        let objects = i
+        let objects = inner
             .config_cache
             .get(&pod.metadata.namespace, &references, config_cache::AGE_MAX)
             .await
@@ -148,7 +153,7 @@ impl PodWorkers {
             downward: &downward,
             terminating,
         };
-        let refreshed = i.volumes.refresh(pod, inputs).await;
+        let refreshed = inner.volumes.refresh(pod, inputs).await;
         refreshed.map_err(|e| chain(&e))
     }
 }

@@ -90,7 +90,7 @@ impl PodWorkers {
         name: &str,
         planned: PlannedStart,
     ) {
-        let i = &self.0;
+        let inner = &self.0;
         let Some(c) = pod.container(name) else {
             return;
         };
@@ -108,14 +108,18 @@ impl PodWorkers {
         };
         match result {
             Ok(()) => {
-                i.metrics.started_containers.inc();
-                let mut s = state.lock();
-                s.containers.entry(name.to_owned()).or_default().start = None;
+                inner.metrics.started_containers.inc();
+                let mut locked_state = state.lock();
+                locked_state
+                    .containers
+                    .entry(name.to_owned())
+                    .or_default()
+                    .start = None;
             }
             Err(e) => {
-                i.metrics.started_containers_errors.inc();
+                inner.metrics.started_containers_errors.inc();
                 if pod.has_user_namespace() {
-                    i.metrics.started_user_namespaced_pods_errors.inc();
+                    inner.metrics.started_user_namespaced_pods_errors.inc();
                 }
                 self.record_start_failure(state, pod, name, e);
             }
@@ -123,20 +127,21 @@ impl PodWorkers {
     }
 
     fn record_start_failure(&self, state: &Mutex<PodState>, pod: &Pod, name: &str, e: StartError) {
-        let i = &self.0;
+        let inner = &self.0;
         let (retry, details) = match e.image {
             Some(_) if is_pull_failure(e.reason) => (PULL_RETRY, e.reason),
             Some(_) => (IMAGE_RETRY, e.reason),
             None => (START_RETRY, e.message.as_str()),
         };
         let message = format!("Error: {details}");
-        i.recorder
+        inner
+            .recorder
             .warning(events::container(pod, name), "Failed", message);
-        let mut s = state.lock();
-        let failures = s.containers.entry(name.to_owned()).or_default();
+        let mut locked_state = state.lock();
+        let failures = locked_state.containers.entry(name.to_owned()).or_default();
         let previous = failures.start.as_ref().map(|f| &f.failure);
         failures.start = Some(StartFailure {
-            failure: OperationFailure::next(previous, i.clock.now(), retry),
+            failure: OperationFailure::next(previous, inner.clock.now(), retry),
             reason: StatusReason {
                 reason: e.reason.into(),
                 message: e.message,
@@ -149,17 +154,17 @@ impl PodWorkers {
         &self,
         state: &Mutex<PodState>,
         pod: &Pod,
-        c: &Container,
+        container: &Container,
         planned: PlannedStart,
         images: ContainerImages,
     ) -> Result<(), StartError> {
         let (i, attempt) = (&self.0, planned.attempt);
         // Read before the new container exists: its predecessor decides whether this start counts as a restart after a crash.
         let (sandbox_attempt, ip, crashed_at) = {
-            let s = state.lock();
-            let observed = &s.runtime.observed;
+            let locked_state = state.lock();
+            let observed = &locked_state.runtime.observed;
             let predecessor = observed
-                .latest(&c.name)
+                .latest(&container.name)
                 .filter(|p| p.state == ContainerState::Exited && p.has_crashed());
             (
                 observed.sandboxes.first().map_or(0, |s| s.attempt),
@@ -169,15 +174,17 @@ impl PodWorkers {
         };
         self.admit_to_network(state, pod).await?;
         self.mount_images(pod, &images.volume_images).await?;
-        let mut inputs = self.inputs(state, pod, c, attempt, images.own).await?;
+        let mut inputs = self
+            .inputs(state, pod, container, attempt, images.own)
+            .await?;
         let assigned = self
-            .start_options(state, pod, c)
+            .start_options(state, pod, container)
             .await
             .map_err(config_error)?;
         assigned.add_to_inputs(&mut inputs, &i.config.root_dir);
-        let mut config = container_config::config(pod, c, attempt, inputs, &i.config)
+        let mut config = container_config::config(pod, container, attempt, inputs, &i.config)
             .map_err(|e| config_error(e.to_string()))?;
-        let claimed = self.claimed_devices(pod, c).await;
+        let claimed = self.claimed_devices(pod, container).await;
         config.cdi_devices.extend(claimed.map_err(config_error)?);
         assigned.add_to_config(&mut config);
         if planned.round > 0 {
@@ -187,7 +194,7 @@ impl PodWorkers {
         }
         let resolv_conf = fs::read_to_string(&i.config.resolv_conf).unwrap_or_default();
         let mut sandbox = sandbox_config::config(pod, sandbox_attempt, &i.config, &resolv_conf);
-        let completed = self.apply_features(state, pod, c, &mut config, &mut sandbox);
+        let completed = self.apply_features(state, pod, container, &mut config, &mut sandbox);
         completed.await.map_err(config_error)?;
         let request = cri::CreateContainerRequest {
             pod_sandbox_id: planned.sandbox_id,
@@ -195,18 +202,21 @@ impl PodWorkers {
             sandbox_config: Some(sandbox),
         };
         let uid = &pod.metadata.uid;
-        i.allocations.set_applied(uid, c);
+        i.allocations.set_applied(uid, container);
         i.allocations.save(uid, &i.volumes.pod_dir(uid));
         let created = i.runtime.create_container(request).await;
         let created = created.map_err(|e| StartError::new("CreateContainerError", e.cause()))?;
         let id = created.container_id;
-        let about = || events::container(pod, &c.name);
-        let message = format!("Created container: {}", c.name);
+        let about = || events::container(pod, &container.name);
+        let message = format!("Created container: {}", container.name);
         i.recorder.normal(about(), "Created", message);
         // The crash is recorded before the start and the postStart hook, because a failure in either counts as a crash too.
         if let Some(finished_at) = crashed_at {
-            let mut s = state.lock();
-            let failures = s.containers.entry(c.name.clone()).or_default();
+            let mut locked_state = state.lock();
+            let failures = locked_state
+                .containers
+                .entry(container.name.clone())
+                .or_default();
             let next = CrashBackoff::next(failures.crashes.as_ref(), finished_at, i.clock.now());
             failures.crashes = Some(next);
         }
@@ -215,14 +225,18 @@ impl PodWorkers {
         };
         let started = i.runtime.start_container(request).await;
         started.map_err(|e| StartError::new("RunContainerError", e.cause()))?;
-        let message = format!("Started container {}", c.name);
+        let message = format!("Started container {}", container.name);
         i.recorder.normal(about(), "Started", message);
-        let Some(hook) = c.lifecycle.as_ref().and_then(|l| l.post_start.as_ref()) else {
+        let Some(hook) = container
+            .lifecycle
+            .as_ref()
+            .and_then(|l| l.post_start.as_ref())
+        else {
             return Ok(());
         };
         let target = ProbeTarget {
             runtime: &i.runtime,
-            container: c,
+            container,
             id: &id,
             ip: &ip,
         };
@@ -231,8 +245,15 @@ impl PodWorkers {
         };
         let (reason, message) = ("FailedPostStartHook", format!("PostStartHook failed: {e}"));
         i.recorder.warning(about(), reason, message.clone());
-        self.stop(state, pod, &c.name, &id, pod.grace_seconds(), reason)
-            .await;
+        self.stop(
+            state,
+            pod,
+            &container.name,
+            &id,
+            pod.grace_seconds(),
+            reason,
+        )
+        .await;
         Err(StartError::new("PostStartHookError", message))
     }
 
@@ -253,21 +274,24 @@ impl PodWorkers {
         &self,
         state: &Mutex<PodState>,
         pod: &Pod,
-        c: &Container,
+        container: &Container,
         attempt: u32,
         image: cri::Image,
     ) -> Result<ContainerInputs, StartError> {
-        let i = &self.0;
+        let inner = &self.0;
         let references = ConfigReferences::from_env(pod);
-        let objects = i
+        let objects = inner
             .config_cache
             .get(&pod.metadata.namespace, &references, CONFIG_AGE_MAX)
             .await
             .map_err(|e| config_error(chain(&e)))?;
-        let target = c.target_container_name.as_deref().filter(|n| !n.is_empty());
+        let target = container
+            .target_container_name
+            .as_deref()
+            .filter(|n| !n.is_empty());
         let (downward, volume_paths, target_id) = {
-            let s = state.lock();
-            let observed = &s.runtime.observed;
+            let locked_state = state.lock();
+            let observed = &locked_state.runtime.observed;
             let target_id = match target.map(|name| (name, observed.latest(name))) {
                 None => None,
                 Some((_, Some(status))) => Some(status.id.clone()),
@@ -276,7 +300,7 @@ impl PodWorkers {
                     return Err(config_error(message));
                 }
             };
-            let volume_paths = match &s.resources {
+            let volume_paths = match &locked_state.resources {
                 NodeResources::Ready { volume_paths, .. } => volume_paths.clone(),
                 _ => return Err(config_error("the pod's volumes are not set up")),
             };
@@ -287,26 +311,36 @@ impl PodWorkers {
             )
         };
         let services = self.service_env(pod);
-        let env = env::container_variables(pod, c, &objects, &downward, &services, &volume_paths)
-            .map_err(|e| config_error(e.to_string()))?;
-        let mut mounts = i
+        let env = env::container_variables(
+            pod,
+            container,
+            &objects,
+            &downward,
+            &services,
+            &volume_paths,
+        )
+        .map_err(|e| config_error(e.to_string()))?;
+        let mut mounts = inner
             .volumes
-            .mounts(pod, c, &volume_paths, &env)
+            .mounts(pod, container, &volume_paths, &env)
             .map_err(|e| config_error(chain(&e)))?;
-        let devices = volumes::devices(pod, c, &volume_paths);
+        let devices = volumes::devices(pod, container, &volume_paths);
         let devices = devices.map_err(|e| config_error(chain(&e)))?;
         if !mounts.iter().any(|m| m.container_path == "/etc/hosts") {
             let path = self.write_hosts_file(pod, &downward.pod_ips)?;
             mounts.push(file_mount("/etc/hosts", &path));
         }
-        let message = self.create_message_file(pod, c, attempt)?;
-        mounts.push(file_mount(container_config::message_path(c), &message));
+        let message = self.create_message_file(pod, container, attempt)?;
+        mounts.push(file_mount(
+            container_config::message_path(container),
+            &message,
+        ));
         Ok(ContainerInputs {
             env,
             mounts,
             devices,
             image,
-            machine: i.machine.clone(),
+            machine: inner.machine.clone(),
             target_id,
         })
     }
@@ -315,11 +349,11 @@ impl PodWorkers {
     fn create_message_file(
         &self,
         pod: &Pod,
-        c: &Container,
+        container: &Container,
         attempt: u32,
     ) -> Result<PathBuf, StartError> {
         let pod_dir = self.0.volumes.pod_dir(&pod.metadata.uid);
-        let dir = pod_dir.join("containers").join(&c.name);
+        let dir = pod_dir.join("containers").join(&container.name);
         let path = dir.join(format!("{attempt}.message"));
         let create = || -> io::Result<()> {
             fs::create_dir_all(&dir)?;
@@ -337,10 +371,10 @@ impl PodWorkers {
 
     /// Writes the pod's `/etc/hosts`. This is repeated for each container, because the pod's address can have changed.
     fn write_hosts_file(&self, pod: &Pod, ips: &[String]) -> Result<PathBuf, StartError> {
-        let i = &self.0;
+        let inner = &self.0;
         let node_hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
-        let text = hosts_file::hosts_file(pod, ips, &i.config.cluster_domain, &node_hosts);
-        let path = i.volumes.pod_dir(&pod.metadata.uid).join("etc-hosts");
+        let text = hosts_file::hosts_file(pod, ips, &inner.config.cluster_domain, &node_hosts);
+        let path = inner.volumes.pod_dir(&pod.metadata.uid).join("etc-hosts");
         match fs::write(&path, text) {
             Ok(()) => Ok(path),
             Err(e) => Err(config_error(format!(
@@ -352,14 +386,14 @@ impl PodWorkers {
 
     /// Returns the environment variables for the Services in the pod's namespace, and always for `default/kubernetes`.
     fn service_env(&self, pod: &Pod) -> BTreeMap<String, String> {
-        let i = &self.0;
+        let inner = &self.0;
         let ns = &pod.metadata.namespace;
         let linked = if pod.spec.enable_service_links == Some(false) {
             Vec::new()
         } else {
-            i.services.in_namespace(ns)
+            inner.services.in_namespace(ns)
         };
-        let api = i
+        let api = inner
             .services
             .get("default", "kubernetes")
             .filter(|_| ns != "default" || linked.is_empty());

@@ -28,9 +28,9 @@ impl PodWorkers {
         grace_seconds: i64,
         message: &str,
     ) {
-        let i = &self.0;
+        let inner = &self.0;
         let about = || events::container(pod, name);
-        i.recorder.normal(about(), "Killing", message);
+        inner.recorder.normal(about(), "Killing", message);
         let started = Instant::now();
         let grace = Duration::from_secs(u64::try_from(grace_seconds).unwrap_or(0));
         let container = pod.container(name).filter(|_| !grace.is_zero());
@@ -38,14 +38,16 @@ impl PodWorkers {
         if let Some((container, hook)) = hook {
             let ip = state.lock().runtime.observed.ips().first().cloned();
             let target = ProbeTarget {
-                runtime: &i.runtime,
+                runtime: &inner.runtime,
                 container,
                 id,
                 ip: &ip.unwrap_or_default(),
             };
             if let Err(e) = run_hook(&target, hook, grace).await {
                 let message = format!("PreStopHook failed: {e}");
-                i.recorder.warning(about(), "FailedPreStopHook", message);
+                inner
+                    .recorder
+                    .warning(about(), "FailedPreStopHook", message);
             }
         }
         let elapsed = i64::try_from(started.elapsed().as_secs()).unwrap_or(i64::MAX);
@@ -54,7 +56,7 @@ impl PodWorkers {
         } else {
             (grace_seconds - elapsed).max(SIGTERM_GRACE_SECONDS_MIN)
         };
-        if let Err(e) = i.runtime.stop_container(id.to_owned(), left).await
+        if let Err(e) = inner.runtime.stop_container(id.to_owned(), left).await
             && !e.is_not_found()
         {
             tracing::warn!(

@@ -23,8 +23,8 @@ impl StaticPodTest {
         fs::create_dir(dir.path().join("pods")).expect("created");
         write(&dir, "web.yaml", &manifest("example/i:1"));
         let pods = dir.path().join("pods");
-        let k = TestKubelet::start_on(api, |c| c.static_pods_path = Some(pods));
-        StaticPodTest { dir, k }
+        let kubelet = TestKubelet::start_on(api, |c| c.static_pods_path = Some(pods));
+        StaticPodTest { dir, kubelet }
     }
 
     /// Waits until the runtime's containers, oldest first, have the expected images.
@@ -63,12 +63,12 @@ fn manifest(image: &str) -> String {
 async fn static_pods_run_without_the_pods_of_the_api() {
     let api = FakeApi::default();
     api.stop_serving(known::pods());
-    let t = StaticPodTest::start(api);
-    t.wait_for_images(&["example/i:1"]).await;
-    write(&t.dir, "web.yaml", &manifest("example/i:2"));
-    t.wait_for_images(&["example/i:2"]).await;
-    fs::remove_file(t.dir.path().join("pods/web.yaml")).expect("removed");
-    t.wait_for_images(&[]).await;
+    let test = StaticPodTest::start(api);
+    test.wait_for_images(&["example/i:1"]).await;
+    write(&test.dir, "web.yaml", &manifest("example/i:2"));
+    test.wait_for_images(&["example/i:2"]).await;
+    fs::remove_file(test.dir.path().join("pods/web.yaml")).expect("removed");
+    test.wait_for_images(&[]).await;
 }
 
 #[tokio::test]
@@ -82,8 +82,8 @@ async fn a_mirror_pod_follows_its_static_pod() {
         known::pods(),
         json!({"metadata": old, "spec": {"nodeName": "node1"}}),
     );
-    let t = StaticPodTest::start(api);
-    let api = &t.k.api;
+    let test = StaticPodTest::start(api);
+    let api = &test.k.api;
     let is_running = |p: &Value| p["status"]["phase"] == "Running";
     api.wait_for(
         known::pods(),
@@ -96,7 +96,7 @@ async fn a_mirror_pod_follows_its_static_pod() {
     assert_eq!(first["metadata"]["ownerReferences"][0]["kind"], "Node");
 
     // Deleting the mirror pod does not affect the container.
-    let client = &t.k.workers.0.client;
+    let client = &test.k.workers.0.client;
     client
         .delete(
             known::pods(),
@@ -113,15 +113,15 @@ async fn a_mirror_pod_follows_its_static_pod() {
         |pods| matches!(pods, [web] if is_running(web) && uid(web) != uid(&first)),
     )
     .await;
-    t.wait_for_images(&["example/i:1"]).await;
+    test.wait_for_images(&["example/i:1"]).await;
 
-    write(&t.dir, "web.yaml", &manifest("example/i:2"));
+    write(&test.dir, "web.yaml", &manifest("example/i:2"));
     api.wait_for(known::pods(), "showed the changed pod", |pods| {
         matches!(pods, [web] if is_running(web) && web["spec"]["containers"][0]["image"] == "example/i:2")
     })
     .await;
-    t.wait_for_images(&["example/i:2"]).await;
-    fs::remove_file(t.dir.path().join("pods/web.yaml")).expect("removed");
+    test.wait_for_images(&["example/i:2"]).await;
+    fs::remove_file(test.dir.path().join("pods/web.yaml")).expect("removed");
     api.wait_for(known::pods(), "were removed", <[Value]>::is_empty)
         .await;
 }

@@ -96,7 +96,7 @@ impl Fixture {
 
 #[tokio::test]
 async fn tokens_have_the_rights_of_their_user() {
-    let f = Fixture::new();
+    let fixture = Fixture::new();
     let nobody = Peer::default();
     for (token, path, want) in [
         ("robot", "/metrics/resource", 200),
@@ -109,44 +109,60 @@ async fn tokens_have_the_rights_of_their_user() {
         ("", "/metrics", 401),
         ("", "/healthz", 401),
     ] {
-        assert_eq!(f.get(&nobody, token, path).await, want, "{token} {path}");
+        assert_eq!(
+            fixture.get(&nobody, token, path).await,
+            want,
+            "{token} {path}"
+        );
     }
 }
 
 #[tokio::test]
 async fn certificates_have_the_rights_of_their_user() {
-    let f = Fixture::new();
+    let fixture = Fixture::new();
     for (user, group, path, want) in [
         ("admin", "system:masters", "/exec/n/p/c", 200),
         ("kube-apiserver-kubelet-client", "", "/exec/n/p/c", 200),
         ("system:node:n2", "system:nodes", "/exec/n/p/c", 403),
     ] {
         let peer = Peer::fake(user, group);
-        assert_eq!(f.get(&peer, "robot", path).await, want, "{user} {path}");
+        assert_eq!(
+            fixture.get(&peer, "robot", path).await,
+            want,
+            "{user} {path}"
+        );
     }
-    assert_eq!(f.reviews(), 1, "the first two are known without a review");
+    assert_eq!(
+        fixture.reviews(),
+        1,
+        "the first two are known without a review"
+    );
 }
 
 #[tokio::test]
 async fn results_are_used_for_upstreams_times() {
-    let f = Fixture::new();
+    let fixture = Fixture::new();
     let nobody = Peer::default();
-    assert_eq!(f.get(&nobody, "robot", "/metrics").await, 200);
-    assert_eq!(f.reviews(), 2);
-    *f.api.is_down.lock() = true;
-    f.clock.advance(Duration::from_secs(119));
-    assert_eq!(f.get(&nobody, "robot", "/metrics").await, 200);
-    assert_eq!(f.get(&nobody, "robot", "/stats").await, 500, "no decision");
-    f.clock.advance(Duration::from_secs(1));
-    assert_eq!(f.get(&nobody, "robot", "/metrics").await, 401);
-    *f.api.is_down.lock() = false;
-    assert_eq!(f.get(&nobody, "robot", "/metrics").await, 200);
-    assert_eq!(f.reviews(), 1, "the permission is still known");
-    assert_eq!(f.get(&nobody, "robot", "/stats").await, 403);
-    f.clock.advance(Duration::from_secs(29));
-    assert_eq!(f.get(&nobody, "robot", "/stats").await, 403);
-    assert_eq!(f.reviews(), 1);
-    f.clock.advance(Duration::from_secs(1));
-    assert_eq!(f.get(&nobody, "robot", "/stats").await, 403);
-    assert_eq!(f.reviews(), 1);
+    assert_eq!(fixture.get(&nobody, "robot", "/metrics").await, 200);
+    assert_eq!(fixture.reviews(), 2);
+    *fixture.api.is_down.lock() = true;
+    fixture.clock.advance(Duration::from_secs(119));
+    assert_eq!(fixture.get(&nobody, "robot", "/metrics").await, 200);
+    assert_eq!(
+        fixture.get(&nobody, "robot", "/stats").await,
+        500,
+        "no decision"
+    );
+    fixture.clock.advance(Duration::from_secs(1));
+    assert_eq!(fixture.get(&nobody, "robot", "/metrics").await, 401);
+    *fixture.api.is_down.lock() = false;
+    assert_eq!(fixture.get(&nobody, "robot", "/metrics").await, 200);
+    assert_eq!(fixture.reviews(), 1, "the permission is still known");
+    assert_eq!(fixture.get(&nobody, "robot", "/stats").await, 403);
+    fixture.clock.advance(Duration::from_secs(29));
+    assert_eq!(fixture.get(&nobody, "robot", "/stats").await, 403);
+    assert_eq!(fixture.reviews(), 1);
+    fixture.clock.advance(Duration::from_secs(1));
+    assert_eq!(fixture.get(&nobody, "robot", "/stats").await, 403);
+    assert_eq!(fixture.reviews(), 1);
 }

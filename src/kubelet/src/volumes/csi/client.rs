@@ -49,10 +49,10 @@ impl DriverError {
 }
 
 impl From<Status> for DriverError {
-    fn from(s: Status) -> DriverError {
+    fn from(status: Status) -> DriverError {
         DriverError::Failed {
-            code: s.code(),
-            message: s.message().to_owned(),
+            code: status.code(),
+            message: status.message().to_owned(),
         }
     }
 }

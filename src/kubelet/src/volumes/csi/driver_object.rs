@@ -55,11 +55,11 @@ impl Default for DriverOptions {
 
 impl CsiPlugin {
     /// Reads the options of a volume's driver, and checks that the driver supports the volume's lifecycle mode.
-    pub(super) async fn options(&self, v: &CsiVolume) -> Result<DriverOptions, VolumeError> {
-        let driver = &v.source.driver;
+    pub(super) async fn options(&self, volume: &CsiVolume) -> Result<DriverOptions, VolumeError> {
+        let driver = &volume.source.driver;
         let drivers = catalogue::by_name("storage.k8s.io", "v1", "csidrivers")
             .expect("it is in the catalogue");
-        let mode = if v.is_ephemeral {
+        let mode = if volume.is_ephemeral {
             "Ephemeral"
         } else {
             "Persistent"
@@ -77,7 +77,7 @@ impl CsiPlugin {
                 let quoted: Vec<String> = modes.iter().map(|m| format!("{m:?}")).collect();
                 unsupported(format!("only supports [{}]", quoted.join(" ")))
             }
-            Err(e) if e.is_not_found() && v.is_ephemeral => {
+            Err(e) if e.is_not_found() && volume.is_ephemeral => {
                 unsupported("no CSIDriver object".into())
             }
             Err(e) if e.is_not_found() => Ok(DriverOptions::default()),
@@ -88,19 +88,19 @@ impl CsiPlugin {
 
 impl DriverOptions {
     /// Whether the kubelet changes the ownership of a volume's files to the pod's `fsGroup`.
-    pub(super) fn sets_group(&self, v: &CsiVolume) -> bool {
-        if v.read_only || v.is_block {
+    pub(super) fn sets_group(&self, volume: &CsiVolume) -> bool {
+        if volume.read_only || volume.is_block {
             return false;
         }
         match self.fs_group_policy.as_str() {
             "File" => true,
             "ReadWriteOnceWithFSType" => {
-                let modes = &v.access_modes;
-                let is_once = v.is_ephemeral
+                let modes = &volume.access_modes;
+                let is_once = volume.is_ephemeral
                     || modes
                         .iter()
                         .any(|m| matches!(&**m, "ReadWriteOnce" | "ReadWriteOncePod"));
-                is_once && !v.source.fs_type.is_empty()
+                is_once && !volume.source.fs_type.is_empty()
             }
             _ => false,
         }

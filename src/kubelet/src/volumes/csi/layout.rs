@@ -130,12 +130,12 @@ impl Layout {
         self.0.join("plugins/kubernetes.io/csi")
     }
 
-    pub(super) fn staged(&self, v: &CsiVolume) -> StagedPaths {
-        if v.is_block {
-            return self.staged_device(&v.name);
+    pub(super) fn staged(&self, volume: &CsiVolume) -> StagedPaths {
+        if volume.is_block {
+            return self.staged_device(&volume.name);
         }
-        let driver_dir = self.plugin_dir().join(&v.source.driver);
-        staged_mount(driver_dir.join(sha256(&v.source.volume_handle)))
+        let driver_dir = self.plugin_dir().join(&volume.source.driver);
+        staged_mount(driver_dir.join(sha256(&volume.source.volume_handle)))
     }
 
     fn staged_device(&self, name: &str) -> StagedPaths {

@@ -48,23 +48,24 @@ impl CsiPlugin {
     /// Attaches, stages and publishes a volume. Returns the path that containers mount, or that of their block device.
     pub(in crate::volumes) async fn set_up(
         &self,
-        c: &VolumeContext<'_>,
-        v: &CsiVolume,
+        context: &VolumeContext<'_>,
+        volume: &CsiVolume,
     ) -> Result<PathBuf, VolumeError> {
         let set_up = async {
-            let driver = self.drivers.get(&v.source.driver).map_err(|e| {
-                let caller = if v.is_ephemeral {
+            let driver = self.drivers.get(&volume.source.driver).map_err(|e| {
+                let caller = if volume.is_ephemeral {
                     "mounter.SetUpAt failed to get CSI client"
                 } else {
                     "attacher.MountDevice failed to create newCsiDriverClient"
                 };
                 VolumeError::Invalid(format!("kubernetes.io/csi: {caller}: {e}"))
             })?;
-            let options = self.options(v).await?;
-            let uid = &c.pod.metadata.uid;
-            let paths = self.layout.published(uid, &v.name, v.is_block);
-            let _locked = self.locks.lock(&self.lock_path(v, &paths)).await;
-            self.try_set_up(c, v, &driver, &options, &paths).await?;
+            let options = self.options(volume).await?;
+            let uid = &context.pod.metadata.uid;
+            let paths = self.layout.published(uid, &volume.name, volume.is_block);
+            let _locked = self.locks.lock(&self.lock_path(volume, &paths)).await;
+            self.try_set_up(context, volume, &driver, &options, &paths)
+                .await?;
             if options.requires_republish {
                 self.republished.lock().insert(paths.target.clone());
             }
@@ -73,38 +74,38 @@ impl CsiPlugin {
         // A driver that hangs must not delay the pod's termination. Steps that it has completed are undone later.
         tokio::select! {
             biased;
-            () = c.terminating.cancelled() => Err(VolumeError::Invalid("the pod is terminated".into())),
+            () = context.terminating.cancelled() => Err(VolumeError::Invalid("the pod is terminated".into())),
             result = set_up => result,
         }
     }
 
     /// Returns the path that keys a volume's lock. All pods on the node share the lock of a PersistentVolume.
-    fn lock_path(&self, v: &CsiVolume, paths: &PublishedPaths) -> PathBuf {
-        if v.is_ephemeral {
+    fn lock_path(&self, volume: &CsiVolume, paths: &PublishedPaths) -> PathBuf {
+        if volume.is_ephemeral {
             paths.target.clone()
         } else {
-            self.layout.staged(v).staging
+            self.layout.staged(volume).staging
         }
     }
 
     async fn try_set_up(
         &self,
-        c: &VolumeContext<'_>,
-        v: &CsiVolume,
+        context: &VolumeContext<'_>,
+        volume: &CsiVolume,
         driver: &CsiDriverClient,
         options: &DriverOptions,
         paths: &PublishedPaths,
     ) -> Result<(), VolumeError> {
-        let group = c.pod.spec.security_context.as_ref();
+        let group = context.pod.spec.security_context.as_ref();
         let group = group.and_then(|s| s.fs_group);
         let capabilities = driver.capabilities().await?;
         let mut data = VolumeData {
-            name: v.name.clone(),
-            volume_handle: v.source.volume_handle.clone(),
-            driver_name: v.source.driver.clone(),
+            name: volume.name.clone(),
+            volume_handle: volume.source.volume_handle.clone(),
+            driver_name: volume.source.driver.clone(),
             node_name: self.node_name.clone(),
-            attachment: v.attachment_name(&self.node_name),
-            volume_lifecycle_mode: if v.is_ephemeral {
+            attachment: volume.attachment_name(&self.node_name),
+            volume_lifecycle_mode: if volume.is_ephemeral {
                 "Ephemeral"
             } else {
                 "Persistent"
@@ -117,13 +118,14 @@ impl CsiPlugin {
         if !was_published {
             data.write(&paths.data_dir)?;
         }
-        let publish_context = if v.is_ephemeral {
+        let publish_context = if volume.is_ephemeral {
             HashMap::new()
         } else {
-            let staged = self.stage(v, driver, options, &capabilities, group);
+            let staged = self.stage(volume, driver, options, &capabilities, group);
             staged.await?
         };
-        let request = self.publish_request(c.pod, v, options, &capabilities, publish_context);
+        let request =
+            self.publish_request(context.pod, volume, options, &capabilities, publish_context);
         let request = request.await?;
         if !was_published {
             data.published = "true".into();
@@ -140,8 +142,8 @@ impl CsiPlugin {
             }
             return Err(e.into());
         }
-        if !capabilities.has(Type::VolumeMountGroup) && options.sets_group(v) {
-            ownership::apply_fs_group(c.pod, &paths.target).await?;
+        if !capabilities.has(Type::VolumeMountGroup) && options.sets_group(volume) {
+            ownership::apply_fs_group(context.pod, &paths.target).await?;
         }
         Ok(())
     }
@@ -149,23 +151,26 @@ impl CsiPlugin {
     async fn publish_request(
         &self,
         pod: &Pod,
-        v: &CsiVolume,
+        volume: &CsiVolume,
         options: &DriverOptions,
         capabilities: &Capabilities,
         publish_context: HashMap<String, String>,
     ) -> Result<v1::NodePublishVolumeRequest, VolumeError> {
-        let m = &pod.metadata;
-        let reference = v.source.node_publish_secret_ref.as_ref();
-        let mut secrets = self.secrets(reference, &m.namespace).await?;
-        let mut volume_context = v.source.volume_attributes.clone();
+        let metadata = &pod.metadata;
+        let reference = volume.source.node_publish_secret_ref.as_ref();
+        let mut secrets = self.secrets(reference, &metadata.namespace).await?;
+        let mut volume_context = volume.source.volume_attributes.clone();
         if options.pod_info_on_mount {
             let account = pod.spec.service_account_name.as_deref().unwrap_or_default();
             let info = [
-                ("pod.name", &*m.name),
-                ("pod.namespace", &*m.namespace),
-                ("pod.uid", &*m.uid),
+                ("pod.name", &*metadata.name),
+                ("pod.namespace", &*metadata.namespace),
+                ("pod.uid", &*metadata.uid),
                 ("serviceAccount.name", account),
-                ("ephemeral", if v.is_ephemeral { "true" } else { "false" }),
+                (
+                    "ephemeral",
+                    if volume.is_ephemeral { "true" } else { "false" },
+                ),
             ];
             let info = info.map(|(k, v)| (format!("csi.storage.k8s.io/{k}"), v.to_owned()));
             volume_context.extend(info);
@@ -189,20 +194,23 @@ impl CsiPlugin {
         }
         let group = pod.spec.security_context.as_ref();
         let group = group.and_then(|s| s.fs_group);
-        let is_staged = !v.is_ephemeral && capabilities.has(Type::StageUnstageVolume);
-        let staging = is_staged.then(|| self.layout.staged(v).staging);
-        let target = self.layout.published(&m.uid, &v.name, v.is_block).target;
+        let is_staged = !volume.is_ephemeral && capabilities.has(Type::StageUnstageVolume);
+        let staging = is_staged.then(|| self.layout.staged(volume).staging);
+        let target = self
+            .layout
+            .published(&metadata.uid, &volume.name, volume.is_block)
+            .target;
         Ok(v1::NodePublishVolumeRequest {
-            volume_id: v.source.volume_handle.clone(),
+            volume_id: volume.source.volume_handle.clone(),
             publish_context,
             staging_target_path: staging
                 .map_or_else(String::new, |s| self.layout.0.to_pod_path(&s)),
             target_path: self.layout.0.to_pod_path(&target),
-            volume_capability: Some(v.capability(
+            volume_capability: Some(volume.capability(
                 capabilities.has(Type::SingleNodeMultiWriter),
                 group.filter(|_| capabilities.has(Type::VolumeMountGroup)),
             )),
-            readonly: v.read_only,
+            readonly: volume.read_only,
             secrets,
             volume_context,
         })
@@ -237,15 +245,15 @@ impl CsiPlugin {
     /// Publishes a volume again if its driver sets `requiresRepublish`, to update files such as tokens.
     pub(in crate::volumes) async fn refresh(
         &self,
-        c: &VolumeContext<'_>,
-        v: &CsiVolume,
+        context: &VolumeContext<'_>,
+        volume: &CsiVolume,
     ) -> Result<(), VolumeError> {
         let paths = self
             .layout
-            .published(&c.pod.metadata.uid, &v.name, v.is_block);
+            .published(&context.pod.metadata.uid, &volume.name, volume.is_block);
         let is_republished = self.republished.lock().contains(&paths.target);
         if is_republished {
-            self.set_up(c, v).await?;
+            self.set_up(context, volume).await?;
         }
         Ok(())
     }
@@ -254,31 +262,33 @@ impl CsiPlugin {
     pub(in crate::volumes) async fn expand(
         &self,
         pod: &Pod,
-        v: &CsiVolume,
+        volume: &CsiVolume,
         required_bytes: i64,
     ) -> Result<bool, VolumeError> {
-        let driver = self.drivers.get(&v.source.driver)?;
+        let driver = self.drivers.get(&volume.source.driver)?;
         let capabilities = driver.capabilities().await?;
         if !capabilities.has(Type::ExpandVolume) {
             return Ok(false);
         }
-        let m = &pod.metadata;
-        let paths = self.layout.published(&m.uid, &v.name, v.is_block);
+        let metadata = &pod.metadata;
+        let paths = self
+            .layout
+            .published(&metadata.uid, &volume.name, volume.is_block);
         let is_staged = capabilities.has(Type::StageUnstageVolume);
-        let staging = is_staged.then(|| self.layout.staged(v).staging);
-        let reference = v.source.node_expand_secret_ref.as_ref();
+        let staging = is_staged.then(|| self.layout.staged(volume).staging);
+        let reference = volume.source.node_expand_secret_ref.as_ref();
         let request = v1::NodeExpandVolumeRequest {
-            volume_id: v.source.volume_handle.clone(),
+            volume_id: volume.source.volume_handle.clone(),
             volume_path: self.layout.0.to_pod_path(&paths.target),
             capacity_range: Some(v1::CapacityRange { required_bytes }),
             staging_target_path: staging
                 .map_or_else(String::new, |s| self.layout.0.to_pod_path(&s)),
             volume_capability: Some(
-                v.capability(capabilities.has(Type::SingleNodeMultiWriter), None),
+                volume.capability(capabilities.has(Type::SingleNodeMultiWriter), None),
             ),
-            secrets: self.secrets(reference, &m.namespace).await?,
+            secrets: self.secrets(reference, &metadata.namespace).await?,
         };
-        let _locked = self.locks.lock(&self.lock_path(v, &paths)).await;
+        let _locked = self.locks.lock(&self.lock_path(volume, &paths)).await;
         driver.node_expand_volume(request).await?;
         Ok(true)
     }
@@ -286,15 +296,15 @@ impl CsiPlugin {
     /// Returns the usage of a published volume, if its driver reports it.
     pub(in crate::volumes) async fn usage(
         &self,
-        v: &CsiVolume,
+        volume: &CsiVolume,
         path: &Path,
     ) -> Result<Option<VolumeUsage>, VolumeError> {
-        let driver = self.drivers.get(&v.source.driver)?;
+        let driver = self.drivers.get(&volume.source.driver)?;
         if !driver.capabilities().await?.has(Type::GetVolumeStats) {
             return Ok(None);
         }
         let request = v1::NodeGetVolumeStatsRequest {
-            volume_id: v.source.volume_handle.clone(),
+            volume_id: volume.source.volume_handle.clone(),
             volume_path: self.layout.0.to_pod_path(path),
             staging_target_path: String::new(),
         };

@@ -64,17 +64,17 @@ impl CsiPlugin {
     /// the volume's lock.
     pub(super) async fn stage(
         &self,
-        v: &CsiVolume,
+        volume: &CsiVolume,
         driver: &CsiDriverClient,
         options: &DriverOptions,
         capabilities: &Capabilities,
         group: Option<i64>,
     ) -> Result<HashMap<String, String>, VolumeError> {
-        let paths = self.layout.staged(v);
+        let paths = self.layout.staged(volume);
         let data = VolumeData {
-            name: v.name.clone(),
-            volume_handle: v.source.volume_handle.clone(),
-            driver_name: v.source.driver.clone(),
+            name: volume.name.clone(),
+            volume_handle: volume.source.volume_handle.clone(),
+            driver_name: volume.source.driver.clone(),
             ..VolumeData::default()
         };
         if VolumeData::read(&paths.data_dir)?.as_ref() != Some(&data) {
@@ -85,39 +85,39 @@ impl CsiPlugin {
             // The volume is reported first, or the control plane could detach it while it is mounted.
             let reported = self.report_in_use().await;
             reported.map_err(|e| VolumeError::Api("the status of the node", e))?;
-            let attached = self.wait_for_attachment(v).await;
+            let attached = self.wait_for_attachment(volume).await;
             publish_context =
-                attached.map_err(|e| e.in_step("MountVolume.WaitForAttach", &v.name))?;
+                attached.map_err(|e| e.in_step("MountVolume.WaitForAttach", &volume.name))?;
         }
         if !capabilities.has(Type::StageUnstageVolume)
             || self.staged.lock().contains(&paths.staging)
         {
             return Ok(publish_context);
         }
-        let secrets = self.secrets(v.source.node_stage_secret_ref.as_ref(), "");
+        let secrets = self.secrets(volume.source.node_stage_secret_ref.as_ref(), "");
         fs::create_dir_all(&paths.staging).map_err(file_error("create", &paths.staging))?;
         let request = v1::NodeStageVolumeRequest {
-            volume_id: v.source.volume_handle.clone(),
+            volume_id: volume.source.volume_handle.clone(),
             publish_context: publish_context.clone(),
             staging_target_path: self.layout.0.to_pod_path(&paths.staging),
-            volume_capability: Some(v.capability(
+            volume_capability: Some(volume.capability(
                 capabilities.has(Type::SingleNodeMultiWriter),
                 group.filter(|_| capabilities.has(Type::VolumeMountGroup)),
             )),
             secrets: secrets.await?,
-            volume_context: v.source.volume_attributes.clone(),
+            volume_context: volume.source.volume_attributes.clone(),
         };
         if let Err(e) = driver.node_stage_volume(request).await {
             if e.is_final() && !self.mounts.is_mounted(&paths.staging)? {
                 // There is nothing to unstage.
                 remove_staged(&paths)?;
             }
-            let step = if v.is_block {
+            let step = if volume.is_block {
                 "MapVolume.SetUpDevice"
             } else {
                 "MountVolume.MountDevice"
             };
-            return Err(VolumeError::from(e).in_step(step, &v.name));
+            return Err(VolumeError::from(e).in_step(step, &volume.name));
         }
         self.staged.lock().insert(paths.staging);
         Ok(publish_context)
@@ -126,10 +126,10 @@ impl CsiPlugin {
     /// Waits until the control plane has attached a volume to this node.
     async fn wait_for_attachment(
         &self,
-        v: &CsiVolume,
+        volume: &CsiVolume,
     ) -> Result<HashMap<String, String>, VolumeError> {
-        let name = v.attachment_name(&self.node_name);
-        let handle = &v.source.volume_handle;
+        let name = volume.attachment_name(&self.node_name);
+        let handle = &volume.source.volume_handle;
         let deadline = Instant::now() + ATTACH_TIMEOUT;
         let mut backoff = Backoff::new(ATTACH_POLL_INTERVAL, ATTACH_POLL_INTERVAL_MAX);
         loop {
@@ -139,12 +139,12 @@ impl CsiPlugin {
                 Ok(a) if a.metadata.is_deleting() => "volume attachment is being deleted".into(),
                 Ok(a) if a.status.attached => {
                     // The control plane removes the volume from the list before it detaches it.
-                    if self.is_listed_as_attached(v).await {
+                    if self.is_listed_as_attached(volume).await {
                         return Ok(a.status.attachment_metadata);
                     }
                     format!(
                         "Volume not attached according to node status for volume {:?}",
-                        v.name
+                        volume.name
                     )
                 }
                 Ok(a) => a.status.attach_error.map_or_else(
@@ -163,10 +163,10 @@ impl CsiPlugin {
     }
 
     /// Whether the Node's status lists the volume as attached.
-    async fn is_listed_as_attached(&self, v: &CsiVolume) -> bool {
+    async fn is_listed_as_attached(&self, volume: &CsiVolume) -> bool {
         let data = VolumeData {
-            volume_handle: v.source.volume_handle.clone(),
-            driver_name: v.source.driver.clone(),
+            volume_handle: volume.source.volume_handle.clone(),
+            driver_name: volume.source.driver.clone(),
             ..VolumeData::default()
         };
         let name = data.unique_name();

@@ -38,13 +38,13 @@ impl IscsiDisk {
     ///
     /// # Errors
     /// The portal or the target's names are not valid in a path.
-    pub(super) fn new(s: &IscsiSource) -> Result<IscsiDisk, VolumeError> {
-        let names = [&s.target_portal, &s.iqn, &s.iscsi_interface];
+    pub(super) fn new(source: &IscsiSource) -> Result<IscsiDisk, VolumeError> {
+        let names = [&source.target_portal, &source.iqn, &source.iscsi_interface];
         if let Some(name) = names.into_iter().find(|n| n.contains('/')) {
             let message = format!("iscsi: {name:?} is not a valid name");
             return Err(VolumeError::Invalid(message));
         }
-        let portal = &s.target_portal;
+        let portal = &source.target_portal;
         let has_port = match portal.rsplit_once(']') {
             Some((_, rest)) => rest.starts_with(':'),
             None => portal.contains(':'),
@@ -55,12 +55,12 @@ impl IscsiDisk {
             } else {
                 format!("{portal}:{PORT_DEFAULT}")
             },
-            iqn: s.iqn.clone(),
-            lun: s.lun,
-            interface: if s.iscsi_interface.is_empty() {
+            iqn: source.iqn.clone(),
+            lun: source.lun,
+            interface: if source.iscsi_interface.is_empty() {
                 "default".into()
             } else {
-                s.iscsi_interface.clone()
+                source.iscsi_interface.clone()
             },
         })
     }

@@ -101,7 +101,7 @@ async fn a_disk_is_formatted_once_and_detached_after_its_last_pod() {
     let set_up = async |uid: &str| {
         let mut pod = Pod::default();
         pod.metadata.uid = uid.to_owned();
-        let c = VolumeContext {
+        let context = VolumeContext {
             pod: &pod,
             dir: PathBuf::new(),
             objects: &ConfigObjects::default(),
@@ -116,7 +116,7 @@ async fn a_disk_is_formatted_once_and_detached_after_its_last_pod() {
             is_block: false,
             secret: HashMap::new(),
         };
-        plugin.set_up(&c, volume).await.expect("set up")
+        plugin.set_up(&context, volume).await.expect("set up")
     };
     let first = set_up("a").await;
     assert!(host.mounts.is_mounted(&first).expect("listed"));

@@ -81,45 +81,54 @@ impl Fixture {
 
 #[tokio::test]
 async fn a_volume_is_attached_staged_and_published_and_all_of_it_reversed() {
-    let f = Fixture::start().await;
-    let csi_nodes = f.api.objects(storage_resource("csinodes"));
+    let fixture = Fixture::start().await;
+    let csi_nodes = fixture.api.objects(storage_resource("csinodes"));
     assert_eq!(
         csi_nodes[0]["spec"]["drivers"],
         json!([{"name": NAME, "nodeID": "id-1", "topologyKeys": ["topology.fake/zone"], "allocatable": {"count": 3}}])
     );
-    let node = f.api.object(known::nodes(), "", "node1").expect("there");
+    let node = fixture
+        .api
+        .object(known::nodes(), "", "node1")
+        .expect("there");
     assert_eq!(node["metadata"]["labels"]["topology.fake/zone"], "z1");
 
     let drivers = storage_resource("csidrivers");
-    let mut driver = f.api.object(drivers, "", NAME).expect("there");
+    let mut driver = fixture.api.object(drivers, "", NAME).expect("there");
     driver["spec"]["attachRequired"] = true.into();
-    f.api.put(drivers, driver);
-    let pod = &f.claim("u1");
+    fixture.api.put(drivers, driver);
+    let pod = &fixture.claim("u1");
     let attach = async {
         // The test attaches the volume as the control plane does, once the node reports it as in use.
         let in_use = json!([format!("kubernetes.io/csi/{NAME}^h")]);
-        f.api
+        fixture
+            .api
             .wait_for(known::nodes(), "use the volume", |n| {
                 n[0]["status"]["volumesInUse"] == in_use
             })
             .await;
-        assert!(!f.driver.has_call("stage"), "it is not attached");
+        assert!(!fixture.driver.has_call("stage"), "it is not attached");
         let name = "csi-".to_owned() + &sha2_hex(&format!("h{NAME}node1"));
         let status = json!({"attached": true, "attachmentMetadata": {"device": "sdx"}});
         let attachment = json!({"metadata": {"name": name}, "status": status});
-        f.api.put(storage_resource("volumeattachments"), attachment);
-        let mut node = f.api.object(known::nodes(), "", "node1").expect("there");
+        fixture
+            .api
+            .put(storage_resource("volumeattachments"), attachment);
+        let mut node = fixture
+            .api
+            .object(known::nodes(), "", "node1")
+            .expect("there");
         node["status"]["volumesAttached"] = json!([{"name": in_use[0], "devicePath": ""}]);
-        f.api.put(known::nodes(), node);
+        fixture.api.put(known::nodes(), node);
     };
-    let (paths, ()) = tokio::join!(f.set_up(pod), attach);
-    let target = f
+    let (paths, ()) = tokio::join!(fixture.set_up(pod), attach);
+    let target = fixture
         .dir
         .path()
         .join("pods/u1/volumes/kubernetes.io~csi/pv/mount");
     assert_eq!(paths.expect("set up")["data"], target);
-    assert_eq!(f.driver.take_calls(), ["stage h", "publish h"]);
-    let request = f.driver.published();
+    assert_eq!(fixture.driver.take_calls(), ["stage h", "publish h"]);
+    let request = fixture.driver.published();
     assert_eq!(request.publish_context["device"], "sdx");
     assert_eq!(request.volume_context["csi.storage.k8s.io/pod.uid"], "u1");
     assert!(
@@ -128,15 +137,16 @@ async fn a_volume_is_attached_staged_and_published_and_all_of_it_reversed() {
             .starts_with("/var/lib/kubelet/plugins/kubernetes.io/csi/")
     );
 
-    f.tear_down(pod).await.expect("torn down");
-    f.api
+    fixture.tear_down(pod).await.expect("torn down");
+    fixture
+        .api
         .wait_for(known::nodes(), "use no volume", |n| {
             n[0]["status"]["volumesInUse"] == json!([])
         })
         .await;
-    assert_eq!(f.driver.take_calls(), ["unpublish h", "unstage h"]);
-    assert!(!f.volumes.pod_dir("u1").exists());
-    f.tasks.stop().await;
+    assert_eq!(fixture.driver.take_calls(), ["unpublish h", "unstage h"]);
+    assert!(!fixture.volumes.pod_dir("u1").exists());
+    fixture.tasks.stop().await;
 }
 
 fn sha2_hex(text: &str) -> String {
@@ -147,9 +157,9 @@ fn sha2_hex(text: &str) -> String {
 
 #[tokio::test]
 async fn a_driver_that_hangs_delays_neither_other_volumes_nor_the_end_of_its_pod() {
-    let f = Fixture::start().await;
-    let stuck = f.claim("stuck");
-    f.driver.set_fault("stage", Some(Fault::Hang));
+    let fixture = Fixture::start().await;
+    let stuck = fixture.claim("stuck");
+    fixture.driver.set_fault("stage", Some(Fault::Hang));
     let terminating = CancellationToken::new();
     let none = (ConfigObjects::default(), DownwardContext::default());
     let inputs = VolumeInputs {
@@ -158,79 +168,91 @@ async fn a_driver_that_hangs_delays_neither_other_volumes_nor_the_end_of_its_pod
         terminating: &terminating,
     };
     let others = async {
-        until("the driver hangs", || f.driver.has_call("stage")).await;
+        until("the driver hangs", || fixture.driver.has_call("stage")).await;
         let inline = pod(json!({"volumes": [{"name": "v", "csi": {"driver": NAME}}]}));
-        f.set_up(&inline).await.expect("the driver does this one");
+        fixture
+            .set_up(&inline)
+            .await
+            .expect("the driver does this one");
         assert_eq!(
-            f.driver.published().volume_context["csi.storage.k8s.io/ephemeral"],
+            fixture.driver.published().volume_context["csi.storage.k8s.io/ephemeral"],
             "true"
         );
-        f.tear_down(&inline).await.expect("torn down");
+        fixture.tear_down(&inline).await.expect("torn down");
         terminating.cancel();
     };
-    let (set_up, ()) = tokio::join!(f.volumes.set_up(&stuck, inputs), others);
+    let (set_up, ()) = tokio::join!(fixture.volumes.set_up(&stuck, inputs), others);
     set_up.expect_err("the pod is terminated");
-    f.driver.set_fault("stage", None);
-    f.driver.take_calls();
-    f.tear_down(&stuck).await.expect("torn down");
+    fixture.driver.set_fault("stage", None);
+    fixture.driver.take_calls();
+    fixture.tear_down(&stuck).await.expect("torn down");
     // The driver may have staged the volume, but it was not called to publish it.
-    until("it is unstaged", || f.driver.has_call("unstage")).await;
-    assert_eq!(f.driver.take_calls(), ["unstage h"]);
-    f.tasks.stop().await;
+    until("it is unstaged", || fixture.driver.has_call("unstage")).await;
+    assert_eq!(fixture.driver.take_calls(), ["unstage h"]);
+    fixture.tasks.stop().await;
 }
 
 #[tokio::test]
 async fn volumes_are_unpublished_and_unstaged_after_a_kubelet_restart() {
-    let mut f = Fixture::start().await;
-    let pod = f.claim("u1");
+    let mut fixture = Fixture::start().await;
+    let pod = fixture.claim("u1");
     let refused = Status::invalid_argument("no such volume");
-    f.driver.set_fault("publish", Some(Fault::Fail(refused)));
-    let text = f.set_up(&pod).await.expect_err("the driver refuses");
+    fixture
+        .driver
+        .set_fault("publish", Some(Fault::Fail(refused)));
+    let text = fixture.set_up(&pod).await.expect_err("the driver refuses");
     let expected = "MountVolume.SetUp failed for volume \"pv\" : rpc error: code = InvalidArgument desc = no such volume";
     assert_eq!(text, expected);
     let lost = Status::unavailable("the driver has crashed");
-    f.driver.set_fault("publish", Some(Fault::Fail(lost)));
-    f.set_up(&pod).await.expect_err("the driver crashes");
-    f.tasks.stop().await;
+    fixture.driver.set_fault("publish", Some(Fault::Fail(lost)));
+    fixture.set_up(&pod).await.expect_err("the driver crashes");
+    fixture.tasks.stop().await;
 
-    f.volumes = volumes_of(&f.api, f.dir.path(), Arc::new(FakeMounts::default()));
-    let early = f.tear_down(&pod).await.expect_err("there is no driver yet");
+    fixture.volumes = volumes_of(
+        &fixture.api,
+        fixture.dir.path(),
+        Arc::new(FakeMounts::default()),
+    );
+    let early = fixture
+        .tear_down(&pod)
+        .await
+        .expect_err("there is no driver yet");
     assert!(
         early
             .to_string()
             .contains("not found in the list of registered CSI drivers")
     );
     assert!(
-        f.volumes.pod_dir("u1").exists(),
+        fixture.volumes.pod_dir("u1").exists(),
         "nothing is removed before"
     );
-    f.tasks = Tasks::default();
-    f.start_volumes().await;
-    f.driver.take_calls();
-    while f.tear_down(&pod).await.is_err() {
+    fixture.tasks = Tasks::default();
+    fixture.start_volumes().await;
+    fixture.driver.take_calls();
+    while fixture.tear_down(&pod).await.is_err() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    until("it is unstaged", || f.driver.has_call("unstage")).await;
-    assert_eq!(f.driver.take_calls(), ["unpublish h", "unstage h"]);
-    f.tasks.stop().await;
+    until("it is unstaged", || fixture.driver.has_call("unstage")).await;
+    assert_eq!(fixture.driver.take_calls(), ["unpublish h", "unstage h"]);
+    fixture.tasks.stop().await;
 }
 
 #[tokio::test]
 async fn the_driver_grows_the_file_system_of_an_expanded_volume() {
-    let f = Fixture::start().await;
-    let pod = f.claim("u1");
-    f.set_up(&pod).await.expect("set up");
-    assert!(!f.driver.has_call("expand"));
+    let fixture = Fixture::start().await;
+    let pod = fixture.claim("u1");
+    fixture.set_up(&pod).await.expect("set up");
+    assert!(!fixture.driver.has_call("expand"));
     let (volumes, claims) = (known::persistentvolumes(), known::persistentvolumeclaims());
-    let mut volume = f.api.object(volumes, "", "pv").expect("there");
+    let mut volume = fixture.api.object(volumes, "", "pv").expect("there");
     volume["spec"]["capacity"]["storage"] = "2Gi".into();
-    f.api.put(volumes, volume);
-    let mut claim = f.api.object(claims, "n", "data").expect("there");
+    fixture.api.put(volumes, volume);
+    let mut claim = fixture.api.object(claims, "n", "data").expect("there");
     claim["status"]["allocatedResourceStatuses"] = json!({"storage": "NodeResizePending"});
-    f.api.put(claims, claim);
-    f.set_up(&pod).await.expect("set up again");
-    assert!(f.driver.has_call("expand h"));
-    let status = &f.api.object(claims, "n", "data").expect("there")["status"];
+    fixture.api.put(claims, claim);
+    fixture.set_up(&pod).await.expect("set up again");
+    assert!(fixture.driver.has_call("expand h"));
+    let status = &fixture.api.object(claims, "n", "data").expect("there")["status"];
     assert_eq!(status["capacity"]["storage"], "2Gi");
-    f.tasks.stop().await;
+    fixture.tasks.stop().await;
 }

@@ -52,16 +52,16 @@ fn shell(script: &str) {
 }
 
 /// Sets up the only volume of a pod, and returns its path.
-async fn mount(v: &Volumes, uid: &str, mut volume: Value) -> Result<PathBuf, String> {
+async fn mount(volumes: &Volumes, uid: &str, mut volume: Value) -> Result<PathBuf, String> {
     volume["name"] = "v".into();
     let container = json!({"name": "c", "resources": {"limits": {"hugepages-2Mi": "2Mi"}}});
     let mut pod = pod(json!({"volumes": [volume], "containers": [container]}));
     pod.metadata.uid = uid.to_owned();
-    Ok(set_up(v, &pod, &ConfigObjects::default()).await?["v"].clone())
+    Ok(set_up(volumes, &pod, &ConfigObjects::default()).await?["v"].clone())
 }
 
-async fn unmount(v: &Volumes, uid: &str) {
-    let torn_down = v.tear_down(uid, vec![v.pod_dir(uid)]).await;
+async fn unmount(volumes: &Volumes, uid: &str) {
+    let torn_down = volumes.tear_down(uid, vec![volumes.pod_dir(uid)]).await;
     torn_down.expect("torn down");
 }
 
@@ -69,20 +69,24 @@ async fn unmount(v: &Volumes, uid: &str) {
 async fn an_nfs_export_is_shared_and_keeps_its_files() {
     shell(START_NFS);
     let dir = tempfile::tempdir().expect("a directory");
-    let v = volumes(dir.path(), Arc::new(KernelMounts));
+    let pod_volumes = volumes(dir.path(), Arc::new(KernelMounts));
     let nfs = |path: &str, read_only: bool| json!({"nfs": {"server": "127.0.0.1", "path": path, "readOnly": read_only}});
-    let writer = mount(&v, "writer", nfs("/", false)).await.expect("mounted");
-    let reader = mount(&v, "reader", nfs("/", true)).await.expect("mounted");
+    let writer = mount(&pod_volumes, "writer", nfs("/", false))
+        .await
+        .expect("mounted");
+    let reader = mount(&pod_volumes, "reader", nfs("/", true))
+        .await
+        .expect("mounted");
     fs::write(writer.join("file"), "shared").expect("written");
     assert_eq!(fs::read(reader.join("file")).expect("read"), b"shared");
     let refused = fs::write(reader.join("other"), "").expect_err("it is read-only");
     assert_eq!(refused.kind(), io::ErrorKind::ReadOnlyFilesystem);
-    let message = mount(&v, "lost", nfs("/missing", false))
+    let message = mount(&pod_volumes, "lost", nfs("/missing", false))
         .await
         .expect_err("it is not exported");
     assert!(message.contains("No such file or directory"), "{message}");
     for uid in ["writer", "reader", "lost"] {
-        unmount(&v, uid).await;
+        unmount(&pod_volumes, uid).await;
     }
     assert!(KernelMounts.below(dir.path()).expect("listed").is_empty());
     assert_eq!(fs::read("/tmp/export/file").expect("read"), b"shared");
@@ -107,32 +111,36 @@ async fn iscsi_disks_share_a_session_and_keep_their_files() {
     }
     let disk = |lun: u8, secret: &str| json!({"iscsi": {"targetPortal": "127.0.0.1", "iqn": TARGET, "lun": lun, "chapAuthSession": true, "secretRef": {"name": secret}}});
     let sessions = || entries(Path::new("/sys/class/iscsi_session")).len();
-    let v = volumes_of(&api, dir.path(), Arc::new(KernelMounts));
-    let message = mount(&v, "first", disk(1, "wrong"))
+    let pod_volumes = volumes_of(&api, dir.path(), Arc::new(KernelMounts));
+    let message = mount(&pod_volumes, "first", disk(1, "wrong"))
         .await
         .expect_err("the target refuses");
     assert!(message.contains("authorization failure"), "{message}");
-    let first = mount(&v, "first", disk(1, "right")).await.expect("mounted");
+    let first = mount(&pod_volumes, "first", disk(1, "right"))
+        .await
+        .expect("mounted");
     fs::write(first.join("file"), "kept").expect("written");
 
     // This disk is newer than the session.
     shell(
         "tgtadm --lld iscsi --op new --mode logicalunit --tid 1 --lun 2 --backing-store /tmp/lun2",
     );
-    let second = mount(&v, "second", disk(2, "right"))
+    let second = mount(&pod_volumes, "second", disk(2, "right"))
         .await
         .expect("mounted");
     assert!(!second.join("file").exists());
 
     // A restarted kubelet knows the disks by their records.
-    let v = volumes_of(&api, dir.path(), Arc::new(KernelMounts));
-    unmount(&v, "first").await;
+    let pod_volumes = volumes_of(&api, dir.path(), Arc::new(KernelMounts));
+    unmount(&pod_volumes, "first").await;
     assert_eq!(sessions(), 1);
-    unmount(&v, "second").await;
+    unmount(&pod_volumes, "second").await;
     assert_eq!(sessions(), 0);
-    let again = mount(&v, "again", disk(1, "right")).await.expect("mounted");
+    let again = mount(&pod_volumes, "again", disk(1, "right"))
+        .await
+        .expect("mounted");
     assert_eq!(fs::read(again.join("file")).expect("read"), b"kept");
-    unmount(&v, "again").await;
+    unmount(&pod_volumes, "again").await;
     assert!(KernelMounts.below(dir.path()).expect("listed").is_empty());
 }
 
@@ -140,8 +148,13 @@ async fn iscsi_disks_share_a_session_and_keep_their_files() {
 async fn a_control_group_limits_the_huge_pages_of_a_volume() {
     shell("echo 4 >/proc/sys/vm/nr_hugepages");
     let dir = tempfile::tempdir().expect("a directory");
-    let v = volumes(dir.path(), Arc::new(KernelMounts));
-    let pages = mount(&v, UID, json!({"emptyDir": {"medium": "HugePages"}})).await;
+    let pod_volumes = volumes(dir.path(), Arc::new(KernelMounts));
+    let pages = mount(
+        &pod_volumes,
+        UID,
+        json!({"emptyDir": {"medium": "HugePages"}}),
+    )
+    .await;
     let limits = CgroupLimits {
         huge_pages_max_bytes: [(2 << 20, 2 << 20)].into(),
         ..CgroupLimits::default()
@@ -153,5 +166,5 @@ async fn a_control_group_limits_the_huge_pages_of_a_volume() {
         "mkdir /sys/fs/cgroup/pods/one/c; echo $$ >/sys/fs/cgroup/pods/one/c/cgroup.procs; cd {}; fallocate -l 2M first; ! fallocate -l 2M second",
         pages.expect("mounted").display()
     ));
-    unmount(&v, UID).await;
+    unmount(&pod_volumes, UID).await;
 }
