@@ -15,6 +15,7 @@ use rtnetlink::packet_route::neighbour::{
 use rtnetlink::{LinkUnspec, LinkVxlan};
 
 use super::{ENODEV, ENOENT, RtLinks, address_family, failed, ignore_errors, is_a, mtu_of};
+use crate::links::generic_netlink::{nested, request, string};
 use crate::links::{LinkError, Links, Mac, Vxlan, Vxlans};
 
 fn local_attribute(vxlan: &Vxlan) -> InfoVxlan {
@@ -73,6 +74,29 @@ fn entry(message: &NeighbourMessage) -> Option<(Mac, IpAddr)> {
         }
     }
     Some((mac?, address?))
+}
+
+/// Turns off generic receive offload, as `ethtool -K LINK gro off` does (`linux/ethtool_netlink.h`). The link below has already merged the
+/// encapsulated packets, and a second attempt takes some 5 % of the processor time of a TCP stream.
+async fn disable_gro(link: &str) -> std::io::Result<()> {
+    const MSG_FEATURES_SET: u8 = 12;
+    const FEATURES_HEADER: u16 = 1;
+    const FEATURES_WANTED: u16 = 3;
+    const HEADER_DEV_NAME: u16 = 2;
+    const BITSET_BITS: u16 = 3;
+    const BITS_BIT: u16 = 1;
+    const BIT_NAME: u16 = 2;
+    // A bit without a value is cleared.
+    let bits = nested(
+        BITSET_BITS,
+        &[nested(BITS_BIT, &[string(BIT_NAME, "rx-gro")])],
+    );
+    let attributes = [
+        nested(FEATURES_HEADER, &[string(HEADER_DEV_NAME, link)]),
+        nested(FEATURES_WANTED, &[bits]),
+    ];
+    request("ethtool", MSG_FEATURES_SET, 0, attributes.concat()).await?;
+    Ok(())
 }
 
 impl RtLinks {
@@ -144,7 +168,11 @@ impl Vxlans for RtLinks {
                 .up()
                 .build();
             let made = self.handle.link().add(new).execute().await;
-            return made.map_err(failed("create VXLAN link", &*vxlan.name));
+            made.map_err(failed("create VXLAN link", &*vxlan.name))?;
+            if let Err(error) = disable_gro(&vxlan.name).await {
+                tracing::debug!(%error, "generic receive offload of the VXLAN link stays enabled");
+            }
+            return Ok(());
         };
         if mac_of(&m) != Some(vxlan.mac) || mtu_of(&m) != vxlan.mtu_bytes {
             let change = LinkUnspec::new_with_index(m.header.index)
