@@ -378,6 +378,14 @@ pub struct Options {
     #[arg(long, value_name = "CIDR[,CIDR]")]
     #[cfg_attr(test, schemars(with = "Option<String>"))]
     pub load_balancer_pool: Option<DualStack<IpNet>>,
+    /// Routers that this node announces the addresses of the pool to with BGP, as ADDRESS=AS-NUMBER [default: none]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "LIST", value_delimiter = ',')]
+    pub bgp_peers: Option<Vec<String>>,
+    /// AS number of this node for BGP
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[arg(long, value_name = "NUMBER")]
+    pub bgp_asn: Option<u32>,
     /// Parent cgroup of pods [default: /]
     #[serde(skip_serializing_if = "Option::is_none")]
     #[arg(long, value_name = "CGROUP")]
@@ -458,7 +466,7 @@ impl Options {
             container_runtime_endpoint containerd cni_bin_dir cni
             pod_network_mode pod_network_mtu pod_bridge pod_metadata_access network_policies gateway ingress_http_port ingress_https_port
             gateway_trusted_proxies gateway_proxy_protocol
-            proxy_mode proxy_healthz_bind_address proxy_metrics_bind_address load_balancer_pool
+            proxy_mode proxy_healthz_bind_address proxy_metrics_bind_address load_balancer_pool bgp_peers bgp_asn
             cgroup_root resolv_conf snapshot_interval snapshot_retention snapshot_destination snapshot_s3_endpoint
             snapshot_s3_region log_level log_format)
     }
