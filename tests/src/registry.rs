@@ -128,6 +128,11 @@ impl Images {
         Ok(images)
     }
 
+    /// The digest of the manifest of `REPOSITORY:TAG`.
+    pub fn digest_of(&self, tag: &str) -> Option<&str> {
+        self.tags.get(tag).map(String::as_str)
+    }
+
     /// Adds a part of the archive, and returns its descriptor.
     fn add(
         &mut self,

@@ -340,6 +340,7 @@ fn the_kubelet_server_works_with_containerd() -> Result<()> {
         let mut idle = node.connect(None).await?;
         only_the_api_server_has_access(&node).await?;
         exec_returns_output_and_exit_code(&node).await?;
+        concurrent_execs_get_their_own_output(&node).await?;
         stdin_ends_when_the_client_closes_it(&node).await?;
         a_terminal_gets_the_clients_size(&node).await?;
         ports_are_forwarded(&node).await?;
@@ -417,6 +418,20 @@ async fn exec_returns_output_and_exit_code(node: &TestNode) -> Result<()> {
     let output = node.exec("output=1", &[BUSYBOX, "true"], vec![]).await?;
     ensure!(output.status["status"] == "Success", "{output:?}");
     Ok(())
+}
+
+async fn concurrent_execs_get_their_own_output(node: &TestNode) -> Result<()> {
+    let echo = async |number: u32| {
+        let text = number.to_string();
+        let output = node
+            .exec("output=1", &[BUSYBOX, "echo", "-n", &text], vec![])
+            .await?;
+        ensure!(output.stdout == text.as_bytes(), "{number}: {output:?}");
+        Ok(())
+    };
+    futures::future::try_join_all((0..30).map(echo))
+        .await
+        .map(drop)
 }
 
 async fn stdin_ends_when_the_client_closes_it(node: &TestNode) -> Result<()> {

@@ -26,8 +26,8 @@ fn put_pod(node: &TestNode, image: &str, name: &str, policy: &str, secret: Optio
     node.api.put(known::pods(), pod);
 }
 
-/// Waits until the image of a pod cannot be pulled, and removes the pod.
-fn refused(node: &TestNode, image: &str, name: &str) -> Result<()> {
+/// Waits until the image of a pod cannot be pulled, and removes the pod. Returns the message of its status.
+fn refused(node: &TestNode, image: &str, name: &str) -> Result<String> {
     let waiting = |p: &Value| p["status"]["containerStatuses"][0]["state"]["waiting"].clone();
     let pod = node.wait(name, "had no image", |p| {
         waiting(p)["reason"] == "ImagePullBackOff"
@@ -39,7 +39,7 @@ fn refused(node: &TestNode, image: &str, name: &str) -> Result<()> {
     let start = format!("Back-off pulling image {image:?}: ErrImagePull: ");
     let is_expected = message.starts_with(&start) && message.contains("rpc error: code = ");
     ensure!(is_expected, "{message}");
-    Ok(())
+    Ok(message)
 }
 
 pub(super) fn images_are_pulled(node: &TestNode) -> Result<()> {
@@ -77,6 +77,53 @@ pub(super) fn images_are_pulled(node: &TestNode) -> Result<()> {
     node.wait("second", "became ready", is_ready)?;
     for name in ["allowed", "second"] {
         node.delete(name, 1)?;
+        node.wait_gone(name)?;
+    }
+    Ok(())
+}
+
+/// A corrupt layer is refused. Then two pods pull the intact image from a mirror at the same time, by its tag and by its digest.
+pub(super) fn images_are_verified_and_pulled_from_mirrors(node: &TestNode) -> Result<()> {
+    let dir = node.dir.path().join("mirror");
+    std::fs::create_dir_all(dir.join("image/root"))?;
+    std::fs::write(dir.join("image/root/mirrored"), "from the mirror")?;
+    let archive = busybox_image(&dir)?;
+    let images = Images::open(&archive)?;
+    let digest = images
+        .digest_of("busybox:test")
+        .context("it has the tag")?
+        .to_owned();
+    let serve = Registry::serve(images, (Ipv4Addr::LOCALHOST, 0).into());
+    let mirror = node.executor.block_on(serve)?;
+    let settings = node.runtime.registries.join("registry.invalid");
+    std::fs::create_dir_all(&settings)?;
+    let hosts = format!(
+        "[host.\"http://{}\"]\ncapabilities = [\"pull\", \"resolve\"]\n",
+        mirror.address()
+    );
+    std::fs::write(settings.join("hosts.toml"), hosts)?;
+
+    let intact = std::fs::read(&archive)?;
+    let mut corrupt = intact.clone();
+    // The layer is nearly all of the archive.
+    corrupt[intact.len() / 2] ^= 1;
+    std::fs::write(&archive, corrupt)?;
+    let by_tag = "registry.invalid/busybox:test";
+    put_pod(node, by_tag, "corrupt", "Always", None);
+    let message = refused(node, by_tag, "corrupt")?;
+    ensure!(message.contains("unexpected commit digest"), "{message}");
+    std::fs::write(&archive, intact)?;
+
+    let by_digest = format!("registry.invalid/busybox@{digest}");
+    put_pod(node, by_tag, "tag", "Always", None);
+    put_pod(node, &by_digest, "digest", "Always", None);
+    for name in ["tag", "digest"] {
+        let pod = node.wait(name, "became ready", is_ready)?;
+        ensure!(
+            pod["status"]["containerStatuses"][0]["imageID"] == by_digest,
+            "{pod:#}"
+        );
+        node.delete(name, 0)?;
         node.wait_gone(name)?;
     }
     Ok(())

@@ -9,6 +9,8 @@ use kontiki_tests::wait::until;
 
 use super::{IMAGE, busybox_image};
 
+mod bad_input;
+
 const DEADLINE: Duration = Duration::from_secs(120);
 
 fn in_worker(lab: &TestLab, script: &str) -> Result<()> {

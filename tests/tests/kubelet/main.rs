@@ -90,6 +90,7 @@ impl TestNode {
         config.listen = (ADDRESS, 0).into();
         // Disables eviction, because the test machine's disk may be nearly full.
         config.eviction.thresholds.clear();
+        config.pod_pids_max = Some(200);
         config.image_gc.high_threshold_percent = 100;
         let tasks = Tasks::default();
         self.executor.block_on(Kubelet::start(
@@ -300,6 +301,7 @@ fn pods_run_with_containerd() -> Result<()> {
     failed_containers_are_restarted(&node)?;
     a_running_pod_is_resized_and_has_an_image_volume(&node)?;
     image_pulls::images_are_pulled(&node)?;
+    image_pulls::images_are_verified_and_pulled_from_mirrors(&node)?;
     user_namespaces::root_of_a_pod_is_not_root_of_the_node(&node)?;
     let kubelet = pods_survive_a_restart_of_the_kubelet(&node, &kubelet)?;
     deleted_pods_leave_nothing(&node)?;

@@ -1,7 +1,7 @@
 //! `configMap`, `secret`, `downwardAPI` and `projected` volumes: writes files from API objects, and replaces them atomically when the
 //! objects change.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -9,6 +9,7 @@ use kontiki_api::Quantity;
 use kontiki_host::mounts::Mounts;
 
 use super::atomic_writer::{self, VolumeFile, VolumeFiles};
+use super::locks::PathLocks;
 use super::ownership::{common_user, fs_group};
 use super::token::TokenCache;
 use super::{VolumeContext, VolumeError, VolumePlugin, ensure_tmpfs};
@@ -88,6 +89,8 @@ impl From<&ProjectedSource> for ProjectedVolume {
 pub struct ProjectedPlugin {
     mounts: Arc<dyn Mounts>,
     tokens: Arc<TokenCache>,
+    /// Held by the thread that writes a volume, which goes on when its caller is cancelled. The keys are `POD_UID/VOLUME`.
+    writes: PathLocks,
 }
 
 #[async_trait]
@@ -105,14 +108,30 @@ impl VolumePlugin for ProjectedPlugin {
         if source.in_memory {
             ensure_tmpfs(&*self.mounts, &context.dir, None, None)?;
         }
-        atomic_writer::write(&context.dir, &files, fs_group(context.pod)?)?;
-        Ok(context.dir.clone())
+        let (dir, group) = (context.dir.clone(), fs_group(context.pod)?);
+        let key = Path::new(&context.pod.metadata.uid).join(dir.file_name().unwrap_or_default());
+        let locked = self.writes.lock(&key).await;
+        // A ConfigMap can have ten thousand keys, so this must not run on a thread of the async runtime.
+        let written = tokio::task::spawn_blocking(move || {
+            let _locked = locked;
+            atomic_writer::write(&dir, &files, group).map(|()| dir)
+        });
+        written.await.expect("writing files does not panic")
+    }
+
+    async fn tear_down(&self, pod_uid: &str, volume: &str) -> Result<(), VolumeError> {
+        drop(self.writes.lock(&Path::new(pod_uid).join(volume)).await);
+        Ok(())
     }
 }
 
 impl ProjectedPlugin {
     pub(super) fn new(mounts: Arc<dyn Mounts>, tokens: Arc<TokenCache>) -> ProjectedPlugin {
-        ProjectedPlugin { mounts, tokens }
+        ProjectedPlugin {
+            mounts,
+            tokens,
+            writes: PathLocks::default(),
+        }
     }
 
     /// Drops the cached tokens of a pod.
