@@ -175,14 +175,14 @@ fn discovery(id: String, tag: String, description: &str, answer: Response) -> Pa
     }
 }
 
-/// `RbacAuthorizationV1` for group `rbac.authorization.k8s.io`.
+/// `RbacAuthorizationV1` for group `rbac.authorization.k8s.io`. Code generators use the result as an identifier, so it has no hyphens.
 fn camel_case(group: &str, version: &str) -> String {
     let group = if group.is_empty() {
         "core"
     } else {
         group.trim_end_matches(".k8s.io")
     };
-    group.split('.').chain([version]).map(title).collect()
+    group.split(['.', '-']).chain([version]).map(title).collect()
 }
 
 fn tag(group: &str, version: &str) -> String {
@@ -192,7 +192,7 @@ fn tag(group: &str, version: &str) -> String {
         group.trim_end_matches(".k8s.io")
     };
     let words: Vec<String> = group
-        .split('.')
+        .split(['.', '-'])
         .enumerate()
         .map(|(i, w)| if i == 0 { w.into() } else { title(w) })
         .collect();
@@ -203,4 +203,15 @@ fn title(text: &str) -> String {
     let mut c = text.chars();
     c.next()
         .map_or_else(String::new, |first| first.to_uppercase().chain(c).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn operation_ids_and_tags_have_no_hyphens() {
+        assert_eq!(camel_case("cert-manager.io", "v1"), "CertManagerIoV1");
+        assert_eq!(tag("cert-manager.io", "v1"), "certManagerIo_v1");
+    }
 }
