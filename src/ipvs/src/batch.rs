@@ -48,12 +48,12 @@ impl Batch {
         match command {
             Command::CreateService(s) => {
                 push(ids::NEW_SERVICE, is_last, NONE, &|writer| {
-                    write_service(writer, s)
+                    write_service(writer, s);
                 });
             }
             Command::UpdateService(s) => {
                 push(ids::SET_SERVICE, is_last, NONE, &|writer| {
-                    write_service(writer, s)
+                    write_service(writer, s);
                 });
             }
             Command::SetService(s) => {
@@ -61,7 +61,7 @@ impl Batch {
                     write_service(writer, s);
                 });
                 push(ids::SET_SERVICE, is_last, NONE, &|writer| {
-                    write_service(writer, s)
+                    write_service(writer, s);
                 });
             }
             Command::DeleteService(k) => push(ids::DEL_SERVICE, is_last, NONE, &|writer| {
@@ -98,12 +98,12 @@ impl Batch {
                 push(ids::DEL_DEST, is_last, ignored_errors, &|writer| {
                     write_service_key(writer, k);
                     writer.nested(command_attr::DEST, |writer| {
-                        destination::write_key(writer, d)
+                        destination::write_key(writer, d);
                     });
                 });
             }
             Command::Zero(Some(k)) => push(ids::ZERO, is_last, NONE, &|writer| {
-                write_service_key(writer, k)
+                write_service_key(writer, k);
             }),
             Command::Zero(None) => push(ids::ZERO, is_last, NONE, &|_| {}),
             Command::Flush => push(ids::FLUSH, is_last, NONE, &|_| {}),
@@ -118,20 +118,20 @@ impl Batch {
 
 fn write_service(writer: &mut Writer, service: &Service) {
     writer.nested(command_attr::SERVICE, |writer| {
-        service::write(writer, service)
+        service::write(writer, service);
     });
 }
 
 /// Writes the attribute that identifies a service.
 pub(crate) fn write_service_key(writer: &mut Writer, key: &ServiceKey) {
     writer.nested(command_attr::SERVICE, |writer| {
-        service::write_key(writer, key)
+        service::write_key(writer, key);
     });
 }
 
 fn write_destination(writer: &mut Writer, key: &ServiceKey, destination: &Destination) {
     write_service_key(writer, key);
     writer.nested(command_attr::DEST, |writer| {
-        destination::write(writer, destination)
+        destination::write(writer, destination);
     });
 }
