@@ -236,6 +236,7 @@ pub(crate) struct Engine {
     /// Held while a Service is written, so that concurrent writes do not allocate the same addresses and ports.
     service_lock: tokio::sync::Mutex<()>,
     decoded_namespaces: namespaces::DecodedNamespaces,
+    replays: watch::Replays,
     /// Counts the requests for bookmarks of the watches of this process.
     progress_requests: tokio::sync::watch::Sender<u64>,
 }
@@ -264,6 +265,7 @@ impl Engine {
             cache("discovery.k8s.io", "endpointslices"),
         );
         Engine {
+            replays: watch::Replays::new(store.clone()),
             store,
             kinds,
             converter: Arc::new(converter),

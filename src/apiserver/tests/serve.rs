@@ -48,6 +48,8 @@ mod tunnels;
 mod watches;
 #[path = "serve/webhooks.rs"]
 mod webhooks;
+#[path = "serve/watch_replay.rs"]
+mod watch_replay;
 
 use std::sync::Arc;
 use std::time::Duration;

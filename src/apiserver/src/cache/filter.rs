@@ -84,6 +84,17 @@ impl Filter {
             .then(|| keys::place(&self.namespace, name))
     }
 
+    /// The text that the keys of all matching objects begin with, after the prefix of their resource.
+    pub(crate) fn key_prefix(&self) -> String {
+        self.place()
+            .unwrap_or_else(|| keys::place(&self.namespace, ""))
+    }
+
+    /// Whether the filter selects the objects of one node.
+    pub(crate) fn selects_node(&self) -> bool {
+        matches!(self.scope(), Scope::Node(_))
+    }
+
     pub(super) fn scope(&self) -> Scope {
         if let Some(p) = self.place() {
             Scope::Place(p.into())

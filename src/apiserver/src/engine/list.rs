@@ -420,6 +420,8 @@ impl Engine {
                 });
             }
             range = range.after(&page.kvs.last().expect("there is more").key);
+            // A selector that matches few objects scans the whole resource, which must not delay other requests.
+            tokio::task::yield_now().await;
         }
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, Reason, fields, labels};
-use kontiki_raft::{Range, Revision, Store};
+use kontiki_raft::Store;
 
 use super::Engine;
 use super::list::{parse_revision, selectors};
@@ -17,13 +17,13 @@ use crate::kind::Kind;
 use crate::request::Query;
 
 mod conversion;
+mod replay;
 
 use conversion::WatchConversion;
+pub(super) use replay::Replays;
 
 /// Watches without `timeoutSeconds` end after a random time between this and its double, so that not all end together.
 const WATCH_TIME_MIN: Duration = Duration::from_secs(1800);
-/// The maximum number of changes replayed from the store's history for one watch; clients that are further behind must list again.
-const REPLAY_EVENTS_MAX: usize = 10_000;
 /// The interval of bookmarks.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -152,7 +152,8 @@ impl Engine {
         };
         let mut subscription = match (kind.cache.subscribe(filter.clone(), start, now), start) {
             (Err(e), WatchStart::After(after)) if e.reason() == Reason::Expired => {
-                self.replay(kind, &filter, after, now).ok_or(e)?
+                let replayed = self.replays.subscribe(&kind.cache, &filter, after, now);
+                replayed.await.ok_or(e)?
             }
             (other, _) => other?,
         };
@@ -187,39 +188,6 @@ impl Engine {
             deadline,
             sent,
         })
-    }
-
-    /// Starts a watch with events from the store's history, which goes back further than the cache and survives restarts.
-    /// `None` if the history does not reach back, or has too many events.
-    fn replay(&self, kind: &Kind, filter: &Filter, after: u64, now: u64) -> Option<Subscription> {
-        let until = kind.cache.history_starts_after();
-        let range = Range::prefix(kind.cache.prefix().to_owned());
-        let first = Revision(after + 1);
-        let mut page = self.store.changes(&range, first, Revision(until)).ok()?;
-        let mut subscription = kind
-            .cache
-            .subscribe(filter.clone(), WatchStart::After(until), now)
-            .ok()?;
-        let mut past = Vec::new();
-        loop {
-            for change in &page.changes {
-                if past.len() >= REPLAY_EVENTS_MAX {
-                    return None;
-                }
-                let event = kind.cache.replayed(change);
-                past.extend(event.and_then(|e| filter.delivery(&e)));
-            }
-            if page.next.0 > until {
-                break;
-            }
-            page = self
-                .store
-                .changes(&range, page.next, Revision(until))
-                .ok()?;
-        }
-        past.append(&mut subscription.backlog);
-        subscription.backlog = past;
-        Some(subscription)
     }
 }
 

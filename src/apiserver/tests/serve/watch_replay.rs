@@ -1,0 +1,51 @@
+//! Watches from a revision that has left the watch cache: they are served from the store's history only while that is cheap.
+
+use super::*;
+
+#[tokio::test]
+async fn old_revisions_are_replayed_unless_most_changes_are_not_selected() {
+    let c = start().await;
+    let api = &c.running.in_process;
+    let client = Client::new(api.clone(), "test");
+    let create = async |namespace: &str, object: Value| {
+        let created = client.create(known::configmaps(), namespace, &object).await;
+        created.expect("created")
+    };
+    let before = c.store.applied_revision().0.to_string();
+    for n in 0..300 {
+        create("default", configmap(&format!("small-{n}"))).await;
+    }
+    // These push the earlier events out of the cache, which keeps 16 MiB of them.
+    for n in 0..20 {
+        let data = json!({"key": "x".repeat(1_000_000)});
+        create(
+            "kube-system",
+            json!({"metadata": {"name": format!("large-{n}")}, "data": data}),
+        )
+        .await;
+    }
+    let first_event = async |label_selector: &str, field_selector: &str| {
+        let params = WatchParams {
+            namespace: "default".into(),
+            label_selector: label_selector.into(),
+            field_selector: field_selector.into(),
+            resource_version: before.clone(),
+        };
+        let mut watch = api.watch(known::configmaps(), params).await?;
+        match tokio::time::timeout(DEADLINE, watch.next()).await {
+            Ok(Some(WatchEvent::Added(object))) => {
+                let object: Value = serde_json::from_slice(&object).expect("JSON");
+                Ok::<_, kontiki_reconcile::CallError>(object["metadata"]["name"].clone())
+            }
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!(first_event("", "").await.expect("replayed"), "small-0");
+    let by_name = first_event("", "metadata.name=small-299").await;
+    assert_eq!(by_name.expect("replayed"), "small-299");
+    let error = first_event("app=other", "")
+        .await
+        .expect_err("a list is cheaper");
+    assert_eq!(error.refusal().map(kontiki_api::ApiError::code), Some(410));
+    c.tasks.stop().await;
+}
