@@ -53,6 +53,11 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest response in bytes.
 const CALL_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// The HTTP/2 flow-control window of one response.
+const STREAM_WINDOW_BYTES: u32 = 2 << 20;
+/// The HTTP/2 flow-control window of a connection. The library `h2` closes a connection that has more than one small unread frame for
+/// every 512 bytes of this window. An adaptive window, which starts at 64 KiB, allows only about 150.
+const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// The longest page of a list in bytes.
 const LIST_BYTES_MAX: usize = 1024 * 1024 * 1024;
 
@@ -518,7 +523,8 @@ fn http_client(tls: rustls::ClientConfig) -> HttpClient {
         .timer(TokioTimer::new())
         .pool_timer(TokioTimer::new())
         .http2_only(true)
-        .http2_adaptive_window(true)
+        .http2_initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .http2_initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
         .http2_keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
         .http2_keep_alive_while_idle(true)

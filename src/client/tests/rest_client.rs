@@ -334,3 +334,31 @@ fn invalid_configurations_are_refused() {
         );
     }
 }
+
+#[tokio::test]
+async fn many_small_unread_frames_do_not_close_the_connection() {
+    const FRAMES: usize = 2000;
+    let ca = Ca::create("test").expect("a CA");
+    let answer = |q: &http::Request<Incoming>, user: &str| {
+        if q.uri().path() != "/lines" {
+            return respond(q, user);
+        }
+        let frames = (0..FRAMES).map(|_| Ok(Frame::data(Bytes::from_static(b"a line\n"))));
+        http::Response::new(BodyExt::boxed(StreamBody::new(futures::stream::iter(
+            frames,
+        ))))
+    };
+    let master = format!("https://{}", serve_with(&ca, answer).await);
+    let client = RestClient::new(&config(&ca, vec![master])).expect("a client");
+    let lines = client.get_stream("/lines").await.expect("a response");
+    // The frames arrive during these requests.
+    for _ in 0..20 {
+        let pods = client.list(known::pods(), ListParams::default());
+        pods.await.expect("the connection holds");
+    }
+    let bytes: Vec<usize> = lines
+        .map(|frame| frame.expect("a frame").len())
+        .collect()
+        .await;
+    assert_eq!(bytes.iter().sum::<usize>(), FRAMES * 7);
+}

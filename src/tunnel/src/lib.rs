@@ -31,9 +31,10 @@ const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// The tunnel is closed if a ping is not answered within this time.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The flow-control window of one connection.
-const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// The flow-control window of all connections together.
-const TUNNEL_WINDOW_BYTES: u32 = 4 << 20;
+const STREAM_WINDOW_BYTES: u32 = 512 << 10;
+/// The flow-control window of all connections together. It is far larger than the window of one connection, because the library `h2` closes a tunnel
+/// that has more than one small unread frame for every 512 bytes of it.
+const TUNNEL_WINDOW_BYTES: u32 = 32 << 20;
 
 /// Runs hyper's tasks in a supervised group, which cancels them when it ends.
 #[derive(Clone)]

@@ -129,3 +129,25 @@ async fn closed_tunnels_are_reported() {
         Err(DialError::Closed(_))
     ));
 }
+
+#[tokio::test]
+async fn many_small_unread_messages_do_not_close_the_tunnel() {
+    const LINES: usize = 15_000;
+    let tasks = Tasks::default();
+    let dialer = tunnel(&tasks).await;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let port = listener.local_addr().expect("bound").port();
+    let mut reader = dialer.dial("127.0.0.1", port).await.expect("connects");
+    let (mut writer, _) = listener.accept().await.expect("a connection");
+    writer.set_nodelay(true).expect("an option of TCP");
+    // As with `kubectl logs --follow | less`, each line becomes an HTTP/2 frame that waits for its reader.
+    for _ in 0..LINES {
+        writer.write_all(b"a line\n").await.expect("sends");
+        for _ in 0..4 {
+            tokio::task::yield_now().await;
+        }
+    }
+    drop(writer);
+    let read = reader.read_to_end(&mut Vec::new()).await;
+    assert_eq!(read.expect("the tunnel holds"), LINES * 7);
+}

@@ -23,8 +23,9 @@ use tokio::task::coop::unconstrained;
 use super::body::RequestBody;
 use super::client_tls::ClientTls;
 use super::limits::{
-    BACKEND_HTTP2_CONNECTIONS_MAX, BACKEND_STREAMS, BUFFER_BYTES_MAX, CONNECT_TIMEOUT,
-    HEAD_BYTES_MAX, IDLE_CONNECTIONS_MAX, IDLE_TIMEOUT, PING_INTERVAL, STREAM_BYTES_MAX,
+    BACKEND_HTTP2_CONNECTIONS_MAX, BACKEND_STREAMS, BACKEND_WINDOW_BYTES, BUFFER_BYTES_MAX,
+    CONNECT_TIMEOUT, HEAD_BYTES_MAX, IDLE_CONNECTIONS_MAX, IDLE_TIMEOUT, PING_INTERVAL,
+    STREAM_BYTES_MAX,
 };
 use super::transport::{ReplayStream, Transport};
 use crate::config::BackendProtocol;
@@ -298,6 +299,7 @@ impl Pool {
             .keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_INTERVAL)
             .initial_stream_window_size(STREAM_BYTES_MAX)
+            .initial_connection_window_size(BACKEND_WINDOW_BYTES)
             .max_send_buf_size(STREAM_BYTES_MAX as usize)
             .max_header_list_size(u32::try_from(HEAD_BYTES_MAX).unwrap_or(u32::MAX));
         let handshake = builder.handshake(TokioIo::new(transport)).await;

@@ -12,6 +12,9 @@ pub(crate) const BUFFER_BYTES_MAX: usize = 64 << 10;
 pub(crate) const STREAMS_MAX: u32 = 128;
 /// Bytes that the stream of an HTTP/2 connection buffers in each direction.
 pub(crate) const STREAM_BYTES_MAX: u32 = 256 << 10;
+/// The flow-control window of an HTTP/2 connection to a backend. The library `h2` closes a connection that has more than one small unread
+/// frame for every 512 bytes of it, as when one client reads a stream of short gRPC messages slowly.
+pub(crate) const BACKEND_WINDOW_BYTES: u32 = 32 << 20;
 /// The timeout for the first bytes of a connection including its TLS handshake, and for the headers of a request. An idle connection is
 /// closed after the same time.
 pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
