@@ -53,5 +53,5 @@ pub(super) fn plan_deletion(
         .or_insert_with(|| object::time_text(now).into());
     object::map_mut(&mut value, &["status"]).insert("phase".into(), "Terminating".into());
     let is_removable = is_gone(&value);
-    (is_removable || v != before).then_some((value, is_removable))
+    (is_removable || value != before).then_some((value, is_removable))
 }
