@@ -121,6 +121,8 @@ pub(crate) struct Config {
     pub(crate) proxy_healthz: SocketAddr,
     pub(crate) proxy_metrics: SocketAddr,
     pub(crate) load_balancer_pool: Option<DualStack<IpNet>>,
+    /// The BGP sessions of this node, if any.
+    pub(crate) bgp: Option<kontiki_proxy::BgpConfig>,
     pub(crate) cgroup_root: String,
     pub(crate) resolv_conf: PathBuf,
     pub(crate) snapshots: SnapshotConfig,
@@ -356,6 +358,7 @@ impl Config {
             proxy_metrics: options
                 .proxy_metrics_bind_address
                 .unwrap_or_else(|| (Ipv4Addr::LOCALHOST, 10249).into()),
+            bgp: parse::bgp(options.bgp_peers, options.bgp_asn)?,
             load_balancer_pool: load_balancer_pool(
                 options.load_balancer_pool,
                 &[service_cidr, cluster_cidr],
@@ -542,6 +545,9 @@ mod tests {
                 "gatewayProxyProtocol: true",
                 "needs --gateway-trusted-proxies",
             ),
+            ("bgpPeers: [192.0.2.1]", "write it as 192.0.2.1=64512"),
+            ("bgpPeers: [192.0.2.1=64512]", "needs --bgp-asn"),
+            ("bgpAsn: 64512", "needs --bgp-peers"),
             ("ingressHttpPort: 443", "two ports"),
             ("podNetworkMode: bgp", "vxlan-cross-subnet or host-gw"),
             ("cni: none\npodNetworkMtu: 1400", "not for --cni none"),

@@ -155,6 +155,7 @@ pub(crate) async fn start(
         host_ports: config.host_ports(),
         metadata_access: config.metadata_access,
         mode: config.proxy_mode,
+        bgp: config.bgp.clone(),
         healthz_address: Some(config.proxy_healthz),
         metrics_address: Some(config.proxy_metrics),
         ..ProxyConfig::new(&config.node_name, families)

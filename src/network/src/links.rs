@@ -50,7 +50,7 @@ pub(crate) async fn set_up(
     match tunnel {
         Some(Tunnel::Vxlan(link)) => host.vxlans.ensure_vxlan(link).await?,
         Some(Tunnel::WireGuard(link)) => {
-            public_key = Some(host.wireguards.ensure_wireguard(link).await?)
+            public_key = Some(host.wireguards.ensure_wireguard(link).await?);
         }
         None => {}
     }

@@ -293,7 +293,7 @@ impl NetworkPlan {
                 let endpoint = SocketAddr::new(tunnel_address, TUNNEL_PORT);
                 // An allowed IP in the pod range would let the peer use the address of another node's pod.
                 let node = Some(address).filter(|ip| !local.cluster_cidr.contains(ip));
-                self.encrypt(to_pods, key, endpoint, node, is_master);
+                self.encrypt(&to_pods, key, endpoint, node, is_master);
             }
         }
         Ok(())
@@ -302,7 +302,7 @@ impl NetworkPlan {
     /// Adds a WireGuard peer with the routes to its pods and to its address `node`.
     fn encrypt(
         &mut self,
-        to_pods: Route,
+        to_pods: &Route,
         key: WireGuardPublicKey,
         endpoint: SocketAddr,
         node: Option<IpAddr>,
@@ -310,7 +310,7 @@ impl NetworkPlan {
     ) {
         let to_pods = Route {
             link: WIREGUARD_LINK.to_owned(),
-            ..to_pods
+            ..to_pods.clone()
         };
         // The kernel assigns an allowed IP to one peer only.
         let node = node

@@ -7,6 +7,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use kontiki_base::{DualStack, HasIpFamily, IpFamily};
 
+use crate::bgp::BgpConfig;
 use crate::service_interface::LocalVip;
 
 /// The values of `--proxy-mode`.
@@ -89,6 +90,8 @@ pub struct ProxyConfig {
     pub mode: ProxyMode,
     /// The minimum time between two updates of the kernel. Changes within it are batched.
     pub sync_interval_min: Duration,
+    /// The routers that load balancer addresses are announced to. Families without a router use ARP or neighbour discovery.
+    pub bgp: Option<BgpConfig>,
 }
 
 impl ProxyConfig {
@@ -104,7 +107,14 @@ impl ProxyConfig {
             metrics_address: None,
             mode: ProxyMode::Auto,
             sync_interval_min: Duration::from_millis(100),
+            bgp: None,
         }
+    }
+
+    /// Whether load balancer addresses of this family are announced with BGP.
+    pub(crate) fn uses_bgp(&self, family: IpFamily) -> bool {
+        let mut peers = self.bgp.iter().flat_map(|bgp| &bgp.peers);
+        peers.any(|peer| peer.address.ip().family() == family)
     }
 
     /// The [`ProxyConfig::local_vips`] of a family.

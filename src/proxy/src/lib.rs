@@ -13,6 +13,7 @@
 //! - The plan is a pure function of API objects, and independent of the backend. Backends do not use the API.
 
 pub mod backend;
+mod bgp;
 mod change_tracker;
 mod cluster_state;
 mod config;
@@ -37,6 +38,7 @@ mod stale_flows;
 pub mod views;
 
 pub use backend::{Backend, BackendError};
+pub use bgp::{BgpConfig, BgpPeer, InvalidBgpPeer};
 pub use config::{ProxyConfig, ProxyFamily, ProxyMode, UnknownProxyMode};
 pub use error::ProxyError;
 pub use node_annotation::PROXY_MODE_ANNOTATION;

@@ -1,6 +1,8 @@
 //! The sync loop of the service proxy: recomputes the routes of changed Services, and passes the differences to the backend (IPVS or
 //! nftables). It also deletes stale UDP flows, updates health check ports, and records Events.
 
+use std::collections::BTreeSet;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -49,6 +51,8 @@ pub(crate) struct Proxier {
     pub(crate) conntrack_cleaner: ConntrackCleaner,
     pub(crate) recorder: EventRecorder,
     pub(crate) synced: Arc<watch::Sender<bool>>,
+    /// The load balancer addresses that the node serves, for the BGP sessions.
+    pub(crate) announced_ips: watch::Sender<BTreeSet<IpAddr>>,
 }
 
 impl Proxier {
@@ -109,6 +113,7 @@ impl Proxier {
         let topology = |f: &FamilyState| NodeTopology {
             node_name: self.config.node_name.clone(),
             zone: zone.clone(),
+            uses_bgp: self.config.uses_bgp(f.family()),
             service_cidr: f.range.cidr,
         };
         let topologies: Vec<NodeTopology> = self.families.iter().map(topology).collect();
@@ -305,6 +310,14 @@ impl Proxier {
         let is_synced = *self.synced.borrow();
         for f in &mut self.families {
             f.update_load_balancer_ips(is_synced).await;
+        }
+        let assigned = self
+            .families
+            .iter()
+            .flat_map(|f| f.load_balancer_ips.assigned());
+        let assigned: BTreeSet<IpAddr> = assigned.copied().collect();
+        if *self.announced_ips.borrow() != assigned {
+            self.announced_ips.send_replace(assigned);
         }
     }
 

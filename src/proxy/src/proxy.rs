@@ -22,7 +22,7 @@ use crate::proxier::Proxier;
 use crate::proxy_health::ProxyHealth;
 use crate::selected_backend::SelectedBackend;
 use crate::service_health::ServiceHealthServer;
-use crate::{ipvs, nftables, node_annotation, service_interface};
+use crate::{bgp, ipvs, nftables, node_annotation, service_interface};
 
 /// The field manager and event source of upstream's proxy.
 const COMPONENT: &str = "kube-proxy";
@@ -80,6 +80,11 @@ impl Proxy {
         node_annotation::start(tasks, &state.nodes, &client, &config.node_name, mode);
         let recorder = EventRecorder::start(tasks, client, COMPONENT, &*config.node_name, clock);
         let conntrack_cleaner = ConntrackCleaner::start(tasks, host.conntrack.clone());
+        let announced_ips = tokio::sync::watch::Sender::default();
+        if let Some(sessions) = &config.bgp {
+            let node_ips = config.families.map(|family| family.node_ip);
+            bgp::start(sessions, node_ips, &announced_ips.subscribe(), tasks);
+        }
         let (synced_sender, synced) = tokio::sync::watch::channel(false);
         let (group, host) = (tasks.clone(), host.clone());
         let synced_sender = Arc::new(synced_sender);
@@ -100,6 +105,7 @@ impl Proxy {
                 conntrack_cleaner: conntrack_cleaner.clone(),
                 recorder: recorder.clone(),
                 synced: synced_sender.clone(),
+                announced_ips: announced_ips.clone(),
             };
             let token = group.token().clone();
             async move {

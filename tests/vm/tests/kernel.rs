@@ -22,7 +22,7 @@ const IPVS_TESTS: [&str; 5] = [
 
 fn machine() -> Vm {
     Vm::new(TIMEOUT)
-        .with_programs(&["ip", "nft", "nsenter", "conntrack"])
+        .with_programs(&["ip", "nft", "nsenter", "conntrack", "bird"])
         .with_env("KONTIKI_PROXY_MODE", "ipvs")
         .with_env("KONTIKI_TEST_SIZE_DIVISOR", "10")
 }

@@ -5,6 +5,7 @@ use ipnet::IpNet;
 use kontiki_api::names;
 use kontiki_base::{DualStack, HasIpFamily, ip};
 use kontiki_gateway::proxy::TrustedProxies;
+use kontiki_proxy::BgpConfig;
 
 /// Parses each item of a list option. `format` is the expected syntax for the error message.
 pub(super) fn parse_list<T>(
@@ -60,6 +61,24 @@ pub(super) fn load_balancer_pool(
         }
     }
     Ok(pools)
+}
+
+/// The BGP sessions of the node; `None` without peers.
+pub(super) fn bgp(peers: Option<Vec<String>>, asn: Option<u32>) -> Result<Option<BgpConfig>> {
+    let peers = parse_list(
+        "--bgp-peers",
+        peers,
+        |text| text.parse().ok(),
+        "192.0.2.1=64512",
+    )?;
+    match (peers.is_empty(), asn) {
+        (true, None) => Ok(None),
+        (true, Some(_)) => bail!("--bgp-asn needs --bgp-peers, the routers of this node"),
+        (false, None | Some(0)) => {
+            bail!("--bgp-peers needs --bgp-asn, the AS number of this node, above 0")
+        }
+        (false, Some(asn)) => Ok(Some(BgpConfig { asn, peers })),
+    }
 }
 
 /// The load balancers in front of the gateway, from ranges or single addresses.

@@ -28,6 +28,8 @@ pub struct NodeTopology {
     pub zone: Option<String>,
     /// The Service range of the cluster. Only addresses of its family are planned.
     pub service_cidr: IpNet,
+    /// Whether the node announces load balancer addresses with BGP.
+    pub uses_bgp: bool,
 }
 
 /// The health check for load balancers of a Service with `externalTrafficPolicy: Local`.
@@ -102,7 +104,14 @@ pub fn service(
         routes.internal(&others, false, &mut out.routes);
         routes.external(&in_range, &mut out.routes);
     }
-    if service.metadata.annotations.get(ANNOUNCED_BY) == Some(&node.node_name) {
+    // Only Services with addresses of the pool have the annotation. With BGP, every node that can serve them announces them.
+    let is_announced = match service.metadata.annotations.get(ANNOUNCED_BY) {
+        Some(_) if node.uses_bgp => {
+            spec.external_traffic_policy != "Local" || local_ready_count > 0
+        }
+        announcer => announcer == Some(&node.node_name),
+    };
+    if is_announced {
         out.announced_ips = balancer_ips(family, service);
     }
     let has_health_check = spec.type_ == "LoadBalancer" && spec.external_traffic_policy == "Local";

@@ -16,6 +16,7 @@ fn node() -> NodeTopology {
     NodeTopology {
         node_name: "n1".into(),
         zone: Some("z1".into()),
+        uses_bgp: false,
         service_cidr: "10.96.0.0/12".parse().expect("valid"),
     }
 }

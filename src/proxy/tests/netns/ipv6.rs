@@ -45,7 +45,7 @@ fn start(test_node: &TestNode, api: &FakeApi) -> TestProxy {
 }
 
 /// Sets the IPv6 endpoints of the Service `s` to these pods.
-fn slice_ipv6(api: &FakeApi, pods: &[usize]) {
+pub(crate) fn slice_ipv6(api: &FakeApi, pods: &[usize]) {
     let endpoints: Vec<Value> = pods
         .iter()
         .map(|i| endpoint(member_ipv6(*i), "n1"))

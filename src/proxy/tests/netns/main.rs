@@ -4,6 +4,7 @@
 
 mod affinity;
 mod balancers;
+mod bgp;
 mod cluster;
 mod external;
 mod ipv6;
