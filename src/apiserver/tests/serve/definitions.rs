@@ -29,7 +29,7 @@ async fn wait_for(c: &Cluster, plural: &str, expected: Value) {
     let path = format!("{DEFINITIONS}/{plural}.example.com");
     let mut observed = Value::Null;
     let reached = async {
-        while seen != expected {
+        while observed != expected {
             observed = reasons(&c.request(Method::GET, &path, Value::Null).await.json());
         }
     };

@@ -79,7 +79,7 @@ async fn requests_are_classified_by_new_flow_schemas() {
     let other = identity(&c, "foo", "");
     let answer = c.send(Some(&other), Method::GET, "/version", "").await;
     let other_schema_uid = &answer.headers["x-kubernetes-pf-flowschema-uid"];
-    assert!(!other_schema_uid.is_empty() && *of_other != uid(&schema));
+    assert!(!other_schema_uid.is_empty() && *other_schema_uid != uid(&schema));
     let nominal = "apiserver_flowcontrol_nominal_limit_seats{priority_level=\"own\"} 3\n";
     assert!(
         c.metrics.encode().contains(nominal),
