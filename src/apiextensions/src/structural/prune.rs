@@ -165,7 +165,7 @@ impl Pruning {
             }
             match (field_schema, &node.additional) {
                 (Some(field_schema), _) => {
-                    result = self.value(field_schema, value, &value_path, false)
+                    result = self.value(field_schema, value, &value_path, false);
                 }
                 (None, Additional::Allowed) => self.unspecified(value, &value_path),
                 (None, _) if preserves => numbers::canonicalize_all(value),
