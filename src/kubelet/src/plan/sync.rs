@@ -150,6 +150,7 @@ fn replace_sandbox(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
 fn remove_superseded(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, current: &SandboxStatus) {
     let mut newer: HashMap<&str, u32> = HashMap::new();
     let mut in_use: HashSet<&str> = HashSet::new();
+    let mut obsolete = Vec::new();
     for c in &input.observed().containers {
         let count = newer.entry(&c.name).or_default();
         *count += 1;
@@ -157,9 +158,14 @@ fn remove_superseded(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, current: &
         let is_superseded = *count > CONTAINERS_KEPT && c.state == ContainerState::Exited;
         if !is_unstarted && !is_superseded {
             in_use.insert(&c.sandbox_id);
-        } else if c.sandbox_id == current.id {
-            plan.push(input, Command::RemoveContainer { id: c.id.clone() });
+        } else {
+            obsolete.push(c);
         }
+    }
+    // This includes old sandboxes that are kept: a container that was never started there reserves the name of its successor.
+    obsolete.retain(|c| c.sandbox_id == current.id || in_use.contains(&*c.sandbox_id));
+    for c in obsolete {
+        plan.push(input, Command::RemoveContainer { id: c.id.clone() });
     }
     let sandboxes = input.observed().sandboxes.iter();
     for old in sandboxes.filter(|s| s.id != current.id) {

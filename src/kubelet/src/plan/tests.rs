@@ -382,6 +382,17 @@ fn a_failed_probe_or_a_new_image_stops_the_container() {
 }
 
 #[test]
+fn an_unstarted_container_is_removed_from_a_sandbox_that_is_kept() {
+    let case = Case::of(web())
+        .sandbox("old", 0, false)
+        .container("web", 0, ContainerState::Exited, 1)
+        .container("web", 1, ContainerState::Created, 0)
+        .sandbox("s", 1, true);
+    let removal = Command::RemoveContainer { id: "web-1".into() };
+    assert!(case.commands().contains(&removal));
+}
+
+#[test]
 fn a_broken_sandbox_is_replaced_and_removed() {
     let case =
         Case::of(web())

@@ -37,7 +37,7 @@ impl PodWorkers {
             Command::CreateSandbox { attempt } => self.create_sandbox(state, pod, attempt).await,
             Command::StopSandbox { id } => self.stop_sandbox(state, pod, id).await,
             Command::ReleaseSandbox { id } => self.release_sandbox(state, pod, id).await,
-            Command::RemoveSandbox { id } => self.remove_sandbox(state, pod, id).await,
+            Command::RemoveSandbox { id } => self.remove_sandbox(pod, id).await,
             Command::StartContainer {
                 name,
                 attempt,

@@ -10,7 +10,7 @@ use super::{TERMINATION_RETRY, log_retry};
 use crate::cri::{RuntimeError, v1 as cri};
 use crate::pod::Pod;
 use crate::pod_state::{PodState, RetryDelay};
-use crate::pod_workers::PodWorkers;
+use crate::pod_workers::{PodWorkers, RUNTIME_RETRY_DELAY};
 use crate::{dns, events, runtime_class, sandbox_config};
 
 const SANDBOX_RETRY: RetryDelay = RetryDelay {
@@ -98,16 +98,16 @@ impl PodWorkers {
         };
         let result = self.0.runtime.stop_pod_sandbox(request).await.map(drop);
         log_retry(pod, "release a sandbox", &result);
-        self.finish_pod_step(state, &result, TERMINATION_RETRY);
+        delay_retry(&result).await;
         if result.is_ok() {
             state.lock().runtime.released_sandboxes.insert(id);
         }
     }
 
-    pub(super) async fn remove_sandbox(&self, state: &Mutex<PodState>, pod: &Pod, id: String) {
+    pub(super) async fn remove_sandbox(&self, pod: &Pod, id: String) {
         let result = self.try_remove_sandbox(id).await;
         log_retry(pod, "remove a sandbox", &result);
-        self.finish_pod_step(state, &result, TERMINATION_RETRY);
+        delay_retry(&result).await;
     }
 
     async fn try_remove_sandbox(&self, id: String) -> Result<(), RuntimeError> {
@@ -121,5 +121,12 @@ impl PodWorkers {
         }
         let remove = cri::RemovePodSandboxRequest { pod_sandbox_id: id };
         self.0.runtime.remove_pod_sandbox(remove).await.map(drop)
+    }
+}
+
+/// Delays the end of a failed operation, because that end triggers the next attempt.
+async fn delay_retry(result: &Result<(), RuntimeError>) {
+    if result.is_err() {
+        tokio::time::sleep(RUNTIME_RETRY_DELAY).await;
     }
 }

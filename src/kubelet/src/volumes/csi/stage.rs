@@ -203,6 +203,8 @@ impl CsiPlugin {
             if self.layout.is_used(&data) {
                 return Ok(());
             }
+            // A call that fails may have unstaged the volume all the same, so the next pod has to stage it again.
+            self.staged.lock().remove(&paths.staging);
             if paths.staging.exists() {
                 let driver = self.drivers.get(&data.driver_name)?;
                 if driver.capabilities().await?.has(Type::StageUnstageVolume) {
@@ -213,7 +215,6 @@ impl CsiPlugin {
                     driver.node_unstage_volume(request).await?;
                 }
             }
-            self.staged.lock().remove(&paths.staging);
             remove_staged(paths)?;
         }
         let reported = self.report_in_use().await;

@@ -256,3 +256,17 @@ async fn the_driver_grows_the_file_system_of_an_expanded_volume() {
     assert_eq!(status["capacity"]["storage"], "2Gi");
     fixture.tasks.stop().await;
 }
+
+#[tokio::test]
+async fn a_volume_is_staged_again_after_a_failed_call_to_unstage_it() {
+    let fixture = Fixture::start().await;
+    let (first, driver) = (fixture.claim("u1"), &fixture.driver);
+    fixture.set_up(&first).await.expect("set up");
+    driver.set_fault("unstage", Some(Fault::Fail(Status::unavailable("lost"))));
+    fixture.tear_down(&first).await.expect("torn down");
+    until("it is unstaged", || driver.has_call("unstage")).await;
+    driver.take_calls();
+    fixture.set_up(&fixture.claim("u2")).await.expect("set up");
+    assert!(driver.has_call("stage"));
+    fixture.tasks.stop().await;
+}
