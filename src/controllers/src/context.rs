@@ -12,8 +12,8 @@ use kontiki_reconcile::{
 pub type Key = (String, String);
 
 /// The key of an object.
-pub fn key_of(m: &ObjectMeta) -> Key {
-    (m.namespace.clone(), m.name.clone())
+pub fn key_of(meta: &ObjectMeta) -> Key {
+    (meta.namespace.clone(), meta.name.clone())
 }
 
 /// The shared dependencies of all controllers.

@@ -232,7 +232,7 @@ impl DeploymentController {
         &self,
         deployment: &mut Deployment,
         name: &str,
-        e: CallError,
+        error: CallError,
     ) -> Result<(), CallError> {
         let existing: Value = self
             .client
@@ -249,7 +249,7 @@ impl DeploymentController {
         let count = deployment.status.collision_count.unwrap_or(0) + 1;
         let patch = json!({"status": {"collisionCount": count}});
         self.patch_deployment(deployment, "status", patch).await?;
-        Err(e)
+        Err(error)
     }
 
     async fn patch_replica_set(&self, set: &ReplicaSet, patch: Value) -> Result<(), CallError> {

@@ -132,18 +132,18 @@ fn monitor_extensions(
 /// Keeps the objects of a resource in the graph.
 fn monitor(
     context: &ControllerContext,
-    r: &'static Resource,
+    resource: &'static Resource,
     graph: &Arc<Mutex<OwnerGraph>>,
     queue: &WorkQueue<String>,
 ) -> Informer<OwnershipMetadata> {
-    let informer = metadata_informer(context, r);
-    observe(&informer, r, graph, queue);
+    let informer = metadata_informer(context, resource);
+    observe(&informer, resource, graph, queue);
     informer
 }
 
 fn observe(
     informer: &Informer<OwnershipMetadata>,
-    r: &'static Resource,
+    resource: &'static Resource,
     graph: &Arc<Mutex<OwnerGraph>>,
     queue: &WorkQueue<String>,
 ) {
@@ -158,23 +158,23 @@ fn observe(
         }
         affected.extend(match e {
             Event::Deleted(v) => graph.remove(&v.metadata.uid),
-            e => graph.set(node(r, &e.object().metadata)),
+            e => graph.set(node(resource, &e.object().metadata)),
         });
         drop(graph);
         affected.into_iter().for_each(|uid| q.add(uid));
     });
 }
 
-fn node(resource: &'static Resource, m: &ObjectMeta) -> ObjectNode {
+fn node(resource: &'static Resource, meta: &ObjectMeta) -> ObjectNode {
     ObjectNode {
         resource,
-        namespace: m.namespace.clone(),
-        name: m.name.clone(),
-        uid: m.uid.clone(),
-        resource_version: m.resource_version.clone(),
-        owners: m.owner_references.clone(),
-        finalizers: m.finalizers.clone(),
-        is_deleting: m.is_deleting(),
+        namespace: meta.namespace.clone(),
+        name: meta.name.clone(),
+        uid: meta.uid.clone(),
+        resource_version: meta.resource_version.clone(),
+        owners: meta.owner_references.clone(),
+        finalizers: meta.finalizers.clone(),
+        is_deleting: meta.is_deleting(),
     }
 }
 
@@ -372,11 +372,11 @@ impl GarbageCollector {
     async fn patch(
         &self,
         node: &ObjectNode,
-        m: &ObjectMeta,
+        meta: &ObjectMeta,
         field: &str,
         value: Value,
     ) -> Result<(), CallError> {
-        let mut metadata = precondition(m);
+        let mut metadata = precondition(meta);
         metadata[field] = value;
         let at = (node.namespace.as_str(), node.name.as_str());
         let patch = json!({ "metadata": metadata });

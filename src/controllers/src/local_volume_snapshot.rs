@@ -110,13 +110,13 @@ pub fn start(context: &ControllerContext) {
     run(tasks, &queue, WORKERS, Arc::new(controller));
 }
 
-fn has_finalizer(m: &ObjectMeta) -> bool {
-    m.finalizers.iter().any(|f| f == FINALIZER)
+fn has_finalizer(meta: &ObjectMeta) -> bool {
+    meta.finalizers.iter().any(|f| f == FINALIZER)
 }
 
 /// The patch that adds the controller's finalizer.
-fn add_finalizer(m: &ObjectMeta) -> Value {
-    let all: Vec<&str> = m
+fn add_finalizer(meta: &ObjectMeta) -> Value {
+    let all: Vec<&str> = meta
         .finalizers
         .iter()
         .map(String::as_str)
@@ -126,8 +126,8 @@ fn add_finalizer(m: &ObjectMeta) -> Value {
 }
 
 /// The patch that removes these finalizers.
-fn remove_finalizers(m: &ObjectMeta, removed: &[&str]) -> Value {
-    let others = m
+fn remove_finalizers(meta: &ObjectMeta, removed: &[&str]) -> Value {
+    let others = meta
         .finalizers
         .iter()
         .filter(|f| !removed.contains(&f.as_str()));

@@ -45,9 +45,9 @@ impl View for OwnershipMetadata {
 /// An informer for the metadata of a resource. It is empty if the server does not serve the resource.
 pub(crate) fn metadata_informer(
     context: &ControllerContext,
-    r: &'static Resource,
+    resource: &'static Resource,
 ) -> Informer<OwnershipMetadata> {
-    context.filtered_informer(r, optional())
+    context.filtered_informer(resource, optional())
 }
 
 /// Selects all objects of a resource, and tolerates that the server does not serve the resource.
@@ -59,8 +59,11 @@ pub(crate) fn optional() -> Selection {
 }
 
 /// Whether the objects of a resource can own or be owned.
-pub(crate) fn is_monitored(r: &Resource) -> bool {
-    ["delete", "list", "watch"].iter().all(|v| r.has_verb(v)) && r.plural != "events"
+pub(crate) fn is_monitored(resource: &Resource) -> bool {
+    ["delete", "list", "watch"]
+        .iter()
+        .all(|v| resource.has_verb(v))
+        && resource.plural != "events"
 }
 
 /// The resources whose objects can own or be owned: one version of each, without events.

@@ -329,12 +329,20 @@ impl NamespaceController {
         }
     }
 
-    async fn delete(&self, r: &'static Resource, m: &ObjectMeta) -> Result<(), CallError> {
+    async fn delete(
+        &self,
+        resource: &'static Resource,
+        meta: &ObjectMeta,
+    ) -> Result<(), CallError> {
         let options = DeleteOptions {
             propagation_policy: Some("Background"),
-            ..DeleteOptions::for_uid(&m.uid)
+            ..DeleteOptions::for_uid(&meta.uid)
         };
-        match self.client.delete(r, &m.namespace, &m.name, &options).await {
+        match self
+            .client
+            .delete(resource, &meta.namespace, &meta.name, &options)
+            .await
+        {
             // A conflict means that the name belongs to another object now, which the next check deletes.
             Err(e) if !e.is_not_found() && !e.is_conflict() => Err(e),
             _ => Ok(()),
@@ -344,14 +352,14 @@ impl NamespaceController {
     /// The metadata of the objects of a resource.
     async fn list(
         &self,
-        r: &'static Resource,
+        resource: &'static Resource,
         namespace: &str,
     ) -> Result<Vec<ObjectMeta>, CallError> {
         let params = ListParams {
             namespace: namespace.to_owned(),
             ..ListParams::default()
         };
-        match self.client.list::<Meta>(r, params).await {
+        match self.client.list::<Meta>(resource, params).await {
             Ok(all) => Ok(all.into_iter().map(|m| m.metadata).collect()),
             // The server does not serve every built-in resource.
             Err(e) if e.is_not_found() => Ok(Vec::new()),

@@ -110,9 +110,9 @@ pub fn start(context: &ControllerContext) {
 }
 
 /// Whether the objects of a resource use quota beyond their count, such as CPU or storage. Such usage can change after creation.
-fn has_amounts(r: &Resource) -> bool {
+fn has_amounts(resource: &Resource) -> bool {
     matches!(
-        (r.group, r.plural),
+        (resource.group, resource.plural),
         ("", "pods" | "services" | "persistentvolumeclaims")
             | ("resource.k8s.io", "resourceclaims")
     )
@@ -121,35 +121,35 @@ fn has_amounts(r: &Resource) -> bool {
 /// Recounts the quotas that limit a resource when its objects are deleted.
 fn follow(
     context: &ControllerContext,
-    r: &'static Resource,
+    resource: &'static Resource,
     queue: &WorkQueue<Key>,
     quotas: &Informer<ResourceQuota>,
 ) {
     let (q, all) = (queue.clone(), quotas.clone());
-    let varies = has_amounts(r);
-    metadata_informer(context, r).add_event_handler(move |e| {
+    let varies = has_amounts(resource);
+    metadata_informer(context, resource).add_event_handler(move |e| {
         if matches!(e, Event::Deleted(_)) || varies && matches!(e, Event::Updated { .. }) {
-            enqueue_quotas(&q, &all, r, &e.object().metadata().namespace);
+            enqueue_quotas(&q, &all, resource, &e.object().metadata().namespace);
         }
     });
 }
 
 /// Whether a quota limits a resource.
-fn limits(quota: &ResourceQuota, r: &Resource) -> bool {
+fn limits(quota: &ResourceQuota, resource: &Resource) -> bool {
     let hard = get(&quota.spec, &["hard"]).and_then(Value::as_object);
     let mut names = hard.into_iter().flat_map(|h| h.keys());
-    names.any(|name| quota::tracks(r, name))
+    names.any(|name| quota::tracks(resource, name))
 }
 
 /// Enqueues the quotas of a namespace that limit a resource.
 fn enqueue_quotas(
     queue: &WorkQueue<Key>,
     quotas: &Informer<ResourceQuota>,
-    r: &Resource,
+    resource: &Resource,
     namespace: &str,
 ) {
     for q in quotas.in_namespace(namespace) {
-        if limits(&q, r) {
+        if limits(&q, resource) {
             queue.add(key_of(&q.metadata));
         }
     }
@@ -313,10 +313,10 @@ impl ResourceQuotaController {
     /// Lists the objects of a resource; empty if the resource is not served.
     async fn list<T: DeserializeOwned>(
         &self,
-        r: &'static Resource,
+        resource: &'static Resource,
         params: ListParams,
     ) -> Result<Vec<T>, CallError> {
-        match self.client.list(r, params).await {
+        match self.client.list(resource, params).await {
             Err(e) if e.is_not_found() => Ok(Vec::new()),
             listed => listed,
         }

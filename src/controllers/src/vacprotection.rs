@@ -48,13 +48,13 @@ pub fn start(context: &ControllerContext) {
     claims.add_event_handler(move |e| {
         released(e, classes_of_claim)
             .into_iter()
-            .for_each(|c| q.add(c))
+            .for_each(|c| q.add(c));
     });
     let q = queue.clone();
     volumes.add_event_handler(move |e| {
         released(e, classes_of_volume)
             .into_iter()
-            .for_each(|c| q.add(c))
+            .for_each(|c| q.add(c));
     });
     let controller = ProtectionController {
         resource,
@@ -96,8 +96,8 @@ fn released<V>(event: &Event<V>, classes: fn(&V) -> BTreeSet<String>) -> BTreeSe
     }
 }
 
-fn is_protected(m: &ObjectMeta) -> bool {
-    m.finalizers.iter().any(|f| f == FINALIZER)
+fn is_protected(meta: &ObjectMeta) -> bool {
+    meta.finalizers.iter().any(|f| f == FINALIZER)
 }
 
 #[async_trait]

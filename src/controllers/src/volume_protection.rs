@@ -73,8 +73,8 @@ pub fn start_for_volumes(context: &ControllerContext) {
     controller.start(context, &WorkQueue::default());
 }
 
-fn is_protected(m: &ObjectMeta, finalizer: &str) -> bool {
-    m.is_deleting() && m.finalizers.iter().any(|f| f == finalizer)
+fn is_protected(meta: &ObjectMeta, finalizer: &str) -> bool {
+    meta.is_deleting() && meta.finalizers.iter().any(|f| f == finalizer)
 }
 
 impl<V: View> ProtectionController<V> {

@@ -7,8 +7,8 @@ use kontiki_reconcile::{CallError, Client, DeleteOptions, Informer, PatchKind, V
 use serde_json::{Value, json};
 
 /// Metadata of a write that the API refuses if the object has changed since it was observed.
-pub(crate) fn precondition(m: &ObjectMeta) -> Value {
-    json!({"uid": m.uid, "resourceVersion": m.resource_version})
+pub(crate) fn precondition(meta: &ObjectMeta) -> Value {
+    json!({"uid": meta.uid, "resourceVersion": meta.resource_version})
 }
 
 /// Applies a merge patch to an object if it has not changed since it was observed, and shows the result in the informer. Returns the
@@ -19,7 +19,7 @@ pub(crate) fn precondition(m: &ObjectMeta) -> Value {
 pub(crate) async fn patch_if_unchanged<V: View>(
     client: &Client,
     informer: &Informer<V>,
-    r: &'static Resource,
+    resource: &'static Resource,
     observed: &V,
     subresource: &'static str,
     mut patch: Value,
@@ -30,7 +30,7 @@ pub(crate) async fn patch_if_unchanged<V: View>(
     metadata.insert("resourceVersion".into(), m.resource_version.as_str().into());
     let at = (m.namespace.as_str(), m.name.as_str());
     match client
-        .patch(r, at, subresource, PatchKind::Merge, &patch)
+        .patch(resource, at, subresource, PatchKind::Merge, &patch)
         .await
     {
         Ok(written) => {
@@ -48,11 +48,14 @@ pub(crate) async fn patch_if_unchanged<V: View>(
 /// The API refuses the deletion.
 pub(crate) async fn delete_if_unchanged(
     client: &Client,
-    r: &'static Resource,
-    m: &ObjectMeta,
+    resource: &'static Resource,
+    meta: &ObjectMeta,
 ) -> Result<(), CallError> {
-    let options = DeleteOptions::for_uid(&m.uid);
-    match client.delete(r, &m.namespace, &m.name, &options).await {
+    let options = DeleteOptions::for_uid(&meta.uid);
+    match client
+        .delete(resource, &meta.namespace, &meta.name, &options)
+        .await
+    {
         Err(e) if !e.is_not_found() => Err(e),
         _ => Ok(()),
     }

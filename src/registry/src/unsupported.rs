@@ -24,8 +24,8 @@ const POD_TEMPLATES: [&[&str]; 2] = [
     &["spec", "jobTemplate", "spec", "template"],
 ];
 
-/// The warnings for a write of this object. `entries` are the unsupported features of its kind. `pod_entries` are the unsupported features of
-/// pods, which also apply to pod templates.
+/// The warnings for a write of this object. `entries` are the unsupported features of its kind. `pod_entries` are the unsupported features
+/// of pods, which also apply to pod templates.
 pub(crate) fn warnings(
     kind: &str,
     entries: &[Unsupported],

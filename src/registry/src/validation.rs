@@ -69,9 +69,9 @@ pub(crate) fn is_port(n: i64) -> bool {
 }
 
 /// The errors of a port name, which has to be an IANA service name.
-pub(crate) fn port_name(s: &str) -> Vec<String> {
+pub(crate) fn port_name(name: &str) -> Vec<String> {
     let mut errors = Vec::new();
-    let b = s.as_bytes();
+    let b = name.as_bytes();
     if b.len() > 15 {
         errors.push("must be no more than 15 characters".into());
     }
@@ -85,10 +85,10 @@ pub(crate) fn port_name(s: &str) -> Vec<String> {
     if !b.iter().any(u8::is_ascii_lowercase) {
         errors.push("must contain at least one letter (a-z)".into());
     }
-    if s.contains("--") {
+    if name.contains("--") {
         errors.push("must not contain consecutive hyphens".into());
     }
-    if s.starts_with('-') || s.ends_with('-') {
+    if name.starts_with('-') || name.ends_with('-') {
         errors.push("must not begin or end with a hyphen".into());
     }
     errors

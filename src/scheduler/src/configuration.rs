@@ -218,7 +218,11 @@ pub fn parse(text: &str) -> Result<Vec<Profile>, ConfigurationError> {
     Ok(profiles)
 }
 
-fn profile(i: usize, raw: RawProfile, percentage: usize) -> Result<Profile, ConfigurationError> {
+fn profile(
+    profile_index: usize,
+    raw: RawProfile,
+    percentage: usize,
+) -> Result<Profile, ConfigurationError> {
     let name = raw
         .scheduler_name
         .unwrap_or_else(|| SCHEDULER_NAME_DEFAULT.to_owned());
@@ -229,12 +233,12 @@ fn profile(i: usize, raw: RawProfile, percentage: usize) -> Result<Profile, Conf
     };
     if out.scheduler_name.is_empty() {
         return Err(invalid(
-            format!("profiles[{i}].schedulerName"),
+            format!("profiles[{profile_index}].schedulerName"),
             "Required value",
         ));
     }
     if out.percentage_of_nodes_to_score > PERCENT_MAX {
-        let path = format!("profiles[{i}].percentageOfNodesToScore");
+        let path = format!("profiles[{profile_index}].percentageOfNodesToScore");
         return Err(invalid(path, "not in valid range [0-100]"));
     }
     let plugins = raw.plugins;
@@ -244,7 +248,7 @@ fn profile(i: usize, raw: RawProfile, percentage: usize) -> Result<Profile, Conf
         ("score", &plugins.score, false, true),
         ("postFilter", &plugins.post_filter, false, false),
     ] {
-        let path = format!("profiles[{i}].plugins.{point}");
+        let path = format!("profiles[{profile_index}].plugins.{point}");
         let changes_preemption = point == "multiPoint" || point == "postFilter";
         change_plugins(
             &mut out,
@@ -254,7 +258,7 @@ fn profile(i: usize, raw: RawProfile, percentage: usize) -> Result<Profile, Conf
         )?;
     }
     for config in raw.plugin_config {
-        configure(&mut out, i, &config.name, config.args)?;
+        configure(&mut out, profile_index, &config.name, config.args)?;
     }
     Ok(out)
 }
@@ -323,7 +327,7 @@ fn not_supported(plugin: &str) -> String {
 
 fn configure(
     profile: &mut Profile,
-    i: usize,
+    profile_index: usize,
     plugin: &str,
     mut args: Value,
 ) -> Result<(), ConfigurationError> {
@@ -331,14 +335,15 @@ fn configure(
         args.remove("apiVersion");
         args.remove("kind");
     }
-    let path = |field: &str| format!("profiles[{i}].pluginConfig[{plugin}].args.{field}");
+    let path =
+        |field: &str| format!("profiles[{profile_index}].pluginConfig[{plugin}].args.{field}");
     match plugin {
         "NodeAffinity" => {
-            let args: NodeAffinityArgs = arguments(i, plugin, args)?;
+            let args: NodeAffinityArgs = arguments(profile_index, plugin, args)?;
             profile.added_affinity = args.added_affinity;
         }
         "InterPodAffinity" => {
-            let args: InterPodAffinityArgs = arguments(i, plugin, args)?;
+            let args: InterPodAffinityArgs = arguments(profile_index, plugin, args)?;
             let weight = args.hard_pod_affinity_weight.unwrap_or(1);
             if !(0..=WEIGHT_MAX).contains(&weight) {
                 return Err(invalid(
@@ -351,7 +356,7 @@ fn configure(
                 args.ignore_preferred_terms_of_existing_pods;
         }
         "PodTopologySpread" => {
-            let args: PodTopologySpreadArgs = arguments(i, plugin, args)?;
+            let args: PodTopologySpreadArgs = arguments(profile_index, plugin, args)?;
             let constraints = args.default_constraints;
             profile.default_constraints = match args.defaulting_type.as_deref() {
                 Some("List") => Some(constraints),
@@ -367,7 +372,7 @@ fn configure(
             };
         }
         "NodeResourcesFit" => {
-            let args: NodeResourcesFitArgs = arguments(i, plugin, args)?;
+            let args: NodeResourcesFitArgs = arguments(profile_index, plugin, args)?;
             if let Some(raw) = args.scoring_strategy {
                 profile.scoring_strategy = strategy(raw, &path("scoringStrategy"))?;
             }

@@ -296,26 +296,30 @@ fn requests(
 }
 
 fn request(
-    s: &RawSpec,
+    spec: &RawSpec,
     status: &RawStatus,
     read: impl Fn(&ResourceList) -> Resources,
 ) -> Resources {
     let (containers, init) = (
-        requests(&s.containers, (status, &status.container_statuses), &read),
         requests(
-            &s.init_containers,
+            &spec.containers,
+            (status, &status.container_statuses),
+            &read,
+        ),
+        requests(
+            &spec.init_containers,
             (status, &status.init_container_statuses),
             &read,
         ),
     );
-    let overhead = Resources::read(&s.overhead);
+    let overhead = Resources::read(&spec.overhead);
     let mut total = pod_request(&containers, &init, &overhead);
     // Pod-level requests replace the sum of the containers' requests for the resources that they name.
-    let whole = if s.resources.requests.is_empty() {
+    let whole = if spec.resources.requests.is_empty() {
         ResourceList::new()
     } else {
         status.effective(
-            &s.resources.requests,
+            &spec.resources.requests,
             &status.allocated_resources,
             status.resources.as_ref(),
         )

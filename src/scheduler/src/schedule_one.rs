@@ -186,40 +186,46 @@ impl SchedulingLoop {
     }
 
     /// Selects a node, and assumes that the pod is on it, so that the next pod finds its resources in use.
-    fn schedule_and_assume(&self, s: &mut SchedulerState, pod: &Arc<Pod>) -> SchedulingResult {
+    fn schedule_and_assume(&self, state: &mut SchedulerState, pod: &Arc<Pod>) -> SchedulingResult {
         let profile = self.profile(pod).expect("only such pods are in the queue");
-        s.cycle = s.cycle.wrapping_add(1);
-        let fit_error = match schedule_pod(pod, &s.cache, profile, &mut s.search) {
+        state.cycle = state.cycle.wrapping_add(1);
+        let fit_error = match schedule_pod(pod, &state.cache, profile, &mut state.search) {
             Ok(node) => {
-                reserve_volumes(pod, &node, &mut s.cache);
+                reserve_volumes(pod, &node, &mut state.cache);
                 if profile.allocates_devices(pod) {
-                    reserve_devices(pod, &node, &mut s.cache);
+                    reserve_devices(pod, &node, &mut state.cache);
                 }
-                s.cache.assign(pod.clone(), &node);
+                state.cache.assign(pod.clone(), &node);
                 return Ok(node);
             }
             Err(e) => e,
         };
         let budgets = self.budgets.list();
-        let found = preempt(pod, &fit_error, (&s.cache, profile), &budgets, s.cycle);
+        let found = preempt(
+            pod,
+            &fit_error,
+            (&state.cache, profile),
+            &budgets,
+            state.cycle,
+        );
         let nominated_node_name = match &found {
             // The node is reserved for the pod while the victims terminate.
             Ok(candidate) => candidate.node.clone(),
             Err(e) if e.is_in_progress => pod.nominated_node_name.clone(),
             Err(_) => String::new(),
         };
-        s.cache.nominate(&Arc::new(Pod {
+        state.cache.nominate(&Arc::new(Pod {
             nominated_node_name,
             ..Pod::clone(pod)
         }));
         let preemption = found.map(|candidate| Preemption {
-            displaced: s
+            displaced: state
                 .cache
                 .displace_nominated(&candidate.node, pod.spec.priority),
             candidate,
         });
         Err(Box::new(SchedulingFailure {
-            unavailable_claim: claim_to_release(pod, &fit_error.rejections, &s.cache),
+            unavailable_claim: claim_to_release(pod, &fit_error.rejections, &state.cache),
             fit_error,
             preemption,
         }))

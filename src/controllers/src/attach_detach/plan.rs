@@ -126,14 +126,14 @@ pub fn plan<'a>(input: &PlanInput<'a>) -> AttachmentPlan<'a> {
 /// Whether a volume that no pod needs can be detached: the node has unmounted it, or will never do it.
 fn may_detach(
     input: &PlanInput<'_>,
-    p: &mut AttachmentPlan<'_>,
-    a: &Attachment,
+    plan: &mut AttachmentPlan<'_>,
+    attachment: &Attachment,
     since: Timestamp,
 ) -> bool {
     // A deleted node no longer reports which volumes it uses.
     let is_in_use = input
         .node
-        .is_none_or(|n| n.status.volumes_in_use.contains(&a.unique_name));
+        .is_none_or(|n| n.status.volumes_in_use.contains(&attachment.unique_name));
     if !is_in_use || input.node.is_some_and(NodeView::is_out_of_service) {
         return true;
     }
@@ -143,7 +143,7 @@ fn may_detach(
     let timeout = SignedDuration::try_from(UNMOUNT_TIMEOUT).unwrap_or_default();
     let due = since.saturating_add(timeout).unwrap_or(input.now);
     if due > input.now {
-        p.wake_at = Some(p.wake_at.map_or(due, |at| at.min(due)));
+        plan.wake_at = Some(plan.wake_at.map_or(due, |at| at.min(due)));
     }
     due <= input.now
 }

@@ -12,6 +12,6 @@ pub(super) const DESIRED_REPLICAS: &str = "deployment.kubernetes.io/desired-repl
 pub(super) const MAX_REPLICAS: &str = "deployment.kubernetes.io/max-replicas";
 
 /// The value of an annotation that holds an integer.
-pub(super) fn int_annotation(m: &ObjectMeta, name: &str) -> Option<i64> {
-    m.annotations.get(name)?.parse().ok()
+pub(super) fn int_annotation(meta: &ObjectMeta, name: &str) -> Option<i64> {
+    meta.annotations.get(name)?.parse().ok()
 }

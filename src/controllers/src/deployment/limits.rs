@@ -14,53 +14,69 @@ pub(super) struct RollingLimits {
 }
 
 /// The limits of a Deployment. If both are 0, one pod may be unavailable: otherwise no rollout could begin.
-pub(super) fn rolling_limits(d: &Deployment) -> RollingLimits {
-    if d.spec.strategy.kind == "Recreate" {
+pub(super) fn rolling_limits(deployment: &Deployment) -> RollingLimits {
+    if deployment.spec.strategy.kind == "Recreate" {
         return RollingLimits {
             surge: 0,
             unavailable: 0,
         };
     }
-    let rolling = d.spec.strategy.rolling_update.clone().unwrap_or_default();
-    let surge = scaled_value(rolling.max_surge.as_ref(), d.replicas(), true);
-    let mut unavailable = scaled_value(rolling.max_unavailable.as_ref(), d.replicas(), false);
+    let rolling = deployment
+        .spec
+        .strategy
+        .rolling_update
+        .clone()
+        .unwrap_or_default();
+    let surge = scaled_value(rolling.max_surge.as_ref(), deployment.replicas(), true);
+    let mut unavailable = scaled_value(
+        rolling.max_unavailable.as_ref(),
+        deployment.replicas(),
+        false,
+    );
     if surge == 0 && unavailable == 0 {
         unavailable = 1;
     }
     RollingLimits {
         surge,
-        unavailable: unavailable.min(d.replicas()),
+        unavailable: unavailable.min(deployment.replicas()),
     }
 }
 
 /// The maximum number of pods of all ReplicaSets together during a rollout.
-pub(super) fn max_replicas(d: &Deployment) -> i32 {
-    d.replicas().saturating_add(rolling_limits(d).surge)
+pub(super) fn max_replicas(deployment: &Deployment) -> i32 {
+    deployment
+        .replicas()
+        .saturating_add(rolling_limits(deployment).surge)
 }
 
 /// The size of the new ReplicaSet while it grows (upstream's `NewRSNewReplicas`). `total` is the size of all ReplicaSets, `new` the current
 /// size of the new ReplicaSet.
-pub(super) fn new_replica_set_size(d: &Deployment, total: i32, new: i32) -> i32 {
-    if d.spec.strategy.kind == "Recreate" {
-        return d.replicas();
+pub(super) fn new_replica_set_size(deployment: &Deployment, total: i32, new: i32) -> i32 {
+    if deployment.spec.strategy.kind == "Recreate" {
+        return deployment.replicas();
     }
-    let max = max_replicas(d);
+    let max = max_replicas(deployment);
     if total >= max {
         new
     } else {
-        new + (max - total).min(d.replicas() - new)
+        new + (max - total).min(deployment.replicas() - new)
     }
 }
 
 /// How many of `to_add` pods (negative when scaling down) a ReplicaSet gets if the Deployment is scaled during a
 /// rollout, in proportion to its size (upstream's `GetReplicaSetProportion`). `added` pods were given to other
 /// ReplicaSets.
-pub(super) fn proportion(set: &ReplicaSet, d: &Deployment, to_add: i32, added: i32) -> i32 {
+pub(super) fn proportion(
+    set: &ReplicaSet,
+    deployment: &Deployment,
+    to_add: i32,
+    added: i32,
+) -> i32 {
     if set.replicas() == 0 || to_add == 0 || to_add == added {
         return 0;
     }
     let remaining = to_add - added;
-    let fraction = fraction(set, d);
+    let fraction = fraction(set, deployment);
     if to_add > 0 {
         fraction.min(remaining)
     } else {
@@ -68,14 +84,14 @@ pub(super) fn proportion(set: &ReplicaSet, d: &Deployment, to_add: i32, added: i
     }
 }
 
-fn fraction(set: &ReplicaSet, d: &Deployment) -> i32 {
-    if d.replicas() == 0 {
+fn fraction(set: &ReplicaSet, deployment: &Deployment) -> i32 {
+    if deployment.replicas() == 0 {
         return -set.replicas();
     }
-    let max = i64::from(max_replicas(d));
+    let max = i64::from(max_replicas(deployment));
     let previous_max = int_annotation(&set.metadata, MAX_REPLICAS)
         .filter(|n| *n > 0)
-        .unwrap_or(i64::from(d.status.replicas));
+        .unwrap_or(i64::from(deployment.status.replicas));
     if previous_max <= 0 {
         return 0;
     }

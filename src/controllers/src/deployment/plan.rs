@@ -116,9 +116,13 @@ impl Rollout<'_> {
         self.all.iter().map(|s| s.replicas()).sum()
     }
 
-    fn finish(mut self, s: DeploymentStatus, requeue_after_seconds: Option<i64>) -> DeploymentPlan {
-        if s != self.d.status {
-            self.commands.push(Command::SetStatus(s));
+    fn finish(
+        mut self,
+        status: DeploymentStatus,
+        requeue_after_seconds: Option<i64>,
+    ) -> DeploymentPlan {
+        if status != self.d.status {
+            self.commands.push(Command::SetStatus(status));
         }
         DeploymentPlan {
             commands: self.commands,

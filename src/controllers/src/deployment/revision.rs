@@ -32,10 +32,10 @@ pub(super) fn revision(set: &ReplicaSet) -> i64 {
 
 /// The oldest ReplicaSet with the Deployment's template (upstream's `FindNewReplicaSet`).
 pub(super) fn find_new_replica_set<'a>(
-    d: &Deployment,
+    deployment: &Deployment,
     sets: &'a [Arc<ReplicaSet>],
 ) -> Option<&'a Arc<ReplicaSet>> {
-    let template = comparable(d.template());
+    let template = comparable(deployment.template());
     let mut matching: Vec<_> = sets
         .iter()
         .filter(|s| comparable(s.template()) == template)
@@ -83,13 +83,13 @@ pub(super) fn hash(template: &Value, collision_count: Option<i32>) -> String {
 
 /// The annotations that the new ReplicaSet lacks at this revision of the Deployment.
 pub(super) fn new_set_annotations(
-    d: &Deployment,
+    deployment: &Deployment,
     set: Option<&ReplicaSet>,
     revision_now: i64,
 ) -> BTreeMap<String, String> {
     let empty = BTreeMap::new();
     let current = set.map_or(&empty, |s| &s.metadata.annotations);
-    let copied = d
+    let copied = deployment
         .metadata
         .annotations
         .iter()

@@ -36,21 +36,24 @@ pub(super) fn condition(
 }
 
 /// The progress deadline in seconds. `None` if it is unset or `i32::MAX`, which means no deadline.
-pub(super) fn deadline(d: &Deployment) -> Option<i32> {
-    d.spec.progress_deadline_seconds.filter(|s| *s != i32::MAX)
+pub(super) fn deadline(deployment: &Deployment) -> Option<i32> {
+    deployment
+        .spec
+        .progress_deadline_seconds
+        .filter(|s| *s != i32::MAX)
 }
 
 /// The status with current counts and the condition `Available`.
 pub(super) fn calculate_status(
-    d: &Deployment,
+    deployment: &Deployment,
     all: &[Arc<ReplicaSet>],
     new: Option<&ReplicaSet>,
     now: Timestamp,
 ) -> DeploymentStatus {
     let sum = |count_in: &dyn Fn(&ReplicaSet) -> i32| all.iter().map(|s| count_in(s)).sum::<i32>();
     let available = sum(&|s| s.status.available_replicas);
-    let mut conditions = d.status.conditions.clone();
-    let is_available = available >= d.replicas() - rolling_limits(d).unavailable;
+    let mut conditions = deployment.status.conditions.clone();
+    let is_available = available >= deployment.replicas() - rolling_limits(deployment).unavailable;
     let (status, reason, text) = if is_available {
         (
             "True",
@@ -69,22 +72,24 @@ pub(super) fn calculate_status(
         condition(AVAILABLE, status, reason, text.into(), now),
     );
     DeploymentStatus {
-        observed_generation: d.metadata.generation,
+        observed_generation: deployment.metadata.generation,
         replicas: sum(&|s| s.status.replicas),
         updated_replicas: new.map_or(0, |s| s.status.replicas),
         ready_replicas: sum(&|s| s.status.ready_replicas),
         available_replicas: available,
         unavailable_replicas: (sum(&ReplicaSet::replicas) - available).max(0),
         terminating_replicas: Some(sum(&|s| s.status.terminating_replicas.unwrap_or(0))),
-        collision_count: d.status.collision_count,
+        collision_count: deployment.status.collision_count,
         conditions,
     }
 }
 
 /// Whether all pods have the current template and are available.
-pub(super) fn is_complete(d: &Deployment, s: &DeploymentStatus) -> bool {
-    let replicas = d.replicas();
-    s.updated_replicas == replicas && s.replicas == replicas && s.available_replicas == replicas
+pub(super) fn is_complete(deployment: &Deployment, status: &DeploymentStatus) -> bool {
+    let replicas = deployment.replicas();
+    status.updated_replicas == replicas
+        && status.replicas == replicas
+        && status.available_replicas == replicas
 }
 
 fn has_progressed(old: &DeploymentStatus, new: &DeploymentStatus) -> bool {
@@ -95,8 +100,11 @@ fn has_progressed(old: &DeploymentStatus, new: &DeploymentStatus) -> bool {
 }
 
 /// Seconds until the progress deadline, negative after it. `None` if the rollout is complete or has no deadline.
-fn seconds_left(d: &Deployment, s: &DeploymentStatus, now: Timestamp) -> Option<i64> {
-    let (deadline, progress) = (deadline(d)?, conditions::find(&s.conditions, PROGRESSING)?);
+fn seconds_left(deployment: &Deployment, status: &DeploymentStatus, now: Timestamp) -> Option<i64> {
+    let (deadline, progress) = (
+        deadline(deployment)?,
+        conditions::find(&status.conditions, PROGRESSING)?,
+    );
     if progress.reason == COMPLETE
         || progress.status != "True" && progress.reason != "DeploymentResumed"
     {
@@ -108,29 +116,29 @@ fn seconds_left(d: &Deployment, s: &DeploymentStatus, now: Timestamp) -> Option<
 
 /// The status during a rollout, and the seconds until the progress deadline has to be checked.
 pub(super) fn rollout(
-    d: &Deployment,
+    deployment: &Deployment,
     all: &[Arc<ReplicaSet>],
     new: Option<&ReplicaSet>,
     now: Timestamp,
 ) -> (DeploymentStatus, Option<i64>) {
-    let mut s = calculate_status(d, all, new, now);
+    let mut s = calculate_status(deployment, all, new, now);
     let subject = new.map_or_else(
-        || format!("Deployment {:?}", d.metadata.name),
+        || format!("Deployment {:?}", deployment.metadata.name),
         |n| format!("ReplicaSet {:?}", n.metadata.name),
     );
-    let current = conditions::find(&d.status.conditions, PROGRESSING).cloned();
+    let current = conditions::find(&deployment.status.conditions, PROGRESSING).cloned();
     let was_complete =
         s.replicas == s.updated_replicas && current.as_ref().is_some_and(|c| c.reason == COMPLETE);
-    if deadline(d).is_none() {
+    if deadline(deployment).is_none() {
         conditions::remove(&mut s.conditions, PROGRESSING);
     } else if !was_complete {
-        if is_complete(d, &s) {
+        if is_complete(deployment, &s) {
             let text = format!("{subject} has successfully progressed.");
             conditions::set(
                 &mut s.conditions,
                 condition(PROGRESSING, "True", COMPLETE, text, now),
             );
-        } else if has_progressed(&d.status, &s) {
+        } else if has_progressed(&deployment.status, &s) {
             let mut c = condition(
                 PROGRESSING,
                 "True",
@@ -144,7 +152,7 @@ pub(super) fn rollout(
             }
             conditions::remove(&mut s.conditions, PROGRESSING);
             s.conditions.push(c);
-        } else if seconds_left(d, &s, now).is_some_and(|left| left < 0) {
+        } else if seconds_left(deployment, &s, now).is_some_and(|left| left < 0) {
             let text = format!("{subject} has timed out progressing.");
             conditions::set(
                 &mut s.conditions,
@@ -163,10 +171,10 @@ pub(super) fn rollout(
         }
         None => conditions::remove(&mut s.conditions, REPLICA_FAILURE),
     }
-    let left = if is_complete(d, &s) {
+    let left = if is_complete(deployment, &s) {
         None
     } else {
-        seconds_left(d, &s, now)
+        seconds_left(deployment, &s, now)
     };
     (s, left.map(|l| l.max(0) + 1))
 }
@@ -197,8 +205,8 @@ mod tests {
         Timestamp::from_second(s).expect("in range")
     }
 
-    fn progress(s: &DeploymentStatus) -> (&str, &str) {
-        let c = conditions::find(&s.conditions, PROGRESSING).expect("the condition exists");
+    fn progress(status: &DeploymentStatus) -> (&str, &str) {
+        let c = conditions::find(&status.conditions, PROGRESSING).expect("the condition exists");
         (&c.reason, &c.message)
     }
 

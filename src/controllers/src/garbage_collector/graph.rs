@@ -366,10 +366,10 @@ mod tests {
         }
     }
 
-    fn deleting(mut i: ObjectNode, finalizer: &str) -> ObjectNode {
-        i.is_deleting = true;
-        i.finalizers = vec![finalizer.into()];
-        i
+    fn deleting(mut node: ObjectNode, finalizer: &str) -> ObjectNode {
+        node.is_deleting = true;
+        node.finalizers = vec![finalizer.into()];
+        node
     }
 
     fn set(uids: &[&str]) -> HashSet<String> {

@@ -52,9 +52,9 @@ pub(super) struct MetricsReader<'a> {
 }
 
 /// Formats an error as client-go does. `group_resource` is the resource with its group.
-fn describe(e: &CallError, group_resource: &str) -> String {
-    match e {
-        CallError::Refused(e) if e.to_string() == NOT_SERVED => {
+fn describe(error: &CallError, group_resource: &str) -> String {
+    match error {
+        CallError::Refused(error) if error.to_string() == NOT_SERVED => {
             format!("{NOT_SERVED} (get {group_resource})")
         }
         CallError::Unavailable { .. } => {

@@ -70,8 +70,8 @@ pub fn addresses(service: &Service) -> Vec<IpAddr> {
 }
 
 /// The sort key for Services that compete for an address or port: the oldest Service wins.
-fn age_order(m: &ObjectMeta) -> (&Option<String>, &str, &str) {
-    (&m.creation_timestamp, &m.namespace, &m.name)
+fn age_order(meta: &ObjectMeta) -> (&Option<String>, &str, &str) {
+    (&meta.creation_timestamp, &meta.namespace, &meta.name)
 }
 
 /// Plans the addresses of a Service. `local` are the nodes that have one of its ready endpoints.

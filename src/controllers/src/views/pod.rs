@@ -239,13 +239,13 @@ fn usage_hash(spec: &RawSpec, status: &RawStatus) -> u64 {
 }
 
 /// Extracts the fields that the Job controller reads, if a Job owns or tracks the pod.
-fn job_pod(m: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<Box<JobPod>> {
-    let is_counted = m.finalizers.iter().any(|f| f == TRACKING_FINALIZER);
-    if !is_counted && m.controller().is_none_or(|o| o.kind != "Job") {
+fn job_pod(meta: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<Box<JobPod>> {
+    let is_counted = meta.finalizers.iter().any(|f| f == TRACKING_FINALIZER);
+    if !is_counted && meta.controller().is_none_or(|o| o.kind != "Job") {
         return None;
     }
     let number = |key: &str| {
-        let value: Option<i32> = m.annotations.get(key).and_then(|v| v.parse().ok());
+        let value: Option<i32> = meta.annotations.get(key).and_then(|v| v.parse().ok());
         value.filter(|n| *n >= 0)
     };
     let statuses = || {
@@ -272,12 +272,12 @@ fn job_pod(m: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<Box<Job
             0
         },
         conditions: conditions.collect(),
-        finished_at: finished_at(m, spec, status),
+        finished_at: finished_at(meta, spec, status),
     }))
 }
 
 /// The finish time of a pod: when its last container terminated, or else when it became unready, or else when its deletion was requested.
-fn finished_at(m: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<Timestamp> {
+fn finished_at(meta: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<Timestamp> {
     let is_sidecar = |status: &&RawContainerStatus| {
         let mut sidecars = spec.init_containers.iter().filter(|c| c.is_sidecar());
         sidecars.any(|c| c.name == status.name)
@@ -295,13 +295,13 @@ fn finished_at(m: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<Tim
             ready.last_transition_time
         })
         .or_else(|| {
-            let grace = m.deletion_grace_period_seconds.unwrap_or(0);
-            let deleted = time(&m.deletion_timestamp)?;
+            let grace = meta.deletion_grace_period_seconds.unwrap_or(0);
+            let deleted = time(&meta.deletion_timestamp)?;
             deleted
                 .checked_sub(jiff::SignedDuration::from_secs(grace))
                 .ok()
         })
-        .or_else(|| time(&m.creation_timestamp))
+        .or_else(|| time(&meta.creation_timestamp))
 }
 
 impl From<RawPod> for Pod {

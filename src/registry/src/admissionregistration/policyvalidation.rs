@@ -52,10 +52,10 @@ const RESERVED: [&str; 21] = [
 ];
 
 /// Validates the criteria that select the requests of a policy or binding.
-pub(super) fn validate_match_resources(errors: &mut Errors, at: &Path, m: &Value) {
-    validate_match_criteria(errors, at, m);
+pub(super) fn validate_match_resources(errors: &mut Errors, at: &Path, criteria: &Value) {
+    validate_match_criteria(errors, at, criteria);
     for key in RULES {
-        for (i, rule) in list(m, &[key]).iter().enumerate() {
+        for (i, rule) in list(criteria, &[key]).iter().enumerate() {
             let at = at.child(key).index(i);
             let mut seen = HashSet::new();
             for (i, name) in list(rule, &["resourceNames"]).iter().enumerate() {
@@ -72,9 +72,9 @@ pub(super) fn validate_match_resources(errors: &mut Errors, at: &Path, m: &Value
 }
 
 /// Refuses the operation `DELETE`, which has no object to mutate.
-pub(super) fn validate_mutating_operations(errors: &mut Errors, at: &Path, m: &Value) {
+pub(super) fn validate_mutating_operations(errors: &mut Errors, at: &Path, criteria: &Value) {
     let at = at.child("resourceRules").child("operations");
-    let rules = list(m, &["resourceRules"]).iter();
+    let rules = list(criteria, &["resourceRules"]).iter();
     let operations = rules.flat_map(|r| list(r, &["operations"]));
     let operations = operations.map(|o| o.as_str().unwrap_or_default());
     let unsupported = operations.filter(|o| !MUTATING_OPERATIONS.contains(o));

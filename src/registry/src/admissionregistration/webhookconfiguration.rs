@@ -143,8 +143,8 @@ fn validate_webhook(errors: &mut Errors, at: &Path, h: &Value) {
 }
 
 /// Validates the `clientConfig` of a webhook, which has either a URL or a Service.
-pub(crate) fn validate_client_config(errors: &mut Errors, at: &Path, c: &Value) {
-    let (url, service) = (get_field(c, "url"), get_field(c, "service"));
+pub(crate) fn validate_client_config(errors: &mut Errors, at: &Path, config: &Value) {
+    let (url, service) = (get_field(config, "url"), get_field(config, "service"));
     if url.is_some() == service.is_some() {
         let why = "exactly one of url or service is required";
         errors.push(Error::required(at, why));

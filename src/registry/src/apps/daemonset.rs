@@ -214,10 +214,10 @@ impl Strategy for DaemonSet {
     }
 }
 
-fn validate_update_strategy(errors: &mut Errors, at: &Path, s: &Value) {
-    match text(s, &["type"]) {
+fn validate_update_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
+    match text(strategy, &["type"]) {
         "OnDelete" => {}
-        "RollingUpdate" => match get_field(s, "rollingUpdate") {
+        "RollingUpdate" => match get_field(strategy, "rollingUpdate") {
             None => errors.push(Error::required(&at.child("rollingUpdate"), "")),
             Some(r) => validate_rolling_update(errors, &at.child("rollingUpdate"), r),
         },

@@ -196,9 +196,9 @@ impl Strategy for Deployment {
     }
 }
 
-fn validate_strategy(errors: &mut Errors, at: &Path, s: &Value) {
-    let rolling = get_field(s, "rollingUpdate");
-    match text(s, &["type"]) {
+fn validate_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
+    let rolling = get_field(strategy, "rollingUpdate");
+    match text(strategy, &["type"]) {
         "Recreate" => {
             if rolling.is_some() {
                 let why = "may not be specified when strategy `type` is 'Recreate'";

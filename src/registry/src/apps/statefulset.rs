@@ -240,9 +240,9 @@ fn with_claim_volumes(spec: &Value) -> Value {
     spec
 }
 
-fn validate_update_strategy(errors: &mut Errors, at: &Path, s: &Value) {
-    let rolling = get_field(s, "rollingUpdate");
-    match text(s, &["type"]) {
+fn validate_update_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
+    let rolling = get_field(strategy, "rollingUpdate");
+    match text(strategy, &["type"]) {
         "" => errors.push(Error::required(at, "")),
         "OnDelete" => {
             if let Some(r) = rolling {

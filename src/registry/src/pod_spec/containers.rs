@@ -60,24 +60,24 @@ pub(super) fn validate_containers(errors: &mut Errors, at: &Path, pod: &PodConte
 fn validate_unique_name<'a>(
     errors: &mut Errors,
     at: &Path,
-    c: &'a Value,
+    container: &'a Value,
     seen: &mut HashSet<&'a str>,
 ) {
-    let name = text(c, &["name"]);
+    let name = text(container, &["name"]);
     if !name.is_empty() && !seen.insert(name) {
         errors.push(Error::duplicate(&at.child("name"), name));
     }
 }
 
 /// Init containers that run to completion have no probes and lifecycle handlers.
-fn validate_init_container(errors: &mut Errors, at: &Path, c: &Value) {
+fn validate_init_container(errors: &mut Errors, at: &Path, container: &Value) {
     for key in [
         "lifecycle",
         "livenessProbe",
         "readinessProbe",
         "startupProbe",
     ] {
-        if get_field(c, key).is_some() {
+        if get_field(container, key).is_some() {
             errors.push(Error::forbidden(
                 &at.child(key),
                 "may not be set for init containers without restartPolicy=Always",
@@ -86,8 +86,8 @@ fn validate_init_container(errors: &mut Errors, at: &Path, c: &Value) {
     }
 }
 
-fn validate_handlers(errors: &mut Errors, at: &Path, c: &Value) {
-    if let Some(l) = get_field(c, "lifecycle") {
+fn validate_handlers(errors: &mut Errors, at: &Path, container: &Value) {
+    if let Some(l) = get_field(container, "lifecycle") {
         validate_lifecycle(errors, &at.child("lifecycle"), l);
     }
     for (key, single, grace) in [
@@ -95,20 +95,25 @@ fn validate_handlers(errors: &mut Errors, at: &Path, c: &Value) {
         ("readinessProbe", false, false),
         ("startupProbe", true, true),
     ] {
-        if let Some(p) = get_field(c, key) {
+        if let Some(p) = get_field(container, key) {
             validate_probe(errors, &at.child(key), p, single, grace);
         }
     }
 }
 
-pub(super) fn validate_container(errors: &mut Errors, at: &Path, c: &Value, pod: &PodContext<'_>) {
-    let name = text(c, &["name"]);
+pub(super) fn validate_container(
+    errors: &mut Errors,
+    at: &Path,
+    container: &Value,
+    pod: &PodContext<'_>,
+) {
+    let name = text(container, &["name"]);
     if name.is_empty() {
         errors.push(Error::required(&at.child("name"), ""));
     } else {
         add_invalid(errors, &at.child("name"), name, names::dns1123_label(name));
     }
-    let image = text(c, &["image"]);
+    let image = text(container, &["image"]);
     if image.is_empty() {
         errors.push(Error::required(&at.child("image"), ""));
     } else if image.trim() != image {
@@ -118,7 +123,7 @@ pub(super) fn validate_container(errors: &mut Errors, at: &Path, c: &Value, pod:
             "must not have leading or trailing whitespace",
         ));
     }
-    let policy = text(c, &["terminationMessagePolicy"]);
+    let policy = text(container, &["terminationMessagePolicy"]);
     if policy.is_empty() {
         errors.push(Error::required(&at.child("terminationMessagePolicy"), ""));
     } else if !["File", "FallbackToLogsOnError"].contains(&policy) {
@@ -132,20 +137,25 @@ pub(super) fn validate_container(errors: &mut Errors, at: &Path, c: &Value, pod:
     validate_ports(
         errors,
         &at.child("ports"),
-        list(c, &["ports"]),
+        list(container, &["ports"]),
         is_true(pod.spec, &["hostNetwork"]),
     );
-    validate_env(errors, &at.child("env"), list(c, &["env"]));
-    validate_env_from(errors, &at.child("envFrom"), list(c, &["envFrom"]));
-    validate_file_volumes(errors, &at.child("env"), list(c, &["env"]), pod.spec);
+    validate_env(errors, &at.child("env"), list(container, &["env"]));
+    validate_env_from(errors, &at.child("envFrom"), list(container, &["envFrom"]));
+    validate_file_volumes(
+        errors,
+        &at.child("env"),
+        list(container, &["env"]),
+        pod.spec,
+    );
     let host_users = get(pod.spec, &["hostUsers"]).and_then(Value::as_bool);
     // Block devices cannot be ID-mapped into a user namespace.
-    if host_users == Some(false) && !list(c, &["volumeDevices"]).is_empty() {
+    if host_users == Some(false) && !list(container, &["volumeDevices"]).is_empty() {
         let why = "when `hostUsers` is false";
         errors.push(Error::forbidden(&at.child("volumeDevices"), why));
     }
-    validate_volume_mounts(errors, &at.child("volumeMounts"), c, &pod.volumes);
-    let pull = text(c, &["imagePullPolicy"]);
+    validate_volume_mounts(errors, &at.child("volumeMounts"), container, &pod.volumes);
+    let pull = text(container, &["imagePullPolicy"]);
     if pull.is_empty() {
         errors.push(Error::required(&at.child("imagePullPolicy"), ""));
     } else if !PULL_POLICIES.contains(&pull) {
@@ -155,17 +165,17 @@ pub(super) fn validate_container(errors: &mut Errors, at: &Path, c: &Value, pod:
             &PULL_POLICIES,
         ));
     }
-    if let Some(r) = get_field(c, "resources") {
+    if let Some(r) = get_field(container, "resources") {
         resources::validate_resource_requirements(errors, &at.child("resources"), r);
     }
     let never = text(pod.spec, &["restartPolicy"]) == "Never";
     resources::validate_resize_policy(
         errors,
         &at.child("resizePolicy"),
-        list(c, &["resizePolicy"]),
+        list(container, &["resizePolicy"]),
         never,
     );
-    if let Some(sc) = get_field(c, "securityContext") {
+    if let Some(sc) = get_field(container, "securityContext") {
         security::validate_security_context(errors, &at.child("securityContext"), sc, host_users);
     }
 }
@@ -231,9 +241,14 @@ fn validate_host_ports(errors: &mut Errors, at: &Path, containers: &[Value]) {
     }
 }
 
-fn validate_volume_mounts(errors: &mut Errors, at: &Path, c: &Value, volumes: &HashSet<&str>) {
+fn validate_volume_mounts(
+    errors: &mut Errors,
+    at: &Path,
+    container: &Value,
+    volumes: &HashSet<&str>,
+) {
     let mut paths = HashMap::new();
-    for (i, m) in list(c, &["volumeMounts"]).iter().enumerate() {
+    for (i, m) in list(container, &["volumeMounts"]).iter().enumerate() {
         let at = at.index(i);
         let name = text(m, &["name"]);
         if name.is_empty() {
@@ -262,13 +277,13 @@ fn validate_volume_mounts(errors: &mut Errors, at: &Path, c: &Value, volumes: &H
             }
             validate_local_descending_path(errors, &at.child("subPathExpr"), expr);
         }
-        validate_mount_propagation(errors, &at, m, c);
+        validate_mount_propagation(errors, &at, m, container);
         validate_recursive_read_only(errors, &at.child("recursiveReadOnly"), m);
     }
-    validate_volume_devices(errors, at, c, &paths);
+    validate_volume_devices(errors, at, container, &paths);
 }
 
-fn validate_mount_propagation(errors: &mut Errors, at: &Path, m: &Value, c: &Value) {
+fn validate_mount_propagation(errors: &mut Errors, at: &Path, m: &Value, container: &Value) {
     let Some(mode) = get_field(m, "mountPropagation").and_then(Value::as_str) else {
         return;
     };
@@ -278,7 +293,7 @@ fn validate_mount_propagation(errors: &mut Errors, at: &Path, m: &Value, c: &Val
             mode,
             &PROPAGATIONS,
         ));
-    } else if mode == "Bidirectional" && !is_true(c, &["securityContext", "privileged"]) {
+    } else if mode == "Bidirectional" && !is_true(container, &["securityContext", "privileged"]) {
         let why = "Bidirectional mount propagation is available only to privileged containers";
         errors.push(Error::forbidden(&at.child("mountPropagation"), why));
     }
@@ -307,10 +322,10 @@ fn validate_recursive_read_only(errors: &mut Errors, at: &Path, m: &Value) {
 fn validate_volume_devices(
     errors: &mut Errors,
     mounts_at: &Path,
-    c: &Value,
+    container: &Value,
     mounts: &HashMap<&str, usize>,
 ) {
-    for d in list(c, &["volumeDevices"]) {
+    for d in list(container, &["volumeDevices"]) {
         let path = text(d, &["devicePath"]);
         if let Some(i) = mounts.get(path) {
             let why = "must not already exist in volumeDevices";

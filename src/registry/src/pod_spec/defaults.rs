@@ -111,8 +111,8 @@ fn default_service_account(spec: &mut Value) {
 }
 
 /// Requests default to the limits.
-fn default_requests(c: &mut Value) {
-    let Some(resources) = object_mut(c, "resources") else {
+fn default_requests(container: &mut Value) {
+    let Some(resources) = object_mut(container, "resources") else {
         return;
     };
     let Some(limits) =
@@ -130,26 +130,26 @@ fn default_requests(c: &mut Value) {
     }
 }
 
-fn default_container(c: &mut Value) {
-    default_value(c, "resources", json!({}));
-    default_text(c, "terminationMessagePath", "/dev/termination-log");
-    default_text(c, "terminationMessagePolicy", "File");
-    let policy = pull_policy(text(c, &["image"]));
-    default_text(c, "imagePullPolicy", policy);
-    for port in items_mut(c, "ports") {
+fn default_container(container: &mut Value) {
+    default_value(container, "resources", json!({}));
+    default_text(container, "terminationMessagePath", "/dev/termination-log");
+    default_text(container, "terminationMessagePolicy", "File");
+    let policy = pull_policy(text(container, &["image"]));
+    default_text(container, "imagePullPolicy", policy);
+    for port in items_mut(container, "ports") {
         default_text(port, "protocol", "TCP");
     }
-    for e in items_mut(c, "env") {
+    for e in items_mut(container, "env") {
         if let Some(from) = object_mut(e, "valueFrom") {
             default_references(from);
         }
     }
     for key in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        if let Some(p) = object_mut(c, key) {
+        if let Some(p) = object_mut(container, key) {
             default_probe(p);
         }
     }
-    if let Some(lifecycle) = object_mut(c, "lifecycle") {
+    if let Some(lifecycle) = object_mut(container, "lifecycle") {
         for key in ["postStart", "preStop"] {
             if let Some(h) = object_mut(lifecycle, key).and_then(|h| object_mut(h, "httpGet")) {
                 default_http_get(h);

@@ -62,10 +62,12 @@ pub(super) fn validate_lifecycle(errors: &mut Errors, at: &Path, lifecycle: &Val
 }
 
 /// Exactly one of the allowed handlers has to be set.
-fn validate_handler(errors: &mut Errors, at: &Path, h: &Value, allowed: &[&str]) {
+fn validate_handler(errors: &mut Errors, at: &Path, handler: &Value, allowed: &[&str]) {
     let mut found = 0;
     for key in allowed {
-        let Some(v) = get_field(h, key) else { continue };
+        let Some(v) = get_field(handler, key) else {
+            continue;
+        };
         found += 1;
         if found > 1 {
             errors.push(Error::forbidden(

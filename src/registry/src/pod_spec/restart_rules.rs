@@ -13,10 +13,10 @@ const OPERATORS: [&str; 2] = ["In", "NotIn"];
 const RULES_MAX: usize = 20;
 const EXIT_CODES_MAX: usize = 255;
 
-pub(super) fn validate(errors: &mut Errors, at: &Path, c: &Value) {
-    let rules = list(c, &["restartPolicyRules"]);
+pub(super) fn validate(errors: &mut Errors, at: &Path, container: &Value) {
+    let rules = list(container, &["restartPolicyRules"]);
     let path = at.child("restartPolicy");
-    match get_field(c, "restartPolicy").and_then(Value::as_str) {
+    match get_field(container, "restartPolicy").and_then(Value::as_str) {
         None if rules.is_empty() => {}
         None => {
             let why = "must specify restartPolicy when restart rules are used";
@@ -63,9 +63,9 @@ mod tests {
     use super::*;
     use crate::testing::fields;
 
-    fn error_fields(c: &Value) -> Vec<String> {
+    fn error_fields(container: &Value) -> Vec<String> {
         let mut errors = Errors::new();
-        validate(&mut errors, &Path::new("c"), c);
+        validate(&mut errors, &Path::new("c"), container);
         fields(&errors)
     }
 

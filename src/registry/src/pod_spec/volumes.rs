@@ -116,28 +116,28 @@ fn validate_volume(errors: &mut Errors, at: &Path, v: &Value) {
     }
 }
 
-fn validate_volume_source(errors: &mut Errors, at: &Path, key: &str, s: &Value) {
+fn validate_volume_source(errors: &mut Errors, at: &Path, key: &str, source: &Value) {
     let mut need = |keys: &[&str]| {
         errors.extend(
             keys.iter()
-                .filter(|k| text(s, &[k]).is_empty())
+                .filter(|k| text(source, &[k]).is_empty())
                 .map(|k| Error::required(&at.child(k), "")),
         );
     };
     match key {
-        "hostPath" => validate_host_path(errors, at, s),
+        "hostPath" => validate_host_path(errors, at, source),
         "secret" => {
             need(&["secretName"]);
-            validate_key_to_path(errors, at, s);
+            validate_key_to_path(errors, at, source);
         }
         "configMap" => {
             need(&["name"]);
-            validate_key_to_path(errors, at, s);
+            validate_key_to_path(errors, at, source);
         }
         "persistentVolumeClaim" => need(&["claimName"]),
         "nfs" => {
             need(&["server", "path"]);
-            let path = text(s, &["path"]);
+            let path = text(source, &["path"]);
             if !path.is_empty() && !path.starts_with('/') {
                 errors.push(Error::invalid(
                     &at.child("path"),
@@ -146,14 +146,14 @@ fn validate_volume_source(errors: &mut Errors, at: &Path, key: &str, s: &Value) 
                 ));
             }
         }
-        "iscsi" => validate_iscsi(errors, at, s),
+        "iscsi" => validate_iscsi(errors, at, source),
         "downwardAPI" => {
-            validate_mode(errors, at, s, "defaultMode");
-            validate_downward_api(errors, &at.child("items"), list(s, &["items"]));
+            validate_mode(errors, at, source, "defaultMode");
+            validate_downward_api(errors, &at.child("items"), list(source, &["items"]));
         }
-        "projected" => validate_projected(errors, at, s),
+        "projected" => validate_projected(errors, at, source),
         "csi" => need(&["driver"]),
-        "ephemeral" if get_field(s, "volumeClaimTemplate").is_none() => {
+        "ephemeral" if get_field(source, "volumeClaimTemplate").is_none() => {
             errors.push(Error::required(&at.child("volumeClaimTemplate"), ""));
         }
         _ => {}
@@ -161,23 +161,23 @@ fn validate_volume_source(errors: &mut Errors, at: &Path, key: &str, s: &Value) 
 }
 
 /// Validates a `hostPath` of a pod or of a PersistentVolume.
-pub(crate) fn validate_host_path(errors: &mut Errors, at: &Path, s: &Value) {
-    let path = text(s, &["path"]);
+pub(crate) fn validate_host_path(errors: &mut Errors, at: &Path, source: &Value) {
+    let path = text(source, &["path"]);
     if path.is_empty() {
         return errors.push(Error::required(&at.child("path"), ""));
     }
     validate_path_no_backsteps(errors, &at.child("path"), path);
-    let kind = text(s, &["type"]);
+    let kind = text(source, &["type"]);
     if !HOST_PATH_TYPES.contains(&kind) {
         errors.push(not_supported(&at.child("type"), kind, &HOST_PATH_TYPES));
     }
 }
 
-fn validate_iscsi(errors: &mut Errors, at: &Path, s: &Value) {
-    if text(s, &["targetPortal"]).is_empty() {
+fn validate_iscsi(errors: &mut Errors, at: &Path, source: &Value) {
+    if text(source, &["targetPortal"]).is_empty() {
         errors.push(Error::required(&at.child("targetPortal"), ""));
     }
-    let iqn = text(s, &["iqn"]);
+    let iqn = text(source, &["iqn"]);
     if iqn.is_empty() {
         errors.push(Error::required(&at.child("iqn"), ""));
     } else if !["iqn", "eui", "naa"].iter().any(|p| iqn.starts_with(p)) {
@@ -187,7 +187,7 @@ fn validate_iscsi(errors: &mut Errors, at: &Path, s: &Value) {
             "must be valid format starting with iqn, eui, or naa",
         ));
     }
-    let lun = int(s, &["lun"]).unwrap_or_default();
+    let lun = int(source, &["lun"]).unwrap_or_default();
     if !(0..=255).contains(&lun) {
         errors.push(Error::invalid(
             &at.child("lun"),
@@ -197,8 +197,8 @@ fn validate_iscsi(errors: &mut Errors, at: &Path, s: &Value) {
     }
 }
 
-fn validate_mode(errors: &mut Errors, at: &Path, s: &Value, key: &str) {
-    if let Some(n) = int(s, &[key])
+fn validate_mode(errors: &mut Errors, at: &Path, source: &Value, key: &str) {
+    if let Some(n) = int(source, &[key])
         && !(0..=0o777).contains(&n)
     {
         errors.push(Error::invalid(&at.child(key), n, MODE_RANGE));
@@ -206,9 +206,9 @@ fn validate_mode(errors: &mut Errors, at: &Path, s: &Value, key: &str) {
 }
 
 /// Validates the mapping of keys of a ConfigMap or Secret to files.
-fn validate_key_to_path(errors: &mut Errors, at: &Path, s: &Value) {
-    validate_mode(errors, at, s, "defaultMode");
-    for (i, item) in list(s, &["items"]).iter().enumerate() {
+fn validate_key_to_path(errors: &mut Errors, at: &Path, source: &Value) {
+    validate_mode(errors, at, source, "defaultMode");
+    for (i, item) in list(source, &["items"]).iter().enumerate() {
         let at = at.child("items").index(i);
         if text(item, &["key"]).is_empty() {
             errors.push(Error::required(&at.child("key"), ""));

@@ -160,12 +160,12 @@ impl Strategy for RoleBinding {
     }
 }
 
-fn validate_subject(errors: &mut Errors, at: &Path, s: &Value, namespaced: bool) {
-    let (subject_name, group) = (text(s, &["name"]), text(s, &["apiGroup"]));
+fn validate_subject(errors: &mut Errors, at: &Path, subject: &Value, namespaced: bool) {
+    let (subject_name, group) = (text(subject, &["name"]), text(subject, &["apiGroup"]));
     if subject_name.is_empty() {
         errors.push(Error::required(&at.child("name"), ""));
     }
-    match text(s, &["kind"]) {
+    match text(subject, &["kind"]) {
         "ServiceAccount" => {
             if !subject_name.is_empty() {
                 let bad = names::dns1123_subdomain(subject_name);
@@ -178,7 +178,7 @@ fn validate_subject(errors: &mut Errors, at: &Path, s: &Value, namespaced: bool)
                 errors.push(not_supported(&at.child("apiGroup"), group, &[""]));
             }
             // A ServiceAccount without a namespace is in the namespace of the binding.
-            if !namespaced && text(s, &["namespace"]).is_empty() {
+            if !namespaced && text(subject, &["namespace"]).is_empty() {
                 errors.push(Error::required(&at.child("namespace"), ""));
             }
         }

@@ -376,8 +376,8 @@ impl SchedulingLoop {
 }
 
 /// Whether a failed write may take effect nevertheless.
-fn may_be_done(e: &CallError) -> bool {
-    match e {
+fn may_be_done(error: &CallError) -> bool {
+    match error {
         CallError::Refused(status) => status.code() >= 500,
         CallError::Unavailable { maybe_done, .. } => *maybe_done,
         CallError::Malformed(_) => true,

@@ -200,17 +200,17 @@ enum Init {
     Waiting(String),
 }
 
-fn init_state(s: &Value, index: usize, total: usize, sidecar: bool) -> Init {
-    let ended = get(s, &["state", "terminated"]);
+fn init_state(status: &Value, index: usize, total: usize, sidecar: bool) -> Init {
+    let ended = get(status, &["state", "terminated"]);
     if ended.is_some_and(|t| int(t, &["exitCode"]).unwrap_or_default() == 0) {
         return Init::Done;
     }
-    if sidecar && s.get("started") == Some(&Value::Bool(true)) {
+    if sidecar && status.get("started") == Some(&Value::Bool(true)) {
         return Init::Running {
-            is_ready: s.get("ready") == Some(&Value::Bool(true)),
+            is_ready: status.get("ready") == Some(&Value::Bool(true)),
         };
     }
-    let waiting = text(s, &["state", "waiting", "reason"]);
+    let waiting = text(status, &["state", "waiting", "reason"]);
     Init::Waiting(match ended {
         Some(t) => format!("Init:{}", exit_reason(t)),
         None if !waiting.is_empty() && waiting != "PodInitializing" => format!("Init:{waiting}"),
@@ -219,12 +219,12 @@ fn init_state(s: &Value, index: usize, total: usize, sidecar: bool) -> Init {
 }
 
 /// Why a container is waiting or has terminated.
-fn container_reason(s: &Value) -> Option<String> {
-    let waiting = text(s, &["state", "waiting", "reason"]);
+fn container_reason(status: &Value) -> Option<String> {
+    let waiting = text(status, &["state", "waiting", "reason"]);
     if !waiting.is_empty() {
         return Some(waiting.to_owned());
     }
-    get(s, &["state", "terminated"]).map(exit_reason)
+    get(status, &["state", "terminated"]).map(exit_reason)
 }
 
 fn exit_reason(terminated: &Value) -> String {
