@@ -218,10 +218,10 @@ pub fn plan(input: &PlanInput<'_>) -> PodWorkerPlan {
     match plan.worker {
         PodWorkerState::Sync => sync::sync_pod(input, &mut plan),
         PodWorkerState::Terminating { since } => {
-            terminate::sync_terminating_pod(input, &mut plan, since)
+            terminate::sync_terminating_pod(input, &mut plan, since);
         }
         PodWorkerState::Terminated { since } => {
-            terminate::sync_terminated_pod(input, &mut plan, since)
+            terminate::sync_terminated_pod(input, &mut plan, since);
         }
     }
     plan

@@ -14,7 +14,7 @@ use crate::testing::kubelet::TestKubelet;
 /// A kubelet with a manifest directory. Manifests are renamed into it, so that they appear atomically.
 struct StaticPodTest {
     dir: tempfile::TempDir,
-    k: TestKubelet,
+    kubelet: TestKubelet,
 }
 
 impl StaticPodTest {
@@ -30,7 +30,7 @@ impl StaticPodTest {
     /// Waits until the runtime's containers, oldest first, have the expected images.
     async fn wait_for_images(&self, expected: &[&str]) {
         let images = || -> Vec<String> {
-            let configs = self.k.runtime.configs().into_iter();
+            let configs = self.kubelet.runtime.configs().into_iter();
             configs
                 .map(|c| c.image.unwrap_or_default().user_specified_image)
                 .collect()
@@ -83,7 +83,7 @@ async fn a_mirror_pod_follows_its_static_pod() {
         json!({"metadata": old, "spec": {"nodeName": "node1"}}),
     );
     let test = StaticPodTest::start(api);
-    let api = &test.k.api;
+    let api = &test.kubelet.api;
     let is_running = |p: &Value| p["status"]["phase"] == "Running";
     api.wait_for(
         known::pods(),
@@ -96,7 +96,7 @@ async fn a_mirror_pod_follows_its_static_pod() {
     assert_eq!(first["metadata"]["ownerReferences"][0]["kind"], "Node");
 
     // Deleting the mirror pod does not affect the container.
-    let client = &test.k.workers.0.client;
+    let client = &test.kubelet.workers.0.client;
     client
         .delete(
             known::pods(),
