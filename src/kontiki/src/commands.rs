@@ -58,6 +58,10 @@ pub(crate) fn run(args: Args) -> Result<()> {
             | Command::Agent(_)
             | Command::Lab(LabCommand::FakeNodes(_))
     );
+    if is_daemon {
+        // As upstream's kubelet does: with a stricter umask, containers of other users could not enter the directories of their volumes.
+        rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
+    }
     let threads = if is_daemon {
         cores.clamp(2, WORKER_THREADS_MAX)
     } else {
