@@ -77,14 +77,32 @@ impl Part {
         let Some(own) = self.own_fields() else {
             return;
         };
+        if self == Part::Status {
+            // The most frequent write: the large `status` and `managedFields` stay in place, and the rest rarely differs.
+            reset_fields(new, old, &|name| matches!(name, "metadata" | "status"));
+            let kept = kind.strategy.status_metadata();
+            let is_kept = |name: &str| name == "managedFields" || kept.contains(&name);
+            return reset_fields(&mut new["metadata"], &old["metadata"], &is_kept);
+        }
         let sent = std::mem::replace(new, old.clone());
         own.iter().for_each(|path| copy_path(new, &sent, path));
-        if matches!(self, Part::Status | Part::Approval) {
+        if self == Part::Approval {
             for key in kind.strategy.status_metadata() {
                 copy_path(new, &sent, &["metadata", key]);
             }
         }
         copy_path(new, &sent, &["metadata", "managedFields"]);
+    }
+}
+
+/// Makes the fields of the map `new` equal to the fields of the map `old`, except for the kept fields.
+fn reset_fields(new: &mut Value, old: &Value, is_kept: &dyn Fn(&str) -> bool) {
+    let fields = object::map_mut(new, &[]);
+    fields.retain(|name, _| is_kept(name) || old.get(name).is_some());
+    for (name, value) in old.as_object().into_iter().flatten() {
+        if !is_kept(name) && fields.get(name) != Some(value) {
+            fields.insert(name.clone(), value.clone());
+        }
     }
 }
 
