@@ -33,7 +33,7 @@ fn write(path: &Path, text: &str) {
 async fn start_issuer() -> (Cluster, String) {
     let memory = Arc::new(kontiki_raft::memory());
     let issuer = start_configured(memory, |c| {
-        c.service_account_issuer = TokenIssuer::new(OTHER)
+        c.service_account_issuer = TokenIssuer::new(OTHER);
     })
     .await;
     let role = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "system:service-account-issuer-discovery"});
