@@ -538,7 +538,15 @@ impl ImageService for FakeRuntime {
         &self,
         _: Request<v1::ImageFsInfoRequest>,
     ) -> Result<Response<v1::ImageFsInfoResponse>, Status> {
-        Ok(Response::new(v1::ImageFsInfoResponse::default()))
+        let usage = v1::FilesystemUsage {
+            fs_id: Some(v1::FilesystemIdentifier {
+                mountpoint: "/".into(),
+            }),
+            ..v1::FilesystemUsage::default()
+        };
+        let mut response = v1::ImageFsInfoResponse::default();
+        response.image_filesystems.push(usage);
+        Ok(Response::new(response))
     }
 
     async fn image_status(

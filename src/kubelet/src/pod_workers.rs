@@ -479,6 +479,12 @@ impl PodWorkers {
             applied: &applied,
             now,
         });
+        // The backoff of a failed set-up must not delay the termination.
+        let begins_to_terminate =
+            locked_state.worker == PodWorkerState::Sync && plan.is_terminating();
+        if begins_to_terminate && locked_state.pod_failure.take().is_some() {
+            self.0.queue.add(pod.metadata.uid.clone());
+        }
         locked_state.worker = plan.worker;
         if plan.is_terminating() {
             locked_state.terminating.cancel();

@@ -52,6 +52,11 @@ impl FakeRuntime {
         }
     }
 
+    /// Brings exits closer to the lists, as time does in a real runtime.
+    pub(crate) fn tick(&self) {
+        self.state.lock().age_exits();
+    }
+
     /// Ends all processes, as a power cut does.
     pub(crate) fn cut_power(&self) {
         let mut state = self.state.lock();

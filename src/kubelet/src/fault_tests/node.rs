@@ -138,6 +138,7 @@ impl FaultyNode {
     }
 
     pub(super) fn pause(&self, duration: Duration) {
+        self.runtime.tick();
         self.executor
             .block_on(async { tokio::time::sleep(duration).await });
     }

@@ -25,8 +25,8 @@ pub(super) fn create_sources(api: &FakeApi) {
     );
     let metadata = |name: &str| json!({"namespace": NAMESPACE, "name": name});
     api.put(
-        known::configmaps(),
-        json!({"metadata": metadata("settings"), "data": {"key": "value"}}),
+        known::secrets(),
+        json!({"metadata": metadata("settings"), "data": {"key": "dmFsdWU="}}),
     );
     for name in CLAIMS {
         let claim = json!({"metadata": metadata(name), "spec": {"volumeName": name}, "status": {"phase": "Bound"}});
@@ -59,7 +59,7 @@ pub(super) fn draw(name: &str, random: &mut StdRng) -> Value {
             mounted("memory"),
         ),
         (
-            json!({"name": "config", "configMap": {"name": "settings"}}),
+            json!({"name": "config", "secret": {"secretName": "settings"}}),
             mounted("config"),
         ),
         (

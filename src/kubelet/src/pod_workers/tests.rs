@@ -316,3 +316,28 @@ async fn a_rule_restarts_all_containers_and_its_container_backs_off() {
         })
         .await;
 }
+
+#[tokio::test]
+async fn a_pod_is_deleted_without_the_backoff_of_its_set_up() {
+    let kubelet = TestKubelet::start();
+    let volumes = json!([{"name": "v", "emptyDir": {"medium": "Tape"}}]);
+    let uid = kubelet.put_pod("p", json!({"volumes": volumes}), &json!({}));
+    let inner = &kubelet.workers.0;
+    let postpone_retry = || {
+        let state = inner.states.get(&uid);
+        state.is_some_and(|state| {
+            let mut state = state.lock();
+            let is_idle = state.operations.is_empty();
+            let failure = state.pod_failure.as_mut().filter(|_| is_idle);
+            failure.map(|f| f.retry_at = Timestamp::MAX).is_some()
+        })
+    };
+    crate::testing::plugin::until("the set-up fails", postpone_retry).await;
+    let options = kontiki_reconcile::client::DeleteOptions::default();
+    let deletion = inner.client.delete(known::pods(), "default", "p", &options);
+    deletion.await.expect("deleted");
+    kubelet
+        .api
+        .wait_for(known::pods(), "was removed", <[_]>::is_empty)
+        .await;
+}
