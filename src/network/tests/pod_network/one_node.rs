@@ -59,7 +59,7 @@ async fn the_network_waits_for_a_pod_range_and_is_removed_completely() {
         .table("ip", "kontiki-network")
         .expect("it was made");
     let want = "ip saddr 10.244.7.0/24 ip daddr != { 10.244.0.0/16, 10.96.0.0/12, 224.0.0.0/4 } \
-                ip daddr != @direct-nodes oifname != { \"kontiki0\", \"kontiki-vxlan\" } masquerade fully-random";
+                ip daddr != @direct-nodes oifname != { \"kontiki0\", \"kontiki-vxlan\", \"kontiki-wg\" } masquerade fully-random";
     assert_eq!(table.chains["postrouting"], [want]);
     tasks.stop().await;
 
