@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, Result, bail};
 
 use crate::command::run;
-use crate::recipe::{INITRAMFS_MODULES, LIBRARIES, PACKAGES};
+use crate::recipe::{INITRAMFS_MODULES, LIBRARY_DIR, PACKAGES};
 use crate::tree::{FileEntry, FileTree};
 use crate::{deb, libraries};
 
@@ -77,7 +77,9 @@ pub(crate) fn compose(
     program: &Path,
     stage1: &Path,
 ) -> Result<ImageContents> {
-    let (kernel, packages) = packages.split_first().context("there is no kernel")?;
+    let (kernel, packages) = packages
+        .split_first()
+        .context("the package list has no kernel")?;
     let (mut root, mut available) = (FileTree::default(), FileTree::default());
     for (recipe, package) in PACKAGES.iter().zip(packages) {
         let copyright = format!("/usr/share/doc/{}/copyright", recipe.name);
@@ -102,9 +104,9 @@ pub(crate) fn compose(
         }
     }
     let mut efi = FileTree::default();
-    root.move_below(Path::new("/usr/lib/systemd/boot/efi"), &mut efi);
+    root.move_subtree_to(Path::new("/usr/lib/systemd/boot/efi"), &mut efi);
     certificates(&mut root)?;
-    root.data(PROGRAM, stripped(program)?, 0o755);
+    root.data(PROGRAM, strip_debug_info(program)?, 0o755);
     libraries::add(&mut root, &available)?;
     let (kernel, modules) = self::kernel(kernel)?;
     let initramfs = initramfs(&modules, stage1, &available)?;
@@ -123,14 +125,14 @@ pub(crate) fn compose(
 fn is_library(path: &Path) -> bool {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let parent = path.parent().unwrap_or(path);
-    name.contains(".so") && (parent == Path::new(LIBRARIES) || parent == Path::new("/usr/lib64"))
+    name.contains(".so") && (parent == Path::new(LIBRARY_DIR) || parent == Path::new("/usr/lib64"))
 }
 
 /// A program without debug information, which is most of its size. Function names stay for backtraces.
 ///
 /// # Errors
 /// `strip` is not installed, or does not support the file.
-pub fn stripped(program: &Path) -> Result<Vec<u8>> {
+pub fn strip_debug_info(program: &Path) -> Result<Vec<u8>> {
     let copy = tempfile::NamedTempFile::new()?;
     let mut strip = Command::new("strip");
     run(strip
@@ -142,7 +144,7 @@ pub fn stripped(program: &Path) -> Result<Vec<u8>> {
 /// Concatenates all CA certificates into the bundle that programs expect.
 fn certificates(root: &mut FileTree) -> Result<()> {
     let mut all = FileTree::default();
-    root.move_below(Path::new("/usr/share/ca-certificates"), &mut all);
+    root.move_subtree_to(Path::new("/usr/share/ca-certificates"), &mut all);
     let mut bundle = Vec::new();
     for (_, entry) in all.entries() {
         if let FileEntry::File { contents, .. } = entry {
@@ -150,7 +152,7 @@ fn certificates(root: &mut FileTree) -> Result<()> {
         }
     }
     if bundle.is_empty() {
-        bail!("the package ca-certificates has none");
+        bail!("the package ca-certificates contains no certificates");
     }
     root.data(CERTIFICATES, bundle, 0o644);
     Ok(())
@@ -227,7 +229,7 @@ fn release(modules: &FileTree) -> Result<String> {
 /// The initramfs: process 1 with its libraries, and the modules that it loads, numbered in load order.
 fn initramfs(modules: &FileTree, stage1: &Path, available: &FileTree) -> Result<FileTree> {
     let mut tree = FileTree::default();
-    tree.data("/init", stripped(stage1)?, 0o755);
+    tree.data("/init", strip_debug_info(stage1)?, 0o755);
     libraries::add(&mut tree, available)?;
     tree.link("/lib64", "usr/lib64");
     tree.link("/lib", "usr/lib");

@@ -86,7 +86,7 @@ pub(crate) fn write(to: &Path, esp_files: &BTreeMap<String, Vec<u8>>, root: &Pat
     let root = std::fs::read(root)?;
     ensure!(
         root.len() as u64 <= size(1),
-        "the root file system has {} MiB, but its slot only {}",
+        "the root file system is {} MiB, but its partition is only {} MiB",
         root.len() as u64 / MIB,
         PARTITIONS[1].size_mib
     );

@@ -20,6 +20,6 @@ mod sbom;
 mod uki;
 
 pub use build::{BuildInputs, COMPRESSION_LEVEL, COMPRESSION_LEVEL_FAST, Image, build, build_disk};
-pub use compose::stripped;
+pub use compose::strip_debug_info;
 pub use disk::nocloud_volume;
 pub use tree::{FileEntry, FileTree};

@@ -9,7 +9,7 @@ use object::Endianness;
 use object::elf::{DT_NEEDED, FileHeader64, PT_INTERP};
 use object::read::elf::{FileHeader, ProgramHeader};
 
-use crate::recipe::LIBRARIES;
+use crate::recipe::LIBRARY_DIR;
 use crate::tree::{FileEntry, FileTree, resolve_link};
 
 /// The prefixes of symbol versions that are checked.
@@ -32,10 +32,10 @@ pub(crate) fn add(tree: &mut FileTree, available: &FileTree) -> Result<()> {
             let path = match name.strip_prefix('/') {
                 // The dynamic loader, by its absolute path.
                 Some(loader) => Path::new("/usr").join(loader),
-                None => Path::new(LIBRARIES).join(name),
+                None => Path::new(LIBRARY_DIR).join(name),
             };
             let contents = available.contents(&path).with_context(|| {
-                format!("{file} needs {name}, which no package of the recipe has")
+                format!("{file} needs {name}, but no package in the recipe provides it")
             })?;
             known.extend(versions(contents));
             if tree.get(&path).is_none() {
@@ -45,7 +45,7 @@ pub(crate) fn add(tree: &mut FileTree, available: &FileTree) -> Result<()> {
         }
         if let Some(missing) = needs.versions.difference(&known).next() {
             bail!(
-                "{file} needs {missing}, which the libraries of the image lack: build it on the Debian release that the image is made of"
+                "{file} needs {missing}, which the image's libraries do not provide; build it on the Debian release that the image is based on"
             );
         }
     }
@@ -175,7 +175,7 @@ mod tests {
             .expect("readable");
         let e =
             add(&mut without_libraries, &FileTree::default()).expect_err("no library is available");
-        assert!(e.to_string().contains("no package of the recipe"), "{e}");
+        assert!(e.to_string().contains("no package in the recipe"), "{e}");
     }
 
     #[test]

@@ -37,7 +37,7 @@ enum Args {
     /// Updates the lock file to the newest versions of the packages
     Lock {
         /// Debian's kernel metapackage; linux-image-amd64 has the drivers for physical machines
-        #[arg(long, value_name = "PACKAGE", default_value = recipe::KERNEL)]
+        #[arg(long, value_name = "PACKAGE", default_value = recipe::KERNEL_METAPACKAGE)]
         kernel: String,
         /// Cache directory
         #[arg(long, value_name = "DIR", env = "KONTIKI_CACHE")]

@@ -7,10 +7,10 @@ pub const RELEASE: &str = "bookworm";
 /// The architecture in Debian's terms.
 pub const ARCHITECTURE: &str = "amd64";
 /// The library directory of the architecture.
-pub const LIBRARIES: &str = "/usr/lib/x86_64-linux-gnu";
+pub const LIBRARY_DIR: &str = "/usr/lib/x86_64-linux-gnu";
 /// The default metapackage, which depends on the newest kernel. This one has the drivers for clouds and virtual machines;
 /// `linux-image-amd64` has all drivers.
-pub const KERNEL: &str = "linux-image-cloud-amd64";
+pub const KERNEL_METAPACKAGE: &str = "linux-image-cloud-amd64";
 
 /// A package with the files that are taken from it. A `/` at the end denotes a directory.
 #[derive(Clone, Copy, Debug)]

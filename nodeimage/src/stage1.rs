@@ -91,7 +91,7 @@ fn mount_root(wanted: &str) -> Result<()> {
             break device;
         }
         if start.elapsed() > DISK_TIMEOUT {
-            bail!("there is no disk {wanted}; this machine has {}", disks());
+            bail!("disk {wanted} not found; available disks: {}", disks());
         }
         std::thread::park_timeout(DISK_POLL_INTERVAL);
     };

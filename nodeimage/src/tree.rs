@@ -87,7 +87,7 @@ impl FileTree {
     }
 
     /// Moves the contents of a directory to the root of another tree.
-    pub fn move_below(&mut self, directory: &Path, to: &mut FileTree) {
+    pub fn move_subtree_to(&mut self, directory: &Path, to: &mut FileTree) {
         let below = self.0.extract_if(.., |p, _| p.starts_with(directory));
         for (path, entry) in below {
             if let Ok(rest) = path.strip_prefix(directory)

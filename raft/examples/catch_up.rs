@@ -78,7 +78,7 @@ async fn main() {
     let seconds = begun.elapsed().as_secs_f64();
     let during = rate(from, begun);
     print_line(&format!(
-        "a new member has {megabytes} MB after {seconds:.1} s; meanwhile {during:.0} writes/s: {:.0} %",
+        "a new member received {megabytes} MB in {seconds:.1} s; meanwhile {during:.0} writes/s: {:.0} %",
         during / before * 100.0
     ));
     stop.cancel();

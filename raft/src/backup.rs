@@ -92,7 +92,7 @@ struct Trailer {
 #[non_exhaustive]
 pub enum BackupError {
     /// The input is not a backup.
-    #[error("it is not a Kontiki snapshot: it does not begin like one")]
+    #[error("it is not a Kontiki snapshot: the magic bytes are missing")]
     NotABackup,
     /// The backup has a newer format than this program reads.
     #[error(
@@ -106,7 +106,7 @@ pub enum BackupError {
         supported: u8,
     },
     /// The backup is truncated.
-    #[error("it is cut off: it ends at byte {offset}, in {part}")]
+    #[error("it is truncated: it ends at byte {offset}, in {part}")]
     Truncated {
         /// The length of the input in bytes.
         offset: u64,

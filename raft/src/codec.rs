@@ -22,7 +22,7 @@ pub(crate) enum CodecError {
     Version { found: u8 },
     #[error("the value is malformed: {0}")]
     Malformed(bincode::error::DecodeError),
-    #[error("the value has {0} bytes too many")]
+    #[error("the value has {0} trailing bytes")]
     Trailing(usize),
 }
 

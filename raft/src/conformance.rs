@@ -35,7 +35,7 @@ where
     history::ranges_are_read_in_pages(&new_store().await).await;
     history::changes_are_read_in_pages(&new_store().await).await;
     history::compaction_removes_history(&new_store().await).await;
-    observers::observers_are_as_far_as_answered_writers(&new_store().await).await;
+    observers::observers_see_changes_before_writes_return(&new_store().await).await;
     observers::observers_that_register_during_writes_miss_nothing(Arc::new(new_store().await))
         .await;
 }

@@ -425,7 +425,7 @@ fn parse(bytes: &[u8]) -> Result<Marker, MarkerError> {
     let text = std::str::from_utf8(bytes).map_err(|_| corrupt("it is not text"))?;
     let mut lines = text.lines();
     if lines.next() != Some(MAGIC) {
-        return Err(corrupt("its first line is another one"));
+        return Err(corrupt("its first line is not the expected header"));
     }
     // The format is checked before the checksum, so that a newer format is not reported as damage.
     let format: u32 = field(lines.next(), "format")?

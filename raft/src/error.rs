@@ -9,7 +9,7 @@ use crate::Revision;
 
 /// Whether a failed write may have been applied.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum WriteFate {
+pub enum WriteCertainty {
     /// The write was not applied and never will be.
     NotWritten,
     /// The write may have been applied, or may still be. Callers must read before they retry.
@@ -27,7 +27,7 @@ pub enum StoreError {
         waited: Duration,
     },
     /// This master does not lead. Nothing was written.
-    #[error("this master does not lead the store (leader: {})", leader.map_or_else(|| "unknown".to_owned(), |id| id.to_string()))]
+    #[error("this master is not the Raft leader (leader: {})", leader.map_or_else(|| "unknown".to_owned(), |id| id.to_string()))]
     NotLeader {
         /// The id of the leader, if it is known.
         leader: Option<u64>,
@@ -81,16 +81,18 @@ pub enum StoreError {
 
 impl StoreError {
     /// Returns whether the failed write may have been applied.
-    pub fn fate(&self) -> WriteFate {
+    pub fn write_certainty(&self) -> WriteCertainty {
         match self {
-            StoreError::OutcomeUnknown { .. } | StoreError::Storage { .. } => WriteFate::Unknown,
+            StoreError::OutcomeUnknown { .. } | StoreError::Storage { .. } => {
+                WriteCertainty::Unknown
+            }
             StoreError::Overloaded { .. }
             | StoreError::NotLeader { .. }
             | StoreError::Compacted { .. }
             | StoreError::FutureRevision { .. }
             | StoreError::Invalid { .. }
             | StoreError::Unavailable { .. }
-            | StoreError::Closed => WriteFate::NotWritten,
+            | StoreError::Closed => WriteCertainty::NotWritten,
         }
     }
 
@@ -170,7 +172,7 @@ pub enum OpenError {
     },
     /// A version before the first release has written the directory.
     #[error(
-        "{} is in format {found}, which no release has written: move it away, and restore what is \
+        "{} is in format {found}, which is an unsupported pre-release format: move it away, and restore what is \
          needed from a backup",
         path.display()
     )]
@@ -196,7 +198,7 @@ pub enum OpenError {
     },
     /// The member in the directory has not finished joining a cluster.
     #[error(
-        "{} has begun to join cluster {cluster:?}: go on with `kontiki join`, or empty it to begin a cluster of its own",
+        "{} has begun to join cluster {cluster:?}: continue with `kontiki join`, or empty it to create a new cluster",
         path.display()
     )]
     Joining {

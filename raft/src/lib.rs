@@ -12,7 +12,7 @@
 //!
 //! **Invariants.**
 //! - An acknowledged write survives every crash. A failed write is applied completely or not at
-//!   all, and [`StoreError::fate`] says whether it may have been applied.
+//!   all, and [`StoreError::write_certainty`] says whether it may have been applied.
 //! - Revisions are the same on all masters and have no gaps: every transaction that changes
 //!   something gets the next one.
 //! - Applying is deterministic: time is a part of the entry, and nothing depends on hash order,
@@ -52,7 +52,7 @@ mod types;
 
 pub use config::{Bootstrap, PEER_SERVER_NAME, PeerConfig, StoreConfig};
 pub use datadir::{DirectoryOwner, directory_owner};
-pub use error::{OpenError, StoreError, WriteFate};
+pub use error::{OpenError, StoreError, WriteCertainty};
 pub use members::{ClusterError, Leadership, Member, MemberStatus, Role};
 pub use memory::{MemoryStore, memory};
 pub use metrics::StoreMetrics;

@@ -34,7 +34,7 @@ pub(crate) const ENTRIES_IN_FLIGHT_MAX: usize = 2;
 /// Writes that wait for the log thread. With more of them, Raft waits.
 pub(crate) const LOG_QUEUE_MAX: usize = 64;
 /// The log of a sole member is purged at this size.
-pub(crate) const LOG_BYTES_SOLE_MAX: u64 = 16 * 1024 * 1024;
+pub(crate) const LOG_BYTES_SINGLE_MEMBER_MAX: u64 = 16 * 1024 * 1024;
 /// The log is purged at this size, even if a member still needs it: that one gets a snapshot. Opening a store reads at
 /// most about this much log.
 pub(crate) const LOG_BYTES_MAX: u64 = 64 * 1024 * 1024;

@@ -20,7 +20,7 @@ use crate::consensus::propose::{self, WriteQueue};
 use crate::consensus::read_index::ReadIndexer;
 use crate::consensus::state_machine::StateMachine;
 use crate::consensus::store_core::StoreCore;
-use crate::consensus::transport::{NoPeers, PeerConnector, REMOVED};
+use crate::consensus::transport::{NoPeers, PeerConnector, REMOVED_MEMBER_MESSAGE};
 use crate::datadir::DataDir;
 use crate::limits::{HISTORY_PAGE_ROWS_MAX, LEADER_RETRY_INTERVAL};
 use crate::observers::{History, Observer, ObserverRegistration};
@@ -61,7 +61,7 @@ impl RaftStore {
             Some(peers) => Box::new(peers.clone()),
             None if matches!(config.bootstrap, Bootstrap::Join(_)) => {
                 return Err(OpenError::InvalidConfig {
-                    reason: "a master that joins others needs a peer port".to_owned(),
+                    reason: "joining a cluster as a master requires a peer port".to_owned(),
                 });
             }
             None => Box::new(NoPeers),
@@ -128,7 +128,7 @@ impl RaftStore {
     pub async fn failed(&self) -> String {
         self.core.health.failed().await;
         match self.core.health.failure() {
-            Some(REMOVED) => std::future::pending().await,
+            Some(REMOVED_MEMBER_MESSAGE) => std::future::pending().await,
             reason => reason.unwrap_or_default().to_owned(),
         }
     }

@@ -23,9 +23,9 @@ use openraft::impls::leader_id_std::LeaderId;
 use openraft::vote::{RaftLeaderId, RaftVote};
 
 use crate::backup::REVISIONS_SKIPPED;
-use crate::backup::restore::{only_voter, write};
+use crate::backup::restore::{single_voter_membership, write};
 use crate::backup::save::{
-    StoppedStore, corrupt, entries_behind, last_log_id, open_database, read_applied,
+    StoppedStore, corrupt, last_log_id, open_database, read_applied, unapplied_entries,
 };
 use crate::backup::staging;
 use crate::codec;
@@ -56,7 +56,7 @@ pub struct Recovery {
 
 /// The state of the old cluster according to another member.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum PeerVerdict {
+pub enum PeerQuorumStatus {
     /// A quorum answers: the cluster works.
     HasQuorum,
     /// The cluster works, and this member has been removed from it.
@@ -73,13 +73,13 @@ pub struct Recovered {
     /// The new cluster's id.
     pub cluster: String,
     /// The old cluster's id.
-    pub cluster_before: String,
+    pub previous_cluster: String,
     /// The member's new id.
     pub node_id: u64,
     /// The revision up to which the state had been applied.
     pub revision: Revision,
     /// Entries of the log that were not applied yet. They are applied at the next start.
-    pub entries_kept: u64,
+    pub unapplied_entries_kept: u64,
     /// The new path of the old data directory.
     pub kept: PathBuf,
 }
@@ -126,8 +126,8 @@ impl Recovery {
     }
 
     /// Entries of the log that are not applied yet.
-    pub fn entries_behind(&self) -> u64 {
-        entries_behind(&self.applied, Some(self.last))
+    pub fn unapplied_entries(&self) -> u64 {
+        unapplied_entries(&self.applied, Some(self.last))
     }
 
     /// The cluster's members, as this one last knew them.
@@ -147,7 +147,7 @@ impl Recovery {
     }
 
     /// Queries the other members to find out whether the cluster still has a quorum.
-    pub async fn ask_peers(&self, peers: &PeerConfig) -> Vec<(Member, PeerVerdict)> {
+    pub async fn query_peer_quorum(&self, peers: &PeerConfig) -> Vec<(Member, PeerQuorumStatus)> {
         let snapshots = SnapshotTransfers::new(Arc::clone(&self.db), self.path.clone());
         let transport = GrpcTransport::new(self.dir.owner().clone(), peers, snapshots);
         let transport = &transport;
@@ -172,7 +172,7 @@ impl Recovery {
     /// The disk fails, or an operator has to clean up after an interrupted attempt. The member is
     /// unchanged then.
     pub fn run(self, member: Member) -> Result<Recovered, OpenError> {
-        let staged = staging::beside(&self.path, ".recovering")?;
+        let staged = staging::sibling_path(&self.path, ".recovering")?;
         if let Some(left) = staging::clear(&staged)? {
             tracing::warn!(path = %left.display(), "an interrupted recovery has left this directory; it is not needed if this one succeeds");
         }
@@ -187,12 +187,12 @@ impl Recovery {
         fail::fail_point!("recover-before-ready");
         dir.set_ready()?;
         let recovered = Recovered {
-            cluster_before: self.cluster().to_owned(),
+            previous_cluster: self.cluster().to_owned(),
             cluster: owner.cluster.clone(),
             node_id: owner.node_id,
             revision: self.revision(),
-            entries_kept: self.entries_behind(),
-            kept: staging::beside(&self.path, &format!(".before-{}", owner.cluster))?,
+            unapplied_entries_kept: self.unapplied_entries(),
+            kept: staging::sibling_path(&self.path, &format!(".before-{}", owner.cluster))?,
         };
         // The database is closed before the exchange: closing writes files by path, which would hit
         // the new directory afterwards.
@@ -224,7 +224,7 @@ impl Recovery {
             revisions: REVISIONS_SKIPPED,
         };
         let payloads = [
-            EntryPayload::Membership(only_voter(node_id, member)),
+            EntryPayload::Membership(single_voter_membership(node_id, member)),
             EntryPayload::Normal(Arc::new(advance)),
         ];
         let mut batch = db.batch();
@@ -264,19 +264,19 @@ fn newest_membership(
     Ok(membership)
 }
 
-fn verdict(called: Result<PeerResponse, PeerCallError>) -> PeerVerdict {
+fn verdict(called: Result<PeerResponse, PeerCallError>) -> PeerQuorumStatus {
     match called {
-        Ok(PeerResponse::ReadIndex(_)) => PeerVerdict::HasQuorum,
-        Ok(PeerResponse::NotMember) => PeerVerdict::Removed,
-        Ok(PeerResponse::NotLeader(leader)) => PeerVerdict::NoQuorum(leader.map_or_else(
+        Ok(PeerResponse::ReadIndex(_)) => PeerQuorumStatus::HasQuorum,
+        Ok(PeerResponse::NotMember) => PeerQuorumStatus::Removed,
+        Ok(PeerResponse::NotLeader(leader)) => PeerQuorumStatus::NoQuorum(leader.map_or_else(
             || "it knows of no leader".to_owned(),
             |id| format!("it follows master {id:016x}"),
         )),
-        Ok(PeerResponse::Unavailable(reason)) => PeerVerdict::NoQuorum(reason),
-        Ok(other) => PeerVerdict::NoQuorum(format!("it responded {other:?}")),
-        Err(PeerCallError::Rejected(reason)) => PeerVerdict::NoQuorum(reason),
+        Ok(PeerResponse::Unavailable(reason)) => PeerQuorumStatus::NoQuorum(reason),
+        Ok(other) => PeerQuorumStatus::NoQuorum(format!("it responded {other:?}")),
+        Err(PeerCallError::Rejected(reason)) => PeerQuorumStatus::NoQuorum(reason),
         Err(PeerCallError::NotSent(reason) | PeerCallError::OutcomeUnknown(reason)) => {
-            PeerVerdict::Unreachable(reason)
+            PeerQuorumStatus::Unreachable(reason)
         }
     }
 }

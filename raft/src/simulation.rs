@@ -198,7 +198,7 @@ impl SimulatedMachine {
     /// Aborts all tasks of the machine. A store that is opened later sees the writes that survived
     /// the crash.
     pub fn crash(&self, crash: Crash) {
-        self.simulation.network.unlisten(&self.name);
+        self.simulation.network.remove_listener(&self.name);
         for task in self.tasks.lock().tasks.drain(..) {
             task.abort();
         }

@@ -130,8 +130,8 @@ impl Db {
     }
 
     /// Opens a copy in another directory of the same disk, which can then [replace](Db::replace) this database.
-    pub(crate) fn open_beside(&self, path: &Path) -> Result<Db, DbError> {
-        self.pin().0.open_beside(path).map(Db::new)
+    pub(crate) fn open_on_same_disk(&self, path: &Path) -> Result<Db, DbError> {
+        self.pin().0.open_on_same_disk(path).map(Db::new)
     }
 
     /// Sets whether the database's directory is removed when its last reader is done.
@@ -248,7 +248,9 @@ mod tests {
         let mut begun = db.batch();
         begun.put(ColumnFamily::Current, "a", "never");
         let untouched = db.batch();
-        let other = db.open_beside(&dir.path().join("two")).expect("it opens");
+        let other = db
+            .open_on_same_disk(&dir.path().join("two"))
+            .expect("it opens");
         db.replace(other);
 
         assert_eq!(get(&db, "a").as_deref(), Some(&b"checkpointed"[..]));

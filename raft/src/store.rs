@@ -18,7 +18,7 @@ pub trait Store: Send + Sync + 'static {
     /// this master, and delivered to the observers.
     ///
     /// # Errors
-    /// [`StoreError::fate`] says whether the transaction may have been applied in spite of the
+    /// [`StoreError::write_certainty`] says whether the transaction may have been applied in spite of the
     /// error.
     async fn txn(&self, txn: Txn) -> Result<TxnOutcome, StoreError>;
 

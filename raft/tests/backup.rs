@@ -294,7 +294,7 @@ async fn stopped_stores_can_be_backed_up() {
     let stopped = StoppedStore::open(directory.path()).unwrap();
     let mut offline = Vec::new();
     let summary = stopped.back_up(&options(), |_| &mut offline).unwrap();
-    assert_eq!(stopped.entries_behind().unwrap(), 0);
+    assert_eq!(stopped.unapplied_entries().unwrap(), 0);
     let online = BackupReader::open(online.as_slice())
         .unwrap()
         .verify()
@@ -330,12 +330,12 @@ async fn a_recovered_member_is_a_new_cluster_with_all_keys() {
         (cluster.as_str(), node_id)
     );
     assert_eq!(
-        (recovery.revision(), recovery.entries_behind()),
+        (recovery.revision(), recovery.unapplied_entries()),
         (revision, 0)
     );
     assert_eq!(recovery.members().len(), 1);
     let recovered = recovery.run(member("b")).unwrap();
-    assert_eq!(recovered.cluster_before, cluster);
+    assert_eq!(recovered.previous_cluster, cluster);
     assert_ne!(recovered.cluster, cluster);
     assert_ne!(recovered.node_id, node_id);
 

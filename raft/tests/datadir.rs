@@ -33,7 +33,7 @@ async fn refused(config: StoreConfig) -> OpenError {
     let error = RaftStore::open(config)
         .await
         .err()
-        .expect("the store does not open");
+        .expect("cannot open the store");
     assert_eq!(contents(&path), before, "after: {error}");
     error
 }
@@ -262,7 +262,7 @@ async fn invalid_configurations_are_refused() {
         let error = RaftStore::open(config)
             .await
             .err()
-            .expect("the store does not open");
+            .expect("cannot open the store");
         assert!(matches!(error, OpenError::InvalidConfig { .. }), "{error}");
         assert!(!path.exists());
     }

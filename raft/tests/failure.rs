@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kontiki_raft::{
     Change, Observer, Op, RaftStore, Range, Revision, StatePart, Store, StoreConfig, StoreError,
-    Txn, WriteFate,
+    Txn, WriteCertainty,
 };
 
 /// How long the store may take to drop its observers.
@@ -42,7 +42,7 @@ async fn a_failed_log_write_stops_the_store() {
 
     fail::cfg("log-write-fails", "return").unwrap();
     let error = store.txn(put("during")).await.unwrap_err();
-    assert_eq!(error.fate(), WriteFate::Unknown, "{error}");
+    assert_eq!(error.write_certainty(), WriteCertainty::Unknown, "{error}");
     assert!(error.to_string().contains("writing the log"), "{error}");
     let dropped = async {
         while Arc::strong_count(&observer) > 1 {
@@ -58,7 +58,7 @@ async fn a_failed_log_write_stops_the_store() {
     // unknown.
     let error = store.txn(put("after")).await.unwrap_err();
     assert!(matches!(error, StoreError::Unavailable { .. }), "{error}");
-    assert_eq!(error.fate(), WriteFate::NotWritten);
+    assert_eq!(error.write_certainty(), WriteCertainty::NotWritten);
     let error = store.read_index().await.unwrap_err();
     assert!(matches!(error, StoreError::Unavailable { .. }), "{error}");
     store.shutdown().await;

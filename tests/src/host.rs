@@ -36,7 +36,7 @@ impl TestHost {
             std::process::id(),
             SERIAL.fetch_add(1, Ordering::Relaxed)
         );
-        run("ip", &["netns", "add", &name]).context("a test host takes root and iproute2")?;
+        run("ip", &["netns", "add", &name]).context("a test host requires root and iproute2")?;
         let host = TestHost {
             name,
             original_namespace,

@@ -32,14 +32,14 @@ impl TestLab {
     /// The lab does not become ready; the message has the command's output and the ends of the
     /// logs.
     pub fn up(masters: usize, more: &[&str]) -> Result<TestLab> {
-        TestLab::of_program(&process::kontiki()?, masters, more)
+        TestLab::up_with_program(&process::kontiki()?, masters, more)
     }
 
     /// Like [`TestLab::up`], with a given `kontiki` binary.
     ///
     /// # Errors
     /// As [`TestLab::up`].
-    pub fn of_program(program: &Path, masters: usize, more: &[&str]) -> Result<TestLab> {
+    pub fn up_with_program(program: &Path, masters: usize, more: &[&str]) -> Result<TestLab> {
         let program = program.to_owned();
         let dir = tempfile::Builder::new().prefix("kontiki-lab-").tempdir()?;
         let start = Instant::now();

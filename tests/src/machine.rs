@@ -184,7 +184,7 @@ impl TestMachine {
         match status {
             Some(s) if !s.success() => Ok(text),
             Some(_) => bail!("kontiki {}: it succeeds:\n{text}", args.join(" ")),
-            None => bail!("kontiki {}: it does not end:\n{text}", args.join(" ")),
+            None => bail!("kontiki {} did not exit:\n{text}", args.join(" ")),
         }
     }
 
@@ -210,7 +210,10 @@ impl TestMachine {
         };
         process::signal(child.id(), rustix::process::Signal::TERM)?;
         wait::until("the end of the process", Duration::from_secs(20), || {
-            child.try_wait()?.context("it does not end").map(drop)
+            child
+                .try_wait()?
+                .context("the process did not exit")
+                .map(drop)
         })
     }
 
@@ -218,12 +221,15 @@ impl TestMachine {
     ///
     /// # Errors
     /// The deadline passes.
-    pub fn wait_end(&mut self) -> Result<()> {
+    pub fn wait_for_exit(&mut self) -> Result<()> {
         let Some(mut child) = self.child.take() else {
             return Ok(());
         };
         wait::until("the end of the process", Duration::from_secs(20), || {
-            child.try_wait()?.context("it does not end").map(drop)
+            child
+                .try_wait()?
+                .context("the process did not exit")
+                .map(drop)
         })
     }
 

@@ -227,7 +227,7 @@ impl Registry {
     }
 
     /// Requires these credentials from now on.
-    pub fn protect(&self, user: &str, password: &str) {
+    pub fn require_credentials(&self, user: &str, password: &str) {
         let expected = format!("Basic {}", BASE64.encode(format!("{user}:{password}")));
         *self.state.authorization.lock() = Some(expected);
     }

@@ -184,9 +184,9 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
 
     // Restore and recovery are refused while a node runs.
     let e = refused(&old, &address(1), &["snapshot", "restore", &file])?;
-    ensure!(e.contains("a node runs already"), "{e}");
+    ensure!(e.contains("a node is already running"), "{e}");
     let e = refused(&old, &address(1), &["recover"])?;
-    ensure!(e.contains("a node runs already"), "{e}");
+    ensure!(e.contains("a node is already running"), "{e}");
     old.stop()?;
     // A snapshot can be taken from the disk of a stopped node; a restore onto that disk is refused.
     run(
@@ -229,7 +229,7 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
     check_gone(&new, version(&list)?)?;
     check_endpoints(&new, &address(2))?;
     let e = refused(&new, &address(2), &["snapshot", "restore", &file])?;
-    ensure!(e.contains("a node runs already"), "{e}");
+    ensure!(e.contains("a node is already running"), "{e}");
     // The restored cluster accepts writes and can be restarted.
     new.kubectl(&[
         "-n",
@@ -334,7 +334,10 @@ fn the_last_master_is_recovered_and_others_join_it() -> Result<()> {
         "{e}"
     );
     let output = run(&third, &address(3), &["recover", "--others-are-lost"])?;
-    ensure!(output.contains("is now all of cluster"), "{output}");
+    ensure!(
+        output.contains("is now the only member of cluster"),
+        "{output}"
+    );
 
     third.start(&["server"])?;
     third.wait_members(&["m3 voter"])?;

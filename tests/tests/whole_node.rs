@@ -7,7 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
-use kontiki_tests::bench::node::{SAMPLE, deploy_sample, http_get, import, sample_image};
+use kontiki_tests::bench::node::{SAMPLE_MANIFEST, deploy_sample, http_get, import, sample_image};
 use kontiki_tests::host::{self, TestHost};
 use kontiki_tests::node::{Role, TestNode};
 use kontiki_tests::{process, wait};
@@ -267,7 +267,7 @@ fn describing_and_explaining(node: &TestNode) -> Result<()> {
     let text = node.kubectl(&["get", "deploy", "-l", "tier=web", "-o", "name"])?;
     ensure!(text == "deployment.apps/nginx\n", "{text}");
     // A second apply changes nothing.
-    let text = node.kubectl(&["apply", "-f", SAMPLE])?;
+    let text = node.kubectl(&["apply", "-f", SAMPLE_MANIFEST])?;
     ensure!(text.matches("unchanged").count() == 3, "{text}");
     Ok(())
 }

@@ -216,7 +216,7 @@ impl<R: Read> FrameReader<R> {
             found => Err(BackupError::Damaged {
                 part: "the format".to_owned(),
                 offset: MAGIC.len() as u64,
-                problem: format!("is {found}, which was never written"),
+                problem: format!("is {found}, which is not a valid format version"),
             }),
         }
     }
@@ -263,7 +263,7 @@ impl<R: Read> FrameReader<R> {
         let raw_length = u32_at(&head, 6) as usize;
         let stored_length = u32_at(&head, 10) as usize;
         if raw_length > FRAME_BYTES_MAX || stored_length > raw_length {
-            return Err(damaged("has a length that no frame has".to_owned()));
+            return Err(damaged("has an invalid length".to_owned()));
         }
         let mut stored = std::mem::take(&mut self.stored);
         stored.resize(stored_length, 0);
@@ -291,7 +291,7 @@ impl<R: Read> FrameReader<R> {
                 .map_err(|error| damaged(format!("cannot be decompressed: {error}")))?,
             other => {
                 return Err(damaged(format!(
-                    "is compressed in way {other}, which is not known"
+                    "uses the unknown compression method {other}"
                 )));
             }
         };
@@ -330,7 +330,7 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 }
 
 /// The error for a SHA-256 that does not match the trailer's.
-pub(super) fn checksum_problem(expected: &[u8; 32], found: &[u8; 32]) -> BackupError {
+pub(super) fn checksum_mismatch_error(expected: &[u8; 32], found: &[u8; 32]) -> BackupError {
     BackupError::Inconsistent {
         problem: format!(
             "its SHA-256 is {}, and its trailer says {}",

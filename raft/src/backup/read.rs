@@ -5,7 +5,7 @@ use std::io::Read;
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
 
-use super::frame::{Frame, FrameReader, Kind, checksum_problem};
+use super::frame::{Frame, FrameReader, Kind, checksum_mismatch_error};
 use super::{BackupError, BackupHeader, BackupRecord, BackupSummary, Trailer, hex};
 use crate::Revision;
 use crate::codec;
@@ -138,7 +138,7 @@ impl<R: Read> BackupReader<R> {
                 return Err(damaged(
                     frame,
                     format!(
-                        "holds the key {:?} with revisions that cannot be: created at {}, changed \
+                        "holds the key {:?} with inconsistent revisions: created at {}, changed \
                          at {}, in a snapshot of {}",
                         String::from_utf8_lossy(&row.key),
                         record.create_revision,
@@ -165,7 +165,10 @@ impl<R: Read> BackupReader<R> {
             });
         }
         if trailer.sha256 != frame.sha256_before {
-            return Err(checksum_problem(&trailer.sha256, &frame.sha256_before));
+            return Err(checksum_mismatch_error(
+                &trailer.sha256,
+                &frame.sha256_before,
+            ));
         }
         Ok(BackupSummary {
             header: self.header.clone(),
@@ -196,7 +199,7 @@ fn decode<T: DeserializeOwned>(frame: &Frame) -> Result<T, BackupError> {
 }
 
 fn misplaced(frame: &Frame) -> BackupError {
-    damaged(frame, "is not where it belongs".to_owned())
+    damaged(frame, "is not at its expected position".to_owned())
 }
 
 fn damaged(frame: &Frame, problem: String) -> BackupError {

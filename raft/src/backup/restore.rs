@@ -95,7 +95,7 @@ pub fn restore<R: Read>(
     member: Member,
 ) -> Result<Restored, RestoreError> {
     check_empty(data_dir)?;
-    let staged = staging::beside(data_dir, ".restoring")?;
+    let staged = staging::sibling_path(data_dir, ".restoring")?;
     clear(&staged)?;
     let restored = build(backup, &staged, member);
     match restored {
@@ -198,7 +198,10 @@ fn put_position(
     let first = LogId::new(leader.to_committed(), 1);
     let applied = AppliedState {
         last: Some(first),
-        membership: StoredMembership::new(Some(first), only_voter(owner.node_id, member)),
+        membership: StoredMembership::new(
+            Some(first),
+            single_voter_membership(owner.node_id, member),
+        ),
         progress: Progress {
             revision,
             compacted: revision,
@@ -213,7 +216,7 @@ fn put_position(
     );
     batch.put(
         ColumnFamily::Meta,
-        keys::META_COLLECTED,
+        keys::META_GARBAGE_COLLECTED,
         codec::encode(&revision),
     );
     batch.put(ColumnFamily::Meta, keys::META_PURGED, codec::encode(&first));
@@ -221,7 +224,10 @@ fn put_position(
 }
 
 /// The membership of a cluster with one member.
-pub(crate) fn only_voter(node_id: u64, member: Member) -> openraft::Membership<u64, Member> {
+pub(crate) fn single_voter_membership(
+    node_id: u64,
+    member: Member,
+) -> openraft::Membership<u64, Member> {
     openraft::Membership::new(
         vec![[node_id].into()],
         std::collections::BTreeMap::from([(node_id, member)]),

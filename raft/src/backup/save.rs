@@ -123,11 +123,11 @@ impl StoppedStore {
     ///
     /// # Errors
     /// The log cannot be read.
-    pub fn entries_behind(&self) -> Result<u64, OpenError> {
+    pub fn unapplied_entries(&self) -> Result<u64, OpenError> {
         let path = self.dir.database();
         let applied = read_applied(&self.db, &path)?;
         let last = last_log_id(&self.db, &path)?;
-        Ok(entries_behind(&applied, last))
+        Ok(unapplied_entries(&applied, last))
     }
 
     pub(crate) fn into_parts(self) -> (DataDir, Arc<Db>) {
@@ -136,7 +136,7 @@ impl StoppedStore {
 }
 
 /// How many entries are after the last applied one.
-pub(crate) fn entries_behind(applied: &AppliedState, last: Option<LogId>) -> u64 {
+pub(crate) fn unapplied_entries(applied: &AppliedState, last: Option<LogId>) -> u64 {
     let next = |id: Option<LogId>| id.map_or(0, |id| id.index + 1);
     next(last).saturating_sub(next(applied.last))
 }

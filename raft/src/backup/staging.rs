@@ -9,9 +9,9 @@ use crate::datadir::DataDir;
 use crate::{Bootstrap, OpenError, directory_owner};
 
 /// The path of a directory beside `path`, with a suffix added to the name.
-pub(crate) fn beside(path: &Path, suffix: &str) -> Result<PathBuf, OpenError> {
+pub(crate) fn sibling_path(path: &Path, suffix: &str) -> Result<PathBuf, OpenError> {
     let name = path.file_name().ok_or_else(|| OpenError::InvalidConfig {
-        reason: format!("{} has no name of its own", path.display()),
+        reason: format!("{} has no final path component", path.display()),
     })?;
     let mut name = name.to_owned();
     name.push(suffix);
@@ -29,7 +29,7 @@ pub(crate) fn clear(staged: &Path) -> Result<Option<PathBuf>, OpenError> {
         // Fails while another process has locked the directory.
         drop(DataDir::open(staged, None, &Bootstrap::Never)?);
         if owner.ready {
-            let left = beside(staged, &format!("-{}", owner.cluster))?;
+            let left = sibling_path(staged, &format!("-{}", owner.cluster))?;
             rename(staged, &left)?;
             return Ok(Some(left));
         }

@@ -242,7 +242,7 @@ fn frames_that_do_not_belong_together_are_detected() {
         ),
         (
             vec![head.clone(), late, trailer(1, 2)],
-            "revisions that cannot be",
+            "inconsistent revisions",
         ),
         (
             vec![head.clone(), records(&["a"]), trailer(2, 4)],
@@ -252,10 +252,13 @@ fn frames_that_do_not_belong_together_are_detected() {
             vec![head.clone(), records(&["a"]), trailer(1, 2)],
             "SHA-256",
         ),
-        (vec![records(&["a"]), trailer(1, 2)], "not where it belongs"),
+        (
+            vec![records(&["a"]), trailer(1, 2)],
+            "not at its expected position",
+        ),
         (
             vec![head.clone(), head.clone(), trailer(0, 0)],
-            "not where it belongs",
+            "not at its expected position",
         ),
         (
             vec![
@@ -264,7 +267,7 @@ fn frames_that_do_not_belong_together_are_detected() {
                 (Kind::Section, vec![1]),
                 trailer(1, 2),
             ],
-            "not where it belongs",
+            "not at its expected position",
         ),
         (
             vec![head.clone(), (Kind::Records, vec![1, 200, 1])],

@@ -38,7 +38,7 @@ impl RecordingObserver {
 }
 
 /// An observer receives a consistent state, and receives every change before the write returns.
-pub(super) async fn observers_are_as_far_as_answered_writers(store: &impl Store) {
+pub(super) async fn observers_see_changes_before_writes_return(store: &impl Store) {
     commit(
         store,
         vec![put("/a/1", "1"), put("/a/2", "1"), put("/b/1", "1")],

@@ -9,7 +9,7 @@ use super::{commit, delete, put, read_changes, txn, value, wait_for_revision, wi
 use crate::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use crate::{
     Change, Observer, Op, Precondition, Range, Revision, StatePart, Store, StoreError, Txn,
-    TxnOutcome, WriteFate,
+    TxnOutcome, WriteCertainty,
 };
 
 /// A transaction that changes something gets the next revision; others get the current one.
@@ -173,7 +173,7 @@ pub(super) async fn limits_are_enforced(store: &impl Store) {
     ] {
         let error = store.txn(txn(ops)).await.unwrap_err();
         assert!(matches!(error, StoreError::Invalid { .. }), "{error}");
-        assert_eq!(error.fate(), WriteFate::NotWritten);
+        assert_eq!(error.write_certainty(), WriteCertainty::NotWritten);
     }
     assert_eq!(commit(store, vec![big(VALUE_BYTES_MAX)]).await, Revision(1));
     let kv = store.get(b"big", None).unwrap().expect("the key exists");
@@ -258,7 +258,7 @@ pub(super) async fn a_closed_store_refuses_requests(store: &impl Store) {
     within("the shutdown", store.shutdown()).await;
     let error = store.txn(txn(vec![put("a", "2")])).await.unwrap_err();
     assert!(matches!(error, StoreError::Closed), "{error}");
-    assert_eq!(error.fate(), WriteFate::NotWritten);
+    assert_eq!(error.write_certainty(), WriteCertainty::NotWritten);
     assert!(matches!(store.read_index().await, Err(StoreError::Closed)));
     assert!(matches!(
         store.compact(Revision(1)).await,

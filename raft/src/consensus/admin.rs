@@ -60,7 +60,9 @@ pub(crate) async fn transfer_leadership(node: &NodeHandle) {
     let mut changed = raft.server_metrics();
     loop {
         if transferred.is_err() || Instant::now() >= deadline {
-            tracing::warn!("no member has taken the leadership: the others will elect a leader");
+            tracing::warn!(
+                "the leadership transfer did not complete: the other members will elect a leader"
+            );
             return;
         }
         if leader_of(raft).is_some_and(|leader| leader != own) {

@@ -25,7 +25,7 @@ use tonic::transport::{
 };
 use tonic::{Code, Status, Streaming};
 
-use super::peer_handler::{HandlerSlot, PeerHandler};
+use super::peer_handler::{PeerHandler, PeerHandlerCell};
 use super::store_core::StoreCore;
 use super::transport::{
     PeerCallError, PeerConnections, PeerConnector, PeerRequest, PeerResponse, PeerTarget,
@@ -170,11 +170,7 @@ impl PeerTransport for GrpcTransport {
                 let is_refusal = status.code() == Code::PermissionDenied;
                 if is_refusal && self.refused_by.lock().insert(target.address.clone()) {
                     let (address, reason) = (&target.address, status.message());
-                    tracing::warn!(
-                        address,
-                        reason,
-                        "another master refuses requests of this one"
-                    );
+                    tracing::warn!(address, reason, "a peer rejects requests from this master");
                 }
                 Err(call_error(target, &status))
             }
@@ -261,7 +257,7 @@ impl PeerConnector for PeerConfig {
     async fn connect(
         self: Box<Self>,
         core: &Arc<StoreCore>,
-        handler: Arc<HandlerSlot>,
+        handler: Arc<PeerHandlerCell>,
         stop: CancellationToken,
     ) -> Result<PeerConnections, OpenError> {
         let address = self.listen;
@@ -314,7 +310,7 @@ async fn serve(
 }
 
 struct PeerService {
-    handler: Arc<HandlerSlot>,
+    handler: Arc<PeerHandlerCell>,
 }
 
 impl PeerService {

@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use super::Raft;
 use super::store_core::StoreCore;
 use super::transport::{
-    PeerCallError, PeerRequest, PeerResponse, PeerTarget, PeerTransport, REMOVED,
+    PeerCallError, PeerRequest, PeerResponse, PeerTarget, PeerTransport, REMOVED_MEMBER_MESSAGE,
 };
 use crate::StoreError;
 use crate::limits::{LEADER_RETRY_INTERVAL, LEADER_WAIT_MAX, LEADER_WAIT_OUTAGE_MAX};
@@ -120,12 +120,12 @@ impl LeaderClient {
                 } else {
                     match self.transport.call(&target, request(), timeout).await {
                         Ok(PeerResponse::NotLeader(_)) => {
-                            why = format!("{} does not lead any more", target.address);
+                            why = format!("{} is no longer the leader", target.address);
                         }
                         Ok(PeerResponse::Unavailable(reason)) => why = reason,
                         Ok(PeerResponse::NotMember) => {
-                            self.core.health.fail(REMOVED);
-                            return Err(unavailable(REMOVED));
+                            self.core.health.fail(REMOVED_MEMBER_MESSAGE);
+                            return Err(unavailable(REMOVED_MEMBER_MESSAGE));
                         }
                         Ok(PeerResponse::Unknown(reason))
                         | Err(PeerCallError::OutcomeUnknown(reason)) => {

@@ -156,12 +156,16 @@ impl RaftLog {
     }
 
     /// Records that entries are applied, and evicts cached entries that are no longer needed;
-    /// `has_others` says whether other members may need them. Returns true if the log exceeds
+    /// `has_other_members` says whether other members may need them. Returns true if the log exceeds
     /// `bytes_max` and should be considered for purging.
-    pub(crate) fn set_applied(&self, index: u64, has_others: bool, bytes_max: u64) -> bool {
+    pub(crate) fn set_applied(&self, index: u64, has_other_members: bool, bytes_max: u64) -> bool {
         let mut state = self.0.index.lock();
         state.applied = state.applied.max(index);
-        let bytes_kept = if has_others { LOG_MEMORY_BYTES_MAX } else { 0 };
+        let bytes_kept = if has_other_members {
+            LOG_MEMORY_BYTES_MAX
+        } else {
+            0
+        };
         // With other members an entry can be committed before it is written here.
         let durable = self.0.durable.load(Ordering::Acquire);
         state.cache.evict_upto(index.min(durable), bytes_kept);

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use super::leadership::TermClock;
 use super::log::{RaftLog, Retention};
-use super::state_machine::{has_others, log_bytes_max};
+use super::state_machine::{has_other_members, log_bytes_max};
 use super::store_core::StoreCore;
 use super::{Raft, propose};
 use crate::command::Command;
@@ -172,11 +172,11 @@ impl Maintenance {
         let leading_for = self.term.elapsed(raft);
         let metrics = raft.metrics();
         let metrics = metrics.borrow_watched();
-        let has_others = has_others(&metrics.membership_config);
+        let has_other_members = has_other_members(&metrics.membership_config);
         let bytes_max = if self.core.snapshots.needs_log() {
             byte_limit(LOG_BYTES_SNAPSHOT_MAX)
         } else {
-            log_bytes_max(has_others)
+            log_bytes_max(has_other_members)
         };
         let others = metrics.replication.iter().flatten();
         let confirmed = confirmed_by_all(others.map(|(id, matched)| {
@@ -193,7 +193,11 @@ impl Maintenance {
             applied: metrics.last_applied.map_or(0, |last| last.index),
             confirmed,
             bytes_max,
-            bytes_kept: if has_others { bytes_max / 4 * 3 } else { 0 },
+            bytes_kept: if has_other_members {
+                bytes_max / 4 * 3
+            } else {
+                0
+            },
         }
     }
 
@@ -202,7 +206,7 @@ impl Maintenance {
     fn update_deadline(&self) -> Result<(), StoreError> {
         let deadline_ms = &self.core.maintenance.deadline_ms;
         deadline_ms.store(u64::MAX, Ordering::Release);
-        if let Some(first) = self.core.state.first_deadline_ms()? {
+        if let Some(first) = self.core.state.earliest_expiry_ms()? {
             deadline_ms.fetch_min(first, Ordering::AcqRel);
         }
         Ok(())

@@ -138,7 +138,7 @@ impl MembershipController {
             member = format!("{id:016x}"),
             name = member.name,
             address = member.address,
-            "a master has another name or address"
+            "a master changed its name or address"
         );
         // The entry that changes the address must be replicated to the new address.
         self.core.addresses.set(id, &member.address);
@@ -260,7 +260,7 @@ impl MembershipController {
             Some(MembershipChange::TransferLeadership(id)) => {
                 tracing::info!(
                     member = format!("{id:016x}"),
-                    "this master has no vote any more: transferring the leadership"
+                    "this master is no longer a voter: transferring the leadership"
                 );
                 let transfer = raft.trigger().transfer_leader(id).await;
                 transfer.map_err(|fatal| PeerResponse::Unavailable(fatal.to_string()))
@@ -309,7 +309,7 @@ impl MembershipController {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(change_error(&error)),
             Err(_) => Err(PeerResponse::Unknown(format!(
-                "the change of the membership has not been committed within {MEMBER_CHANGE_TIMEOUT:?}: do enough masters run?"
+                "the change of the membership has not been committed within {MEMBER_CHANGE_TIMEOUT:?}: check that a quorum of masters is running"
             ))),
         }
     }

@@ -21,7 +21,7 @@ use super::leader_client::{LeaderClient, LeaderWait};
 use super::log::RaftLog;
 use super::maintenance::Maintenance;
 use super::membership::MembershipController;
-use super::peer_handler::{HandlerSlot, PeerHandler};
+use super::peer_handler::{PeerHandler, PeerHandlerCell};
 use super::propose::{DRAIN_MAX, Proposer, QueuedTxns};
 use super::read_index::{self, ReadRequests};
 use super::state_machine::StateMachine;
@@ -149,7 +149,7 @@ impl RaftNode {
         elections: &Arc<ElectionGuard>,
     ) -> Result<(NodeHandle, PeerConnections), OpenError> {
         let node_id = self.core.identity.node_id;
-        let handler = Arc::new(HandlerSlot::default());
+        let handler = Arc::new(PeerHandlerCell::default());
         let peers = connector
             .connect(&self.core, Arc::clone(&handler), self.stop.clone())
             .await?;

@@ -185,9 +185,9 @@ fn fatal<T>(result: Result<T, RaftError<TypeConfig>>) -> Result<T, Fatal<TypeCon
 /// Holds the handler, which is set after the listener has started. Until then, requests are
 /// refused.
 #[derive(Default)]
-pub(crate) struct HandlerSlot(OnceLock<Arc<PeerHandler>>);
+pub(crate) struct PeerHandlerCell(OnceLock<Arc<PeerHandler>>);
 
-impl HandlerSlot {
+impl PeerHandlerCell {
     pub(super) fn set(&self, handler: Arc<PeerHandler>) {
         assert!(self.0.set(handler).is_ok(), "a listener has one handler");
     }

@@ -92,7 +92,7 @@ impl WriteQueue {
             Ok(outcome) => outcome.unwrap_or_else(|_| Err(self.lost())),
             Err(_) => Err(StoreError::OutcomeUnknown {
                 reason: format!(
-                    "it has not been committed within {WRITE_TIMEOUT:?}: do enough masters run?"
+                    "it has not been committed within {WRITE_TIMEOUT:?}: check that a quorum of masters is running"
                 ),
             }),
         }
@@ -319,7 +319,9 @@ async fn send(
             match leader.wait_applied(&log_id, WRITE_TIMEOUT).await {
                 Ok(()) => batch.answer(result),
                 Err(error) => batch.fail(&StoreError::OutcomeUnknown {
-                    reason: format!("it is written, and this master has not caught up: {error}"),
+                    reason: format!(
+                        "the write is committed, but this master has not applied it yet: {error}"
+                    ),
                 }),
             }
         }

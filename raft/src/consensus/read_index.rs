@@ -88,7 +88,7 @@ async fn confirm_until(leader: &LeaderClient, deadline: Instant) -> Result<(), S
             biased;
             reply = leader.call(|| PeerRequest::ReadIndex, READ_TIMEOUT, deadline) => reply,
             () = leader.leader_changed() => Err(StoreError::OutcomeUnknown {
-                reason: "another member leads now".to_owned(),
+                reason: "another member is now the leader".to_owned(),
             }),
         };
         match reply {

@@ -8,7 +8,7 @@ use openraft::async_runtime::WatchReceiver;
 use super::Raft;
 use super::leader_client::LeaderClient;
 use super::membership::MembershipController;
-use super::transport::{PeerRequest, PeerResponse, PeerTarget, REMOVED};
+use super::transport::{PeerRequest, PeerResponse, PeerTarget, REMOVED_MEMBER_MESSAGE};
 use crate::Member;
 use crate::limits::{ANNOUNCE_INTERVAL, MEMBER_CHANGE_TIMEOUT};
 
@@ -30,7 +30,7 @@ pub(super) async fn announce(
                 .call(&target, request, MEMBER_CHANGE_TIMEOUT);
             match called.await {
                 Ok(PeerResponse::Done) => break,
-                Ok(PeerResponse::NotMember) => leader.core.health.fail(REMOVED),
+                Ok(PeerResponse::NotMember) => leader.core.health.fail(REMOVED_MEMBER_MESSAGE),
                 // Another member may be the leader.
                 Ok(_) | Err(_) => {}
             }

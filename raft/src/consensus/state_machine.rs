@@ -22,7 +22,7 @@ use parking_lot::Mutex;
 use super::log::RaftLog;
 use super::store_core::StoreCore;
 use crate::command::{Command, CommandResult};
-use crate::limits::{APPLY_BATCH_BYTES_MAX, LOG_BYTES_MAX, LOG_BYTES_SOLE_MAX};
+use crate::limits::{APPLY_BATCH_BYTES_MAX, LOG_BYTES_MAX, LOG_BYTES_SINGLE_MEMBER_MAX};
 use crate::platform;
 use crate::snapshot::{ReceivedSnapshot, SnapshotData};
 use crate::storage::state::{AppliedState, PendingWrites, Progress};
@@ -190,7 +190,7 @@ impl Applier {
         let Some(last) = self.applied.last else {
             return false;
         };
-        let others = has_others(&self.applied.membership);
+        let others = has_other_members(&self.applied.membership);
         self.log
             .set_applied(last.index, others, log_bytes_max(others))
     }
@@ -209,7 +209,7 @@ impl Applier {
         // Observers may take long. Nothing is applied meanwhile, but Raft keeps running.
         let notify = move || {
             core.observers.replaced(&core.state, revision)?;
-            core.state.first_deadline_ms()
+            core.state.earliest_expiry_ms()
         };
         let deadline_ms = platform::spawn_blocking(notify)
             .await
@@ -241,16 +241,16 @@ impl Applier {
 }
 
 /// Whether there are other members, which may need the log.
-pub(super) fn has_others(membership: &StoredMembership) -> bool {
+pub(super) fn has_other_members(membership: &StoredMembership) -> bool {
     membership.membership().nodes().nth(1).is_some()
 }
 
 /// How big the log may become.
-pub(super) fn log_bytes_max(has_others: bool) -> u64 {
-    if has_others {
+pub(super) fn log_bytes_max(has_other_members: bool) -> u64 {
+    if has_other_members {
         platform::byte_limit(LOG_BYTES_MAX)
     } else {
-        platform::byte_limit(LOG_BYTES_SOLE_MAX)
+        platform::byte_limit(LOG_BYTES_SINGLE_MEMBER_MAX)
     }
 }
 

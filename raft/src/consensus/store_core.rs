@@ -47,7 +47,7 @@ impl StoreCore {
         let applied = applied.unwrap_or_default();
         let snapshots = SnapshotTransfers::new(Arc::clone(&db), data_dir.to_owned());
         let state = StoredState::new(db, applied.progress.compacted).map_err(io::Error::other)?;
-        let deadline_ms = state.first_deadline_ms().map_err(io::Error::other)?;
+        let deadline_ms = state.earliest_expiry_ms().map_err(io::Error::other)?;
         let observers = Arc::new(Observers::default());
         observers.publish(&[], applied.progress.revision);
         let core = StoreCore {

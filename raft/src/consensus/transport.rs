@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
-use super::peer_handler::HandlerSlot;
+use super::peer_handler::PeerHandlerCell;
 use super::store_core::StoreCore;
 use crate::command::{Command, CommandResult};
 use crate::limits::{APPEND_TIMEOUT, PEER_RETRY_INTERVAL};
@@ -171,7 +171,7 @@ pub(crate) trait PeerConnector: Send + 'static {
     async fn connect(
         self: Box<Self>,
         core: &Arc<StoreCore>,
-        handler: Arc<HandlerSlot>,
+        handler: Arc<PeerHandlerCell>,
         stop: CancellationToken,
     ) -> Result<PeerConnections, OpenError>;
 }
@@ -195,7 +195,7 @@ impl PeerConnections {
 }
 
 /// The health failure of a member that was removed from the cluster.
-pub(crate) const REMOVED: &str = "this master was removed from the cluster: to let it join again, stop it, empty its data \
+pub(crate) const REMOVED_MEMBER_MESSAGE: &str = "this master was removed from the cluster: to let it join again, stop it, empty its data \
                        directory, and start it with `kontiki join`";
 
 /// openraft's network, over a [`PeerTransport`].
@@ -246,8 +246,8 @@ impl RaftPeer {
             Ok(Err(PeerResponse::NotMember)) => {
                 // A member that was removed while it was down learns of it when it starts an
                 // election.
-                self.core.health.fail(REMOVED);
-                Err(Unreachable::from_string(REMOVED).into())
+                self.core.health.fail(REMOVED_MEMBER_MESSAGE);
+                Err(Unreachable::from_string(REMOVED_MEMBER_MESSAGE).into())
             }
             Ok(Err(other)) => Err(NetworkError::from_string(format!(
                 "{} responded {other:?}",
@@ -398,7 +398,7 @@ impl PeerConnector for NoPeers {
     async fn connect(
         self: Box<Self>,
         _core: &Arc<StoreCore>,
-        _handler: Arc<HandlerSlot>,
+        _handler: Arc<PeerHandlerCell>,
         _stop: CancellationToken,
     ) -> Result<PeerConnections, OpenError> {
         Ok(PeerConnections {

@@ -16,7 +16,7 @@ use super::{simulated_host, spawn_blocking, spawn_on_host};
 fn set_nice(nice: i32) {
     let thread = rustix::thread::gettid();
     if let Err(error) = rustix::process::setpriority_process(Some(thread), nice) {
-        tracing::debug!(%error, nice, "the priority of a thread stays as it is");
+        tracing::debug!(%error, nice, "cannot change the priority of a thread");
     }
 }
 

@@ -237,7 +237,7 @@ impl SimulatedDatabase for OpenDatabase {
         std::fs::write(path.join(CONTENTS_FILE), codec::encode(&contents)).map_err(file_error)
     }
 
-    fn open_beside(&self, path: &Path) -> Result<Box<dyn SimulatedDatabase>, DbError> {
+    fn open_on_same_disk(&self, path: &Path) -> Result<Box<dyn SimulatedDatabase>, DbError> {
         open(Arc::clone(&self.machine), path, false)
     }
 

@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{SimulatedMachine, Simulation};
 use crate::OpenError;
-use crate::consensus::peer_handler::HandlerSlot;
+use crate::consensus::peer_handler::PeerHandlerCell;
 use crate::consensus::store_core::StoreCore;
 use crate::consensus::transport::{
     PeerCallError, PeerConnections, PeerConnector, PeerRequest, PeerResponse, PeerTarget,
@@ -79,7 +79,7 @@ pub struct SimulatedNetwork {
 #[derive(Clone)]
 struct Listener {
     machine: Arc<SimulatedMachine>,
-    handler: Arc<HandlerSlot>,
+    handler: Arc<PeerHandlerCell>,
 }
 
 impl SimulatedNetwork {
@@ -98,7 +98,7 @@ impl SimulatedNetwork {
         self.cuts.lock().clear();
     }
 
-    pub(super) fn unlisten(&self, address: &str) {
+    pub(super) fn remove_listener(&self, address: &str) {
         self.listeners.lock().remove(address);
     }
 
@@ -137,7 +137,7 @@ impl PeerConnector for Connector {
     async fn connect(
         self: Box<Self>,
         core: &Arc<StoreCore>,
-        handler: Arc<HandlerSlot>,
+        handler: Arc<PeerHandlerCell>,
         _stop: CancellationToken,
     ) -> Result<PeerConnections, OpenError> {
         let Connector(machine) = *self;
@@ -198,7 +198,7 @@ fn may_be_duplicated(request: &PeerRequest) -> bool {
 }
 
 async fn handle(
-    handler: Arc<HandlerSlot>,
+    handler: Arc<PeerHandlerCell>,
     sender: MemberIdentity,
     to: u64,
     payload: Payload,

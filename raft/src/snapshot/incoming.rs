@@ -71,7 +71,7 @@ impl IncomingSnapshot {
                     return Err(invalid("there are more bytes than were announced"));
                 };
                 if crc32fast::hash(&bytes) != crc32 {
-                    return Err(invalid(format!("{} was damaged on its way", entry.name)));
+                    return Err(invalid(format!("{} was corrupted in transit", entry.name)));
                 }
                 let length = bytes.len() as u64;
                 entry.bytes = entry.bytes.checked_sub(length).ok_or_else(|| {
@@ -80,7 +80,7 @@ impl IncomingSnapshot {
                 let file = self
                     .open
                     .as_mut()
-                    .ok_or_else(|| invalid("bytes of no file"))?;
+                    .ok_or_else(|| invalid("received bytes that belong to no file"))?;
                 file.write_all(&bytes)?;
                 fail::fail_point!("snapshot-received-part");
                 self.unsynced += length;

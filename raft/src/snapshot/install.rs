@@ -42,7 +42,7 @@ impl ReceivedSnapshot {
             .to_owned();
         let db = transfers
             .db
-            .open_beside(&directory.path)
+            .open_on_same_disk(&directory.path)
             .map_err(io::Error::other)?;
         // From here on the directory is removed when the database is closed.
         db.set_removed_on_close(true);
@@ -57,7 +57,7 @@ impl ReceivedSnapshot {
         let last = applied.last.ok_or_else(|| {
             io::Error::new(io::ErrorKind::InvalidData, "a snapshot of an empty state")
         })?;
-        let collected: Option<Revision> = db.get_meta(keys::META_COLLECTED)?;
+        let collected: Option<Revision> = db.get_meta(keys::META_GARBAGE_COLLECTED)?;
         let mut batch = db.batch();
         batch.delete(ColumnFamily::Meta, keys::META_VOTE);
         batch.delete_range(ColumnFamily::Log, keys::log(0), keys::log(u64::MAX));

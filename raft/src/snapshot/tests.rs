@@ -229,7 +229,7 @@ async fn an_installed_snapshot_continues_the_history() {
         .state
         .range(&Range::all(), Some(Revision(100)), 0);
     assert_eq!(earlier.unwrap().kvs, before.kvs);
-    let deadline = receiver.core.state.first_deadline_ms().unwrap().unwrap();
+    let deadline = receiver.core.state.earliest_expiry_ms().unwrap().unwrap();
     let known = receiver
         .core
         .maintenance

@@ -67,7 +67,7 @@ pub(crate) trait Engine: Sized + Send + Sync + 'static {
     fn open(path: &Path, create: bool) -> Result<Self, DbError>;
 
     /// Opens another database on the same disk.
-    fn open_beside(&self, path: &Path) -> Result<Self, DbError>;
+    fn open_on_same_disk(&self, path: &Path) -> Result<Self, DbError>;
 
     /// Called when the database becomes the store's.
     fn activated(&self) {}

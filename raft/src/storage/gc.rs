@@ -48,7 +48,7 @@ impl StoredState {
         );
         batch.put(
             ColumnFamily::Meta,
-            keys::META_COLLECTED,
+            keys::META_GARBAGE_COLLECTED,
             codec::encode(&upto),
         );
         fail::fail_point!("collect-before-write");
@@ -56,7 +56,7 @@ impl StoredState {
             .write(batch)
             .map_err(|error| StoreError::storage("removing history", error))?;
         fail::fail_point!("collect-after-write");
-        self.set_collected(upto);
+        self.set_garbage_collected_revision(upto);
         Ok(upto < compacted)
     }
 }

@@ -219,7 +219,7 @@ impl RevisionView<'_> {
                 .ok_or_else(|| {
                     damaged(
                         "history",
-                        &format!("revision {revision} has lost its value"),
+                        &format!("revision {revision} has no stored value"),
                     )
                 })?;
             Some(record)

@@ -117,7 +117,7 @@ impl Engine for RocksDb {
         })
     }
 
-    fn open_beside(&self, path: &Path) -> Result<RocksDb, DbError> {
+    fn open_on_same_disk(&self, path: &Path) -> Result<RocksDb, DbError> {
         RocksDb::open(path, false)
     }
 

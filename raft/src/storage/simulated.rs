@@ -28,7 +28,7 @@ pub(crate) trait SimulatedDatabase: Send + Sync + 'static {
     fn checkpoint(&self, path: &Path) -> Result<(), DbError>;
 
     /// Opens another database on the same disk.
-    fn open_beside(&self, path: &Path) -> Result<Box<dyn SimulatedDatabase>, DbError>;
+    fn open_on_same_disk(&self, path: &Path) -> Result<Box<dyn SimulatedDatabase>, DbError>;
 
     /// Called when the database becomes the store's.
     fn activated(&self);
@@ -93,10 +93,10 @@ impl Engine for AnyEngine {
         RocksDb::open(path, create).map(AnyEngine::Rocks)
     }
 
-    fn open_beside(&self, path: &Path) -> Result<AnyEngine, DbError> {
+    fn open_on_same_disk(&self, path: &Path) -> Result<AnyEngine, DbError> {
         match self {
-            AnyEngine::Rocks(db) => db.open_beside(path).map(AnyEngine::Rocks),
-            AnyEngine::Simulated(db) => db.open_beside(path).map(AnyEngine::Simulated),
+            AnyEngine::Rocks(db) => db.open_on_same_disk(path).map(AnyEngine::Rocks),
+            AnyEngine::Simulated(db) => db.open_on_same_disk(path).map(AnyEngine::Simulated),
         }
     }
 

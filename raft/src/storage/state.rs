@@ -68,9 +68,10 @@ pub(crate) struct StoredState {
 
 impl StoredState {
     pub(crate) fn new(db: Arc<Db>, compacted: Revision) -> Result<StoredState, StoreError> {
-        let collected: Option<Revision> = db
-            .get_meta(keys::META_COLLECTED)
-            .map_err(|error| StoreError::storage("reading how far history is removed", error))?;
+        let collected: Option<Revision> =
+            db.get_meta(keys::META_GARBAGE_COLLECTED).map_err(|error| {
+                StoreError::storage("reading the garbage-collected revision", error)
+            })?;
         Ok(StoredState {
             db,
             compacted: AtomicU64::new(compacted.0),
@@ -84,7 +85,7 @@ impl StoredState {
     pub(crate) fn replace(&self, other: Db, compacted: Revision, collected: Revision) {
         let _collecting = self.collecting.lock();
         self.set_compacted(compacted);
-        self.set_collected(collected);
+        self.set_garbage_collected_revision(collected);
         self.db.replace(other);
     }
 
@@ -101,7 +102,7 @@ impl StoredState {
         Revision(self.collected.load(Ordering::Acquire))
     }
 
-    pub(super) fn set_collected(&self, collected: Revision) {
+    pub(super) fn set_garbage_collected_revision(&self, collected: Revision) {
         self.collected.store(collected.0, Ordering::Release);
     }
 
@@ -114,7 +115,7 @@ impl StoredState {
     }
 
     /// The earliest end of a time to live, if any key has one.
-    pub(crate) fn first_deadline_ms(&self) -> Result<Option<u64>, StoreError> {
+    pub(crate) fn earliest_expiry_ms(&self) -> Result<Option<u64>, StoreError> {
         Ok(self
             .expired(u64::MAX, 1)?
             .first()
@@ -162,7 +163,7 @@ pub(crate) struct PendingWrites {
     /// The buffer that all encodings share.
     scratch: Vec<u8>,
     /// The earliest deadline among the effects.
-    first_deadline_ms: Option<u64>,
+    earliest_expiry_ms: Option<u64>,
 }
 
 /// The state with the pending writes applied.
@@ -188,7 +189,7 @@ impl PendingWrites {
             batch: state.db.batch(),
             records: HashMap::new(),
             scratch: Vec::new(),
-            first_deadline_ms: None,
+            earliest_expiry_ms: None,
         }
     }
 
@@ -223,8 +224,8 @@ impl PendingWrites {
                     if new.expires_at_ms != 0 {
                         self.batch
                             .put(ColumnFamily::Ttl, keys::ttl(new.expires_at_ms, &key), b"");
-                        let first = self.first_deadline_ms.unwrap_or(u64::MAX);
-                        self.first_deadline_ms = Some(first.min(new.expires_at_ms));
+                        let first = self.earliest_expiry_ms.unwrap_or(u64::MAX);
+                        self.earliest_expiry_ms = Some(first.min(new.expires_at_ms));
                     }
                 }
                 None => self.batch.delete(ColumnFamily::Current, &key),
@@ -262,7 +263,7 @@ impl PendingWrites {
             .map_err(|error| StoreError::storage("writing the state", error))?;
         fail::fail_point!("state-after-write");
         self.records.clear();
-        Ok(self.first_deadline_ms.take())
+        Ok(self.earliest_expiry_ms.take())
     }
 
     fn encode(&mut self, value: &impl Serialize) {

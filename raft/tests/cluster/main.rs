@@ -24,7 +24,7 @@ async fn a_second_member_is_a_learner_and_a_third_makes_three_voters() {
     assert_eq!(cluster.roles(1).await, [Role::Voter, Role::Learner]);
 
     cluster.join().await;
-    cluster.until_voters(3).await;
+    cluster.wait_for_voters(3).await;
     for at in 0..3 {
         let key = format!("from-{at}");
         cluster.txn(at, &key, "x").await;
@@ -77,7 +77,7 @@ async fn members_are_reached_at_the_address_of_their_last_start() {
     cluster.restart(0).await;
     cluster.join().await;
     cluster.join().await;
-    cluster.until_voters(3).await;
+    cluster.wait_for_voters(3).await;
     let leader = cluster.leader().await;
     for moved in [(leader + 1) % 3, leader] {
         cluster.stop(moved).await;

@@ -142,7 +142,7 @@ impl TestCluster {
         for _ in 1..count {
             cluster.join().await;
         }
-        cluster.until_voters(count).await;
+        cluster.wait_for_voters(count).await;
         cluster
     }
 
@@ -279,7 +279,7 @@ impl TestCluster {
         roles
     }
 
-    pub async fn until_voters(&self, count: usize) {
+    pub async fn wait_for_voters(&self, count: usize) {
         until("enough members vote", || async {
             let members = self.running().next()?.members().await.ok()?;
             let voters = members.iter().filter(|m| m.role == Role::Voter).count();

@@ -19,7 +19,7 @@ use support::{TestCluster, incompressible, until};
 
 const VALUE_BYTES: usize = 512 * 1024;
 /// The size at which the log of a sole member is purged.
-const LOG_BYTES_SOLE_MAX: u64 = 16 * 1024 * 1024;
+const LOG_BYTES_SINGLE_MEMBER_MAX: u64 = 16 * 1024 * 1024;
 /// The size at which the log is purged in a cluster with several members.
 const LOG_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
@@ -47,7 +47,7 @@ fn key(n: usize) -> Bytes {
 
 /// Writes until the log of a sole member has been purged.
 async fn write_until_purged(store: &RaftStore) -> usize {
-    let writes = 2 * LOG_BYTES_SOLE_MAX as usize / VALUE_BYTES;
+    let writes = 2 * LOG_BYTES_SINGLE_MEMBER_MAX as usize / VALUE_BYTES;
     write(store, 0..writes).await;
     until("the log is purged", || async {
         (store.metrics().log_entries < writes as u64).then_some(())
@@ -202,7 +202,7 @@ async fn continuous_writes_need_bounded_memory_and_disk() {
         store.txn(txn).await.unwrap();
         most_entries = most_entries.max(store.metrics().log_entries);
     }
-    let bound = 2 * LOG_BYTES_SOLE_MAX as usize / VALUE_BYTES;
+    let bound = 2 * LOG_BYTES_SINGLE_MEMBER_MAX as usize / VALUE_BYTES;
     assert!(
         most_entries < bound as u64,
         "{most_entries} entries in the log"

@@ -16,13 +16,13 @@ pub const CLASS: &str = "local";
 /// The annotation of a Node with the directory of its volumes. The kubelet writes it.
 pub const DIRECTORY: &str = "kontiki.dev/local-volumes";
 /// The annotation of a Node with the names of deleted volumes and snapshots, separated by commas. The controllers write it.
-pub const DISCARD: &str = "kontiki.dev/discard-local-volumes";
-/// The annotation of a Node with the names from [`DISCARD`] whose directories have been removed. The kubelet writes it.
-pub const DISCARDED: &str = "kontiki.dev/discarded-local-volumes";
+pub const DISCARD_REQUESTS: &str = "kontiki.dev/discard-local-volumes";
+/// The annotation of a Node with the names from [`DISCARD_REQUESTS`] whose directories have been removed. The kubelet writes it.
+pub const DISCARD_RESULTS: &str = "kontiki.dev/discarded-local-volumes";
 /// The annotation of a Node with a [`CopyRequest`] for each new directory, as a JSON object. The controllers write it.
-pub const COPY: &str = "kontiki.dev/copy-local-volumes";
-/// The annotation of a Node with a [`CopyResult`] for each attempted request in [`COPY`], as a JSON object. The kubelet writes it.
-pub const COPIED: &str = "kontiki.dev/copied-local-volumes";
+pub const COPY_REQUESTS: &str = "kontiki.dev/copy-local-volumes";
+/// The annotation of a Node with a [`CopyResult`] for each attempted request in [`COPY_REQUESTS`], as a JSON object. The kubelet writes it.
+pub const COPY_RESULTS: &str = "kontiki.dev/copied-local-volumes";
 /// The annotation of a volume whose data is still to be copied, with the name of the source directory. Such a volume is not bound.
 pub const COPY_OF: &str = "kontiki.dev/copy-of";
 /// The annotation of a claim with the node that has the data of its `dataSource`. The scheduler selects no other.
@@ -56,19 +56,19 @@ pub enum CopyResult {
     Failed(String),
 }
 
-/// The names in [`DISCARD`] or [`DISCARDED`].
+/// The names in [`DISCARD_REQUESTS`] or [`DISCARD_RESULTS`].
 pub fn names(annotation: Option<&String>) -> impl Iterator<Item = &str> {
     let names = annotation.into_iter().flat_map(|list| list.split(','));
     names.filter(|name| !name.is_empty())
 }
 
-/// The entries of [`COPY`] or [`COPIED`] by the name of the new directory; none if the annotation is malformed.
+/// The entries of [`COPY_REQUESTS`] or [`COPY_RESULTS`] by the name of the new directory; none if the annotation is malformed.
 pub fn entries<T: DeserializeOwned>(annotation: Option<&String>) -> BTreeMap<String, T> {
     let parsed = annotation.and_then(|text| serde_json::from_str(text).ok());
     parsed.unwrap_or_default()
 }
 
-/// The value of [`COPY`] or [`COPIED`]; `None` without entries.
+/// The value of [`COPY_REQUESTS`] or [`COPY_RESULTS`]; `None` without entries.
 pub fn annotation<T: Serialize>(entries: &BTreeMap<String, T>) -> Option<String> {
     let text = serde_json::to_string(entries).ok();
     text.filter(|_| !entries.is_empty())

@@ -25,7 +25,7 @@ const MACHINE: [&str; 12] = [
 ];
 
 /// Whether a kubelet may set this label on its own Node.
-pub fn may_set(label: &str) -> bool {
+pub fn kubelet_may_set(label: &str) -> bool {
     let domain = label.split_once('/').map_or("", |(domain, _)| domain);
     let is_in = |parent: &str| {
         domain
@@ -60,7 +60,7 @@ mod tests {
             ("x.k8s.io/y", false),
             ("notkubernetes.io/x", true),
         ] {
-            assert_eq!(may_set(label), may, "{label}");
+            assert_eq!(kubelet_may_set(label), may, "{label}");
         }
     }
 }

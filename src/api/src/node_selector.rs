@@ -37,7 +37,7 @@ pub struct NodeSelectorTerm {
 /// A requirement for a label or a field.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct NodeSelectorRequirement {
     pub key: String,
     pub operator: String,

@@ -19,7 +19,7 @@ pub struct PodReferences<'a> {
 
 impl<'a> PodReferences<'a> {
     /// The names of the objects of this resource that it refers to.
-    pub fn names_of(&self, plural: &str) -> impl Iterator<Item = &'a str> {
+    pub fn referenced_names(&self, plural: &str) -> impl Iterator<Item = &'a str> {
         let name = move |line: &'a str| line.strip_prefix(plural)?.strip_prefix('/');
         self.uses.lines().filter_map(name)
     }
@@ -70,7 +70,7 @@ pub fn referenced_objects(pod: &Value) -> Vec<String> {
 }
 
 /// The resource behind the first projected source that names no object. Mirror pods may have no such source.
-pub fn projected_resource(pod: &Value) -> Option<&'static str> {
+pub fn unnamed_projected_resource(pod: &Value) -> Option<&'static str> {
     let volumes = list(pod, &["spec", "volumes"]).iter();
     let sources = volumes.flat_map(|v| list(v, &["projected", "sources"]));
     let resource = |s: &Value| PROJECTED.iter().find(|(key, _)| s.get(key).is_some());
@@ -170,7 +170,7 @@ mod tests {
                 "serviceaccounts/robot",
             ]
         );
-        assert_eq!(projected_resource(&pod), Some("serviceaccounts"));
+        assert_eq!(unnamed_projected_resource(&pod), Some("serviceaccounts"));
         assert_eq!(referenced_objects(&json!({})), [""; 0]);
     }
 }

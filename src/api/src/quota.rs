@@ -144,7 +144,7 @@ fn uses_cross_namespace_affinity(pod: &Value) -> bool {
 }
 
 /// Whether quotas support this resource.
-pub fn is_counted(resource: &Resource) -> bool {
+pub fn is_supported_resource(resource: &Resource) -> bool {
     let verbs = ["create", "delete", "list", "watch"];
     resource.namespaced && resource.plural != "events" && verbs.iter().all(|v| resource.has_verb(v))
 }
@@ -196,11 +196,11 @@ pub fn usage(resource: &Resource, object: &Value, now: Timestamp) -> ResourceLis
     let one = Quantity::from_units(1);
     let mut out = ResourceList::from([(format!("count/{}", resource.group_resource()), one)]);
     match (resource.group, resource.plural) {
-        ("", "pods") if is_alive(object, now) => {
-            let requests = resource_list::of_pod(object, ResourceField::Requests);
+        ("", "pods") if occupies_resources(object, now) => {
+            let requests = resource_list::pod_total(object, ResourceField::Requests);
             out.extend(compute(
                 &requests,
-                &resource_list::of_pod(object, ResourceField::Limits),
+                &resource_list::pod_total(object, ResourceField::Limits),
             ));
         }
         ("", "services") => out.extend(service(object)),
@@ -213,7 +213,7 @@ pub fn usage(resource: &Resource, object: &Value, now: Timestamp) -> ResourceLis
 }
 
 /// Whether a pod still occupies resources: it has not finished, and its grace period has not passed.
-pub fn is_alive(pod: &Value, now: Timestamp) -> bool {
+pub fn occupies_resources(pod: &Value, now: Timestamp) -> bool {
     if matches!(text(pod, &["status", "phase"]), "Succeeded" | "Failed") {
         return false;
     }
@@ -245,7 +245,7 @@ fn compute(requests: &ResourceList, limits: &ResourceList) -> ResourceList {
 /// Returns the tracked resources that some container does not specify, each with the names of those containers. Quotas on CPU and memory
 /// require every container to specify its requests or limits.
 pub fn missing_resources<'a>(pod: &'a Value, tracked: &[&'a str]) -> Vec<(&'a str, Vec<&'a str>)> {
-    if resource_list::has_pod_level(pod) {
+    if resource_list::has_pod_level_resources(pod) {
         return Vec::new();
     }
     let mut out = Vec::new();

@@ -25,7 +25,13 @@ pub trait ObjectReader: Send + Sync {
     /// Calls `visit` with every object of a resource, in all namespaces.
     fn each(&self, group: &str, plural: &str, visit: &mut dyn FnMut(&Value));
     /// Calls `visit` with every object of a resource in one namespace.
-    fn each_in(&self, group: &str, plural: &str, namespace: &str, visit: &mut dyn FnMut(&Value)) {
+    fn each_in_namespace(
+        &self,
+        group: &str,
+        plural: &str,
+        namespace: &str,
+        visit: &mut dyn FnMut(&Value),
+    ) {
         self.each(group, plural, &mut |o| {
             if object::namespace(o) == namespace {
                 visit(o);
@@ -34,7 +40,7 @@ pub trait ObjectReader: Send + Sync {
     }
     /// Calls `visit` with the objects of a resource in one namespace until it returns `false`. Returns the number of objects in the
     /// namespace.
-    fn each_in_while(
+    fn each_in_namespace_while(
         &self,
         group: &str,
         plural: &str,
@@ -42,15 +48,18 @@ pub trait ObjectReader: Send + Sync {
         visit: &mut dyn FnMut(&Value) -> bool,
     ) -> usize {
         let (mut n, mut is_wanted) = (0, true);
-        self.each_in(group, plural, namespace, &mut |o| {
+        self.each_in_namespace(group, plural, namespace, &mut |o| {
             n += 1;
             is_wanted = is_wanted && visit(o);
         });
         n
     }
     /// Whether `fits` returns true for any pod that is bound to this node.
-    fn any_pod_on(&self, node: &str, predicate: &mut dyn FnMut(&PodReferences<'_>) -> bool)
-    -> bool;
+    fn any_pod_on_node(
+        &self,
+        node: &str,
+        predicate: &mut dyn FnMut(&PodReferences<'_>) -> bool,
+    ) -> bool;
     /// The range of node ports for Services.
     fn node_ports(&self) -> RangeInclusive<i64> {
         30000..=32767
@@ -76,7 +85,7 @@ impl ObjectReader for FakeObjectReader {
             .for_each(|(_, _, o)| visit(o));
     }
 
-    fn any_pod_on(
+    fn any_pod_on_node(
         &self,
         node: &str,
         predicate: &mut dyn FnMut(&PodReferences<'_>) -> bool,

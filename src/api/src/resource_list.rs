@@ -74,7 +74,7 @@ impl ResourceField {
 }
 
 /// Whether a pod has pod-level requests or limits.
-pub fn has_pod_level(pod: &Value) -> bool {
+pub fn has_pod_level_resources(pod: &Value) -> bool {
     ["requests", "limits"].iter().any(|side| {
         let stated = get(pod, &["spec", "resources", side]).and_then(Value::as_object);
         stated.is_some_and(|s| s.keys().any(|name| is_pod_level(name)))
@@ -87,20 +87,20 @@ fn is_pod_level(name: &str) -> bool {
 
 /// The requests or limits of a pod spec: the sum of containers and sidecars, or the largest init container together with the
 /// sidecars that start before it, whichever is larger. Pod-level resources take precedence.
-pub fn of_spec(pod: &Value, side: ResourceField) -> ResourceList {
-    let mut total = of_containers_alone(pod, side);
+pub fn pod_total_without_overhead(pod: &Value, side: ResourceField) -> ResourceList {
+    let mut total = containers_total(pod, side);
     pod_level(pod, side, &mut total);
     total
 }
 
-/// [`of_spec`] without pod-level resources.
-pub fn of_containers_alone(pod: &Value, side: ResourceField) -> ResourceList {
+/// [`pod_total_without_overhead`] without pod-level resources.
+pub fn containers_total(pod: &Value, side: ResourceField) -> ResourceList {
     sum_containers(pod, &|c| read(get(c, &["resources", side.key()])))
 }
 
-/// The resources that a pod occupies on its node: [`of_spec`] with the pod overhead; during a resize, the larger of the
+/// The resources that a pod occupies on its node: [`pod_total_without_overhead`] with the pod overhead; during a resize, the larger of the
 /// actual and the desired resources.
-pub fn of_pod(pod: &Value, side: ResourceField) -> ResourceList {
+pub fn pod_total(pod: &Value, side: ResourceField) -> ResourceList {
     let statuses = ["containerStatuses", "initContainerStatuses"];
     let status_of = |name: &str| {
         let mut all = statuses.iter().flat_map(|k| list(pod, &["status", k]));
@@ -185,10 +185,13 @@ mod tests {
             "initContainers": [container("2", &json!({})), container("100m", &sidecar), container("3", &json!({}))],
             "overhead": {"cpu": "10m"},
         }});
-        assert_eq!(cpu(&of_spec(&pod, ResourceField::Requests)), "3100m");
-        assert_eq!(cpu(&of_pod(&pod, ResourceField::Requests)), "3110m");
+        assert_eq!(
+            cpu(&pod_total_without_overhead(&pod, ResourceField::Requests)),
+            "3100m"
+        );
+        assert_eq!(cpu(&pod_total(&pod, ResourceField::Requests)), "3110m");
         assert!(
-            of_pod(&pod, ResourceField::Limits).is_empty(),
+            pod_total(&pod, ResourceField::Limits).is_empty(),
             "overhead is no limit"
         );
     }
@@ -199,9 +202,15 @@ mod tests {
             "containers": [container("1", &json!({}))],
             "resources": {"requests": {"cpu": "4", "example.com/x": "1"}},
         }});
-        assert!(has_pod_level(&pod));
-        assert_eq!(cpu(&of_spec(&pod, ResourceField::Requests)), "4");
-        assert_eq!(of_spec(&pod, ResourceField::Requests).len(), 1);
+        assert!(has_pod_level_resources(&pod));
+        assert_eq!(
+            cpu(&pod_total_without_overhead(&pod, ResourceField::Requests)),
+            "4"
+        );
+        assert_eq!(
+            pod_total_without_overhead(&pod, ResourceField::Requests).len(),
+            1
+        );
     }
 
     #[test]
@@ -212,7 +221,7 @@ mod tests {
                 "spec": {"containers": [container("1", &json!({}))]},
                 "status": {"containerStatuses": status, "conditions": conditions},
             });
-            cpu(&of_pod(&pod, ResourceField::Requests))
+            cpu(&pod_total(&pod, ResourceField::Requests))
         };
         assert_eq!(with_conditions(json!([])), "1");
         let never = json!([{"type": "PodResizePending", "reason": "Infeasible"}]);

@@ -7,7 +7,7 @@ use kontiki_schema::{Decoded, Expected, Strictness};
 use serde_json::Value;
 
 use crate::StructuralSchema;
-use crate::structural::Malformed;
+use crate::structural::MalformedMetadata;
 
 /// How many bytes of a body an error quotes: normally only the start, but more for a body without a
 /// kind.
@@ -32,7 +32,7 @@ pub fn decode_value(
     let is_text = |key: &str| value.get(key).is_none_or(|v| v.is_string() || v.is_null());
     if !(value.is_object() || value.is_null()) || !is_text("apiVersion") || !is_text("kind") {
         // These errors are the same for all kinds.
-        let typed = schema.typed();
+        let typed = schema.as_builtin_schema();
         return kontiki_schema::decode_value(value, duplicates, body, typed, expected, strictness);
     }
     let kind = text(&value, &["kind"]);
@@ -58,7 +58,7 @@ pub fn decode_value(
             "{kind} in version {version:?} cannot be handled as a {kind}: {why}"
         ))
     };
-    let pruned = schema.coerce(&mut value, Malformed::Refused);
+    let pruned = schema.coerce(&mut value, MalformedMetadata::Refused);
     let unknown = pruned.map_err(|e| refuse(&e))?;
     let warnings = warnings(duplicates, &unknown, strictness);
     if strictness == Strictness::Strict && !warnings.is_empty() {
@@ -89,7 +89,9 @@ pub fn check_patched(
     let managed_fields = value.pointer("/metadata/managedFields");
     let resets_managed_fields =
         managed_fields.is_some_and(|m| m.as_array().is_some_and(Vec::is_empty));
-    let unknown = schema.coerce(value, Malformed::Refused).map_err(refuse)?;
+    let unknown = schema
+        .coerce(value, MalformedMetadata::Refused)
+        .map_err(refuse)?;
     let warnings = warnings(&[], &unknown, strictness);
     if strictness == Strictness::Strict && !warnings.is_empty() {
         return Err(refuse(strict_error(&warnings)));

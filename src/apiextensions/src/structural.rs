@@ -30,7 +30,7 @@ mod validate;
 pub use encoded_default::EncodedDefault;
 use findings::{Findings, ValuePath};
 use node::StructuralNode;
-pub(crate) use prune::Malformed;
+pub(crate) use prune::MalformedMetadata;
 use source::SchemaSource;
 
 /// The schema of the objects of a version (`openAPIV3Schema`). Clones share it.
@@ -83,8 +83,10 @@ impl StructuralSchema {
 
     /// The root schema with `apiVersion`, `kind` and `metadata`, in the form that patches and field
     /// ownership use. It has no constraints such as `maximum`, and no descriptions.
-    pub fn typed(&self) -> &Schema {
-        self.inner.typed.get_or_init(|| typed::typed(self.root()))
+    pub fn as_builtin_schema(&self) -> &Schema {
+        self.inner
+            .typed
+            .get_or_init(|| typed::to_builtin_schema(self.root()))
     }
 
     /// Sets the fields that are missing and have a default, also below lists and maps. Nulls count as missing unless they are allowed.
@@ -95,14 +97,15 @@ impl StructuralSchema {
 
     /// [`StructuralSchema::default`] for an object that is only encoded afterwards: large defaults
     /// are returned as pre-encoded JSON instead of being added to the object.
-    pub fn default_partly(&self, object: &mut Value) -> (usize, Vec<EncodedDefault<'_>>) {
-        default::default_partly(self.root(), object)
+    pub fn default_for_encoding(&self, object: &mut Value) -> (usize, Vec<EncodedDefault<'_>>) {
+        default::default_for_encoding(self.root(), object)
     }
 
     /// Removes unspecified fields, nulls that are not allowed, and metadata of the wrong type. Returns the paths of the removed fields,
     /// without the nulls.
     pub fn prune(&self, object: &mut Value) -> Vec<String> {
-        self.coerce(object, Malformed::Removed).unwrap_or_default()
+        self.coerce(object, MalformedMetadata::Removed)
+            .unwrap_or_default()
     }
 
     /// [`StructuralSchema::prune`], with a choice of how to handle metadata of the wrong type.
@@ -113,7 +116,7 @@ impl StructuralSchema {
     pub(crate) fn coerce(
         &self,
         object: &mut Value,
-        malformed: Malformed,
+        malformed: MalformedMetadata,
     ) -> Result<Vec<String>, String> {
         prune::prune(self.root(), object, malformed)
     }

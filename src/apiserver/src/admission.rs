@@ -217,9 +217,9 @@ pub(crate) struct AdmissionEffects {
     /// Locks that are held until the write has completed.
     pub(crate) locks: Vec<OwnedMutexGuard<()>>,
     /// Whether a webhook or a policy has changed the object, which may now have other values in fields that clients cannot write.
-    pub(crate) is_patched: bool,
+    pub(crate) is_mutated_by_admission: bool,
     /// Whether the rejection is independent of this server's cache, which may be stale.
-    pub(crate) is_final: bool,
+    pub(crate) is_rejection_final: bool,
 }
 
 impl AdmissionEffects {

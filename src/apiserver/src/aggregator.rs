@@ -54,7 +54,7 @@ pub(crate) struct Aggregator {
 }
 
 /// A request to an extension server from this server or from a component in its process.
-pub(crate) struct ExtensionCall<'a> {
+pub(crate) struct ExtensionRequest<'a> {
     pub(crate) user: &'a UserInfo,
     pub(crate) method: Method,
     /// The path, including the query.
@@ -64,10 +64,10 @@ pub(crate) struct ExtensionCall<'a> {
     pub(crate) time_max: Duration,
 }
 
-impl<'a> ExtensionCall<'a> {
+impl<'a> ExtensionRequest<'a> {
     /// A GET request for this path.
-    pub(crate) fn get(user: &'a UserInfo, path: &'a str) -> ExtensionCall<'a> {
-        ExtensionCall {
+    pub(crate) fn get(user: &'a UserInfo, path: &'a str) -> ExtensionRequest<'a> {
+        ExtensionRequest {
             user,
             method: Method::GET,
             path,
@@ -123,9 +123,12 @@ impl Aggregator {
     pub(crate) async fn open(
         &self,
         service: &ApiService,
-        call: ExtensionCall<'_>,
+        call: ExtensionRequest<'_>,
     ) -> Result<Response<Incoming>, String> {
-        let server = service.server.as_ref().ok_or("it has no server")?;
+        let server = service
+            .server
+            .as_ref()
+            .ok_or("the APIService has no service reference")?;
         let client = self.client(service, server)?;
         let body = Full::new(call.body).map_err(|never| match never {});
         let mut request = Request::new(body.boxed());
@@ -148,7 +151,7 @@ impl Aggregator {
     pub(crate) async fn call(
         &self,
         service: &ApiService,
-        call: ExtensionCall<'_>,
+        call: ExtensionRequest<'_>,
     ) -> Result<(StatusCode, Bytes), String> {
         let time_max = call.time_max;
         let exchange = async {

@@ -13,7 +13,7 @@ use kontiki_reconcile::WorkQueue;
 use parking_lot::{Mutex, RwLock};
 use serde_json::Value;
 
-use crate::cache::{Entry, Follower};
+use crate::cache::{CacheFollower, Entry};
 use crate::keys;
 
 mod documents;
@@ -302,7 +302,7 @@ impl ApiServices {
         self: &Arc<ApiServices>,
         group: &str,
         plural: &str,
-    ) -> Option<Box<dyn Follower>> {
+    ) -> Option<Box<dyn CacheFollower>> {
         match (group, plural) {
             (GROUP, "apiservices") => Some(Box::new(ApiServiceFollower(self.clone()))),
             ("", "services") | ("discovery.k8s.io", "endpointslices") => {
@@ -315,7 +315,7 @@ impl ApiServices {
 
 struct ApiServiceFollower(Arc<ApiServices>);
 
-impl Follower for ApiServiceFollower {
+impl CacheFollower for ApiServiceFollower {
     fn replaced(&self, all: &mut dyn Iterator<Item = &Entry>) {
         let mut removed: Vec<Box<str>> = self.0.inner.read().all.keys().cloned().collect();
         for entry in all {
@@ -330,14 +330,14 @@ impl Follower for ApiServiceFollower {
 
     fn changed(&self, place: &str, new: Option<&Entry>) {
         let service = new.map(|entry| ApiService::parse(&entry.decode()));
-        self.0.set(keys::names(place).1, service);
+        self.0.set(keys::split_namespaced_name(place).1, service);
     }
 }
 
 /// Queues availability checks when Services and EndpointSlices change.
 struct ServiceFollower(Arc<ApiServices>);
 
-impl Follower for ServiceFollower {
+impl CacheFollower for ServiceFollower {
     /// Nothing to do on a reload: availability is also checked periodically.
     fn replaced(&self, _all: &mut dyn Iterator<Item = &Entry>) {}
 
@@ -345,7 +345,7 @@ impl Follower for ServiceFollower {
         if self.0.inner.read().extensions.is_empty() {
             return;
         }
-        let (namespace, name) = keys::names(place);
+        let (namespace, name) = keys::split_namespaced_name(place);
         let mut labels = new.into_iter().flat_map(|entry| entry.labels.iter());
         let service_label = labels.find(|(key, _)| **key == *SERVICE_NAME);
         match (service_label, new) {

@@ -195,7 +195,10 @@ impl RequestAudit {
                 entry.insert(value);
             }
             MapEntry::Occupied(entry) if *entry.get() != value => {
-                tracing::debug!(key = entry.key(), "an audit annotation has two values");
+                tracing::debug!(
+                    key = entry.key(),
+                    "audit annotation is already set; keeping the first value"
+                );
             }
             MapEntry::Occupied(_) => {}
         }
@@ -219,7 +222,7 @@ impl RequestAudit {
     }
 
     /// Records the body of the request.
-    pub(crate) fn received(&self, content_type: &str, body: &Bytes) {
+    pub(crate) fn record_request_body(&self, content_type: &str, body: &Bytes) {
         if self.decision.level >= Level::Request && !body.is_empty() {
             let body = Payload::Sent(content_type.to_owned(), body.clone());
             self.outcome.lock().request_object = Some(body);
@@ -227,7 +230,7 @@ impl RequestAudit {
     }
 
     /// Records the name of the object in the request body, because the path of a create request has none.
-    pub(crate) fn names(&self, sent: &Value) {
+    pub(crate) fn record_object_name(&self, sent: &Value) {
         self.outcome.lock().sent_object = ObjectReference {
             namespace: object::namespace(sent).to_owned(),
             name: object::name(sent).to_owned(),
@@ -238,7 +241,11 @@ impl RequestAudit {
     }
 
     /// Records the response to a resource request, with its object.
-    pub(crate) fn answered(&self, code: StatusCode, object: impl FnOnce() -> ResponseObject) {
+    pub(crate) fn record_response(
+        &self,
+        code: StatusCode,
+        object: impl FnOnce() -> ResponseObject,
+    ) {
         if self.decision.level == Level::RequestResponse {
             self.outcome.lock().response_object = Some(object().0);
         }
@@ -246,15 +253,15 @@ impl RequestAudit {
     }
 
     /// Records a JSON response; a `Status` also becomes the event's `responseStatus`.
-    pub(crate) fn answered_value(&self, code: StatusCode, value: &Value) {
+    pub(crate) fn record_json_response(&self, code: StatusCode, value: &Value) {
         if object::text(value, &["kind"]) == "Status" {
             self.outcome.lock().status = Some(without_kind(value.clone()));
         }
-        self.answered(code, || ResponseObject(Payload::json(value)));
+        self.record_response(code, || ResponseObject(Payload::json(value)));
     }
 
     /// Records the error that the request failed with.
-    pub(crate) fn refused(&self, error: &ApiError) {
+    pub(crate) fn record_error(&self, error: &ApiError) {
         let status = error.0.to_value();
         let mut outcome = self.outcome.lock();
         if self.decision.level == Level::RequestResponse {

@@ -94,7 +94,7 @@ impl AuthenticationFile {
                 // This error has already been reported.
                 Err(why) if why == failure => continue,
                 Err(why) => {
-                    tracing::error!(%path, why, "the new authentication configuration is refused, the old one stays in force");
+                    tracing::error!(%path, why, "rejected the new authentication configuration; keeping the previous one");
                     failure = why;
                     "failure"
                 }

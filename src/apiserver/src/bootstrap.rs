@@ -215,7 +215,7 @@ async fn add_service_family(engine: &Engine, cidrs: Vec<Value>) -> Result<(), Ap
     let kind = engine
         .kinds()
         .stored("networking.k8s.io", "servicecidrs")
-        .expect("it is in the catalogue");
+        .expect("the resource is in the catalogue");
     let Some(mut object) = kind.cache.get("", "kubernetes").map(|e| e.decode()) else {
         return Ok(());
     };
@@ -241,7 +241,7 @@ async fn set_service_cidr_ready(engine: &Engine) -> Result<(), ApiError> {
     let kind = engine
         .kinds()
         .stored("networking.k8s.io", "servicecidrs")
-        .expect("it is in the catalogue");
+        .expect("the resource is in the catalogue");
     let said =
         |e: &Entry| kontiki_api::object::get(&e.decode(), &["status", "conditions"]).is_some();
     if kind.cache.get("", "kubernetes").is_some_and(|e| said(&e)) {
@@ -287,7 +287,7 @@ async fn endpoints(engine: &Engine, own: SocketAddr) -> Result<(), ApiError> {
         (
             "discovery.k8s.io",
             "endpointslices",
-            masters::slice_of(&[own]),
+            masters::kubernetes_endpoint_slice(&[own]),
         ),
     ];
     let bootstrap_objects = both.map(|(group, plural, object)| BootstrapObject {
@@ -353,7 +353,7 @@ async fn ensure(engine: &Engine, wanted: BootstrapObject) -> Result<(), ApiError
     let kind = engine
         .kinds()
         .stored(group, plural)
-        .expect("it is in the catalogue");
+        .expect("the resource is in the catalogue");
     v["apiVersion"] = kind.resource.api_version().into();
     v["kind"] = kind.resource.kind.into();
     kind.set_defaults(&mut v);

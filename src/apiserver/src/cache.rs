@@ -25,13 +25,13 @@ mod size;
 mod unmanaged;
 mod watchers;
 
-use by_node::ByNode;
+use by_node::NodeIndex;
 pub(crate) use entry::Entry;
 pub(crate) use event::{Delivery, Event, EventKind};
 pub(crate) use filter::Filter;
 use filter::Scope;
-pub(crate) use follower::Follower;
-pub(crate) use form_memory::FormMemory;
+pub(crate) use follower::CacheFollower;
+pub(crate) use form_memory::ConversionMemoryBudget;
 pub(crate) use forms::{FormClaim, FormId};
 use watchers::Watchers;
 
@@ -78,7 +78,7 @@ pub(crate) enum WatchStart {
 pub(crate) struct Cache {
     prefix: String,
     shape: RwLock<Shape>,
-    follower: Option<Box<dyn Follower>>,
+    follower: Option<Box<dyn CacheFollower>>,
     inner: RwLock<Inner>,
 }
 
@@ -93,7 +93,7 @@ struct Inner {
     /// Whether the cache has been loaded before.
     loaded: bool,
     entries: BTreeMap<Box<str>, Arc<Entry>>,
-    by_node: ByNode,
+    by_node: NodeIndex,
     revision: u64,
     ring: VecDeque<Arc<Event>>,
     ring_bytes: usize,
@@ -107,7 +107,7 @@ impl Cache {
         let inner = Inner {
             loaded: false,
             entries: BTreeMap::new(),
-            by_node: ByNode::default(),
+            by_node: NodeIndex::default(),
             revision: 0,
             ring: VecDeque::new(),
             ring_bytes: 0,
@@ -126,7 +126,11 @@ impl Cache {
     }
 
     /// Creates an empty cache for custom resources whose event history starts after this revision.
-    pub(crate) fn beginning_at(prefix: String, strategy: SharedStrategy, revision: u64) -> Cache {
+    pub(crate) fn with_history_after(
+        prefix: String,
+        strategy: SharedStrategy,
+        revision: u64,
+    ) -> Cache {
         let mut cache = Cache::new(prefix, strategy);
         cache.shape.get_mut().form = Some(FormId::STORED);
         let inner = cache.inner.get_mut();
@@ -134,8 +138,8 @@ impl Cache {
         cache
     }
 
-    /// Attaches a [`Follower`] that is notified of every change.
-    pub(crate) fn followed_by(mut self, follower: Option<Box<dyn Follower>>) -> Cache {
+    /// Attaches a [`CacheFollower`] that is notified of every change.
+    pub(crate) fn with_follower(mut self, follower: Option<Box<dyn CacheFollower>>) -> Cache {
         self.follower = follower;
         self
     }
@@ -175,7 +179,7 @@ impl Cache {
     /// revision are answered with 410, so that their clients list again.
     pub(crate) fn load(&self, entries: BTreeMap<Box<str>, Arc<Entry>>, revision: u64) {
         let newest = entries.values().map(|e| e.revision).max().unwrap_or(0);
-        let by_node = ByNode::new(entries.values());
+        let by_node = NodeIndex::new(entries.values());
         if let Some(f) = &self.follower {
             f.replaced(&mut entries.values().map(|e| &**e));
         }
@@ -297,7 +301,7 @@ impl Cache {
         } else {
             inner
                 .entries
-                .get(keys::place(namespace, name).as_str())
+                .get(keys::namespaced_name(namespace, name).as_str())
                 .cloned()
         }
     }
@@ -389,7 +393,7 @@ impl Inner {
         if let Scope::Node(node) = filter.scope() {
             let all = self.by_node.get(&node).iter().filter(|e| matches(e));
             let mut found: Vec<_> = all.cloned().collect();
-            found.sort_by_cached_key(|e| keys::place(&e.namespace, &e.name));
+            found.sort_by_cached_key(|e| keys::namespaced_name(&e.namespace, &e.name));
             return found;
         }
         if filter.namespace().is_empty() {

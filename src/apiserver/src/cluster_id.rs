@@ -32,7 +32,7 @@ impl ClusterId {
             _ if meant.is_empty() => {}
             Some(own) if own == meant => {}
             Some(_) => {
-                let why = "this is a master of another cluster than the one that the request is meant for";
+                let why = "the request reached a master of another cluster: the cluster IDs differ";
                 let mut e = ApiError::new(Reason::Unknown, why);
                 e.0.code = StatusCode::MISDIRECTED_REQUEST.as_u16();
                 return Err(e);

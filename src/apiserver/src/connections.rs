@@ -117,7 +117,7 @@ impl Connections {
             by_address: Mutex::default(),
             over_limit: metrics.register(
                 "apiserver_connections_over_limit",
-                "Connections that were refused, or closed for others, as a client had too many.",
+                "Connections that were refused or closed because of a connection limit.",
                 Counter::default(),
             ),
         })
@@ -263,7 +263,7 @@ impl Connection {
     }
 
     /// Bytes have arrived over HTTP/1.1. Between requests they begin the headers of the next one.
-    pub(crate) fn note_received(&self) {
+    pub(crate) fn record_bytes_received(&self) {
         let began = &self.headers_began_ms;
         if self.requests.load(Ordering::Relaxed) == 0 && began.load(Ordering::Relaxed) == 0 {
             began.store(now_ms(self.started), Ordering::Relaxed);

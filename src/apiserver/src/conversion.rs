@@ -18,7 +18,7 @@ use kontiki_base::{CancellationToken, compute};
 use kontiki_registry::CustomResource;
 use serde_json::Value;
 
-use crate::cache::{Cache, Entry, FormClaim, FormId, FormMemory};
+use crate::cache::{Cache, ConversionMemoryBudget, Entry, FormClaim, FormId};
 use crate::kind::Kind;
 use crate::object_form::ObjectForm;
 use crate::stored;
@@ -36,7 +36,7 @@ const BATCH_BYTES_MAX: usize = 4 << 20;
 pub(crate) struct Converter {
     client: WebhookClient,
     services: ServiceReader,
-    memory: FormMemory,
+    memory: ConversionMemoryBudget,
 }
 
 impl Converter {
@@ -53,7 +53,7 @@ impl Converter {
         Converter {
             client,
             services,
-            memory: FormMemory::default(),
+            memory: ConversionMemoryBudget::default(),
         }
     }
 
@@ -87,7 +87,7 @@ impl Converter {
             }
             let mut rest = &granted[..];
             while !rest.is_empty() {
-                if !self.memory.has_room() {
+                if !self.memory.has_room_to_convert() {
                     return Err(too_large(kind));
                 }
                 let converted = self.convert_batch(&mut entries, rest, id, (custom, form));
@@ -118,7 +118,9 @@ impl Converter {
             return Ok(entry);
         }
         let mut converted = self.convert(kind, vec![entry]).await?;
-        Ok(converted.pop().expect("there are as many as before"))
+        Ok(converted
+            .pop()
+            .expect("conversion returns one object per input"))
     }
 
     /// Converts one batch from the start of these objects, and returns its length.
@@ -135,7 +137,7 @@ impl Converter {
                 let is_full = bytes > 0 && bytes + entries[*i].bytes().len() > BATCH_BYTES_MAX;
                 (!is_full).then(|| {
                     let mut object = entries[*i].decode();
-                    let (added, defaults) = custom.default_partly(&mut object);
+                    let (added, defaults) = custom.default_for_encoding(&mut object);
                     bytes += entries[*i].bytes().len() + added;
                     (object, defaults)
                 })
@@ -148,8 +150,8 @@ impl Converter {
         compute(|| {
             for ((i, object), defaults) in rest.iter().zip(objects).zip(defaults) {
                 let stored = stored::encode_with(&object, &defaults);
-                let entry = entries[*i].reshaped((&object, &stored), id, custom, &self.memory);
-                entries[*i].keep_form(id, &entry, &self.memory);
+                let entry = entries[*i].to_form((&object, &stored), id, custom, &self.memory);
+                entries[*i].cache_form(id, &entry, &self.memory);
                 entries[*i] = entry;
             }
         });
@@ -183,17 +185,17 @@ impl Converter {
             return entry.decode();
         };
         let id = form.form_id(kind.resource.version);
-        if let Some(entry) = entry.in_form(id) {
+        if let Some(entry) = entry.cached_form(id) {
             return entry.decode();
         }
         let mut object = entry.decode();
-        custom.default_by_own_version(&mut object);
+        custom.default_for_object_version(&mut object);
         let Some(object) = self.convert_without_webhook(kind, &object) else {
             return object;
         };
         let stored = stored::encode(&object);
-        let reshaped = entry.reshaped((&object, &stored), id, custom, &self.memory);
-        entry.keep_form(id, &reshaped, &self.memory);
+        let to_form = entry.to_form((&object, &stored), id, custom, &self.memory);
+        entry.cache_form(id, &to_form, &self.memory);
         object
     }
 

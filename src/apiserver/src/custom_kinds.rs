@@ -18,7 +18,7 @@ use kontiki_registry::{CustomResource, SharedStrategy, Strategy, strategy};
 use parking_lot::RwLock;
 use serde_json::Value;
 
-use crate::cache::{Cache, Entry, Follower};
+use crate::cache::{Cache, CacheFollower, Entry};
 use crate::keys;
 use crate::kind::Kind;
 use crate::object_form::ObjectForm;
@@ -181,7 +181,11 @@ impl CustomKinds {
         let new = || {
             // Until the definition is known, the objects have no selectable fields.
             let strategy = SharedStrategy::BuiltIn(strategy("", ""));
-            Arc::new(Cache::beginning_at(prefix.to_owned(), strategy, revision))
+            Arc::new(Cache::with_history_after(
+                prefix.to_owned(),
+                strategy,
+                revision,
+            ))
         };
         let cache = inner.caches.entry(prefix.to_owned()).or_insert_with(new);
         cache.clone()
@@ -329,7 +333,7 @@ fn resource(definition: &Definition, version: &Version) -> &'static Resource {
 /// Updates the kinds when a definition changes in the watch cache.
 pub(crate) struct DefinitionFollower(pub(crate) Arc<CustomKinds>);
 
-impl Follower for DefinitionFollower {
+impl CacheFollower for DefinitionFollower {
     fn replaced(&self, all: &mut dyn Iterator<Item = &Entry>) {
         let mut removed: Vec<Box<str>> = {
             let inner = self.0.inner.read();

@@ -46,12 +46,12 @@ impl Discovery {
     fn new(kinds: &ServedKinds) -> Discovery {
         let all = kinds.all();
         let services = kinds.api_services();
-        let own_metrics = services.own_metrics();
-        let serves_metrics = own_metrics.is_some();
+        let built_in_metrics_api = services.built_in_metrics_api();
+        let serves_metrics = built_in_metrics_api.is_some();
         let extensions: Vec<_> = services
             .extensions()
             .into_iter()
-            .chain(own_metrics)
+            .chain(built_in_metrics_api)
             .collect();
         let served = all.iter().map(|k| (k.resource.group, k.resource.version));
         let extended = extensions
@@ -175,7 +175,7 @@ fn group(g: &str, versions: &[&str]) -> Value {
 /// An opaque value that changes with the storage version: the first bytes of a hash over it.
 fn storage_version_hash(kind: &Kind) -> String {
     let r = kind.storage;
-    let version = kind.options.hashed_version.unwrap_or(r.version);
+    let version = kind.options.storage_version_for_hash.unwrap_or(r.version);
     let text = format!("{}/{}/{}", r.group, version, r.kind);
     base64::engine::general_purpose::STANDARD.encode(&Sha256::digest(text)[..8])
 }

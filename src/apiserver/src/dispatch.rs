@@ -24,12 +24,12 @@ use crate::aggregator::Aggregator;
 use crate::api_services::{ApiService, METRICS};
 use crate::audit::{Auditor, RequestAudit, ResponseObject};
 use crate::engine::{
-    DeletedAnswer, Engine, List, ListOptions, Part, RequestContext, Target, Watch, WatchOptions,
-    Written,
+    DeleteResponseBody, Engine, List, ListOptions, Part, RequestContext, Target, Watch,
+    WatchOptions, Written,
 };
 use crate::flowcontrol::RequestAdmission;
 use crate::kind::Kind;
-use crate::negotiate::{self, Accepted};
+use crate::negotiate::{self, AcceptedMediaType};
 use crate::options::{DeleteOptions, WriteOptions, WriteVerb};
 use crate::request::{Query, ResourcePath};
 use crate::resource_metrics::ResourceMetrics;
@@ -83,11 +83,11 @@ pub(crate) enum RequestBody<'a> {
 
 /// The outcome of a request.
 pub(crate) struct ResourceResponse {
-    pub(crate) result: Result<Reply, Refusal>,
+    pub(crate) result: Result<Reply, DispatchError>,
     /// Warnings for the client; error responses have them, too.
     pub(crate) warnings: Vec<String>,
     /// The representation that the client accepts.
-    pub(crate) accepted: Accepted,
+    pub(crate) accepted: AcceptedMediaType,
     /// The time spent waiting for webhooks.
     pub(crate) webhook_time: Duration,
 }
@@ -107,7 +107,7 @@ pub(crate) enum Reply {
 }
 
 /// The error of a failed request.
-pub(crate) enum Refusal {
+pub(crate) enum DispatchError {
     /// The path names an API group that is not served.
     UnknownGroup,
     /// The user is not authorized.
@@ -115,17 +115,17 @@ pub(crate) enum Refusal {
     Other(ApiError),
 }
 
-impl From<ApiError> for Refusal {
-    fn from(e: ApiError) -> Refusal {
-        Refusal::Other(e)
+impl From<ApiError> for DispatchError {
+    fn from(e: ApiError) -> DispatchError {
+        DispatchError::Other(e)
     }
 }
 
-impl From<Refusal> for ApiError {
-    fn from(refusal: Refusal) -> ApiError {
+impl From<DispatchError> for ApiError {
+    fn from(refusal: DispatchError) -> ApiError {
         match refusal {
-            Refusal::UnknownGroup => resource_not_found(),
-            Refusal::Forbidden(e) | Refusal::Other(e) => e,
+            DispatchError::UnknownGroup => resource_not_found(),
+            DispatchError::Forbidden(e) | DispatchError::Other(e) => e,
         }
     }
 }
@@ -174,9 +174,9 @@ impl Dispatcher {
     /// Runs a request.
     pub(crate) async fn dispatch(&self, request: ResourceRequest<'_>) -> ResourceResponse {
         let mut response = ResourceResponse {
-            result: Err(Refusal::UnknownGroup),
+            result: Err(DispatchError::UnknownGroup),
             warnings: Vec::new(),
-            accepted: Accepted::JSON,
+            accepted: AcceptedMediaType::JSON,
             webhook_time: Duration::ZERO,
         };
         let audit = request.audit;
@@ -191,12 +191,12 @@ impl Dispatcher {
         &self,
         request: ResourceRequest<'_>,
         response: &mut ResourceResponse,
-    ) -> Result<Reply, Refusal> {
+    ) -> Result<Reply, DispatchError> {
         let (path, query) = (request.path, request.query);
         let verb = path.verb(request.method, query);
         self.authorize(&request, verb)
             .await
-            .map_err(Refusal::Forbidden)?;
+            .map_err(DispatchError::Forbidden)?;
         // Requests of this process itself are always served locally.
         let services = self.engine.kinds().api_services();
         let service = services.extension(&path.group, &path.version);
@@ -274,13 +274,13 @@ impl Dispatcher {
         Ok(())
     }
 
-    fn find_kind(&self, path: &ResourcePath) -> Result<Arc<Kind>, Refusal> {
+    fn find_kind(&self, path: &ResourcePath) -> Result<Arc<Kind>, DispatchError> {
         let kinds = self.engine.kinds();
         let Some(kind) = kinds.get(&path.group, &path.version, &path.resource) else {
             return Err(if kinds.has_built_in_group(&path.group) {
                 resource_not_found().into()
             } else {
-                Refusal::UnknownGroup
+                DispatchError::UnknownGroup
             });
         };
         let has_subresource =
@@ -295,26 +295,26 @@ impl Dispatcher {
         if !has_subresource || is_misplaced || has_rest {
             return Err(match kind.custom() {
                 None => resource_not_found().into(),
-                Some(_) => Refusal::UnknownGroup,
+                Some(_) => DispatchError::UnknownGroup,
             });
         }
         Ok(kind)
     }
 }
 
-fn note_result(audit: &RequestAudit, result: &Result<Reply, Refusal>) {
+fn note_result(audit: &RequestAudit, result: &Result<Reply, DispatchError>) {
     match result {
         Ok(Reply::Object(code, kind, object)) => {
-            audit.answered(*code, || ResponseObject::stored(kind, object));
+            audit.record_response(*code, || ResponseObject::stored(kind, object));
         }
-        Ok(Reply::List(kind, list)) => audit.answered(StatusCode::OK, || {
+        Ok(Reply::List(kind, list)) => audit.record_response(StatusCode::OK, || {
             ResponseObject::list(kind, list.revision, &list.entries)
         }),
-        Ok(Reply::Value(code, value)) => audit.answered_value(*code, value),
+        Ok(Reply::Value(code, value)) => audit.record_json_response(*code, value),
         Ok(Reply::Watch(..) | Reply::Forward(_)) => audit.responded(StatusCode::OK),
-        Err(Refusal::Forbidden(e) | Refusal::Other(e)) => audit.refused(e),
+        Err(DispatchError::Forbidden(e) | DispatchError::Other(e)) => audit.record_error(e),
         // No `Status` to record: an unknown group gets only a status code, and an extension server has not responded yet.
-        Err(Refusal::UnknownGroup) | Ok(Reply::Extension(_)) => {}
+        Err(DispatchError::UnknownGroup) | Ok(Reply::Extension(_)) => {}
     }
 }
 
@@ -369,7 +369,7 @@ struct Operation<'a> {
     path: &'a ResourcePath,
     query: &'a Query,
     content_type: &'a str,
-    accepted: Accepted,
+    accepted: AcceptedMediaType,
     call: RequestContext<'a>,
 }
 
@@ -441,7 +441,7 @@ impl Operation<'_> {
     async fn read_body(&self, body: RequestBody<'_>) -> Result<Bytes, ApiError> {
         let bytes = body.read().await?;
         if let Some(audit) = self.call.audit() {
-            audit.received(self.content_type, &bytes);
+            audit.record_request_body(self.content_type, &bytes);
         }
         Ok(bytes)
     }
@@ -453,7 +453,7 @@ impl Operation<'_> {
         let (object, warnings) = decode::object(self.kind, self.content_type, &bytes, validation)?;
         self.call.warn(warnings);
         if let Some(audit) = self.call.audit() {
-            audit.names(&object);
+            audit.record_object_name(&object);
         }
         Ok(object)
     }
@@ -511,7 +511,7 @@ impl Operation<'_> {
             };
             let (user, mut object) = (self.call.user, object);
             self.engine
-                .complete_unstored(self.kind, namespace, &mut object, &self.call)?;
+                .set_unstored_metadata(self.kind, namespace, &mut object, &self.call)?;
             let review = reviewer.review(resource, namespace, user, object, self.engine.now());
             let review = review.await?;
             return Ok(Reply::Value(StatusCode::CREATED, review));
@@ -545,8 +545,8 @@ impl Operation<'_> {
             StatusCode::OK
         };
         Ok(match deleted.answer {
-            DeletedAnswer::Object(object) => Reply::Object(status, self.kind.clone(), object),
-            DeletedAnswer::Status(v) => Reply::Value(status, v),
+            DeleteResponseBody::Object(object) => Reply::Object(status, self.kind.clone(), object),
+            DeleteResponseBody::Status(v) => Reply::Value(status, v),
         })
     }
 

@@ -30,7 +30,7 @@ use tokio::time::Instant;
 use crate::StartError;
 use crate::keys;
 use crate::masters::Members;
-use keyring::{Current, Keyring};
+use keyring::{CurrentKeys, Keyring};
 use observer::{DecryptingObserver, NotifyingObserver};
 pub use status::{EncryptionStatus, KeyStatus};
 
@@ -107,7 +107,7 @@ impl EncryptedStore {
     }
 
     /// The keys for a write.
-    async fn keys_for_writing(&self) -> Result<Arc<Current>, StoreError> {
+    async fn keys_for_writing(&self) -> Result<Arc<CurrentKeys>, StoreError> {
         let current = self.keyring.current();
         let until = *self.unsupported_until.lock();
         if current.revision > Revision::ZERO || until.is_some_and(|until| Instant::now() < until) {
@@ -118,7 +118,7 @@ impl EncryptedStore {
 
     /// The transaction with encrypted objects, and with the revision of the keys as its last precondition. `None` if the data
     /// key has to be replaced.
-    fn encrypt(&self, txn: &Txn, current: &Current) -> Result<Option<Txn>, StoreError> {
+    fn encrypt(&self, txn: &Txn, current: &CurrentKeys) -> Result<Option<Txn>, StoreError> {
         let mut txn = txn.clone();
         txn.preconditions.push(Precondition::ModRevision {
             key: Bytes::from_static(keys::ENCRYPTION),

@@ -11,7 +11,7 @@ use futures::Stream;
 use http::{Method, StatusCode};
 use kontiki_api::ApiError;
 
-pub use kontiki_auth::authorizer::{ENDPOINTS_PATH, SERVERS_PATH};
+pub use kontiki_auth::authorizer::{ENDPOINTS_PATH, JOIN_MASTER_PATH};
 
 /// Handles requests under [`ENDPOINTS_PATH`].
 #[async_trait]
@@ -20,12 +20,12 @@ pub trait Endpoints: Send + Sync + 'static {
     ///
     /// # Errors
     /// The error that the client receives as a `Status`.
-    async fn answer(&self, call: EndpointCall) -> Result<EndpointAnswer, ApiError>;
+    async fn answer(&self, call: EndpointRequest) -> Result<EndpointResponse, ApiError>;
 }
 
 /// A request to an endpoint.
 #[derive(Clone, Debug)]
-pub struct EndpointCall {
+pub struct EndpointRequest {
     /// The method.
     pub method: Method,
     /// The decoded path after [`ENDPOINTS_PATH`], as in `members/m1`.
@@ -46,7 +46,7 @@ pub type Pieces = Pin<
 >;
 
 /// The response of an endpoint.
-pub struct EndpointAnswer {
+pub struct EndpointResponse {
     /// The status.
     pub status: StatusCode,
     /// The media type of the content.
@@ -63,18 +63,18 @@ pub enum Content {
     Stream(Pieces),
 }
 
-impl std::fmt::Debug for EndpointAnswer {
+impl std::fmt::Debug for EndpointResponse {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("EndpointAnswer")
+        f.debug_struct("EndpointResponse")
             .field("status", &self.status)
             .finish_non_exhaustive()
     }
 }
 
-impl EndpointAnswer {
+impl EndpointResponse {
     /// A JSON response.
-    pub fn json(value: &serde_json::Value) -> EndpointAnswer {
-        EndpointAnswer {
+    pub fn json(value: &serde_json::Value) -> EndpointResponse {
+        EndpointResponse {
             status: StatusCode::OK,
             content_type: "application/json",
             content: Content::Whole(format!("{value}\n").into()),
@@ -82,8 +82,8 @@ impl EndpointAnswer {
     }
 
     /// A streamed response.
-    pub fn stream(content_type: &'static str, pieces: Pieces) -> EndpointAnswer {
-        EndpointAnswer {
+    pub fn stream(content_type: &'static str, pieces: Pieces) -> EndpointResponse {
+        EndpointResponse {
             status: StatusCode::OK,
             content_type,
             content: Content::Stream(pieces),

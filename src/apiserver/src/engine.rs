@@ -24,7 +24,7 @@ use crate::audit::RequestAudit;
 use crate::cache::Entry;
 use crate::conversion::Converter;
 use crate::encryption;
-use crate::feed::Feed;
+use crate::feed::CacheFeed;
 use crate::keys;
 use crate::kind::Kind;
 use crate::metrics::ServerMetrics;
@@ -58,7 +58,7 @@ mod versions;
 mod watch;
 mod write;
 
-pub(crate) use delete::DeletedAnswer;
+pub(crate) use delete::DeleteResponseBody;
 pub(crate) use list::{List, ListOptions};
 pub(crate) use part::Part;
 pub(crate) use scale::SCALE;
@@ -83,7 +83,7 @@ const WRITE_TIME_MAX: Duration = Duration::from_secs(60);
 pub(crate) const MANAGER: &str = "kube-apiserver";
 
 /// Upstream's message for a conflict.
-pub(crate) const MODIFIED: &str =
+pub(crate) const OBJECT_MODIFIED_MESSAGE: &str =
     "the object has been modified; please apply your changes to the latest version and try again";
 
 /// The user, options and collected results of a request to the engine.
@@ -236,7 +236,7 @@ pub(crate) struct Engine {
     /// Held while a Service is written, so that concurrent writes do not allocate the same addresses and ports.
     service_lock: tokio::sync::Mutex<()>,
     decoded_namespaces: namespaces::DecodedNamespaces,
-    replays: watch::Replays,
+    replays: watch::WatchReplayer,
     /// Counts the requests for bookmarks of the watches of this process.
     progress_requests: tokio::sync::watch::Sender<u64>,
 }
@@ -257,7 +257,7 @@ impl Engine {
         let kinds = ServedKinds::new(&rbac, &webhooks, &policies);
         let cache = |group, plural| {
             let kind = kinds.stored(group, plural);
-            kind.expect("it is built in").cache.clone()
+            kind.expect("the resource is built in").cache.clone()
         };
         let converter = Converter::new(
             webhook_client.clone(),
@@ -265,7 +265,7 @@ impl Engine {
             cache("discovery.k8s.io", "endpointslices"),
         );
         Engine {
-            replays: watch::Replays::new(store.clone()),
+            replays: watch::WatchReplayer::new(store.clone()),
             store,
             kinds,
             converter: Arc::new(converter),
@@ -284,7 +284,7 @@ impl Engine {
     /// Serializes the writes of Services on this master, so that they rarely allocate the same address or port. The lock is not held while
     /// webhooks are called.
     async fn lock_services(&self, kind: &Kind) -> Option<tokio::sync::MutexGuard<'_, ()>> {
-        if kind.strategy.has_claims() && !self.webhooks.has_rule_for(kind.resource) {
+        if kind.strategy.has_unique_allocations() && !self.webhooks.has_rule_for(kind.resource) {
             Some(self.service_lock.lock().await)
         } else {
             None
@@ -292,9 +292,9 @@ impl Engine {
     }
 
     /// The observer that fills the caches.
-    pub(crate) fn feed(&self) -> Arc<Feed> {
+    pub(crate) fn feed(&self) -> Arc<CacheFeed> {
         let custom = self.kinds.custom().clone();
-        Arc::new(Feed::new(self.kinds.built_in_caches(), custom))
+        Arc::new(CacheFeed::new(self.kinds.built_in_caches(), custom))
     }
 
     /// The kinds that are served.
@@ -431,14 +431,20 @@ impl ObjectReader for Engine {
         Some(entry.decode_metadata())
     }
 
-    fn each_in(&self, group: &str, plural: &str, namespace: &str, visit: &mut dyn FnMut(&Value)) {
-        self.each_in_while(group, plural, namespace, &mut |object| {
+    fn each_in_namespace(
+        &self,
+        group: &str,
+        plural: &str,
+        namespace: &str,
+        visit: &mut dyn FnMut(&Value),
+    ) {
+        self.each_in_namespace_while(group, plural, namespace, &mut |object| {
             visit(object);
             true
         });
     }
 
-    fn each_in_while(
+    fn each_in_namespace_while(
         &self,
         group: &str,
         plural: &str,
@@ -458,7 +464,7 @@ impl ObjectReader for Engine {
         entries.len()
     }
 
-    fn any_pod_on(
+    fn any_pod_on_node(
         &self,
         node: &str,
         predicate: &mut dyn FnMut(&PodReferences<'_>) -> bool,
@@ -478,7 +484,7 @@ impl ObjectReader for Engine {
     }
 
     fn each(&self, group: &str, plural: &str, visit: &mut dyn FnMut(&Value)) {
-        self.each_in(group, plural, "", visit);
+        self.each_in_namespace(group, plural, "", visit);
     }
 }
 

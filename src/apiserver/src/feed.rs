@@ -1,4 +1,4 @@
-//! [`Feed`]: the store observer that loads the watch caches at startup and passes each change to the cache of its resource.
+//! [`CacheFeed`]: the store observer that loads the watch caches at startup and passes each change to the cache of its resource.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -14,18 +14,18 @@ use crate::keys;
 type States = HashMap<String, BTreeMap<Box<str>, Arc<Entry>>>;
 
 /// Observes the store and passes each change to the cache of its resource.
-pub(crate) struct Feed {
+pub(crate) struct CacheFeed {
     built_in: HashMap<String, Arc<Cache>>,
     custom: Arc<CustomKinds>,
 }
 
-impl Feed {
+impl CacheFeed {
     pub(crate) fn new(
         built_in: impl IntoIterator<Item = Arc<Cache>>,
         custom: Arc<CustomKinds>,
-    ) -> Feed {
+    ) -> CacheFeed {
         let built_in = built_in.into_iter();
-        Feed {
+        CacheFeed {
             built_in: built_in.map(|c| (c.prefix().to_owned(), c)).collect(),
             custom,
         }
@@ -51,7 +51,7 @@ impl Feed {
     /// Adds an object of the initial state to the entries of its resource.
     fn add(&self, kv: &KeyValue, states: &mut States) {
         let Some((cache, place)) = self.find(&kv.key, 0) else {
-            tracing::debug!(key = %kv.key.escape_ascii(), "a stored key belongs to no resource");
+            tracing::debug!(key = %kv.key.escape_ascii(), "ignoring a stored key of an unknown resource");
             return;
         };
         let Some(entry) = cache.loaded_entry(place, kv) else {
@@ -66,7 +66,7 @@ impl Feed {
     }
 }
 
-impl Observer for Feed {
+impl Observer for CacheFeed {
     fn replace(&self, parts: Vec<StatePart<'_>>, revision: Revision) {
         // Decoded in parallel, because a master serves only after all objects are loaded.
         let mut states = thread::scope(|scope| {

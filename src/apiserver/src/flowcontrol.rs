@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::body::Body;
-use crate::respond::{self, Terminated};
+use crate::respond::{self, TerminatedByServer};
 
 mod body_budget;
 mod configuration;
@@ -322,7 +322,7 @@ impl RequestAdmission {
                 response = respond::text(StatusCode::TOO_MANY_REQUESTS, message);
                 let seconds = HeaderValue::from(rejection.retry_after_seconds);
                 response.headers_mut().insert(RETRY_AFTER, seconds);
-                response.extensions_mut().insert(Terminated);
+                response.extensions_mut().insert(TerminatedByServer);
             }
             None => {}
         }

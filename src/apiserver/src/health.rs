@@ -173,7 +173,7 @@ async fn run(
 }
 
 /// The response to `/metrics/slis`, as OpenMetrics text.
-pub(crate) async fn service_levels(engine: &Engine, health: &Health) -> String {
+pub(crate) async fn sli_metrics(engine: &Engine, health: &Health) -> String {
     for endpoint in ["livez", "readyz"] {
         for check in checks(endpoint) {
             // The result is recorded in the metrics.
@@ -192,7 +192,7 @@ async fn passes(check: &str, engine: &Engine, health: &Health) -> Result<(), Str
             match tokio::time::timeout(CONFIRM_TIME_MAX, store.read_index()).await {
                 Ok(confirmed) => confirmed.map(drop).map_err(|e| e.to_string()),
                 Err(_) => Err(format!(
-                    "no quorum confirms reads within {CONFIRM_TIME_MAX:?}"
+                    "no quorum confirmed a read within {CONFIRM_TIME_MAX:?}"
                 )),
             }
         }
@@ -257,7 +257,7 @@ pub(crate) async fn answer(
         match run(endpoint, check, engine, health).await {
             Ok(()) => lines.push_str(&format!("[+]{check} ok\n")),
             Err(e) => {
-                tracing::debug!(endpoint, check, error = e, "a health check fails");
+                tracing::debug!(endpoint, check, error = e, "health check failed");
                 lines.push_str(&format!("[-]{check} failed: reason withheld\n"));
                 failed.push(check);
             }

@@ -197,7 +197,7 @@ impl Api for InProcessApi {
         let query = Query::from_pairs(query);
         let path = collection(resource, p.namespace);
         if let Some(service) = self.extension(resource) {
-            return self.list_of_extension(&service, &path.uri(&query)).await;
+            return self.list_from_extension(&service, &path.uri(&query)).await;
         }
         let (Reply::List(kind, list), _) = self.read(&path, &query).await? else {
             return Err(call_error(method_not_allowed()));
@@ -239,7 +239,7 @@ impl Api for InProcessApi {
                 if is_due {
                     // Done before the bookmark's revision is read, so that a later progress request gets another bookmark.
                     requests.mark_unchanged();
-                    let item = watch.next_or_progress().await?;
+                    let item = watch.next_or_bookmark().await?;
                     if !matches!(item, WatchItem::Bookmark { .. }) {
                         requests.mark_changed();
                     }

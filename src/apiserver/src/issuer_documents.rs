@@ -22,25 +22,25 @@ const BYTES_MAX: usize = 1 << 20;
 const HTTPS: u16 = 443;
 
 /// Fetches documents. Each has a connection of its own, as they are rarely needed.
-pub(crate) struct HttpsDocuments {
+pub(crate) struct HttpsDocumentClient {
     pub(crate) tasks: Tasks,
 }
 
 #[async_trait]
-impl DocumentClient for HttpsDocuments {
+impl DocumentClient for HttpsDocumentClient {
     async fn get(&self, url: &str, ca_pem: &str) -> Result<Value, String> {
         let document = self.fetch(url, ca_pem).await;
         document.map_err(|why| format!("GET {url}: {why}"))
     }
 }
 
-impl HttpsDocuments {
+impl HttpsDocumentClient {
     async fn fetch(&self, url: &str, ca_pem: &str) -> Result<Value, String> {
         let uri: Uri = url.parse().map_err(|e| format!("{e}"))?;
         let authority = uri
             .authority()
             .filter(|_| uri.scheme_str() == Some("https"));
-        let authority = authority.ok_or("it is no https URL")?;
+        let authority = authority.ok_or("not an https URL")?;
         let host = authority.host().trim_matches(['[', ']']);
         let port = authority.port_u16().unwrap_or(HTTPS);
         let config = crate::tls::client(ca_pem, &["http/1.1"]).map_err(|e| chain(&e))?;
@@ -65,7 +65,10 @@ impl HttpsDocuments {
         let response = sender.send_request(request).await;
         let response = response.map_err(|e| chain(&e))?;
         if response.status() != StatusCode::OK {
-            return Err(format!("it answers with status {}", response.status()));
+            return Err(format!(
+                "the server responded with status {}",
+                response.status()
+            ));
         }
         let body = Limited::new(response.into_body(), BYTES_MAX).collect();
         let body = body.await.map_err(|e| e.to_string())?.to_bytes();

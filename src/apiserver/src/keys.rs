@@ -34,7 +34,7 @@ pub(crate) fn claim(prefix: &str, claim: &str) -> Bytes {
 }
 
 /// The key that changes with each new object of this resource in a namespace.
-pub(crate) fn additions((group, plural): (&str, &str), namespace: &str) -> Bytes {
+pub(crate) fn creation_marker((group, plural): (&str, &str), namespace: &str) -> Bytes {
     let group = group_segment(group);
     Bytes::from(format!("{ADDITIONS}{group}/{plural}/{namespace}"))
 }
@@ -49,7 +49,7 @@ pub(crate) fn resource(group: &str, plural: &str) -> String {
 }
 
 /// The key of an object below the prefix of its resource.
-pub(crate) fn place(namespace: &str, name: &str) -> String {
+pub(crate) fn namespaced_name(namespace: &str, name: &str) -> String {
     if namespace.is_empty() {
         name.to_owned()
     } else {
@@ -73,7 +73,7 @@ pub(crate) fn split(key: &[u8]) -> Option<(&str, &str)> {
 }
 
 /// Splits the rest of a key into namespace and name.
-pub(crate) fn names(place: &str) -> (&str, &str) {
+pub(crate) fn split_namespaced_name(place: &str) -> (&str, &str) {
     place.split_once('/').unwrap_or(("", place))
 }
 
@@ -87,9 +87,9 @@ mod tests {
         let key = object(&prefix, "ns", "a");
         assert_eq!(key, "/registry/core/pods/ns/a");
         assert_eq!(split(&key), Some(("/registry/core/pods/", "ns/a")));
-        assert_eq!(names("ns/a"), ("ns", "a"));
+        assert_eq!(split_namespaced_name("ns/a"), ("ns", "a"));
         assert_eq!(
-            names(split(b"/registry/apps/x/y").expect("a key").1),
+            split_namespaced_name(split(b"/registry/apps/x/y").expect("a key").1),
             ("", "y")
         );
         assert_eq!(split(b"/other"), None);

@@ -58,7 +58,7 @@ impl Kind {
     pub(crate) fn schema(&self) -> &Schema {
         match self.custom() {
             None => schemas::for_resource(self.resource),
-            Some(custom) => custom.version().schema.typed(),
+            Some(custom) => custom.version().schema.as_builtin_schema(),
         }
     }
 
@@ -92,7 +92,7 @@ impl Kind {
     }
 
     /// Converts an object from the served version to the engine's version, and applies all defaults.
-    pub(crate) fn complete_for_engine(&self, object: &mut Value) {
+    pub(crate) fn to_engine_version_with_defaults(&self, object: &mut Value) {
         if self.custom().is_some() {
             return self.strategy.default(object);
         }

@@ -102,7 +102,7 @@ pub(crate) fn apply(
                     s
                 }
                 ApplyError::BadRequest(_) => ApiError::bad_request(e.to_string()),
-                ApplyError::NotTyped { .. } => ApiError::new(Reason::Unknown, e.to_string()),
+                ApplyError::SchemaMismatch { .. } => ApiError::new(Reason::Unknown, e.to_string()),
             },
         )?;
     // Apply configurations lack the zero values of fields that upstream always serializes.
@@ -116,7 +116,7 @@ pub(crate) fn apply(
             kontiki_apiextensions::check_patched(&mut v, schema, expected, Strictness::Ignore)?;
         }
     }
-    kind.complete_for_engine(&mut v);
+    kind.to_engine_version_with_defaults(&mut v);
     Ok(v)
 }
 

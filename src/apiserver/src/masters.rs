@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-pub use plan::SILENCE_MAX;
+pub use plan::MASTER_UNREACHABLE_AFTER;
 use plan::{LeaderView, RegisteredMaster, plan_masters};
 pub use register::{Master, Registration};
 
@@ -123,7 +123,7 @@ impl MasterInformers {
 }
 
 /// Starts the informers of [`publish`], so that they are filled when this master becomes the leader.
-pub fn warm(informers: &SharedInformerFactory) {
+pub fn start_informers(informers: &SharedInformerFactory) {
     MasterInformers::new(informers, &CancellationToken::new());
 }
 
@@ -208,12 +208,18 @@ async fn reconcile(
         let removed = listed.iter().filter(|a| !addresses.contains(a));
         update_cluster_info(client, removed, first).await?;
         let at = slice.as_deref().map(|s| &s.metadata);
-        let answer = write(client, known::endpointslices(), at, slice_of(&addresses)).await?;
+        let answer = write(
+            client,
+            known::endpointslices(),
+            at,
+            kubernetes_endpoint_slice(&addresses),
+        )
+        .await?;
         read.slices.observe_write(&answer);
         let shown: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         tracing::info!(
             masters = shown.join(" "),
-            "the Service kubernetes lists the masters"
+            "updated the endpoints of the Service kubernetes"
         );
     }
     let endpoints = read.endpoints.get(NAMESPACE, NAME);
@@ -291,7 +297,7 @@ fn ports(addresses: &[SocketAddr]) -> Value {
     json!([{"name": "https", "port": port, "protocol": "TCP"}])
 }
 
-pub(crate) fn slice_of(addresses: &[SocketAddr]) -> Value {
+pub(crate) fn kubernetes_endpoint_slice(addresses: &[SocketAddr]) -> Value {
     let v4 = addresses.first().is_some_and(SocketAddr::is_ipv4);
     let endpoint =
         |a: &SocketAddr| json!({"addresses": [a.ip().to_string()], "conditions": {"ready": true}});

@@ -181,7 +181,7 @@ impl ServerMetrics {
             ),
             stored_objects: all.register(
                 "apiserver_storage_objects",
-                "The same with the group behind the resource",
+                "Number of stored objects, labeled by resource.group",
                 Family::default(),
             ),
             webhooks: WebhookMetrics::new(all),
@@ -208,7 +208,7 @@ impl ServerMetrics {
     pub(crate) fn certificate_used(&self, not_after: Timestamp) {
         let seconds = not_after.duration_since(Timestamp::now()).as_secs();
         self.certificates
-            .observe_whole(u64::try_from(seconds).unwrap_or(0));
+            .observe_integer(u64::try_from(seconds).unwrap_or(0));
     }
 
     /// Records the decision of the authorizer.
@@ -258,7 +258,7 @@ impl ServerMetrics {
         }
     }
 
-    pub(crate) fn connected(&self) -> GaugeGuard {
+    pub(crate) fn track_connection(&self) -> GaugeGuard {
         GaugeGuard::new(self.connections.clone())
     }
 
@@ -267,7 +267,7 @@ impl ServerMetrics {
         GaugeGuard::new(self.long_running.get_or_create_owned(labels))
     }
 
-    pub(crate) fn serving(&self, mutating: bool) -> GaugeGuard {
+    pub(crate) fn track_inflight(&self, mutating: bool) -> GaugeGuard {
         GaugeGuard::new(self.in_flight[usize::from(mutating)].clone())
     }
 }
@@ -283,7 +283,7 @@ impl WatchMetrics {
     /// Records an event that is sent.
     pub(crate) fn sent(&self, bytes: usize) {
         self.events.inc();
-        self.sizes.observe_whole(bytes as u64);
+        self.sizes.observe_integer(bytes as u64);
     }
 }
 

@@ -42,7 +42,7 @@ pub(crate) enum Transform {
 
 /// How much of an object a table's row carries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Include {
+pub(crate) enum IncludeObject {
     None,
     Metadata,
     Object,
@@ -50,24 +50,24 @@ pub(crate) enum Include {
 
 /// The negotiated representation of a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Accepted {
+pub(crate) struct AcceptedMediaType {
     pub(crate) format: Format,
     pub(crate) transform: Transform,
     /// Version of the transformed kinds in `meta.k8s.io`.
     pub(crate) version: &'static str,
-    pub(crate) include: Include,
+    pub(crate) include: IncludeObject,
 }
 
-impl Accepted {
-    pub(crate) const JSON: Accepted = Accepted {
+impl AcceptedMediaType {
+    pub(crate) const JSON: AcceptedMediaType = AcceptedMediaType {
         format: Format::Json,
         transform: Transform::None,
         version: "v1",
-        include: Include::Metadata,
+        include: IncludeObject::Metadata,
     };
 
     /// Whether stored bytes can be sent as they are.
-    pub(crate) fn is_plain(&self) -> bool {
+    pub(crate) fn is_plain_json(&self) -> bool {
         self.format == Format::Json && self.transform == Transform::None
     }
 }
@@ -126,12 +126,12 @@ pub(crate) fn negotiate(
     query: &Query,
     tables: bool,
     protobuf: bool,
-) -> Result<Accepted, ApiError> {
-    let mut a = Accepted::JSON;
+) -> Result<AcceptedMediaType, ApiError> {
+    let mut a = AcceptedMediaType::JSON;
     a.include = match query.get("includeObject") {
-        "None" => Include::None,
-        "Object" => Include::Object,
-        _ => Include::Metadata,
+        "None" => IncludeObject::None,
+        "Object" => IncludeObject::Object,
+        _ => IncludeObject::Metadata,
     };
     if accept.trim().is_empty() {
         return Ok(a);

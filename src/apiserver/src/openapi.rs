@@ -11,7 +11,7 @@ use http::{HeaderMap, Response, StatusCode};
 use kontiki_api::Resource;
 use kontiki_apiextensions::openapi::definitions as definitions_of;
 use kontiki_registry::strategy;
-use kontiki_schema::openapi::{ForeignApi, ServedApi};
+use kontiki_schema::openapi::{AggregatedApiDocument, ServedApi};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use sha2::{Digest, Sha512};
@@ -163,7 +163,7 @@ impl OpenApi {
     fn v2_document(
         latest: &LatestDocument,
         kinds: &ServedKinds,
-        make: impl Fn(&ServedApi<'_>, &[Arc<ForeignApi>]) -> Vec<u8>,
+        make: impl Fn(&ServedApi<'_>, &[Arc<AggregatedApiDocument>]) -> Vec<u8>,
     ) -> Document {
         let generation = kinds.generation();
         let mut latest = latest.lock();
@@ -234,7 +234,7 @@ impl OpenApi {
         });
         let served = built_in.iter().cloned().chain(custom).map(path);
         let paths: serde_json::Map<_, _> = served.chain(extensions).collect();
-        let mut r = respond::typed(
+        let mut r = respond::with_content_type(
             StatusCode::OK,
             "text/plain; charset=utf-8",
             json!({"paths": paths}).to_string(),
@@ -297,7 +297,7 @@ impl OpenApi {
             *r.status_mut() = StatusCode::NOT_MODIFIED;
             r
         } else {
-            respond::typed(StatusCode::OK, content_type, d.bytes.clone())
+            respond::with_content_type(StatusCode::OK, content_type, d.bytes.clone())
         };
         if let Ok(v) = HeaderValue::from_str(&etag) {
             r.headers_mut().insert(ETAG, v);

@@ -48,7 +48,7 @@ pub(crate) fn apply(
             warnings.extend(checked?);
         }
     }
-    kind.complete_for_engine(&mut v);
+    kind.to_engine_version_with_defaults(&mut v);
     Ok((v, warnings))
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kontiki_auth::authorizer::rbac::{PolicyResource, RbacAuthorizer};
 
-use crate::cache::{Entry, Follower};
+use crate::cache::{CacheFollower, Entry};
 use crate::keys;
 
 struct RbacFollower {
@@ -17,14 +17,14 @@ pub(crate) fn follower(
     rbac: &Arc<RbacAuthorizer>,
     group: &str,
     plural: &str,
-) -> Option<Box<dyn Follower>> {
+) -> Option<Box<dyn CacheFollower>> {
     Some(Box::new(RbacFollower {
         rbac: rbac.clone(),
         resource: PolicyResource::parse(group, plural)?,
     }))
 }
 
-impl Follower for RbacFollower {
+impl CacheFollower for RbacFollower {
     fn replaced(&self, all: &mut dyn Iterator<Item = &Entry>) {
         self.rbac
             .replace(self.resource, &mut all.map(Entry::decode));
@@ -34,7 +34,7 @@ impl Follower for RbacFollower {
         if let Some(entry) = new {
             self.rbac.insert(self.resource, &entry.decode());
         } else {
-            let (namespace, name) = keys::names(place);
+            let (namespace, name) = keys::split_namespaced_name(place);
             self.rbac.remove(self.resource, namespace, name);
         }
     }

@@ -132,7 +132,7 @@ impl ResourcePath {
     }
 
     /// The namespace for authorization. For a Namespace object this is its own name.
-    pub(crate) fn place(&self) -> &str {
+    pub(crate) fn authorization_namespace(&self) -> &str {
         if self.in_namespace && self.namespace.is_empty() {
             &self.name
         } else {
@@ -162,7 +162,7 @@ impl ResourcePath {
         Attributes {
             verb,
             group: &self.group,
-            namespace: self.place(),
+            namespace: self.authorization_namespace(),
             resource: &self.resource,
             subresource: &self.subresource,
             name: selected_name.unwrap_or(&self.name),
@@ -210,7 +210,7 @@ impl Segments<'_> {
         match next.filter(is_clear) {
             Some(part) => Ok(Some(part)),
             None => Err(ApiError::bad_request(format!(
-                "the path {:?} is ambiguous: a part of it is empty, \".\" or \"..\", or has a slash in it",
+                "the path {:?} is ambiguous: a segment is empty, \".\" or \"..\", or contains a slash",
                 self.path
             ))),
         }
@@ -365,10 +365,16 @@ mod tests {
 
     #[test]
     fn selectors_and_namespaces_name_single_objects() {
-        assert_eq!(path("/api/v1/namespaces/a").place(), "a");
-        assert_eq!(path("/api/v1/namespaces/a/status").place(), "a");
-        assert_eq!(path("/api/v1/namespaces/a/pods/p").place(), "a");
-        assert_eq!(path("/api/v1/nodes/a").place(), "");
+        assert_eq!(path("/api/v1/namespaces/a").authorization_namespace(), "a");
+        assert_eq!(
+            path("/api/v1/namespaces/a/status").authorization_namespace(),
+            "a"
+        );
+        assert_eq!(
+            path("/api/v1/namespaces/a/pods/p").authorization_namespace(),
+            "a"
+        );
+        assert_eq!(path("/api/v1/nodes/a").authorization_namespace(), "");
         let pods = path("/api/v1/namespaces/a/pods");
         let chosen = |verb, selector| pods.selected_name(verb, selector);
         assert_eq!(chosen("watch", "metadata.name=p").as_deref(), Some("p"));

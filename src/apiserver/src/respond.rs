@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use crate::body::{Body, ListBody};
 use crate::engine::List;
 use crate::kind::Kind;
-use crate::negotiate::{Accepted, Format, Transform};
+use crate::negotiate::{AcceptedMediaType, Format, Transform};
 use crate::schemas;
 use crate::table;
 
@@ -23,18 +23,18 @@ const CONVERTED_OBJECTS_MAX: usize = 100;
 
 /// A response extension that marks requests which this server has rejected or terminated to protect itself.
 #[derive(Clone)]
-pub(crate) struct Terminated;
+pub(crate) struct TerminatedByServer;
 
 /// How a response is encoded.
 #[derive(Clone)]
 pub(crate) struct ResponseFormat {
-    pub(crate) accepted: Accepted,
+    pub(crate) accepted: AcceptedMediaType,
     pub(crate) gzip: bool,
     pub(crate) now: jiff::Timestamp,
 }
 
 /// A response with a body of this type.
-pub(crate) fn typed(
+pub(crate) fn with_content_type(
     status: StatusCode,
     content_type: &'static str,
     body: impl Into<Body>,
@@ -50,12 +50,12 @@ pub(crate) fn typed(
 pub(crate) fn json_value(status: StatusCode, value: &Value) -> Response<Body> {
     let mut text = value.to_string();
     text.push('\n');
-    typed(status, "application/json", text)
+    with_content_type(status, "application/json", text)
 }
 
 /// Plain text.
 pub(crate) fn text(status: StatusCode, text: impl Into<Bytes>) -> Response<Body> {
-    let mut r = typed(status, "text/plain; charset=utf-8", Body::from(text.into()));
+    let mut r = with_content_type(status, "text/plain; charset=utf-8", Body::from(text.into()));
     r.headers_mut().insert(
         HeaderName::from_static("x-content-type-options"),
         HeaderValue::from_static("nosniff"),
@@ -69,7 +69,7 @@ pub(crate) fn page_not_found() -> Response<Body> {
 }
 
 /// The response for an API error.
-pub(crate) fn refusal(e: &ApiError) -> Response<Body> {
+pub(crate) fn api_error(e: &ApiError) -> Response<Body> {
     let status = StatusCode::from_u16(e.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut r = json_value(status, &e.0.to_value());
     if e.0.retry_after_seconds > 0 {
@@ -96,8 +96,8 @@ pub(crate) fn object(
     bytes: Bytes,
     format: &ResponseFormat,
 ) -> Response<Body> {
-    if format.accepted.is_plain() && !kind.is_converted_when_served() {
-        return finish(typed(status, "application/json", bytes), format);
+    if format.accepted.is_plain_json() && !kind.is_converted_when_served() {
+        return finish(with_content_type(status, "application/json", bytes), format);
     }
     let v = kind.decode_served(&bytes);
     let v = table::transformed(&*kind.strategy, v, &format.accepted, format.now);
@@ -118,10 +118,13 @@ pub(crate) fn encoded(
             .into(),
         Format::Protobuf => match schemas::protobuf(value) {
             Ok(b) => b.into(),
-            Err(e) => return refusal(&e),
+            Err(e) => return api_error(&e),
         },
     };
-    finish(typed(status, media.content_type(), body), format)
+    finish(
+        with_content_type(status, media.content_type(), body),
+        format,
+    )
 }
 
 /// Compresses large bodies for clients that accept it.
@@ -157,14 +160,14 @@ fn finish(mut response: Response<Body>, format: &ResponseFormat) -> Response<Bod
 pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response<Body> {
     let mut meta = json!({"resourceVersion": list.revision.to_string()});
     // Upstream's lists of custom resources always have the `continue` field.
-    let is_plain = format.accepted.transform == Transform::None;
-    if !list.token.is_empty() || is_plain && kind.custom().is_some() {
+    let is_plain_json = format.accepted.transform == Transform::None;
+    if !list.token.is_empty() || is_plain_json && kind.custom().is_some() {
         meta["continue"] = list.token.into();
     }
     if let Some(n) = list.remaining {
         meta["remainingItemCount"] = n.into();
     }
-    if format.accepted.is_plain() && !kind.is_converted_when_served() {
+    if format.accepted.is_plain_json() && !kind.is_converted_when_served() {
         let r = kind.resource;
         let head = format!(
             "{{\"kind\":\"{}List\",\"apiVersion\":\"{}\",\"metadata\":{meta},\"items\":[",
@@ -186,10 +189,13 @@ pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response
         let objects = list.entries.iter();
         let objects = objects.map(|e| kind.decode_served(e.bytes()));
         let media = format.accepted.format;
-        if is_plain && media == Format::Protobuf {
+        if is_plain_json && media == Format::Protobuf {
             return match schemas::protobuf_list(kind.resource, meta.clone(), objects) {
-                Ok(body) => finish(typed(StatusCode::OK, media.content_type(), body), format),
-                Err(e) => refusal(&e),
+                Ok(body) => finish(
+                    with_content_type(StatusCode::OK, media.content_type(), body),
+                    format,
+                ),
+                Err(e) => api_error(&e),
             };
         }
         let v = table::transformed_list(kind, objects, &meta, &format.accepted, format.now);

@@ -26,14 +26,16 @@ use crate::audit::RequestAudit;
 use crate::body::{Body, WatchBody};
 use crate::cluster_id::ClusterId;
 use crate::discovery::{Discovery, DiscoveryCache};
-use crate::dispatch::{Dispatcher, Refusal, Reply, RequestBody, ResourceRequest, ResourceResponse};
+use crate::dispatch::{
+    DispatchError, Dispatcher, Reply, RequestBody, ResourceRequest, ResourceResponse,
+};
 use crate::endpoints::{self, Endpoints};
 use crate::flowcontrol::{FlowControl, RequestAdmission, estimated_seats};
 use crate::health::Health;
 use crate::metrics::{self, Observation, RequestLabels, ServerMetrics};
 use crate::openapi::OpenApi;
 use crate::request::{Query, ResourcePath};
-use crate::respond::{self, ResponseFormat, Terminated};
+use crate::respond::{self, ResponseFormat, TerminatedByServer};
 use crate::streams::StreamProxy;
 use crate::watch_encoder::{WatchEncoder, error_event};
 use audit::{AUDIT_ID, Client};
@@ -115,7 +117,7 @@ impl Router {
             .cluster_id
             .check(req.headers(), &self.dispatcher.engine);
         let mut response = match (&path, &cluster_id) {
-            (Err(e), _) | (_, Err(e)) => respond::refusal(e),
+            (Err(e), _) | (_, Err(e)) => respond::api_error(e),
             (Ok(path), Ok(id)) => {
                 let mut response = self
                     .authenticated(&client, path.as_ref(), &query, req)
@@ -142,7 +144,7 @@ impl Router {
             duration: started.elapsed(),
             excluded: extensions.get().map_or(Duration::ZERO, |WaitTime(t)| *t),
             bytes: response.body().size_hint().exact(),
-            is_terminated: extensions.get::<Terminated>().is_some(),
+            is_terminated: extensions.get::<TerminatedByServer>().is_some(),
         });
         match counted {
             Some(counted) => response.map(|body| body.hold(counted)),
@@ -199,9 +201,9 @@ impl Router {
             Ok(user) => user,
             Err(e) => {
                 if let Some(audit) = audit {
-                    audit.refused(&e);
+                    audit.record_error(&e);
                 }
-                return respond::refusal(&e);
+                return respond::api_error(&e);
             }
         };
         let Some(audit) = audit else {
@@ -286,7 +288,7 @@ impl Router {
                 group: &path.group,
                 resource: &path.resource,
                 subresource: &path.subresource,
-                namespace: path.place(),
+                namespace: path.authorization_namespace(),
             },
         };
         self.flow_control.admission(&attributes, url_path, seats)
@@ -311,7 +313,7 @@ impl Router {
             Some(path) => Attributes {
                 verb: path.verb(req.method(), query),
                 group: &path.group,
-                namespace: path.place(),
+                namespace: path.authorization_namespace(),
                 resource: &path.resource,
                 subresource: &path.subresource,
                 name: &path.name,
@@ -347,7 +349,7 @@ impl Router {
         let engine = &self.dispatcher.engine;
         if let Err(e) = engine.authorize(user, &attributes, audit).await {
             if let Some(audit) = audit {
-                audit.refused(&e);
+                audit.record_error(&e);
             }
             return forbidden(&e);
         }
@@ -365,12 +367,12 @@ impl Router {
             None => admission.start().await,
         };
         if let Err(e) = started {
-            return respond::refusal(&e);
+            return respond::api_error(&e);
         }
         if let Some(service) = extension {
-            return self.answer_from_extension(&service, user, req).await;
+            return self.forward_to_extension(&service, user, req).await;
         }
-        self.answer_non_resource(&path, query, &req).await
+        self.serve_non_resource(&path, query, &req).await
     }
 
     async fn resource(
@@ -388,12 +390,12 @@ impl Router {
         let is_mutating = !matches!(*req.method(), Method::GET | Method::HEAD | Method::OPTIONS);
         // Mutating requests wait for their flow control seats later, after their body has been read.
         if !is_mutating && let Err(e) = guards.admission.start().await {
-            return respond::refusal(&e);
+            return respond::api_error(&e);
         }
         if path.verb(req.method(), query) == "watch" {
             return dispatched(req).await;
         }
-        let _gauge = self.metrics.serving(is_mutating);
+        let _gauge = self.metrics.track_inflight(is_mutating);
         with_deadline(dispatched(req)).await
     }
 
@@ -446,7 +448,11 @@ impl Router {
                 let server = self.tasks.token().clone();
                 let body = WatchBody::new(*watch, encoder, metrics, server);
                 let content_type = accepted.format.stream_type();
-                respond::typed(StatusCode::OK, content_type, Body::Watch(Box::new(body)))
+                respond::with_content_type(
+                    StatusCode::OK,
+                    content_type,
+                    Body::Watch(Box::new(body)),
+                )
             }
             Ok(Reply::Forward(upstream)) => {
                 let req = Request::from_parts(head, body);
@@ -454,20 +460,20 @@ impl Router {
             }
             Ok(Reply::Extension(service)) => {
                 if let Err(e) = guards.admission.delegate().await {
-                    return respond::refusal(&e);
+                    return respond::api_error(&e);
                 }
                 let req = Request::from_parts(head, body);
                 let aggregator = &self.dispatcher.aggregator;
                 return aggregator.forward(&service, user, req).await;
             }
             // Upstream has already sent the response headers at this point, so the error is the watch's only event.
-            Err(Refusal::Other(e)) if is_watch && e.reason() == Reason::Expired => {
+            Err(DispatchError::Other(e)) if is_watch && e.reason() == Reason::Expired => {
                 let content_type = accepted.format.stream_type();
-                respond::typed(StatusCode::OK, content_type, error_event(&e))
+                respond::with_content_type(StatusCode::OK, content_type, error_event(&e))
             }
-            Err(Refusal::Other(e)) => respond::refusal(&e),
-            Err(Refusal::Forbidden(e)) => forbidden(&e),
-            Err(Refusal::UnknownGroup) => respond::page_not_found(),
+            Err(DispatchError::Other(e)) => respond::api_error(&e),
+            Err(DispatchError::Forbidden(e)) => forbidden(&e),
+            Err(DispatchError::UnknownGroup) => respond::page_not_found(),
         };
         respond::warn(&mut response, &warnings);
         if !webhook_time.is_zero() {
@@ -486,7 +492,7 @@ fn add_wait_time(response: &mut Response<Body>, time: Duration) {
 
 /// The response to a denied request.
 fn forbidden(e: &ApiError) -> Response<Body> {
-    let mut response = respond::refusal(e);
+    let mut response = respond::api_error(e);
     response.headers_mut().insert(
         HeaderName::from_static("x-content-type-options"),
         HeaderValue::from_static("nosniff"),
@@ -505,7 +511,7 @@ async fn with_deadline(response: impl Future<Output = Response<Body>>) -> Respon
 
 /// The response to a request that this server terminates to protect itself.
 fn terminated(e: &ApiError) -> Response<Body> {
-    let mut response = respond::refusal(e);
-    response.extensions_mut().insert(Terminated);
+    let mut response = respond::api_error(e);
+    response.extensions_mut().insert(TerminatedByServer);
     response
 }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use crate::admission::AdmissionPolicies;
 use crate::admission::webhook::WebhookConfigurations;
 use crate::api_services::ApiServices;
-use crate::cache::{Cache, Filter, Follower};
+use crate::cache::{Cache, CacheFollower, Filter};
 use crate::custom_kinds::{CustomKinds, DefinitionFollower};
 use crate::keys;
 use crate::kind::Kind;
@@ -40,7 +40,7 @@ impl ServedKinds {
     ) -> ServedKinds {
         let custom = Arc::new(CustomKinds::default());
         let api_services = Arc::new(ApiServices::default());
-        let follower = |r: &Resource| -> Option<Box<dyn Follower>> {
+        let follower = |r: &Resource| -> Option<Box<dyn CacheFollower>> {
             if (r.group, r.plural) == ("apiextensions.k8s.io", "customresourcedefinitions") {
                 return Some(Box::new(DefinitionFollower(custom.clone())));
             }
@@ -58,7 +58,7 @@ impl ServedKinds {
             let prefix = keys::resource(storage.group, storage.plural);
             let cache = caches.entry(prefix.clone()).or_insert_with(|| {
                 let strategy = SharedStrategy::BuiltIn(strategy_of(storage));
-                Arc::new(Cache::new(prefix, strategy).followed_by(follower(storage)))
+                Arc::new(Cache::new(prefix, strategy).with_follower(follower(storage)))
             });
             let kind = Arc::new(Kind {
                 resource,
@@ -110,7 +110,7 @@ impl ServedKinds {
     pub(crate) fn definitions(&self, name_end: &str) -> Vec<Value> {
         let definitions = self.stored("apiextensions.k8s.io", "customresourcedefinitions");
         let definitions = definitions
-            .expect("they are built in")
+            .expect("CustomResourceDefinitions are built in")
             .cache
             .snapshot(&Filter::default());
         let served = definitions.entries.iter();

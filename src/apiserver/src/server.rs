@@ -88,7 +88,7 @@ impl Server {
             };
             let server = self.clone();
             tasks.spawn_transient("connection", async move {
-                let _counted = server.metrics.connected();
+                let _counted = server.metrics.track_connection();
                 server.connection(tcp, open).await;
             });
         }
@@ -125,7 +125,7 @@ impl Server {
         let chain = session.peer_certificates();
         let certificate = self.client_certificates.verify(chain);
         let valid = chain.filter(|_| matches!(certificate, ClientCertificate::Valid(_)));
-        let validity = valid.and_then(|chain| Validity::of_der(chain.first()?).ok());
+        let validity = valid.and_then(|chain| Validity::from_der(chain.first()?).ok());
         let client = Arc::new(ClientConnection {
             certificate,
             not_after: validity.map(|v| v.not_after),
@@ -251,7 +251,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for HeaderDeadline<S> {
         let received = buf.filled().len() - before;
         this.missing = this.missing.saturating_sub(received);
         if let Some(connection) = this.http1.as_ref().filter(|_| received > 0) {
-            connection.note_received();
+            connection.record_bytes_received();
         }
         if r.is_pending() && this.missing > 0 && this.deadline.as_mut().poll(cx).is_ready() {
             return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));

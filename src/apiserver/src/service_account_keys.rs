@@ -14,7 +14,7 @@ use bytes::Bytes;
 use jiff::Timestamp;
 use kontiki_api::{ApiError, Reason};
 use kontiki_auth::serviceaccount::{
-    KeyStatus, NewerKey, SIGNING_DELAY, ServiceAccountTokens, SignatureAlgorithm,
+    KeyStatus, RotatedKey, SIGNING_DELAY, ServiceAccountTokens, SignatureAlgorithm,
 };
 use kontiki_base::{Backoff, Clock, Tasks};
 use kontiki_pki::EncryptionKey;
@@ -195,7 +195,7 @@ impl ServiceAccountKeys {
                 return Ok(());
             }
         }
-        Err(conflict("the keys have been changed at the same time"))
+        Err(conflict("the signing keys were modified concurrently"))
     }
 
     /// The key that a rotation adds, and how it signs.
@@ -203,13 +203,13 @@ impl ServiceAccountKeys {
         &self,
         key_pem: Option<&str>,
         now: Timestamp,
-    ) -> Result<(NewerKey, SignatureAlgorithm), ApiError> {
+    ) -> Result<(RotatedKey, SignatureAlgorithm), ApiError> {
         let (tokens, _) = self.followed.get().ok_or_else(|| {
             ApiError::new(Reason::ServiceUnavailable, "the keys are not known yet")
         })?;
         let newest = tokens.keys().last().map(|key| key.algorithm);
         let key = match key_pem {
-            Some(pem) => NewerKey::from_pem(pem, now).map_err(|_| {
+            Some(pem) => RotatedKey::from_pem(pem, now).map_err(|_| {
                 ApiError::bad_request("the file has no unencrypted private key in PEM")
             })?,
             None if newest == Some(SignatureAlgorithm::Rs256) => {
@@ -217,13 +217,13 @@ impl ServiceAccountKeys {
                     "tokens are signed with RS256, and a generated key would change that to ES256: pass the new key with --key",
                 ));
             }
-            None => NewerKey::generate(now)?,
+            None => RotatedKey::generate(now)?,
         };
         let algorithm = tokens.check_new_key(&key)?;
         Ok((key, algorithm))
     }
 
-    fn encrypt(&self, key: &NewerKey) -> Result<StoredKey, ApiError> {
+    fn encrypt(&self, key: &RotatedKey) -> Result<StoredKey, ApiError> {
         let encrypted = self.masters_key.encrypt(PURPOSE, &key.pkcs8);
         Ok(StoredKey {
             created: key.created,
@@ -305,10 +305,10 @@ impl KeysObserver {
             let pkcs8 = encrypted.and_then(|e| self.masters_key.decrypt(PURPOSE, &e).ok());
             let pkcs8 = pkcs8.ok_or("they were encrypted by masters with another peer-ca.key")?;
             let created = key.created;
-            Ok(NewerKey { pkcs8, created })
+            Ok(RotatedKey { pkcs8, created })
         });
         let newer = decrypted.collect::<Result<Vec<_>, &str>>()?;
-        let set = self.tokens.set_newer_keys(&newer);
+        let set = self.tokens.set_rotated_keys(&newer);
         set.map_err(|e| kontiki_base::chain(&e))
     }
 
@@ -316,7 +316,7 @@ impl KeysObserver {
         if let Err(error) = self.read(value) {
             tracing::error!(
                 error,
-                "the keys for tokens of service accounts cannot be read: those that are known stay in use"
+                "cannot read the service account signing keys; keeping the current ones"
             );
         }
     }

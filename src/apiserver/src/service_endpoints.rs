@@ -71,7 +71,7 @@ pub(crate) fn find(
     }
     let port_name = wanted.map_or("", |p| object::text(p, &["name"]));
     let (mut found, mut ready) = (None, 0_usize);
-    objects.each_in("discovery.k8s.io", "endpointslices", namespace, &mut |s| {
+    objects.each_in_namespace("discovery.k8s.io", "endpointslices", namespace, &mut |s| {
         if object::text(s, &["metadata", "labels", "kubernetes.io/service-name"]) != name {
             return;
         }

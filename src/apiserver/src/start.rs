@@ -32,14 +32,14 @@ use crate::engine::fence::Leader;
 use crate::flowcontrol::{self, FlowControl};
 use crate::health::Health;
 use crate::in_process::{InProcessApi, call_error};
-use crate::issuer_documents::HttpsDocuments;
+use crate::issuer_documents::HttpsDocumentClient;
 use crate::keys;
 use crate::metrics::ServerMetrics;
 use crate::openapi::OpenApi;
 use crate::resource_metrics::ResourceMetrics;
 use crate::router::Router;
 use crate::server::Server;
-use crate::streams::{Connectors, PodDialer, StreamProxy};
+use crate::streams::{PodDialer, StreamProxy, TlsConnectors};
 use crate::tls;
 use crate::tunnels::Tunnels;
 use crate::webhook_client::WebhookClient;
@@ -207,7 +207,7 @@ impl ApiServer {
         if let Some(keys) = &config.service_account_keys {
             keys.follow(&tokens, tasks)?;
         }
-        let documents = Arc::new(HttpsDocuments {
+        let documents = Arc::new(HttpsDocumentClient {
             tasks: tasks.clone(),
         });
         let jwt = Arc::new(JwtAuthenticator::new(documents, clock.clone(), tasks));
@@ -238,7 +238,7 @@ impl ApiServer {
                 file.follow(text, &metrics, stop).await;
             });
         }
-        let connectors = Connectors::new(config.kubelet.as_ref())?;
+        let connectors = TlsConnectors::new(config.kubelet.as_ref())?;
         let mut listeners = Vec::new();
         for address in &config.listen {
             let refuse = |source| StartError::Listen {

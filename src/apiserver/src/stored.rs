@@ -166,7 +166,7 @@ pub(crate) fn metadata(stored: &[u8]) -> Result<&[u8], FormatError> {
 
 /// The served bytes of an object: JSON with its resourceVersion.
 #[derive(Clone, Debug)]
-pub(crate) struct Served {
+pub(crate) struct ServedJson {
     /// The whole object.
     pub(crate) bytes: Bytes,
     /// The offset of the body, after apiVersion and kind.
@@ -175,14 +175,14 @@ pub(crate) struct Served {
     digits: u8,
 }
 
-impl Served {
+impl ServedJson {
     /// Encodes the object at a revision, between the bytes `before` and `after`. Both results share one buffer.
     pub(crate) fn wrapped(
         stored: &[u8],
         revision: u64,
         before: &[u8],
         after: &[u8],
-    ) -> Result<(Served, Bytes), FormatError> {
+    ) -> Result<(ServedJson, Bytes), FormatError> {
         let (body_at, json) = open(stored)?;
         let at = body_at + METADATA.len();
         let digits = revision.to_string();
@@ -201,7 +201,7 @@ impl Served {
         let body_at = u16::try_from(body_at).map_err(|_| FormatError::Damaged)?;
         let digits = u8::try_from(digits.len()).expect("a u64 has 20 digits at most");
         Ok((
-            Served {
+            ServedJson {
                 bytes,
                 body_at,
                 digits,
@@ -211,8 +211,8 @@ impl Served {
     }
 
     /// Encodes the object at a revision.
-    pub(crate) fn new(stored: &[u8], revision: u64) -> Result<Served, FormatError> {
-        Served::wrapped(stored, revision, b"", b"").map(|(s, _)| s)
+    pub(crate) fn new(stored: &[u8], revision: u64) -> Result<ServedJson, FormatError> {
+        ServedJson::wrapped(stored, revision, b"", b"").map(|(s, _)| s)
     }
 
     /// The object without its opening brace, apiVersion and kind, for lists.
@@ -249,7 +249,7 @@ mod tests {
         let object = json!({"kind": "ConfigMap", "apiVersion": "v1", "metadata": {"name": "a", "uid": "u", "resourceVersion": "7"}, "data": {"x": "y"}});
         let stored = encode(&object);
         assert_eq!(stored[0], FORMAT);
-        let served = Served::new(&stored, 42).expect("own format");
+        let served = ServedJson::new(&stored, 42).expect("own format");
         let mut want = object.clone();
         want["metadata"]["resourceVersion"] = "42".into();
         assert_eq!(

@@ -35,7 +35,7 @@ pub(crate) use locate::{kubelet, locate};
 
 /// Forwards requests to kubelets, pods and services.
 pub(crate) struct StreamProxy {
-    pub(crate) connectors: Connectors,
+    pub(crate) connectors: TlsConnectors,
     pub(crate) tunnels: Tunnels,
     /// Whether nodes are reached through their tunnels only.
     pub(crate) tunnels_only: bool,
@@ -43,22 +43,26 @@ pub(crate) struct StreamProxy {
 }
 
 /// The TLS configurations for forwarded requests.
-pub(crate) struct Connectors {
+pub(crate) struct TlsConnectors {
     /// For kubelets, with mutual TLS; `None` if this server has no client certificate.
     kubelets: Option<TlsConnector>,
     /// For all other servers. It presents no client certificate, because users choose the peer and could misuse the certificate there.
     others: TlsConnector,
 }
 
-impl Connectors {
-    pub(crate) fn new(kubelets: Option<&KubeletAccess>) -> Result<Connectors, kontiki_pki::Error> {
+impl TlsConnectors {
+    pub(crate) fn new(
+        kubelets: Option<&KubeletAccess>,
+    ) -> Result<TlsConnectors, kontiki_pki::Error> {
         let alpn = ["http/1.1"];
         let connector = |config| TlsConnector::from(Arc::new(config));
         let kubelets = kubelets
-            .map(|a| kontiki_pki::tls::client_with(&a.certificate, &a.ca_pem, &alpn))
+            .map(|a| {
+                kontiki_pki::tls::client_with_reloadable_cert(&a.certificate, &a.ca_pem, &alpn)
+            })
             .transpose()?;
         let others = kontiki_pki::tls::client_without_verification(&alpn)?;
-        Ok(Connectors {
+        Ok(TlsConnectors {
             kubelets: kubelets.map(connector),
             others: connector(others),
         })
@@ -132,7 +136,7 @@ impl StreamProxy {
             upstream.path = format!("{}?{query}", upstream.path);
         }
         let response = answer_from(self, upstream, path, req).await;
-        response.unwrap_or_else(|e| respond::refusal(&e))
+        response.unwrap_or_else(|e| respond::api_error(&e))
     }
 }
 
@@ -148,10 +152,10 @@ async fn answer_from(
             log_socket::answer(proxy, upstream, req).await
         }
         "proxy" if !upgrade => {
-            if let Some(redirect) = pages::to_root(&path.rest, &req) {
+            if let Some(redirect) = pages::redirect_to_trailing_slash(&path.rest, &req) {
                 return Ok(redirect);
             }
-            let links = pages::Links::new(&path.rest, &upstream, &mut req);
+            let links = pages::LinkRewriter::new(&path.rest, &upstream, &mut req);
             let answer = forward(proxy, upstream, req).await.map_err(unavailable)?;
             Ok(links.answer(answer))
         }
@@ -234,12 +238,17 @@ async fn forward(
         out.headers_mut().insert(HOST, host);
     }
     let answer = sender.send_request(out).await.map_err(not_forwarded)?;
-    Ok(relayed(&proxy.tasks, client, head.extensions, answer))
+    Ok(relay_response(
+        &proxy.tasks,
+        client,
+        head.extensions,
+        answer,
+    ))
 }
 
 /// Converts the response of another server for the client. After an upgrade the bytes are copied in both directions; `held` contains the
 /// request's audit record and is kept until the copying ends.
-pub(crate) fn relayed(
+pub(crate) fn relay_response(
     tasks: &Tasks,
     client: Option<OnUpgrade>,
     held: Extensions,

@@ -6,7 +6,7 @@ use kontiki_registry::Strategy;
 use serde_json::{Map, Value, json};
 
 use crate::kind::Kind;
-use crate::negotiate::{Accepted, Include, Transform};
+use crate::negotiate::{AcceptedMediaType, IncludeObject, Transform};
 
 /// The columns of a kind's table.
 pub(crate) fn columns(strategy: &dyn Strategy) -> Value {
@@ -22,7 +22,7 @@ pub(crate) fn table(
     strategy: &dyn Strategy,
     objects: impl IntoIterator<Item = Value>,
     meta: &Value,
-    accepted: &Accepted,
+    accepted: &AcceptedMediaType,
     now: jiff::Timestamp,
     with_columns: bool,
 ) -> Value {
@@ -42,7 +42,12 @@ fn with_field(mut object: Value, name: &str, value: Value) -> Value {
     object
 }
 
-fn row(strategy: &dyn Strategy, o: Value, accepted: &Accepted, now: jiff::Timestamp) -> Value {
+fn row(
+    strategy: &dyn Strategy,
+    o: Value,
+    accepted: &AcceptedMediaType,
+    now: jiff::Timestamp,
+) -> Value {
     let cells = strategy.row(&o, now);
     let mut row = with_field(json!({}), "cells", cells.into());
     let conditions = strategy.row_conditions(&o);
@@ -50,15 +55,15 @@ fn row(strategy: &dyn Strategy, o: Value, accepted: &Accepted, now: jiff::Timest
         row["conditions"] = conditions.into();
     }
     match accepted.include {
-        Include::None => row["object"] = Value::Null,
-        Include::Metadata => row["object"] = partial_metadata(strategy, o, accepted),
-        Include::Object => row["object"] = o,
+        IncludeObject::None => row["object"] = Value::Null,
+        IncludeObject::Metadata => row["object"] = partial_metadata(strategy, o, accepted),
+        IncludeObject::Object => row["object"] = o,
     }
     row
 }
 
 /// The object's metadata alone.
-fn partial_metadata(strategy: &dyn Strategy, mut o: Value, accepted: &Accepted) -> Value {
+fn partial_metadata(strategy: &dyn Strategy, mut o: Value, accepted: &AcceptedMediaType) -> Value {
     let meta = o.get_mut("metadata");
     let mut meta = meta.map_or_else(|| Value::Object(Map::new()), Value::take);
     for annotation in strategy.encoded_annotations() {
@@ -84,7 +89,7 @@ fn remove_annotation(meta: &mut Value, key: &str) {
 pub(crate) fn transformed(
     strategy: &dyn Strategy,
     o: Value,
-    accepted: &Accepted,
+    accepted: &AcceptedMediaType,
     now: jiff::Timestamp,
 ) -> Value {
     match accepted.transform {
@@ -107,7 +112,7 @@ pub(crate) fn transformed_list(
     kind: &Kind,
     objects: impl Iterator<Item = Value>,
     meta: &Value,
-    accepted: &Accepted,
+    accepted: &AcceptedMediaType,
     now: jiff::Timestamp,
 ) -> Value {
     match accepted.transform {

@@ -18,7 +18,7 @@ pub(crate) fn server(
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(kontiki_pki::Error::Tls)?
-        .with_client_cert_verifier(verifier.for_handshakes())
+        .with_client_cert_verifier(verifier.accept_all_verifier())
         .with_cert_resolver(Arc::new(serving.clone()));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
@@ -32,6 +32,6 @@ pub(crate) fn client(ca_pem: &str, alpn: &[&str]) -> Result<ClientConfig, kontik
     if ca_pem.is_empty() {
         kontiki_pki::tls::client_with_system_roots(alpn)
     } else {
-        kontiki_pki::tls::client_trusting(ca_pem, alpn)
+        kontiki_pki::tls::client_allowing_self_signed(ca_pem, alpn)
     }
 }

@@ -35,7 +35,7 @@ pub(crate) struct Tunnels(Arc<Mutex<HashMap<String, Vec<Arc<Tunnel>>>>>);
 pub(crate) struct Tunnel {
     dialer: Dialer,
     /// Whether a direct connection to the node has failed since it was opened.
-    is_needed: AtomicBool,
+    is_preferred: AtomicBool,
 }
 
 impl Tunnel {
@@ -48,19 +48,19 @@ impl Tunnel {
     }
 
     /// Whether the tunnel should be tried before a direct connection.
-    pub(crate) fn is_needed(&self) -> bool {
-        self.is_needed.load(Ordering::Relaxed)
+    pub(crate) fn is_preferred(&self) -> bool {
+        self.is_preferred.load(Ordering::Relaxed)
     }
 
     /// Records that the node was reached through the tunnel only.
-    pub(crate) fn set_needed(&self) {
-        self.is_needed.store(true, Ordering::Relaxed);
+    pub(crate) fn set_preferred(&self) {
+        self.is_preferred.store(true, Ordering::Relaxed);
     }
 }
 
 impl Tunnels {
     /// The newest open tunnel of a node.
-    pub(crate) fn newest_for(&self, node: &str) -> Option<Arc<Tunnel>> {
+    pub(crate) fn newest_for_node(&self, node: &str) -> Option<Arc<Tunnel>> {
         let all = self.0.lock();
         let open = all.get(node)?.iter().rfind(|t| !t.dialer.is_closed());
         open.cloned()
@@ -96,12 +96,12 @@ impl Tunnels {
     ) -> Response<Body> {
         let node = match node_of(user) {
             Ok(node) => node.to_owned(),
-            Err(e) => return respond::refusal(&e),
+            Err(e) => return respond::api_error(&e),
         };
         let protocol = req.headers().get(UPGRADE);
         if req.method() != Method::GET || protocol.is_none_or(|p| p != PROTOCOL) {
-            let why = format!("this path is for connections that are upgraded to {PROTOCOL}");
-            return respond::refusal(&ApiError::bad_request(why));
+            let why = format!("this path requires a connection upgrade to {PROTOCOL}");
+            return respond::api_error(&ApiError::bad_request(why));
         }
         let connection = hyper::upgrade::on(&mut req);
         let (tunnels, own) = (self.clone(), tasks.clone());
@@ -139,10 +139,10 @@ impl Tunnels {
         };
         let tunnel = Arc::new(Tunnel {
             dialer,
-            is_needed: AtomicBool::new(false),
+            is_preferred: AtomicBool::new(false),
         });
         if let Err(e) = self.add(node, tunnel.clone()) {
-            tracing::warn!(node, error = %e, "a tunnel is refused");
+            tracing::warn!(node, error = %e, "rejected a tunnel");
             return;
         }
         tracing::debug!(node, "a tunnel is open");
@@ -156,10 +156,7 @@ impl Tunnels {
 fn node_of(user: &UserInfo) -> Result<&str, ApiError> {
     let name = user.name.strip_prefix(NODE_PREFIX);
     name.filter(|_| user.is_in(NODES)).ok_or_else(|| {
-        let why = format!(
-            "{:?} is no node: tunnels are opened by nodes alone",
-            user.name
-        );
+        let why = format!("{:?} is not a node: only nodes may open tunnels", user.name);
         ApiError::new(Reason::Forbidden, why)
     })
 }

@@ -13,7 +13,7 @@ const MAJOR: &str = "1";
 const MINOR: &str = "36";
 
 /// Whether a minor version of Kubernetes is newer than the one that is served.
-pub(crate) fn is_newer(minor: u32) -> bool {
+pub(crate) fn is_newer_than_served(minor: u32) -> bool {
     MINOR.parse().is_ok_and(|own: u32| minor > own)
 }
 

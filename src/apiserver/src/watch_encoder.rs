@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::engine::WatchItem;
 use crate::kind::Kind;
-use crate::negotiate::{Accepted, Format, Transform};
+use crate::negotiate::{AcceptedMediaType, Format, Transform};
 use crate::schemas;
 use crate::table;
 
@@ -18,7 +18,7 @@ const INITIAL_EVENTS_END: &str = "k8s.io/initial-events-end";
 /// Encodes the events of a watch in the format that its client accepts.
 pub(crate) struct WatchEncoder {
     kind: Arc<Kind>,
-    accepted: Accepted,
+    accepted: AcceptedMediaType,
     clock: Arc<dyn kontiki_base::Clock>,
     /// Only the first event of a watch of tables has the columns.
     first: bool,
@@ -27,7 +27,7 @@ pub(crate) struct WatchEncoder {
 impl WatchEncoder {
     pub(crate) fn new(
         kind: Arc<Kind>,
-        accepted: Accepted,
+        accepted: AcceptedMediaType,
         clock: Arc<dyn kontiki_base::Clock>,
     ) -> WatchEncoder {
         WatchEncoder {
@@ -41,7 +41,7 @@ impl WatchEncoder {
     pub(crate) fn encode(&mut self, item: &WatchItem) -> Bytes {
         match item {
             WatchItem::Event(d)
-                if self.accepted.is_plain() && !self.kind.is_converted_when_served() =>
+                if self.accepted.is_plain_json() && !self.kind.is_converted_when_served() =>
             {
                 d.frame()
             }

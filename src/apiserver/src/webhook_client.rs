@@ -116,7 +116,7 @@ pub(crate) struct Post {
     pub(crate) body: Bytes,
     pub(crate) timeout: Duration,
     /// The maximum size of the response.
-    pub(crate) answer_bytes_max: usize,
+    pub(crate) response_bytes_max: usize,
 }
 
 /// The API version of the reviews that a webhook accepts.
@@ -135,7 +135,7 @@ struct Answer {
 
 impl ReviewVersion {
     /// Returns the first supported version in a webhook's list of review versions.
-    pub(crate) fn first_known(versions: &[Value]) -> Option<ReviewVersion> {
+    pub(crate) fn first_supported(versions: &[Value]) -> Option<ReviewVersion> {
         versions.iter().find_map(|version| match version.as_str()? {
             "v1" => Some(ReviewVersion::V1),
             "v1beta1" => Some(ReviewVersion::V1Beta1),
@@ -185,7 +185,7 @@ impl Endpoint {
                     (address, authority, uri.path().to_owned())
                 }
                 Ok(_) => (
-                    Address::Invalid("it has no host".into()),
+                    Address::Invalid("the URL has no host".into()),
                     url.into(),
                     String::new(),
                 ),
@@ -249,7 +249,11 @@ impl Endpoint {
         target: &str,
         post: &Post,
     ) -> Result<Answer, String> {
-        let _permit = self.calls.acquire().await.expect("it is never closed");
+        let _permit = self
+            .calls
+            .acquire()
+            .await
+            .expect("the semaphore is never closed");
         while let Some(mut connection) = self.idle_connection() {
             // The webhook may have closed the connection meanwhile; then a new one is tried. A webhook has to be idempotent anyway.
             if let Ok(response) = connection.send(self.request(target, &post.body)?).await {
@@ -281,10 +285,13 @@ impl Endpoint {
         let (head, body) = response.into_parts();
         let content_type = head.headers.get(CONTENT_TYPE);
         let is_text = content_type.is_none_or(|t| t.as_bytes().starts_with(b"text/"));
-        let body = Limited::new(body, post.answer_bytes_max).collect().await;
+        let body = Limited::new(body, post.response_bytes_max).collect().await;
         let body = body.map_err(|e| {
             if e.is::<LengthLimitError>() {
-                format!("the answer is longer than {} bytes", post.answer_bytes_max)
+                format!(
+                    "the response is longer than {} bytes",
+                    post.response_bytes_max
+                )
             } else {
                 format!("unexpected error when reading response body: {e}")
             }

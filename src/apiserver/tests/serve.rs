@@ -3,7 +3,7 @@
 
 #![allow(
     clippy::needless_pass_by_value,
-    reason = "tests hand over data that they write in place"
+    reason = "tests pass literals by value"
 )]
 
 #[path = "serve/addresses.rs"]
@@ -44,12 +44,12 @@ mod streams;
 mod tokens;
 #[path = "serve/tunnels.rs"]
 mod tunnels;
+#[path = "serve/watch_replay.rs"]
+mod watch_replay;
 #[path = "serve/watches.rs"]
 mod watches;
 #[path = "serve/webhooks.rs"]
 mod webhooks;
-#[path = "serve/watch_replay.rs"]
-mod watch_replay;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use http::Method;
 use kontiki_api::user::{MASTERS, UNAUTHENTICATED, UserInfo};
 use kontiki_api::{ApiError, ObjectReader, Reason};
-use kontiki_pki::bootstrap::{GROUP as BOOTSTRAPPERS, SERVER_GROUP};
+use kontiki_pki::bootstrap::{GROUP as BOOTSTRAPPERS, MASTER_JOIN_GROUP};
 
 use crate::ConsistentReader;
 
@@ -21,7 +21,7 @@ use rbac::{Binding, RbacAuthorizer};
 /// The prefix of Kontiki's own endpoints.
 pub const ENDPOINTS_PATH: &str = "/kontiki/v1/";
 /// The endpoint that adds a master.
-pub const SERVERS_PATH: &str = "/kontiki/v1/servers";
+pub const JOIN_MASTER_PATH: &str = "/kontiki/v1/servers";
 
 /// How long a denial waits for permissions that other masters may have granted.
 const READ_INDEX_TIME_MAX: Duration = Duration::from_secs(1);
@@ -137,8 +137,8 @@ impl Authorizer {
 /// Authorizes Kontiki's own endpoints: bootstrap tokens for masters may add a master; everything else requires `system:masters`. RBAC does
 /// not apply, because a role that allows reading all paths would expose the cluster's keys.
 fn is_endpoint_allowed(user: &UserInfo, attributes: &Attributes<'_>) -> bool {
-    if attributes.path == SERVERS_PATH && attributes.verb == "post" {
-        user.is_in(SERVER_GROUP)
+    if attributes.path == JOIN_MASTER_PATH && attributes.verb == "post" {
+        user.is_in(MASTER_JOIN_GROUP)
     } else {
         user.is_in(MASTERS)
     }
@@ -161,7 +161,7 @@ pub fn forbidden(user: &UserInfo, attributes: &Attributes<'_>, reason: &str) -> 
             "forbidden: User {username:?} cannot {} path {:?}{reason}",
             attributes.verb, attributes.path
         );
-        if attributes.path == SERVERS_PATH && user.is_in(BOOTSTRAPPERS) {
+        if attributes.path == JOIN_MASTER_PATH && user.is_in(BOOTSTRAPPERS) {
             message += ": this token adds workers; make one for masters with `kontiki token create --role server`";
         }
         let mut e = ApiError::new(Reason::Forbidden, message);

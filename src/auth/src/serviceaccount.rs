@@ -29,7 +29,7 @@ pub use key_pair::SignatureAlgorithm;
 use key_pair::SigningKey;
 pub use legacy::SecretPatcher;
 use signing_key::KeyRing;
-pub use signing_key::{KeyStatus, NewerKey, SIGNING_DELAY};
+pub use signing_key::{KeyStatus, RotatedKey, SIGNING_DELAY};
 pub use token_request::IssuedToken;
 use verified_tokens::{Dependency, Revisions, VerifiedTokens};
 
@@ -113,7 +113,7 @@ impl ServiceAccountTokens {
     ///
     /// # Errors
     /// A key is not usable. The keys stay as they are.
-    pub fn set_newer_keys(&self, newer: &[NewerKey]) -> Result<(), kontiki_pki::Error> {
+    pub fn set_rotated_keys(&self, newer: &[RotatedKey]) -> Result<(), kontiki_pki::Error> {
         let mut keys = KeyRing::new(SigningKey::from_pem(&self.first_key_pem)?);
         for key in newer {
             keys.add(SigningKey::from_pkcs8(&key.pkcs8)?, key.created);
@@ -132,7 +132,7 @@ impl ServiceAccountTokens {
     ///
     /// # Errors
     /// The key is not usable, or the cluster has had it before.
-    pub fn check_new_key(&self, key: &NewerKey) -> Result<SignatureAlgorithm, ApiError> {
+    pub fn check_new_key(&self, key: &RotatedKey) -> Result<SignatureAlgorithm, ApiError> {
         let key = SigningKey::from_pkcs8(&key.pkcs8);
         let key = key.map_err(|e| ApiError::bad_request(e.to_string()))?;
         if self.keys.read().contains(&key) {
@@ -164,7 +164,8 @@ impl ServiceAccountTokens {
     fn verify(&self, token: &str) -> Option<Value> {
         let now = self.clock.now();
         let is_own = |claims: &Value| {
-            legacy::is_legacy(claims) || claims::are_valid(claims, &self.issuer, now)
+            legacy::is_legacy(claims)
+                || claims::has_valid_issuer_and_times(claims, &self.issuer, now)
         };
         self.keys.read().verify(token, now, is_own)
     }

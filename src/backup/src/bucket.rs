@@ -57,7 +57,7 @@ impl Bucket {
         if let Some(endpoint) = &options.endpoint {
             if !endpoint.starts_with("https://") && !endpoint.starts_with("http://") {
                 return Err(invalid(format!(
-                    "the endpoint {endpoint:?} is no address; write https://HOST[:PORT]"
+                    "the endpoint {endpoint:?} is not a valid URL; write https://HOST[:PORT]"
                 )));
             }
             builder = builder
@@ -218,7 +218,7 @@ impl BucketUpload {
         if let Some(parts) = &mut self.parts
             && let Err(error) = parts.abort().await
         {
-            tracing::warn!(destination = self.shown, %error, "the parts of a broken upload cannot be removed");
+            tracing::warn!(destination = self.shown, %error, "the parts of a failed upload cannot be removed");
         }
     }
 }

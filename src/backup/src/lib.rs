@@ -39,7 +39,7 @@ pub enum Error {
     },
     /// There is no such snapshot.
     #[error(
-        "there is no snapshot {name:?} in {destination}: `kontiki snapshot list` shows what is there"
+        "there is no snapshot {name:?} in {destination}: `kontiki snapshot list` lists the existing ones"
     )]
     NotFound {
         /// The requested name.

@@ -47,7 +47,7 @@ impl fmt::Display for SnapshotName {
 
 /// The text is not the name of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("it is not called kontiki-<cluster>-<time>-r<revision>.snapshot")]
+#[error("its name does not match kontiki-<cluster>-<time>-r<revision>.snapshot")]
 pub struct InvalidSnapshotName;
 
 impl FromStr for SnapshotName {

@@ -8,7 +8,12 @@ use crate::SnapshotName;
 
 /// How long until the next snapshot of this cluster is due: an interval after the newest one. Names with a time in the
 /// future, from a wrong clock, are ignored.
-pub fn due_in(names: &[String], cluster: &str, interval: Duration, now: Timestamp) -> Duration {
+pub fn time_until_due(
+    names: &[String],
+    cluster: &str,
+    interval: Duration,
+    now: Timestamp,
+) -> Duration {
     let newest = names
         .iter()
         .filter_map(|text| text.parse::<SnapshotName>().ok())
@@ -32,13 +37,13 @@ mod tests {
         let names: Vec<String> = [("c", 100), ("c", 200), ("d", 290), ("c", 900)]
             .map(|(cluster, s)| SnapshotName::new(cluster, at(s), 1).to_string())
             .to_vec();
-        let due = |now| due_in(&names, "c", Duration::from_secs(150), at(now)).as_secs();
+        let due = |now| time_until_due(&names, "c", Duration::from_secs(150), at(now)).as_secs();
         assert_eq!(due(300), 50);
         assert_eq!(due(350), 0);
         assert_eq!(due(800), 0);
         assert_eq!(due(950), 100);
         assert_eq!(
-            due_in(&[], "c", Duration::from_secs(150), at(1)),
+            time_until_due(&[], "c", Duration::from_secs(150), at(1)),
             Duration::ZERO
         );
     }

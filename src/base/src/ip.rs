@@ -167,7 +167,9 @@ pub enum DualStackError<E> {
     #[error(transparent)]
     Value(E),
     /// Two values have the same family.
-    #[error("more than one of a family; it takes one for IPv4, one for IPv6, or one of each")]
+    #[error(
+        "more than one value of the same IP family; expected one IPv4 value, one IPv6 value, or one of each"
+    )]
     SameFamily,
 }
 

@@ -170,7 +170,7 @@ fn panic_text(e: JoinError) -> String {
             .downcast_ref::<&str>()
             .map(|s| (*s).to_owned())
             .or_else(|| p.downcast_ref::<String>().cloned())
-            .unwrap_or_else(|| "a panic without text".into()),
+            .unwrap_or_else(|| "panic without a message".into()),
         Err(e) => e.to_string(),
     }
 }

@@ -115,7 +115,7 @@ impl Checker<'_> {
             self.found.variables.insert(name.to_owned());
             return Some(declaration.kind.clone());
         }
-        let message = || messages::named(name).filter(|_| self.environment.has_patches);
+        let message = || messages::named(name).filter(|_| self.environment.allows_patch_types);
         Type::named(name)
             .or_else(message)
             .map(|t| Type::Type(t.into()))
@@ -142,7 +142,7 @@ impl Checker<'_> {
     }
 
     fn check_message(&mut self, at: u32, message: &mut Message) -> Type {
-        let known = messages::named(&message.name).filter(|_| self.environment.has_patches);
+        let known = messages::named(&message.name).filter(|_| self.environment.allows_patch_types);
         let Some(kind) = known else {
             return self.undeclared(at, &message.name);
         };
@@ -252,7 +252,8 @@ impl Checker<'_> {
         }
         let function = call.function.trim_start_matches('.').to_owned();
         call.function = function;
-        let is_declared = self.environment.has_patches || call.function != messages::ESCAPE_KEY;
+        let is_declared =
+            self.environment.allows_patch_types || call.function != messages::ESCAPE_KEY;
         let Some(candidates) = signatures(&call.function).filter(|_| is_declared) else {
             return self.undeclared(at, &call.function);
         };

@@ -102,7 +102,7 @@ impl DeviceSelector {
     /// Upstream's message if the expression is invalid or its result is not a bool.
     pub fn compile(expression: &str) -> Result<DeviceSelector, String> {
         let mut environment = Environment::new().with(DEVICE_VARIABLE, DEVICE.clone());
-        environment.has_bindings = true;
+        environment.allows_bind_macro = true;
         let program = Program::compile(&environment, expression);
         let program = program.map_err(|e| format!("compilation failed: {e}"))?;
         match program.kind() {

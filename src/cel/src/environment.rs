@@ -11,9 +11,9 @@ use crate::types::Declaration;
 pub struct Environment {
     variables: BTreeMap<String, Arc<Declaration>>,
     /// Whether expressions can construct patches.
-    pub(crate) has_patches: bool,
+    pub(crate) allows_patch_types: bool,
     /// Whether expressions can use the macro `cel.bind`.
-    pub(crate) has_bindings: bool,
+    pub(crate) allows_bind_macro: bool,
 }
 
 impl Environment {
@@ -37,8 +37,8 @@ impl Environment {
     /// Enables the types that mutating admission policies use for patches: `Object`,
     /// `Object.FIELD…` and `JSONPatch`.
     #[must_use]
-    pub fn with_patches(mut self) -> Environment {
-        self.has_patches = true;
+    pub fn with_patch_types(mut self) -> Environment {
+        self.allows_patch_types = true;
         self
     }
 

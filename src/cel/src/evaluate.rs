@@ -12,16 +12,16 @@ use crate::error::EvaluationError;
 use crate::library;
 use crate::messages;
 use crate::types::Type;
-use crate::value::{Evaluated, Key, MessageValue, Text, Value};
+use crate::value::{EvaluationResult, Key, MessageValue, Text, Value};
 
 /// Returns the value of a declared variable.
-pub(crate) type Resolver<'r, 'a> = &'r dyn Fn(&str) -> Option<Evaluated<'a>>;
+pub(crate) type Resolver<'r, 'a> = &'r dyn Fn(&str) -> Option<EvaluationResult<'a>>;
 
 /// The state of one evaluation.
 pub(crate) struct Evaluation<'a, 'r> {
     pub(crate) budget: Budget<'a>,
     resolve: Resolver<'r, 'a>,
-    scope: Vec<(&'a str, Evaluated<'a>)>,
+    scope: Vec<(&'a str, EvaluationResult<'a>)>,
     /// The values of constant expressions, by their ids.
     constants: HashMap<u32, Value<'a>>,
 }
@@ -36,7 +36,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         }
     }
 
-    pub(crate) fn evaluate(&mut self, expr: &'a Expr) -> Evaluated<'a> {
+    pub(crate) fn evaluate(&mut self, expr: &'a Expr) -> EvaluationResult<'a> {
         self.budget.visit(1)?;
         match &expr.kind {
             Kind::Literal(literal) => Ok(constant(literal)),
@@ -46,7 +46,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     }
 
     /// The value of a constant expression, which is calculated once and costs nothing.
-    fn constant(&mut self, expr: &'a Expr) -> Evaluated<'a> {
+    fn constant(&mut self, expr: &'a Expr) -> EvaluationResult<'a> {
         if let Some(known) = self.constants.get(&expr.id) {
             return Ok(known.clone());
         }
@@ -57,7 +57,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         Ok(value)
     }
 
-    fn calculate(&mut self, expr: &'a Expr) -> Evaluated<'a> {
+    fn calculate(&mut self, expr: &'a Expr) -> EvaluationResult<'a> {
         match &expr.kind {
             Kind::Literal(literal) => Ok(constant(literal)),
             Kind::Ident(name) => self.read(name),
@@ -71,13 +71,13 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         }
     }
 
-    fn read(&mut self, name: &'a str) -> Evaluated<'a> {
+    fn read(&mut self, name: &'a str) -> EvaluationResult<'a> {
         let is_type = Type::named(name).is_some();
         self.budget.charge(u64::from(!is_type))?;
         self.look_up(name)
     }
 
-    fn look_up(&mut self, name: &'a str) -> Evaluated<'a> {
+    fn look_up(&mut self, name: &'a str) -> EvaluationResult<'a> {
         if let Some((_, value)) = self.scope.iter().rev().find(|(n, _)| *n == name) {
             return value.clone();
         }
@@ -94,14 +94,14 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     }
 
     /// Charges for a bytes value, because it is decoded from base64 on each read.
-    fn decoded(&mut self, value: Evaluated<'a>) -> Evaluated<'a> {
+    fn decoded(&mut self, value: EvaluationResult<'a>) -> EvaluationResult<'a> {
         if let Ok(Value::Bytes(bytes)) = &value {
             self.budget.build(bytes.len())?;
         }
         value
     }
 
-    fn select(&mut self, select: &'a Select) -> Evaluated<'a> {
+    fn select(&mut self, select: &'a Select) -> EvaluationResult<'a> {
         let mut operand = self.evaluate(&select.operand)?;
         let key = Key::String(Text::Borrowed(&select.field));
         let mut is_optional = false;
@@ -138,7 +138,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         }
     }
 
-    fn bind(&mut self, bind: &'a Bind) -> Evaluated<'a> {
+    fn bind(&mut self, bind: &'a Bind) -> EvaluationResult<'a> {
         let value = self.evaluate(&bind.value)?;
         self.scope.push((&bind.name, Ok(value)));
         let result = self.evaluate(&bind.body);
@@ -146,7 +146,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         result
     }
 
-    fn list(&mut self, items: &'a [Element]) -> Evaluated<'a> {
+    fn list(&mut self, items: &'a [Element]) -> EvaluationResult<'a> {
         self.budget.build_items(items.len())?;
         let mut list = Vec::with_capacity(items.len());
         for item in items {
@@ -161,7 +161,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         Ok(Value::list(list))
     }
 
-    fn map(&mut self, entries: &'a [Entry]) -> Evaluated<'a> {
+    fn map(&mut self, entries: &'a [Entry]) -> EvaluationResult<'a> {
         self.budget.build_items(entries.len())?;
         let mut map = std::collections::BTreeMap::new();
         for entry in entries {
@@ -181,7 +181,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         Ok(Value::Map(map.into()))
     }
 
-    fn message(&mut self, message: &'a Message) -> Evaluated<'a> {
+    fn message(&mut self, message: &'a Message) -> EvaluationResult<'a> {
         self.budget.build_items(message.fields.len())?;
         let mut fields = std::collections::BTreeMap::new();
         for field in &message.fields {
@@ -197,7 +197,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         Ok(Value::Message(MessageValue { name, fields }.into()))
     }
 
-    fn call(&mut self, call: &'a Call) -> Evaluated<'a> {
+    fn call(&mut self, call: &'a Call) -> EvaluationResult<'a> {
         match (call.function.as_str(), &call.args[..]) {
             ("_&&_", [a, b]) => self.logical(a, b, false),
             ("_||_", [a, b]) => self.logical(a, b, true),
@@ -241,7 +241,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         }
     }
 
-    fn apply(&mut self, function: &str, args: &[Value<'a>]) -> Evaluated<'a> {
+    fn apply(&mut self, function: &str, args: &[Value<'a>]) -> EvaluationResult<'a> {
         if let ([a, b], "_==_" | "_!=_") = (args, function) {
             let is_equal = equal(&mut self.budget, a, b)?;
             self.budget.charge(cost::comparison(a, b))?;
@@ -261,7 +261,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     }
 
     /// `&&` and `||` are true or false if either side decides it, even if the other one fails.
-    fn logical(&mut self, a: &'a Expr, b: &'a Expr, deciding: bool) -> Evaluated<'a> {
+    fn logical(&mut self, a: &'a Expr, b: &'a Expr, deciding: bool) -> EvaluationResult<'a> {
         let first = self.evaluate(a);
         match &first {
             Ok(Value::Bool(value)) if *value == deciding => return first,
@@ -280,7 +280,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         }
     }
 
-    fn not_strictly_false(&mut self, arg: &'a Expr) -> Evaluated<'a> {
+    fn not_strictly_false(&mut self, arg: &'a Expr) -> EvaluationResult<'a> {
         self.budget.charge(1)?;
         match self.evaluate(arg) {
             Err(EvaluationError::CostLimit) => Err(EvaluationError::CostLimit),
@@ -289,7 +289,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         }
     }
 
-    fn optional_or(&mut self, call: &'a Call, other: &'a Expr) -> Evaluated<'a> {
+    fn optional_or(&mut self, call: &'a Call, other: &'a Expr) -> EvaluationResult<'a> {
         let target = (call.target.as_ref()).ok_or_else(EvaluationError::no_overload)?;
         match self.evaluate(target)? {
             Value::Optional(None) => self.evaluate(other),
@@ -299,7 +299,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         }
     }
 
-    fn optional_select(&mut self, operand: &'a Expr, field: &'a Expr) -> Evaluated<'a> {
+    fn optional_select(&mut self, operand: &'a Expr, field: &'a Expr) -> EvaluationResult<'a> {
         let operand = self.evaluate(operand)?;
         let Kind::Literal(Literal::String(name)) = &field.kind else {
             return Err(EvaluationError::no_overload());
@@ -309,7 +309,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     }
 
     /// Takes the value of the innermost accumulator, and leaves null in its place.
-    fn take_accumulator(&mut self) -> Evaluated<'a> {
+    fn take_accumulator(&mut self) -> EvaluationResult<'a> {
         let mut scope = self.scope.iter_mut().rev();
         match scope.find(|(name, _)| *name == ACCUMULATOR) {
             Some((_, slot)) => std::mem::replace(slot, Ok(Value::Null)),
@@ -318,7 +318,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     }
 
     /// Evaluates `accumulator + other` without copying the accumulated list.
-    fn append(&mut self, call: &'a Call, other: &'a Expr) -> Evaluated<'a> {
+    fn append(&mut self, call: &'a Call, other: &'a Expr) -> EvaluationResult<'a> {
         let other = self.evaluate(other)?;
         self.budget.charge(1)?;
         match (self.take_accumulator()?, &other) {
@@ -333,7 +333,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
     }
 
     /// Inserts an entry, or all entries of a map, into the accumulator.
-    fn insert(&mut self, entry: &'a [Expr]) -> Evaluated<'a> {
+    fn insert(&mut self, entry: &'a [Expr]) -> EvaluationResult<'a> {
         let mut args = Vec::with_capacity(2);
         for arg in entry {
             args.push(self.evaluate(arg)?);
@@ -363,7 +363,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         Ok(Value::Map(map))
     }
 
-    fn fold(&mut self, fold: &'a Fold) -> Evaluated<'a> {
+    fn fold(&mut self, fold: &'a Fold) -> EvaluationResult<'a> {
         let range = self.evaluate(&fold.range)?;
         let keys = if range.is_list() {
             None

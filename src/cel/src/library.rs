@@ -18,11 +18,11 @@ mod url;
 
 use crate::budget::Budget;
 use crate::error::EvaluationError;
-use crate::value::{Evaluated, Value};
+use crate::value::{EvaluationResult, Value};
 
 pub(crate) use operators::binary;
 
-type Library = for<'a> fn(&mut Budget<'_>, &str, &[Value<'a>]) -> Option<Evaluated<'a>>;
+type Library = for<'a> fn(&mut Budget<'_>, &str, &[Value<'a>]) -> Option<EvaluationResult<'a>>;
 
 /// Each library returns `None` for functions and argument types that it does not implement.
 const LIBRARIES: [Library; 12] = [
@@ -45,7 +45,7 @@ pub(crate) fn call<'a>(
     budget: &mut Budget<'_>,
     function: &str,
     args: &[Value<'a>],
-) -> Evaluated<'a> {
+) -> EvaluationResult<'a> {
     let mut libraries = LIBRARIES.iter();
     let found = libraries.find_map(|library| library(budget, function, args));
     found.unwrap_or_else(|| Err(EvaluationError::no_overload()))

@@ -54,7 +54,8 @@ impl Parser {
             ("optMap" | "optFlatMap", 2) => self.optional_map(at, name, target, args),
             ("sortBy", 2) => self.sort_by(at, target, args),
             ("bind", 3)
-                if self.has_bindings && matches!(&target.kind, Kind::Ident(n) if n == "cel") =>
+                if self.allows_bind_macro
+                    && matches!(&target.kind, Kind::Ident(n) if n == "cel") =>
             {
                 let mut args = args;
                 let variable = self.variables(&mut args, 1)?.0;

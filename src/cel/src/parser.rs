@@ -20,7 +20,7 @@ pub(crate) struct Stopped;
 pub(crate) type Parsed<T> = Result<T, Stopped>;
 
 /// Parses an expression. Returns the tree and its number of nodes.
-pub(crate) fn parse(source: &str, has_bindings: bool) -> Result<(Expr, u32), CompileError> {
+pub(crate) fn parse(source: &str, allows_bind_macro: bool) -> Result<(Expr, u32), CompileError> {
     let mut errors = Errors::default();
     let length = source.chars().count();
     if length > SOURCE_CHARS_MAX {
@@ -38,7 +38,7 @@ pub(crate) fn parse(source: &str, has_bindings: bool) -> Result<(Expr, u32), Com
         nesting: 0,
         ids: 0,
         errors,
-        has_bindings,
+        allows_bind_macro,
     };
     let tree = parser.expression().and_then(|tree| {
         let end = parser.peek().token == Token::End;
@@ -66,7 +66,7 @@ pub(crate) struct Parser {
     nesting: u16,
     ids: u32,
     errors: Errors,
-    pub(crate) has_bindings: bool,
+    pub(crate) allows_bind_macro: bool,
 }
 
 impl Parser {

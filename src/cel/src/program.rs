@@ -13,7 +13,7 @@ use crate::estimate::cost_max;
 use crate::evaluate::Evaluation;
 use crate::parser::parse;
 use crate::types::Type;
-use crate::value::{Evaluated, Value};
+use crate::value::{EvaluationResult, Value};
 
 /// The only variable of device selectors.
 pub(crate) const DEVICE_VARIABLE: &str = "device";
@@ -45,7 +45,7 @@ impl Program {
     /// # Errors
     /// The expression has wrong syntax or types, or it is too long or nested too deeply.
     pub fn compile(environment: &Environment, source: &str) -> Result<Program, CompileError> {
-        let (mut tree, nodes) = parse(source, environment.has_bindings)?;
+        let (mut tree, nodes) = parse(source, environment.allows_bind_macro)?;
         let checked = check(environment, source, &mut tree, nodes)?;
         let root = BOUNDING_VARIABLES
             .iter()
@@ -107,7 +107,7 @@ impl Program {
     /// on every read. The evaluation stops when its cost exceeds `cost_max`.
     pub fn evaluate<'a>(
         &'a self,
-        resolve: &dyn Fn(&str) -> Option<Evaluated<'a>>,
+        resolve: &dyn Fn(&str) -> Option<EvaluationResult<'a>>,
         cost_max: u64,
     ) -> Outcome<'a> {
         let mut evaluation = Evaluation::new(Budget::new(cost_max, &self.patterns), resolve);

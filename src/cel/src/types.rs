@@ -47,7 +47,7 @@ pub enum Type {
     /// An object with declared fields.
     Object(Arc<Object>),
     /// A named type that expressions can construct
-    /// ([`Environment::with_patches`](crate::Environment::with_patches)).
+    /// ([`Environment::with_patch_types`](crate::Environment::with_patch_types)).
     Message(Arc<str>),
     /// A type of Kubernetes' libraries, by its name.
     Opaque(&'static str),

@@ -159,7 +159,7 @@ impl<'a> JsonValue<'a> {
     }
 }
 
-pub(crate) type Evaluated<'a> = Result<Value<'a>, EvaluationError>;
+pub(crate) type EvaluationResult<'a> = Result<Value<'a>, EvaluationError>;
 
 fn invalid<T>(expected: &str) -> Result<T, EvaluationError> {
     Err(EvaluationError::new(format!(
@@ -173,7 +173,7 @@ impl<'a> Value<'a> {
     ///
     /// # Errors
     /// `json` is a scalar that does not have the declared type.
-    pub fn from_json(json: &'a Json, declaration: &'a Declaration) -> Evaluated<'a> {
+    pub fn from_json(json: &'a Json, declaration: &'a Declaration) -> EvaluationResult<'a> {
         match declaration.decoding {
             Decoding::Attribute => return device_attribute(json),
             Decoding::Quantity => return device_capacity(json),
@@ -206,7 +206,7 @@ impl<'a> Value<'a> {
     ///
     /// # Errors
     /// Never fails; the return type matches [`Value::from_json`].
-    pub fn from_dynamic_json(json: &'a Json) -> Evaluated<'a> {
+    pub fn from_dynamic_json(json: &'a Json) -> EvaluationResult<'a> {
         Value::from_json(json, &DYNAMIC)
     }
 
@@ -311,7 +311,7 @@ impl<'a> Value<'a> {
     }
 
     /// The item of a list; `None` if the value is not a list or has no such item.
-    pub(crate) fn item(&self, index: usize) -> Option<Evaluated<'a>> {
+    pub(crate) fn item(&self, index: usize) -> Option<EvaluationResult<'a>> {
         match self {
             Value::List(items) => items.get(index).cloned().map(Ok),
             Value::Json(JsonValue { json, declaration }) => {
@@ -379,7 +379,7 @@ impl<'a> Value<'a> {
     }
 
     /// The value of a key of a map, or of a field of an object; `None` if it has none.
-    pub(crate) fn get(&self, key: &Key<'a>) -> Option<Evaluated<'a>> {
+    pub(crate) fn get(&self, key: &Key<'a>) -> Option<EvaluationResult<'a>> {
         match self {
             Value::Map(entries) => entries.get(key).cloned().map(Ok),
             Value::Message(message) => match key {
@@ -422,7 +422,7 @@ impl<'a> Value<'a> {
     }
 
     /// The zero value of the list's item type, which is the sum of an empty list.
-    pub(crate) fn zero_item(&self) -> Value<'a> {
+    pub(crate) fn item_zero_value(&self) -> Value<'a> {
         match self {
             Value::Json(list) if element(list.declaration).kind == Type::Duration => {
                 Value::Duration(0)
@@ -443,7 +443,7 @@ fn element(declaration: &Declaration) -> &Declaration {
     declaration.element().unwrap_or(&DYNAMIC)
 }
 
-fn from_text<'a>(text: &'a str, kind: &Type) -> Evaluated<'a> {
+fn from_text<'a>(text: &'a str, kind: &Type) -> EvaluationResult<'a> {
     let value = match kind {
         Type::Bytes => time::from_base64(text).map(|b| Value::Bytes(b.into())),
         Type::Duration => time::parse_duration(text).map(Value::Duration),
@@ -458,7 +458,7 @@ fn from_text<'a>(text: &'a str, kind: &Type) -> Evaluated<'a> {
 
 /// Converts a device attribute from its API form: an object with one of the fields `bool`, `int`,
 /// `string` and `version`.
-fn device_attribute(json: &Json) -> Evaluated<'_> {
+fn device_attribute(json: &Json) -> EvaluationResult<'_> {
     if let Some(text) = json["version"].as_str() {
         return semver::parse(text, false).map(|v| Value::opaque(Opaque::Semver(v)));
     }
@@ -468,7 +468,7 @@ fn device_attribute(json: &Json) -> Evaluated<'_> {
 }
 
 /// Converts a device capacity, which is a quantity string.
-fn device_capacity<'a>(json: &Json) -> Evaluated<'a> {
+fn device_capacity<'a>(json: &Json) -> EvaluationResult<'a> {
     let parsed = json.as_str().unwrap_or_default().parse();
     let parsed = parsed.map_err(|_| EvaluationError::new("invalid data, expected quantity"))?;
     Ok(Value::opaque(Opaque::Quantity(parsed)))

@@ -28,7 +28,7 @@ pub(crate) async fn request(
 /// The body has an unexpected format.
 pub(crate) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T> {
     serde_json::from_slice(body)
-        .context("the answer is not understood; is the master of another version?")
+        .context("cannot parse the response; the master may run a different version")
 }
 
 /// Prints the body of a response: as `describe` renders it, or with `json` as the server has sent it.

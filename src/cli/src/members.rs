@@ -55,7 +55,7 @@ pub async fn remove(client: &RestClient, member: &str, out: &mut dyn Write) -> R
     let Removed { removed: m } = serde_json::from_slice(&body)?;
     writeln!(
         out,
-        "{} ({}) at {} is no member any more",
+        "{} ({}) at {} is no longer a member",
         m.name, m.id, m.address
     )?;
     Ok(())

@@ -74,7 +74,7 @@ pub async fn rotate_key(client: &RestClient, out: &mut dyn Write) -> Result<()> 
             write!(out, "{}", describe(&status))?;
             writeln!(
                 out,
-                "copy pki/encryption.key of a master to where you keep it for restores{}; earlier snapshots take the earlier key",
+                "copy pki/encryption.key of a master to where you keep it for restores{}; earlier snapshots require the previous key",
                 if lacks_key {
                     ", as soon as the masters have the key"
                 } else {
@@ -118,7 +118,7 @@ fn describe(status: &EncryptionStatus) -> String {
             0 if status.is_rewriting => "new, Secrets are being encrypted with it",
             0 => "in use",
             _ if status.is_rewriting => "being replaced",
-            _ => "needed by the history of the last minutes",
+            _ => "still needed for recent revisions",
         };
         [
             k.id.clone(),
@@ -177,7 +177,7 @@ mod tests {
         let want = "\
 KEY               CREATED               SECRETS  STATE
 00000000000000aa  2026-01-02T03:04:05Z  12       in use
-00000000000000ab  2025-01-02T03:04:05Z  0        needed by the history of the last minutes
+00000000000000ab  2025-01-02T03:04:05Z  0        still needed for recent revisions
 1 of 2 masters do not have all keys yet: m2
 1 Secrets cannot be decrypted (`kontiki secrets discard` deletes them): a/b
 ";

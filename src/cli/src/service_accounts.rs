@@ -65,7 +65,7 @@ pub async fn rotate_key(
         None => (format!("{PATH}/rotate-key"), Bytes::new()),
     };
     let failure =
-        "the key is not replaced, or not for certain: see `kontiki service-accounts status`";
+        "the key rotation failed, or its outcome is unknown: see `kontiki service-accounts status`";
     let answer = client.raw(http::Method::POST, &path, "", key).await;
     let body = answer.context(failure)?.body;
     let response: SigningKeys = endpoint::parse(&body)?;

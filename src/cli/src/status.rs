@@ -182,7 +182,7 @@ fn leader_component_status(lease: Result<LeaseView, CallError>, now: Timestamp) 
     let last = spec.renew_time.context("its Lease was never renewed")?;
     if now.duration_since(last) > SignedDuration::from_secs(spec.lease_duration_seconds) {
         bail!(
-            "no master runs this; {} did until {last}",
+            "not running; last ran on {} until {last}",
             spec.holder_identity
         );
     }

@@ -12,7 +12,7 @@ use jiff::{SignedDuration, Timestamp};
 use kontiki_api::catalogue::known;
 use kontiki_client::RestClient;
 use kontiki_pki::BootstrapToken;
-use kontiki_pki::bootstrap::{NAMESPACE, SECRET_PREFIX, SECRET_TYPE, SERVER_GROUP};
+use kontiki_pki::bootstrap::{MASTER_JOIN_GROUP, NAMESPACE, SECRET_PREFIX, SECRET_TYPE};
 use kontiki_reconcile::{Client, DeleteOptions, ListParams};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -42,7 +42,7 @@ pub struct TokenSpec {
 /// The token's group in addition to `system:bootstrappers`. Workers use kubeadm's group.
 fn extra_group(role: Role) -> &'static str {
     match role {
-        Role::Server => SERVER_GROUP,
+        Role::Server => MASTER_JOIN_GROUP,
         Role::Worker => "system:bootstrappers:kubeadm:default-node-token",
     }
 }
@@ -114,7 +114,7 @@ pub async fn create_token(remote: &RestClient, spec: &TokenSpec) -> Result<Boots
     client(remote)
         .create(known::secrets(), NAMESPACE, &secret)
         .await
-        .context("the token cannot be made")?;
+        .context("cannot create the token")?;
     Ok(token)
 }
 
@@ -189,7 +189,7 @@ fn table(secrets: &[SecretView], now: Timestamp) -> String {
             Err(_) => ("expired".to_owned(), expiration),
         };
         let groups = s.value("auth-extra-groups");
-        let role = if groups.split(',').any(|g| g.trim() == SERVER_GROUP) {
+        let role = if groups.split(',').any(|g| g.trim() == MASTER_JOIN_GROUP) {
             "server"
         } else {
             "worker"
@@ -221,7 +221,9 @@ pub async fn delete(remote: &RestClient, tokens: &[String], out: &mut dyn Write)
             Some(t) => t.id().to_owned(),
             None if BootstrapToken::is_id(text) => text.clone(),
             None => {
-                bail!("{text:?} is neither a token nor the id of one: its six first characters")
+                bail!(
+                    "{text:?} is neither a token nor a token id (the first six characters of a token)"
+                )
             }
         };
         let name = format!("{SECRET_PREFIX}{id}");
@@ -290,7 +292,7 @@ mod tests {
         assert_eq!(secret_object["type"], "bootstrap.kubernetes.io/token");
         let data = &secret_object["stringData"];
         assert_eq!(data["expiration"], "2030-01-01T01:00:00Z");
-        assert_eq!(data["auth-extra-groups"], SERVER_GROUP);
+        assert_eq!(data["auth-extra-groups"], MASTER_JOIN_GROUP);
         assert_eq!(data["description"], "for m2");
         let unlimited = TokenSpec {
             role: Role::Worker,
@@ -301,7 +303,7 @@ mod tests {
         assert_eq!(secret_object["stringData"].get("expiration"), None);
         assert_ne!(
             secret_object["stringData"]["auth-extra-groups"],
-            SERVER_GROUP
+            MASTER_JOIN_GROUP
         );
     }
 
@@ -343,7 +345,7 @@ mod tests {
                         &id[..],
                         &[
                             ("expiration", "2030-01-01T23:00:00Z"),
-                            ("auth-extra-groups", SERVER_GROUP),
+                            ("auth-extra-groups", MASTER_JOIN_GROUP),
                         ],
                     ]
                     .concat(),

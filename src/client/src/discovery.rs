@@ -41,10 +41,10 @@ pub enum DiscoveryError {
     #[error("the addresses of the masters cannot be used")]
     Setup(#[from] SetupError),
     /// No master returned `cluster-info`.
-    #[error("no master tells which cluster it is")]
+    #[error("cannot fetch cluster-info from any master")]
     Call(#[from] CallError),
     /// The response is not a valid `cluster-info`.
-    #[error("{masters} returned no information of a cluster: {why}")]
+    #[error("{masters} returned an invalid cluster-info: {why}")]
     Malformed {
         /// The masters.
         masters: String,

@@ -160,7 +160,11 @@ impl Kubeconfig {
         let identity = match (cert, key) {
             (Some(cert_pem), Some(key_pem)) => Some(Identity { cert_pem, key_pem }),
             (None, None) => None,
-            _ => return Err(format!("user {user:?} has only one of certificate and key")),
+            _ => {
+                return Err(format!(
+                    "user {user:?} must have both a certificate and a key"
+                ));
+            }
         };
         Ok(Kubeconfig {
             server: c.cluster.server.clone(),

@@ -99,7 +99,7 @@ pub(crate) fn parse_address(text: &str) -> Result<http::Uri, SetupError> {
         .parse()
         .map_err(|e: http::uri::InvalidUri| invalid(e.to_string()))?;
     if uri.scheme_str() != Some("https") || uri.authority().is_none() {
-        return Err(invalid("it has to look like https://HOST:PORT".into()));
+        return Err(invalid("expected https://HOST:PORT".into()));
     }
     Ok(uri)
 }

@@ -17,7 +17,7 @@ pub fn escaped(text: &str) -> String {
 }
 
 /// Returns the method, the path with its query, and the media type of the body.
-pub(crate) fn for_call(q: &Request) -> (http::Method, String, &'static str) {
+pub(crate) fn to_http_parts(q: &Request) -> (http::Method, String, &'static str) {
     let is_collection = q.verb == Verb::Create && q.subresource.is_empty();
     let name = (!is_collection).then_some(q.name.as_str());
     let mut path = q.resource.path(some(&q.namespace), name);
@@ -96,7 +96,7 @@ mod tests {
     ) -> (http::Method, String, &'static str) {
         let query = vec![("fieldManager", "a b".to_owned())];
         let (namespace, name) = ("ns".to_owned(), name.to_owned());
-        for_call(&Request {
+        to_http_parts(&Request {
             verb,
             resource: known::pods(),
             namespace,

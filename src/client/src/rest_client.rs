@@ -276,7 +276,7 @@ impl RestClient {
         if !response.status().is_success() {
             let error = RestClient::read(response, CALL_BYTES_MAX, CALL_TIMEOUT, false).await;
             return Err(error.err().unwrap_or_else(|| CallError::Unavailable {
-                reason: "the response is no success and no error".to_owned(),
+                reason: "the response is neither a success nor an API error".to_owned(),
                 maybe_done: false,
             }));
         }
@@ -580,7 +580,7 @@ fn chain(e: &(dyn Error + 'static)) -> String {
 #[async_trait]
 impl Api for RestClient {
     async fn call(&self, request: Request) -> Result<Bytes, CallError> {
-        let (method, path, content_type) = request::for_call(&request);
+        let (method, path, content_type) = request::to_http_parts(&request);
         let maybe_done = request.verb != Verb::Get;
         let response = self
             .send(method, &path, content_type, request.body, CALL_TIMEOUT)
@@ -621,7 +621,11 @@ impl Api for RestClient {
                 RestClient::read(response, CALL_BYTES_MAX, CALL_TIMEOUT, false)
                     .await
                     .err()
-                    .unwrap_or_else(|| CallError::Malformed("neither a watch nor an error".into())),
+                    .unwrap_or_else(|| {
+                        CallError::Malformed(
+                            "the response is neither a watch stream nor an API error".into(),
+                        )
+                    }),
             );
         }
         // The master that serves the watch. It is marked as failed if the watch fails.

@@ -44,7 +44,7 @@ enum TunnelError {
 impl RestClient {
     /// Keeps a tunnel open to each configured master and to each master that `api` lists, until the task group stops. Masters can connect
     /// to the addresses that `filter` allows.
-    pub fn keep_tunnels(&self, api: &Arc<dyn Api>, filter: AddressFilter, tasks: &Tasks) {
+    pub fn maintain_tunnels(&self, api: &Arc<dyn Api>, filter: AddressFilter, tasks: &Tasks) {
         let configured = self.configured_masters();
         let (sender, mut masters) = watch::channel(configured.clone());
         masters::follow(api, tasks, move |listed| {

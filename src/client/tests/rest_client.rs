@@ -95,7 +95,7 @@ async fn serve_with(
                     .1
                     .peer_certificates()
                     .and_then(|c| c.first().cloned());
-                let subject = certs.and_then(|c| kontiki_pki::Subject::of_certificate(&c).ok());
+                let subject = certs.and_then(|c| kontiki_pki::Subject::from_certificate(&c).ok());
                 let user = subject.map(|s| s.user).unwrap_or_default();
                 let service = service_fn(move |q| {
                     let (user, answer) = (user.clone(), answer.clone());

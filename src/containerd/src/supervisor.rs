@@ -64,7 +64,7 @@ pub enum Error {
         message: String,
     },
     /// No process listens on the socket, or the connection was refused.
-    #[error("containerd cannot be reached at {}; does the node run?", socket.display())]
+    #[error("containerd cannot be reached at {}; is the node running?", socket.display())]
     Unreachable {
         /// The socket.
         socket: PathBuf,
@@ -73,7 +73,7 @@ pub enum Error {
         source: std::io::Error,
     },
     /// The socket does not accept connections in time.
-    #[error("containerd does not answer at {} after {} s; its log is {}", socket.display(), SOCKET_TIMEOUT.as_secs(), log.display())]
+    #[error("containerd did not respond at {} within {} s; see its log {}", socket.display(), SOCKET_TIMEOUT.as_secs(), log.display())]
     SocketTimeout {
         /// The socket.
         socket: PathBuf,

@@ -23,7 +23,7 @@ use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use crate::context::ControllerContext;
-use crate::controller_utils::{add_claim_indexer, add_node_indexer, pods_of_claim, pods_on_node};
+use crate::controller_utils::{add_node_indexer, add_pvc_indexer, pods_on_node, pods_using_pvc};
 use crate::views::{
     CsiDriver, NodeView, PersistentVolume, PersistentVolumeClaim, Pod, VolumeAttachment,
 };
@@ -59,7 +59,7 @@ struct AttachDetachController {
 }
 
 fn storage_resource(plural: &str) -> &'static Resource {
-    catalogue::by_name("storage.k8s.io", "v1", plural).expect("it is in the catalogue")
+    catalogue::by_name("storage.k8s.io", "v1", plural).expect("the resource is in the catalogue")
 }
 
 /// Starts the controller.
@@ -68,7 +68,7 @@ pub fn start(context: &ControllerContext) {
     let queue: WorkQueue<String> = WorkQueue::default();
     let pods = context.informer::<Pod>(known::pods());
     add_node_indexer(&pods);
-    add_claim_indexer(&pods);
+    add_pvc_indexer(&pods);
     let claims = context.informer::<PersistentVolumeClaim>(known::persistentvolumeclaims());
     let attachments = context.informer::<VolumeAttachment>(storage_resource("volumeattachments"));
     attachments.add_indexer(BY_NODE, |a| vec![a.spec.node_name.clone()]);
@@ -98,7 +98,7 @@ pub fn start(context: &ControllerContext) {
     let (q, p) = (queue.clone(), pods.clone());
     claims.add_event_handler(move |e| {
         let m = &e.object().metadata;
-        add_nodes(&q, &pods_of_claim(&p, &m.namespace, &m.name));
+        add_nodes(&q, &pods_using_pvc(&p, &m.namespace, &m.name));
     });
     let q = queue.clone();
     controller.nodes.add_event_handler(move |e| {
@@ -195,7 +195,7 @@ impl AttachDetachController {
     /// The pods that use a volume.
     fn pods_of(&self, volume: &PersistentVolume) -> Vec<Arc<Pod>> {
         let claim = volume.spec.claim_ref.as_ref();
-        let pods = claim.map(|c| pods_of_claim(&self.pods, &c.namespace, &c.name));
+        let pods = claim.map(|c| pods_using_pvc(&self.pods, &c.namespace, &c.name));
         let mut pods = pods.unwrap_or_default();
         pods.retain(|p| !p.is_terminated());
         pods
@@ -221,11 +221,11 @@ impl AttachDetachController {
                 };
                 let name = &volume.metadata.name;
                 let mut attached = self.attachments.by_index(BY_VOLUME, name).into_iter();
-                let is_elsewhere = attached.any(|a| a.spec.node_name != node);
+                let is_attached_elsewhere = attached.any(|a| a.spec.node_name != node);
                 let new = || WantedVolume {
                     volume: volume.clone(),
                     pods: Vec::new(),
-                    is_elsewhere,
+                    is_attached_elsewhere,
                 };
                 let entry = wanted.entry(name.clone()).or_insert_with(new);
                 entry.pods.push(pod.clone());

@@ -17,7 +17,7 @@ const WORKERS: usize = 1;
 
 static CLUSTERROLES: LazyLock<&'static Resource> = LazyLock::new(|| {
     catalogue::by_name("rbac.authorization.k8s.io", "v1", "clusterroles")
-        .expect("it is in the catalogue")
+        .expect("the resource is in the catalogue")
 });
 
 /// The fields of a ClusterRole that aggregation depends on.

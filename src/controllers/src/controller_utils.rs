@@ -23,8 +23,8 @@ pub(crate) use hash::safe_hash;
 pub(crate) use int_or_percent::scaled_value;
 pub(crate) use pod_control::{PodControl, pod_from_template, slow_start_batch};
 pub(crate) use pod_index::{
-    add_claim_indexer, add_node_indexer, add_pod_indexers, orphan_pods, pods_controlled_by,
-    pods_of_claim, pods_on_node,
+    add_node_indexer, add_pod_indexers, add_pvc_indexer, orphan_pods, pods_controlled_by,
+    pods_on_node, pods_using_pvc,
 };
 pub(crate) use reconcile_intervals::ReconcileIntervals;
 pub(crate) use revision_history::RevisionHistory;

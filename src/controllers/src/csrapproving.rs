@@ -208,7 +208,7 @@ impl CsrApprovingController {
                     }
                     NodeLiveness::Alive => {
                         let why = format!(
-                            "node {name} exists and lives: choose another --node-name, or stop that node first"
+                            "node {name} already exists and is running: choose another --node-name, or stop that node first"
                         );
                         return self.write_condition(csr, "Denied", "NodeLives", &why).await;
                     }
@@ -245,7 +245,7 @@ impl CsrApprovingController {
             ServingDecision::AwaitAddresses => Ok(Action::AwaitChange),
             ServingDecision::LeavePending(why) => {
                 let about = ObjectRef::new(known::certificatesigningrequests(), &csr.metadata);
-                let text = format!("{why}; `kubectl certificate approve` approves it all the same");
+                let text = format!("{why}; use `kubectl certificate approve` to approve it anyway");
                 self.recorder.warning(about, "NotAutoApproved", text);
                 Ok(Action::AwaitChange)
             }

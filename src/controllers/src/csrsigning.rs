@@ -70,7 +70,7 @@ fn plan(csr: &CertificateSigningRequest, duration: Duration, now: Timestamp) -> 
     let signer = Signer::from_name(&csr.spec.signer_name)?;
     let Some(request) = csr.request() else {
         return Some(Command::Fail(
-            "the request cannot be read, or is not signed by its key".into(),
+            "the certificate request cannot be parsed, or its signature is invalid".into(),
         ));
     };
     if let Err(why) = signer.check(csr, &request) {

@@ -99,9 +99,9 @@ impl CustomResourceDefinition {
 
 /// The version in which each custom resource is watched. All versions show the same objects.
 #[derive(Debug, Default)]
-pub(crate) struct FollowedVersions(Mutex<HashMap<(&'static str, &'static str), &'static str>>);
+pub(crate) struct WatchedVersions(Mutex<HashMap<(&'static str, &'static str), &'static str>>);
 
-impl FollowedVersions {
+impl WatchedVersions {
     /// Returns the resource to watch from now on; `None` if the watched version is still served. `served` begins with the preferred
     /// version.
     pub(crate) fn change(&self, served: &[&'static Resource]) -> Option<&'static Resource> {
@@ -126,7 +126,7 @@ pub(crate) fn definitions(context: &ControllerContext) -> Informer<CustomResourc
 pub(crate) fn resource() -> &'static Resource {
     let group = "apiextensions.k8s.io";
     let resource = catalogue::by_name(group, "v1", "customresourcedefinitions");
-    resource.expect("it is in the catalogue")
+    resource.expect("the resource is in the catalogue")
 }
 
 #[cfg(test)]

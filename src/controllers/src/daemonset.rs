@@ -66,7 +66,7 @@ struct DaemonSetController {
 }
 
 fn daemonsets() -> &'static Resource {
-    catalogue::by_name("apps", "v1", "daemonsets").expect("it is in the catalogue")
+    catalogue::by_name("apps", "v1", "daemonsets").expect("the resource is in the catalogue")
 }
 
 /// Starts the controller.

@@ -54,8 +54,8 @@ type ControllerAndScale = (String, i32);
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let resource =
-        catalogue::by_name("policy", "v1", "poddisruptionbudgets").expect("it is in the catalogue");
+    let resource = catalogue::by_name("policy", "v1", "poddisruptionbudgets")
+        .expect("the resource is in the catalogue");
     let budgets = context.informer::<PodDisruptionBudget>(resource);
     let pods = context.informer::<Pod>(known::pods());
     let queue: WorkQueue<Key> = WorkQueue::default();

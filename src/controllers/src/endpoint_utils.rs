@@ -17,14 +17,18 @@ pub(crate) fn enqueue_services_of_pods(
             if !endpoint_differs(old, new) {
                 return;
             }
-            enqueue_services_of(&q, &s, old);
+            enqueue_services_selecting(&q, &s, old);
         }
-        enqueue_services_of(&q, &s, e.object());
+        enqueue_services_selecting(&q, &s, e.object());
     });
 }
 
 /// Adds the Services that select a pod to the queue.
-pub(crate) fn enqueue_services_of(queue: &WorkQueue<Key>, services: &Informer<Service>, pod: &Pod) {
+pub(crate) fn enqueue_services_selecting(
+    queue: &WorkQueue<Key>,
+    services: &Informer<Service>,
+    pod: &Pod,
+) {
     for service in services.in_namespace(&pod.metadata.namespace) {
         if selects(&service, pod) {
             queue.add(key_of(&service.metadata));
@@ -33,7 +37,7 @@ pub(crate) fn enqueue_services_of(queue: &WorkQueue<Key>, services: &Informer<Se
 }
 
 fn endpoint_differs(old: &Pod, new: &Pod) -> bool {
-    is_endpoint(old) != is_endpoint(new)
+    should_pod_be_in_endpoints(old) != should_pod_be_in_endpoints(new)
         || old.ready != new.ready
         || old.ips != new.ips
         || old.node_name != new.node_name
@@ -49,13 +53,13 @@ pub(crate) fn selects(service: &Service, pod: &Pod) -> bool {
 }
 
 /// Whether the controllers write endpoints for a Service: it has a selector and is not an `ExternalName`.
-pub(crate) fn has_endpoints(service: &Service) -> bool {
+pub(crate) fn has_managed_endpoints(service: &Service) -> bool {
     !service.spec.selector.is_empty()
         && service.spec.kind != "ExternalName"
         && !service.metadata.is_deleting()
 }
 
 /// Whether a pod is an endpoint of the Services that select it (upstream's `ShouldPodBeInEndpoints`).
-pub(crate) fn is_endpoint(pod: &Pod) -> bool {
+pub(crate) fn should_pod_be_in_endpoints(pod: &Pod) -> bool {
     !pod.is_terminated() && !pod.ips.is_empty()
 }

@@ -10,8 +10,10 @@ use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, Key, key_of};
 use crate::controller_utils::ReconcileIntervals;
-use crate::endpoint_utils::{enqueue_services_of_pods, has_endpoints, is_endpoint, selects};
-use crate::endpointslice::plan::{HEADLESS, by_ports};
+use crate::endpoint_utils::{
+    enqueue_services_of_pods, has_managed_endpoints, selects, should_pod_be_in_endpoints,
+};
+use crate::endpointslice::plan::{HEADLESS, group_endpoints_by_ports};
 use crate::views::{Endpoint, EndpointPort, Endpoints, Pod, Service};
 use crate::writes::{delete_if_unchanged, is_namespace_terminating, patch_if_unchanged};
 
@@ -56,7 +58,7 @@ pub fn start(context: &ControllerContext) {
 /// The subsets for a Service with these pods, and whether addresses were left out.
 pub fn subsets(service: &Service, pods: &[Arc<Pod>]) -> (Vec<Value>, bool) {
     let (mut subsets, mut capacity, mut truncated) = (Vec::new(), ADDRESSES_MAX, false);
-    for (ports, mut endpoints) in by_ports(service, pods) {
+    for (ports, mut endpoints) in group_endpoints_by_ports(service, pods) {
         // Ready addresses come first, so that truncation drops unready addresses first.
         endpoints.sort_by_key(|(e, ready)| (!ready, e.addresses.clone()));
         truncated |= endpoints.len() > capacity;
@@ -128,12 +130,12 @@ impl Reconciler<Key> for EndpointsController {
             }
             return Ok(Action::AwaitChange);
         };
-        if !has_endpoints(&service) {
+        if !has_managed_endpoints(&service) {
             return Ok(Action::AwaitChange);
         }
         let mut pods = self.pods.in_namespace(&key.0);
         self.intervals.begin(key, pods.len());
-        pods.retain(|p| selects(&service, p) && is_endpoint(p));
+        pods.retain(|p| selects(&service, p) && should_pod_be_in_endpoints(p));
         let (subsets, truncated) = subsets(&service, &pods);
         let mut labels = service.metadata.labels.clone();
         labels.insert(MANAGED_BY.into(), MANAGER.into());

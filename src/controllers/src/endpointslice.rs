@@ -14,7 +14,8 @@ use serde_json::{Value, json};
 use crate::context::{ControllerContext, Key, key_of};
 use crate::controller_utils::{Owner, ReconcileIntervals};
 use crate::endpoint_utils::{
-    enqueue_services_of, enqueue_services_of_pods, has_endpoints, is_endpoint, selects,
+    enqueue_services_of_pods, enqueue_services_selecting, has_managed_endpoints, selects,
+    should_pod_be_in_endpoints,
 };
 use crate::managed_endpointslices::ManagedEndpointSlices;
 use crate::views::{NodeView, Pod, Service};
@@ -53,7 +54,7 @@ pub fn start(context: &ControllerContext) {
             && zone(old) != zone(new)
         {
             for pod in p.list().iter().filter(|p| p.node_name == new.metadata.name) {
-                enqueue_services_of(&q, &s, pod);
+                enqueue_services_selecting(&q, &s, pod);
             }
         }
     });
@@ -85,14 +86,14 @@ impl Reconciler<Key> for EndpointSliceController {
             return Ok(Action::RequeueAfter(delay));
         }
         let service = self.services.get(&key.0, &key.1);
-        let Some(service) = service.filter(|s| has_endpoints(s)) else {
+        let Some(service) = service.filter(|s| has_managed_endpoints(s)) else {
             // The garbage collector deletes the slices of a deleted Service. If only the selector was removed, the slices stay, and the
             // user maintains them from then on.
             return Ok(Action::AwaitChange);
         };
         let mut pods = self.pods.in_namespace(&key.0);
         self.intervals.begin(key, pods.len());
-        pods.retain(|p| selects(&service, p) && is_endpoint(p));
+        pods.retain(|p| selects(&service, p) && should_pod_be_in_endpoints(p));
         let zone_of = |node: &str| self.nodes.get("", node).as_deref().and_then(zone);
         for command in plan::plan(&service, &pods, &zone_of, &self.slices.for_service(key)) {
             match self.execute(&service, command).await {

@@ -119,7 +119,9 @@ impl EndpointSliceMirroringController {
             }
             Command::Update(old, new) => {
                 let mut slice = plan::object(endpoints, &new);
-                let metadata = slice["metadata"].as_object_mut().expect("it was just made");
+                let metadata = slice["metadata"]
+                    .as_object_mut()
+                    .expect("a new slice has metadata");
                 metadata.insert("name".into(), json!(old.metadata.name));
                 let precondition = precondition(&old.metadata);
                 metadata.extend(precondition.as_object().cloned().unwrap_or_default());

@@ -12,7 +12,7 @@ use kontiki_reconcile::{
 use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, Key, key_of};
-use crate::controller_utils::{add_claim_indexer, pods_of_claim};
+use crate::controller_utils::{add_pvc_indexer, pods_using_pvc};
 use crate::views::{PersistentVolumeClaim, Pod};
 
 const WORKERS: usize = 4;
@@ -28,7 +28,7 @@ struct EphemeralVolumeController {
 pub fn start(context: &ControllerContext) {
     let queue: WorkQueue<Key> = WorkQueue::default();
     let pods = context.informer::<Pod>(known::pods());
-    add_claim_indexer(&pods);
+    add_pvc_indexer(&pods);
     let claims = context.informer::<PersistentVolumeClaim>(known::persistentvolumeclaims());
     let q = queue.clone();
     // The volumes of a pod do not change.
@@ -43,7 +43,7 @@ pub fn start(context: &ControllerContext) {
     claims.add_event_handler(move |e| {
         if let Event::Deleted(claim) = e {
             let m = &claim.metadata;
-            for pod in pods_of_claim(&p, &m.namespace, &m.name) {
+            for pod in pods_using_pvc(&p, &m.namespace, &m.name) {
                 q.add(key_of(&pod.metadata));
             }
         }

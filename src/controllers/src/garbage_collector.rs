@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::context::ControllerContext;
-use crate::custom_resources::{self, FollowedVersions};
+use crate::custom_resources::{self, WatchedVersions};
 use crate::monitored_resources::{
     OwnershipMetadata, is_monitored, metadata_informer, monitored_resources, optional,
 };
@@ -64,7 +64,7 @@ pub fn start(context: &ControllerContext) {
         queue.clone(),
         context.clone(),
     );
-    let followed = FollowedVersions::default();
+    let followed = WatchedVersions::default();
     custom_resources::definitions(context).add_event_handler(move |e| {
         if matches!(e, Event::Deleted(_)) {
             return;
@@ -101,7 +101,7 @@ fn monitor_extensions(
     let (context, graph, queue) = (context.clone(), graph.clone(), queue.clone());
     let tasks = context.tasks.clone();
     tasks.spawn_transient("extension resources", async move {
-        let followed = FollowedVersions::default();
+        let followed = WatchedVersions::default();
         let mut known = ServedVersions::new();
         while !context.tasks.token().is_cancelled() {
             let mut all = ServedVersions::new();
@@ -242,7 +242,7 @@ impl GarbageCollector {
         let Some(node) = graph.node(uid).filter(|n| !n.is_deleting) else {
             return;
         };
-        for o in graph.misplaced_owners(node) {
+        for o in graph.owners_in_other_namespaces(node) {
             let namespace = &node.namespace;
             let message = format!(
                 "ownerRef [{}/{}, namespace: {namespace}, name: {}, uid: {}] does not exist in namespace {namespace:?}",
@@ -314,7 +314,7 @@ impl GarbageCollector {
             namespace = node.namespace,
             name = node.name,
             policy,
-            "deleting an object without owners"
+            "deleting an object whose owners are gone"
         );
         let options = DeleteOptions {
             propagation_policy: Some(policy),
@@ -390,7 +390,7 @@ impl GarbageCollector {
                 name = node.name,
                 field,
                 error = chain(e),
-                "the metadata of an object was not patched"
+                "failed to patch the metadata of an object"
             );
         }
         match result {

@@ -31,7 +31,7 @@ use crate::views::HorizontalPodAutoscaler;
 use crate::writes::patch_if_unchanged;
 use behavior::History;
 use measurements::MetricsReader;
-use plan::{Basis, Measured, ScalingPlan, SelectorError};
+use plan::{ScalingBasis, ScalingPlan, SelectorError, TargetMeasurements};
 use pods::MeasuredPod;
 use scale_target::Scale;
 
@@ -59,7 +59,7 @@ struct HorizontalController {
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
     let resource = catalogue::by_name("autoscaling", "v2", "horizontalpodautoscalers");
-    let resource = resource.expect("it is in the catalogue");
+    let resource = resource.expect("the resource is in the catalogue");
     let hpas = context.informer::<HorizontalPodAutoscaler>(resource);
     let queue: WorkQueue<Key> = WorkQueue::default();
     let q = queue.clone();
@@ -106,7 +106,7 @@ impl Reconciler<Key> for HorizontalController {
             let why = e.to_string();
             self.recorder.warning(about, "FailedUpdateStatus", why);
             let error = chain(&e);
-            tracing::debug!(?key, error, "the status of an autoscaler cannot be written");
+            tracing::debug!(?key, error, "failed to update the status of an autoscaler");
         }
         Ok(Action::RequeueAfter(SYNC_PERIOD))
     }
@@ -131,12 +131,12 @@ impl HorizontalController {
         let plan = ScalingPlan::new(hpa, self.context.clock.now());
         let scale = match self.scale_of(hpa).await {
             Ok(scale) => scale,
-            Err(why) => return self.write(hpa, &plan.without_scale(&why)).await,
+            Err(why) => return self.write(hpa, &plan.record_get_scale_failure(&why)).await,
         };
         let replicas = scale.replicas();
         let measured = match plan::basis(hpa, replicas.spec) {
-            Basis::Metrics => self.measure(key, hpa, scale.selector()).await,
-            Basis::Disabled | Basis::Bounds(..) => Ok(Measured::default()),
+            ScalingBasis::Metrics => self.measure(key, hpa, scale.selector()).await,
+            ScalingBasis::Disabled | ScalingBasis::Bounds(..) => Ok(TargetMeasurements::default()),
         };
         let mut history = self.take_history(key);
         let mut plan = plan.decide(hpa, replicas, measured, &mut history);
@@ -154,7 +154,7 @@ impl HorizontalController {
                 Err(e) => {
                     let text = format!("New size: {size}; reason: {reason}; error: {e}");
                     self.recorder.warning(about, "FailedRescale", text);
-                    plan.not_scaled(hpa, &e.to_string());
+                    plan.record_rescale_failure(hpa, &e.to_string());
                 }
             }
         }
@@ -189,7 +189,7 @@ impl HorizontalController {
         key: &Key,
         hpa: &HorizontalPodAutoscaler,
         selector: &str,
-    ) -> Result<Measured, SelectorError> {
+    ) -> Result<TargetMeasurements, SelectorError> {
         let parsed = plan::parse_selector(selector)?;
         if let Some(target) = self.targets.lock().get_mut(key) {
             target.selector = parsed;
@@ -206,10 +206,10 @@ impl HorizontalController {
                 let why = format!("unable to get pods while calculating replica count: {e}");
                 let metrics = hpa.spec.metrics.iter().map(|_| Err(why.clone())).collect();
                 let pods = Vec::new();
-                return Ok(Measured { pods, metrics });
+                return Ok(TargetMeasurements { pods, metrics });
             }
         };
-        plan::check_owners(selector, &self.autoscalers_of(&key.0, &pods))?;
+        plan::check_single_autoscaler(selector, &self.autoscalers_of(&key.0, &pods))?;
         let reader = MetricsReader {
             api: self.client.api(),
             namespace: &key.0,
@@ -225,7 +225,7 @@ impl HorizontalController {
             let described = self.described(metric);
             metrics.push(reader.measure(metric, &usage, described).await);
         }
-        Ok(Measured { pods, metrics })
+        Ok(TargetMeasurements { pods, metrics })
     }
 
     /// The autoscalers in a namespace whose targets select one of these pods.

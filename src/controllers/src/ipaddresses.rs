@@ -26,7 +26,7 @@ const BY_ADDRESS: &str = "clusterIP";
 /// An IPAddress.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct IpAddress {
     pub metadata: ObjectMeta,
     pub spec: IpAddressSpec,
@@ -35,7 +35,7 @@ pub struct IpAddress {
 /// The spec of an IPAddress.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct IpAddressSpec {
     pub parent_ref: ParentReference,
 }
@@ -43,7 +43,7 @@ pub struct IpAddressSpec {
 /// The object that an IPAddress belongs to.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ParentReference {
     pub group: String,
     pub resource: String,
@@ -67,7 +67,7 @@ struct IpAddressController {
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
     let resource = by_name("networking.k8s.io", "v1", "ipaddresses");
-    let resource = resource.expect("it is in the catalogue");
+    let resource = resource.expect("the resource is in the catalogue");
     let services = context.informer::<Service>(known::services());
     services.add_indexer(BY_ADDRESS, cluster_ips);
     let addresses = context.informer::<IpAddress>(resource);
@@ -155,7 +155,7 @@ impl Reconciler<String> for IpAddressController {
                 }
             }
             Some(Command::Delete) => {
-                let object = object.expect("an object is planned to be deleted");
+                let object = object.expect("a deletion is planned only for an existing IPAddress");
                 delete_if_unchanged(&self.client, self.resource, &object.metadata).await?;
             }
         }

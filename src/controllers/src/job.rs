@@ -30,7 +30,7 @@ use crate::views::job::{
 };
 use crate::views::{Job, Pod};
 use crate::writes::{is_namespace_terminating, patch_if_unchanged};
-use plan::{Command, NewPod, Outcome, Tracking};
+use plan::{Command, JobStatusUpdate, NewPod, Outcome};
 use pods::JobPods;
 
 const WORKERS: usize = 5;
@@ -110,7 +110,10 @@ impl Reconciler<Key> for JobController {
         let plan = self.decide(&job, |pods, outcome| {
             plan::plan_pods(pods, outcome, self.context.clock.now())
         });
-        let is_burst = plan.command.as_ref().is_some_and(Command::is_burst);
+        let reaches_burst_limit = plan
+            .command
+            .as_ref()
+            .is_some_and(Command::reaches_burst_limit);
         let result = match plan.command {
             Some(command) => self.execute(&job, command).await,
             None => Ok(()),
@@ -121,7 +124,7 @@ impl Reconciler<Key> for JobController {
             result => result.is_err(),
         };
         // The next burst follows at once.
-        if !is_burst || is_ending {
+        if !reaches_burst_limit || is_ending {
             self.intervals.begin(key, pods);
         }
         Ok(plan
@@ -212,7 +215,7 @@ impl JobController {
     }
 
     /// Records events for the changes in the status of a Job.
-    fn report(&self, job: &Job, tracking: &Tracking) {
+    fn report(&self, job: &Job, tracking: &JobStatusUpdate) {
         let about = || ObjectRef::new(known::jobs(), &job.metadata);
         if tracking.suspension_changed {
             if job.spec.suspend {

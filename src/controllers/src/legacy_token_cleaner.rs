@@ -125,7 +125,7 @@ impl Reconciler<()> for LegacyTokenCleaner {
                 namespace = m.namespace,
                 secret = m.name,
                 ?command,
-                "nothing has used the generated token of a service account for a year"
+                "the auto-generated service account token has not been used for a year"
             );
             let r = known::secrets();
             if command == Command::Delete {

@@ -137,14 +137,14 @@ impl std::fmt::Debug for Config {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
     /// The list of controllers has an unknown name.
-    #[error("there is no controller {name:?}; there are {}", controller_names().join(", "))]
+    #[error("unknown controller {name:?}; the known controllers are {}", controller_names().join(", "))]
     UnknownController {
         /// The unknown name.
         name: String,
     },
     /// The cluster CIDR is invalid, or too small for the range of a node.
     #[error(
-        "the cluster CIDR {cidr:?} is not one range or one of each family, with room for a /24 or /64 for each node"
+        "the cluster CIDR {cidr:?} must be one range, or one range per IP family, with room for a /24 or /64 for each node"
     )]
     ClusterCidr {
         /// The configured range.
@@ -395,7 +395,7 @@ mod tests {
             enabled_controllers(&list("*,-nothing"))
                 .expect_err("unknown")
                 .to_string()
-                .contains("there is no controller \"nothing\"")
+                .contains("unknown controller \"nothing\"")
         );
     }
 }

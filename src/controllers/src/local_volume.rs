@@ -14,7 +14,9 @@ use kontiki_reconcile::{
 use serde_json::json;
 
 use crate::context::ControllerContext;
-use crate::local_volume_requests::{NodeAnswers, NodeRequests, copy_of, node_of};
+use crate::local_volume_requests::{
+    DirectoryRequests, DirectoryResults, directory_copy_request, node_of,
+};
 use crate::views::{NodeView, PersistentVolume};
 use crate::writes::patch_if_unchanged;
 
@@ -71,7 +73,7 @@ enum VolumeStep<'a> {
 /// Plans the next step for a volume. `answers` is `None` if the node has left the cluster, so that its directories are unreachable.
 fn plan<'a>(
     volume: &'a PersistentVolume,
-    answers: Option<&'a NodeAnswers>,
+    answers: Option<&'a DirectoryResults>,
 ) -> Option<VolumeStep<'a>> {
     let m = &volume.metadata;
     if m.is_deleting() {
@@ -104,8 +106,8 @@ impl Reconciler<String> for LocalVolumeController {
     async fn reconcile(&self, name: &String) -> Result<Action, CallError> {
         tokio::join!(self.volumes.wait_for_sync(), self.nodes.wait_for_sync());
         let node = self.nodes.get("", name);
-        let answers = node.as_deref().map(NodeAnswers::from_node);
-        let mut requests = NodeRequests::default();
+        let answers = node.as_deref().map(DirectoryResults::from_node);
+        let mut requests = DirectoryRequests::default();
         for volume in self.volumes.by_index(BY_NODE, name) {
             let directory = volume.metadata.name.clone();
             let metadata = match plan(&volume, answers.as_ref()) {
@@ -122,7 +124,7 @@ impl Reconciler<String> for LocalVolumeController {
                     }
                     requests
                         .copies
-                        .insert(directory, copy_of(source, &self.volumes));
+                        .insert(directory, directory_copy_request(source, &self.volumes));
                     continue;
                 }
             };
@@ -162,7 +164,7 @@ mod tests {
 
     #[test]
     fn the_directory_of_a_deleted_volume_is_removed_unless_it_is_retained_or_used() {
-        let answers = NodeAnswers::default();
+        let answers = DirectoryResults::default();
         for (policy, finalizers, answers, want) in [
             (
                 "Delete",

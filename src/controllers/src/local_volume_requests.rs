@@ -1,11 +1,12 @@
-//! [`NodeRequests`]: requests that a kubelet copy or remove directories of local volumes, and [`NodeAnswers`]: the results that it reports.
+//! [`DirectoryRequests`]: requests that a kubelet copy or remove directories of local volumes, and [`DirectoryResults`]: the results that it reports.
 //! Both are annotations of the Node ([`kontiki_api::local_volumes`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{
-    self, COPIED, COPY, CopyRequest, CopyResult, DISCARD, DISCARDED, entries, names,
+    self, COPY_REQUESTS, COPY_RESULTS, CopyRequest, CopyResult, DISCARD_REQUESTS, DISCARD_RESULTS,
+    entries, names,
 };
 use kontiki_reconcile::{CallError, Client, Informer};
 use serde_json::json;
@@ -19,12 +20,12 @@ const REQUESTS_MAX: usize = 64;
 
 /// The requests of one controller, by directory name.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct NodeRequests {
+pub(crate) struct DirectoryRequests {
     pub(crate) copies: BTreeMap<String, CopyRequest>,
     pub(crate) discards: BTreeSet<String>,
 }
 
-impl NodeRequests {
+impl DirectoryRequests {
     /// Replaces the node's requests for directories whose names have this prefix.
     pub(crate) async fn write(
         self,
@@ -34,15 +35,19 @@ impl NodeRequests {
         prefix: &str,
     ) -> Result<(), CallError> {
         let annotations = &node.metadata.annotations;
-        let mut copies: BTreeMap<String, CopyRequest> = entries(annotations.get(COPY));
+        let mut copies: BTreeMap<String, CopyRequest> = entries(annotations.get(COPY_REQUESTS));
         copies.retain(|name, _| !name.starts_with(prefix));
         copies.extend(self.copies.into_iter().take(REQUESTS_MAX));
-        let others = names(annotations.get(DISCARD)).filter(|name| !name.starts_with(prefix));
+        let others =
+            names(annotations.get(DISCARD_REQUESTS)).filter(|name| !name.starts_with(prefix));
         let own = self.discards.iter().map(String::as_str).take(REQUESTS_MAX);
         let discards = Vec::from_iter(others.chain(own).collect::<BTreeSet<&str>>()).join(",");
         let wanted = BTreeMap::from([
-            (COPY, local_volumes::annotation(&copies)),
-            (DISCARD, Some(discards).filter(|list| !list.is_empty())),
+            (COPY_REQUESTS, local_volumes::annotation(&copies)),
+            (
+                DISCARD_REQUESTS,
+                Some(discards).filter(|list| !list.is_empty()),
+            ),
         ]);
         if wanted
             .iter()
@@ -57,17 +62,17 @@ impl NodeRequests {
 
 /// The results that a kubelet has reported for the requests.
 #[derive(Debug, Default)]
-pub(crate) struct NodeAnswers {
+pub(crate) struct DirectoryResults {
     pub(crate) copied: BTreeMap<String, CopyResult>,
     pub(crate) discarded: BTreeSet<String>,
 }
 
-impl NodeAnswers {
-    pub(crate) fn from_node(node: &NodeView) -> NodeAnswers {
+impl DirectoryResults {
+    pub(crate) fn from_node(node: &NodeView) -> DirectoryResults {
         let annotations = &node.metadata.annotations;
-        NodeAnswers {
-            copied: entries(annotations.get(COPIED)),
-            discarded: names(annotations.get(DISCARDED))
+        DirectoryResults {
+            copied: entries(annotations.get(COPY_RESULTS)),
+            discarded: names(annotations.get(DISCARD_RESULTS))
                 .map(str::to_owned)
                 .collect(),
         }
@@ -75,7 +80,10 @@ impl NodeAnswers {
 }
 
 /// The request to copy the directory of a volume or snapshot.
-pub(crate) fn copy_of(source: &str, volumes: &Informer<PersistentVolume>) -> CopyRequest {
+pub(crate) fn directory_copy_request(
+    source: &str,
+    volumes: &Informer<PersistentVolume>,
+) -> CopyRequest {
     let claim = volumes
         .get("", source)
         .and_then(|v| v.spec.claim_ref.clone());

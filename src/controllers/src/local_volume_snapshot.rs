@@ -23,7 +23,7 @@ use kontiki_reconcile::{
 use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, Key, key_of};
-use crate::local_volume_requests::{NodeAnswers, NodeRequests, copy_of};
+use crate::local_volume_requests::{DirectoryRequests, DirectoryResults, directory_copy_request};
 use crate::views::{
     NodeView, PersistentVolume, PersistentVolumeClaim, VolumeSnapshot, VolumeSnapshotClass,
     VolumeSnapshotContent,
@@ -315,8 +315,8 @@ impl SnapshotController {
     async fn sync_node(&self, name: &str) -> Result<(), CallError> {
         let i = &self.informers;
         let node = i.nodes.get("", name);
-        let answers = node.as_deref().map(NodeAnswers::from_node);
-        let mut requests = NodeRequests::default();
+        let answers = node.as_deref().map(DirectoryResults::from_node);
+        let mut requests = DirectoryRequests::default();
         for content in i.contents.by_index(BY_NODE, name) {
             let r = &content.spec.volume_snapshot_ref;
             let snapshot = i.snapshots.get(&r.namespace, &r.name);
@@ -328,7 +328,9 @@ impl SnapshotController {
                     ContentStep::Patch(patch) => ("", patch),
                     ContentStep::SetStatus(status) => ("status", json!({ "status": status })),
                     ContentStep::Copy { source, target } => {
-                        requests.copies.insert(target, copy_of(&source, &i.volumes));
+                        requests
+                            .copies
+                            .insert(target, directory_copy_request(&source, &i.volumes));
                         continue;
                     }
                     ContentStep::Discard(directory) => {

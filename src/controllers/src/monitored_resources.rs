@@ -68,11 +68,11 @@ pub(crate) fn is_monitored(resource: &Resource) -> bool {
 
 /// The resources whose objects can own or be owned: one version of each, without events.
 pub(crate) fn monitored_resources() -> impl Iterator<Item = &'static Resource> {
-    one_version_of_each().filter(|r| is_monitored(r))
+    builtin_resources_in_one_version().filter(|r| is_monitored(r))
 }
 
 /// The built-in resources, each in one version: all versions show the same objects.
-pub(crate) fn one_version_of_each() -> impl Iterator<Item = &'static Resource> {
+pub(crate) fn builtin_resources_in_one_version() -> impl Iterator<Item = &'static Resource> {
     let is_first = |r: &&'static Resource| {
         let mut all = catalogue::all().iter();
         let first = all.find(|o| (o.group, o.plural) == (r.group, r.plural));

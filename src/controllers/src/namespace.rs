@@ -20,7 +20,7 @@ use serde_json::json;
 use crate::context::ControllerContext;
 use crate::controller_utils::ReconcileIntervals;
 use crate::custom_resources::{self, CustomResourceDefinition};
-use crate::monitored_resources::one_version_of_each;
+use crate::monitored_resources::builtin_resources_in_one_version;
 use crate::views::{Condition, Meta, Namespace, Pod};
 use crate::writes::patch_if_unchanged;
 
@@ -78,7 +78,8 @@ pub fn start(context: &ControllerContext) {
 
 /// The resources whose objects are deleted with their namespace.
 fn namespaced_resources() -> impl Iterator<Item = &'static Resource> {
-    one_version_of_each().filter(|r| r.namespaced && r.has_verb("delete") && r.has_verb("list"))
+    builtin_resources_in_one_version()
+        .filter(|r| r.namespaced && r.has_verb("delete") && r.has_verb("list"))
 }
 
 /// The objects that still exist in a namespace after their deletion was requested.

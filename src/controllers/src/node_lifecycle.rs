@@ -27,7 +27,7 @@ use crate::writes::patch_if_unchanged;
 use plan::is_eviction_taint;
 use zones::Zones;
 
-pub use plan::{NODE_MONITOR_GRACE_PERIOD, taints, unknown_conditions};
+pub use plan::{NODE_MONITOR_GRACE_PERIOD, conditions_without_heartbeat, taints};
 
 const WORKERS: usize = 4;
 /// How often a node that is not ready is checked (upstream's `nodeMonitorPeriod`).
@@ -166,7 +166,7 @@ impl Reconciler<String> for NodeLifecycleController {
         let now = self.context.clock.now();
         let grace_left = self.health.lock().grace_left(key);
         if grace_left.is_zero()
-            && let Some(conditions) = unknown_conditions(&node, now)
+            && let Some(conditions) = conditions_without_heartbeat(&node, now)
         {
             let patch = json!({"status": {"conditions": conditions}});
             self.patch_node(&node, "status", patch).await?;

@@ -123,7 +123,7 @@ impl Reconciler<Key> for VolumeBinder {
             }
         } else if let Some(claim) = self.claims.get(&key.0, &key.1) {
             self.sync_claim(&claim).await?;
-            if self.waits_for_source(&claim) {
+            if self.waits_for_data_source(&claim) {
                 return Ok(Action::RequeueAfter(SOURCE_CHECK_INTERVAL));
             }
         }

@@ -14,7 +14,7 @@ use serde_json::json;
 
 use crate::context::ControllerContext;
 use crate::views::{NodeView, Pod};
-use crate::writes::{disruption_target, merge_pod_status};
+use crate::writes::{disruption_target_condition, merge_pod_status};
 
 /// The time between two collections (upstream's `gcCheckPeriod`).
 const GC_CHECK_PERIOD: Duration = Duration::from_secs(20);
@@ -126,8 +126,12 @@ async fn delete(client: &Client, pod: &Pod, is_orphaned: bool, now: Timestamp) {
             let mut status = json!({"phase": "Failed", "observedGeneration": m.generation});
             if is_orphaned {
                 let message = "PodGC: node no longer exists";
-                status["conditions"] =
-                    json!([disruption_target(m, "DeletionByPodGC", message, now)]);
+                status["conditions"] = json!([disruption_target_condition(
+                    m,
+                    "DeletionByPodGC",
+                    message,
+                    now
+                )]);
             }
             merge_pod_status(client, m, &status).await?;
         }

@@ -1,6 +1,6 @@
 //! The ReplicaSet controller: creates and deletes pods until each ReplicaSet has `spec.replicas` of them, and writes its status.
 //!
-//! ReplicationControllers differ only in naming, so [`start_for`] serves both kinds, as upstream's controller does.
+//! ReplicationControllers differ only in naming, so [`start_for_kind`] serves both kinds, as upstream's controller does.
 
 mod plan;
 
@@ -59,11 +59,11 @@ pub fn start(context: &ControllerContext) {
         field_manager: "replicaset-controller",
         event_component: "replicaset-controller",
     };
-    start_for(context, kind);
+    start_for_kind(context, kind);
 }
 
 /// Starts the controller for one of the two kinds.
-pub(crate) fn start_for(context: &ControllerContext, kind: ReplicaKind) {
+pub(crate) fn start_for_kind(context: &ControllerContext, kind: ReplicaKind) {
     let sets = context.informer::<ReplicaSet>(kind.resource);
     let pods = context.informer::<Pod>(known::pods());
     add_pod_indexers(&pods);
@@ -113,7 +113,7 @@ impl Reconciler<Key> for ReplicaSetController {
             };
             plan(&set, &observed, self.context.clock.now())
         };
-        let is_burst = plan.commands.iter().any(Command::is_burst);
+        let reaches_burst_limit = plan.commands.iter().any(Command::reaches_burst_limit);
         let failure = self.execute(&set, plan.commands).await.err();
         self.write_status(&set, failure.as_ref()).await?;
         let is_ending = match failure {
@@ -121,7 +121,7 @@ impl Reconciler<Key> for ReplicaSetController {
             failure => failure.is_some(),
         };
         // The next burst follows at once.
-        if !is_burst || is_ending {
+        if !reaches_burst_limit || is_ending {
             self.intervals.begin(key, owned.len());
         }
         Ok(plan

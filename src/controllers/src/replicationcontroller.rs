@@ -4,16 +4,16 @@
 use kontiki_api::catalogue;
 
 use crate::context::ControllerContext;
-use crate::replicaset::{ReplicaKind, start_for};
+use crate::replicaset::{ReplicaKind, start_for_kind};
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
     let resource = catalogue::by_name("", "v1", "replicationcontrollers");
     let kind = ReplicaKind {
-        resource: resource.expect("it is in the catalogue"),
+        resource: resource.expect("the resource is in the catalogue"),
         name: "replicationcontroller",
         field_manager: "replicationcontroller-controller",
         event_component: "replication-controller",
     };
-    start_for(context, kind);
+    start_for_kind(context, kind);
 }

@@ -16,7 +16,7 @@ use kontiki_reconcile::{
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use self::plan::{ClaimStep, POD_CLAIM_NAME, claim_from_template, is_done, next_step};
+use self::plan::{ClaimStep, POD_CLAIM_NAME, claim_from_template, is_pod_done, next_claim_write};
 use crate::context::{ControllerContext, Key, key_of};
 use crate::views::Pod;
 use crate::writes::{delete_if_unchanged, patch_if_unchanged};
@@ -114,7 +114,7 @@ pub fn start(context: &ControllerContext) {
         if pod.resource_claims.is_empty() {
             return;
         }
-        if matches!(e, Event::Deleted(_)) || is_done(pod) {
+        if matches!(e, Event::Deleted(_)) || is_pod_done(pod) {
             release(pod);
         } else {
             q.add(QueueKey::Pod(key_of(&pod.metadata)));
@@ -270,7 +270,7 @@ impl ResourceClaimController {
                 && claim.can_be_reserved()
                 && entry.check_owner(m, &claim.metadata).is_ok()
             {
-                let patch = json!({"status": {"reservedFor": claim.consumers_with(m)}});
+                let patch = json!({"status": {"reservedFor": claim.consumers_with_pod(m)}});
                 self.patch(&claim, "status", patch).await?;
             }
         }
@@ -300,14 +300,14 @@ impl ResourceClaimController {
         }
         let known = self.pods.get(namespace, &consumer.name);
         if let Some(pod) = known.filter(|p| p.metadata.uid == consumer.uid) {
-            return Ok(!is_done(&pod));
+            return Ok(!is_pod_done(&pod));
         }
         match self
             .client
             .get::<Pod>(known::pods(), namespace, &consumer.name)
             .await
         {
-            Ok(pod) => Ok(pod.metadata.uid == consumer.uid && !is_done(&pod)),
+            Ok(pod) => Ok(pod.metadata.uid == consumer.uid && !is_pod_done(&pod)),
             Err(e) if e.is_not_found() => Ok(false),
             Err(e) => Err(e),
         }
@@ -333,7 +333,7 @@ impl ResourceClaimController {
                 .filter(|p| p.metadata.uid == o.uid)
         });
         // The watch event of each write triggers the next step.
-        match next_step(&claim, remaining, owner.as_deref()) {
+        match next_claim_write(&claim, remaining, owner.as_deref()) {
             None => {}
             Some(ClaimStep::KeepConsumers(remaining)) => {
                 let remaining = Some(remaining).filter(|r| !r.is_empty());

@@ -21,7 +21,7 @@ use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, Key, key_of};
 use crate::controller_utils::ReconcileIntervals;
-use crate::custom_resources::{self, CustomResourceDefinition, FollowedVersions};
+use crate::custom_resources::{self, CustomResourceDefinition, WatchedVersions};
 use crate::monitored_resources::{metadata_informer, monitored_resources};
 use crate::views::{Pod, ResourceQuota};
 use crate::writes::precondition;
@@ -48,12 +48,13 @@ fn counted_resources(definitions: &Informer<CustomResourceDefinition>) -> Vec<&'
         .iter()
         .filter_map(|d| d.resources().first().copied());
     let all = monitored_resources().chain(custom);
-    all.filter(|r| quota::is_counted(r)).collect()
+    all.filter(|r| quota::is_supported_resource(r)).collect()
 }
 
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
-    let resource = catalogue::by_name("", "v1", "resourcequotas").expect("it is in the catalogue");
+    let resource =
+        catalogue::by_name("", "v1", "resourcequotas").expect("the resource is in the catalogue");
     let quotas = context.informer::<ResourceQuota>(resource);
     let definitions = custom_resources::definitions(context);
     let queue: WorkQueue<Key> = WorkQueue::default();
@@ -81,14 +82,19 @@ pub fn start(context: &ControllerContext) {
         }
     });
     let resources = monitored_resources();
-    for r in resources.filter(|r| quota::is_counted(r) && !std::ptr::eq(*r, known::pods())) {
+    for r in
+        resources.filter(|r| quota::is_supported_resource(r) && !std::ptr::eq(*r, known::pods()))
+    {
         follow(context, r, &queue, &quotas);
     }
     let (q, all, cx) = (queue.clone(), quotas.clone(), context.clone());
-    let followed = FollowedVersions::default();
+    let followed = WatchedVersions::default();
     definitions.add_event_handler(move |e| {
         let resources = e.object().resources();
-        let Some(r) = resources.first().filter(|r| quota::is_counted(r)) else {
+        let Some(r) = resources
+            .first()
+            .filter(|r| quota::is_supported_resource(r))
+        else {
             return;
         };
         // The informer stays when the definition is deleted, and is empty then.
@@ -292,7 +298,7 @@ impl ResourceQuotaController {
         claims: &[Value],
     ) -> Result<ExtendedDevices, CallError> {
         let classes = catalogue::by_name("resource.k8s.io", "v1", "deviceclasses");
-        let classes = classes.expect("it is in the catalogue");
+        let classes = classes.expect("the resource is in the catalogue");
         let has_pod = |c: &&Value| quota::owner_of_extended_claim(c).is_some();
         let claims: Vec<Value> = claims.iter().filter(has_pod).cloned().collect();
         let mut pods = Vec::new();

@@ -32,7 +32,7 @@ const DELETION_GRACE_PERIOD: Duration = Duration::from_secs(10);
 /// A ServiceCIDR.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ServiceCidr {
     pub metadata: ObjectMeta,
     pub spec: ServiceCidrSpec,
@@ -42,7 +42,7 @@ pub struct ServiceCidr {
 /// The spec of a ServiceCIDR.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ServiceCidrSpec {
     pub cidrs: Vec<IpNet>,
 }
@@ -50,7 +50,7 @@ pub struct ServiceCidrSpec {
 /// The status of a ServiceCIDR.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ServiceCidrStatus {
     #[serde(deserialize_with = "null_is_default")]
     pub conditions: Vec<Condition>,
@@ -79,7 +79,7 @@ struct ServiceCidrController {
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
     let resource = by_name("networking.k8s.io", "v1", "servicecidrs");
-    let resource = resource.expect("it is in the catalogue");
+    let resource = resource.expect("the resource is in the catalogue");
     let cidrs = context.informer::<ServiceCidr>(resource);
     let services = context.informer::<Service>(known::services());
     let queue: WorkQueue<String> = WorkQueue::default();

@@ -47,7 +47,9 @@ impl Signer {
         match self {
             Signer::ApiServerClient => {
                 if request.common_name == FRONT_PROXY {
-                    return Err(format!("the name {FRONT_PROXY} is that of the API server"));
+                    return Err(format!(
+                        "the name {FRONT_PROXY} is reserved for the API server"
+                    ));
                 }
                 check_client_usages(&csr.spec.usages)
             }

@@ -46,7 +46,8 @@ struct StatefulSetController {
 }
 
 fn persistentvolumeclaims() -> &'static Resource {
-    catalogue::by_name("", "v1", "persistentvolumeclaims").expect("it is in the catalogue")
+    catalogue::by_name("", "v1", "persistentvolumeclaims")
+        .expect("the resource is in the catalogue")
 }
 
 /// Starts the controller.

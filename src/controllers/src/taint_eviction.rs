@@ -19,7 +19,7 @@ use serde_json::json;
 use crate::context::{ControllerContext, Key, key_of};
 use crate::controller_utils::{add_node_indexer, pods_on_node};
 use crate::views::{NodeView, Pod};
-use crate::writes::{delete_if_unchanged, disruption_target, merge_pod_status};
+use crate::writes::{delete_if_unchanged, disruption_target_condition, merge_pod_status};
 
 const WORKERS: usize = 4;
 
@@ -192,8 +192,12 @@ impl Reconciler<Key> for TaintEvictionController {
             Eviction::Now => {
                 self.scheduled.lock().remove(key);
                 let message = "Taint manager: deleting due to NoExecute taint";
-                let condition =
-                    disruption_target(&pod.metadata, "DeletionByTaintManager", message, now);
+                let condition = disruption_target_condition(
+                    &pod.metadata,
+                    "DeletionByTaintManager",
+                    message,
+                    now,
+                );
                 let status = json!({"conditions": [condition]});
                 merge_pod_status(&self.client, &pod.metadata, &status).await?;
                 let about = ObjectRef::new(known::pods(), &pod.metadata);

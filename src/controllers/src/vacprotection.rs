@@ -30,7 +30,7 @@ struct ProtectionController {
 /// Starts the controller.
 pub fn start(context: &ControllerContext) {
     let resource = by_name("storage.k8s.io", "v1", "volumeattributesclasses");
-    let resource = resource.expect("it is in the catalogue");
+    let resource = resource.expect("the resource is in the catalogue");
     let classes = context.informer::<Meta>(resource);
     let claims = context.informer::<PersistentVolumeClaim>(known::persistentvolumeclaims());
     let volumes = context.informer::<PersistentVolume>(known::persistentvolumes());

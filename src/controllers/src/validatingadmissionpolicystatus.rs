@@ -6,7 +6,7 @@ use std::sync::{Arc, LazyLock};
 use async_trait::async_trait;
 use kontiki_api::{ObjectMeta, Resource, catalogue};
 use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, View, WorkQueue, run};
-use kontiki_registry::{check_policy_types, groups_of_policy};
+use kontiki_registry::{check_policy_types, type_checked_api_groups};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -21,7 +21,8 @@ const DEFINITIONS_MAX: usize = 100;
 
 static POLICIES: LazyLock<&'static Resource> = LazyLock::new(|| {
     let group = "admissionregistration.k8s.io";
-    catalogue::by_name(group, "v1", "validatingadmissionpolicies").expect("it is in the catalogue")
+    catalogue::by_name(group, "v1", "validatingadmissionpolicies")
+        .expect("the resource is in the catalogue")
 });
 
 /// The fields of a ValidatingAdmissionPolicy that the controller reads.
@@ -79,7 +80,7 @@ fn plan(generation: i64, policy: &Value, definitions: &[Value]) -> Value {
 
 impl PolicyStatusController {
     async fn definitions_of(&self, policy: &Value) -> Result<Vec<Value>, CallError> {
-        let groups = groups_of_policy(policy);
+        let groups = type_checked_api_groups(policy);
         let all = self.definitions.list().into_iter();
         let named = all.filter(|d| groups.contains(d.group()));
         let mut definitions = Vec::new();

@@ -10,7 +10,7 @@ use kontiki_reconcile::{Action, CallError, Client, Informer, Reconciler, View, W
 use serde_json::json;
 
 use crate::context::{ControllerContext, Key, key_of};
-use crate::controller_utils::{add_claim_indexer, pods_of_claim};
+use crate::controller_utils::{add_pvc_indexer, pods_using_pvc};
 use crate::views::{PersistentVolume, PersistentVolumeClaim, Pod};
 use crate::writes::patch_if_unchanged;
 
@@ -32,7 +32,7 @@ struct ProtectionController<V> {
 /// Starts the controller for claims.
 pub fn start_for_claims(context: &ControllerContext) {
     let pods = context.informer::<Pod>(known::pods());
-    add_claim_indexer(&pods);
+    add_pvc_indexer(&pods);
     let claims = context.informer::<PersistentVolumeClaim>(known::persistentvolumeclaims());
     let queue: WorkQueue<Key> = WorkQueue::default();
     let q = queue.clone();
@@ -51,7 +51,7 @@ pub fn start_for_claims(context: &ControllerContext) {
         client: context.client("pvc-protection-controller"),
         is_used: |claim, pods| {
             let m = &claim.metadata;
-            let users = pods_of_claim(pods, &m.namespace, &m.name);
+            let users = pods_using_pvc(pods, &m.namespace, &m.name);
             // Unscheduled pods do not count, because the kubelet does not start a pod whose claim is being deleted.
             users.iter().any(|p| !p.node_name.is_empty())
         },

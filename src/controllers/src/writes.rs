@@ -62,7 +62,7 @@ pub(crate) async fn delete_if_unchanged(
 }
 
 /// The `DisruptionTarget` condition of a pod that is about to be deleted by the cluster. Pod failure policies of Jobs can match it.
-pub(crate) fn disruption_target(
+pub(crate) fn disruption_target_condition(
     pod: &ObjectMeta,
     reason: &str,
     message: &str,

@@ -244,7 +244,7 @@ async fn custom_resources_are_collected_after_their_version_is_gone() {
         })
     };
     let definitions = by_name("apiextensions.k8s.io", "v1", "customresourcedefinitions");
-    let definitions = definitions.expect("it is in the catalogue");
+    let definitions = definitions.expect("the resource is in the catalogue");
     let (tasks, client) = start(&fake, &["garbage-collector"]);
     for version in ["v1beta1", "v1"] {
         if version == "v1" {

@@ -28,7 +28,7 @@ fn start(fake: &FakeApi, controller: &str) -> Tasks {
 }
 
 fn resource(group: &str, plural: &str) -> &'static Resource {
-    by_name(group, "v1", plural).expect("it is in the catalogue")
+    by_name(group, "v1", plural).expect("the resource is in the catalogue")
 }
 
 fn meta(name: &str) -> Value {

@@ -128,7 +128,7 @@ impl AnswerCache {
         };
         state.remove(&question);
         state.records += weight(message);
-        state.denials += usize::from(is_denial(message));
+        state.denials += usize::from(is_negative_answer(message));
         state.by_expiry.insert(expiry, question.clone());
         state.entries.insert(question, entry);
         let mut evicted = 0;
@@ -159,7 +159,7 @@ impl CacheState {
         if let Some(old) = self.entries.remove(question) {
             self.by_expiry.remove(&old.expiry);
             self.records -= weight(&old.message);
-            self.denials -= usize::from(is_denial(&old.message));
+            self.denials -= usize::from(is_negative_answer(&old.message));
         }
     }
 
@@ -178,7 +178,7 @@ pub(crate) fn is_failure(message: &Message) -> bool {
 }
 
 /// Whether the answer is negative (NXDOMAIN or no data).
-pub(crate) fn is_denial(message: &Message) -> bool {
+pub(crate) fn is_negative_answer(message: &Message) -> bool {
     message.answers.is_empty()
 }
 

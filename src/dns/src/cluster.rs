@@ -122,7 +122,7 @@ impl ClusterCache {
     }
 
     /// The service that has this address.
-    pub(crate) fn service_at(&self, ip: IpAddr) -> Option<Arc<ServiceView>> {
+    pub(crate) fn service_by_ip(&self, ip: IpAddr) -> Option<Arc<ServiceView>> {
         self.services
             .by_index(SERVICE_BY_IP, &ip.to_string())
             .into_iter()
@@ -130,7 +130,7 @@ impl ClusterCache {
     }
 
     /// The headless services that have an endpoint with this address, and the label of the endpoint in each.
-    pub(crate) fn hosts_at(&self, ip: IpAddr) -> Vec<(Arc<ServiceView>, String)> {
+    pub(crate) fn endpoint_hosts_by_ip(&self, ip: IpAddr) -> Vec<(Arc<ServiceView>, String)> {
         let mut found = Vec::new();
         for slice in self.slices.by_index(SLICE_BY_ADDRESS, &ip.to_string()) {
             let service = slice

@@ -169,7 +169,9 @@ impl Forwarder {
         let (upstream, metrics) = (Arc::downgrade(upstream), self.metrics.clone());
         let token = self.tasks.token().clone();
         self.tasks.spawn_transient("dns-check", async move {
-            let checks = Upstream::monitor(upstream, |address| metrics.check_failed(address));
+            let checks = Upstream::monitor(upstream, |address| {
+                metrics.count_failed_health_check(address)
+            });
             token.run_until_cancelled(checks).await;
         });
     }

@@ -43,7 +43,7 @@ impl DnsRequest {
     }
 
     /// Whether the client wants DNSSEC signatures.
-    pub(crate) fn wants_signatures(&self) -> bool {
+    pub(crate) fn dnssec_ok(&self) -> bool {
         let edns = self.message.edns.as_ref();
         edns.is_some_and(|e| e.flags().dnssec_ok)
     }

@@ -13,7 +13,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 
-use crate::cache::is_denial;
+use crate::cache::is_negative_answer;
 
 /// The value of CoreDNS's label `server` in every cluster.
 const SERVER: &str = "dns://:53";
@@ -112,7 +112,7 @@ pub(crate) struct RequestStats {
     /// The zone of the answer; `None` for an invalid request.
     pub(crate) zone: Option<Arc<str>>,
     pub(crate) kind: Option<RecordType>,
-    pub(crate) wants_signatures: bool,
+    pub(crate) dnssec_ok: bool,
     pub(crate) transport: Transport,
     pub(crate) is_ipv4: bool,
     pub(crate) request_bytes: usize,
@@ -221,7 +221,7 @@ impl DnsMetrics {
             server,
             zone: zone.clone(),
         };
-        if stats.wants_signatures {
+        if stats.dnssec_ok {
             self.do_requests.get_or_create(&zone_labels).inc();
         }
         let took = stats.started.elapsed().as_secs_f64();
@@ -262,7 +262,7 @@ impl DnsMetrics {
         self.cache_requests.get_or_create(&labels).inc();
         match found {
             Some(message) => {
-                let labels = cache_type(is_denial(message));
+                let labels = cache_type(is_negative_answer(message));
                 self.cache_hits.get_or_create(&labels).inc();
             }
             None => {
@@ -275,8 +275,10 @@ impl DnsMetrics {
     pub(crate) fn cache_size(&self, (all, denials): (usize, usize), evicted: usize) {
         let labels = CacheLabels { server: SERVER };
         let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
-        for (is_denial, n) in [(false, all - denials), (true, denials)] {
-            let gauge = self.cache_entries.get_or_create(&cache_type(is_denial));
+        for (is_negative_answer, n) in [(false, all - denials), (true, denials)] {
+            let gauge = self
+                .cache_entries
+                .get_or_create(&cache_type(is_negative_answer));
             gauge.set(count(n));
         }
         if evicted > 0 {
@@ -296,7 +298,12 @@ impl DnsMetrics {
     }
 
     /// Counts the answer of another resolver.
-    pub(crate) fn upstream_answered(&self, to: SocketAddr, code: ResponseCode, took: Duration) {
+    pub(crate) fn record_upstream_response(
+        &self,
+        to: SocketAddr,
+        code: ResponseCode,
+        took: Duration,
+    ) {
         let labels = ProxyLabels {
             proxy_name: PROXY,
             to: to.to_string(),
@@ -306,7 +313,7 @@ impl DnsMetrics {
         histogram.observe(took.as_secs_f64());
     }
 
-    pub(crate) fn check_failed(&self, to: SocketAddr) {
+    pub(crate) fn count_failed_health_check(&self, to: SocketAddr) {
         let labels = HealthLabels {
             proxy_name: PROXY,
             to: to.to_string(),
@@ -314,7 +321,7 @@ impl DnsMetrics {
         self.health_failures.get_or_create(&labels).inc();
     }
 
-    pub(crate) fn no_healthy_upstream(&self) {
+    pub(crate) fn count_no_healthy_upstream(&self) {
         self.health_broken.inc();
     }
 
@@ -323,10 +330,14 @@ impl DnsMetrics {
     }
 }
 
-fn cache_type(is_denial: bool) -> CacheTypeLabels {
+fn cache_type(is_negative_answer: bool) -> CacheTypeLabels {
     CacheTypeLabels {
         server: SERVER,
-        r#type: if is_denial { "denial" } else { "success" },
+        r#type: if is_negative_answer {
+            "denial"
+        } else {
+            "success"
+        },
     }
 }
 

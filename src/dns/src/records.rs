@@ -168,14 +168,14 @@ impl Zone {
     }
 
     fn names_of(&self, cluster: &ClusterCache, ip: IpAddr) -> Vec<Name> {
-        if let Some(s) = cluster.service_at(ip) {
+        if let Some(s) = cluster.service_by_ip(ip) {
             return self.service_name(&s).into_iter().collect();
         }
         let below = |(s, label): (Arc<ServiceView>, String)| {
             let service = self.service_name(&s)?;
             service.prepend_label(label.as_str()).ok()
         };
-        let hosts = cluster.hosts_at(ip);
+        let hosts = cluster.endpoint_hosts_by_ip(ip);
         let mut names: Vec<Name> = hosts.into_iter().filter_map(below).collect();
         names.sort_unstable();
         names.dedup();

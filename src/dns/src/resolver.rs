@@ -69,9 +69,9 @@ impl Resolver {
     }
 
     /// The answer, if it is available without waiting.
-    pub(crate) fn answer_now(&self, request: &DnsRequest, limit_bytes: u16) -> Option<Message> {
+    pub(crate) fn try_answer(&self, request: &DnsRequest, limit_bytes: u16) -> Option<Message> {
         let name = request.query().name();
-        if upstream::is_check_name(name) && self.forwarder.routes().detect_loop(name) {
+        if upstream::is_health_check_name(name) && self.forwarder.routes().detect_loop(name) {
             return Some(message::reply(&request.message, ResponseCode::Refused));
         }
         if !*self.readiness_for(name).borrow() {
@@ -175,6 +175,6 @@ fn question(request: &DnsRequest, name: &Name) -> Question {
     Question {
         name: name.to_lowercase(),
         kind: request.query().query_type(),
-        signatures: request.wants_signatures(),
+        signatures: request.dnssec_ok(),
     }
 }

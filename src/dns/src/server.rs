@@ -74,7 +74,7 @@ impl Server {
         self.metrics.answered(&RequestStats {
             zone: request.map(|r| self.resolver.zone_label(r.query().name())),
             kind: request.map(|r| r.query().query_type()),
-            wants_signatures: request.is_some_and(DnsRequest::wants_signatures),
+            dnssec_ok: request.is_some_and(DnsRequest::dnssec_ok),
             transport: incoming.transport,
             is_ipv4: incoming.peer.is_ipv4(),
             request_bytes: incoming.bytes,

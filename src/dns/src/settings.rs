@@ -33,9 +33,11 @@ pub(crate) struct DnsSettings {
 /// The settings are invalid. Each message has an example of a valid value.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SettingsError {
-    #[error("{0:?} is not known; known are {STUB_DOMAINS}, {UPSTREAM_NAMESERVERS} and {HOSTS}")]
+    #[error(
+        "{0:?} is not a known key; valid keys are {STUB_DOMAINS}, {UPSTREAM_NAMESERVERS} and {HOSTS}"
+    )]
     Key(String),
-    #[error("{key} cannot be read ({error}); it is JSON like {example}")]
+    #[error("{key} cannot be read ({error}); expected JSON like {example}")]
     Json {
         key: &'static str,
         error: serde_json::Error,
@@ -175,7 +177,7 @@ mod tests {
                 "{“acme.local”: [“1.2.3.4”]}",
                 r#"{"corp.example""#,
             ),
-            ("stubDomains", r#"["a"]"#, "it is JSON like"),
+            ("stubDomains", r#"["a"]"#, "expected JSON like"),
             ("stubDomains", r#"{"": ["1.2.3.4"]}"#, "not a domain"),
             ("stubDomains", r#"{"a..b": ["1.2.3.4"]}"#, "not a domain"),
             (

@@ -95,7 +95,7 @@ impl Upstream {
         let mut health = self.health.lock();
         if *health == UpstreamHealth::Down {
             *health = UpstreamHealth::Up;
-            tracing::info!(upstream = %self.address, "the resolver answers again");
+            tracing::info!(upstream = %self.address, "the upstream resolver has recovered");
         }
     }
 
@@ -226,7 +226,7 @@ impl Upstream {
 }
 
 /// Whether a name has the form of a check name.
-pub(crate) fn is_check_name(name: &Name) -> bool {
+pub(crate) fn is_health_check_name(name: &Name) -> bool {
     let is_domain = |l: &[u8]| l.eq_ignore_ascii_case(CHECK_DOMAIN.as_bytes());
     name.num_labels() == 2 && name.iter().next_back().is_some_and(is_domain)
 }

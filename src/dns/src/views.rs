@@ -152,11 +152,11 @@ impl ServiceView {
 
     /// Whether the Service is headless: its name resolves to its endpoints.
     pub(crate) fn is_headless(&self) -> bool {
-        self.spec.cluster_ip == "None" && !self.is_alias()
+        self.spec.cluster_ip == "None" && !self.is_external_name()
     }
 
     /// Whether the Service is an alias (`ExternalName`).
-    pub(crate) fn is_alias(&self) -> bool {
+    pub(crate) fn is_external_name(&self) -> bool {
         self.spec.type_ == "ExternalName"
     }
 }

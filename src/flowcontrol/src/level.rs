@@ -30,7 +30,7 @@ pub struct SeatLimits {
 
 /// The request counts of a level. The counts of past requests only increase.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names say it")]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct Counts {
     pub waiting: usize,
     pub executing: usize,
@@ -61,7 +61,7 @@ pub struct ScheduledRequest<R> {
 
 /// The state of a queue with requests.
 #[derive(Clone, Copy, Debug)]
-#[allow(missing_docs, reason = "the names say it")]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct QueueCounts {
     pub index: u32,
     pub waiting: usize,
@@ -181,7 +181,7 @@ impl<R> Level<R> {
     }
 
     /// Caps the seats of a request, so that a wide request (one with many seats) blocks neither the level nor the queues of its flow.
-    pub(crate) fn seats_of(&self, seats: u32) -> u32 {
+    pub(crate) fn capped_seats(&self, seats: u32) -> u32 {
         let hand_size = match self.config.response {
             LimitResponse::Queue { hand_size, .. } => hand_size,
             LimitResponse::Exempt | LimitResponse::Reject => 1,

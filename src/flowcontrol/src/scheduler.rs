@@ -149,7 +149,7 @@ impl<R> Scheduler<R> {
             CATCH_ALL
         };
         let level = self.levels.get_mut(name).expect("the level exists");
-        let seats = level.seats_of(seats);
+        let seats = level.capped_seats(seats);
         let queue = level.queue_for(flow_hash);
         let refused = match level.config.response {
             LimitResponse::Queue { .. } => queue.is_none().then_some(RejectionReason::QueueFull),

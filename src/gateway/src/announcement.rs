@@ -18,11 +18,11 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(10);
 
 /// Keeps the annotation of this node current.
 #[derive(Debug)]
-pub(crate) struct Announcement(watch::Sender<Option<Vec<u16>>>);
+pub(crate) struct PortsAnnotator(watch::Sender<Option<Vec<u16>>>);
 
-impl Announcement {
-    /// Starts the writer. The annotation of an earlier process stays unchanged until [`Announcement::set`] is called.
-    pub(crate) fn start(api: &Arc<dyn Api>, node: &str, tasks: &Tasks) -> Announcement {
+impl PortsAnnotator {
+    /// Starts the writer. The annotation of an earlier process stays unchanged until [`PortsAnnotator::set`] is called.
+    pub(crate) fn start(api: &Arc<dyn Api>, node: &str, tasks: &Tasks) -> PortsAnnotator {
         let ports = watch::Sender::new(None);
         let client = Client::new(api.clone(), "kontiki-gateway");
         let (mut wanted, token) = (ports.subscribe(), tasks.token().clone());
@@ -34,7 +34,7 @@ impl Announcement {
             }
             token.cancelled().await;
         });
-        Announcement(ports)
+        PortsAnnotator(ports)
     }
 
     /// Announces these ports.

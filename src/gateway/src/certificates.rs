@@ -11,7 +11,7 @@ use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use crate::config::TlsCertificate;
-use crate::views::DataView;
+use crate::views::SecretOrConfigMapView;
 
 /// The name in the default certificate, which serves hostnames that have no certificate.
 const DEFAULT_NAME: &str = "ingress.local";
@@ -26,7 +26,7 @@ pub struct NamedCertificate {
 }
 
 /// The value of a key of a Secret as text.
-pub fn secret_text(secret: &DataView, key: &str) -> Option<String> {
+pub fn secret_text(secret: &SecretOrConfigMapView, key: &str) -> Option<String> {
     let bytes = STANDARD.decode(secret.data.get(key)?).ok()?;
     String::from_utf8(bytes).ok()
 }
@@ -53,14 +53,14 @@ impl NamedCertificate {
     /// # Errors
     /// A key is missing or is not PEM, or the private key does not match the certificate.
     /// The message is meant to be appended to the name of the Secret.
-    pub fn read(secret: &DataView) -> Result<NamedCertificate, String> {
+    pub fn read(secret: &SecretOrConfigMapView) -> Result<NamedCertificate, String> {
         let text = |key: &str| {
             let text = secret_text(secret, key);
             text.ok_or_else(|| format!("has no text in its key {key}"))
         };
         let (chain_pem, key_pem) = (text("tls.crt")?, text("tls.key")?);
         secret
-            .key_check
+            .key_pair_check
             .get_or_init(|| check_key(&chain_pem, &key_pem))
             .clone()?;
         let unreadable = |e: kontiki_pki::Error| format!("has an unreadable certificate: {e}");

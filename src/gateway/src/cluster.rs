@@ -12,17 +12,17 @@ use kontiki_api::catalogue::{self, known};
 use kontiki_base::{Clock, Tasks};
 use kontiki_reconcile::{Api, ChangeTracker, Event, Informer, Selection, View};
 
-use crate::data_objects::DataObjects;
+use crate::data_objects::ReferencedObjects;
 use crate::gateway_api;
 use crate::ingress::class::{CONTROLLER, ServedClasses};
 use crate::objects::Objects;
 use crate::plan::{Change, GatewayPlan, PlanOptions};
 use crate::views::gateway_api::{
-    GatewayClassView, GatewayView, GrantView, RouteKind, RouteView, TlsPolicyView,
+    BackendTlsPolicyView, GatewayClassView, GatewayView, ReferenceGrantView, RouteKind, RouteView,
 };
 use crate::views::{
-    DataState, EndpointSliceView, IngressClassView, IngressView, NamespaceView, ObjectName,
-    ServiceView,
+    EndpointSliceView, IngressClassView, IngressView, NamespaceView, ObjectName,
+    ReferencedObjectState, ServiceView,
 };
 
 /// How often certificates are checked for expiry, and unwatched Secrets are read again.
@@ -35,19 +35,19 @@ const BY_SERVICE: &str = "service";
 /// The resource `ingresses`.
 pub(crate) fn ingresses() -> &'static Resource {
     let resource = catalogue::by_name("networking.k8s.io", "v1", "ingresses");
-    resource.expect("it is in the catalogue")
+    resource.expect("the resource is in the catalogue")
 }
 
 /// The resource `ingressclasses`.
 pub(crate) fn ingress_classes() -> &'static Resource {
     let resource = catalogue::by_name("networking.k8s.io", "v1", "ingressclasses");
-    resource.expect("it is in the catalogue")
+    resource.expect("the resource is in the catalogue")
 }
 
 /// The resource `endpointslices`.
 pub(crate) fn endpoint_slices() -> &'static Resource {
     let resource = catalogue::by_name("discovery.k8s.io", "v1", "endpointslices");
-    resource.expect("it is in the catalogue")
+    resource.expect("the resource is in the catalogue")
 }
 
 /// The plan after it has been updated for changed objects.
@@ -81,7 +81,7 @@ impl RootInformers {
             let class = self.gateway_classes.get("", &g.spec.gateway_class_name);
             class.is_some_and(|c| c.spec.controller_name == CONTROLLER)
         };
-        self.ingresses.list().iter().any(|i| classes.serve(i))
+        self.ingresses.list().iter().any(|i| classes.includes(i))
             || self.gateways.list().iter().any(|g| is_own(g))
     }
 }
@@ -92,11 +92,11 @@ pub(crate) struct CachedObjects {
     services: Informer<ServiceView>,
     slices: Informer<EndpointSliceView>,
     namespaces: Informer<NamespaceView>,
-    grants: Informer<GrantView>,
+    grants: Informer<ReferenceGrantView>,
     routes: BTreeMap<RouteKind, Informer<RouteView>>,
-    tls_policies: Informer<TlsPolicyView>,
-    secrets: DataObjects,
-    config_maps: DataObjects,
+    tls_policies: Informer<BackendTlsPolicyView>,
+    secrets: ReferencedObjects,
+    config_maps: ReferencedObjects,
 }
 
 impl Objects for CachedObjects {
@@ -116,18 +116,18 @@ impl Objects for CachedObjects {
         self.routes[&kind].get(&name.namespace, &name.name)
     }
 
-    fn grants(&self, namespace: &str) -> Vec<Arc<GrantView>> {
+    fn grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrantView>> {
         self.grants.in_namespace(namespace)
     }
 
-    fn tls_policies(&self, namespace: &str) -> Vec<Arc<TlsPolicyView>> {
+    fn tls_policies(&self, namespace: &str) -> Vec<Arc<BackendTlsPolicyView>> {
         if namespace.is_empty() {
             return self.tls_policies.list();
         }
         self.tls_policies.in_namespace(namespace)
     }
 
-    fn config_map(&self, name: &ObjectName) -> DataState {
+    fn config_map(&self, name: &ObjectName) -> ReferencedObjectState {
         self.config_maps.get(name)
     }
 
@@ -155,7 +155,7 @@ impl Objects for CachedObjects {
         self.slices.by_index(BY_SERVICE, &service.to_string())
     }
 
-    fn secret(&self, name: &ObjectName) -> DataState {
+    fn secret(&self, name: &ObjectName) -> ReferencedObjectState {
         self.secrets.get(name)
     }
 }
@@ -275,10 +275,10 @@ impl PlanUpdater {
             (!is_unchanged).then_some(Change::Namespaces)
         });
         namespaces.run(tasks, &self.api, known::namespaces(), all());
-        let grants = Informer::<GrantView>::default();
+        let grants = Informer::<ReferenceGrantView>::default();
         track(&grants, changes, |_| Some(Change::Gateways));
         grants.run(tasks, &self.api, gateway_api::reference_grants(), all());
-        let tls_policies = Informer::<TlsPolicyView>::default();
+        let tls_policies = Informer::<BackendTlsPolicyView>::default();
         track(&tls_policies, changes, |_| Some(Change::TlsPolicies));
         let resource = gateway_api::backend_tls_policies();
         tls_policies.run(tasks, &self.api, resource, all());
@@ -288,7 +288,7 @@ impl PlanUpdater {
                 let name = ObjectName::of(&e.object().metadata);
                 Some(Change::Route((kind, name)))
             });
-            informer.run(tasks, &self.api, gateway_api::routes_of(kind), all());
+            informer.run(tasks, &self.api, gateway_api::route_resource(kind), all());
             (kind, informer)
         });
         tokio::join!(
@@ -307,13 +307,13 @@ impl PlanUpdater {
             grants,
             routes: routes.into(),
             tls_policies,
-            secrets: DataObjects::new(
+            secrets: ReferencedObjects::new(
                 (known::secrets(), Change::Secret),
                 &self.api,
                 tasks,
                 changes,
             ),
-            config_maps: DataObjects::new(
+            config_maps: ReferencedObjects::new(
                 (known::configmaps(), Change::ConfigMap),
                 &self.api,
                 tasks,

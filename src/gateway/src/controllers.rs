@@ -20,7 +20,7 @@ use crate::cluster::{PlanObserver, PlanUpdate, PlanUpdater};
 use crate::node::NodeView;
 use crate::plan::{Change, PlanOptions};
 
-use events::ProblemEvents;
+use events::ProblemEventReporter;
 use gateway_status::GatewayStatus;
 
 /// The field manager of the writes, and the source of the events.
@@ -49,7 +49,7 @@ impl GatewayControllers {
         let changes: Arc<ChangeTracker<Change>> = Arc::default();
         let changed = changes.clone();
         nodes.add_event_handler(move |e| {
-            if !matches!(e, Event::Updated { old, new } if old.served() == new.served()) {
+            if !matches!(e, Event::Updated { old, new } if old.gateway_addresses() == new.gateway_addresses()) {
                 changed.add(Change::Nodes);
             }
         });
@@ -72,7 +72,7 @@ impl GatewayControllers {
                 changes: changes.clone(),
             };
             let observer = LeaderObserver {
-                events: ProblemEvents::new(recorder.clone()),
+                events: ProblemEventReporter::new(recorder.clone()),
                 status: GatewayStatus {
                     client: client.clone(),
                     nodes: nodes.clone(),
@@ -92,7 +92,7 @@ impl GatewayControllers {
 
     /// Starts the cleanup controllers for a disabled gateway: they unset its IngressClass as the default, and remove the addresses of its
     /// Ingresses.
-    pub fn withdraw(api: &Arc<dyn Api>, tasks: &Tasks) {
+    pub fn start_cleanup(api: &Arc<dyn Api>, tasks: &Tasks) {
         ingress_class::start(api, false, tasks);
         let nodes = Informer::<NodeView>::default();
         ingress_status::start(api, &nodes, [0, 0], tasks);
@@ -101,7 +101,7 @@ impl GatewayControllers {
 }
 
 struct LeaderObserver {
-    events: ProblemEvents,
+    events: ProblemEventReporter,
     status: GatewayStatus,
 }
 

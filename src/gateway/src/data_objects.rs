@@ -11,7 +11,7 @@ use kontiki_base::{Tasks, chain};
 use kontiki_reconcile::{Api, CallError, ChangeTracker, Client, Informer, Selection};
 
 use crate::plan::Change;
-use crate::views::{DataState, DataView, ObjectName};
+use crate::views::{ObjectName, ReferencedObjectState, SecretOrConfigMapView};
 
 /// The maximum number of watched objects; the API server allows 1,000 streams per connection. Further objects are polled once a minute.
 const WATCHES_MAX: usize = 500;
@@ -19,25 +19,25 @@ const WATCHES_MAX: usize = 500;
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The objects of one resource that the plan refers to.
-pub(crate) struct DataObjects {
+pub(crate) struct ReferencedObjects {
     resource: &'static Resource,
     /// Maps a changed object to a [`Change`] of the plan.
     change: fn(ObjectName) -> Change,
     api: Arc<dyn Api>,
     tasks: Tasks,
     changes: Arc<ChangeTracker<Change>>,
-    watched: BTreeMap<ObjectName, (Informer<DataView>, Tasks)>,
-    read: BTreeMap<ObjectName, DataState>,
+    watched: BTreeMap<ObjectName, (Informer<SecretOrConfigMapView>, Tasks)>,
+    read: BTreeMap<ObjectName, ReferencedObjectState>,
 }
 
-impl DataObjects {
+impl ReferencedObjects {
     pub(crate) fn new(
         (resource, change): (&'static Resource, fn(ObjectName) -> Change),
         api: &Arc<dyn Api>,
         tasks: &Tasks,
         changes: &Arc<ChangeTracker<Change>>,
-    ) -> DataObjects {
-        DataObjects {
+    ) -> ReferencedObjects {
+        ReferencedObjects {
             resource,
             change,
             api: api.clone(),
@@ -48,14 +48,14 @@ impl DataObjects {
         }
     }
 
-    pub(crate) fn get(&self, name: &ObjectName) -> DataState {
+    pub(crate) fn get(&self, name: &ObjectName) -> ReferencedObjectState {
         let Some((informer, _)) = self.watched.get(name) else {
             return self.read.get(name).cloned().unwrap_or_default();
         };
         match informer.get(&name.namespace, &name.name) {
-            Some(secret) => DataState::Found(secret),
-            None if informer.has_synced() => DataState::Missing,
-            None => DataState::Unknown,
+            Some(secret) => ReferencedObjectState::Found(secret),
+            None if informer.has_synced() => ReferencedObjectState::Missing,
+            None => ReferencedObjectState::Unknown,
         }
     }
 
@@ -89,14 +89,17 @@ impl DataObjects {
         {
             tracing::warn!(
                 resource = self.resource.plural,
-                "some objects that routes name cannot be read yet"
+                "some objects that routes refer to cannot be read yet"
             );
         }
         new.into_iter().map(self.change).collect()
     }
 
     fn watch(&mut self, name: &ObjectName) {
-        let (informer, tasks) = (Informer::<DataView>::default(), self.tasks.child());
+        let (informer, tasks) = (
+            Informer::<SecretOrConfigMapView>::default(),
+            self.tasks.child(),
+        );
         let (changes, changed, change) = (self.changes.clone(), name.clone(), self.change);
         informer.add_event_handler(move |_| {
             changes.add(change(changed.clone()));
@@ -112,17 +115,17 @@ impl DataObjects {
 
     async fn read(&mut self, name: &ObjectName) {
         let client = Client::new(self.api.clone(), "kontiki-gateway");
-        let found = client.get::<DataView>(self.resource, &name.namespace, &name.name);
+        let found = client.get::<SecretOrConfigMapView>(self.resource, &name.namespace, &name.name);
         let state = match found.await {
-            Ok(secret) => DataState::Found(Arc::new(secret)),
-            Err(e) if e.is_not_found() => DataState::Missing,
+            Ok(secret) => ReferencedObjectState::Found(Arc::new(secret)),
+            Err(e) if e.is_not_found() => ReferencedObjectState::Missing,
             Err(e) => return self.log_unread(name, &e),
         };
         self.read.insert(name.clone(), state);
     }
 
     fn log_unread(&mut self, name: &ObjectName, error: &CallError) {
-        tracing::warn!(resource = self.resource.plural, %name, error = chain(error), "an object that a route names cannot be read");
+        tracing::warn!(resource = self.resource.plural, %name, error = chain(error), "an object that a route refers to cannot be read");
         self.read.entry(name.clone()).or_default();
     }
 

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use kontiki_base::{Clock, SystemClock, Tasks};
 use kontiki_reconcile::{Api, Client, EventRecorder, ObjectRef};
 
-use crate::announcement::Announcement;
+use crate::announcement::PortsAnnotator;
 use crate::certificates;
 use crate::cluster::{PlanObserver, PlanUpdate, PlanUpdater};
 use crate::config::GatewayConfig;
@@ -56,7 +56,7 @@ impl Gateway {
             https_port: options.https_port,
             default_certificate: certificates::self_signed()?,
         };
-        let announcement = Announcement::start(api, &options.node_name, tasks);
+        let announcement = PortsAnnotator::start(api, &options.node_name, tasks);
         let shared = Arc::new(NodeGateway {
             node_name: options.node_name.clone(),
             proxy,
@@ -91,8 +91,8 @@ impl Gateway {
     }
 
     /// Removes the Node's ports annotation, which an earlier run with the gateway enabled has left.
-    pub fn withdraw(node_name: &str, api: &Arc<dyn Api>, tasks: &Tasks) {
-        Announcement::start(api, node_name, tasks).set(Vec::new());
+    pub fn remove_ports_annotation(node_name: &str, api: &Arc<dyn Api>, tasks: &Tasks) {
+        PortsAnnotator::start(api, node_name, tasks).set(Vec::new());
     }
 }
 
@@ -100,7 +100,7 @@ struct NodeGateway {
     node_name: String,
     proxy: Arc<dyn ConfigReceiver>,
     events: EventRecorder,
-    announcement: Announcement,
+    announcement: PortsAnnotator,
 }
 
 struct NodeObserver {
@@ -121,7 +121,7 @@ impl PlanObserver for NodeObserver {
         let config = update.plan.config();
         let ports: Vec<u16> = config.listeners.keys().copied().collect();
         let refused = self.shared.proxy.apply(config.clone()).await;
-        tracing::debug!(hosts = config.hosts.len(), took = ?started.elapsed(), "the configuration of the gateway is in force");
+        tracing::debug!(hosts = config.hosts.len(), took = ?started.elapsed(), "the gateway configuration is applied");
         for port in refused.difference(&self.refused) {
             self.shared.report_refused(*port);
         }
@@ -134,10 +134,10 @@ impl PlanObserver for NodeObserver {
 
 impl NodeGateway {
     fn report_refused(&self, port: u16) {
-        tracing::warn!(port, "another process has a port of the gateway");
+        tracing::warn!(port, "a gateway port is in use by another process");
         let about = ObjectRef::node(&self.node_name);
         let message =
-            format!("the gateway cannot listen on port {port}, which another process has");
+            format!("the gateway cannot listen on port {port}, which is in use by another process");
         self.events.warning(about, "GatewayPortInUse", message);
     }
 }

@@ -24,7 +24,7 @@ pub const GROUP: &str = "gateway.networking.k8s.io";
 pub const CLASS: &str = "kontiki";
 
 /// The resource of routes of a kind.
-pub fn routes_of(kind: RouteKind) -> &'static Resource {
+pub fn route_resource(kind: RouteKind) -> &'static Resource {
     match kind {
         RouteKind::Http => resource("v1", "httproutes", "HTTPRoute", true),
         RouteKind::Grpc => resource("v1", "grpcroutes", "GRPCRoute", true),

@@ -14,8 +14,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 
 pub use self::canary::Canary;
-pub use self::hosts::{HostPorts, virtual_hosts};
-pub use self::paths::is_pattern;
+pub use self::hosts::{IngressVirtualHosts, virtual_hosts};
+pub use self::paths::is_valid_regex;
 use self::settings::{AuthSettings, HttpsRedirect, Settings};
 use crate::backends::{BackendRef, PortRef};
 use crate::certificates::{NamedCertificate, secret_text};
@@ -26,7 +26,7 @@ use crate::config::{
 use crate::precedence::{Precedence, RankedRoute};
 use crate::problem::Problem;
 use crate::views::{
-    DataState, IngressBackend, IngressTls, IngressView, ObjectName, ServiceBackend,
+    IngressBackend, IngressTls, IngressView, ObjectName, ReferencedObjectState, ServiceBackend,
 };
 
 /// The maximum number of routes of one Ingress. Further paths have no effect.
@@ -74,7 +74,7 @@ pub struct IngressRoute {
 /// Translates an Ingress. `secret` looks up the Secrets that it refers to, and `now` is used to detect expired certificates.
 pub fn translate(
     ingress: &IngressView,
-    secret: &dyn Fn(&ObjectName) -> DataState,
+    secret: &dyn Fn(&ObjectName) -> ReferencedObjectState,
     now: Timestamp,
 ) -> IngressPlan {
     let (settings, problems) = Settings::read(&ingress.metadata.annotations);
@@ -107,7 +107,7 @@ struct Translation<'a> {
     settings: Settings,
     /// The filters that all routes begin with.
     filters: Vec<Filter>,
-    secret: &'a dyn Fn(&ObjectName) -> DataState,
+    secret: &'a dyn Fn(&ObjectName) -> ReferencedObjectState,
     now: Timestamp,
     plan: IngressPlan,
     /// The number of routes so far.
@@ -125,7 +125,7 @@ impl Translation<'_> {
             for path in rule.http.iter().flat_map(|h| &h.paths) {
                 let condition = paths::condition(&path.path, &path.path_type, &self.settings);
                 let Some(condition) = condition else {
-                    let message = format!("path {:?} is no valid regular expression", path.path);
+                    let message = format!("path {:?} is not a valid regular expression", path.path);
                     self.problem("InvalidPath", message);
                     continue;
                 };
@@ -231,10 +231,10 @@ impl Translation<'_> {
         let name = ObjectName::new(&self.object.namespace, &auth.secret);
         let state = (self.secret)(&name);
         self.plan.secrets.insert(name.clone());
-        let DataState::Found(secret) = state else {
+        let ReferencedObjectState::Found(secret) = state else {
             return Err(format!("Secret {name} does not exist"));
         };
-        if auth.is_map {
+        if auth.is_auth_map {
             let users = secret.data.keys();
             let lines = users.filter_map(|u| Some(format!("{u}:{}", secret_text(&secret, u)?)));
             return Ok(lines.collect());
@@ -257,9 +257,9 @@ impl Translation<'_> {
             let state = (self.secret)(&name);
             self.plan.secrets.insert(name.clone());
             let read = match &state {
-                DataState::Unknown => continue,
-                DataState::Missing => Err("does not exist".to_owned()),
-                DataState::Found(secret) => NamedCertificate::read(secret),
+                ReferencedObjectState::Unknown => continue,
+                ReferencedObjectState::Missing => Err("does not exist".to_owned()),
+                ReferencedObjectState::Found(secret) => NamedCertificate::read(secret),
             };
             let usable = read.and_then(|certificate| {
                 if certificate.has_expired(self.now) {
@@ -326,7 +326,8 @@ impl Translation<'_> {
         } else {
             if let Some(resource) = &backend.resource {
                 let (kind, name) = (&resource.kind, &resource.name);
-                let message = format!("{kind} {name} is no backend; only Services are");
+                let message =
+                    format!("{kind} {name} is not a supported backend; only Services are");
                 self.problem("UnsupportedBackend", message);
             }
             filters.push(Filter::Respond(503));

@@ -61,7 +61,7 @@ impl View for NodeView {
 impl NodeView {
     /// The node's address for clients in each address family, with the ports that its gateway serves. Empty if the node is not ready or
     /// serves no ports.
-    pub(crate) fn served(&self) -> Vec<(IpAddr, Vec<u16>)> {
+    pub(crate) fn gateway_addresses(&self) -> Vec<(IpAddr, Vec<u16>)> {
         let mut conditions = self.status.conditions.iter();
         let is_ready = conditions.any(|c| c.type_ == "Ready" && c.status == "True");
         let is_excluded = self.metadata.labels.contains_key(EXCLUDE_LABEL);

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use crate::views::gateway_api::{
-    GatewayClassView, GatewayView, GrantView, RouteKind, RouteView, TlsPolicyView,
+    BackendTlsPolicyView, GatewayClassView, GatewayView, ReferenceGrantView, RouteKind, RouteView,
 };
 use crate::views::{
-    DataState, EndpointSliceView, IngressClassView, IngressView, NamespaceView, ObjectName,
-    ServiceView,
+    EndpointSliceView, IngressClassView, IngressView, NamespaceView, ObjectName,
+    ReferencedObjectState, ServiceView,
 };
 
 /// The current state of the objects.
@@ -23,7 +23,7 @@ pub trait Objects {
     /// The EndpointSlices of a Service.
     fn endpoint_slices(&self, service: &ObjectName) -> Vec<Arc<EndpointSliceView>>;
     /// A Secret that the plan refers to.
-    fn secret(&self, name: &ObjectName) -> DataState;
+    fn secret(&self, name: &ObjectName) -> ReferencedObjectState;
     /// All GatewayClasses.
     fn gateway_classes(&self) -> Vec<Arc<GatewayClassView>>;
     /// All Gateways.
@@ -33,11 +33,11 @@ pub trait Objects {
     /// A route.
     fn route(&self, kind: RouteKind, name: &ObjectName) -> Option<Arc<RouteView>>;
     /// The ReferenceGrants of a namespace.
-    fn grants(&self, namespace: &str) -> Vec<Arc<GrantView>>;
+    fn grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrantView>>;
     /// The BackendTLSPolicies of a namespace; all of them for an empty name.
-    fn tls_policies(&self, namespace: &str) -> Vec<Arc<TlsPolicyView>>;
+    fn tls_policies(&self, namespace: &str) -> Vec<Arc<BackendTlsPolicyView>>;
     /// A ConfigMap that the plan refers to.
-    fn config_map(&self, name: &ObjectName) -> DataState;
+    fn config_map(&self, name: &ObjectName) -> ReferencedObjectState;
     /// A Namespace.
     fn namespace(&self, name: &str) -> Option<Arc<NamespaceView>>;
 }

@@ -253,7 +253,7 @@ impl GatewayPlan {
         // ReferenceGrants and Namespaces affect routes even if no listener has changed.
         let mut are_all_concerned = changes.contains(&Change::Gateways)
             || (changes.contains(&Change::Namespaces)
-                && self.gateways.listeners().select_namespaces());
+                && self.gateways.listeners().uses_namespace_selector());
         if are_ports_changed || changes.iter().any(concerns_listeners) {
             let listeners = Listeners::of(objects, &self.ingress_ports(), now);
             are_all_concerned |= self.gateways.set_listeners(listeners, hosts);
@@ -264,7 +264,7 @@ impl GatewayPlan {
                 Change::Route(id) => {
                     concerned.insert(id.clone());
                 }
-                Change::Service(name) => concerned.extend(self.gateways.routes_to(name)),
+                Change::Service(name) => concerned.extend(self.gateways.routes_to_service(name)),
                 _ => {}
             }
         }
@@ -309,7 +309,7 @@ impl GatewayPlan {
         now: Timestamp,
         hosts: &mut BTreeSet<String>,
     ) {
-        let ingress = objects.ingress(name).filter(|i| self.classes.serve(i));
+        let ingress = objects.ingress(name).filter(|i| self.classes.includes(i));
         let new = ingress.map(|i| ingress::translate(&i, &|secret| objects.secret(secret), now));
         let old = self.ingresses.remove(name);
         if old == new {
@@ -436,7 +436,7 @@ impl GatewayPlan {
                     *tls = found.tls.or(tls.take());
                 }
                 routes.extend(found.routes);
-                *wider = found.wider;
+                *wider = found.wildcard_routes;
             }
         }
         let mut known: BTreeSet<u16> = self.config.listeners.keys().copied().collect();
@@ -453,7 +453,7 @@ impl GatewayPlan {
             problems.extend(own.map(|c| {
                 let message = format!(
                     "path {} of host {host:?} is taken by {}, which is older",
-                    c.path, c.taken_by
+                    c.path, c.shadowed_by
                 );
                 (c.object, Problem::new("Conflict", message))
             }));

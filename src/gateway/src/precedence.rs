@@ -69,7 +69,7 @@ pub struct Conflict {
     /// The path that both routes have.
     pub path: String,
     /// The kind and name of the object that gets the requests.
-    pub taken_by: String,
+    pub shadowed_by: String,
 }
 
 /// Sorts the routes by precedence. If several have the same conditions, only the first is kept.
@@ -90,7 +90,7 @@ pub fn ordered(mut routes: Vec<RankedRoute>) -> (Vec<HttpRoute>, Vec<Conflict>) 
                         object: precedence.object,
                         source: route.source,
                         path: path_text(&route.matches.path).to_owned(),
-                        taken_by: source.clone(),
+                        shadowed_by: source.clone(),
                     });
                 }
             }

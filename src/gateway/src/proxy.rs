@@ -45,7 +45,7 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 
 use crate::config::{HostKey, ListenerProtocol};
-use backends::{BackendSlot, Backends, Weighted};
+use backends::{Backends, SharedBackend, WeightedChoice};
 use changes::Change;
 use hosts::{Host, HostTable};
 use limits::{CONNECTIONS_MAX, DRAIN_TIMEOUT, IDLE_TIMEOUT, MIRRORED_MAX};
@@ -66,7 +66,7 @@ pub struct Proxy {
 #[derive(Debug)]
 struct Shared {
     hosts: RwLock<HostTable>,
-    streams: RwLock<HashMap<u16, Weighted<Arc<BackendSlot>>>>,
+    streams: RwLock<HashMap<u16, WeightedChoice<Arc<SharedBackend>>>>,
     backends: Backends,
     tls: ServerTls,
     trusted_proxies: TrustedProxies,
@@ -106,7 +106,7 @@ impl Proxy {
             loop {
                 tokio::select! {
                     () = cleaned.tasks.token().cancelled() => return,
-                    () = tokio::time::sleep(IDLE_TIMEOUT / 2) => cleaned.backends.clean(),
+                    () = tokio::time::sleep(IDLE_TIMEOUT / 2) => cleaned.backends.remove_unused(),
                 }
             }
         });
@@ -148,7 +148,7 @@ impl Proxy {
                 match backends {
                     Some(backends) => streams.insert(
                         port,
-                        Weighted::new(&backends, |b| shared.backends.slot(&b.name)),
+                        WeightedChoice::new(&backends, |b| shared.backends.get_or_create(&b.name)),
                     ),
                     None => streams.remove(&port),
                 };
@@ -209,7 +209,7 @@ impl Proxy {
             .collect();
         drop(hosts);
         drop(replaced);
-        self.shared.stats.clean();
+        self.shared.stats.remove_unused();
     }
 
     /// Stops accepting connections, and waits until all requests have finished, for at most the drain timeout.

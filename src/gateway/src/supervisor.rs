@@ -190,10 +190,7 @@ impl Supervisor {
     async fn event(&mut self) {
         if let Some(process) = &mut self.process {
             let status = process.wait().await;
-            tracing::warn!(
-                status,
-                "the process of the gateway has ended, restarting it"
-            );
+            tracing::warn!(status, "the gateway process has exited, restarting it");
             self.schedule_restart();
         } else if let Some(at) = self.restart_at {
             tokio::time::sleep_until(at).await;
@@ -234,7 +231,7 @@ impl Supervisor {
             if let Err(error) = sent {
                 tracing::warn!(
                     error = chain(&error),
-                    "the process of the gateway takes no changes, restarting it"
+                    "the gateway process does not accept configuration changes, restarting it"
                 );
                 process.kill();
                 self.schedule_restart();

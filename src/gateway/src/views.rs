@@ -66,7 +66,7 @@ pub struct IngressView {
 /// `IngressSpec`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct IngressSpec {
     pub ingress_class_name: Option<String>,
     pub default_backend: Option<IngressBackend>,
@@ -79,7 +79,7 @@ pub struct IngressSpec {
 /// `IngressBackend`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct IngressBackend {
     pub service: Option<ServiceBackend>,
     pub resource: Option<ResourceBackend>,
@@ -88,7 +88,7 @@ pub struct IngressBackend {
 /// `IngressServiceBackend`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ServiceBackend {
     pub name: String,
     #[serde(deserialize_with = "null_is_default")]
@@ -98,7 +98,7 @@ pub struct ServiceBackend {
 /// `ServiceBackendPort`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ServiceBackendPort {
     pub name: String,
     pub number: u16,
@@ -107,7 +107,7 @@ pub struct ServiceBackendPort {
 /// `TypedLocalObjectReference`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ResourceBackend {
     pub kind: String,
     pub name: String,
@@ -116,7 +116,7 @@ pub struct ResourceBackend {
 /// `IngressRule`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct IngressRule {
     pub host: String,
     pub http: Option<IngressHttp>,
@@ -125,7 +125,7 @@ pub struct IngressRule {
 /// `HTTPIngressRuleValue`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct IngressHttp {
     #[serde(deserialize_with = "null_is_default")]
     pub paths: Vec<IngressPath>,
@@ -134,7 +134,7 @@ pub struct IngressHttp {
 /// `HTTPIngressPath`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct IngressPath {
     pub path: String,
     pub path_type: String,
@@ -144,7 +144,7 @@ pub struct IngressPath {
 /// `IngressTLS`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct IngressTls {
     #[serde(deserialize_with = "null_is_default")]
     pub hosts: Vec<String>,
@@ -193,7 +193,7 @@ pub struct ServiceView {
 /// `ServiceSpec`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ServiceSpec {
     #[serde(rename = "type")]
     pub type_: String,
@@ -206,7 +206,7 @@ pub struct ServiceSpec {
 /// `ServicePort`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ServicePort {
     pub name: String,
     pub port: u16,
@@ -217,7 +217,7 @@ pub struct ServicePort {
 /// An EndpointSlice.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct EndpointSliceView {
     #[serde(deserialize_with = "lean_metadata")]
     pub metadata: ObjectMeta,
@@ -230,7 +230,7 @@ pub struct EndpointSliceView {
 /// `Endpoint`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct EndpointView {
     #[serde(deserialize_with = "null_is_default")]
     pub addresses: Vec<String>,
@@ -241,7 +241,7 @@ pub struct EndpointView {
 /// `EndpointConditions`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct EndpointConditions {
     pub ready: Option<bool>,
     pub serving: Option<bool>,
@@ -250,7 +250,7 @@ pub struct EndpointConditions {
 /// `EndpointPort`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct EndpointPort {
     pub name: Option<String>,
     pub protocol: Option<String>,
@@ -268,7 +268,7 @@ impl EndpointSliceView {
 /// A Secret or a ConfigMap; the values of Secrets are in Base64.
 #[derive(Clone, Default, PartialEq, Deserialize)]
 #[serde(default)]
-pub struct DataView {
+pub struct SecretOrConfigMapView {
     /// The object's metadata.
     #[serde(deserialize_with = "lean_metadata")]
     pub metadata: ObjectMeta,
@@ -277,25 +277,25 @@ pub struct DataView {
     pub data: BTreeMap<String, String>,
     /// Whether `tls.key` fits `tls.crt`, once that was checked. The check takes a millisecond with RSA.
     #[serde(skip)]
-    pub(crate) key_check: OnceLock<Result<(), String>>,
+    pub(crate) key_pair_check: OnceLock<Result<(), String>>,
 }
 
-impl std::fmt::Debug for DataView {
+impl std::fmt::Debug for SecretOrConfigMapView {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "DataView({})", self.metadata.key())
+        write!(f, "SecretOrConfigMapView({})", self.metadata.key())
     }
 }
 
 /// The cached state of a Secret or ConfigMap.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub enum DataState {
+pub enum ReferencedObjectState {
     /// The object has not been read yet.
     #[default]
     Unknown,
     /// The object does not exist.
     Missing,
     /// The object exists.
-    Found(Arc<DataView>),
+    Found(Arc<SecretOrConfigMapView>),
 }
 
 /// A Namespace with its labels.
@@ -337,6 +337,6 @@ views!(
     IngressClassView,
     ServiceView,
     EndpointSliceView,
-    DataView,
+    SecretOrConfigMapView,
     NamespaceView
 );

@@ -66,9 +66,9 @@ pub fn huge_page_size_name(page_bytes: u64) -> String {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MemoryController {
     /// Whether the controller is cgroup v2's.
-    pub is_unified: bool,
+    pub is_cgroup_v2: bool,
     /// Whether the controller accounts for and limits swap. Kernels can be built or booted without that.
-    pub limits_swap: bool,
+    pub supports_swap_limit: bool,
 }
 
 /// The cgroups of the host.
@@ -130,7 +130,7 @@ impl KernelCgroups {
     }
 
     /// Whether the host has the unified hierarchy of cgroup v2.
-    pub fn is_unified(&self) -> bool {
+    pub fn is_cgroup_v2(&self) -> bool {
         self.unified
     }
 
@@ -315,8 +315,8 @@ impl Cgroups for KernelCgroups {
             files.iter().any(|f| dir.join(f).exists())
         };
         MemoryController {
-            is_unified: self.unified,
-            limits_swap: self.directories(path).iter().any(has_limit),
+            is_cgroup_v2: self.unified,
+            supports_swap_limit: self.directories(path).iter().any(has_limit),
         }
     }
 }
@@ -421,8 +421,8 @@ impl Cgroups for FakeCgroups {
 
     fn memory_controller(&self, _: &str) -> MemoryController {
         MemoryController {
-            is_unified: true,
-            limits_swap: true,
+            is_cgroup_v2: true,
+            supports_swap_limit: true,
         }
     }
 }
@@ -444,7 +444,7 @@ mod tests {
         let root = tempfile::tempdir().expect("a directory");
         fs::write(root.path().join("cgroup.controllers"), "cpu memory").expect("written");
         let groups = KernelCgroups::at(root.path());
-        assert!(groups.is_unified());
+        assert!(groups.is_cgroup_v2());
         let pod = root.path().join("kubepods/podx");
         fs::create_dir_all(&pod).expect("made");
         fs::write(pod.join("cpu.max"), "").expect("written");

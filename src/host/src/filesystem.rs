@@ -89,7 +89,7 @@ impl MountedFilesystem {
     ///
     /// # Errors
     /// The file cannot be removed.
-    pub fn unfill(&self, name: &str) -> io::Result<()> {
+    pub fn remove_filler(&self, name: &str) -> io::Result<()> {
         match rustix::fs::unlinkat(&self.root, name, AtFlags::empty()) {
             Ok(()) | Err(rustix::io::Errno::NOENT) => Ok(()),
             Err(e) => Err(e.into()),
@@ -213,8 +213,8 @@ mod tests {
         let write = || std::fs::write(image.at().join("more"), vec![1; 100_000]);
         let refused = write().expect_err("there is no space");
         assert_eq!(refused.kind(), io::ErrorKind::StorageFull);
-        disk.unfill("filler").expect("emptied");
-        disk.unfill("filler").expect("twice is fine");
+        disk.remove_filler("filler").expect("emptied");
+        disk.remove_filler("filler").expect("twice is fine");
         write().expect("there is space");
     }
 }

@@ -39,7 +39,7 @@ pub use links::{
     WireGuard, WireGuardPeer, WireGuardPrivateKey, WireGuardPublicKey, WireGuards,
 };
 pub use neighbours::{FakeNeighbours, Neighbours};
-pub use nft::{FakeNft, Nft, NftError, TableNames};
+pub use nft::{FakeNft, Nft, NftError, TableObjectNames};
 pub use protocol::Protocol;
 pub use remove_tree::remove_tree;
 pub use sysctl::{FakeSysctls, Sysctls};

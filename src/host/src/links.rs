@@ -114,7 +114,7 @@ pub enum LinkError {
     #[error("cannot open a netlink socket")]
     Socket(#[source] std::io::Error),
     /// The link does not exist.
-    #[error("there is no link {0}")]
+    #[error("link {0} not found")]
     NoLink(String),
     /// A link of this name exists and is not a bridge.
     #[error("the link {0} exists and is not a bridge; remove it, or configure another name")]

@@ -83,14 +83,14 @@ pub trait Mounts: Send + Sync + 'static {
     ///
     /// # Errors
     /// The list of mounts cannot be read.
-    fn below(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError>;
+    fn mount_points_under(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError>;
 
     /// Whether the directory is a mount point.
     ///
     /// # Errors
     /// The list of mounts cannot be read.
     fn is_mounted(&self, dir: &Path) -> Result<bool, MountError> {
-        Ok(self.below(dir)?.iter().any(|m| m == dir))
+        Ok(self.mount_points_under(dir)?.iter().any(|m| m == dir))
     }
 }
 
@@ -168,7 +168,7 @@ impl Mounts for KernelMounts {
         }
     }
 
-    fn below(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError> {
+    fn mount_points_under(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError> {
         let path = Path::new("/proc/self/mountinfo");
         let text = fs::read(path).map_err(|e| failed("read", path, e))?;
         Ok(mount_points(&text, dir))
@@ -275,7 +275,7 @@ impl Mounts for FakeMounts {
         Ok(())
     }
 
-    fn below(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError> {
+    fn mount_points_under(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError> {
         Ok(self
             .mounted
             .lock()

@@ -64,7 +64,7 @@ pub enum NftError {
 
 /// The names of the objects in a table.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct TableNames {
+pub struct TableObjectNames {
     /// The chains.
     pub chains: BTreeSet<String>,
     /// The maps.
@@ -100,7 +100,7 @@ pub trait Nft: Send + Sync + 'static {
     ) -> Result<(), NftError>;
 
     /// The names of the objects in a table; `None` if it does not exist. The family is `ip`, `ip6`, `inet`, `arp` or `bridge`.
-    async fn names(&self, family: &str, table: &str) -> Result<Option<TableNames>, NftError>;
+    async fn names(&self, family: &str, table: &str) -> Result<Option<TableObjectNames>, NftError>;
 
     /// Whether a chain exists. Fast even for large tables.
     async fn has_chain(&self, family: &str, table: &str, chain: &str) -> Result<bool, NftError>;
@@ -180,7 +180,7 @@ impl Nft for NftProgram {
         }
     }
 
-    async fn names(&self, family: &str, table: &str) -> Result<Option<TableNames>, NftError> {
+    async fn names(&self, family: &str, table: &str) -> Result<Option<TableObjectNames>, NftError> {
         // `-t` omits the elements of maps and sets.
         match NFT
             .run(&["-j", "-t", "list", "table", family, table], b"")
@@ -201,9 +201,9 @@ impl Nft for NftProgram {
     }
 }
 
-fn parse_names(json: &[u8]) -> Result<TableNames, NftError> {
+fn parse_names(json: &[u8]) -> Result<TableObjectNames, NftError> {
     let listing: Listing = serde_json::from_slice(json)?;
-    let mut names = TableNames::default();
+    let mut names = TableObjectNames::default();
     for item in listing.nftables {
         names.chains.extend(item.chain.map(|n| n.name));
         names.maps.extend(item.map.map(|n| n.name));

@@ -26,7 +26,7 @@ const XATTR_BYTES_MAX: usize = 64 << 10;
 #[derive(Debug, thiserror::Error)]
 pub enum ReflinkError {
     /// The file system cannot share blocks.
-    #[error("the file system has no reflinks; XFS and Btrfs have them")]
+    #[error("the file system does not support reflinks; use XFS or Btrfs")]
     Unsupported,
     /// The deadline has passed.
     #[error("the files were not copied in time")]

@@ -33,7 +33,9 @@ pub enum Error {
         reason: Reason,
     },
     /// The kernel's answer was lost. A change may or may not have been made; read the current state before continuing.
-    #[error("the kernel's answer was lost: it may or may not {operation}")]
+    #[error(
+        "the kernel's reply was lost: the attempt to {operation} may or may not have succeeded"
+    )]
     AnswerLost {
         /// The operation and its object.
         operation: String,

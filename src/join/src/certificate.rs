@@ -227,14 +227,14 @@ mod tests {
     async fn the_error_has_the_message_of_the_denial() {
         let api = FakeApi::default();
         let client = Client::new(api.api(), "test");
-        let deny = |_: &Value| json!({"conditions": [{"type": "Denied", "message": "node w1 exists and lives"}]});
+        let deny = |_: &Value| json!({"conditions": [{"type": "Denied", "message": "node w1 already exists and is running"}]});
         let profile = node().serving_profile();
         let (refused, ()) = tokio::join!(
             request(&client, Purpose::Serving, &profile, None),
             set_status(&api, deny)
         );
         let e = refused.expect_err("denied").to_string();
-        assert!(e.ends_with("node w1 exists and lives"), "{e}");
+        assert!(e.ends_with("node w1 already exists and is running"), "{e}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -21,8 +21,8 @@ pub enum DrainError {
     Call(#[from] CallError),
     /// These pods have no controller that replaces them.
     #[error(
-        "{pods} would be lost: no controller starts them elsewhere; delete them, or give --force. The node takes no new pods until \
-         `kubectl uncordon` or its leaving"
+        "{pods} would be lost: no controller starts them elsewhere; delete them, or give --force. The node stays cordoned until \
+         `kubectl uncordon`, or until it leaves the cluster"
     )]
     Unmanaged {
         /// The pods, as `namespace/name`.
@@ -30,7 +30,7 @@ pub enum DrainError {
     },
     /// Some pods are still running.
     #[error(
-        "{pods} did not end within {seconds} s (a PodDisruptionBudget may hold them); the node takes no new ones: leave again with a longer \
+        "{pods} did not end within {seconds} s (a PodDisruptionBudget may block their eviction); the node stays cordoned: run `kontiki leave` again with a longer \
          --timeout, or give --force"
     )]
     Timeout {

@@ -22,7 +22,7 @@ pub enum PreflightError {
     Call(#[from] CallError),
     /// The token is not valid for workers.
     #[error(
-        "this token does not add workers; make one that does with `kontiki token create` on a master"
+        "this token is not valid for joining workers; create one with `kontiki token create` on a master"
     )]
     Forbidden,
     /// The version skew is not supported.

@@ -44,7 +44,7 @@ fn object(
 ) -> BootstrapObject {
     let kind = scoped_kind(kind, namespace);
     let plural = format!("{}s", kind.to_lowercase());
-    let resource = by_name(GROUP, "v1", &plural).expect("it is in the catalogue");
+    let resource = by_name(GROUP, "v1", &plural).expect("the resource is in the catalogue");
     let mut object = json!({
         "apiVersion": resource.api_version(), "kind": kind,
         "metadata": {"name": name},

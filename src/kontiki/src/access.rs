@@ -34,7 +34,7 @@ impl ClusterAccess {
         let path = self.path();
         client(&path).with_context(|| {
             format!(
-                "cannot use {}; does a master run here? Otherwise name a kubeconfig with --kubeconfig or KUBECONFIG",
+                "cannot use {}; if no master runs on this machine, specify a kubeconfig with --kubeconfig or KUBECONFIG",
                 path.display()
             )
         })

@@ -69,14 +69,14 @@ impl JoinedWorker {
         };
         if node != config.node_name {
             bail!(
-                "this machine has joined as {node}, and not as {}: leave --node-name away, or take it out with `kontiki leave` first",
+                "this machine has joined as {node}, and not as {}: omit --node-name, or remove it from the cluster with `kontiki leave` first",
                 config.node_name
             );
         }
         let path = ca_path(config);
         let ca_pem = files::read(&path)?.with_context(|| {
             format!(
-                "{} is gone: empty this machine with `kontiki reset`, and join again",
+                "{} is missing: reset this machine with `kontiki reset`, and join again",
                 path.display()
             )
         })?;
@@ -106,10 +106,10 @@ impl JoinedWorker {
     ///
     /// # Errors
     /// The client certificate is missing or has expired.
-    pub(crate) fn remote(&self) -> Result<RestClient> {
+    pub(crate) fn rest_client(&self) -> Result<RestClient> {
         if !self.has_valid_certificate() {
             bail!(
-                "the certificate of this worker has ended, or is gone: join again, with the line that `kontiki token create \
+                "the certificate of this worker has expired or is missing: join again with the command that `kontiki token create \
                  --print-join-command` on a master prints"
             );
         }
@@ -130,9 +130,9 @@ impl JoinedWorker {
 /// The machine has not joined, or a component does not start.
 pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> Result<Kubelet> {
     let joined = JoinedWorker::read(config)?.context(
-        "this machine is no worker yet: join it with the line that `kontiki token create --print-join-command` on a master prints",
+        "this machine is not a worker yet: join it with the command that `kontiki token create --print-join-command` on a master prints",
     )?;
-    let remote = joined.remote()?;
+    let remote = joined.rest_client()?;
     let (c, r) = (config.clone(), remote.clone());
     remote.follow_masters(tasks, move |all| {
         if let Err(e) = save_masters(&c, all, r.cluster()) {
@@ -150,7 +150,7 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
     };
     let api: Arc<dyn Api> = Arc::new(remote.clone());
     let worker = worker::start(config, &api, tls, metrics, tasks).await?;
-    remote.keep_tunnels(&api, worker.reach, tasks);
+    remote.maintain_tunnels(&api, worker.tunnel_destinations, tasks);
     Ok(worker.kubelet)
 }
 

@@ -42,8 +42,8 @@ impl DiskState {
     /// # Errors
     /// Files are damaged, belong to another program, or have a newer format version.
     pub(crate) fn read(config: &Config) -> Result<DiskState> {
-        let store = kontiki_raft::directory_owner(&store_path(config))
-            .context("the store does not open")?;
+        let store =
+            kontiki_raft::directory_owner(&store_path(config)).context("cannot open the store")?;
         let dir = certificates::pki_dir(config);
         let pki = match Pki::load(&dir) {
             // An administrator can provide the CA of a new cluster. With a peer CA the keys belong to an existing cluster, and are incomplete.
@@ -111,7 +111,7 @@ fn open_mode(
              join again with `kontiki join`; if this was the only one, restore a snapshot with `kontiki snapshot restore`"
         ),
         Some(Stage::Worker { node, .. }) => bail!(
-            "{data} belongs to worker {node} of a cluster: start it with `kontiki agent`, or take it out with `kontiki leave` first"
+            "{data} belongs to worker {node} of a cluster: start it with `kontiki agent`, or remove it from the cluster with `kontiki leave` first"
         ),
         Some(Stage::New) => Ok(OpenMode::NewCluster),
         None if has_keys && store.is_none() => bail!(
@@ -145,7 +145,7 @@ pub(crate) async fn open(config: &Config, stop: &CancellationToken) -> Result<Op
     let settings = disk
         .record
         .as_ref()
-        .and_then(MembershipRecord::binding_settings);
+        .and_then(MembershipRecord::immutable_settings);
     config.check_new_ranges(settings.map(ClusterSettings::families))?;
     if mode == OpenMode::NewCluster {
         let record = MembershipRecord::new(Stage::New, ClusterSettings::of(config));
@@ -177,7 +177,7 @@ pub(crate) async fn open(config: &Config, stop: &CancellationToken) -> Result<Op
         ..StoreConfig::new(store_path(config), "")
     });
     let store = tokio::select! {
-        opened = opening => opened.context("the store does not open")?,
+        opened = opening => opened.context("cannot open the store")?,
         () = stop.cancelled() => bail!("stopped before the store was open; the next start continues"),
     };
     let member = MembershipRecord::new(Stage::Member, ClusterSettings::of(config));

@@ -79,7 +79,7 @@ async fn dispatch(command: Command) -> Result<()> {
         && !rustix::process::geteuid().is_root()
     {
         bail!(
-            "`kontiki {name}` takes root, for the containers and the network of this machine; use sudo"
+            "`kontiki {name}` requires root to manage the containers and the network of this machine; use sudo"
         );
     }
     match command {
@@ -174,7 +174,7 @@ async fn member_config(node: args::NodeArgs) -> Result<(Options, Config)> {
         let config = Config::resolve(options.clone(), &host)?;
         return Ok((options, config));
     };
-    let mut with_cluster = match record.binding_settings() {
+    let mut with_cluster = match record.immutable_settings() {
         Some(settings) => settings.add_to(options.clone()),
         None => options.clone(),
     };

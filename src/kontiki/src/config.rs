@@ -202,7 +202,7 @@ impl Config {
             .unspecified();
         let node_name = options.node_name.or_else(|| host.name.clone());
         let node_name = node_name
-            .context("the host's name is not text; pass one with --node-name")?
+            .context("the hostname is not valid UTF-8; pass one with --node-name")?
             .to_lowercase();
         if let Some(e) = names::dns1123_subdomain(&node_name).first() {
             bail!("--node-name {node_name:?} is not valid: {e}");
@@ -220,7 +220,7 @@ impl Config {
             || pod_bridge.contains(['/', ' '])
         {
             bail!(
-                "--pod-bridge {pod_bridge:?} is not the name of a link; it takes 1 to {LINK_NAME_BYTES_MAX} characters without / and space"
+                "--pod-bridge {pod_bridge:?} is not a valid interface name; it must have 1 to {LINK_NAME_BYTES_MAX} characters without / and space"
             );
         }
         let pod_network = pod_network(
@@ -250,7 +250,9 @@ impl Config {
         ] {
             let Some(text) = text else { continue };
             let token = BootstrapToken::parse(text.expose()).with_context(|| {
-                format!("{flag} is not a token: six characters of a-z and 0-9, a point, and sixteen more")
+                format!(
+                    "{flag} is not a token: six characters of a-z and 0-9, a dot, and sixteen more"
+                )
             })?;
             initial_tokens.push((role, token));
         }
@@ -288,7 +290,7 @@ impl Config {
             tunnels_only: match options.node_access.as_deref().unwrap_or("auto") {
                 "auto" => false,
                 "tunnel" => true,
-                other => bail!("--node-access {other:?} is not known: it takes auto or tunnel"),
+                other => bail!("--node-access {other:?} is not valid: expected auto or tunnel"),
             },
             node_port_range: port_range(
                 options
@@ -328,7 +330,7 @@ impl Config {
                 "deny" => false,
                 "allow" => true,
                 other => {
-                    bail!("--pod-metadata-access {other:?} is not known: it takes deny or allow")
+                    bail!("--pod-metadata-access {other:?} is not valid: expected deny or allow")
                 }
             },
             network_policies: match options.network_policies.as_deref().unwrap_or("enforce") {
@@ -336,7 +338,7 @@ impl Config {
                 "log" => NetworkPolicyMode::EnforceAndLog,
                 "off" => NetworkPolicyMode::Off,
                 other => {
-                    bail!("--network-policies {other:?} is not known: it takes enforce, log or off")
+                    bail!("--network-policies {other:?} is not valid: expected enforce, log or off")
                 }
             },
             gateway: gateway(
@@ -370,7 +372,7 @@ impl Config {
         };
         if config.peer_address.is_unspecified() {
             bail!(
-                "--peer-address {} is no address at which other masters reach this one",
+                "--peer-address {} is not an address at which other masters reach this one",
                 config.peer_address
             );
         }
@@ -396,7 +398,8 @@ impl Config {
 
     /// The directory of the registry configuration: `hosts.toml` files in the format of containerd, and credentials.
     pub(crate) fn registries_dir(&self) -> PathBuf {
-        self.config_dir.join(kontiki_machine::launch::REGISTRIES)
+        self.config_dir
+            .join(kontiki_machine::launch::REGISTRIES_DIR)
     }
 
     /// TCP ports that Kontiki listens on, which load balancers must not use.
@@ -431,12 +434,12 @@ fn pod_network(
         })),
         "none" if mode.is_some() || mtu_bytes.is_some() => {
             bail!(
-                "--pod-network-mode and --pod-network-mtu are for our own pod network, and not for --cni none"
+                "--pod-network-mode and --pod-network-mtu apply only to the built-in pod network, not to --cni none"
             )
         }
         "none" => Ok(None),
         other => bail!(
-            "--cni {other:?} is not known: it takes kontiki, or none to leave pods to a CNI plugin that you install"
+            "--cni {other:?} is not valid: expected kontiki, or none to leave pods to a CNI plugin that you install"
         ),
     }
 }
@@ -448,7 +451,7 @@ fn gateway(
 ) -> Result<Option<GatewaySettings>> {
     let (http, https) = (http.unwrap_or(80), https.unwrap_or(443));
     if http == 0 || https == 0 || http == https {
-        bail!("--ingress-http-port and --ingress-https-port have to be two ports above 0");
+        bail!("--ingress-http-port and --ingress-https-port must be two different ports above 0");
     }
     let mode = mode.unwrap_or("on");
     match mode {
@@ -458,7 +461,7 @@ fn gateway(
             has_access_log: mode == "log",
         })),
         "off" => Ok(None),
-        other => bail!("--gateway {other:?} is not known: it takes on, log or off"),
+        other => bail!("--gateway {other:?} is not valid: expected on, log or off"),
     }
 }
 
@@ -535,11 +538,11 @@ mod tests {
                 "--initial-server-token is not a token",
             ),
             ("podBridge: this-name-is-too-long", "--pod-bridge"),
-            ("cni: flannel", "it takes kontiki, or none"),
-            ("nodeAccess: vpn", "it takes auto or tunnel"),
-            ("podMetadataAccess: maybe", "it takes deny or allow"),
-            ("networkPolicies: maybe", "it takes enforce, log or off"),
-            ("gateway: maybe", "it takes on, log or off"),
+            ("cni: flannel", "expected kontiki, or none"),
+            ("nodeAccess: vpn", "expected auto or tunnel"),
+            ("podMetadataAccess: maybe", "expected deny or allow"),
+            ("networkPolicies: maybe", "expected enforce, log or off"),
+            ("gateway: maybe", "expected on, log or off"),
             ("gatewayTrustedProxies: [lb]", "write it as 192.0.2.0/24"),
             (
                 "gatewayProxyProtocol: true",
@@ -548,13 +551,19 @@ mod tests {
             ("bgpPeers: [192.0.2.1]", "write it as 192.0.2.1=64512"),
             ("bgpPeers: [192.0.2.1=64512]", "needs --bgp-asn"),
             ("bgpAsn: 64512", "needs --bgp-peers"),
-            ("ingressHttpPort: 443", "two ports"),
+            ("ingressHttpPort: 443", "two different ports"),
             ("podNetworkMode: bgp", "vxlan-cross-subnet or host-gw"),
-            ("cni: none\npodNetworkMtu: 1400", "not for --cni none"),
-            ("proxyMode: iptables", "there are auto, ipvs and nftables"),
+            ("cni: none\npodNetworkMtu: 1400", "not to --cni none"),
+            (
+                "proxyMode: iptables",
+                "valid modes are auto, ipvs and nftables",
+            ),
             ("loadBalancerPool: 10.96.7.0/24", "overlaps"),
             ("apiVirtualIp: 192.0.2.1", "is the address of this node"),
-            ("apiVirtualIp: 127.0.0.7", "cannot belong to one machine"),
+            (
+                "apiVirtualIp: 127.0.0.7",
+                "is a loopback, multicast or broadcast address",
+            ),
             (
                 "apiVirtualIp: 'fd00::7'",
                 "the node's address 192.0.2.1 is not",

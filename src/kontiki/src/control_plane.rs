@@ -51,8 +51,8 @@ impl ControlPlane {
     ///
     /// # Errors
     /// The configuration of the controllers is invalid.
-    pub(crate) fn warm(&self) -> Result<()> {
-        masters::warm(&self.informers);
+    pub(crate) fn start_informers(&self) -> Result<()> {
+        masters::start_informers(&self.informers);
         if let Some(loops) = &self.loops {
             leader_leases::register(&self.metrics);
             Scheduler::start_informers(&self.informers);
@@ -84,7 +84,7 @@ impl LeaderCallbacks for ControlPlane {
             if let Some(ports) = loops.gateway {
                 GatewayControllers::start((ports.http, ports.https), &api, &clock, group)?;
             } else {
-                GatewayControllers::withdraw(&api, group);
+                GatewayControllers::start_cleanup(&api, group);
             }
             let objects = loops.bootstrap_objects.clone();
             bootstrap_object::apply(objects, kubeadm::KUBEADM_CONFIG, &api, group);

@@ -39,7 +39,7 @@ pub(crate) async fn down(config: &Config, keep: Keep) -> Result<()> {
 pub(crate) async fn remove(config: &Config, keep: Keep, _lock: RunDirLock) -> Result<()> {
     let mut failures = remove_from_kernel(config, keep).await;
     for dir in [&config.data_dir, &config.run_dir] {
-        let mut mounts = KernelMounts.below(dir).unwrap_or_default();
+        let mut mounts = KernelMounts.mount_points_under(dir).unwrap_or_default();
         // The directory itself can be the mount point of a data disk.
         mounts.retain(|m| m != dir);
         for mount in mounts {

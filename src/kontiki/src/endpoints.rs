@@ -11,7 +11,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::{ApiError, Reason};
 use kontiki_apiserver::encryption::EncryptedStore;
-use kontiki_apiserver::endpoints::{EndpointAnswer, EndpointCall, Endpoints};
+use kontiki_apiserver::endpoints::{EndpointRequest, EndpointResponse, Endpoints};
 use kontiki_apiserver::service_account_keys::ServiceAccountKeys;
 use kontiki_pki::ClusterKeys;
 use kontiki_raft::{ClusterError, MemberStatus, RaftStore, Role, StoreError};
@@ -49,7 +49,7 @@ impl Membership for RaftStore {
 }
 
 /// Serves the endpoints.
-pub(crate) struct ProgramEndpoints {
+pub(crate) struct KontikiEndpoints {
     pub(crate) membership: Arc<dyn Membership>,
     /// The keys that are sent to joining masters.
     pub(crate) keys: ClusterKeys,
@@ -62,15 +62,15 @@ pub(crate) struct ProgramEndpoints {
 }
 
 #[async_trait]
-impl Endpoints for ProgramEndpoints {
-    async fn answer(&self, call: EndpointCall) -> Result<EndpointAnswer, ApiError> {
+impl Endpoints for KontikiEndpoints {
+    async fn answer(&self, call: EndpointRequest) -> Result<EndpointResponse, ApiError> {
         let parts: Vec<&str> = call.path.trim_end_matches('/').splitn(2, '/').collect();
         match (call.method.as_str(), parts.as_slice()) {
             ("POST", ["servers"]) => self.join(&call).await,
             ("GET", ["members"]) => {
                 let members = self.members().await?;
                 let members: Vec<Value> = members.iter().map(to_json).collect();
-                Ok(EndpointAnswer::json(&json!({
+                Ok(EndpointResponse::json(&json!({
                     "clusterId": self.membership.cluster_id(), "members": members,
                 })))
             }
@@ -87,26 +87,32 @@ impl Endpoints for ProgramEndpoints {
                     by = call.user,
                     "a master was removed"
                 );
-                Ok(EndpointAnswer::json(&json!({"removed": to_json(m)})))
+                Ok(EndpointResponse::json(&json!({"removed": to_json(m)})))
             }
             ("GET", ["snapshot"]) => match &self.snapshots {
                 Some(source) => {
                     tracing::info!(by = call.user, "a snapshot is taken");
                     source.respond()
                 }
-                None => Err(ApiError::bad_request("this master takes no snapshots")),
+                None => Err(ApiError::bad_request(
+                    "snapshots are not available on this master",
+                )),
             },
             (_, ["secrets"] | ["secrets", _]) => match &self.encryption {
                 Some(encryption) => {
                     let members = self.members().await?;
                     secrets::answer(&call, encryption, &members).await
                 }
-                None => Err(ApiError::bad_request("this master encrypts no Secrets")),
+                None => Err(ApiError::bad_request(
+                    "Secret encryption is not enabled on this master",
+                )),
             },
             (_, ["service-accounts"] | ["service-accounts", _]) => {
                 match &self.service_account_keys {
                     Some(keys) => service_accounts::answer(&call, keys).await,
-                    None => Err(ApiError::bad_request("the keys of this master are fixed")),
+                    None => Err(ApiError::bad_request(
+                        "this master does not support rotating service account keys",
+                    )),
                 }
             }
             (_, ["servers"] | ["members"] | ["members", _] | ["snapshot"]) => Err(ApiError::new(
@@ -121,7 +127,7 @@ impl Endpoints for ProgramEndpoints {
     }
 }
 
-impl ProgramEndpoints {
+impl KontikiEndpoints {
     async fn members(&self) -> Result<Vec<MemberStatus>, ApiError> {
         self.membership.members().await.map_err(|e| api_error(&e))
     }
@@ -147,9 +153,10 @@ impl ProgramEndpoints {
         Ok(features)
     }
 
-    async fn join(&self, call: &EndpointCall) -> Result<EndpointAnswer, ApiError> {
-        let request: JoinRequest = serde_json::from_slice(&call.body)
-            .map_err(|e| ApiError::bad_request(format!("the body is no request to join: {e}")))?;
+    async fn join(&self, call: &EndpointRequest) -> Result<EndpointResponse, ApiError> {
+        let request: JoinRequest = serde_json::from_slice(&call.body).map_err(|e| {
+            ApiError::bad_request(format!("the body is not a valid join request: {e}"))
+        })?;
         if !self.accepts_peers {
             return Err(ApiError::bad_request(
                 "this master was started with --peer-port 0: no other master can reach it",
@@ -162,7 +169,7 @@ impl ProgramEndpoints {
             name = request.name,
             address = request.peer_address,
             by = call.user,
-            "a master joins: it is given the cluster's keys"
+            "sending the cluster's keys to a joining master"
         );
         let keys = serde_json::from_str(&self.keys.to_json()).map_err(ApiError::internal)?;
         let response = JoinResponse {
@@ -172,7 +179,7 @@ impl ProgramEndpoints {
             settings: self.settings.clone(),
         };
         let value = serde_json::to_value(&response).map_err(ApiError::internal)?;
-        Ok(EndpointAnswer::json(&value))
+        Ok(EndpointResponse::json(&value))
     }
 }
 
@@ -283,7 +290,7 @@ mod tests {
     #[tokio::test]
     async fn endpoints_respond_with_json_or_a_status() {
         let membership = Arc::new(FakeMembership::default());
-        let endpoints = ProgramEndpoints {
+        let endpoints = KontikiEndpoints {
             membership: membership.clone(),
             keys: ClusterKeys::create().expect("keys"),
             settings: settings(),
@@ -293,7 +300,7 @@ mod tests {
             service_account_keys: None,
         };
         let call = async |method: &str, path: &str, body: Value| {
-            let call = EndpointCall {
+            let call = EndpointRequest {
                 method: method.parse().expect("a method"),
                 path: path.into(),
                 query: vec![],

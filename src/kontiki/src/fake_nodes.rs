@@ -56,7 +56,11 @@ pub(crate) async fn run(args: &FakeNodesArgs) -> Result<()> {
     KernelMounts.tmpfs(&data_dir, None, None)?;
     // Masters do not connect to these kubelets, which need no certificate.
     let certificate = ReloadableCertificate::default();
-    let server = Arc::new(tls::server_with(&certificate, &config.ca_pem, &["h2"])?);
+    let server = Arc::new(tls::server_with_reloadable_cert(
+        &certificate,
+        &config.ca_pem,
+        &["h2"],
+    )?);
     let mut connection = RestClient::new(&config)?;
     for index in 0..args.count {
         if index > 0 && index.is_multiple_of(NODES_PER_CONNECTION) {

@@ -18,7 +18,7 @@ const METRICS_ADDRESS: SocketAddr =
 pub(crate) fn start(config: &Config, api: &Arc<dyn Api>, tasks: &Tasks) -> Result<()> {
     let Some(gateway) = config.gateway else {
         GatewayProxy::remove(&config.run_dir);
-        Gateway::withdraw(&config.node_name, api, tasks);
+        Gateway::remove_ports_annotation(&config.node_name, api, tasks);
         return Ok(());
     };
     let options = GatewayProxyOptions::new(

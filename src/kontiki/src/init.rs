@@ -166,8 +166,7 @@ async fn start(
     let network = NetworkManager::start(&config.network, name, &links, tasks).await?;
     let link_statuses = network.connected().await;
     let name = hostname(&config, &link_statuses, network.first_mac());
-    identity::set_hostname(&name)
-        .with_context(|| format!("the machine cannot be called {name}"))?;
+    identity::set_hostname(&name).with_context(|| format!("cannot set the hostname to {name}"))?;
     console.update(|s| {
         s.addresses = addresses(&link_statuses);
         s.name = name;
@@ -232,8 +231,8 @@ async fn find_config(links: &Arc<dyn Links>, tasks: &Tasks) -> Result<ResolvedCo
     network.connected().await;
     let candidate = tokio::task::spawn_blocking(|| service.fetch_config(connect)).await?;
     temporary.stop().await;
-    let candidate: Option<ConfigCandidate> =
-        candidate.with_context(|| format!("{} does not give the machine config", service.cloud))?;
+    let candidate: Option<ConfigCandidate> = candidate
+        .with_context(|| format!("{} does not provide the machine config", service.cloud))?;
     Ok(sources::resolve(
         &command_line,
         candidate.into_iter().collect(),

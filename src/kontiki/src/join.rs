@@ -40,12 +40,12 @@ impl JoinTarget {
         let file = args.discovery_file.as_deref().map(Kubeconfig::read);
         let file = file.transpose()?;
         let role = if args.server { " --role server" } else { "" };
-        let hint = format!("`kontiki token create{role}` on a master makes one");
+        let hint = format!("`kontiki token create{role}` on a master creates one");
         let file_token = file.as_ref().and_then(|f| f.token.as_ref());
         let token = match args.token.as_ref().or(file_token) {
             Some(text) => Some(BootstrapToken::parse(text.trim()).with_context(|| {
                 format!(
-                    "--token is not a token: six characters of a-z and 0-9, a point, and sixteen more; {hint}"
+                    "--token is not a token: six characters of a-z and 0-9, a dot, and sixteen more; {hint}"
                 )
             })?),
             None => None,
@@ -84,7 +84,7 @@ impl JoinTarget {
         let ca_pem = discovery::cluster_ca(&self.masters, &self.trust).await?;
         if matches!(self.trust, Trust::Signature(_)) {
             tracing::warn!(
-                "the cluster's CA is trusted because its description is signed with the token; there was no pin"
+                "the cluster's CA is trusted because cluster-info is signed with the token; there was no pin"
             );
         }
         Ok(ca_pem)
@@ -102,7 +102,7 @@ impl JoinTarget {
     fn unknown_token(&self, role: &str) -> String {
         let id = self.token.as_ref().map_or("", BootstrapToken::id);
         format!(
-            "the cluster does not know token {id}: it is mistyped, or was deleted or cleaned up after its time; make a new one on a master \
+            "the cluster does not know token {id}: it is mistyped, or was deleted, or has expired; create a new one on a master \
              with `kontiki token create{role}`"
         )
     }
@@ -148,9 +148,7 @@ fn master_url(text: &str) -> Result<String> {
 fn check_port(address: IpAddr, port: u16, program: &str) -> Result<()> {
     std::net::TcpListener::bind(SocketAddr::new(address, port))
         .map(drop)
-        .with_context(|| {
-            format!("port {port} cannot be listened on; does {program} run here already?")
-        })
+        .with_context(|| format!("cannot listen on port {port}; {program} may already be running"))
 }
 
 /// Resolves the options again, with the cluster's settings as defaults. `config` has the name of this host.

@@ -85,7 +85,7 @@ async fn follow(
         };
         tokio::select! {
             () = lost => {
-                tracing::info!(term, "this master does not lead any more");
+                tracing::info!(term, "this master is no longer the leader");
                 callbacks.report(None);
             }
             () = leading => {}

@@ -24,7 +24,7 @@ pub(crate) async fn leave(args: &args::LeaveArgs, config: &Config) -> Result<()>
     let Some(joined) = JoinedWorker::read(config)? else {
         if DiskState::read(config)?.is_member() {
             bail!(
-                "this machine is a master: `kontiki members remove {}` on another one takes it out, and `kontiki reset` empties it",
+                "this machine is a master: `kontiki members remove {}` on another master removes it from the cluster, and `kontiki reset` deletes its state",
                 config.node_name
             );
         }
@@ -33,7 +33,7 @@ pub(crate) async fn leave(args: &args::LeaveArgs, config: &Config) -> Result<()>
             config.data_dir.display()
         );
     };
-    let client = Client::new(Arc::new(joined.remote()?), "kontiki");
+    let client = Client::new(Arc::new(joined.rest_client()?), "kontiki");
     let options = DrainOptions {
         timeout: timeout.unwrap_or_default(),
         force: args.force,

@@ -38,7 +38,7 @@ pub(crate) async fn run_up(config: &Config, _lock: RunDirLock) -> Result<()> {
     running.kubelet.set(worker.kubelet).ok();
     // Other masters may not have a route to this node and its pods.
     let masters = &master.certificates.node;
-    masters.keep_tunnels(&master.api, worker.reach, &tasks);
+    masters.maintain_tunnels(&master.api, worker.tunnel_destinations, &tasks);
     wait(&tasks, Some(master)).await
 }
 
@@ -53,7 +53,7 @@ pub(crate) async fn run_server(config: &Config, _lock: RunDirLock) -> Result<()>
 
 /// Runs a worker. `_lock` is held until the process exits.
 pub(crate) async fn run_agent(config: &Config, _lock: RunDirLock) -> Result<()> {
-    crate::cluster::MembershipRecord::keep_added_family(config)?;
+    crate::cluster::MembershipRecord::persist_added_ip_family(config)?;
     raise_file_limit();
     let (tasks, running) = tasks_until_signal(config);
     let kubelet = agent::start(config, &metrics(), &tasks).await?;
@@ -133,7 +133,7 @@ async fn wait(tasks: &Tasks, master: Option<Master>) -> Result<()> {
             .is_err()
         {
             // RocksDB can wait for a failed disk forever. Acknowledged writes are synced.
-            tracing::error!("the store does not close in time; the program ends all the same");
+            tracing::error!("the store did not close in time; exiting anyway");
             std::process::exit(1);
         }
     }

@@ -154,7 +154,7 @@ pub(crate) fn compare(old: &MachineConfig, new: &MachineConfig) -> Result<String
     }
     match changes.iter().map(|c| c.action).max() {
         Some(action) => writeln!(out, "In all: {action}.")?,
-        None => out.push_str("Both say the same.\n"),
+        None => out.push_str("The configs are equivalent.\n"),
     }
     Ok(out)
 }
@@ -203,7 +203,10 @@ mod tests {
             "apiVersion: kontiki.dev/v1\nkind: MachineConfig\nrole: master\ncluster: {init: {}}\n";
         let old = check(text).expect("valid");
         let new = check(&format!("{text}kernel: {{arguments: [quiet]}}\n")).expect("valid");
-        assert_eq!(compare(&old, &old).expect("text"), "Both say the same.\n");
+        assert_eq!(
+            compare(&old, &old).expect("text"),
+            "The configs are equivalent.\n"
+        );
         let out = compare(&old, &new).expect("text");
         assert!(
             out.ends_with("In all: the machine has to reboot.\n"),

@@ -41,7 +41,7 @@ pub(crate) async fn terminate_pods(
 ) {
     let answer = |seconds: u64| {
         if let Err(error) = std::fs::write(run_dir.join(ANSWER_FILE), seconds.to_string()) {
-            tracing::error!(%error, "cannot report the end of the pods");
+            tracing::error!(%error, "cannot report the progress of pod termination");
         }
     };
     if let Some(kubelet) = kubelet {

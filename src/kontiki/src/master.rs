@@ -22,7 +22,7 @@ use crate::certificates::{self, MasterCertificates, apiserver_names};
 use crate::cluster::{self, ClusterSettings};
 use crate::config::{AuditOptions, Config};
 use crate::control_plane::{ControlLoops, ControlPlane};
-use crate::endpoints::ProgramEndpoints;
+use crate::endpoints::KontikiEndpoints;
 use crate::node_events::NodeEvents;
 use crate::snapshot::schedule;
 use crate::snapshot::{ClusterSection, SnapshotSource};
@@ -126,7 +126,7 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
     let newest = encrypted.clone();
     let section = move || ClusterSection::encode(&keys, &settings, newest.newest_key().as_ref());
     let snapshots = Arc::new(SnapshotSource::new(store.clone(), section));
-    let endpoints = ProgramEndpoints {
+    let endpoints = KontikiEndpoints {
         membership: store.clone(),
         keys: certificates.pki.keys().clone(),
         settings: ClusterSettings::of(config),
@@ -186,7 +186,7 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
     {
         // The tasks that are started here, and the tasks that they start, run on the controllers' threads.
         let _entered = controller_runtime::handle()?.enter();
-        control_plane.warm()?;
+        control_plane.start_informers()?;
         leader_election::run(store.leadership(), control_plane, tasks);
     }
     let own_api_server = certificates.node.clone();
@@ -219,7 +219,7 @@ fn stop_on_failure(store: &Arc<RaftStore>, tasks: &Tasks) {
     let (store, token) = (store.clone(), tasks.token().clone());
     tasks.spawn("store", async move {
         tokio::select! {
-            reason = store.failed() => tracing::error!(reason, "the store cannot go on: this master ends"),
+            reason = store.failed() => tracing::error!(reason, "the store has failed: this master exits"),
             () = token.cancelled() => {}
         }
     });

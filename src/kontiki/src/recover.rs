@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Context, Result, bail};
 use kontiki_pki::Profile;
-use kontiki_raft::recover::{PeerVerdict, Recovery};
+use kontiki_raft::recover::{PeerQuorumStatus, Recovery};
 use kontiki_raft::{Member, PeerConfig, Role};
 
 use crate::cluster::{self, DiskState};
@@ -33,13 +33,13 @@ pub(crate) async fn recover(args: &args::RecoverArgs, config: &Config) -> Result
     }
     let recovery = tokio::task::spawn_blocking(move || Recovery::open(&path))
         .await?
-        .context("the store does not open")?;
+        .context("cannot open the store")?;
     let peer = pki.peer_identity(
         "peer",
         &Profile::peer(&config.node_name, &[config.peer_address]),
     )?;
     let answers = recovery
-        .ask_peers(&PeerConfig {
+        .query_peer_quorum(&PeerConfig {
             listen: SocketAddr::new(config.bind_address, config.peer_port),
             ca_pem: pki.peer_ca().cert_pem().to_owned(),
             cert_pem: peer.cert_pem,
@@ -57,7 +57,7 @@ pub(crate) async fn recover(args: &args::RecoverArgs, config: &Config) -> Result
         "cluster {}: {voters} voters, this one at revision {} with {} entries not applied yet",
         recovery.cluster(),
         recovery.revision(),
-        recovery.entries_behind()
+        recovery.unapplied_entries()
     )?;
     for (member, answer) in &answers {
         writeln!(
@@ -75,12 +75,12 @@ pub(crate) async fn recover(args: &args::RecoverArgs, config: &Config) -> Result
     };
     let recovered = tokio::task::spawn_blocking(move || recovery.run(member))
         .await?
-        .context("the disk is as it was")?;
+        .context("the data directory is unchanged")?;
     writeln!(
         out,
-        "recovered: this master is now all of cluster {} (it was {}). {} entries of its log that were not known to be \
+        "recovered: this master is now the only member of cluster {} (it was {}). {} entries of its log that were not known to be \
          committed are kept.",
-        recovered.cluster, recovered.cluster_before, recovered.entries_kept
+        recovered.cluster, recovered.previous_cluster, recovered.unapplied_entries_kept
     )?;
     writeln!(
         out,
@@ -97,21 +97,21 @@ pub(crate) async fn recover(args: &args::RecoverArgs, config: &Config) -> Result
 ///
 /// # Errors
 /// The cluster has a quorum, or the loss of the other members is not confirmed.
-fn check_no_quorum(answers: &[(Member, PeerVerdict)], others_are_lost: bool) -> Result<()> {
+fn check_no_quorum(answers: &[(Member, PeerQuorumStatus)], others_are_lost: bool) -> Result<()> {
     for (member, answer) in answers {
         match answer {
-            PeerVerdict::HasQuorum => bail!(
+            PeerQuorumStatus::HasQuorum => bail!(
                 "the cluster works: {} at {} answers with a quorum. Start this master with `kontiki server`; if it does not come \
                  back, remove it with `kontiki members remove` there and join it again with an empty disk",
                 member.name,
                 member.address
             ),
-            PeerVerdict::Removed => bail!(
+            PeerQuorumStatus::Removed => bail!(
                 "this master has been removed from its cluster, which works ({} says so): empty its disk with `kontiki reset` \
                  and join it again",
                 member.name
             ),
-            PeerVerdict::NoQuorum(_) | PeerVerdict::Unreachable(_) => {}
+            PeerQuorumStatus::NoQuorum(_) | PeerQuorumStatus::Unreachable(_) => {}
         }
     }
     if !answers.is_empty() && !others_are_lost {
@@ -119,8 +119,8 @@ fn check_no_quorum(answers: &[(Member, PeerVerdict)], others_are_lost: bool) -> 
         let mut names: Vec<&str> = answers.iter().map(|(m, _)| m.name.as_str()).collect();
         names.sort_unstable();
         bail!(
-            "no quorum answers. That may be a cut network: if the other masters work among themselves, a recovery makes a second \
-             cluster. If {} cannot be brought back in a number that makes a quorum, stop those that still run and say so with \
+            "no quorum answers. This may be a network partition: if the other masters still have a quorum, a recovery creates a second \
+             cluster. If {} cannot be brought back to restore a quorum, stop any that are still running and confirm with \
              --others-are-lost. Choose the master with the highest revision",
             names.join(", ")
         );
@@ -128,12 +128,12 @@ fn check_no_quorum(answers: &[(Member, PeerVerdict)], others_are_lost: bool) -> 
     Ok(())
 }
 
-fn describe(answer: &PeerVerdict) -> String {
+fn describe(answer: &PeerQuorumStatus) -> String {
     match answer {
-        PeerVerdict::HasQuorum => "works, with a quorum".into(),
-        PeerVerdict::Removed => "works, and has removed this master".into(),
-        PeerVerdict::NoQuorum(why) => format!("runs, and does not lead ({why})"),
-        PeerVerdict::Unreachable(why) => format!("does not answer ({why})"),
+        PeerQuorumStatus::HasQuorum => "works, with a quorum".into(),
+        PeerQuorumStatus::Removed => "has a quorum, and has removed this master".into(),
+        PeerQuorumStatus::NoQuorum(why) => format!("is running, but is not the leader ({why})"),
+        PeerQuorumStatus::Unreachable(why) => format!("does not answer ({why})"),
     }
 }
 
@@ -141,7 +141,7 @@ fn describe(answer: &PeerVerdict) -> String {
 mod tests {
     use super::*;
 
-    fn answers(all: &[PeerVerdict]) -> Vec<(Member, PeerVerdict)> {
+    fn answers(all: &[PeerQuorumStatus]) -> Vec<(Member, PeerQuorumStatus)> {
         let member = |n: usize| Member {
             name: format!("m{n}"),
             address: format!("192.0.2.{n}:2380"),
@@ -154,16 +154,20 @@ mod tests {
 
     #[test]
     fn a_cluster_with_a_quorum_is_never_recovered() {
-        let silent = PeerVerdict::Unreachable("timed out".into());
+        let silent = PeerQuorumStatus::Unreachable("timed out".into());
         for lost in [false, true] {
-            let e = check_no_quorum(&answers(&[silent.clone(), PeerVerdict::HasQuorum]), lost)
-                .expect_err("it works");
+            let e = check_no_quorum(
+                &answers(&[silent.clone(), PeerQuorumStatus::HasQuorum]),
+                lost,
+            )
+            .expect_err("it works");
             assert!(
                 e.to_string()
                     .contains("m1 at 192.0.2.1:2380 answers with a quorum"),
                 "{e}"
             );
-            let e = check_no_quorum(&answers(&[PeerVerdict::Removed]), lost).expect_err("it works");
+            let e = check_no_quorum(&answers(&[PeerQuorumStatus::Removed]), lost)
+                .expect_err("it works");
             assert!(e.to_string().contains("has been removed"), "{e}");
         }
     }
@@ -171,8 +175,8 @@ mod tests {
     #[test]
     fn the_loss_of_silent_members_must_be_confirmed() {
         let all = answers(&[
-            PeerVerdict::Unreachable("timed out".into()),
-            PeerVerdict::NoQuorum("no leader".into()),
+            PeerQuorumStatus::Unreachable("timed out".into()),
+            PeerQuorumStatus::NoQuorum("no leader".into()),
         ]);
         let e = check_no_quorum(&all, false).expect_err("not confirmed");
         assert!(

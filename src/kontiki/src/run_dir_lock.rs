@@ -38,7 +38,7 @@ impl RunDirLock {
     pub(crate) fn acquire(config: &Config) -> Result<RunDirLock> {
         RunDirLock::try_acquire(config)?.with_context(|| {
             format!(
-                "a node runs already under {}; stop it with `kontiki down`, or give this one directories of its own",
+                "a node is already running in {}; stop it with `kontiki down`, or give this one directories of its own",
                 config.run_dir.display()
             )
         })
@@ -136,7 +136,7 @@ mod tests {
         let text = std::fs::read_to_string(pid_file(&config)).expect("there");
         assert_eq!(text.trim(), std::process::id().to_string());
         let e = RunDirLock::acquire(&config).expect_err("it is locked");
-        assert!(e.to_string().contains("a node runs already"), "{e}");
+        assert!(e.to_string().contains("a node is already running"), "{e}");
         drop(lock);
         assert!(!pid_file(&config).exists());
         // The PID file of a killed process is not locked.

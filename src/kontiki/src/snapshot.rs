@@ -87,7 +87,7 @@ pub(crate) async fn save(
     if let Some(key) = key {
         writeln!(
             out,
-            "a restore takes encryption key {key}: keep a copy of {} of a master in another place than the snapshots",
+            "a restore requires encryption key {key}: keep a copy of {} from a master, separately from the snapshots",
             certificates::encryption_key_file(config).display()
         )?;
     }
@@ -115,10 +115,10 @@ async fn online(kubeconfig: &Path) -> Result<(BackupHeader, Chunks)> {
     let mut chunks = remote
         .get_stream(source::PATH)
         .await
-        .with_context(|| format!("the cluster gives no snapshot; {hint}"))?
+        .with_context(|| format!("cannot get a snapshot from the cluster; {hint}"))?
         .boxed();
     let first = chunks.next().await.context("the answer is empty")??;
-    let header = read_header(first.as_ref()).context("the answer is no snapshot")?;
+    let header = read_header(first.as_ref()).context("the response is not a snapshot")?;
     let first = futures::stream::iter([Ok(first)]);
     Ok((header, first.chain(chunks).boxed()))
 }
@@ -143,7 +143,7 @@ async fn offline(config: &Config) -> Result<(BackupHeader, Chunks)> {
     let section = ClusterSection::encode(pki.keys(), &record.settings, keys.first())?;
     let store = StoppedStore::open(&cluster::store_path(config))
         .context("a snapshot is taken from the disk only while the master does not run")?;
-    let behind = store.entries_behind()?;
+    let behind = store.unapplied_entries()?;
     if behind > 0 {
         tracing::warn!(
             entries = behind,

@@ -196,7 +196,7 @@ impl VirtualIp {
         let neighbours = self.host.neighbours.clone();
         let probing = move || neighbours.probe(&link, address, PROBE_TIMEOUT);
         let answer = tokio::task::spawn_blocking(probing).await?;
-        answer.context("the neighbours cannot be asked for the address")
+        answer.context("cannot probe for a duplicate address")
     }
 
     /// Adds the address, or renews its lifetime.

@@ -110,14 +110,14 @@ async fn start_pod_network(
 /// each container.
 fn protect_from_oom_killer() {
     if let Err(error) = std::fs::write("/proc/self/oom_score_adj", OOM_SCORE) {
-        tracing::debug!(%error, "the kernel may end this process when memory runs out");
+        tracing::debug!(%error, "cannot protect this process from the OOM killer");
     }
 }
 
 /// A running worker.
 pub(crate) struct Worker {
     /// The addresses that masters may reach through a tunnel: the node's and its pods'.
-    pub(crate) reach: AddressFilter,
+    pub(crate) tunnel_destinations: AddressFilter,
     /// The node's kubelet.
     pub(crate) kubelet: Kubelet,
 }
@@ -192,14 +192,18 @@ pub(crate) async fn start(
     let archives = config.data_dir.join("images");
     kontiki_containerd::images::import_directory(&runtime, &archives).await;
 
-    let server = tls::server_with(&tls.certificate, &tls.client_ca_pem, &["h2", "http/1.1"])?;
+    let server = tls::server_with_reloadable_cert(
+        &tls.certificate,
+        &tls.client_ca_pem,
+        &["h2", "http/1.1"],
+    )?;
     let ids_per_pod = config.resources.ids_per_pod;
     let kubelet = kontiki_kubelet::Config {
         root_dir: config.data_dir.join("kubelet"),
         pod_logs_dir: config.pod_logs_dir.clone(),
         static_pods_path: Some(config.pod_manifest_path.clone()),
         image_pulls_max: config.resources.image_pulls_max,
-        has_static_cpus: config.resources.has_static_cpus,
+        has_static_cpu_policy: config.resources.has_static_cpu_policy,
         topology: config.resources.topology.clone(),
         cri_socket: runtime.socket,
         secondary_node_ip: config.secondary_node_ip,
@@ -220,7 +224,11 @@ pub(crate) async fn start(
         pinned_images: vec![runtime.sandbox_image],
         node_labels: config.node_labels.clone(),
         node_taints: config.node_taints.clone(),
-        registry_credentials: Some(config.registries_dir().join(launch::CREDENTIALS)),
+        registry_credentials: Some(
+            config
+                .registries_dir()
+                .join(launch::REGISTRY_CREDENTIALS_FILE),
+        ),
         listen: SocketAddr::new(config.bind_address, config.kubelet_port),
         version: VERSION.to_owned(),
         network_admission: network_policies,
@@ -231,7 +239,9 @@ pub(crate) async fn start(
         .context("the kubelet does not start")?;
     let (node_ips, pods) = (config.node_ips(), kubelet.clone());
     Ok(Worker {
-        reach: Arc::new(move |ip| node_ips.into_iter().any(|own| own == ip) || pods.has_pod_at(ip)),
+        tunnel_destinations: Arc::new(move |ip| {
+            node_ips.into_iter().any(|own| own == ip) || pods.has_pod_with_ip(ip)
+        }),
         kubelet,
     })
 }

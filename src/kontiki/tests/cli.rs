@@ -118,7 +118,7 @@ fn an_unknown_field_of_the_file_is_refused_with_a_suggestion() {
 #[test]
 fn status_without_a_node_is_an_error() {
     let text = refusal(&["status", "--config-dir", "/nowhere"]);
-    assert!(text.contains("does a master run here?"), "{text}");
+    assert!(text.contains("if no master runs on this machine"), "{text}");
 }
 
 #[test]

@@ -163,7 +163,7 @@ pub fn rejection(
 ///
 /// # Errors
 /// The pod is rejected because preemption cannot free enough.
-pub(crate) fn preempted(
+pub(crate) fn pods_to_preempt(
     pod: &Pod,
     others: &[Arc<Pod>],
     config: &Config,

@@ -12,7 +12,7 @@ use kontiki_host::cgroups::CgroupLimits;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use crate::pod::resources::{RESIZABLE, max_limits, pod_limits};
+use crate::pod::resources::{RESIZABLE_RESOURCES, max_limits, pod_limits};
 use crate::pod::{Container, Pod, Resources};
 use crate::runtime_status::{ContainerState, PodRuntimeStatus};
 
@@ -61,7 +61,8 @@ impl PodResources {
     /// Compares quantities, not their notation.
     fn equals(&self, other: &PodResources) -> bool {
         let none = Resources::default();
-        let same = |a: &Resources, b: &Resources| !RESIZABLE.iter().any(|r| a.differs(b, r));
+        let same =
+            |a: &Resources, b: &Resources| !RESIZABLE_RESOURCES.iter().any(|r| a.differs(b, r));
         let of = |r: &PodResources| r.pod.clone().unwrap_or_default();
         same(&of(self), &of(other))
             && self
@@ -96,7 +97,7 @@ pub fn container_resize(
             own.limit(resource).or_else(|| pod_level?.limit(resource))
         };
     let mut out = ContainerResize::None;
-    for r in RESIZABLE {
+    for r in RESIZABLE_RESOURCES {
         let limits_differ = limit(&container.resources, pod.spec.resources.as_ref(), r)
             != limit(old, applied.pod.as_ref(), r);
         if !limits_differ && !container.resources.differs(old, r) {
@@ -153,7 +154,7 @@ impl ResizeDiff {
     }
 
     /// Whether there is something to apply before containers are restarted.
-    pub fn is_applicable(self) -> bool {
+    pub fn needs_in_place_update(self) -> bool {
         self.in_place || self.raise_limits || (self.limits && !self.restart)
     }
 

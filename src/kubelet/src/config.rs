@@ -61,7 +61,7 @@ pub struct Config {
     /// The socket of the container runtime.
     pub cri_socket: PathBuf,
     /// Whether containers that request whole CPUs in Guaranteed pods get exclusive CPUs (the `static` CPU manager policy).
-    pub has_static_cpus: bool,
+    pub has_static_cpu_policy: bool,
     /// How the resources of containers are placed on NUMA nodes.
     pub topology: TopologyConfig,
     /// The directory in which the kernel describes processors (`cpu`) and NUMA nodes (`node`).
@@ -139,7 +139,7 @@ impl Config {
             static_pods_path: None,
             pod_logs_dir: PathBuf::from("/var/log/pods"),
             cri_socket: PathBuf::from("/run/kontiki/containerd.sock"),
-            has_static_cpus: false,
+            has_static_cpu_policy: false,
             topology: TopologyConfig::default(),
             system_devices_dir: PathBuf::from("/sys/devices/system"),
             image_pulls_max: IMAGE_PULLS_MAX_DEFAULT,

@@ -17,7 +17,7 @@ use crate::pod::Pod;
 use crate::pod::volume::{ConfigMapSource, SecretSource, VolumeSource};
 
 /// The maximum age of a cached object. Changes reach the volumes of running pods within about this time.
-pub const AGE_MAX: Duration = Duration::from_secs(50);
+pub const CACHE_AGE_MAX: Duration = Duration::from_secs(50);
 /// When the cache holds this many objects, the objects that were not fetched recently are dropped.
 const CACHED_MAX: usize = 4096;
 
@@ -238,7 +238,7 @@ impl ConfigCache {
         };
         let mut objects = self.objects.lock();
         if objects.len() >= CACHED_MAX {
-            objects.retain(|_, o| o.fetched_at.elapsed() < AGE_MAX * 2);
+            objects.retain(|_, o| o.fetched_at.elapsed() < CACHE_AGE_MAX * 2);
         }
         objects.insert(
             key,

@@ -4,11 +4,11 @@
 use kontiki_api::Quantity;
 
 use crate::pod::{Container, Pod, Qos};
-use crate::topology_manager::{Hint, NumaMask, UnitPositions};
+use crate::topology_manager::{Hint, NumaMask, ResourceNumaAffinity};
 
 mod topology;
 
-pub(crate) use topology::{CpuSet, CpuTopology, list_text};
+pub(crate) use topology::{CpuSet, CpuTopology, format_cpuset};
 
 const MILLIS_PER_CPU: i64 = 1000;
 
@@ -78,7 +78,7 @@ impl CpuPool<'_> {
     /// Returns topology hints for the sets of NUMA nodes that have `count` available CPUs.
     pub(crate) fn hints(&self, machine: NumaMask, count: usize) -> Vec<Hint> {
         let on = |cpus: &CpuSet| cpus.iter().map(|c| self.topology.numa_node(*c)).collect();
-        let units = UnitPositions {
+        let units = ResourceNumaAffinity {
             all: on(&self.topology.cpus()),
             free: on(&self.free),
             reusable: on(&self.reusable),
@@ -131,12 +131,12 @@ mod tests {
         let mut pool = manager.pool(&CpuSet::new());
         let mut assign = |count, is_init| {
             let assigned = pool.assign(count, Hint::default(), is_init);
-            assigned.map(|cpus| list_text(&cpus))
+            assigned.map(|cpus| format_cpuset(&cpus))
         };
         assert_eq!(assign(1, true).as_deref(), Ok("1"));
         assert_eq!(assign(2, false).as_deref(), Ok("1-2"));
         let e = assign(2, false).expect_err("too few");
         assert!(e.ends_with("requested=2, available=1"), "{e}");
-        assert_eq!(list_text(&manager.shared(&[1, 2].into())), "0,3");
+        assert_eq!(format_cpuset(&manager.shared(&[1, 2].into())), "0,3");
     }
 }

@@ -81,7 +81,7 @@ impl RuntimeError {
     }
 
     /// Formats the error as Go's gRPC client does, which is the form in upstream's events and statuses.
-    pub fn go_text(&self) -> String {
+    pub fn to_go_grpc_message(&self) -> String {
         match self {
             RuntimeError::Failed { message, code, .. } => {
                 format!("rpc error: code = {code:?} desc = {message}")
@@ -116,7 +116,7 @@ impl RuntimeError {
     }
 
     /// Whether the call, or the command of an exec, timed out.
-    pub fn is_deadline(&self) -> bool {
+    pub fn is_timeout(&self) -> bool {
         matches!(
             self,
             RuntimeError::Failed {

@@ -35,7 +35,7 @@ pub(crate) const DIR: &str = "device-plugins";
 /// How long the devices of a stopped plugin stay in the node's capacity, and how long pods wait for the plugin.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(300);
 /// The maximum number of resources. Registrations for further resources are refused.
-const RESOURCES_MAX: usize = 256;
+const PLUGIN_RESOURCES_MAX: usize = 256;
 
 /// A device, as last reported by its plugin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -135,7 +135,7 @@ pub fn config(pod: &Pod, node_dns: &NodeDns<'_>) -> cri::DnsConfig {
 }
 
 /// Messages for events about entries that exceed the limits and are left out.
-pub fn omissions(pod: &Pod, node_dns: &NodeDns<'_>) -> Vec<String> {
+pub fn limit_warnings(pod: &Pod, node_dns: &NodeDns<'_>) -> Vec<String> {
     apply_limits(&mut unlimited_config(pod, node_dns))
 }
 

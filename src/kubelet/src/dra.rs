@@ -56,7 +56,7 @@ impl DraManager {
                 Ok(claims) => {
                     records.insert(entry.file_name().to_string_lossy().into_owned(), claims);
                 }
-                Err(error) => tracing::warn!(error, "the prepared devices of a pod are not known"),
+                Err(error) => tracing::warn!(error, "cannot read the DRA checkpoint of a pod"),
             }
         }
         let drivers = DraDrivers::new(&config.node_name, client.clone(), drivers::WIPING_DELAY);
@@ -168,7 +168,7 @@ impl DraManager {
             name: claim.metadata.name,
             uid: claim.metadata.uid,
             prepared: None,
-            is_current: false,
+            is_prepared_since_kubelet_start: false,
         }))
     }
 
@@ -196,7 +196,7 @@ impl DraManager {
             }
             claim.prepared = Some(prepared);
         }
-        claim.is_current = true;
+        claim.is_prepared_since_kubelet_start = true;
         self.record(pod_uid, &claim)?;
         self.save(pod_uid).await
     }
@@ -213,7 +213,8 @@ impl DraManager {
         if let Some(conflict) = all().find_map(|other| conflict(claim, other)) {
             return Err(conflict);
         }
-        let current = all().find(|other| other.uid == claim.uid && other.is_current);
+        let current =
+            all().find(|other| other.uid == claim.uid && other.is_prepared_since_kubelet_start);
         let current = current.and_then(|other| other.prepared.clone());
         let own = records.entry(pod_uid.to_owned()).or_default();
         own.retain(|other| other.uid != claim.uid);
@@ -264,7 +265,7 @@ impl DraManager {
         let mut records = self.records.lock();
         let own = records.get_mut(pod_uid).into_iter().flatten();
         own.filter(|c| c.uid == claim_uid)
-            .for_each(|c| c.is_current = false);
+            .for_each(|c| c.is_prepared_since_kubelet_start = false);
         let others = records.iter().filter(|(uid, _)| *uid != pod_uid);
         !others
             .flat_map(|(_, claims)| claims)

@@ -33,11 +33,11 @@ pub mod tracker;
 mod usage;
 
 use local_storage::Violation;
-use message::ContainerUse;
+use message::ContainerResourceUsage;
 use observe::{NodeSignals, SignalReader};
 use rank::Candidate;
 use tracker::{ThresholdTracker, met};
-use usage::{Layers, PodMeter};
+use usage::{PodUsageReader, WritableLayerUsage};
 
 /// How often the signals are read.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -98,7 +98,7 @@ impl EvictionManager {
 
     async fn wait_for_clean_up(&self, uids: &[String]) {
         let cleaned_up = async {
-            while !uids.iter().all(|u| self.workers.has_released_all(u)) {
+            while !uids.iter().all(|u| self.workers.is_fully_reclaimed(u)) {
                 tokio::time::sleep(CLEAN_UP_POLL_INTERVAL).await;
             }
         };
@@ -140,17 +140,19 @@ impl EvictionManager {
             is_changed
         });
         let active = self.workers.active_pods();
-        let evicted = self.evict_for_limits(&active, node.has_image_fs).await;
+        let evicted = self
+            .evict_for_limits(&active, node.has_dedicated_image_fs)
+            .await;
         if !evicted.is_empty() {
             return evicted;
         }
-        let Some(threshold) = assessment.starved.first().copied() else {
+        let Some(threshold) = assessment.thresholds_to_enforce.first().copied() else {
             return Vec::new();
         };
         let resource = threshold.signal.resource();
         tracing::warn!(
             signal = threshold.signal.name(),
-            "the node runs out of a resource"
+            "the node is low on a resource"
         );
         let about = ObjectRef::node(&self.workers.0.config.node_name);
         let message = format!("Attempting to reclaim {resource}");
@@ -158,16 +160,19 @@ impl EvictionManager {
             .0
             .recorder
             .warning(about, "EvictionThresholdMet", message);
-        if self.reclaim(threshold.signal, node.has_image_fs).await {
+        if self
+            .reclaim(threshold.signal, node.has_dedicated_image_fs)
+            .await
+        {
             return Vec::new();
         }
         self.evict_one(active, threshold, &node).await
     }
 
     /// Removes dead containers and unused images, if that can help. Returns whether no threshold is met any more.
-    async fn reclaim(&self, signal: Signal, has_image_fs: bool) -> bool {
+    async fn reclaim(&self, signal: Signal, has_dedicated_image_fs: bool) -> bool {
         let can_help = match signal {
-            Signal::NodeFsAvailable | Signal::NodeFsInodesFree => !has_image_fs,
+            Signal::NodeFsAvailable | Signal::NodeFsInodesFree => !has_dedicated_image_fs,
             Signal::ImageFsAvailable | Signal::ImageFsInodesFree => true,
             _ => false,
         };
@@ -193,9 +198,9 @@ impl EvictionManager {
     ) -> Vec<String> {
         let resource = threshold.signal.resource();
         let config = &self.workers.0.config;
-        let mut meter = self.meter(node.has_image_fs);
+        let mut meter = self.meter(node.has_dedicated_image_fs);
         if matches!(resource, StarvedResource::Storage | StarvedResource::Inodes) {
-            meter.layers = Layers::measure(&self.workers.0.runtime, &active).await;
+            meter.layers = WritableLayerUsage::measure(&self.workers.0.runtime, &active).await;
         }
         let signal = threshold.signal;
         let measured = tokio::task::spawn_blocking(move || {
@@ -214,11 +219,11 @@ impl EvictionManager {
             let pod = active
                 .into_iter()
                 .find(|p| Arc::ptr_eq(&p.pod, &first.pod))?;
-            let containers: Vec<ContainerUse> = meter.containers(&pod, resource);
+            let containers: Vec<ContainerResourceUsage> = meter.containers(&pod, resource);
             Some((pod.pod, containers))
         });
         let Some((pod, containers)) = measured.await.expect("measuring pods does not panic") else {
-            tracing::warn!(%resource, "there is no pod that can be evicted");
+            tracing::warn!(%resource, "found no pod to evict");
             return Vec::new();
         };
         let observed = node.observations.get(&signal);
@@ -228,28 +233,32 @@ impl EvictionManager {
         } else {
             config.eviction.max_pod_grace_seconds
         };
-        let message = message::node_low(resource, observed, &containers);
+        let message = message::node_low_on_resource(resource, observed, &containers);
         self.evict(&pod, signal.name(), message, grace_seconds, true);
         vec![pod.metadata.uid.clone()]
     }
 
-    fn meter(&self, has_image_fs: bool) -> PodMeter {
+    fn meter(&self, has_dedicated_image_fs: bool) -> PodUsageReader {
         let config = &self.workers.0.config;
-        PodMeter {
+        PodUsageReader {
             host: self.host.clone(),
             cgroups: self.workers.0.cgroups.clone(),
             cgroup_root: config.cgroup_root.clone(),
             root_dir: config.root_dir.clone(),
             pod_logs_dir: config.pod_logs_dir.clone(),
-            layers: Layers::default(),
-            has_image_fs,
+            layers: WritableLayerUsage::default(),
+            has_dedicated_image_fs,
         }
     }
 
     /// Evicts the pods that exceed a limit of their own local storage.
-    async fn evict_for_limits(&mut self, active: &[ActivePod], has_image_fs: bool) -> Vec<String> {
-        let is_limited = |p: &&ActivePod| local_storage::is_limited(&p.pod);
-        let limited: Vec<&ActivePod> = active.iter().filter(is_limited).collect();
+    async fn evict_for_limits(
+        &mut self,
+        active: &[ActivePod],
+        has_dedicated_image_fs: bool,
+    ) -> Vec<String> {
+        let has_storage_limits = |p: &&ActivePod| local_storage::has_storage_limits(&p.pod);
+        let limited: Vec<&ActivePod> = active.iter().filter(has_storage_limits).collect();
         self.next_measurements
             .retain(|uid, _| limited.iter().any(|p| p.pod.metadata.uid == *uid));
         let mut evicted = Vec::new();
@@ -260,14 +269,18 @@ impl EvictionManager {
             if next.is_some_and(|at| *at > started) || p.pod.is_critical() {
                 continue;
             }
-            let mut meter = self.meter(has_image_fs);
+            let mut meter = self.meter(has_dedicated_image_fs);
             if crate::pod::resources::storage_limit(&p.pod).is_some() {
                 let sandbox = p.observed.ready_sandbox().map(|s| s.id.clone());
-                meter.layers = Layers::read(&self.workers.0.runtime, sandbox).await;
+                meter.layers = WritableLayerUsage::read(&self.workers.0.runtime, sandbox).await;
             }
             let active = p.clone();
             let measured = tokio::task::spawn_blocking(move || {
-                local_storage::violation(&active.pod, &meter.storage(&active), has_image_fs)
+                local_storage::violation(
+                    &active.pod,
+                    &meter.storage(&active),
+                    has_dedicated_image_fs,
+                )
             });
             let violation = measured.await.expect("measuring a pod does not panic");
             let pause = started.elapsed() * MEASUREMENT_PAUSE_FACTOR;
@@ -289,7 +302,7 @@ impl EvictionManager {
         grace_seconds: i64,
         is_disruption: bool,
     ) {
-        tracing::warn!(pod = pod.key(), eviction_signal, "a pod is evicted");
+        tracing::warn!(pod = pod.key(), eviction_signal, "evicting a pod");
         let reason = "Evicted";
         self.workers
             .0

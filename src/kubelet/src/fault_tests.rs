@@ -104,7 +104,7 @@ impl Scenario {
     }
 
     fn check_and_pause(&self) {
-        if let Err(violation) = invariants::hold_always(&self.node) {
+        if let Err(violation) = invariants::check_safety_invariants(&self.node) {
             self.fail(&violation);
         }
         self.node.pause(CHECK_INTERVAL);
@@ -115,7 +115,7 @@ impl Scenario {
         let deadline = Instant::now() + CONVERGENCE_TIMEOUT;
         loop {
             match goal(&self.node) {
-                Ok(()) if !self.node.faults.has_late_calls() => return,
+                Ok(()) if !self.node.faults.has_delayed_calls() => return,
                 Err(difference) if Instant::now() > deadline => self.fail(&difference),
                 _ => (0..5).for_each(|_| self.check_and_pause()),
             }

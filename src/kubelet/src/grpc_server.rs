@@ -19,7 +19,7 @@ use tonic::codegen::Service;
 
 mod authority;
 
-use authority::AnyAuthority;
+use authority::AuthorityRewritingStream;
 
 /// The maximum number of connections to a socket. Further connections wait until one is closed.
 const CONNECTIONS_MAX: usize = 256;
@@ -67,7 +67,7 @@ where
                 tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 continue;
             };
-            let io = TokioIo::new(AnyAuthority::new(stream));
+            let io = TokioIo::new(AuthorityRewritingStream::new(stream));
             let connection = http2::Builder::new(TokioExecutor::new())
                 .max_concurrent_streams(CALLS_MAX)
                 .serve_connection(io, TowerToHyperService::new(service.clone()));

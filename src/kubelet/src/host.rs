@@ -35,7 +35,7 @@ impl Host {
         Host {
             mounts: Arc::new(FakeMounts::default()),
             cgroups: Arc::new(FakeCgroups::default()),
-            stats: Arc::new(FakeStats::unloaded()),
+            stats: Arc::new(FakeStats::without_pressure()),
         }
     }
 }

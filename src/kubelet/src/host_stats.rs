@@ -122,7 +122,7 @@ pub struct FakeStats(pub(crate) parking_lot::Mutex<FakeNode>);
 
 impl FakeStats {
     /// Returns a node without resource pressure.
-    pub fn unloaded() -> FakeStats {
+    pub fn without_pressure() -> FakeStats {
         const GIB: u64 = 1 << 30;
         let disk = FileSystemStats {
             device: 1,

@@ -23,7 +23,7 @@ pub const MESSAGE_POLICY_ANNOTATION: &str = "io.kubernetes.container.termination
 /// How many containers of this name the pod had before.
 pub const RESTART_COUNT_ANNOTATION: &str = "io.kubernetes.container.restartCount";
 /// How often all containers of the pod were restarted before this container; absent for 0. Upstream has no such annotation.
-pub const ROUND_ANNOTATION: &str = "kontiki.dev/restart-round";
+pub const RESTART_ROUND_ANNOTATION: &str = "kontiki.dev/restart-round";
 /// The termination grace period of the pod in seconds, for containers whose pod object is gone.
 pub const GRACE_PERIOD_ANNOTATION: &str = "io.kubernetes.pod.terminationGracePeriod";
 

@@ -203,7 +203,7 @@ impl Kubelet {
         let machine = machine_info::MachineInfo::detect(&config.root_dir);
         resource_manager::check(&config, &machine).map_err(Error::Assignments)?;
         let workers = PodWorkers::new(config, &api, host.mounts, host.cgroups, metrics, tasks);
-        workers.limit_all_pods();
+        workers.enforce_node_allocatable();
         let inner = &workers.0;
         if inner.config.memory.fails_with_swap && inner.machine.swap_bytes > 0 {
             return Err(Error::SwapOn);
@@ -269,7 +269,7 @@ impl Kubelet {
     }
 
     /// Whether a pod of this node has the address.
-    pub fn has_pod_at(&self, ip: IpAddr) -> bool {
+    pub fn has_pod_with_ip(&self, ip: IpAddr) -> bool {
         let pods = self.workers.0.pods.list();
         let mut addresses = pods.iter().filter_map(|p| p.status.pod_ip.as_ref());
         addresses.any(|a| a.parse() == Ok(ip))

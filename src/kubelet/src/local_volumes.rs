@@ -14,8 +14,8 @@ use async_trait::async_trait;
 use kontiki_api::ObjectMeta;
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes::{
-    COPIED, COPY, CopyRequest, CopyResult, DIRECTORY, DISCARD, DISCARDED, annotation, entries,
-    names,
+    COPY_REQUESTS, COPY_RESULTS, CopyRequest, CopyResult, DIRECTORY, DISCARD_REQUESTS,
+    DISCARD_RESULTS, annotation, entries, names,
 };
 use kontiki_base::{Tasks, chain};
 use kontiki_host::cgroups::Cgroups;
@@ -110,7 +110,7 @@ impl Reconciler<String> for LocalVolumeRequests {
         };
         let annotations = &node.metadata.annotations;
         // Copies are handled first, because their sources may be among the directories to delete.
-        let copies: BTreeMap<String, CopyRequest> = entries(annotations.get(COPY));
+        let copies: BTreeMap<String, CopyRequest> = entries(annotations.get(COPY_REQUESTS));
         self.failures
             .lock()
             .retain(|target, _| copies.contains_key(target));
@@ -121,7 +121,7 @@ impl Reconciler<String> for LocalVolumeRequests {
         }
         let mut is_complete = copied.values().all(|r| *r == CopyResult::Done);
         let mut removed = Vec::new();
-        for directory in names(annotations.get(DISCARD)) {
+        for directory in names(annotations.get(DISCARD_REQUESTS)) {
             match self.on_disk(directory, Directories::remove).await {
                 Ok(()) => removed.push(directory),
                 Err(e) => {
@@ -140,8 +140,11 @@ impl Reconciler<String> for LocalVolumeRequests {
                 DIRECTORY,
                 Some(self.directories.root.to_string_lossy().into_owned()),
             ),
-            (DISCARDED, (!removed.is_empty()).then(|| removed.join(","))),
-            (COPIED, annotation(&copied)),
+            (
+                DISCARD_RESULTS,
+                (!removed.is_empty()).then(|| removed.join(",")),
+            ),
+            (COPY_RESULTS, annotation(&copied)),
         ]);
         if answers
             .iter()

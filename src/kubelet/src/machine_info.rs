@@ -8,7 +8,7 @@ use crate::config::Config;
 use crate::config::threshold::Signal;
 use crate::host_stats::{HostStats, KernelStats};
 use crate::huge_pages::HugePagePools;
-use crate::pod::resources::shares_of_millis;
+use crate::pod::resources::milli_cpu_to_shares;
 
 /// Facts about the machine that do not change until a reboot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -113,9 +113,9 @@ impl MachineInfo {
     }
 
     /// The limits of the parent cgroup of all pods.
-    pub fn limits_of_all_pods(&self, config: &Config) -> CgroupLimits {
+    pub fn pods_cgroup_limits(&self, config: &Config) -> CgroupLimits {
         let memory = (self.memory_bytes - config.reserved.memory_bytes).max(0);
-        let shares = shares_of_millis(self.allocatable_cpu_millis(config));
+        let shares = milli_cpu_to_shares(self.allocatable_cpu_millis(config));
         CgroupLimits {
             cpu_shares: u64::try_from(shares).ok(),
             memory_max_bytes: u64::try_from(memory).ok().filter(|m| *m > 0),

@@ -27,7 +27,7 @@ pub(crate) struct MemoryBlock {
 }
 
 /// Returns the bytes of a container's memory that are bound to NUMA nodes.
-pub(crate) fn bound_bytes(pod: &Pod, container: &Container) -> i64 {
+pub(crate) fn numa_bound_bytes(pod: &Pod, container: &Container) -> i64 {
     if pod.spec.resources.is_some() || Qos::of(pod) != Qos::Guaranteed {
         return 0;
     }

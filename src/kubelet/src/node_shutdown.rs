@@ -36,7 +36,7 @@ pub(crate) async fn run(workers: &PodWorkers, token: &CancellationToken) {
         return;
     }
     groups.sort_by_key(|g| g.priority);
-    tracing::info!("the machine stops: ending the node's pods");
+    tracing::info!("the node is shutting down, terminating its pods");
     let node = ObjectRef::node(&inner.config.node_name);
     let message = "Shutdown manager detected shutdown event";
     inner.recorder.normal(node, "NodeShutdown", message);

@@ -328,7 +328,7 @@ async fn report_periodically(node: &NodeContext, kubelet_port: u16) {
     let mut must_report = false;
     let mut device_changes = node.devices.subscribe();
     let mut devices = BTreeMap::new();
-    if crate::swap::swaps_volumes(&node.machine) {
+    if crate::swap::can_swap_memory_volumes(&node.machine) {
         let message = "The tmpfs noswap option is not supported. Memory-backed volumes (e.g. secrets, emptyDirs, etc.) \
                        might be swapped to disk and should no longer be considered secure.";
         let about = ObjectRef::node(&node.config.node_name);

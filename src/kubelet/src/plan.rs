@@ -180,7 +180,7 @@ impl PodWorkerPlan {
 
     /// Adds a pod-level command, unless one is running or the retry delay of the last failure has not expired.
     fn push_pod_step(&mut self, input: &PlanInput<'_>, command: Command) {
-        match input.state.pod_failure {
+        match input.state.pod_operation_failure {
             _ if input.state.operations.contains(&Operation::Pod) => {}
             Some(f) if f.retry_at > input.now => self.wake(f.retry_at),
             _ => self.commands.push(command),
@@ -260,11 +260,13 @@ fn is_completed(input: &PlanInput<'_>) -> bool {
         latest.filter(|s| s.state == ContainerState::Exited)
     };
     let is_done = |c: &Container| {
-        exited(c).is_some_and(|s| !s.is_restarted(input.pod, c)) && !input.is_starting(&c.name)
+        exited(c).is_some_and(|s| !s.should_be_restarted(input.pod, c))
+            && !input.is_starting(&c.name)
     };
     let mut init = spec.init_containers.iter().filter(|c| !c.is_sidecar());
-    let init_failed =
-        init.any(|c| exited(c).is_some_and(|s| s.exit_code != 0 && !s.is_restarted(input.pod, c)));
+    let init_failed = init.any(|c| {
+        exited(c).is_some_and(|s| s.exit_code != 0 && !s.should_be_restarted(input.pod, c))
+    });
     init_failed || (!spec.containers.is_empty() && spec.containers.iter().all(is_done))
 }
 

@@ -115,7 +115,9 @@ async fn read_events(runtime: &Runtime, events: &EventState) {
         events.changed.notify_one();
         if let Err(e) = &result {
             if e.is_unimplemented() {
-                tracing::info!("the runtime has no events, it is listed every second");
+                tracing::info!(
+                    "the runtime does not provide container events, relisting every second"
+                );
                 return std::future::pending().await;
             }
             tracing::debug!(error = chain(e), "the runtime's event stream has failed");

@@ -292,7 +292,7 @@ impl Pod {
     }
 
     /// Whether the pod's processes have only the groups of its spec, and none from the image's `/etc/group`.
-    pub fn has_strict_groups(&self) -> bool {
+    pub fn has_strict_supplemental_groups(&self) -> bool {
         let context = self.spec.security_context.as_ref();
         context.is_some_and(|c| c.supplemental_groups_policy.as_deref() == Some("Strict"))
     }

@@ -138,7 +138,7 @@ pub struct ForcedTermination {
 
 /// The state of a pod's cgroup, directories, volumes and logs on the node.
 #[derive(Clone, Debug, Default)]
-pub enum NodeResources {
+pub enum PodSetupState {
     /// Not set up by this kubelet process. Some resources can exist from before a restart.
     #[default]
     Unprepared,
@@ -178,7 +178,7 @@ pub struct RuntimeState {
     /// The cached statuses of sandboxes and containers that no longer change.
     pub cache: RuntimeStatusCache,
     /// The runtime features available to the pod; read only if the pod needs one of them.
-    pub features: crate::runtime_features::PodFeatures,
+    pub features: crate::runtime_features::PodRuntimeFeatures,
     /// Replaced sandboxes whose network is released, by id.
     pub released_sandboxes: HashSet<String>,
     /// Containers that the kubelet stops in order to restart them, by id.
@@ -218,11 +218,11 @@ pub struct PodState {
     /// The running operations.
     pub operations: BTreeSet<Operation>,
     /// The last failure of an [`Operation::Pod`].
-    pub pod_failure: Option<OperationFailure>,
+    pub pod_operation_failure: Option<OperationFailure>,
     /// Cancelled when the pod terminates, which aborts its image pulls.
     pub terminating: CancellationToken,
     /// The state of the volumes, cgroup and logs.
-    pub resources: NodeResources,
+    pub resources: PodSetupState,
     /// Whether DRA drivers still have to unprepare the pod's ResourceClaims.
     pub has_prepared_claims: bool,
     /// The limits of the pod's control group, once this kubelet has set them.
@@ -257,7 +257,7 @@ impl PodState {
     }
 
     /// Makes failed container starts due for an immediate retry, except starts that failed because the image is unavailable.
-    pub(crate) fn retry_starts(&mut self) {
+    pub(crate) fn clear_start_backoffs(&mut self) {
         let starts = self
             .containers
             .values_mut()
@@ -276,12 +276,12 @@ impl PodState {
             .filter_map(|c| c.start.as_mut());
         let failures = starts
             .map(|s| &mut s.failure)
-            .chain(&mut self.pod_failure)
+            .chain(&mut self.pod_operation_failure)
             .chain(&mut self.resize.failure);
         for f in failures.filter(|f| f.at > now) {
             (f.at, f.retry_at) = (now, now);
         }
-        if let NodeResources::Ready { refreshed_at, .. } = &mut self.resources
+        if let PodSetupState::Ready { refreshed_at, .. } = &mut self.resources
             && *refreshed_at > now
         {
             *refreshed_at = Timestamp::UNIX_EPOCH;
@@ -291,7 +291,7 @@ impl PodState {
     /// Whether the pod is removed from both the API server and this node.
     pub(crate) fn is_finished(&self) -> bool {
         self.is_deleted
-            && matches!(self.resources, NodeResources::Removed)
+            && matches!(self.resources, PodSetupState::Removed)
             && self.operations.is_empty()
             && self.runtime.observed == PodRuntimeStatus::default()
     }

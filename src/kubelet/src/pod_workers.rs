@@ -192,14 +192,14 @@ impl PodWorkers {
         let assigned_pods = &inner.pods.assigned;
         assigned_pods.add_event_handler(move |e| workers.on_assigned_pod_event(e));
         let workers = self.clone();
-        let statics = &inner.pods.statics;
-        statics.add_event_handler(move |e| workers.on_pod_event(e));
+        let running_static_pods = &inner.pods.running_static_pods;
+        running_static_pods.add_event_handler(move |e| workers.on_pod_event(e));
         assigned_pods.run(&inner.tasks, api, known::pods(), assigned);
         kontiki_reconcile::run(&inner.tasks, &inner.queue, WORKERS, Arc::new(self.clone()));
         self.run_static_pods();
         MirrorPods(self.clone()).run();
-        self.run_assignments();
-        self.run_shared_cpus();
+        self.start_resource_manager();
+        self.start_cpuset_reconciler();
         let workers = self.clone();
         // Existing pods can be distinguished from deleted pods only after the first list from the API server. Static pods do not wait for
         // it.
@@ -262,7 +262,7 @@ impl PodWorkers {
             let mut locked_state = state.lock();
             if locked_state.pod.metadata.annotations != pod.metadata.annotations {
                 // Environment variables and sub-paths can refer to annotations.
-                locked_state.retry_starts();
+                locked_state.clear_start_backoffs();
             }
             locked_state.pod = pod.clone();
             if pod.metadata.is_deleting() {
@@ -317,7 +317,7 @@ impl PodWorkers {
                 tracing::info!(
                     pod,
                     uid,
-                    "no API object or manifest has this pod, it is terminated"
+                    "terminating an orphaned pod that has no API object or static manifest"
                 );
                 let pod = Pod {
                     metadata,
@@ -416,7 +416,7 @@ impl PodWorkers {
             return Action::AwaitChange;
         };
         let pod = state.lock().pod.clone();
-        if !self.observe(&pod, &state).await || !self.observe_features(&pod, &state).await {
+        if !self.observe(&pod, &state).await || !self.observe_runtime_features(&pod, &state).await {
             return Action::RequeueAfter(RUNTIME_RETRY_DELAY);
         }
         let probes = {
@@ -470,7 +470,10 @@ impl PodWorkers {
         let applied = inner.allocations.applied(&pod.metadata.uid);
         self.back_off_image_pulls(&mut locked_state, &pod, now);
         if locked_state.worker == PodWorkerState::Sync {
-            restart_rounds::mark_earlier(&pod, &mut locked_state.runtime.observed);
+            restart_rounds::mark_containers_of_earlier_rounds(
+                &pod,
+                &mut locked_state.runtime.observed,
+            );
         }
         let plan = plan::plan(&PlanInput {
             pod: &pod,
@@ -482,7 +485,7 @@ impl PodWorkers {
         // The backoff of a failed set-up must not delay the termination.
         let begins_to_terminate =
             locked_state.worker == PodWorkerState::Sync && plan.is_terminating();
-        if begins_to_terminate && locked_state.pod_failure.take().is_some() {
+        if begins_to_terminate && locked_state.pod_operation_failure.take().is_some() {
             self.0.queue.add(pod.metadata.uid.clone());
         }
         locked_state.worker = plan.worker;
@@ -496,7 +499,7 @@ impl PodWorkers {
         let limits = locked_state.cgroup_limits.as_ref();
         let diff = ResizeDiff::new(&pod, &locked_state.runtime.observed, &applied, limits);
         let resize = self.resize_progress(&mut locked_state, &pod, diff);
-        if !locked_state.status.is_final && !self.awaits_assignment(&locked_state, &pod) {
+        if !locked_state.status.is_final && !self.awaits_resource_assignment(&locked_state, &pod) {
             let mut status = status::compute(&StatusInput {
                 pod: &pod,
                 state: &locked_state,

@@ -61,7 +61,7 @@ pub async fn run_action(
                 let port = s
                     .port
                     .resolve(target.container)
-                    .ok_or("the port has no number")?;
+                    .ok_or("the container has no port with this name")?;
                 tcp(
                     s.host
                         .as_deref()
@@ -97,9 +97,7 @@ async fn exec(target: &ProbeTarget<'_>, e: &ExecAction, timeout: Duration) -> Re
             out.truncate(RESPONSE_BYTES_MAX);
             Err(String::from_utf8_lossy(&out).into_owned())
         }
-        Err(e) if e.is_deadline() => {
-            Err(format!("command timed out after {} s", timeout.as_secs()))
-        }
+        Err(e) if e.is_timeout() => Err(format!("command timed out after {} s", timeout.as_secs())),
         Err(e) => Err(e.to_string()),
     }
 }
@@ -114,7 +112,7 @@ async fn http_get(target: &ProbeTarget<'_>, action: &HttpGetAction) -> Result<()
     let port = action
         .port
         .resolve(target.container)
-        .ok_or("the port has no number")?;
+        .ok_or("the container has no port with this name")?;
     let host = action
         .host
         .as_deref()

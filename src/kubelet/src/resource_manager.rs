@@ -19,7 +19,7 @@ use crate::config::{Config, TopologyConfig, TopologyPolicy};
 use crate::cpu_manager::{CpuManager, CpuSet, CpuTopology, exclusive_cpus};
 use crate::device_manager::DeviceManager;
 use crate::machine_info::MachineInfo;
-use crate::memory_manager::{self, NodeMemory, bound_bytes};
+use crate::memory_manager::{self, NodeMemory, numa_bound_bytes};
 use crate::pod::{Container, Pod, Qos};
 use crate::pod_state::StatusReason;
 use crate::topology_manager::{NUMA_NODES_MAX, NumaMask};
@@ -31,7 +31,7 @@ mod containers;
 pub(crate) use assign::AssignError;
 pub(crate) use checkpoint::ContainerAssignment;
 use checkpoint::{Checkpoint, CheckpointFile, PodAssignment};
-pub(crate) use containers::StartOptions;
+pub(crate) use containers::RunContainerOptions;
 
 /// The assignments of the node.
 pub(crate) struct ResourceManager {
@@ -75,11 +75,11 @@ fn node_memory(config: &Config, machine: &MachineInfo) -> NodeMemory {
 /// The machine has too many NUMA nodes or lacks reserved memory, or a newer version has written the checkpoint.
 pub(crate) fn check(config: &Config, machine: &MachineInfo) -> Result<(), String> {
     let (topology, memory) = (&config.topology, node_memory(config, machine));
-    let is_aligning = topology.policy != TopologyPolicy::None || topology.has_static_memory;
+    let is_aligning = topology.policy != TopologyPolicy::None || topology.has_static_memory_policy;
     let representable = NumaMask::of(memory.keys().copied()).nodes().count();
     if is_aligning && (memory.len() > NUMA_NODES_MAX || representable < memory.len()) {
         return Err(format!(
-            "the topology and memory managers take at most {NUMA_NODES_MAX} NUMA nodes, with numbers below 64; the machine has {:?}",
+            "the topology and memory managers support at most {NUMA_NODES_MAX} NUMA nodes, with numbers below 64; the machine has {:?}",
             memory.keys()
         ));
     }
@@ -108,15 +108,15 @@ impl ResourceManager {
         for (node, bytes) in &mut memory {
             *bytes -= topology.reserved_memory_bytes.get(node).unwrap_or(&0);
         }
-        let cpus = config.has_static_cpus.then(|| {
+        let cpus = config.has_static_cpu_policy.then(|| {
             let detected = CpuTopology::detect(&config.system_devices_dir.join("cpu"));
             CpuManager::new(detected, config.reserved.cpu_millis)
         });
-        let memory = topology.has_static_memory.then_some(memory);
+        let memory = topology.has_static_memory_policy.then_some(memory);
         let (file, mut saved) = CheckpointFile::open(&config.root_dir);
         let online = cpus.as_ref().map(|c| c.shared(&CpuSet::new()));
         let bindable = memory.as_ref().map(|_| numa_nodes).unwrap_or_default();
-        saved.adapt(&machine.boot_id, &online.unwrap_or_default(), bindable);
+        saved.drop_stale_assignments(&machine.boot_id, &online.unwrap_or_default(), bindable);
         let devices = DeviceManager::new(&config.root_dir, saved.resources, tasks);
         ResourceManager {
             topology,
@@ -148,7 +148,7 @@ impl ResourceManager {
     fn memory_request(&self, pod: &Pod, container: &Container) -> i64 {
         self.memory
             .as_ref()
-            .map_or(0, |_| bound_bytes(pod, container))
+            .map_or(0, |_| numa_bound_bytes(pod, container))
     }
 
     /// Returns the device plugin resources for which a container sets a limit.

@@ -10,9 +10,9 @@ use crate::pod::{Container, Pod, RestartRule};
 use crate::runtime_status::{ContainerState, ContainerStatus, PodRuntimeStatus, RestartReason};
 
 /// Whether a container of the pod has such a rule.
-pub(crate) fn is_possible(pod: &Pod) -> bool {
+pub(crate) fn has_restart_all_rule(pod: &Pod) -> bool {
     let mut rules = pod.all_containers().flat_map(|c| &c.restart_policy_rules);
-    rules.any(RestartRule::restarts_all)
+    rules.any(RestartRule::restarts_all_containers)
 }
 
 /// The round that new containers belong to.
@@ -22,11 +22,11 @@ pub(crate) fn current(pod: &Pod, observed: &PodRuntimeStatus) -> u32 {
 }
 
 /// Marks the containers of earlier rounds. Ephemeral containers are not restarted.
-pub(crate) fn mark_earlier(pod: &Pod, observed: &mut PodRuntimeStatus) {
+pub(crate) fn mark_containers_of_earlier_rounds(pod: &Pod, observed: &mut PodRuntimeStatus) {
     let current = current(pod, observed);
     for s in observed.containers.iter_mut().filter(|s| s.round < current) {
         let Some(c) = spec_of(pod, s) else { continue };
-        s.is_of_earlier_round = true;
+        s.is_from_earlier_restart_round = true;
         if !matches_rule(c, s) {
             s.restart = Some(RestartReason::AllContainers);
         }
@@ -34,10 +34,10 @@ pub(crate) fn mark_earlier(pod: &Pod, observed: &mut PodRuntimeStatus) {
 }
 
 /// Whether a round has ended, and the next one has no container yet.
-pub(crate) fn is_between_rounds(observed: &PodRuntimeStatus) -> bool {
+pub(crate) fn is_restarting_all_containers(observed: &PodRuntimeStatus) -> bool {
     let all = || observed.containers.iter();
     let ended = all()
-        .filter(|s| s.is_of_earlier_round)
+        .filter(|s| s.is_from_earlier_restart_round)
         .map(|s| s.round)
         .max();
     ended.is_some_and(|ended| all().all(|s| s.round <= ended))
@@ -49,7 +49,7 @@ fn spec_of<'a>(pod: &'a Pod, s: &ContainerStatus) -> Option<&'a Container> {
 
 fn matches_rule(container: &Container, s: &ContainerStatus) -> bool {
     let rule = container.restart_rule(s.exit_code);
-    s.state == ContainerState::Exited && rule.is_some_and(RestartRule::restarts_all)
+    s.state == ContainerState::Exited && rule.is_some_and(RestartRule::restarts_all_containers)
 }
 
 /// Whether the exit of a container begins the next round. The kubelet stops the sidecars of a completed pod, and those exits do not.
@@ -65,8 +65,9 @@ fn ends_round(pod: &Pod, observed: &PodRuntimeStatus, s: &ContainerStatus) -> bo
 fn completed_at(pod: &Pod, observed: &PodRuntimeStatus, round: u32) -> Option<Timestamp> {
     let final_exit = |c: &Container| {
         let latest = observed.latest(&c.name).filter(|s| s.round == round)?;
-        let is_restarted = c.restarts_after(latest.exit_code, pod.spec.restart_policy);
-        (latest.state == ContainerState::Exited && !is_restarted).then_some(latest)
+        let should_be_restarted =
+            c.should_restart_after_exit(latest.exit_code, pod.spec.restart_policy);
+        (latest.state == ContainerState::Exited && !should_be_restarted).then_some(latest)
     };
     let init = pod.spec.init_containers.iter();
     if let Some(failed) = init.filter_map(&final_exit).find(|s| s.exit_code != 0) {

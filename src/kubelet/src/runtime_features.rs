@@ -9,7 +9,7 @@ use crate::pod::volume::VolumeMount;
 
 /// The features of the runtime for one pod.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct PodFeatures {
+pub struct PodRuntimeFeatures {
     /// Whether the pod's handler supports user namespaces.
     pub user_namespaces: bool,
     /// Whether the pod's handler supports recursive read-only mounts.
@@ -18,22 +18,22 @@ pub struct PodFeatures {
     pub supplemental_groups_policy: bool,
 }
 
-impl PodFeatures {
+impl PodRuntimeFeatures {
     /// Whether the features matter for a pod.
-    pub(crate) fn are_needed(pod: &Pod) -> bool {
+    pub(crate) fn are_needed_by(pod: &Pod) -> bool {
         let containers = pod.container_lists().into_iter().flat_map(|(_, l)| l);
         let mut mounts = containers.flat_map(|c| &c.volume_mounts);
         pod.has_user_namespace()
-            || pod.has_strict_groups()
+            || pod.has_strict_supplemental_groups()
             || mounts.any(VolumeMount::requests_recursive_read_only)
     }
 
     /// Returns the features of a handler. An empty name is the default handler, and `None` means that the RuntimeClass is missing.
-    pub(crate) fn of(status: &cri::StatusResponse, handler: Option<&str>) -> PodFeatures {
+    pub(crate) fn of(status: &cri::StatusResponse, handler: Option<&str>) -> PodRuntimeFeatures {
         let mut handlers = status.runtime_handlers.iter();
         let own = handlers.find(|h| Some(h.name.as_str()) == handler);
         let own = own.and_then(|h| h.features).unwrap_or_default();
-        PodFeatures {
+        PodRuntimeFeatures {
             user_namespaces: own.user_namespaces,
             recursive_read_only: own.recursive_read_only_mounts,
             supplemental_groups_policy: status
@@ -46,7 +46,7 @@ impl PodFeatures {
     ///
     /// # Errors
     /// The mount requires it, and the runtime does not support it.
-    pub(crate) fn is_recursive(&self, mount: &VolumeMount) -> Result<bool, String> {
+    pub(crate) fn is_recursive_read_only(&self, mount: &VolumeMount) -> Result<bool, String> {
         if mount.recursive_read_only.as_deref() == Some("Enabled") && !self.recursive_read_only {
             return Err(format!(
                 "failed to resolve recursive read-only mode: volume {:?} requested recursive read-only mode, but it is not supported by the runtime",
@@ -58,7 +58,7 @@ impl PodFeatures {
 }
 
 /// Returns the error message for a pod with `hostUsers: false` whose handler does not support user namespaces.
-pub(crate) fn no_user_namespaces(handler: &str) -> String {
+pub(crate) fn user_namespaces_unsupported_message(handler: &str) -> String {
     let subject = match handler {
         "" => "runtime".to_owned(),
         name => format!("RuntimeClass handler {name:?}"),
@@ -103,7 +103,7 @@ mod tests {
             runtime_handlers: vec![handler("vm", false), handler("", true)],
             ..cri::StatusResponse::default()
         };
-        let has = |name| PodFeatures::of(&status, name).user_namespaces;
+        let has = |name| PodRuntimeFeatures::of(&status, name).user_namespaces;
         assert_eq!(
             [Some(""), Some("vm"), Some("other"), None].map(has),
             [true, false, false, false]

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use crate::cri::{Runtime, RuntimeError, v1 as cri};
 use crate::labels::{
     CONTAINER_NAME_LABEL, GRACE_PERIOD_ANNOTATION, HASH_ANNOTATION, MESSAGE_PATH_ANNOTATION,
-    MESSAGE_POLICY_ANNOTATION, POD_UID_LABEL, ROUND_ANNOTATION,
+    MESSAGE_POLICY_ANNOTATION, POD_UID_LABEL, RESTART_ROUND_ANNOTATION,
 };
 use crate::pod::{Container, Pod};
 
@@ -80,9 +80,9 @@ pub struct ContainerStatus {
     /// The image's digest or id.
     pub image_ref: String,
     /// The host path of the termination message file.
-    pub message_file: Option<String>,
+    pub termination_message_file: Option<String>,
     /// Whether the end of the log replaces an empty termination message after a failure.
-    pub message_from_log: bool,
+    pub falls_back_to_logs_on_error: bool,
     /// The path of its log.
     pub log_path: String,
     /// The user and groups of its first process, if the runtime reports them.
@@ -94,7 +94,7 @@ pub struct ContainerStatus {
     /// How often all containers of the pod were restarted before it was created.
     pub round: u32,
     /// Whether all containers of the pod are to be restarted, or were, since it was created.
-    pub is_of_earlier_round: bool,
+    pub is_from_earlier_restart_round: bool,
 }
 
 impl ContainerStatus {
@@ -107,8 +107,8 @@ impl ContainerStatus {
     }
 
     /// Whether this exited container, with the spec `container`, is to be restarted while the pod runs.
-    pub fn is_restarted(&self, pod: &Pod, container: &Container) -> bool {
-        if self.is_of_earlier_round {
+    pub fn should_be_restarted(&self, pod: &Pod, container: &Container) -> bool {
+        if self.is_from_earlier_restart_round {
             return true;
         }
         let is_init = !container.is_sidecar()
@@ -120,7 +120,8 @@ impl ContainerStatus {
         if is_init && self.exit_code == 0 {
             return false;
         }
-        self.restart.is_some() || container.restarts_after(self.exit_code, pod.spec.restart_policy)
+        self.restart.is_some()
+            || container.should_restart_after_exit(self.exit_code, pod.spec.restart_policy)
     }
 }
 
@@ -324,15 +325,16 @@ fn container_status(sandbox_id: String, status: cri::ContainerStatus) -> Contain
             })
             .unwrap_or_default(),
         image_ref: status.image_ref,
-        message_file: status
+        termination_message_file: status
             .mounts
             .iter()
             .find(|m| m.container_path == message_path)
             .map(|m| m.host_path.clone()),
-        message_from_log: annotation(MESSAGE_POLICY_ANNOTATION) == "FallbackToLogsOnError",
+        falls_back_to_logs_on_error: annotation(MESSAGE_POLICY_ANNOTATION)
+            == "FallbackToLogsOnError",
         grace_seconds: annotation(GRACE_PERIOD_ANNOTATION).parse().unwrap_or(30),
-        round: annotation(ROUND_ANNOTATION).parse().unwrap_or(0),
-        is_of_earlier_round: false,
+        round: annotation(RESTART_ROUND_ANNOTATION).parse().unwrap_or(0),
+        is_from_earlier_restart_round: false,
         reason: status.reason,
         message: status.message,
         log_path: status.log_path,

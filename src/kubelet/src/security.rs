@@ -119,7 +119,7 @@ fn groups(pod: &Pod) -> Vec<i64> {
 }
 
 fn groups_policy(pod: &Pod) -> cri::SupplementalGroupsPolicy {
-    if pod.has_strict_groups() {
+    if pod.has_strict_supplemental_groups() {
         cri::SupplementalGroupsPolicy::Strict
     } else {
         cri::SupplementalGroupsPolicy::Merge

@@ -59,7 +59,7 @@ mod streams;
 mod summary_details;
 
 use access::AccessControl;
-use group_usage::NodeSources;
+use group_usage::StatsSources;
 use peer::Peer;
 use router::ServerState;
 
@@ -118,7 +118,7 @@ pub async fn serve(
     let state = Arc::new(ServerState {
         node_name: config.node_name.clone(),
         access: AccessControl::new(&config.node_name, api, Arc::new(SystemClock)),
-        node: NodeSources {
+        node: StatsSources {
             cgroups: sources.cgroups,
             host: sources.host,
             claims: sources.claims,

@@ -39,11 +39,11 @@ pub(crate) struct StaticPods {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct StartProgress {
     /// Whether the manifests have been read. Until then, their running pods would be mistaken for orphans.
-    pub(crate) has_manifests: bool,
+    pub(crate) has_read_manifests: bool,
     /// Whether any manifest defines a pod.
     pub(crate) has_static_pods: bool,
     /// Whether the pods from before the kubelet's restart are known. One of them can have the name and the ports of a static pod.
-    pub(crate) has_running_pods: bool,
+    pub(crate) has_listed_runtime_pods: bool,
 }
 
 impl StaticPods {
@@ -63,7 +63,11 @@ impl StaticPods {
     /// Waits until the manifests were read for the first time.
     pub(crate) async fn wait_for_manifests(&self) {
         // This cannot fail: the sender is a field of `self`.
-        let _ = self.start.subscribe().wait_for(|s| s.has_manifests).await;
+        let _ = self
+            .start
+            .subscribe()
+            .wait_for(|s| s.has_read_manifests)
+            .await;
     }
 
     /// Waits until any manifest defines a pod.

@@ -12,7 +12,7 @@ use crate::pod::volume::VolumeMount;
 use crate::pod::{Container, ContainerStatusView, Pod, Qos, Resources};
 use crate::pod_state::PodState;
 use crate::prober::ProbeResults;
-use crate::runtime_features::PodFeatures;
+use crate::runtime_features::PodRuntimeFeatures;
 use crate::runtime_status::{ContainerState, ContainerStatus, PodRuntimeStatus};
 
 mod conditions;
@@ -185,11 +185,14 @@ fn phase_of_containers(input: &StatusInput<'_>) -> &'static str {
         latest.filter(|s| s.state == ContainerState::Exited)
     };
     let is_completed = |c: &Container| {
-        exited(c).is_some_and(|s| input.pod.metadata.is_deleting() || !s.is_restarted(input.pod, c))
+        exited(c).is_some_and(|s| {
+            input.pod.metadata.is_deleting() || !s.should_be_restarted(input.pod, c)
+        })
     };
     let mut init = spec.init_containers.iter().filter(|c| !c.is_sidecar());
-    let init_failed =
-        init.any(|c| exited(c).is_some_and(|s| s.exit_code != 0 && !s.is_restarted(input.pod, c)));
+    let init_failed = init.any(|c| {
+        exited(c).is_some_and(|s| s.exit_code != 0 && !s.should_be_restarted(input.pod, c))
+    });
     if init_failed && is_stopped {
         return "Failed";
     }
@@ -333,11 +336,11 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
                     container.name, input.pod.metadata.name, input.pod.metadata.namespace, input.pod.metadata.uid),
             }});
         } else if input.state.start_failure(&container.name).is_some()
-            && s.is_restarted(input.pod, container)
+            && s.should_be_restarted(input.pod, container)
         {
             last = state;
             state = waiting(input, container);
-        } else if s.is_of_earlier_round && !input.pod.metadata.is_deleting() {
+        } else if s.is_from_earlier_restart_round && !input.pod.metadata.is_deleting() {
             last = state;
             state = json!({"waiting": {"reason": "RestartingAllContainers"}});
         }
@@ -352,7 +355,7 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
     }
     let is_running = latest.is_some_and(|s| s.state == ContainerState::Running);
     let has_succeeded = latest.is_some_and(|s| {
-        s.state == ContainerState::Exited && s.exit_code == 0 && !s.is_of_earlier_round
+        s.state == ContainerState::Exited && s.exit_code == 0 && !s.is_from_earlier_restart_round
     });
     let ready = if is_init {
         has_succeeded
@@ -396,12 +399,17 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
     out
 }
 
-fn mount_status(mount: &VolumeMount, features: &PodFeatures) -> Value {
+fn mount_status(mount: &VolumeMount, features: &PodRuntimeFeatures) -> Value {
     let mut out = json!({"name": mount.name, "mountPath": mount.mount_path});
     if mount.read_only {
-        let is_recursive = features.is_recursive(mount) == Ok(true);
+        let is_recursive_read_only = features.is_recursive_read_only(mount) == Ok(true);
         out["readOnly"] = true.into();
-        out["recursiveReadOnly"] = if is_recursive { "Enabled" } else { "Disabled" }.into();
+        out["recursiveReadOnly"] = if is_recursive_read_only {
+            "Enabled"
+        } else {
+            "Disabled"
+        }
+        .into();
     }
     out
 }

@@ -30,8 +30,8 @@ impl SwapPolicy<'_> {
             .map_or(0, Quantity::units);
         let limit = container.resources.limit("memory").map(Quantity::units);
         let may_swap = self.config.swap_behavior == SwapBehavior::LimitedSwap
-            && self.controller.is_unified
-            && self.controller.limits_swap
+            && self.controller.is_cgroup_v2
+            && self.controller.supports_swap_limit
             && Qos::of(pod) == Qos::Burstable
             && !pod.is_critical()
             && limit != Some(request)
@@ -51,14 +51,14 @@ impl SwapPolicy<'_> {
         container: &Container,
         resources: &mut cri::LinuxContainerResources,
     ) {
-        if !self.controller.is_unified {
-            if self.controller.limits_swap {
+        if !self.controller.is_cgroup_v2 {
+            if self.controller.supports_swap_limit {
                 // cgroup v1 limits the sum of memory and swap.
                 resources.memory_swap_limit_in_bytes = resources.memory_limit_in_bytes;
             }
             return;
         }
-        if self.controller.limits_swap {
+        if self.controller.supports_swap_limit {
             let limit = self.limit_bytes(pod, container).to_string();
             resources.unified.insert("memory.swap.max".into(), limit);
         }
@@ -92,7 +92,7 @@ impl SwapPolicy<'_> {
 }
 
 /// Whether the kernel can write volumes in memory, such as Secrets, to swap space.
-pub(crate) fn swaps_volumes(machine: &MachineInfo) -> bool {
+pub(crate) fn can_swap_memory_volumes(machine: &MachineInfo) -> bool {
     let mut numbers = machine
         .kernel
         .split(['.', '-'])
@@ -123,8 +123,8 @@ mod tests {
             },
             machine,
             controller: MemoryController {
-                is_unified: true,
-                limits_swap: true,
+                is_cgroup_v2: true,
+                supports_swap_limit: true,
             },
         }
     }
@@ -167,14 +167,14 @@ mod tests {
     fn only_settings_that_the_kernel_has_are_made() {
         let (machine, pod) = (machine(), requesting("1Gi"));
         let mut policy = limited(&machine);
-        policy.controller.limits_swap = false;
+        policy.controller.supports_swap_limit = false;
         let keys: Vec<String> = applied(policy, &pod).unified.into_keys().collect();
         assert_eq!(keys, ["memory.oom.group"]);
         policy.config.kills_single_process = true;
         assert!(applied(policy, &pod).unified.is_empty());
         policy.controller = MemoryController {
-            is_unified: false,
-            limits_swap: true,
+            is_cgroup_v2: false,
+            supports_swap_limit: true,
         };
         let v1 = applied(policy, &pod);
         assert_eq!((v1.memory_swap_limit_in_bytes, v1.unified.len()), (4096, 0));
@@ -195,7 +195,7 @@ mod tests {
     #[test]
     fn kernels_before_6_4_swap_volumes() {
         let swaps = |kernel: &str| {
-            swaps_volumes(&MachineInfo {
+            can_swap_memory_volumes(&MachineInfo {
                 kernel: kernel.into(),
                 ..machine()
             })

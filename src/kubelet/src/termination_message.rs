@@ -32,11 +32,11 @@ pub fn read(
             continue;
         }
         let mut text = c
-            .message_file
+            .termination_message_file
             .as_deref()
             .map(|f| tail(Path::new(f), MESSAGE_BYTES_MAX))
             .unwrap_or_default();
-        if text.is_empty() && c.message_from_log && c.exit_code != 0 {
+        if text.is_empty() && c.falls_back_to_logs_on_error && c.exit_code != 0 {
             let log = if c.log_path.is_empty() {
                 let metadata = &pod.metadata;
                 logs::pod_log_dir(
@@ -103,8 +103,8 @@ mod tests {
             id: id.into(),
             state: ContainerState::Exited,
             exit_code: 1,
-            message_file: file,
-            message_from_log: true,
+            termination_message_file: file,
+            falls_back_to_logs_on_error: true,
             log_path: path(&log),
             ..ContainerStatus::default()
         };

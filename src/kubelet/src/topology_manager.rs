@@ -64,14 +64,14 @@ pub(crate) fn hints(
 }
 
 /// The NUMA nodes of the units of a resource, such as CPUs or devices: one mask for each unit.
-pub(crate) struct UnitPositions {
+pub(crate) struct ResourceNumaAffinity {
     pub(crate) all: Vec<NumaMask>,
     pub(crate) free: Vec<NumaMask>,
     /// The units of the pod's init containers, which later containers use first.
     pub(crate) reusable: Vec<NumaMask>,
 }
 
-impl UnitPositions {
+impl ResourceNumaAffinity {
     /// Hints for a request of `count` units on a machine with these nodes.
     pub(crate) fn hints(&self, machine: NumaMask, count: usize) -> Vec<Hint> {
         let within =
@@ -184,7 +184,7 @@ mod tests {
     fn hints_are_preferred_if_an_empty_machine_needs_as_many_nodes() {
         let on = |nodes: &[u32]| nodes.iter().map(|n| NumaMask::of([*n])).collect();
         let hints = |free: &[u32], reusable: &[u32], count| {
-            let units = UnitPositions {
+            let units = ResourceNumaAffinity {
                 all: on(&[0, 0, 1, 1]),
                 free: on(free),
                 reusable: on(reusable),

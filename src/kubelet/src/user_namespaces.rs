@@ -94,7 +94,7 @@ fn free_range(pool: IdPool, used: &[IdRange], uid: &str) -> Option<IdRange> {
     let start = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
     let count = pool.ids_per_pod();
     let mut all = pool
-        .ranges_from(start)
+        .range_starts_from(start)
         .map(|first| IdRange { first, count });
     all.find(|range| !used.iter().any(|u| u.overlaps(*range)))
 }

@@ -328,7 +328,12 @@ impl Volumes {
     /// Returns the error of the first volume that cannot be updated. That volume keeps its contents, and the others are updated.
     pub async fn refresh(&self, pod: &Pod, inputs: VolumeInputs<'_>) -> Result<(), VolumeError> {
         let mut result = Ok(());
-        for v in pod.spec.volumes.iter().filter(|v| v.source.is_refreshed()) {
+        for v in pod
+            .spec
+            .volumes
+            .iter()
+            .filter(|v| v.source.needs_periodic_refresh())
+        {
             let refreshed = self.refresh_volume(pod, v, inputs).await;
             result = result.and(refreshed.map_err(|e| e.in_step("MountVolume.SetUp", &v.name)));
         }
@@ -341,7 +346,7 @@ impl Volumes {
         pod_volume: &Volume,
         inputs: VolumeInputs<'_>,
     ) -> Result<(), VolumeError> {
-        if pod_volume.source.shows_api_objects() {
+        if pod_volume.source.projects_api_objects() {
             return self.set_up_volume(pod, pod_volume, inputs).await.map(drop);
         }
         let context = inputs.context(pod, PathBuf::new());
@@ -463,11 +468,11 @@ impl Volumes {
         let (mounts, pod_dir) = (self.mounts.clone(), self.pod_dir(uid));
         // A volume can have millions of files, so this must not run on a thread of the async runtime.
         let removal = tokio::task::spawn_blocking(move || {
-            for mount in mounts.below(&pod_dir)? {
+            for mount in mounts.mount_points_under(&pod_dir)? {
                 mounts.unmount(&mount)?;
             }
             // Files of a volume that was mounted meanwhile must not be removed.
-            if let Some(mount) = mounts.below(&pod_dir)?.first() {
+            if let Some(mount) = mounts.mount_points_under(&pod_dir)?.first() {
                 let mount = mount.display();
                 return Err(VolumeError::Invalid(format!("{mount} is still mounted")));
             }

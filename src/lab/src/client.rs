@@ -163,11 +163,11 @@ impl Lab {
             .iter()
             .find(|n| n.name == node)
             .and_then(|n| n.pid)
-            .ok_or_else(|| Error::Refused(format!("{node} does not run")))?;
+            .ok_or_else(|| Error::Refused(format!("{node} is not running")))?;
         let found = children(supervisor.pid)
             .into_iter()
             .find(|pid| namespaced_pid(*pid) == Some(init_pid));
-        found.ok_or_else(|| Error::Refused(format!("{node} does not run")))
+        found.ok_or_else(|| Error::Refused(format!("{node} is not running")))
     }
 
     pub(crate) fn execute(&self, request: &LabRequest) -> Result<(), Error> {
@@ -183,7 +183,7 @@ impl Lab {
         let socket = self.dir.socket();
         let stream = UnixStream::connect(&socket).map_err(|e| match e.kind() {
             std::io::ErrorKind::PermissionDenied => {
-                Error::Refused("a lab belongs to root; use sudo".into())
+                Error::Refused("access to a lab requires root; use sudo".into())
             }
             _ => self.not_running(),
         })?;
@@ -211,7 +211,7 @@ impl Lab {
 
     fn not_running(&self) -> Error {
         Error::Refused(format!(
-            "the lab in {} does not run; start it again with `kontiki lab up`, or remove it with `kontiki lab down`",
+            "the lab in {} is not running; start it again with `kontiki lab up`, or remove it with `kontiki lab down`",
             self.dir.path().display()
         ))
     }

@@ -90,7 +90,7 @@ pub(crate) fn is_removed_master(node: &NodeConfig, masters: &[MasterView]) -> bo
 }
 
 /// Whether there is no Node of this name, because its worker has left.
-pub(crate) async fn has_no_node(client: &RestClient, name: &str) -> bool {
+pub(crate) async fn is_node_deleted(client: &RestClient, name: &str) -> bool {
     let path = format!("/api/v1/nodes/{name}");
     let call = client.raw(Method::GET, &path, "", Bytes::new());
     match tokio::time::timeout(QUERY_TIMEOUT, call).await {
@@ -141,7 +141,7 @@ pub(crate) async fn masters(client: &RestClient) -> Vec<MasterView> {
 const VOTERS_MAX: usize = 5;
 
 /// Returns a learner that the cluster is going to promote, given that it keeps the number of voters odd.
-pub(crate) fn next_voter(masters: &[MasterView]) -> Option<&str> {
+pub(crate) fn next_learner_to_promote(masters: &[MasterView]) -> Option<&str> {
     let is_voter = |m: &&MasterView| m.role == "voter";
     let count = masters.len().min(VOTERS_MAX);
     let voters = count.saturating_sub((count + 1) % 2);
@@ -217,9 +217,13 @@ mod tests {
             (1..=all).map(master).collect()
         };
         for (voters, all) in [(1, 1), (1, 2), (3, 3), (3, 4), (5, 5), (5, 7)] {
-            assert_eq!(next_voter(&masters(voters, all)), None, "{voters} of {all}");
+            assert_eq!(
+                next_learner_to_promote(&masters(voters, all)),
+                None,
+                "{voters} of {all}"
+            );
         }
-        assert_eq!(next_voter(&masters(1, 3)), Some("master-2"));
-        assert_eq!(next_voter(&masters(3, 5)), Some("master-4"));
+        assert_eq!(next_learner_to_promote(&masters(1, 3)), Some("master-2"));
+        assert_eq!(next_learner_to_promote(&masters(3, 5)), Some("master-4"));
     }
 }

@@ -94,7 +94,7 @@ impl LabController {
     fn node(&mut self, name: &str) -> Result<&mut LabNode, Error> {
         let names: Vec<&str> = self.config.nodes.iter().map(|n| n.name.as_str()).collect();
         let not_found = Error::Refused(format!(
-            "there is no node {name:?} in this lab; it has {}",
+            "there is no node {name:?} in this lab; its nodes are {}",
             names.join(", ")
         ));
         let node = self.nodes.iter_mut().find(|n| n.config.name == name);
@@ -102,7 +102,7 @@ impl LabController {
     }
 
     /// Returns the masters that can start on their own: the masters that have joined, or else the first master, which creates the cluster.
-    pub(crate) fn independent_masters(&self) -> Vec<String> {
+    pub(crate) fn masters_that_need_no_join(&self) -> Vec<String> {
         let masters = || self.nodes.iter().filter(|n| n.is_master());
         let mut independent: Vec<String> = masters()
             .filter(|n| n.config.has_joined)
@@ -349,7 +349,7 @@ impl LabController {
     async fn down(&mut self) -> Result<(), Error> {
         if let Some(mut process) = self.fake_nodes.take() {
             let killed = process.kill().await;
-            killed.map_err(Error::system("end the fake nodes"))?;
+            killed.map_err(Error::system("stop the fake nodes"))?;
         }
         for n in &mut self.nodes {
             n.kill();

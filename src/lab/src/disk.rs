@@ -17,7 +17,7 @@ use crate::programs::MKFS;
 /// The mount point of the disk in the mount namespace of its node.
 pub(crate) const MOUNT_POINT: &str = "/run/kontiki-lab/disk";
 /// The file that fills a disk.
-pub(crate) const FILLER: &str = "filler";
+pub(crate) const FILLER_FILE: &str = "filler";
 /// How long the file system of a slow disk stays thawed between two freezes. All blocked writes complete, however short this is.
 const THAW_DURATION: Duration = Duration::from_millis(1);
 
@@ -35,7 +35,7 @@ pub(crate) async fn create(image: &Path, mib: u64) -> Result<(), Error> {
         .mode(0o600)
         .open(&temporary)
         .and_then(|f| f.set_len(mib << 20))
-        .map_err(Error::file("make the disk image", &temporary))?;
+        .map_err(Error::file("create the disk image", &temporary))?;
     let shown = temporary.display().to_string();
     // A small journal, lazy initialization, no blocks reserved for root.
     let options = "nodiscard,lazy_itable_init=1,lazy_journal_init=1";
@@ -46,7 +46,7 @@ pub(crate) async fn create(image: &Path, mib: u64) -> Result<(), Error> {
         b"",
     )
     .await?;
-    std::fs::rename(&temporary, image).map_err(Error::file("make the disk image", image))
+    std::fs::rename(&temporary, image).map_err(Error::file("create the disk image", image))
 }
 
 /// Slows a disk down until this value is dropped, by repeatedly freezing the file system for `latency`.

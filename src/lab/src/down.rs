@@ -35,7 +35,7 @@ pub fn down(path: &Path) -> Result<(), Error> {
         }
         if !supervisor.wait(STOP_TIMEOUT) {
             return Err(Error::Supervisor(format!(
-                "the lab's process {} does not end",
+                "the lab's process {} did not exit",
                 supervisor.pid
             )));
         }

@@ -141,7 +141,7 @@ pub(crate) fn serve(
                     });
                 }
                 Err(e) => {
-                    tracing::warn!(error = %e, "a connection is not accepted");
+                    tracing::warn!(error = %e, "cannot accept a connection");
                     tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }

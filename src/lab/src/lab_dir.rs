@@ -89,7 +89,7 @@ impl LabDir {
         let path = std::path::absolute(path).map_err(Error::file("find", path))?;
         if let Some(hidden) = HIDDEN.iter().find(|h| path.starts_with(h)) {
             return Err(Error::Refused(format!(
-                "a lab cannot be kept in {}: nodes have a {hidden} of their own; choose another --dir",
+                "a lab cannot be kept in {}: each node mounts its own {hidden}, which would hide it; choose another --dir",
                 path.display()
             )));
         }
@@ -160,7 +160,7 @@ impl LabDir {
         let config: Option<LabConfig> = read(&self.config_file())?;
         match config {
             Some(p) if p.version != VERSION => Err(Error::Refused(format!(
-                "the lab in {} was made by another version of kontiki; remove it with that one",
+                "the lab in {} was made by another version of kontiki; use that version to remove it",
                 self.0.display()
             ))),
             other => Ok(other),

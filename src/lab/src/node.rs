@@ -12,10 +12,10 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::process::{Child, ChildStdin};
 
-use crate::disk::{FILLER, MOUNT_POINT, SlowDisk};
+use crate::disk::{FILLER_FILE, MOUNT_POINT, SlowDisk};
 use crate::forward::Backend;
 use crate::lab_dir::LabDir;
-use crate::node_init::{CONNECTED, MOUNTED, NodeSpec, PROGRAM_NAME};
+use crate::node_init::{CONNECTED_MESSAGE, MOUNTED_MESSAGE, NodeSpec, PROGRAM_NAME};
 use crate::process::{ProcessStat, children, command_name, namespace_processes};
 use crate::programs::current_exe;
 use crate::protocol::Power;
@@ -200,14 +200,15 @@ impl LabNode {
             Ok(line)
         };
         let (line, connected) = tokio::join!(mounted, switch::connect(&self.config, pid));
-        if line.map_err(failed())?.trim() != MOUNTED {
+        if line.map_err(failed())?.trim() != MOUNTED_MESSAGE {
             return Err(failed()(std::io::Error::other("it ended")));
         }
         connected?;
         let at = PathBuf::from(format!("/proc/{pid}/root{MOUNT_POINT}"));
         let disk = MountedFilesystem::open(&at).map_err(Error::file("open", &at))?;
-        disk.unfill(FILLER).map_err(Error::file("empty", &at))?;
-        let line = format!("{CONNECTED}\n");
+        disk.remove_filler(FILLER_FILE)
+            .map_err(Error::file("empty", &at))?;
+        let line = format!("{CONNECTED_MESSAGE}\n");
         stdin.write_all(line.as_bytes()).await.map_err(failed())?;
         Ok((disk, stdin))
     }
@@ -233,7 +234,7 @@ impl LabNode {
                 .disk
                 .cut_power()
                 .map_err(Error::system(format!("cut the power of {name}'s disk"))),
-            Err(_) => Err(self.timeout_error("was killed and did not end", KILL_TIMEOUT_SECONDS)),
+            Err(_) => Err(self.timeout_error("was killed but did not exit", KILL_TIMEOUT_SECONDS)),
         };
         drop(r);
         self.set_off();
@@ -310,7 +311,7 @@ impl LabNode {
         running.full = true;
         running
             .disk
-            .fill(FILLER)
+            .fill(FILLER_FILE)
             .map_err(Error::system(format!("fill the disk of {name}")))
     }
 
@@ -324,8 +325,10 @@ impl LabNode {
         r.slow = None;
         if std::mem::take(&mut r.full) {
             r.disk
-                .unfill(FILLER)
-                .map_err(Error::system(format!("empty the disk of {name}")))?;
+                .remove_filler(FILLER_FILE)
+                .map_err(Error::system(format!(
+                    "remove the filler file from the disk of {name}"
+                )))?;
         }
         Ok(())
     }
@@ -361,7 +364,7 @@ impl LabNode {
     fn not_running(&self) -> Error {
         let name = &self.config.name;
         Error::Refused(format!(
-            "{name} does not run; start it with `kontiki lab start {name}`"
+            "{name} is not running; start it with `kontiki lab start {name}`"
         ))
     }
 }

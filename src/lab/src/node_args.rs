@@ -101,7 +101,7 @@ pub(crate) async fn create_token(master_pid: u32, role: NodeRole) -> Result<Stri
     let token = text.lines().map(str::trim).find(|l| is_token(l));
     token.map(str::to_owned).ok_or_else(|| {
         Error::Supervisor(format!(
-            "`kontiki token create` printed no token but {text:?}"
+            "`kontiki token create` printed {text:?} instead of a token"
         ))
     })
 }

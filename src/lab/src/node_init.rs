@@ -26,9 +26,9 @@ const MOUNT_RETRY_INTERVAL: Duration = Duration::from_millis(20);
 /// The file in which the program records its cluster membership. A node that has it needs no token.
 const MEMBERSHIP_RECORD: &str = "/var/lib/kontiki/cluster.json";
 /// The message of the init process after it has mounted the file systems.
-pub(crate) const MOUNTED: &str = "mounted";
+pub(crate) const MOUNTED_MESSAGE: &str = "mounted";
 /// The message of the supervisor after it has connected the network link.
-pub(crate) const CONNECTED: &str = "connected";
+pub(crate) const CONNECTED_MESSAGE: &str = "connected";
 
 /// The configuration of a node, which the init process reads from standard input.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,9 +61,11 @@ pub fn run_node() -> Result<(), Error> {
     file_systems(&spec)?;
     rustix::system::sethostname(spec.name.as_bytes())
         .map_err(|e| step("set the host name")(e.into()))?;
-    writeln!(std::io::stdout(), "{MOUNTED}").map_err(step("write to the supervisor"))?;
-    if line()? != CONNECTED {
-        return Err(Error::Refused("the supervisor went away".into()));
+    writeln!(std::io::stdout(), "{MOUNTED_MESSAGE}").map_err(step("write to the supervisor"))?;
+    if line()? != CONNECTED_MESSAGE {
+        return Err(Error::Refused(
+            "the supervisor closed the connection".into(),
+        ));
     }
     links(&spec)?;
     let mut was_member = false;
@@ -73,7 +75,7 @@ pub fn run_node() -> Result<(), Error> {
             // After `kontiki leave` or `kontiki reset` the program is not restarted.
             writeln!(
                 std::io::stderr(),
-                "kontiki lab: this node belongs to no cluster any more; `kontiki lab wipe` and `kontiki lab start` have it join again"
+                "kontiki lab: this node is no longer in a cluster; to rejoin, run `kontiki lab wipe` and `kontiki lab start`"
             )
             .map_err(step("write the log"))?;
             return reap_for_ever().map_err(step("wait"));
@@ -241,7 +243,7 @@ fn run_once(args: &[String]) -> std::io::Result<()> {
                 );
                 return writeln!(
                     std::io::stderr(),
-                    "kontiki lab: the program ended with {how}; it is started again"
+                    "kontiki lab: the program ended with {how}; restarting it"
                 );
             }
             Ok(_) | Err(rustix::io::Errno::INTR) => {}

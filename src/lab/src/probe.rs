@@ -31,7 +31,7 @@ impl ReadinessProbe {
         match (&self.client, self.node.role) {
             (_, NodeRole::Master) => cluster::is_removed_master(&self.node, masters),
             (Some(client), NodeRole::Worker) => {
-                self.node.has_joined && cluster::has_no_node(client, &self.node.name).await
+                self.node.has_joined && cluster::is_node_deleted(client, &self.node.name).await
             }
             (None, NodeRole::Worker) => false,
         }

@@ -75,7 +75,7 @@ async fn find_unready(
             return Ok(Some(("is not ready", name)));
         } else if node.is_some() {
             return Err(Error::Refused(format!(
-                "{name} is not in the cluster any more; `kontiki lab wipe {name}` and `kontiki lab start {name}` have it join again"
+                "{name} is not in the cluster any more; to rejoin, run `kontiki lab wipe {name}` and `kontiki lab start {name}`"
             )));
         }
     }
@@ -87,7 +87,7 @@ async fn find_unready(
     let learner = if masters.is_empty() {
         all.first().map(|p| p.node.name.as_str())
     } else {
-        cluster::next_voter(&masters)
+        cluster::next_learner_to_promote(&masters)
     };
     Ok(learner.map(|name| ("does not vote", name.to_owned())))
 }

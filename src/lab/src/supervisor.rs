@@ -90,7 +90,7 @@ pub async fn supervise(path: &Path) -> Result<(), Error> {
                     }
                 });
             }
-            Err(e) => tracing::warn!(error = %e, "a request is not accepted"),
+            Err(e) => tracing::warn!(error = %e, "cannot accept a connection"),
         }
     }
     tasks.stop().await;
@@ -190,7 +190,7 @@ async fn up(controller: &Mutex<LabController>, progress: &Sender<String>) -> Res
         let _disconnected = progress.send(format!("{name} started")).await;
         Ok::<_, Error>(())
     };
-    let first = controller.lock().await.independent_masters();
+    let first = controller.lock().await.masters_that_need_no_join();
     for name in &first {
         start(name).await?;
     }

@@ -8,7 +8,7 @@ use kontiki_base::{DualStack, IpFamily};
 use crate::Error;
 use crate::programs::{IP, NFT};
 use crate::protocol::Direction;
-use crate::topology::{NodeConfig, SUPERVISOR, link_address, mac_address};
+use crate::topology::{NodeConfig, SUPERVISOR_HOST_NUMBER, link_address, mac_address};
 
 const BRIDGE: &str = "lab";
 const TABLE: &str = "bridge kontiki_lab";
@@ -54,7 +54,7 @@ fn rules(dropped: &DroppedFrames) -> String {
 
 /// Creates the bridge and the nftables rules.
 pub(crate) async fn create(families: DualStack<IpFamily>) -> Result<(), Error> {
-    let mac = mac_address(SUPERVISOR);
+    let mac = mac_address(SUPERVISOR_HOST_NUMBER);
     let mut links = format!("link set lo up\nlink add {BRIDGE} address {mac} type bridge\n");
     if families.has(IpFamily::V6) {
         crate::node_init::set_ipv6(true)?;
@@ -62,7 +62,7 @@ pub(crate) async fn create(families: DualStack<IpFamily>) -> Result<(), Error> {
     for family in families {
         links += &format!(
             "addr add {} dev {BRIDGE}\n",
-            link_address(family, SUPERVISOR)
+            link_address(family, SUPERVISOR_HOST_NUMBER)
         );
     }
     links += &format!("link set {BRIDGE} up\n");

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::Error;
 
 /// The host part of the supervisor's address in the lab's networks.
-pub(crate) const SUPERVISOR: u8 = 1;
+pub(crate) const SUPERVISOR_HOST_NUMBER: u8 = 1;
 const MASTER_FIRST: u8 = 11;
 const WORKER_FIRST: u8 = 51;
 /// More masters make writes slower, without more fault tolerance.
@@ -106,7 +106,7 @@ pub(crate) fn node_configs(
     }
     if masters.is_multiple_of(2) {
         return Err(Error::Refused(format!(
-            "an odd number of masters votes, so that one of {masters} would never do: take {} or {}",
+            "the number of masters must be odd, because one of {masters} would never vote: use {} or {}",
             masters - 1,
             masters + 1
         )));

@@ -54,12 +54,12 @@ pub struct LabOptions {
 pub fn up(options: &LabOptions, progress: &mut dyn FnMut(&str)) -> Result<LabStatus, Error> {
     if !rustix::process::geteuid().is_root() {
         return Err(Error::Refused(
-            "a lab takes root for its namespaces; use sudo".into(),
+            "a lab requires root to create its namespaces; use sudo".into(),
         ));
     }
     if options.disk_mib < DISK_MIB_MIN {
         return Err(Error::Refused(format!(
-            "a disk of {} MiB is too small; it takes {DISK_MIB_MIN} at least",
+            "a disk of {} MiB is too small; the minimum is {DISK_MIB_MIN} MiB",
             options.disk_mib
         )));
     }
@@ -74,7 +74,7 @@ pub fn up(options: &LabOptions, progress: &mut dyn FnMut(&str)) -> Result<LabSta
     let lab = Lab::open(dir.path())?;
     if lab.supervisor().is_some() {
         return Err(Error::Refused(format!(
-            "a lab runs in {} already; `kontiki lab status` shows it, `kontiki lab down` removes it",
+            "a lab is already running in {}; `kontiki lab status` shows it, `kontiki lab down` removes it",
             dir.path().display()
         )));
     }
@@ -97,7 +97,7 @@ fn prepare(dir: &LabDir, options: &LabOptions) -> Result<(), Error> {
             && config.families() == options.ip_families;
         if !is_same {
             return Err(Error::Refused(format!(
-                "{} holds a lab of other nodes or address families; remove it with `kontiki lab down`, or choose another --dir",
+                "{} contains a lab with different nodes or address families; remove it with `kontiki lab down`, or choose another --dir",
                 dir.path().display()
             )));
         }
@@ -108,7 +108,7 @@ fn prepare(dir: &LabDir, options: &LabOptions) -> Result<(), Error> {
     let mut entries = std::fs::read_dir(path).map_err(Error::file("read", path))?;
     if entries.next().is_some() {
         return Err(Error::Refused(format!(
-            "{} holds other files; choose another --dir",
+            "{} contains files that do not belong to a lab; choose another --dir",
             path.display()
         )));
     }
@@ -161,7 +161,7 @@ fn wait_for_socket(dir: &LabDir, supervisor: &mut Child) -> Result<(), Error> {
             let output = std::fs::read_to_string(&log).unwrap_or_default();
             let last = output.lines().last().unwrap_or("it logged nothing");
             return Err(Error::Supervisor(format!(
-                "the lab's supervisor does not run ({last}); its log is {}",
+                "the lab's supervisor is not running ({last}); see its log {}",
                 log.display()
             )));
         }

@@ -123,7 +123,7 @@ pub(crate) struct Decoded<T> {
 }
 
 /// Decodes a type and collects everything that does not match it.
-pub(crate) fn typed<T: DeserializeOwned>(value: Value) -> Decoded<T> {
+pub(crate) fn deserialize_collecting_errors<T: DeserializeOwned>(value: Value) -> Decoded<T> {
     let mut partial = PartialDocument {
         value,
         removed: Vec::new(),

@@ -17,9 +17,9 @@ pub const KERNEL_ARGUMENTS: &str = "console=tty0 console=ttyS0 quiet panic=10 no
 /// The directory of the program's options and keys.
 const CONFIG_DIR: &str = "/etc/kontiki";
 /// The subdirectory of [`CONFIG_DIR`] with the registry configuration.
-pub const REGISTRIES: &str = "registries";
+pub const REGISTRIES_DIR: &str = "registries";
 /// The file with registry credentials in that subdirectory, in the format of `docker login`.
-pub const CREDENTIALS: &str = "config.json";
+pub const REGISTRY_CREDENTIALS_FILE: &str = "config.json";
 /// The name of Docker Hub in image references, and its host.
 const DOCKER_HUB: (&str, &str) = ("docker.io", "registry-1.docker.io");
 /// Readable by root only.
@@ -34,7 +34,7 @@ pub struct LaunchSpec {
     /// Environment variables. Secrets are passed here, as command lines are readable by other processes.
     pub environment: Vec<(&'static str, Secret)>,
     /// A directory that is cleared before the files are written, so that files of the previous config disappear.
-    pub cleared_dir: PathBuf,
+    pub dir_to_clear: PathBuf,
     /// Files that are written before the program starts.
     pub files: Vec<FileSpec>,
 }
@@ -77,7 +77,7 @@ impl MachineConfig {
     /// The launch specification of the machine.
     pub fn launch_spec(&self) -> LaunchSpec {
         let config_dir = Path::new(CONFIG_DIR);
-        let cleared_dir = config_dir.join(REGISTRIES);
+        let dir_to_clear = config_dir.join(REGISTRIES_DIR);
         let options = serde_yaml_ng::to_string(&self.program_options());
         let options = options.expect("options can be serialised");
         let mut files = vec![FileSpec::new(
@@ -96,7 +96,7 @@ impl MachineConfig {
                 });
             }
         }
-        files.extend(registries(&cleared_dir, &self.registries));
+        files.extend(registries(&dir_to_clear, &self.registries));
         files.extend(
             self.files
                 .iter()
@@ -106,7 +106,7 @@ impl MachineConfig {
         LaunchSpec {
             arguments,
             environment: token.map(|t| ("KONTIKI_TOKEN", t)).into_iter().collect(),
-            cleared_dir,
+            dir_to_clear,
             files,
         }
     }
@@ -204,7 +204,11 @@ fn registries(dir: &Path, all: &BTreeMap<String, RegistryConfig>) -> Vec<FileSpe
     }
     if !logins.is_empty() {
         let text = json!({ "auths": logins }).to_string();
-        files.push(FileSpec::new(dir.join(CREDENTIALS), MODE_SECRET, text));
+        files.push(FileSpec::new(
+            dir.join(REGISTRY_CREDENTIALS_FILE),
+            MODE_SECRET,
+            text,
+        ));
     }
     files
 }

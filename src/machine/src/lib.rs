@@ -40,7 +40,8 @@ pub fn parse(text: &str) -> Result<MachineConfig, FieldErrors> {
 
 /// Decodes and validates a document of the newest version.
 fn decode_and_validate(document: Value) -> Result<MachineConfig, FieldErrors> {
-    let decode::Decoded { value, mut errors } = decode::typed::<MachineConfig>(document);
+    let decode::Decoded { value, mut errors } =
+        decode::deserialize_collecting_errors::<MachineConfig>(document);
     let Some(config) = value else {
         return Err(FieldErrors::new(errors));
     };

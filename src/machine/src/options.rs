@@ -441,7 +441,7 @@ impl Options {
             Value::Null => Value::Object(Map::new()),
             value => value,
         };
-        let Decoded { value, errors } = decode::typed(value);
+        let Decoded { value, errors } = decode::deserialize_collecting_errors(value);
         FieldErrors::check(errors, value.unwrap_or_default())
     }
 

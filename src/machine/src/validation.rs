@@ -121,7 +121,7 @@ pub(crate) fn validate(config: &MachineConfig) -> Vec<FieldError> {
         if argument.is_empty() || argument.contains(char::is_whitespace) {
             errors.add(
                 format!("kernel.arguments[{i}]"),
-                format!("{argument:?} is not one argument; use one list item for each"),
+                format!("{argument:?} is not a single argument; use one list item for each"),
             );
         } else if argument.starts_with(sources::ARGUMENT_PREFIX) {
             errors.add(
@@ -266,10 +266,7 @@ fn token(path: &str, t: &Secret, errors: &mut ErrorList) {
         .split_once('.')
         .is_some_and(|(id, secret)| is_plain(id, TOKEN_CHARS.0) && is_plain(secret, TOKEN_CHARS.1));
     if !is_token {
-        errors.add(
-            path,
-            "not a token: it has six characters of a-z and 0-9, a dot, and sixteen more",
-        );
+        errors.add(path, "not a token: the format is [a-z0-9]{6}.[a-z0-9]{16}");
     }
 }
 
@@ -281,7 +278,7 @@ fn node(node: &NodeConfig, errors: &mut ErrorList) {
         let path = field("node.labels", key);
         errors.add_first(&path, key, &names::qualified_name(key));
         errors.add_first(&path, value, &names::label_value(value));
-        if !node_labels::may_set(key) {
+        if !node_labels::kubelet_may_set(key) {
             errors.add(
                 path,
                 "a node may not set this label on itself; use `kubectl label node`",
@@ -403,7 +400,7 @@ fn registry(name: &str, registry: &RegistryConfig, errors: &mut ErrorList) {
         if one && !other {
             errors.add(
                 format!("{path}.{missing}"),
-                "required: user name and password need each other",
+                "required: user name and password must be set together",
             );
         }
     }
@@ -413,7 +410,7 @@ fn registry(name: &str, registry: &RegistryConfig, errors: &mut ErrorList) {
     if registry.ca.is_some() && registry.skip_verify {
         errors.add(
             format!("{path}.skipVerify"),
-            "`ca` and `skipVerify` exclude each other; remove one of them",
+            "`ca` and `skipVerify` are mutually exclusive; remove one of them",
         );
     }
 }

@@ -61,7 +61,7 @@ pub(crate) fn upgrade(mut document: Value) -> Result<Value, FieldErrors> {
                 "unknown version {name:?}; this program supports {}, a newer one may support the document",
                 known().collect::<Vec<_>>().join(", ")
             ),
-            None => format!("{name:?} is no version of a machine config; {hint}"),
+            None => format!("{name:?} is not a machine config version; {hint}"),
         };
         return Err(FieldErrors::one("apiVersion", message));
     };

@@ -141,7 +141,7 @@ fn errors_contain_a_hint() {
         ),
         (
             &worker("registries: {x.example: {username: u}}\n"),
-            "user name and password need each other",
+            "user name and password must be set together",
         ),
         (
             &worker("kernel: {arguments: [a b]}\n"),

@@ -34,12 +34,12 @@ pub enum NetworkError {
     },
     /// No link has the node's address.
     #[error(
-        "no link of this machine has the node's address {0}; pass one that is there with --node-ip"
+        "no link of this machine has the node's address {0}; pass an address of this machine with --node-ip"
     )]
     NodeAddress(IpAddr),
     /// The configured MTU is out of range.
     #[error(
-        "packets of pods cannot have {requested} bytes: over {link} it is at least {mtu_min} and at most {mtu_max} in mode {mode}"
+        "the pod MTU cannot be {requested} bytes: over {link} it must be at least {mtu_min} and at most {mtu_max} in mode {mode}"
     )]
     #[allow(missing_docs, reason = "the message says them")]
     Mtu {
@@ -58,7 +58,7 @@ pub enum NetworkError {
     #[error("the WireGuard key {} is not usable", .0.display())]
     WireGuardKey(PathBuf, #[source] std::io::Error),
     /// A sysctl cannot be set.
-    #[error("the kernel does not forward for pods")]
+    #[error("cannot enable IP forwarding for pods")]
     Sysctl(#[from] SysctlError),
     /// nftables rules would not apply to packets of a bridge.
     #[error("the kernel module br_netfilter is needed and cannot be loaded")]
@@ -67,7 +67,7 @@ pub enum NetworkError {
     #[error("the masquerade of pods cannot be programmed")]
     Nft(#[from] NftError),
     /// The CNI plugins are missing, or their configuration cannot be written.
-    #[error("the CNI configuration is not in place")]
+    #[error("cannot install the CNI configuration")]
     Cni(#[from] CniError),
     /// A link, address or route cannot be read or changed.
     #[error("the links of the pod network cannot be set up or removed")]

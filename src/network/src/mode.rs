@@ -27,7 +27,7 @@ const NAMES: [(NetworkMode, &str); 4] = [
 /// The error for an unknown mode name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is not a pod network mode; it takes wireguard, vxlan, vxlan-cross-subnet or host-gw"
+    "{0:?} is not a pod network mode; expected wireguard, vxlan, vxlan-cross-subnet or host-gw"
 )]
 pub struct UnknownNetworkMode(String);
 

@@ -83,7 +83,7 @@ impl fmt::Display for ExclusionReason {
             ),
             ExclusionReason::Overlap { range, other } => write!(
                 f,
-                "its pod range {range} overlaps that of node {other}, which was there before; delete the Node that is not needed"
+                "its pod range {range} overlaps that of node {other}, which is older; delete the Node that is not needed"
             ),
             ExclusionReason::NoAddress => f.write_str("it has no address of this family yet"),
             ExclusionReason::NoKey => f.write_str("it has no WireGuard key yet"),

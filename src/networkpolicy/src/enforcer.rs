@@ -13,7 +13,7 @@ use kontiki_reconcile::{Api, Event, Informer, Selection};
 use tokio::time::Instant;
 
 use crate::config::NetworkPolicyConfig;
-use crate::plan::{HOOK_CHAIN, NAME, ObjectName, PolicyPlan, TableOptions, unused_family};
+use crate::plan::{HOOK_CHAIN, NAME, ObjectName, PolicyPlan, TableOptions, unused_family_commands};
 use crate::progress::{Activity, ChangedObject, Progress};
 use crate::views::{NamespaceView, NodeView, PodView, PolicyView};
 
@@ -107,7 +107,7 @@ impl Enforcer {
         while let Err(e) = cleanup(&*self.nft).await {
             tracing::warn!(
                 error = chain(&e),
-                "deleted network policies are still in force"
+                "deleted network policies are still enforced"
             );
             tokio::time::sleep(backoff.next_delay()).await;
         }
@@ -182,7 +182,7 @@ impl Enforcement<'_> {
                 continue;
             }
             backoff.reset();
-            tracing::debug!(changes = changes.len(), took = ?started.elapsed(), "network policies are in force");
+            tracing::debug!(changes = changes.len(), took = ?started.elapsed(), "network policies are enforced");
             shared.programmed.send_replace(number);
             let pods = self.objects.pods.clone();
             shared.activity.send_if_modified(|activity| {
@@ -274,7 +274,8 @@ impl Enforcement<'_> {
                 .collect();
             let families = enforcer.config.families;
             if families.secondary().is_none() {
-                script += &unused_family(families.primary().other(), &enforcer.config.bridge);
+                script +=
+                    &unused_family_commands(families.primary().other(), &enforcer.config.bridge);
             }
             nft.run(&script).await?;
             self.table = TableState::Current;

@@ -20,7 +20,7 @@ const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The policies of a new pod are not enforced yet, so its containers must not start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the network policies of the pod are not in force yet")]
+#[error("the network policies of the pod are not enforced yet")]
 pub struct PoliciesNotEnforced;
 
 /// A handle to the running enforcement. Clones share the same state.

@@ -20,7 +20,7 @@ mod rules;
 mod table;
 
 use elements::ElementKey;
-pub(crate) use rules::unused_family;
+pub(crate) use rules::unused_family_commands;
 use table::{ChainSpec, ClusterPods, PolicyTable};
 pub use table::{NAME, TableChanges};
 
@@ -29,7 +29,7 @@ pub const HOOK_CHAIN: &str = rules::HOOK_CHAIN;
 
 /// The namespace and name of an object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-#[allow(missing_docs, reason = "the names say it")]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub struct ObjectName {
     pub namespace: String,
     pub name: String,
@@ -74,7 +74,7 @@ struct ReportedPod {
 struct LocalPod {
     /// The names of the policies that select the pod, in its namespace.
     policies: BTreeSet<String>,
-    /// The pod's chains, by direction; a missing direction uses [`rules::OPEN`].
+    /// The pod's chains, by direction; a missing direction uses [`rules::UNRESTRICTED_CHAIN`].
     chains: BTreeMap<Direction, Arc<ChainSpec>>,
 }
 
@@ -256,8 +256,8 @@ impl PolicyPlan {
     pub fn replacement(&mut self, options: &TableOptions) -> String {
         drop(self.take_changes());
         let family = self.family();
-        rules::static_part(family, options)
-            + &self.table.everything()
+        rules::base_table_commands(family, options)
+            + &self.table.full_script()
             + &rules::hooks(family, options)
     }
 
@@ -291,14 +291,14 @@ impl PolicyPlan {
                         local_pod.chains.insert(direction, spec.clone());
                         self.table.acquire_chain(spec, &self.pods)
                     }
-                    None => rules::OPEN.into(),
+                    None => rules::UNRESTRICTED_CHAIN.into(),
                 };
                 let element = ElementKey::Address(ip);
                 self.table.elements.put(&map, element, Some(Some(chain)));
             }
             let is_restricted = !local_pod.chains.is_empty();
             let pair = ElementKey::Pair(ip);
-            let pairs = rules::SELF.into();
+            let pairs = rules::HAIRPIN_SET.into();
             self.table
                 .elements
                 .put(&pairs, pair, is_restricted.then_some(None));

@@ -25,7 +25,7 @@ pub struct PolicyView {
 /// `NetworkPolicySpec`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct PolicySpec {
     #[serde(deserialize_with = "null_is_default")]
     pub pod_selector: LabelSelector,
@@ -52,7 +52,7 @@ pub struct RuleView {
 /// `NetworkPolicyPeer`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct PeerView {
     pub pod_selector: Option<LabelSelector>,
     pub namespace_selector: Option<LabelSelector>,
@@ -62,7 +62,7 @@ pub struct PeerView {
 /// `IPBlock`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct IpBlock {
     pub cidr: String,
     #[serde(deserialize_with = "null_is_default")]
@@ -72,7 +72,7 @@ pub struct IpBlock {
 /// `NetworkPolicyPort`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct PortView {
     pub protocol: Option<String>,
     pub port: Option<PortOrName>,
@@ -82,7 +82,7 @@ pub struct PortView {
 /// An `IntOrString`.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(untagged)]
-#[allow(missing_docs, reason = "the names say it")]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum PortOrName {
     Number(i64),
     Name(String),
@@ -110,7 +110,7 @@ impl View for NamespaceView {
 
 /// A named port of a container.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct NamedPort {
     pub protocol: Protocol,
     pub name: String,

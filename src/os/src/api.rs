@@ -157,8 +157,8 @@ fn authorize(request: Request<()>) -> Result<Request<()>, Status> {
     let chain = request.peer_certs().unwrap_or_default();
     let subject = chain
         .first()
-        .and_then(|c| Subject::of_certificate(c).ok())
-        .ok_or_else(|| Status::unauthenticated("a client certificate is needed"))?;
+        .and_then(|c| Subject::from_certificate(c).ok())
+        .ok_or_else(|| Status::unauthenticated("a client certificate is required"))?;
     if subject.groups.iter().any(|g| g == MASTERS) {
         return Ok(request);
     }

@@ -64,7 +64,7 @@ pub async fn supervise_trial(console: &Console) {
     let is_ready = console.wait_until(|s| s.health == console::READY);
     if tokio::time::timeout(TRIAL_TIMEOUT, is_ready).await.is_err() {
         tracing::error!(
-            "the node is not ready in time: the machine returns to its previous version"
+            "the node did not become ready in time: rolling back to the previous version"
         );
         return;
     }

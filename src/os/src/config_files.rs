@@ -24,7 +24,7 @@ pub struct FileError {
 /// A file cannot be written, or the directory cannot be cleared.
 pub fn write(launch: &LaunchSpec, root: &Path) -> Result<(), FileError> {
     let below = |path: &Path| root.join(path.strip_prefix("/").unwrap_or(path));
-    let cleared = below(&launch.cleared_dir);
+    let cleared = below(&launch.dir_to_clear);
     match fs::remove_dir_all(&cleared) {
         Err(source) if source.kind() != io::ErrorKind::NotFound => {
             return Err(FileError {

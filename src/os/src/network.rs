@@ -23,7 +23,7 @@ const METRIC_FIRST: u32 = 100;
 #[derive(Debug, thiserror::Error)]
 pub enum NetworkError {
     /// The machine has no such link.
-    #[error("there is no link {wanted}; this machine has {present}")]
+    #[error("link {wanted} not found; available links: {present}")]
     NoLink {
         /// The name or MAC address of the missing link.
         wanted: String,

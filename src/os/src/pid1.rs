@@ -215,7 +215,10 @@ fn shut_down(action: PowerAction) -> io::Result<Infallible> {
     }
     rustix::fs::sync();
     for at in ["/etc/kontiki", "/var"] {
-        for mount in KernelMounts.below(Path::new(at)).unwrap_or_default() {
+        for mount in KernelMounts
+            .mount_points_under(Path::new(at))
+            .unwrap_or_default()
+        {
             if let Err(e) = KernelMounts.unmount(&mount) {
                 log(&format!("{}: {e}", mount.display()));
             }

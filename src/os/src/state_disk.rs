@@ -301,7 +301,7 @@ mod tests {
                 .await
                 .expect("done");
         }
-        assert_eq!(mounts.below(&keys).expect("listed"), [keys]);
+        assert_eq!(mounts.mount_points_under(&keys).expect("listed"), [keys]);
         assert!(root.join("lib/kontiki").is_dir());
     }
 

@@ -21,7 +21,7 @@ pub const USER_PREFIX: &str = "system:bootstrap:";
 /// The group of all tokens. Additional groups begin with it and a colon.
 pub const GROUP: &str = "system:bootstrappers";
 /// The group of tokens that add a master to the cluster.
-pub const SERVER_GROUP: &str = "system:bootstrappers:kontiki:server";
+pub const MASTER_JOIN_GROUP: &str = "system:bootstrappers:kontiki:server";
 /// The namespace of the ConfigMap that describes the cluster to machines that join.
 pub const CLUSTER_INFO_NAMESPACE: &str = "kube-public";
 /// The name of this ConfigMap.
@@ -215,7 +215,7 @@ mod tests {
     #[test]
     fn additional_groups_have_the_prefix_of_all_tokens() {
         for good in [
-            SERVER_GROUP,
+            MASTER_JOIN_GROUP,
             "system:bootstrappers:a",
             "system:bootstrappers:worker-1",
         ] {

@@ -85,7 +85,7 @@ pub enum Lifetime {
     #[default]
     Year,
     /// As long as a new CA, for certificates that are not renewed.
-    Lasting,
+    SameAsCa,
     /// One week, for keys that may leak.
     Week,
 }
@@ -94,7 +94,7 @@ impl Lifetime {
     fn days(self) -> i64 {
         match self {
             Lifetime::Year => CERTIFICATE_DAYS,
-            Lifetime::Lasting => CA_DAYS,
+            Lifetime::SameAsCa => CA_DAYS,
             Lifetime::Week => 7,
         }
     }
@@ -140,7 +140,7 @@ impl Profile {
             addresses: addresses.to_vec(),
             server: true,
             client: true,
-            lifetime: Lifetime::Lasting,
+            lifetime: Lifetime::SameAsCa,
             ..Profile::default()
         }
     }
@@ -421,7 +421,7 @@ mod tests {
             .issue(&Profile::client("me", "system:masters"))
             .expect("issued");
         let der = crate::tls::certificates(&id.cert_pem).expect("PEM");
-        let subject = crate::Subject::of_certificate(&der[0]).expect("a subject");
+        let subject = crate::Subject::from_certificate(&der[0]).expect("a subject");
         assert_eq!(
             (subject.user.as_str(), subject.groups),
             ("me", vec!["system:masters".to_owned()])

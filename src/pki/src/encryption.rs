@@ -175,7 +175,7 @@ impl EncryptionKey {
         let tag = self
             .cipher
             .seal_in_place_separate_tag(nonce, aad, encrypted)
-            .expect("the content is short");
+            .expect("the content is within the size limit of AES-GCM");
         out.extend_from_slice(tag.as_ref());
         Ok(out)
     }
@@ -217,7 +217,7 @@ pub fn read_file(path: &Path) -> Result<Vec<EncryptionKey>, Error> {
 fn parse_line(line: &str) -> Result<EncryptionKey, String> {
     let parts: Vec<&str> = line.split_whitespace().collect();
     let [format, id, key] = parts[..] else {
-        return Err("it does not have three words".into());
+        return Err("expected three fields separated by spaces".into());
     };
     if format != FORMAT {
         return Err(format!("{format:?} is not {FORMAT}"));

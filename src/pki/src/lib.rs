@@ -85,7 +85,7 @@ pub enum Error {
         why: String,
     },
     /// The system's random number generator failed.
-    #[error("the system has no random numbers")]
+    #[error("the system's random number generator failed")]
     Random,
     /// TLS could not be configured.
     #[error("cannot configure TLS")]

@@ -35,7 +35,7 @@ impl Validity {
     ///
     /// # Errors
     /// The certificate cannot be parsed.
-    pub fn of_der(der: &CertificateDer<'_>) -> Result<Validity, Error> {
+    pub fn from_der(der: &CertificateDer<'_>) -> Result<Validity, Error> {
         let parsed = X509Certificate::from_der(der).map_err(|e| Error::Parse {
             what: "certificate",
             why: e.to_string(),

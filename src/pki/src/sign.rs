@@ -239,7 +239,7 @@ mod tests {
             .sign(pending.request_pem.as_bytes(), &policy)
             .expect("signed");
         assert!(tls::is_client_certificate_of(&cert_pem, ca.cert_pem()));
-        let subject = Subject::of_certificate(&tls::certificates(&cert_pem).expect("PEM")[0]);
+        let subject = Subject::from_certificate(&tls::certificates(&cert_pem).expect("PEM")[0]);
         let subject = subject.expect("a subject");
         assert_eq!(subject.user, "system:node:n1");
         assert_eq!(subject.groups, ["system:nodes"]);
@@ -275,7 +275,7 @@ mod tests {
             .sign(text.expect("PEM").as_bytes(), &policy(&[Usage::ClientAuth]))
             .expect("signed");
         let der = tls::certificates(&cert_pem).expect("PEM");
-        let subject = Subject::of_certificate(&der[0]).expect("a subject");
+        let subject = Subject::from_certificate(&der[0]).expect("a subject");
         assert_eq!((subject.user.as_str(), subject.groups.len()), ("jane", 2));
         assert!(tls::is_client_certificate_of(&cert_pem, ca.cert_pem()));
     }

@@ -19,7 +19,7 @@ impl Subject {
     ///
     /// # Errors
     /// The certificate cannot be parsed or has no common name.
-    pub fn of_certificate(der: &CertificateDer<'_>) -> Result<Subject, Error> {
+    pub fn from_certificate(der: &CertificateDer<'_>) -> Result<Subject, Error> {
         let parse = |why: String| Error::Parse {
             what: "client certificate",
             why,

@@ -128,14 +128,14 @@ pub fn server(
     client_ca_pem: &str,
     alpn: &[&str],
 ) -> Result<ServerConfig, Error> {
-    server_with(&ReloadableCertificate::new(identity)?, client_ca_pem, alpn)
+    server_with_reloadable_cert(&ReloadableCertificate::new(identity)?, client_ca_pem, alpn)
 }
 
 /// As [`server`], with a certificate that can be replaced.
 ///
 /// # Errors
 /// The PEM is not usable.
-pub fn server_with(
+pub fn server_with_reloadable_cert(
     certificate: &ReloadableCertificate,
     client_ca_pem: &str,
     alpn: &[&str],
@@ -244,7 +244,7 @@ pub fn client(
     alpn: &[&str],
 ) -> Result<ClientConfig, Error> {
     let certificate = identity.map(ReloadableCertificate::new).transpose()?;
-    client_with(&certificate.unwrap_or_default(), ca_pem, alpn)
+    client_with_reloadable_cert(&certificate.unwrap_or_default(), ca_pem, alpn)
 }
 
 /// A client without a certificate that trusts the CAs of the system.
@@ -272,7 +272,7 @@ pub fn client_with_system_roots(alpn: &[&str]) -> Result<ClientConfig, Error> {
 ///
 /// # Errors
 /// The PEM is not usable.
-pub fn client_trusting(ca_pem: &str, alpn: &[&str]) -> Result<ClientConfig, Error> {
+pub fn client_allowing_self_signed(ca_pem: &str, alpn: &[&str]) -> Result<ClientConfig, Error> {
     anonymous_client(Arc::new(SelfSignedVerifier::new(ca_pem, provider())?), alpn)
 }
 
@@ -294,7 +294,7 @@ fn anonymous_client(
 ///
 /// # Errors
 /// The PEM is not usable.
-pub fn client_with(
+pub fn client_with_reloadable_cert(
     certificate: &ReloadableCertificate,
     ca_pem: &str,
     alpn: &[&str],

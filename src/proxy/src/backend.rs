@@ -31,7 +31,7 @@ pub enum BackendError {
         source: ipvs_rs::Error,
     },
     /// A sysctl cannot be set.
-    #[error("the kernel is not set to serve")]
+    #[error("cannot set the sysctls for the service proxy")]
     Sysctl(#[from] SysctlError),
 }
 

@@ -38,7 +38,7 @@ struct ChangeRecorder {
 impl ChangeRecorder {
     /// `triggered_at` is the time of the pod change that caused the Service's change, if it is known.
     fn record(&self, service: ServiceName, triggered_at: Option<Timestamp>) {
-        self.health.queued();
+        self.health.record_queued();
         self.metrics.queued_at(Timestamp::now());
         self.changes.add(service, triggered_at);
     }

@@ -24,7 +24,7 @@ pub enum ProxyMode {
 
 /// The error for an unknown mode name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("there is no proxy mode {0:?}; there are auto, ipvs and nftables")]
+#[error("unknown proxy mode {0:?}; valid modes are auto, ipvs and nftables")]
 pub struct UnknownProxyMode(String);
 
 impl FromStr for ProxyMode {

@@ -19,7 +19,7 @@ pub enum ProxyError {
     #[error("the cluster has IPv6 ranges, and IPv6 cannot be enabled on this machine")]
     NoIpv6(#[source] SysctlError),
     /// The mode is `ipvs`, and the kernel does not support it.
-    #[error("the proxy mode ipvs is not possible here; choose auto or nftables")]
+    #[error("the proxy mode ipvs is not supported by this kernel; choose auto or nftables")]
     NoIpvs(#[source] ipvs_rs::Error),
     /// The address for health checks or metrics is in use.
     #[error(

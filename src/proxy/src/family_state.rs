@@ -68,7 +68,8 @@ impl FamilyState {
         let ips: BTreeSet<IpAddr> = self.local_vips.union(&announced).copied().collect();
         let update = async {
             service_interface::ensure(&self.host, self.range, &ips).await?;
-            service_interface::expose(links, self.range.node_ip, &announced).await?;
+            service_interface::assign_ipv6_to_node_link(links, self.range.node_ip, &announced)
+                .await?;
             let keep = |ip: IpAddr| ip.family() != self.family() || ips.contains(&ip);
             Ok::<(), ProxyError>(service_interface::retain(links, keep).await?)
         };

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use kontiki_host::{HostNetwork, LinkError};
 
-use crate::service_interface::link_with;
+use crate::service_interface::link_with_address;
 use crate::service_name::ServiceName;
 
 /// If this sysctl is not 0, the host answers ARP requests only for addresses of the link on which they arrive.
@@ -53,7 +53,7 @@ pub(crate) async fn announce(
     node_ip: IpAddr,
     ips: &[IpAddr],
 ) -> Result<(), LinkError> {
-    let Some(name) = &link_with(&host.links.addresses().await?, node_ip) else {
+    let Some(name) = &link_with_address(&host.links.addresses().await?, node_ip) else {
         return Ok(());
     };
     let Some(link) = host.links.link(name).await? else {

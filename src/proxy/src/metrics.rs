@@ -145,14 +145,14 @@ impl ProxyMetrics {
     }
 
     /// Resets the number of frontends that drop packets, for an empty plan.
-    pub(crate) fn reset_dropping(&self, family: IpFamily) {
+    pub(crate) fn reset_no_local_endpoints_gauge(&self, family: IpFamily) {
         for policy in ["internal", "external"] {
             self.dropping(family, policy).set(0);
         }
     }
 
     /// Updates the number of frontends that drop packets.
-    pub(crate) fn count_dropping(&self, family: IpFamily, changes: &RouteChanges) {
+    pub(crate) fn update_no_local_endpoints_gauge(&self, family: IpFamily, changes: &RouteChanges) {
         let drops = |route: &Option<Arc<ServiceRoute>>| {
             let route = route.as_ref();
             let internal = route.is_some_and(|r| r.internal && r.target == Target::Drop);

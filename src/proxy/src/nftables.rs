@@ -15,7 +15,7 @@ use async_trait::async_trait;
 use ipnet::IpNet;
 use kontiki_base::{HasIpFamily, IpFamily};
 use kontiki_host::nft::elements::{Element, Field, Value};
-use kontiki_host::{Nft, NftError, TableNames, nft};
+use kontiki_host::{Nft, NftError, TableObjectNames, nft};
 
 use crate::backend::{Backend, BackendError};
 use crate::plan::{Endpoint, ProxyPlan, RouteChanges, Scheduler, ServiceRoute, Target};
@@ -243,7 +243,7 @@ impl NftablesBackend {
 
     /// The names of chains and sets in the table; `None` if the table does not exist or has another layout. It is then created in the same
     /// transaction that fills it.
-    async fn existing(&self) -> Result<Option<TableNames>, BackendError> {
+    async fn existing(&self) -> Result<Option<TableObjectNames>, BackendError> {
         let names = self
             .nft
             .names(self.config.ip(), NAME)
@@ -254,7 +254,7 @@ impl NftablesBackend {
     }
 
     /// The transaction that replaces the content of the table with this plan.
-    fn replacement(&mut self, plan: &ProxyPlan, existing: Option<&TableNames>) -> NftScript {
+    fn replacement(&mut self, plan: &ProxyPlan, existing: Option<&TableObjectNames>) -> NftScript {
         let mut out = NftScript::new(self.config.family());
         base::write(&self.config, existing.is_none(), &mut out);
         for set in base::element_sets(&self.config) {
@@ -329,7 +329,7 @@ fn hairpin(ip: IpAddr) -> Element {
 
 fn load_balancer_ip(ip: IpAddr) -> Element {
     Element {
-        set: base::HELD_IPS.into(),
+        set: base::ASSIGNED_LB_IPS.into(),
         key: vec![Field::Ip(ip)],
         value: Value::None,
     }

@@ -60,7 +60,7 @@ impl Proxier {
         self.state.services.wait_for_sync().await;
         self.state.slices.wait_for_sync().await;
         for f in &self.families {
-            self.metrics.reset_dropping(f.family());
+            self.metrics.reset_no_local_endpoints_gauge(f.family());
         }
         for s in self.state.services.list() {
             self.state.changes.add(ServiceName::of(&s.metadata), None);
@@ -148,7 +148,8 @@ impl Proxier {
             }
         }
         for (f, changes) in self.families.iter().zip(&changes) {
-            self.metrics.count_dropping(f.family(), changes);
+            self.metrics
+                .update_no_local_endpoints_gauge(f.family(), changes);
         }
         changes
     }
@@ -157,22 +158,25 @@ impl Proxier {
     fn warn_about_conflicts(&self, service: &ServiceView, name: &Arc<ServiceName>) {
         if let Some(scheduler) = service.metadata.annotations.get(SCHEDULER_ANNOTATION) {
             let reason = match Scheduler::parse(scheduler) {
-                None => Some(format!("there is none; there are {}", Scheduler::names())),
+                None => Some(format!(
+                    "it is unknown; valid schedulers are {}",
+                    Scheduler::names()
+                )),
                 Some(s) if self.families.iter().any(|f| !f.backend.supports(s)) => {
                     let backend = self.families[0].backend.name();
-                    Some(format!("the backend {backend} has none like it"))
+                    Some(format!("the backend {backend} does not support it"))
                 }
                 Some(_) => None,
             };
             if let Some(reason) = reason {
                 let text = format!(
-                    "scheduler {scheduler:?} is not used: {reason}. Endpoints are chosen as without {SCHEDULER_ANNOTATION}"
+                    "scheduler {scheduler:?} is not used: {reason}. The annotation {SCHEDULER_ANNOTATION} is ignored"
                 );
                 self.warn(service, "UnsupportedScheduler", text);
             }
         }
         for (frontend, owner) in self.families.iter().flat_map(|f| f.plan.conflicts(name)) {
-            let text = format!("{frontend} belongs to the service {owner}, which had it before");
+            let text = format!("{frontend} belongs to the service {owner}, which claimed it first");
             self.warn(service, "AddressInUse", text);
         }
     }
@@ -264,7 +268,7 @@ impl Proxier {
 
     fn sync_succeeded(&self, changed: ChangedServices) {
         let now = jiff::Timestamp::now();
-        self.health.updated();
+        self.health.record_updated();
         self.metrics.synced_at(now);
         for triggered_at in changed.into_values().flatten() {
             let seconds = now.duration_since(triggered_at).as_secs_f64();
@@ -274,7 +278,7 @@ impl Proxier {
 
     fn sync_failed(&self, e: &BackendError) {
         self.synced.send_replace(false);
-        self.health.queued();
+        self.health.record_queued();
         self.metrics.failures.inc();
         tracing::error!(
             error = chain(e),
@@ -326,7 +330,7 @@ impl Proxier {
         for f in &self.families {
             match self.host.conntrack.udp_flows(f.family()).await {
                 Ok(flows) => {
-                    let flows = stale_flows::leftovers(flows, &f.plan, f.range.cidr);
+                    let flows = stale_flows::not_in_plan(flows, &f.plan, f.range.cidr);
                     self.conntrack_cleaner.delete(flows);
                 }
                 Err(e) => tracing::warn!(

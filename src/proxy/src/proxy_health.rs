@@ -45,13 +45,13 @@ impl ProxyHealth {
     }
 
     /// Records that there is a change to program.
-    pub(crate) fn queued(&self) {
+    pub(crate) fn record_queued(&self) {
         let now = self.clock.now();
         self.state.lock().pending_since.get_or_insert(now);
     }
 
     /// Records that all changes are programmed.
-    pub(crate) fn updated(&self) {
+    pub(crate) fn record_updated(&self) {
         let mut state = self.state.lock();
         state.pending_since = None;
         state.updated = self.clock.now();
@@ -107,13 +107,13 @@ mod tests {
     fn the_proxy_is_unhealthy_if_a_change_is_pending_too_long() {
         let clock = FakeClock::at(Timestamp::UNIX_EPOCH);
         let health = ProxyHealth::new(IpFamily::V4.into(), Arc::new(clock.clone()));
-        health.queued();
+        health.record_queued();
         clock.advance(SYNC_TIMEOUT / 2);
-        health.queued();
+        health.record_queued();
         assert!(health.is_healthy());
         clock.advance(SYNC_TIMEOUT / 2);
         assert!(!health.is_healthy(), "the first change has waited too long");
-        health.updated();
+        health.record_updated();
         assert!(health.is_healthy());
         health.node_is_eligible(false);
         assert_eq!(

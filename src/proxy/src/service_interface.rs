@@ -84,14 +84,14 @@ pub(crate) async fn ensure(
 }
 
 /// The name of the link that has this address.
-pub(crate) fn link_with(all: &[(String, IpNet)], ip: IpAddr) -> Option<String> {
+pub(crate) fn link_with_address(all: &[(String, IpNet)], ip: IpAddr) -> Option<String> {
     let found = all.iter().find(|(_, address)| address.addr() == ip);
     found.map(|(link, _)| link.clone())
 }
 
 /// Also assigns IPv6 load balancer addresses to the node's own link, where neighbour solicitations arrive. They are assigned to the Service
 /// interface first, which is how a later process recognizes them.
-pub(crate) async fn expose(
+pub(crate) async fn assign_ipv6_to_node_link(
     links: &dyn Links,
     node_ip: IpAddr,
     addresses: &BTreeSet<IpAddr>,
@@ -99,7 +99,7 @@ pub(crate) async fn expose(
     if node_ip.is_ipv4() || addresses.is_empty() {
         return Ok(());
     }
-    let Some(link) = link_with(&links.addresses().await?, node_ip) else {
+    let Some(link) = link_with_address(&links.addresses().await?, node_ip) else {
         return Ok(());
     };
     for ip in addresses {
@@ -111,7 +111,7 @@ pub(crate) async fn expose(
     Ok(())
 }
 
-/// Removes all addresses except the kept ones from the link, together with the copies that [`expose`] has added.
+/// Removes all addresses except the kept ones from the link, together with the copies that [`assign_ipv6_to_node_link`] has added.
 pub(crate) async fn retain(
     links: &dyn Links,
     keep: impl Fn(IpAddr) -> bool + Send + Sync,

@@ -37,7 +37,7 @@ pub(crate) fn from_changes(family: IpFamily, changes: &RouteChanges) -> Vec<UdpF
 
 /// The flows on the machine that do not match the plan, because Services changed while no proxy was running. Flows to other than Service
 /// addresses are ignored.
-pub(crate) fn leftovers(
+pub(crate) fn not_in_plan(
     flows: BTreeSet<UdpFlow>,
     plan: &ProxyPlan,
     service_cidr: IpNet,
@@ -153,6 +153,6 @@ mod tests {
         ];
         let found = good.into_iter().chain(left.clone()).collect();
         let cidr = "10.96.0.0/12".parse().expect("valid");
-        assert_eq!(leftovers(found, &plan, cidr), left);
+        assert_eq!(not_in_plan(found, &plan, cidr), left);
     }
 }

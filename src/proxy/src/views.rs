@@ -36,7 +36,7 @@ pub struct ServiceView {
 /// `ServiceSpec`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ServiceSpec {
     #[serde(rename = "type")]
     pub type_: String,
@@ -60,7 +60,7 @@ pub struct ServiceSpec {
 /// `ServicePort`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ServicePortView {
     pub name: String,
     pub protocol: String,
@@ -131,7 +131,7 @@ pub struct EndpointSliceView {
 /// `Endpoint`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct EndpointView {
     #[serde(deserialize_with = "null_is_default")]
     pub addresses: Vec<String>,
@@ -145,7 +145,7 @@ pub struct EndpointView {
 /// `EndpointHints`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Hints {
     #[serde(deserialize_with = "null_is_default")]
     pub for_zones: Vec<Named>,
@@ -164,7 +164,7 @@ pub struct Named {
 /// `EndpointConditions`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Conditions {
     pub ready: Option<bool>,
     pub serving: Option<bool>,
@@ -174,7 +174,7 @@ pub struct Conditions {
 /// `EndpointPort`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct EndpointPortView {
     pub name: Option<String>,
     pub protocol: Option<String>,

@@ -132,7 +132,7 @@ pub enum CallError {
         maybe_done: bool,
     },
     /// The response could not be decoded.
-    #[error("the answer of the API cannot be read: {0}")]
+    #[error("cannot decode the API response: {0}")]
     Malformed(String),
 }
 

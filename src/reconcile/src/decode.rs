@@ -66,7 +66,7 @@ pub(crate) fn decode<T: DeserializeOwned>(
             namespace = identity.namespace,
             name = identity.name,
             %error,
-            "an object cannot be decoded and is left out"
+            "skipping an object that cannot be decoded"
         );
         let labels = ResourceLabels {
             group: resource.group,

@@ -88,7 +88,7 @@ impl DefinitionBundle {
         let client = Client::new(api.clone(), MANAGER);
         let resource =
             catalogue::by_name("apiextensions.k8s.io", "v1", "customresourcedefinitions");
-        let resource = resource.expect("it is in the catalogue");
+        let resource = resource.expect("the resource is in the catalogue");
         for definition in self.definitions() {
             let name = name(&definition);
             let present = match client.get::<Value>(resource, "", name).await {

@@ -50,7 +50,7 @@ impl Serialize for Amount {
 /// A DeviceClass.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct DeviceClass {
     pub metadata: ObjectMeta,
     pub spec: DeviceClassSpec,
@@ -65,7 +65,7 @@ impl View for DeviceClass {
 /// The spec of a DeviceClass.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct DeviceClassSpec {
     pub extended_resource_name: Option<String>,
     #[serde(deserialize_with = "null_is_default")]
@@ -77,7 +77,7 @@ pub struct DeviceClassSpec {
 /// Selects devices.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct DeviceSelector {
     pub cel: CelSelector,
 }
@@ -85,7 +85,7 @@ pub struct DeviceSelector {
 /// An expression that is true for the selected devices.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CelSelector {
     pub expression: String,
 }
@@ -145,7 +145,7 @@ impl PodResourceClaim {
 /// A pod's `status.extendedResourceClaimStatus`: the claim that the scheduler has created for extended resources.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ExtendedResourceClaimStatus {
     pub resource_claim_name: String,
     #[serde(deserialize_with = "null_is_default")]
@@ -165,7 +165,7 @@ impl ExtendedResourceClaimStatus {
 /// Maps an extended resource of a container to a request of the claim for extended resources.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct RequestMapping {
     pub container_name: String,
     pub resource_name: String,

@@ -242,7 +242,10 @@ impl EventWriter {
         *since = now;
         if *left < 1.0 {
             let object = &about.name;
-            tracing::debug!(object, "an event was dropped: too many about the object");
+            tracing::debug!(
+                object,
+                "dropped an event: rate limit for the object exceeded"
+            );
             return false;
         }
         *left -= 1.0;

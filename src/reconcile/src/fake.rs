@@ -264,21 +264,21 @@ impl FakeState {
             Verb::Create => object::bind(r, q.subresource, &old, &body)?,
             Verb::Update => {
                 object::check_preconditions(r, &old, &body)?;
-                object::merge_part(q.subresource, &old, body)
+                object::merge_subresource_update(q.subresource, &old, body)
             }
             Verb::Patch(kind) => {
                 if kind == PatchKind::Merge {
                     object::check_preconditions(r, &old, &body)?;
                 }
                 let patched = object::patch(kind, &old, &q.body)?;
-                object::merge_part(q.subresource, &old, patched)
+                object::merge_subresource_update(q.subresource, &old, patched)
             }
         };
         let changed = object::keep_system_fields(&old, changed);
         if changed == old {
             return Ok(old);
         }
-        let gone = object::is_finished(r, &changed);
+        let gone = object::is_ready_for_removal(r, &changed);
         self.store(r, key.clone(), Some(old), (!gone).then(|| changed.clone()));
         Ok(self.objects.get(&key).cloned().unwrap_or(changed))
     }
@@ -360,7 +360,7 @@ impl FakeState {
             &serde_json::json!({ "metadata": options["preconditions"] }),
         )?;
         let marked = object::mark_deleted(r, &old, options, clock.now());
-        let gone = object::is_finished(r, &marked);
+        let gone = object::is_ready_for_removal(r, &marked);
         if gone || marked != old {
             self.store(r, key.clone(), Some(old), (!gone).then(|| marked.clone()));
         }

@@ -102,7 +102,7 @@ impl SharedInformerFactory {
         informer
             .as_any()
             .downcast_ref::<Informer<V>>()
-            .expect("it is found by its type")
+            .expect("informers are keyed by their type")
             .handlers_until(handlers_until)
     }
 

@@ -26,7 +26,7 @@ const STORAGE_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
 /// A PersistentVolume.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct PersistentVolume {
     pub metadata: ObjectMeta,
     pub spec: PersistentVolumeSpec,
@@ -36,7 +36,7 @@ pub struct PersistentVolume {
 /// The spec of a PersistentVolume.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct PersistentVolumeSpec {
     pub capacity: BTreeMap<String, String>,
     #[serde(deserialize_with = "null_is_default")]
@@ -55,7 +55,7 @@ pub struct PersistentVolumeSpec {
 /// `spec.csi` of a PersistentVolume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CsiVolumeSource {
     pub driver: String,
     pub volume_handle: String,
@@ -64,7 +64,7 @@ pub struct CsiVolumeSource {
 /// `spec.nodeAffinity` of a PersistentVolume.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct VolumeNodeAffinity {
     pub required: Option<NodeSelector>,
 }
@@ -72,7 +72,7 @@ pub struct VolumeNodeAffinity {
 /// `spec.claimRef` of a PersistentVolume. A volume that is reserved for a claim has no uid until it is bound.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ClaimReference {
     pub namespace: String,
     pub name: String,
@@ -82,7 +82,7 @@ pub struct ClaimReference {
 /// The status of a volume.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct VolumeStatus {
     pub phase: String,
 }
@@ -90,7 +90,7 @@ pub struct VolumeStatus {
 /// `status.modifyVolumeStatus` of a PersistentVolumeClaim.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ModifyVolumeStatus {
     pub target_volume_attributes_class_name: String,
 }
@@ -98,7 +98,7 @@ pub struct ModifyVolumeStatus {
 /// The status of a claim.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ClaimStatus {
     pub phase: String,
     #[serde(deserialize_with = "null_is_default")]
@@ -116,7 +116,7 @@ pub struct ClaimStatus {
 /// A PersistentVolumeClaim.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct PersistentVolumeClaim {
     pub metadata: ObjectMeta,
     pub spec: PersistentVolumeClaimSpec,
@@ -126,7 +126,7 @@ pub struct PersistentVolumeClaim {
 /// The spec of a PersistentVolumeClaim.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct PersistentVolumeClaimSpec {
     #[serde(deserialize_with = "null_is_default")]
     pub access_modes: Vec<String>,
@@ -144,7 +144,7 @@ pub struct PersistentVolumeClaimSpec {
 /// `spec.dataSource` of a PersistentVolumeClaim, which the API server keeps equal to `spec.dataSourceRef`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct DataSource {
     #[serde(deserialize_with = "null_is_default")]
     pub api_group: String,
@@ -167,7 +167,7 @@ impl DataSource {
 /// `spec.resources` of a PersistentVolumeClaim.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ClaimResources {
     #[serde(deserialize_with = "null_is_default")]
     pub requests: BTreeMap<String, String>,
@@ -176,7 +176,7 @@ pub struct ClaimResources {
 /// A StorageClass.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct StorageClass {
     pub metadata: ObjectMeta,
     pub provisioner: String,
@@ -191,7 +191,7 @@ pub struct StorageClass {
 /// Requirements for the labels of a node.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct TopologySelectorTerm {
     #[serde(deserialize_with = "null_is_default")]
     pub match_label_expressions: Vec<TopologySelectorRequirement>,
@@ -200,7 +200,7 @@ pub struct TopologySelectorTerm {
 /// A label that must have one of some values.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct TopologySelectorRequirement {
     pub key: String,
     #[serde(deserialize_with = "null_is_default")]
@@ -256,7 +256,7 @@ impl PersistentVolume {
     }
 
     /// Whether the volume's size, volume mode and access modes satisfy a claim.
-    pub fn fulfils(&self, claim: &PersistentVolumeClaim) -> bool {
+    pub fn satisfies_claim(&self, claim: &PersistentVolumeClaim) -> bool {
         const FILESYSTEM: &str = "Filesystem";
         let mode = |mode: &Option<String>| mode.as_deref().unwrap_or(FILESYSTEM) == FILESYSTEM;
         let (have, want) = (&self.spec, &claim.spec);
@@ -288,7 +288,7 @@ pub fn volumes_for<'a>(
     };
     let fulfilling = volumes
         .into_iter()
-        .filter(|v| v.fulfils(claim) && !v.metadata.is_deleting());
+        .filter(|v| v.satisfies_claim(claim) && !v.metadata.is_deleting());
     let (reserved, others): (Vec<_>, Vec<_>) = fulfilling.partition(|v| v.is_reserved_for(claim));
     let mut found = reserved;
     if found.is_empty() {

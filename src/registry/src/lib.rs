@@ -10,7 +10,7 @@
     test,
     allow(
         clippy::needless_pass_by_value,
-        reason = "tests hand over data that they write in place"
+        reason = "tests pass literals by value"
     )
 )]
 
@@ -50,7 +50,7 @@ pub use admissionregistration::matchconditions::{ConditionVariables, MatchCondit
 pub use admissionregistration::policyevaluation::{PolicyDecision, PolicyPatch, PolicyRefusal};
 pub use admissionregistration::policyexpressions::PolicyExpressions;
 pub use admissionregistration::policytypes::{
-    ExpressionWarning, check_policy_types, groups_of_policy,
+    ExpressionWarning, check_policy_types, type_checked_api_groups,
 };
 pub use admissionregistration::policyvariables::PolicyVariables;
 pub use apiextensions::customresource::{CustomResource, STANDARD_FINALIZERS};

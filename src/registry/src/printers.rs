@@ -58,12 +58,12 @@ pub(crate) static NAME_AND_AGE: [Column; 2] = [NAME, AGE];
 ///
 /// # Panics
 /// If there is no such type or field.
-pub(crate) fn described(group: &str, type_name: &str, path: &[&str]) -> &'static str {
-    described_in(group, "v1", type_name, path)
+pub(crate) fn field_description(group: &str, type_name: &str, path: &[&str]) -> &'static str {
+    field_description_in_version(group, "v1", type_name, path)
 }
 
-/// Like [`described`], for a version other than `v1`.
-pub(crate) fn described_in(
+/// Like [`field_description`], for a version other than `v1`.
+pub(crate) fn field_description_in_version(
     group: &str,
     version: &str,
     type_name: &str,
@@ -193,7 +193,7 @@ pub(crate) fn age(object: &Value, now: Timestamp) -> Value {
 }
 
 /// Builds a row from the name of the object, the cells, and the object's age.
-pub(crate) fn named_row<const N: usize>(
+pub(crate) fn row_with_name_and_age<const N: usize>(
     object: &Value,
     now: Timestamp,
     cells: [Value; N],
@@ -245,7 +245,7 @@ pub(crate) fn selector(selector: Option<&Value>) -> Value {
 }
 
 /// Labels as `a=b,c=d`; `<none>` if there are none.
-pub(crate) fn map_text(map: Option<&Value>) -> Value {
+pub(crate) fn format_labels(map: Option<&Value>) -> Value {
     let Some(map) = map.and_then(Value::as_object) else {
         return "<none>".into();
     };

@@ -71,10 +71,10 @@ pub struct KindOptions {
     /// Whether the validation of an object can take long.
     pub has_costly_validation: bool,
     /// How many times an update validates labels and annotations. Upstream reports each error that many times.
-    pub metadata_error_repetitions: u8,
+    pub metadata_validation_passes_on_update: u8,
     /// The version in discovery's `storageVersionHash`, if upstream stores an older version than it serves. Clients of several servers
     /// compare the hashes.
-    pub hashed_version: Option<&'static str>,
+    pub storage_version_for_hash: Option<&'static str>,
     /// The features that the API accepts but Kontiki does not implement yet.
     pub unsupported: &'static [Unsupported],
 }
@@ -95,8 +95,8 @@ impl Default for KindOptions {
             deprecation_warning: None,
             has_spec_finalizers: false,
             has_costly_validation: false,
-            metadata_error_repetitions: 3,
-            hashed_version: None,
+            metadata_validation_passes_on_update: 3,
+            storage_version_for_hash: None,
             unsupported: &[],
         }
     }
@@ -128,7 +128,7 @@ pub trait Strategy: Send + Sync + 'static {
     fn convert(&self, _object: &mut Map<String, Value>, _from: GroupVersion, _to: GroupVersion) {}
 
     /// Translates the field name in a field selector from the served version to the stored version.
-    fn stored_field(&self, served: &str) -> String {
+    fn to_storage_field_name(&self, served: &str) -> String {
         served.to_owned()
     }
 
@@ -158,20 +158,20 @@ pub trait Strategy: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Whether objects of this kind have [`Strategy::claims`]. Their writes are serialized, so that two requests to one server do not
+    /// Whether objects of this kind have [`Strategy::allocation_keys`]. Their writes are serialized, so that two requests to one server do not
     /// allocate the same value.
-    fn has_claims(&self) -> bool {
+    fn has_unique_allocations(&self) -> bool {
         false
     }
 
     /// The unique keys of the object's allocations, which no other object of the kind may have. The store accepts each claim once,
     /// whichever master writes.
-    fn claims(&self, _object: &Value) -> Vec<String> {
+    fn allocation_keys(&self, _object: &Value) -> Vec<String> {
         Vec::new()
     }
 
-    /// Group and plural of another resource whose objects compete for the same [`Strategy::claims`].
-    fn claims_with(&self) -> Option<(&'static str, &'static str)> {
+    /// Group and plural of another resource whose objects compete for the same [`Strategy::allocation_keys`].
+    fn shares_allocations_with(&self) -> Option<(&'static str, &'static str)> {
         None
     }
 
@@ -189,7 +189,7 @@ pub trait Strategy: Send + Sync + 'static {
     }
 
     /// The metadata fields that an update of the status may change.
-    fn status_metadata(&self) -> &'static [&'static str] {
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
         &[]
     }
 
@@ -261,5 +261,5 @@ pub trait Strategy: Send + Sync + 'static {
 }
 
 /// The metadata that clients write. Most kinds let an update of the status change it.
-pub(crate) const CLIENT_METADATA: &[&str] =
+pub(crate) const CLIENT_WRITABLE_METADATA: &[&str] =
     &["labels", "annotations", "finalizers", "ownerReferences"];

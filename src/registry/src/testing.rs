@@ -43,7 +43,7 @@ pub(crate) fn fields(errors: &[Error]) -> Vec<String> {
 }
 
 /// Returns the object with defaults, and asserts that a second run changes nothing.
-pub(crate) fn idempotent(strategy: &dyn Strategy, mut object: Value) -> Value {
+pub(crate) fn defaulted(strategy: &dyn Strategy, mut object: Value) -> Value {
     strategy.default(&mut object);
     let once = object.clone();
     strategy.default(&mut object);

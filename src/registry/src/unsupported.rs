@@ -15,7 +15,7 @@ pub enum Unsupported {
     Field(&'static [&'static str], &'static str),
 }
 
-pub(crate) const NOT_MOUNTED: &str =
+pub(crate) const VOLUME_NOT_MOUNTED_WARNING: &str =
     "such volumes cannot be mounted yet, and the pod does not start";
 
 /// The paths of the pod template in workloads.

@@ -69,7 +69,7 @@ pub(crate) fn is_port(n: i64) -> bool {
 }
 
 /// The errors of a port name, which has to be an IANA service name.
-pub(crate) fn port_name(name: &str) -> Vec<String> {
+pub(crate) fn port_name_errors(name: &str) -> Vec<String> {
     let mut errors = Vec::new();
     let b = name.as_bytes();
     if b.len() > 15 {
@@ -142,7 +142,7 @@ pub(crate) fn validate_endpoint_ip(errors: &mut Errors, path: &Path, ip: IpAddr)
 }
 
 /// The errors of a key of a ConfigMap or Secret.
-pub(crate) fn config_key(key: &str) -> Vec<String> {
+pub(crate) fn config_key_errors(key: &str) -> Vec<String> {
     let mut errors = Vec::new();
     if key.len() > names::DNS_SUBDOMAIN_BYTES_MAX {
         errors.push(format!(
@@ -314,11 +314,17 @@ mod tests {
 
     #[test]
     fn port_names_are_iana_service_names() {
-        assert!(port_name("http").is_empty());
-        assert_eq!(port_name("a--b"), ["must not contain consecutive hyphens"]);
-        assert_eq!(port_name("1"), ["must contain at least one letter (a-z)"]);
+        assert!(port_name_errors("http").is_empty());
         assert_eq!(
-            port_name("abcdefghijklmnop"),
+            port_name_errors("a--b"),
+            ["must not contain consecutive hyphens"]
+        );
+        assert_eq!(
+            port_name_errors("1"),
+            ["must contain at least one letter (a-z)"]
+        );
+        assert_eq!(
+            port_name_errors("abcdefghijklmnop"),
             ["must be no more than 15 characters"]
         );
     }

@@ -121,7 +121,7 @@ pub struct SchedulerCache {
     order: RefCell<Option<Arc<[usize]>>>,
     /// Domains by topology key. Computed on demand, and dropped when nodes change.
     domains: RefCell<HashMap<String, Arc<TopologyDomains>>>,
-    fulfilling: RefCell<node_criteria::FulfillingNodes>,
+    fulfilling: RefCell<node_criteria::MatchingNodesCache>,
 }
 
 impl SchedulerCache {
@@ -257,7 +257,7 @@ impl SchedulerCache {
     }
 
     /// Whether each node fulfils these criteria, by node index. `fulfils` is called only if the result is not cached.
-    pub fn nodes_fulfilling(
+    pub fn nodes_matching_criteria(
         &self,
         criteria: NodeCriteria,
         fulfils: impl Fn(&SchedulerNode) -> bool,
@@ -281,7 +281,7 @@ impl SchedulerCache {
     }
 
     /// Whether an assigned pod uses the claim with this namespace and name.
-    pub fn is_claim_used(&self, key: &str) -> bool {
+    pub fn is_pvc_used(&self, key: &str) -> bool {
         self.used_claims.contains_key(key)
     }
 
@@ -354,7 +354,7 @@ impl SchedulerCache {
             pods.find(|p| p.metadata.uid == pod.metadata.uid)
         });
         match old {
-            Some(old) if old.counts_like(pod) => {
+            Some(old) if old.has_same_scheduling_effect(pod) => {
                 *old = pod.clone();
                 true
             }
@@ -411,6 +411,6 @@ impl SchedulerCache {
 }
 
 fn claim_keys(pod: &Pod) -> impl Iterator<Item = String> + '_ {
-    let claims = pod.spec.claims.iter();
+    let claims = pod.spec.pvcs.iter();
     claims.map(|c| format!("{}/{}", pod.metadata.namespace, c.name))
 }

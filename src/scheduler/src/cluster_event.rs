@@ -10,7 +10,7 @@ use crate::pod::Pod;
 
 /// A change of an object.
 #[derive(Clone, Debug)]
-#[allow(missing_docs, reason = "the names say it")]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum ClusterEvent {
     /// A node was added (`old` is `None`), or a field that plugins read has changed.
     NodeChanged {
@@ -39,7 +39,7 @@ pub enum ClusterEvent {
 
 impl ClusterEvent {
     /// Whether `accepts` holds for the node that was added or changed, and did not hold before.
-    pub fn accepts_now(&self, accepts: impl Fn(&SchedulerNode) -> bool) -> bool {
+    pub fn is_node_newly_accepted(&self, accepts: impl Fn(&SchedulerNode) -> bool) -> bool {
         match self {
             ClusterEvent::NodeChanged { old, new } => {
                 accepts(new) && !old.as_ref().is_some_and(|o| accepts(o))

@@ -416,8 +416,7 @@ fn strategy(raw: RawStrategy, path: &str) -> Result<ScoringStrategy, Configurati
             let is_valid =
                 |p: &RawPoint| (0..=100).contains(&p.utilization) && (0..=10).contains(&p.score);
             if shape.is_empty() || !is_rising || !shape.iter().all(is_valid) {
-                let text =
-                    "needs points with a rising utilization from 0 to 100 and a score from 0 to 10";
+                let text = "needs points with increasing utilization from 0 to 100 and a score from 0 to 10";
                 return Err(invalid(
                     format!("{path}.requestedToCapacityRatio.shape"),
                     text,

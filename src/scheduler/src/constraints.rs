@@ -10,7 +10,7 @@ use serde::Deserialize;
 /// `spec.affinity`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Affinity {
     #[serde(deserialize_with = "null_is_default")]
     pub node_affinity: NodeAffinity,
@@ -38,7 +38,7 @@ pub struct NodeAffinity {
 /// A preferred node selector term.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct PreferredSchedulingTerm {
     pub weight: i64,
     pub preference: NodeSelectorTerm,
@@ -65,7 +65,7 @@ pub struct PodAffinity {
 /// Selects pods in the same topology domain.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct PodAffinityTerm {
     #[serde(deserialize_with = "selector_or_nothing")]
     pub label_selector: SelectorOrNothing,
@@ -94,7 +94,7 @@ impl PodAffinityTerm {
 /// A preferred pod affinity term.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct WeightedPodAffinityTerm {
     pub weight: i64,
     pub pod_affinity_term: PodAffinityTerm,
@@ -103,7 +103,7 @@ pub struct WeightedPodAffinityTerm {
 /// `spec.topologySpreadConstraints[]`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct TopologySpreadConstraint {
     pub max_skew: i64,
     pub topology_key: String,

@@ -97,7 +97,7 @@ impl SchedulerInformers {
             (informers, until): (&SharedInformerFactory, &CancellationToken),
             (group, plural): (&str, &str),
         ) -> Informer<V> {
-            let resource = by_name(group, "v1", plural).expect("it is in the catalogue");
+            let resource = by_name(group, "v1", plural).expect("the resource is in the catalogue");
             informers.get(resource, Selection::default(), until)
         }
         let from = (informers, until);

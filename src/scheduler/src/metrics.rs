@@ -28,7 +28,7 @@ impl SchedulerMetrics {
             ),
             seconds: metrics.register(
                 "scheduler_scheduling_attempt_duration_seconds",
-                "Time from the decision's begin to the binding's answer.",
+                "Time from the start of the scheduling attempt to the response to the binding.",
                 seconds,
             ),
             pending: metrics.register(

@@ -38,7 +38,7 @@ macro_rules! plugins {
     ($($name:ident),*) => {
         /// A plugin that rejects or scores nodes, in the order in which they run.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-        #[allow(missing_docs, reason = "the plugins are upstream's")]
+        #[allow(missing_docs, reason = "the variants are named after upstream's plugins")]
         pub enum Plugin {
             $($name),*
         }
@@ -78,26 +78,26 @@ plugins!(
 impl Plugin {
     /// Whether events of this kind can help pods that this plugin has rejected (upstream's `EventsToRegister`). Most
     /// events are bindings, and thousands of pods can wait for free resources.
-    pub fn is_affected(self, event: &ClusterEvent) -> bool {
+    pub fn is_relevant_event(self, event: &ClusterEvent) -> bool {
         !matches!(event, ClusterEvent::PodAssigned(_))
             || matches!(self, Plugin::PodTopologySpread | Plugin::InterPodAffinity)
     }
 
     /// Whether an event may make a pod schedulable that this plugin has rejected (upstream's `QueueingHintFn`).
-    pub fn is_helped(self, pod: &Pod, event: &ClusterEvent) -> bool {
+    pub fn may_become_schedulable(self, pod: &Pod, event: &ClusterEvent) -> bool {
         match self {
-            Plugin::NodeUnschedulable => node_unschedulable::is_helped(pod, event),
-            Plugin::TaintToleration => taint_toleration::is_helped(pod, event),
-            Plugin::NodeAffinity => node_affinity::is_helped(pod, event),
-            Plugin::NodePorts => node_ports::is_helped(pod, event),
-            Plugin::NodeResourcesFit => node_resources_fit::is_helped(pod, event),
-            Plugin::VolumeRestrictions => volume_restrictions::is_helped(pod, event),
-            Plugin::NodeVolumeLimits => node_volume_limits::is_helped(pod, event),
-            Plugin::VolumeBinding => volume_binding::is_helped(pod, event),
-            Plugin::VolumeZone => volume_zone::is_helped(pod, event),
-            Plugin::PodTopologySpread => pod_topology_spread::is_helped(pod, event),
-            Plugin::InterPodAffinity => inter_pod_affinity::is_helped(pod, event),
-            Plugin::DynamicResources => dynamic_resources::is_helped(pod, event),
+            Plugin::NodeUnschedulable => node_unschedulable::may_become_schedulable(pod, event),
+            Plugin::TaintToleration => taint_toleration::may_become_schedulable(pod, event),
+            Plugin::NodeAffinity => node_affinity::may_become_schedulable(pod, event),
+            Plugin::NodePorts => node_ports::may_become_schedulable(pod, event),
+            Plugin::NodeResourcesFit => node_resources_fit::may_become_schedulable(pod, event),
+            Plugin::VolumeRestrictions => volume_restrictions::may_become_schedulable(pod, event),
+            Plugin::NodeVolumeLimits => node_volume_limits::may_become_schedulable(pod, event),
+            Plugin::VolumeBinding => volume_binding::may_become_schedulable(pod, event),
+            Plugin::VolumeZone => volume_zone::may_become_schedulable(pod, event),
+            Plugin::PodTopologySpread => pod_topology_spread::may_become_schedulable(pod, event),
+            Plugin::InterPodAffinity => inter_pod_affinity::may_become_schedulable(pod, event),
+            Plugin::DynamicResources => dynamic_resources::may_become_schedulable(pod, event),
             Plugin::NodeName => event.is_new_node(),
             Plugin::NodeResourcesBalancedAllocation | Plugin::ImageLocality => false,
         }
@@ -117,7 +117,7 @@ pub struct Rejection {
 
 /// The messages of a rejection. Most are constants, because thousands of nodes can be rejected with the same message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names say it")]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum Reasons {
     One(&'static str),
     Some(Vec<Cow<'static, str>>),
@@ -207,7 +207,7 @@ impl<'a> CycleState<'a> {
             affinity: inter_pod_affinity::PreFilterState::default(),
             devices: None,
         };
-        if !pod.spec.claims.is_empty() {
+        if !pod.spec.pvcs.is_empty() {
             if is_enabled(Plugin::VolumeRestrictions) {
                 state.restrictions = volume_restrictions::PreFilterState::new(pod, cache)?;
             }
@@ -246,9 +246,9 @@ impl<'a> CycleState<'a> {
                     || !node_affinity::matches_all(self.pod)
             }
             Plugin::NodePorts => !spec.host_ports.is_empty(),
-            Plugin::VolumeRestrictions => !spec.disks.is_empty() || !spec.claims.is_empty(),
+            Plugin::VolumeRestrictions => !spec.disks.is_empty() || !spec.pvcs.is_empty(),
             Plugin::NodeVolumeLimits | Plugin::VolumeBinding | Plugin::VolumeZone => {
-                !spec.claims.is_empty()
+                !spec.pvcs.is_empty()
             }
             Plugin::DynamicResources => self.devices.is_some(),
             Plugin::PodTopologySpread => !self.spread.is_empty(),
@@ -279,7 +279,7 @@ impl<'a> CycleState<'a> {
                 Plugin::NodePorts => node_ports::filter(pod, info)?,
                 Plugin::NodeResourcesFit => match &self.devices {
                     None => node_resources_fit::filter(pod, node, info)?,
-                    Some(d) => node_resources_fit::filter_without(
+                    Some(d) => node_resources_fit::filter_ignoring_claimed(
                         pod,
                         node,
                         info,
@@ -443,8 +443,7 @@ pub(crate) mod testing {
     /// The filters' results for a pod on all nodes.
     pub(crate) fn fits(pod: &Pod, cache: &SchedulerCache) -> Vec<bool> {
         let profile = Profile::default();
-        let state =
-            CycleState::new(pod, cache, &profile).expect("no node is needed to reject the pod");
+        let state = CycleState::new(pod, cache, &profile).expect("the pod passes the pre-filters");
         cache
             .nodes()
             .map(|(_, i)| state.filter(i).is_ok())

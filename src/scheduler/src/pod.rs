@@ -15,7 +15,7 @@ use crate::extended_request::ExtendedRequest;
 use crate::resources::{
     ContainerRequest, MEMORY_BYTES_DEFAULT, MILLI_CPU_DEFAULT, ResourceList, Resources, pod_request,
 };
-use crate::volumes::{Disk, PodClaim, RawVolume, image_hash};
+use crate::volumes::{Disk, PodPvc, RawVolume, image_hash};
 
 /// The reason in the condition `DisruptionTarget` of victims.
 pub const PREEMPTION_REASON: &str = "PreemptionByScheduler";
@@ -76,7 +76,7 @@ pub struct PodSpec {
     /// `spec.topologySpreadConstraints`.
     pub topology_spread_constraints: Vec<TopologySpreadConstraint>,
     /// The PersistentVolumeClaims that the pod's volumes use.
-    pub claims: Vec<PodClaim>,
+    pub pvcs: Vec<PodPvc>,
     /// The network disks that the pod's volumes use without a claim.
     pub disks: Vec<Disk>,
     /// The pod's ResourceClaims.
@@ -96,13 +96,13 @@ impl Pod {
     }
 
     /// Whether one of the pod's volumes uses this claim.
-    pub fn uses_claim(&self, claim: &ObjectMeta) -> bool {
-        let mut claims = self.spec.claims.iter();
+    pub fn uses_pvc(&self, claim: &ObjectMeta) -> bool {
+        let mut claims = self.spec.pvcs.iter();
         claim.namespace == self.metadata.namespace && claims.any(|c| c.name == claim.name)
     }
 
     /// Whether both pods have the same effect on the scheduling of other pods. Status updates do not change this effect.
-    pub fn counts_like(&self, other: &Pod) -> bool {
+    pub fn has_same_scheduling_effect(&self, other: &Pod) -> bool {
         let (a, b) = (&self.metadata, &other.metadata);
         a.is_deleting() == b.is_deleting()
             && a.labels == b.labels
@@ -391,7 +391,7 @@ impl From<RawPod> for Pod {
             affinity: s.affinity,
             tolerations: s.tolerations,
             topology_spread_constraints: s.topology_spread_constraints,
-            claims: volumes
+            pvcs: volumes
                 .clone()
                 .filter_map(|v| v.claim(&metadata.name))
                 .collect(),

@@ -196,7 +196,7 @@ fn has_terminating_victims(pod: &Pod, fit_error: &FitError, cache: &SchedulerCac
     };
     let mut rejections = fit_error.rejections.iter();
     let rejection = rejections.find(|(node, _)| *node == info.index);
-    // A node that was not filtered is excluded by the pod's affinity.
+    // A node without a rejection was never tried, because the pod's node affinity excludes it.
     rejection.is_some_and(|(_, r)| r.is_resolvable)
         && info
             .pods

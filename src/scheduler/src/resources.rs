@@ -17,7 +17,7 @@ pub struct Resources {
     /// Bytes of memory.
     pub memory_bytes: i64,
     /// Bytes of local ephemeral storage.
-    pub ephemeral_bytes: i64,
+    pub ephemeral_storage_bytes: i64,
     /// Extended resources and huge pages, in their units.
     pub extended: BTreeMap<String, i64>,
 }
@@ -34,7 +34,7 @@ impl Resources {
             match name.as_str() {
                 "cpu" => out.milli_cpu = q.millis(),
                 "memory" => out.memory_bytes = q.units(),
-                "ephemeral-storage" => out.ephemeral_bytes = q.units(),
+                "ephemeral-storage" => out.ephemeral_storage_bytes = q.units(),
                 "pods" => {}
                 _ => {
                     out.extended.insert(name.clone(), q.units());
@@ -48,7 +48,9 @@ impl Resources {
     pub fn add(&mut self, other: &Resources) {
         self.milli_cpu = self.milli_cpu.saturating_add(other.milli_cpu);
         self.memory_bytes = self.memory_bytes.saturating_add(other.memory_bytes);
-        self.ephemeral_bytes = self.ephemeral_bytes.saturating_add(other.ephemeral_bytes);
+        self.ephemeral_storage_bytes = self
+            .ephemeral_storage_bytes
+            .saturating_add(other.ephemeral_storage_bytes);
         for (k, n) in &other.extended {
             let sum = self.extended.entry(k.clone()).or_default();
             *sum = sum.saturating_add(*n);
@@ -59,7 +61,7 @@ impl Resources {
     pub fn subtract(&mut self, other: &Resources) {
         self.milli_cpu -= other.milli_cpu;
         self.memory_bytes -= other.memory_bytes;
-        self.ephemeral_bytes -= other.ephemeral_bytes;
+        self.ephemeral_storage_bytes -= other.ephemeral_storage_bytes;
         for (k, n) in &other.extended {
             if let Some(sum) = self.extended.get_mut(k) {
                 *sum -= n;
@@ -80,7 +82,8 @@ impl Resources {
         Resources {
             milli_cpu: (self.milli_cpu - other.milli_cpu).max(0),
             memory_bytes: (self.memory_bytes - other.memory_bytes).max(0),
-            ephemeral_bytes: (self.ephemeral_bytes - other.ephemeral_bytes).max(0),
+            ephemeral_storage_bytes: (self.ephemeral_storage_bytes - other.ephemeral_storage_bytes)
+                .max(0),
             extended: self.extended.iter().filter_map(more).collect(),
         }
     }
@@ -90,7 +93,7 @@ impl Resources {
         let both = |a: i64, b: i64| a > 0 && b > 0;
         both(self.milli_cpu, free.milli_cpu)
             || both(self.memory_bytes, free.memory_bytes)
-            || both(self.ephemeral_bytes, free.ephemeral_bytes)
+            || both(self.ephemeral_storage_bytes, free.ephemeral_storage_bytes)
             || self.extended.keys().any(|k| free.extended.contains_key(k))
     }
 
@@ -98,7 +101,9 @@ impl Resources {
     pub fn raise_to(&mut self, other: &Resources) {
         self.milli_cpu = self.milli_cpu.max(other.milli_cpu);
         self.memory_bytes = self.memory_bytes.max(other.memory_bytes);
-        self.ephemeral_bytes = self.ephemeral_bytes.max(other.ephemeral_bytes);
+        self.ephemeral_storage_bytes = self
+            .ephemeral_storage_bytes
+            .max(other.ephemeral_storage_bytes);
         for (k, n) in &other.extended {
             let most = self.extended.entry(k.clone()).or_default();
             *most = (*most).max(*n);
@@ -202,8 +207,8 @@ mod tests {
     proptest! {
         #[test]
         fn adding_and_subtracting_is_neutral(a in 0_i64..1 << 40, b in 0_i64..1 << 40, c in 0_i64..1000, d in 1_i64..1000) {
-            let x = Resources { milli_cpu: a, memory_bytes: b, ephemeral_bytes: c, extended: [("g".to_owned(), d)].into() };
-            let y = Resources { milli_cpu: b, memory_bytes: a, ephemeral_bytes: d, extended: [("h".to_owned(), d)].into() };
+            let x = Resources { milli_cpu: a, memory_bytes: b, ephemeral_storage_bytes: c, extended: [("g".to_owned(), d)].into() };
+            let y = Resources { milli_cpu: b, memory_bytes: a, ephemeral_storage_bytes: d, extended: [("h".to_owned(), d)].into() };
             let mut sum = x.clone();
             sum.add(&y);
             sum.subtract(&y);

@@ -158,7 +158,7 @@ impl SchedulingLoop {
             let (me, ended) = (self.clone(), token.clone());
             tasks.spawn_transient("bind-pod", async move {
                 // Pods that wait for their volumes or devices must not block the binding of other pods.
-                let may_wait = !pod.spec.claims.is_empty() || pod.may_have_devices();
+                let may_wait = !pod.spec.pvcs.is_empty() || pod.may_have_devices();
                 let _permit = Some(permit).filter(|_| !may_wait);
                 let complete = async {
                     match scheduled {
@@ -187,7 +187,9 @@ impl SchedulingLoop {
 
     /// Selects a node, and assumes that the pod is on it, so that the next pod finds its resources in use.
     fn schedule_and_assume(&self, state: &mut SchedulerState, pod: &Arc<Pod>) -> SchedulingResult {
-        let profile = self.profile(pod).expect("only such pods are in the queue");
+        let profile = self
+            .profile(pod)
+            .expect("the queue holds only pods that have a profile");
         state.cycle = state.cycle.wrapping_add(1);
         let fit_error = match schedule_pod(pod, &state.cache, profile, &mut state.search) {
             Ok(node) => {
@@ -235,12 +237,22 @@ impl SchedulingLoop {
         let m = &pod.metadata;
         if let Err(e) = self.bind_volumes(pod, node).await {
             let error = chain(&e);
-            tracing::info!(pod = m.key(), node, error, "volumes are not bound");
+            tracing::info!(
+                pod = m.key(),
+                node,
+                error,
+                "failed to bind the pod's volumes"
+            );
             return self.release(pod, started);
         }
         if let Err(e) = self.bind_devices(pod, node).await {
             let error = chain(&e);
-            tracing::info!(pod = m.key(), node, error, "devices are not allocated");
+            tracing::info!(
+                pod = m.key(),
+                node,
+                error,
+                "failed to allocate the pod's devices"
+            );
             return self.release(pod, started);
         }
         let binding = json!({
@@ -282,9 +294,10 @@ impl SchedulingLoop {
         if s.queue.contains(uid)
             && let Some(released) = s.cache.unassign(uid)
         {
-            s.queue.retry_on(ClusterEvent::PodRemoved(released), now);
+            s.queue
+                .retry_on_event(ClusterEvent::PodRemoved(released), now);
         }
-        for claim in &pod.spec.claims {
+        for claim in &pod.spec.pvcs {
             let namespace = &pod.metadata.namespace;
             s.cache.storage.release(namespace, &claim.name);
         }
@@ -309,8 +322,8 @@ impl SchedulingLoop {
             .post_filter_devices(pod, unavailable_claim.as_deref())
             .await;
         let not_preempted = preemption.as_ref().err().map_or("", |e| e.message.as_str());
-        let message = fit_error.message_with(deallocation, not_preempted);
-        tracing::debug!(pod = pod.metadata.key(), message, "no node for the pod");
+        let message = fit_error.message_with_deallocation(deallocation, not_preempted);
+        tracing::debug!(pod = pod.metadata.key(), message, "the pod fits on no node");
         self.recorder.action(
             ObjectRef::new(known::pods(), &pod.metadata),
             false,
@@ -320,7 +333,7 @@ impl SchedulingLoop {
         );
         let nominated = match preemption {
             Ok(p) => {
-                self.clear_displaced(&p.displaced).await;
+                self.clear_displaced_nominations(&p.displaced).await;
                 // The pod is not retried before all victims are deleted, because it would select further victims.
                 if !self.delete_victims(pod, &p.candidate).await {
                     self.requeue(pod, BTreeSet::new());
@@ -342,7 +355,7 @@ impl SchedulingLoop {
             tracing::debug!(
                 pod = pod.metadata.key(),
                 error,
-                "the condition was not written"
+                "failed to patch the PodScheduled condition"
             );
         }
     }

@@ -164,10 +164,10 @@ impl SchedulingQueue {
             queued.failures += 1;
             queued.errors = 0;
             let (pod, due) = (queued.pod.clone(), now + backoff(queued.failures));
-            let is_helped = self.missed_events(since).is_none_or(|mut events| {
-                events.any(|e| plugins.iter().any(|p| p.is_helped(&pod, e)))
+            let may_become_schedulable = self.missed_events(since).is_none_or(|mut events| {
+                events.any(|e| plugins.iter().any(|p| p.may_become_schedulable(&pod, e)))
             });
-            let position = if is_helped {
+            let position = if may_become_schedulable {
                 QueuePosition::Backoff(due)
             } else {
                 QueuePosition::Unschedulable(now, plugins)
@@ -185,11 +185,15 @@ impl SchedulingQueue {
     }
 
     /// Retries the unschedulable pods that an event may help, after their backoff.
-    pub fn retry_on(&mut self, event: ClusterEvent, now: Instant) {
+    pub fn retry_on_event(&mut self, event: ClusterEvent, now: Instant) {
         let mut helped = BTreeSet::new();
-        for (plugin, serials) in self.rejected.iter().filter(|(p, _)| p.is_affected(&event)) {
+        for (plugin, serials) in self
+            .rejected
+            .iter()
+            .filter(|(p, _)| p.is_relevant_event(&event))
+        {
             let pods = serials.iter().filter_map(|s| Some((s, self.pods.get(s)?)));
-            let pods = pods.filter(|(_, q)| plugin.is_helped(&q.pod, &event));
+            let pods = pods.filter(|(_, q)| plugin.may_become_schedulable(&q.pod, &event));
             helped.extend(pods.map(|(serial, _)| *serial));
         }
         for serial in helped {
@@ -380,9 +384,9 @@ mod tests {
         pop(&mut q, start);
         q.requeue("p", fit.clone(), start);
         let later = start + Duration::from_secs(60);
-        q.retry_on(assigned(), later);
+        q.retry_on_event(assigned(), later);
         assert_eq!(pop(&mut q, later), None, "the event does not help");
-        q.retry_on(removed(), later);
+        q.retry_on_event(removed(), later);
         assert_eq!(pop(&mut q, later).as_deref(), Some("p"));
         q.requeue("p", fit, later);
         assert_eq!(q.next_due(), Some(later + UNSCHEDULABLE_TIMEOUT));
@@ -399,7 +403,7 @@ mod tests {
             q.update(pod("p", 9, "1"), now);
             assert_eq!(pop(&mut q, now).as_deref(), Some("p"));
             q.requeue("p", [Plugin::NodeResourcesFit].into(), now);
-            q.retry_on(removed(), now);
+            q.retry_on_event(removed(), now);
         }
         assert_eq!(q.next_due(), Some(now + BACKOFF_INITIAL * 2));
         q.update(pod("new", 0, "2"), now);
@@ -426,9 +430,9 @@ mod tests {
             q.update(pod(uid, 0, uid), now);
         }
         pop(&mut q, now);
-        q.retry_on(removed(), now);
+        q.retry_on_event(removed(), now);
         pop(&mut q, now);
-        q.retry_on(assigned(), now);
+        q.retry_on_event(assigned(), now);
         q.requeue("a", fit.clone(), now);
         q.requeue("b", fit.clone(), now);
         assert_eq!(
@@ -439,7 +443,7 @@ mod tests {
         assert!(q.events.is_empty(), "no pod in flight needs them");
         assert_eq!(pop(&mut q, now).as_deref(), Some("c"));
         for _ in 0..=EVENTS_MAX {
-            q.retry_on(assigned(), now);
+            q.retry_on_event(assigned(), now);
         }
         assert_eq!(q.events.len(), EVENTS_MAX);
         q.requeue("c", fit, now);

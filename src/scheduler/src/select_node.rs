@@ -16,7 +16,7 @@ const NODES_PER_PERCENT: usize = 125;
 const FEASIBLE_PERCENT_MIN: usize = 5;
 
 /// Upstream's plugin for ResourceClaims runs before preemption. For pods without such claims it adds this to the message.
-pub(crate) const NO_RESOURCE_CLAIMS: &str = "no new claims to deallocate";
+pub(crate) const NO_CLAIMS_TO_DEALLOCATE: &str = "no new claims to deallocate";
 /// The text that upstream adds if the pod was rejected before the plugin for ResourceClaims ran.
 const NO_STATE: &str = "not found";
 
@@ -47,11 +47,11 @@ impl FitError {
 
     /// Upstream's message for the event and the condition. `preemption` is the message of the preemption, or empty.
     pub fn message(&self, preemption: &str) -> String {
-        self.message_with(NO_RESOURCE_CLAIMS, preemption)
+        self.message_with_deallocation(NO_CLAIMS_TO_DEALLOCATE, preemption)
     }
 
     /// Like [`FitError::message`], with a given message about the deallocation of ResourceClaims.
-    pub fn message_with(&self, deallocation: &str, preemption: &str) -> String {
+    pub fn message_with_deallocation(&self, deallocation: &str, preemption: &str) -> String {
         if self.nodes == 0 {
             return "no nodes available to schedule pods".into();
         }

@@ -9,7 +9,7 @@ use serde::de::IgnoredAny;
 
 /// A claim that a pod uses.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PodClaim {
+pub struct PodPvc {
     /// The name of the claim.
     pub name: String,
     /// Whether the claim belongs to a generic ephemeral volume, so that it is created after the pod.
@@ -96,13 +96,13 @@ struct RbdSource {
 
 impl RawVolume {
     /// The claim of the volume. The claim of an ephemeral volume is named after the pod.
-    pub(crate) fn claim(&self, pod: &str) -> Option<PodClaim> {
+    pub(crate) fn claim(&self, pod: &str) -> Option<PodPvc> {
         let (name, is_ephemeral) = match (&self.persistent_volume_claim, &self.ephemeral) {
             (Some(claim), _) => (claim.claim_name.clone(), false),
             (None, Some(_)) => (format!("{pod}-{}", self.name), true),
             (None, None) => return None,
         };
-        Some(PodClaim { name, is_ephemeral })
+        Some(PodPvc { name, is_ephemeral })
     }
 
     /// The image of an image volume.

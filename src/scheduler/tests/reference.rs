@@ -237,7 +237,7 @@ proptest! {
         let (pod, profile) = (spec.pod(99), Profile::default());
         for step in steps {
             cluster.apply(step, &mut cache);
-            let state = CycleState::new(&pod, &cache, &profile).expect("no node is needed to reject it");
+            let state = CycleState::new(&pod, &cache, &profile).expect("the pod passes the pre-filters");
             for (node, info) in cache.nodes() {
                 prop_assert_eq!(state.filter(info).is_ok(), cluster.fits(&pod, node), "{:?}", state.filter(info));
             }
@@ -246,7 +246,7 @@ proptest! {
         let Some((removed, node)) = cluster.pods.remove(&victim) else {
             return Ok(());
         };
-        let mut state = CycleState::new(&pod, &cache, &profile).expect("no node is needed to reject it");
+        let mut state = CycleState::new(&pod, &cache, &profile).expect("the pod passes the pre-filters");
         let index = cache.node(&node.to_string()).expect("it has a pod").index;
         state.count_pod(&removed, index, -1);
         for (node, info) in cache.nodes() {

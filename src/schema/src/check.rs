@@ -102,14 +102,14 @@ pub fn check(
     value: &mut Value,
     strictness: Strictness,
 ) -> Result<Checked, DecodeError> {
-    let checked = check_written(schema, value, strictness)?;
+    let checked = check_request_body(schema, value, strictness)?;
     drop_empty_lists(schema, value);
     Ok(checked)
 }
 
 /// [`check`] for a client's request body. Empty lists are kept until managed fields are updated
 /// ([`drop_empty_lists`]).
-pub(crate) fn check_written(
+pub(crate) fn check_request_body(
     schema: &Schema,
     value: &mut Value,
     strictness: Strictness,

@@ -66,7 +66,7 @@ impl<'a> SchemaCursor<'a> {
     }
 
     /// Whether this is a list or object whose parts are owned separately.
-    pub(crate) fn is_composed(self) -> bool {
+    pub(crate) fn is_map_or_list(self) -> bool {
         match self.schema.ty {
             Type::Array => matches!(self.list_type(), ListType::Set | ListType::Map),
             Type::Struct | Type::Map => !self.is_atomic_map(),
@@ -96,7 +96,7 @@ impl<'a> SchemaCursor<'a> {
     }
 
     /// Whether the object keeps unknown fields.
-    pub(crate) fn keeps_unknown(self) -> bool {
+    pub(crate) fn preserves_unknown_fields(self) -> bool {
         self.schema.preserve_unknown
     }
 

@@ -45,11 +45,11 @@ pub enum SyntaxError {
 /// # Errors
 /// [`SyntaxError`] unless the body is exactly one JSON value, with optional white space around it.
 pub fn parse(body: &[u8]) -> Result<Parsed, SyntaxError> {
-    parse_within(body, &mut Budget::default())
+    parse_with_budget(body, &mut Budget::default())
 }
 
 /// [`parse`] for a part of a larger document.
-pub(crate) fn parse_within(body: &[u8], budget: &mut Budget) -> Result<Parsed, SyntaxError> {
+pub(crate) fn parse_with_budget(body: &[u8], budget: &mut Budget) -> Result<Parsed, SyntaxError> {
     let mut p = Parser {
         body,
         at: 0,

@@ -29,7 +29,7 @@ pub use unowned::merge_configuration;
 use crate::cursor::SchemaCursor;
 use crate::json::{self, Parsed};
 use crate::schema::Schema;
-use compare::{Comparison, compare_objects, fields_of, strip};
+use compare::{Comparison, applied_fields, compare_objects, strip};
 use managers::Manager;
 use merge::{drop_nulls, empty_object, merge, remove};
 
@@ -83,7 +83,7 @@ impl VersionChanges {
             found.subtract_trees(ignored);
         }
         let mut changed = found.modified;
-        changed.unite(found.added);
+        changed.union_with(found.added);
         VersionChanges {
             api_version: api_version.to_owned(),
             changed,
@@ -93,7 +93,7 @@ impl VersionChanges {
 }
 
 /// The API versions in which an object's field managers have written it.
-pub fn written_versions(object: &Value) -> BTreeSet<&str> {
+pub fn manager_api_versions(object: &Value) -> BTreeSet<&str> {
     let entries = get(object, &MANAGED_FIELDS);
     let entries = entries.and_then(Value::as_array).into_iter().flatten();
     entries
@@ -108,7 +108,7 @@ impl WriteContext<'_> {
             modified: mut changed,
             added,
         } = found;
-        changed.unite(added);
+        changed.union_with(added);
         VersionChanges {
             api_version: self.api_version.to_owned(),
             changed,
@@ -168,7 +168,7 @@ pub enum ApplyError {
     BadRequest(String),
     /// 500, as in upstream: the configuration does not match the schema.
     #[error("failed to create typed patch object ({object}): {reason}")]
-    NotTyped {
+    SchemaMismatch {
         /// Namespace, name and kind.
         object: String,
         /// The field and its error.
@@ -182,7 +182,7 @@ impl ApplyError {
         match self {
             Self::Conflicts(_) => 409,
             Self::BadRequest(_) => 400,
-            Self::NotTyped { .. } => 500,
+            Self::SchemaMismatch { .. } => 500,
         }
     }
 }
@@ -353,7 +353,7 @@ pub fn apply(
         // Existing fields without an owner get one, so that changes of them are conflicts.
         let found = differences(cursor, &empty_object(cursor), &live, ctx);
         let mut fields = found.modified;
-        fields.unite(found.added);
+        fields.union_with(found.added);
         let before = WriteContext {
             manager: BEFORE_FIRST_APPLY,
             ..*ctx
@@ -385,7 +385,7 @@ fn apply_as(
     ctx: &WriteContext<'_>,
     force: bool,
 ) -> Result<Value, ApplyError> {
-    let mut fields = fields_of(Some(cursor), config);
+    let mut fields = applied_fields(Some(cursor), config);
     if let Some(ignored) = ctx.ignored {
         fields.subtract_trees(ignored);
     }
@@ -449,14 +449,16 @@ fn prune(
 ) -> Value {
     let cursor = Some(cursor);
     let mut owned = applier.fields.clone();
-    others.iter().for_each(|o| owned.unite(o.fields.clone()));
+    others
+        .iter()
+        .for_each(|o| owned.union_with(o.fields.clone()));
     if before.is_subset(&owned) {
         return merged;
     }
-    let before = before.clone().with_declared(cursor);
-    let owned = owned.with_declared(cursor);
-    let all = fields_of(cursor, &merged).with_declared(cursor);
-    let left = |object: &Value| fields_of(cursor, object).with_declared(cursor);
+    let before = before.clone().with_declared_ancestors(cursor);
+    let owned = owned.with_declared_ancestors(cursor);
+    let all = applied_fields(cursor, &merged).with_declared_ancestors(cursor);
+    let left = |object: &Value| applied_fields(cursor, object).with_declared_ancestors(cursor);
 
     // Removing an item removes all of its fields. Owned fields are restored first, then the fields
     // that the applier never owned.
@@ -484,7 +486,7 @@ fn not_last_applied(
     let Some(Parsed { value: applied, .. }) = applied else {
         return conflicts;
     };
-    let mut fields = fields_of(Some(cursor), &applied);
+    let mut fields = applied_fields(Some(cursor), &applied);
     // The field has changed since it was applied.
     fields.subtract(&compare_objects(cursor, &applied, live).modified);
     let allowed: HashSet<String> = fields.paths().into_iter().collect();

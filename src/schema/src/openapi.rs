@@ -20,7 +20,7 @@ mod schemas;
 mod v2;
 mod v3;
 
-pub use foreign::ForeignApi;
+pub use foreign::AggregatedApiDocument;
 
 /// The group, version and kind of an object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -69,12 +69,12 @@ impl ServedApi<'_> {
 
     /// The OpenAPI v2 document, as JSON. It includes aggregated APIs; if a definition exists in
     /// both, this server's wins.
-    pub fn v2(&self, others: &[Arc<ForeignApi>]) -> Vec<u8> {
+    pub fn v2(&self, others: &[Arc<AggregatedApiDocument>]) -> Vec<u8> {
         v2::json(self, others)
     }
 
     /// The OpenAPI v2 document, as `application/com.github.proto-openapi.spec.v2.v1.0+protobuf`.
-    pub fn v2_protobuf(&self, others: &[Arc<ForeignApi>]) -> Vec<u8> {
+    pub fn v2_protobuf(&self, others: &[Arc<AggregatedApiDocument>]) -> Vec<u8> {
         v2::protobuf(self, others)
     }
 

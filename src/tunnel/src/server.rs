@@ -74,7 +74,7 @@ async fn connect(
     let authority = request.uri().authority().map(ToString::to_string);
     let to: Option<SocketAddr> = authority.and_then(|a| a.parse().ok());
     let (Some(to), &Method::CONNECT) = (to, request.method()) else {
-        let reason = "a tunnel takes CONNECT with an address and a port".to_owned();
+        let reason = "a tunnel requires CONNECT with an address and a port".to_owned();
         return respond(StatusCode::BAD_REQUEST, reason);
     };
     if !filter(to.ip()) {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_raft::{
-    KeyValue, Op, Precondition, Range, Revision, Store, StoreError, Txn, TxnOutcome, WriteFate,
+    KeyValue, Op, Precondition, Range, Revision, Store, StoreError, Txn, TxnOutcome, WriteCertainty,
 };
 use parking_lot::Mutex;
 use rand::rngs::SmallRng;
@@ -177,7 +177,9 @@ impl Client {
         let revision_min = self.history.newest_revision();
         let answer = match request(master, master.store.txn(txn.clone())).await {
             Some(Ok(outcome)) => WriteAnswer::Outcome(outcome),
-            Some(Err(error)) if error.fate() == WriteFate::NotWritten => WriteAnswer::NotWritten,
+            Some(Err(error)) if error.write_certainty() == WriteCertainty::NotWritten => {
+                WriteAnswer::NotWritten
+            }
             Some(Err(_)) | None => WriteAnswer::Unknown,
         };
         let answered = match &answer {

@@ -169,11 +169,11 @@ impl SimulatedCluster {
     }
 
     /// Reserves the right to remove a member.
-    pub(crate) fn begin_change(&self) -> bool {
+    pub(crate) fn begin_membership_change(&self) -> bool {
         !self.changing.swap(true, Ordering::Relaxed)
     }
 
-    pub(crate) fn end_change(&self) {
+    pub(crate) fn end_membership_change(&self) {
         self.changing.store(false, Ordering::Relaxed);
     }
 

@@ -250,7 +250,7 @@ async fn remove(cluster: &Arc<SimulatedCluster>, master: &Arc<SimulatedMaster>) 
     let Some(id) = master.id() else {
         return;
     };
-    if cluster.members().len() < 2 || !cluster.begin_change() {
+    if cluster.members().len() < 2 || !cluster.begin_membership_change() {
         return;
     }
     match remove_member(cluster, id, master.name(), false).await {
@@ -261,10 +261,10 @@ async fn remove(cluster: &Arc<SimulatedCluster>, master: &Arc<SimulatedMaster>) 
             // If the master was still joining, a delayed request may have added it again.
             tokio::time::sleep(ADMISSION_MAX).await;
             if remove_member(cluster, id, master.name(), true).await == Some(true) {
-                cluster.end_change();
+                cluster.end_membership_change();
             }
         }
-        Some(false) => cluster.end_change(),
+        Some(false) => cluster.end_membership_change(),
         // The removal may still happen, so no other member may be removed in this run.
         None => {}
     }
@@ -284,7 +284,7 @@ async fn replace(cluster: &Arc<SimulatedCluster>, master: &Arc<SimulatedMaster>)
     if replacing || voters.count() < 3 || members.iter().any(|member| !member.healthy) {
         return;
     }
-    if !cluster.begin_change() {
+    if !cluster.begin_membership_change() {
         return;
     }
     count(&cluster.counts.replaced);
@@ -295,7 +295,7 @@ async fn replace(cluster: &Arc<SimulatedCluster>, master: &Arc<SimulatedMaster>)
     cluster.replace_disk(master);
     if remove_member(cluster, id, master.name(), true).await == Some(true) {
         cluster.start(master, false);
-        cluster.end_change();
+        cluster.end_membership_change();
     } else {
         cluster.checks.fail(format!(
             "{} is not removed after the loss of its disk",

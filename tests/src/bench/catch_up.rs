@@ -59,7 +59,7 @@ fn catch_up(members: &mut Members, megabytes: u64, print: &mut dyn FnMut(&str)) 
     let took = begun.elapsed();
     let sample = load::sample(members.child(leader))?;
     let during = sample.rate_since(&written, took);
-    members.wait_at(leader, MEMBERS)?;
+    members.wait_for_voters_at(leader, MEMBERS)?;
     let voter = begun.elapsed();
     load::stop(members.child(leader))?;
     print(&format!(
@@ -85,10 +85,10 @@ fn restarts(members: &mut Members, print: &mut dyn FnMut(&str)) -> Result<()> {
         let other = (follower + 1) % MEMBERS;
         members.kill(follower)?;
         killed.push(members.restart(follower)?);
-        members.wait_at(other, MEMBERS)?;
+        members.wait_for_voters_at(other, MEMBERS)?;
         members.close(follower)?;
         closed.push(members.restart(follower)?);
-        members.wait_at(other, MEMBERS)?;
+        members.wait_for_voters_at(other, MEMBERS)?;
         for n in 0..MEMBERS {
             members.kill(n)?;
         }

@@ -197,7 +197,7 @@ impl LoadedCluster {
         let begun = Instant::now();
         while !self.masters.has_ended(n)? {
             if begun.elapsed() > DEADLINE {
-                bail!("a master does not end");
+                bail!("a master did not exit");
             }
             self.sleep(Duration::from_millis(1));
         }

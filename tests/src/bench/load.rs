@@ -258,7 +258,7 @@ pub struct Measurement {
     /// CPU time per operation of all processes, the load generators included.
     pub cpu: Duration,
     /// CPU time per operation without the load generators.
-    pub cpu_of_others: Duration,
+    pub cpu_without_load_generators: Duration,
     /// Number of failed operations, and the error of the last one.
     pub failures: Option<String>,
 }
@@ -277,14 +277,14 @@ pub fn count(children: &mut [&mut Child], others: &[u32], span: Duration) -> Res
         let each = children.iter_mut().map(|c| sample(c));
         each.collect::<Result<Vec<Sample>>>()
     };
-    let (cpu, cpu_of_others) = (used(&loading)?, used(others)?);
+    let (cpu, cpu_without_load_generators) = (used(&loading)?, used(others)?);
     let begun = Instant::now();
     let before = samples(children)?;
     sleep(span);
     let after = samples(children)?;
     let seconds = begun.elapsed().as_secs_f64();
-    let cpu_of_others = used(others)?.saturating_sub(cpu_of_others);
-    let cpu = used(&loading)?.saturating_sub(cpu) + cpu_of_others;
+    let cpu_without_load_generators = used(others)?.saturating_sub(cpu_without_load_generators);
+    let cpu = used(&loading)?.saturating_sub(cpu) + cpu_without_load_generators;
     let mut all = Sample::default();
     for (after, before) in after.into_iter().zip(&before) {
         all.add(&after.since(before));
@@ -301,7 +301,7 @@ pub fn count(children: &mut [&mut Child], others: &[u32], span: Duration) -> Res
         p50: all.quantile(0.5),
         p99: all.quantile(0.99),
         cpu: each(cpu),
-        cpu_of_others: each(cpu_of_others),
+        cpu_without_load_generators: each(cpu_without_load_generators),
         failures: (all.failed > 0)
             .then(|| format!("{} failed: {}", all.failed, all.error.unwrap_or_default())),
     })

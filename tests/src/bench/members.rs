@@ -132,14 +132,14 @@ impl Members {
     /// # Errors
     /// The deadline passes.
     pub fn wait_for_voters(&mut self, count: usize) -> Result<()> {
-        self.wait_at(0, count)
+        self.wait_for_voters_at(0, count)
     }
 
     /// Like [`Members::wait_for_voters`], but queries member `asked`.
     ///
     /// # Errors
     /// The deadline passes.
-    pub fn wait_at(&mut self, asked: usize, count: usize) -> Result<()> {
+    pub fn wait_for_voters_at(&mut self, asked: usize, count: usize) -> Result<()> {
         wait::until("enough members vote", VOTERS_DEADLINE, || {
             let seen = self.members_of(asked)?;
             let good = |m: &&MemberStatus| {

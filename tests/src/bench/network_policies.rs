@@ -43,7 +43,7 @@ fn put_policy(api: &FakeApi, pod: &str, group: &str, ports: &[u16]) {
     let spec = json!({"podSelector": {"matchLabels": {"app": pod}}, "ingress": [rule]});
     let policies = catalogue::by_name("networking.k8s.io", "v1", "networkpolicies");
     api.put(
-        policies.expect("it is in the catalogue"),
+        policies.expect("the resource is in the catalogue"),
         json!({"metadata": {"name": pod, "namespace": "ns"}, "spec": spec}),
     );
 }

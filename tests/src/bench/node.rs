@@ -22,7 +22,7 @@ const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
 const HTTP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sample: the nginx Deployment with its Services.
-pub const SAMPLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/nginx.yaml");
+pub const SAMPLE_MANIFEST: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/manifests/nginx.yaml");
 /// Builds the sample's image from Debian's packages.
 const WEB_IMAGE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/web-image");
 
@@ -83,7 +83,7 @@ pub fn import(node: &TestNode, archive: &str) -> Result<()> {
 /// There is no answer in time.
 pub fn deploy_sample(node: &TestNode) -> Result<Duration> {
     let start = Instant::now();
-    node.kubectl(&["apply", "-f", SAMPLE])?;
+    node.kubectl(&["apply", "-f", SAMPLE_MANIFEST])?;
     let ip = node.kubectl(&[
         "get",
         "service",

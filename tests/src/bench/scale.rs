@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail};
 use serde_json::{Value, json};
 
-use self::cluster::{FakeCluster, Progress};
+use self::cluster::{FakeNodeCluster, Progress};
 use self::lease_probe::LeaseProbe;
 use crate::process;
 
@@ -49,7 +49,7 @@ pub fn run(
     print: Print<'_>,
 ) -> Result<()> {
     for step in steps {
-        type Step = fn(&FakeCluster, Duration, Print<'_>) -> Result<()>;
+        type Step = fn(&FakeNodeCluster, Duration, Print<'_>) -> Result<()>;
         let (nodes_default, measure): (u64, Step) = match step.as_str() {
             "deployment" => (100, deployment),
             "job" => (100, job),
@@ -61,7 +61,7 @@ pub fn run(
                 STEPS_DEFAULT.join(",")
             ),
         };
-        let cluster = FakeCluster::up(kontiki, nodes.unwrap_or(nodes_default))?;
+        let cluster = FakeNodeCluster::up(kontiki, nodes.unwrap_or(nodes_default))?;
         let (nodes, took) = (cluster.nodes, cluster.ready_after().as_secs_f64());
         print(&format!(
             "{step}: one master, {nodes} fake nodes, ready after {took:.1} s"
@@ -77,7 +77,12 @@ fn template(app: &str) -> Value {
 }
 
 /// Creates Deployments with `replicas` pods each, until the cluster has `pods` more, and waits for them.
-fn start_pods(cluster: &FakeCluster, pods: u64, replicas: u64, span: Duration) -> Result<Progress> {
+fn start_pods(
+    cluster: &FakeNodeCluster,
+    pods: u64,
+    replicas: u64,
+    span: Duration,
+) -> Result<Progress> {
     let path = "/apis/apps/v1/namespaces/default/deployments";
     let sum = |list: &Value, pointer: &str| -> u64 {
         let items = list["items"].as_array().into_iter().flatten();
@@ -96,7 +101,7 @@ fn start_pods(cluster: &FakeCluster, pods: u64, replicas: u64, span: Duration) -
     })
 }
 
-fn deployment(cluster: &FakeCluster, span: Duration, print: Print<'_>) -> Result<()> {
+fn deployment(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
     let progress = start_pods(cluster, OBJECTS, OBJECTS, span)?;
     print(&format!(
         "  pods of one Deployment Ready: {progress} (goal 1,000/s)"
@@ -104,7 +109,7 @@ fn deployment(cluster: &FakeCluster, span: Duration, print: Print<'_>) -> Result
     Ok(())
 }
 
-fn job(cluster: &FakeCluster, span: Duration, print: Print<'_>) -> Result<()> {
+fn job(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
     let path = "/apis/batch/v1/namespaces/default/jobs";
     let mut template = template("batch");
     template["spec"]["restartPolicy"] = "Never".into();
@@ -123,7 +128,7 @@ fn job(cluster: &FakeCluster, span: Duration, print: Print<'_>) -> Result<()> {
     Ok(())
 }
 
-fn namespace(cluster: &FakeCluster, span: Duration, print: Print<'_>) -> Result<()> {
+fn namespace(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
     const NAMESPACES: &str = "/api/v1/namespaces";
     let path = format!("{NAMESPACES}/full");
     let kinds = ["configmaps", "secrets"];
@@ -154,7 +159,7 @@ fn namespace(cluster: &FakeCluster, span: Duration, print: Print<'_>) -> Result<
 }
 
 /// Adds pods while measuring Lease renewals. Returns whether all pods have become ready.
-fn grow(cluster: &FakeCluster, pods: u64, span: Duration, print: Print<'_>) -> Result<bool> {
+fn grow(cluster: &FakeNodeCluster, pods: u64, span: Duration, print: Print<'_>) -> Result<bool> {
     let probe = LeaseProbe::start(cluster)?;
     let progress = start_pods(cluster, pods, REPLICAS, span)?;
     print(&format!("  more pods Ready: {progress}"));
@@ -170,7 +175,7 @@ fn grow(cluster: &FakeCluster, pods: u64, span: Duration, print: Print<'_>) -> R
 }
 
 /// The share of a core that the master uses in this time, in percent.
-fn master_load(cluster: &FakeCluster, span: Duration) -> Result<f64> {
+fn master_load(cluster: &FakeNodeCluster, span: Duration) -> Result<f64> {
     let start = cluster.usage()?;
     let end = Instant::now() + span;
     while let Some(left) = end.checked_duration_since(Instant::now()) {
@@ -180,7 +185,7 @@ fn master_load(cluster: &FakeCluster, span: Duration) -> Result<f64> {
     Ok(100.0 * used.as_secs_f64() / start.at.elapsed().as_secs_f64())
 }
 
-fn at_rest(cluster: &FakeCluster, span: Duration, print: Print<'_>) -> Result<()> {
+fn at_rest(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
     let probe = LeaseProbe::start(cluster)?;
     let load = master_load(cluster, span)?;
     let leases = probe.finish()?;
@@ -190,7 +195,7 @@ fn at_rest(cluster: &FakeCluster, span: Duration, print: Print<'_>) -> Result<()
     Ok(())
 }
 
-fn large_cluster(cluster: &FakeCluster, span: Duration, print: Print<'_>) -> Result<()> {
+fn large_cluster(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
     let third = cluster.nodes * PODS_PER_NODE / 3;
     if !grow(cluster, third, span, print)? {
         return Ok(());
@@ -213,7 +218,7 @@ fn large_cluster(cluster: &FakeCluster, span: Duration, print: Print<'_>) -> Res
 }
 
 /// Adds pods until nodes are lost, pods do not start in time, or memory runs low.
-fn limit(cluster: &FakeCluster, span: Duration, print: Print<'_>) -> Result<()> {
+fn limit(cluster: &FakeNodeCluster, span: Duration, print: Print<'_>) -> Result<()> {
     at_rest(cluster, span, print)?;
     let mut pods = 0;
     let reason = loop {

@@ -11,7 +11,7 @@ use super::http::Access;
 use crate::host::TestHost;
 use crate::node::{Role, TestNode};
 use objects::{CONFIG_MAPS, Collection, WIDGETS};
-use requests::{CLIENTS, Figures, Load};
+use requests::{CLIENTS, Load, OperationStats};
 use under_test::ServerUnderTest;
 
 mod admission;
@@ -33,7 +33,7 @@ const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 type Print<'a> = &'a mut dyn FnMut(&str);
 
 /// The figures of a round, by operation.
-type Round = Vec<(&'static str, Figures)>;
+type Round = Vec<(&'static str, OperationStats)>;
 
 /// The set of operations in a round.
 #[derive(Clone, Copy, PartialEq)]

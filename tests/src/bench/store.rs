@@ -142,7 +142,7 @@ fn line(case: Case, ours: &Measurement, etcd: &Measurement) -> String {
         ms(etcd.p50),
         ms(etcd.p99),
         us(etcd.cpu),
-        us(etcd.cpu_of_others),
+        us(etcd.cpu_without_load_generators),
         ours.rate / etcd.rate
     )
 }

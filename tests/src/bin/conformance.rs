@@ -65,7 +65,7 @@ fn args() -> Result<Args> {
         );
     }
     if options.jobs == 0 {
-        bail!("--jobs has to be 1 at least");
+        bail!("--jobs must be at least 1");
     }
     Ok(Args { options, document })
 }

@@ -266,7 +266,10 @@ fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()>
     let dir = lab.path().display().to_string();
     let up = || process::run(&again.display().to_string(), &[&args[..], &[&dir]].concat());
     let running = up().expect_err("it runs");
-    ensure!(running.to_string().contains("runs in"), "{running}");
+    ensure!(
+        running.to_string().contains("already running in"),
+        "{running}"
+    );
 
     // `lab down` also removes a node that is blocked on a frozen disk.
     lab.run("slow-disk", &["master-1", "--latency", "60s"])?;
@@ -293,7 +296,7 @@ fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()>
         },
     )?;
     let refused = lab.run("status", &[]).expect_err("it does not run");
-    ensure!(refused.to_string().contains("does not run"), "{refused}");
+    ensure!(refused.to_string().contains("is not running"), "{refused}");
     up()?;
     lab.kubectl("lab", &["get", "configmap", "b"])?;
     Ok(())

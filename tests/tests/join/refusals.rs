@@ -2,7 +2,7 @@
 //! behind.
 
 use anyhow::{Result, ensure};
-use kontiki_pki::bootstrap::SERVER_GROUP;
+use kontiki_pki::bootstrap::MASTER_JOIN_GROUP;
 use kontiki_tests::host::TestHost;
 use kontiki_tests::machine::TestMachine;
 use kontiki_tests::master::TestMaster;
@@ -68,7 +68,7 @@ fn refused_joins_say_why_and_leave_nothing_behind() -> Result<()> {
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
         "metadata": {"name": "bootstrap-token-expire", "namespace": "kube-system"},
         "stringData": {"token-id": "expire", "token-secret": "0123456789abcdef", "expiration": "2020-01-01T00:00:00Z",
-            "usage-bootstrap-authentication": "true", "auth-extra-groups": SERVER_GROUP}});
+            "usage-bootstrap-authentication": "true", "auth-extra-groups": MASTER_JOIN_GROUP}});
     std::fs::write(m.path("secret.json"), secret.to_string())?;
     let file = m.path("secret.json").display().to_string();
     m.kubectl(&["apply", "-f", &file])?;
@@ -80,17 +80,23 @@ fn refused_joins_say_why_and_leave_nothing_behind() -> Result<()> {
     let new = TestWorker::new(&process::kontiki()?, 2)?;
     let address = existing.address().to_string();
     let specific: [OptionsAndReason<'_>; 2] = [
-        (&["--node-name", "w1"], "node w1 exists and lives"),
+        (
+            &["--node-name", "w1"],
+            "node w1 already exists and is running",
+        ),
         (
             &["--bind-address", &address, "--kubelet-port", "10250"],
             "port 10250 cannot be listened on",
         ),
     ];
-    let other_role = (token(&server), "this token does not add workers");
+    let other_role = (
+        token(&server),
+        "this token is not valid for joining workers",
+    );
     check_refusals(&new, &worker, other_role, &specific)?;
 
     let mut new = TestMaster::new(&process::kontiki()?, 2)?;
-    let taken = "is a member and answers";
+    let taken = "is a running member";
     let specific: [OptionsAndReason<'_>; 2] = [
         (&["--node-name", "m1"], taken),
         (&["--peer-address", "192.0.2.101"], taken),
@@ -99,7 +105,7 @@ fn refused_joins_say_why_and_leave_nothing_behind() -> Result<()> {
     check_refusals(&new, &server, (token(&worker), make), &specific)?;
     let unreachable = with(&server, &["join", "192.0.2.199:6443"]);
     let text = new.run_failing(&strs(&unreachable))?;
-    ensure!(text.contains("no master tells which cluster"), "{text}");
+    ensure!(text.contains("cannot fetch cluster-info"), "{text}");
     new.start(&strs(&server))?;
     m.wait_members(&["m1 voter", "m2 learner"])
 }

@@ -96,14 +96,14 @@ fn a_worker_joins_restarts_without_its_token_and_leaves() -> Result<()> {
     let nodes = server.kubectl(&["get", "nodes"])?;
     ensure!(nodes.contains("SchedulingDisabled"), "{nodes}");
     worker.run(&["leave", "--force"])?;
-    worker.wait_end()?;
+    worker.wait_for_exit()?;
     ensure!(server.kubectl(&["get", "nodes", "-o", "name"])?.is_empty());
     ensure!(worker.files().is_empty(), "{:?}", worker.files());
     ensure!(leftovers()? == before, "{}", leftovers()?);
 
     // Nothing is left on the machine.
     let text = worker.run_failing(&["agent"])?;
-    ensure!(text.contains("is no worker yet"), "{text}");
+    ensure!(text.contains("is not a worker yet"), "{text}");
     let text = worker.run_failing(&["leave"])?;
     ensure!(text.contains("holds no worker"), "{text}");
     worker.start(&strs(&join_line(&server, "worker")?), &server)?;
@@ -120,7 +120,7 @@ fn a_foreign_data_directory_is_not_changed_by_a_join() -> Result<()> {
     let mut other = master(2, &[])?;
     let others = join_line(&other, "worker")?;
     let text = worker.run_failing(&strs(&others))?;
-    ensure!(text.contains("a node runs already under"), "{text}");
+    ensure!(text.contains("a node is already running in"), "{text}");
     worker.stop()?;
     let text = worker.run_failing(&strs(&others))?;
     ensure!(text.contains("holds a worker of another cluster"), "{text}");
@@ -150,7 +150,7 @@ fn an_interrupted_join_starts_over_and_a_discovery_file_replaces_the_ca_hash() -
     worker.kill()?;
     std::fs::remove_file(worker.path("data/cluster.json"))?;
     let text = worker.run_failing(&["agent"])?;
-    ensure!(text.contains("is no worker yet"), "{text}");
+    ensure!(text.contains("is not a worker yet"), "{text}");
     // The Node was Ready a moment ago, so the cluster first waits until its Lease is no longer
     // renewed.
     worker.start(&join, &server)?;

@@ -53,7 +53,7 @@ pub(super) fn images_are_pulled(node: &TestNode) -> Result<()> {
     // containerd uses plain HTTP for registries on loopback.
     let address = registry.address().to_string();
     let image = IMAGE.replace("localhost", &address);
-    registry.protect("robot", "sesame");
+    registry.require_credentials("robot", "sesame");
     let login = |password: &str| json!({"username": "robot", "password": password});
     let repository = format!("{address}/busybox");
     let auths = json!({"auths": {repository: login("wrong"), address: login("sesame")}});

@@ -25,7 +25,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 pub use binaries::{program, suite};
 pub use cluster_configs::ClusterConfigs;
-use kontiki_image::{FileTree, cpio, stripped};
+use kontiki_image::{FileTree, cpio, strip_debug_info};
 pub use qemu::{Accelerator, QemuConfig, QemuProcess};
 
 /// Process 1 of the virtual machine.
@@ -176,7 +176,7 @@ impl Vm {
             initrd.tree(&modules.join(part), &target.join(part))?;
         }
         for (i, (program, _)) in programs.iter().enumerate() {
-            initrd.data(format!("/program{i}"), stripped(program)?, 0o755);
+            initrd.data(format!("/program{i}"), strip_debug_info(program)?, 0o755);
             initrd::libraries(&mut initrd, program)?;
         }
         initrd.data("/command", self.command(programs), 0o644);
@@ -212,14 +212,14 @@ fn quoted(text: &str) -> String {
 
 /// The directory with the unpacked kernel package.
 fn kernel() -> Result<PathBuf> {
-    prepared_by("vm-kernel")
+    run_setup_script("vm-kernel")
 }
 
 /// Runs a script of `tests/scripts`, and returns the path that it prints.
 ///
 /// # Errors
 /// The script fails.
-pub fn prepared_by(script: &str) -> Result<PathBuf> {
+pub fn run_setup_script(script: &str) -> Result<PathBuf> {
     let script = Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../scripts")
         .join(script);

@@ -72,7 +72,7 @@ mod long {
         let mut unpack = std::process::Command::new("tar");
         unpack
             .arg("-xf")
-            .arg(kontiki_vm::prepared_by("storage-tools")?);
+            .arg(kontiki_vm::run_setup_script("storage-tools")?);
         anyhow::ensure!(unpack.current_dir(&tools).status()?.success());
         Vm::new(TIMEOUT)
             .with_programs(&["mount", "umount", "blkid", "mkfs.ext4", "fallocate"])

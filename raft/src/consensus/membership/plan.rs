@@ -140,7 +140,7 @@ pub(super) fn decide_join(members: &[MemberReport], id: u64, member: &Member) ->
                 format!("peer address {}", member.address)
             };
             return JoinDecision::Refused(format!(
-                "the {what} belongs to master {:016x}, which runs: give this one another, or stop that one and \
+                "the {what} belongs to master {:016x}, which is running: choose a different one, or stop that master and \
                  remove it with `kontiki members remove {:016x}`",
                 other.id, other.id
             ));
@@ -169,7 +169,7 @@ pub(super) fn voters_without(members: &[MemberReport], id: u64) -> Result<BTreeS
         ));
     };
     if members.len() == 1 {
-        return Err("it is the only master: the cluster would be gone".to_owned());
+        return Err("it is the only master: removing it would destroy the cluster".to_owned());
     }
     let current: BTreeSet<u64> = members.iter().filter(|m| m.voter).map(|m| m.id).collect();
     if !member.voter {
@@ -184,8 +184,8 @@ pub(super) fn voters_without(members: &[MemberReport], id: u64) -> Result<BTreeS
     }
     if !has_quorum(members, &voters) {
         return Err(format!(
-            "of the {} voters that would be left only {} answer: the cluster would lose its quorum. Bring the others \
-             back, or remove those first that are gone",
+            "of the {} remaining voters only {} respond: the cluster would lose its quorum. Bring the others \
+             back, or remove the lost ones first",
             voters.len(),
             members
                 .iter()

@@ -38,8 +38,8 @@ impl ExtendedDevices {
     /// The extended resources that a claim uses, without those that its pod is charged for already.
     pub fn usage(&self, claim: &Value, now: Timestamp) -> ResourceList {
         let pod = self.charged_pod(claim);
-        let of_pod = pod.map(|pod| super::usage(known::pods(), pod, now));
-        let of_pod = of_pod.unwrap_or_default();
+        let pod_total = pod.map(|pod| super::usage(known::pods(), pod, now));
+        let pod_total = pod_total.unwrap_or_default();
         let mut out = ResourceList::new();
         for (resource, count) in devices(claim) {
             let class = resource.strip_suffix(CLASS_DEVICES).unwrap_or_default();
@@ -53,7 +53,7 @@ impl ExtendedDevices {
             }
         }
         out.retain(|resource, count| {
-            *count = *count - of_pod.get(resource).copied().unwrap_or(Quantity::ZERO);
+            *count = *count - pod_total.get(resource).copied().unwrap_or(Quantity::ZERO);
             !count.is_zero() && !count.is_negative()
         });
         out

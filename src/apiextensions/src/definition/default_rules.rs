@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::errors::{Errors, FieldPath};
 use super::node::SchemaNode;
 use crate::StructuralSchema;
-use crate::structural::Malformed;
+use crate::structural::MalformedMetadata;
 
 /// Adds the errors of all defaults in a schema that is structural.
 pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
@@ -37,7 +37,7 @@ fn validate_default(
     if has_fields {
         let around = json!({"type": "object", "properties": {"default": schema.0}});
         let mut object = json!({"default": value});
-        match StructuralSchema::parse(&around).coerce(&mut object, Malformed::Refused) {
+        match StructuralSchema::parse(&around).coerce(&mut object, MalformedMetadata::Refused) {
             Ok(unknown) if unknown.is_empty() => {}
             Ok(_) => errors.invalid(at, value, "must not have unknown fields"),
             Err(why) => {

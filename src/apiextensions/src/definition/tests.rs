@@ -2,7 +2,7 @@
 
 #![allow(
     clippy::needless_pass_by_value,
-    reason = "tests hand over data that they write in place"
+    reason = "tests pass literals by value"
 )]
 
 use serde_json::{Value, json};

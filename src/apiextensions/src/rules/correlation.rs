@@ -8,16 +8,16 @@ use serde_json::Value;
 
 /// A new value with its old value.
 #[derive(Debug)]
-pub(super) struct Correlated<'a> {
+pub(super) struct NewAndOldValue<'a> {
     new: &'a Value,
     old: &'a Value,
     is_equal: OnceCell<bool>,
 }
 
-impl<'a> Correlated<'a> {
-    pub(super) fn new(new: &'a Value, old: &'a Value) -> Correlated<'a> {
+impl<'a> NewAndOldValue<'a> {
+    pub(super) fn new(new: &'a Value, old: &'a Value) -> NewAndOldValue<'a> {
         let is_equal = OnceCell::new();
-        Correlated { new, old, is_equal }
+        NewAndOldValue { new, old, is_equal }
     }
 
     pub(super) fn old(&self) -> &'a Value {
@@ -33,13 +33,13 @@ impl<'a> Correlated<'a> {
 /// The old/new pair of a value, or else the pair of its nearest ancestor that has one.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Correlation<'a, 'c> {
-    pub(super) own: Option<&'c Correlated<'a>>,
-    pub(super) ancestor: Option<&'c Correlated<'a>>,
+    pub(super) own: Option<&'c NewAndOldValue<'a>>,
+    pub(super) ancestor: Option<&'c NewAndOldValue<'a>>,
 }
 
 impl<'a, 'c> Correlation<'a, 'c> {
     /// The correlation of a direct child value.
-    pub(super) fn below(&self, own: Option<&'c Correlated<'a>>) -> Correlation<'a, 'c> {
+    pub(super) fn below(&self, own: Option<&'c NewAndOldValue<'a>>) -> Correlation<'a, 'c> {
         Correlation {
             own,
             ancestor: self.own.or(self.ancestor),
@@ -48,21 +48,21 @@ impl<'a, 'c> Correlation<'a, 'c> {
 
     /// Whether the update left the value unchanged.
     pub(super) fn is_unchanged(&self) -> bool {
-        (self.own.or(self.ancestor)).is_some_and(Correlated::is_unchanged)
+        (self.own.or(self.ancestor)).is_some_and(NewAndOldValue::is_unchanged)
     }
 }
 
 /// The items of the old list by their keys.
-pub(super) fn by_keys<'a>(
+pub(super) fn items_by_map_keys<'a>(
     old: Option<&'a Value>,
     keys: &[String],
 ) -> HashMap<Vec<&'a Value>, &'a Value> {
     let items = old.and_then(Value::as_array).filter(|_| !keys.is_empty());
     let items = items.into_iter().flatten();
-    items.map(|item| (keys_of(item, keys), item)).collect()
+    items.map(|item| (map_keys_of(item, keys), item)).collect()
 }
 
-pub(super) fn keys_of<'a>(item: &'a Value, keys: &[String]) -> Vec<&'a Value> {
+pub(super) fn map_keys_of<'a>(item: &'a Value, keys: &[String]) -> Vec<&'a Value> {
     keys.iter()
         .map(|key| item.get(key).unwrap_or(&Value::Null))
         .collect()

@@ -5,7 +5,7 @@ use kontiki_api::field::{Error, ErrorKind, Path};
 use kontiki_cel::{EvaluationError, Value as Evaluated};
 use serde_json::Value;
 
-use super::correlation::{Correlated, Correlation, by_keys, keys_of};
+use super::correlation::{Correlation, NewAndOldValue, items_by_map_keys, map_keys_of};
 use super::value_path::ValuePath;
 use super::{Rule, SchemaRules};
 
@@ -33,7 +33,7 @@ pub(super) fn evaluate(root: &SchemaRules, new: &Value, old: Option<&Value>) -> 
         bytes: 0,
         budget: OBJECT_COST_MAX,
     };
-    let own = old.map(|old| Correlated::new(new, old));
+    let own = old.map(|old| NewAndOldValue::new(new, old));
     let correlation = Correlation {
         own: own.as_ref(),
         ancestor: None,
@@ -75,7 +75,7 @@ impl Evaluation {
         for rule in &node.rules {
             self.check(node, rule, value, correlation, value_path)?;
         }
-        let old = correlation.own.map(Correlated::old);
+        let old = correlation.own.map(NewAndOldValue::old);
         match value {
             Value::Object(entries) => {
                 let has_rules = !node.properties.is_empty() || node.values.is_some();
@@ -86,7 +86,7 @@ impl Evaluation {
                         _ => continue,
                     };
                     let old = old.and_then(|old| old.get(key));
-                    let own = old.map(|old| Correlated::new(value, old));
+                    let own = old.map(|old| NewAndOldValue::new(value, old));
                     self.visit(below, value, correlation.below(own.as_ref()), &value_path)?;
                 }
             }
@@ -94,10 +94,10 @@ impl Evaluation {
                 let Some(below) = &node.items else {
                     return Ok(());
                 };
-                let old_items = by_keys(old, &node.list_map_keys);
+                let old_items = items_by_map_keys(old, &node.list_map_keys);
                 for (index, item) in items.iter().enumerate() {
-                    let old = old_items.get(&keys_of(item, &node.list_map_keys));
-                    let own = old.map(|old| Correlated::new(item, old));
+                    let old = old_items.get(&map_keys_of(item, &node.list_map_keys));
+                    let own = old.map(|old| NewAndOldValue::new(item, old));
                     let correlation = correlation.below(own.as_ref());
                     self.visit(below, item, correlation, &value_path.index(index))?;
                 }
@@ -117,7 +117,7 @@ impl Evaluation {
     ) -> Result<(), Stopped> {
         let old = correlation
             .own
-            .map(Correlated::old)
+            .map(NewAndOldValue::old)
             .filter(|v| !v.is_null());
         let is_transition = rule.program.reads("oldSelf");
         if is_transition && old.is_none() && !rule.optional_old_self {

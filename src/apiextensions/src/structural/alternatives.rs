@@ -14,9 +14,9 @@ fn try_alternative(
     node: &StructuralNode,
     value: &Value,
     value_path: &ValuePath<'_>,
-    is_quick: bool,
+    is_verdict_only: bool,
 ) -> Findings {
-    let mut out = Findings::new(is_quick);
+    let mut out = Findings::new(is_verdict_only);
     validate(node, value, None, value_path, &mut out);
     out
 }
@@ -54,7 +54,7 @@ pub(super) fn check(
                 out.fail_object(value_path, |path| {
                     format!("{path:?} must validate at least one schema (anyOf)")
                 });
-                if !out.is_quick {
+                if !out.is_verdict_only {
                     out.merge(best(&constraints.any_of, value, value_path));
                 }
             }
@@ -75,7 +75,7 @@ pub(super) fn check(
                         "{path:?} must validate one and only one schema (oneOf). Found none valid"
                     )
                 });
-                if !out.is_quick {
+                if !out.is_verdict_only {
                     out.merge(best(&constraints.one_of, value, value_path));
                 }
             }
@@ -89,7 +89,7 @@ pub(super) fn check(
     if !constraints.all_of.is_empty() {
         let mut count = 0;
         for node in &constraints.all_of {
-            let found = try_alternative(node, value, value_path, out.is_quick);
+            let found = try_alternative(node, value, value_path, out.is_verdict_only);
             count += usize::from(!found.is_invalid);
             out.merge(found);
         }

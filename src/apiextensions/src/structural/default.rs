@@ -4,7 +4,7 @@ use serde_json::{Map, Value};
 
 use super::encoded_default::EncodedDefault;
 use super::metadata::is_meta_field;
-use super::node::{Additional, StructuralNode};
+use super::node::{AdditionalProperties, StructuralNode};
 
 /// The maximum memory that defaults add to one object. An object that reaches it is too large to
 /// store, and gets no further defaults.
@@ -20,7 +20,7 @@ pub(super) fn default(node: &StructuralNode, value: &mut Value) -> usize {
 
 /// Like [`default()`], but returns large defaults as pre-encoded JSON instead of adding them. The
 /// returned memory includes them.
-pub(super) fn default_partly<'a>(
+pub(super) fn default_for_encoding<'a>(
     node: &'a StructuralNode,
     value: &mut Value,
 ) -> (usize, Vec<EncodedDefault<'a>>) {
@@ -96,7 +96,7 @@ impl<'a> Defaults<'a> {
             }
             self.path.pop();
         }
-        if let Additional::Schema(additional) = &node.additional
+        if let AdditionalProperties::Schema(additional) = &node.additional
             && additional.has_defaults
         {
             self.lists += 1;

@@ -81,25 +81,26 @@ pub(super) struct Findings {
     pub(super) matches: usize,
     /// Whether only validity matters. Then no errors are recorded, and validation can stop at the
     /// first failure.
-    pub(super) is_quick: bool,
+    pub(super) is_verdict_only: bool,
 }
 
 impl Findings {
-    pub(super) fn new(is_quick: bool) -> Findings {
+    pub(super) fn new(is_verdict_only: bool) -> Findings {
         Findings {
-            is_quick,
+            is_verdict_only,
             ..Findings::default()
         }
     }
 
     /// Whether validation can stop, because further checks cannot change the result.
-    pub(super) fn is_decided(&self) -> bool {
-        self.is_quick && self.is_invalid
+    pub(super) fn can_stop_early(&self) -> bool {
+        self.is_verdict_only && self.is_invalid
     }
 
     fn add(&mut self, error: impl FnOnce() -> Error) {
         self.is_invalid = true;
-        if self.is_quick || self.errors.len() >= ERRORS_MAX || self.bytes > ERRORS_BYTES_MAX {
+        if self.is_verdict_only || self.errors.len() >= ERRORS_MAX || self.bytes > ERRORS_BYTES_MAX
+        {
             return;
         }
         let error = error();

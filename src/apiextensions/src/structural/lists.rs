@@ -8,7 +8,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_schema::ListType;
 use serde_json::{Map, Value};
 
-use super::node::{Additional, StructuralNode};
+use super::node::{AdditionalProperties, StructuralNode};
 
 /// Up to this number of items, pairwise comparison is faster than a hash map.
 const COMPARED_MAX: usize = 16;
@@ -51,7 +51,7 @@ fn below<'a>(
             for (name, value) in map {
                 let (node, step) = match (node.property(name), &node.additional) {
                     (Some(property), _) => (property, Step::Child(name)),
-                    (None, Additional::Schema(node)) => (&**node, Step::Key(name)),
+                    (None, AdditionalProperties::Schema(node)) => (&**node, Step::Key(name)),
                     _ => continue,
                 };
                 steps.push(step);

@@ -8,7 +8,7 @@ use kontiki_api::names;
 use kontiki_schema::{DecodeError, Definition, Schemas, Strictness, check, definition_name};
 use serde_json::{Map, Value};
 
-use super::node::{Additional, StructuralNode};
+use super::node::{AdditionalProperties, StructuralNode};
 
 /// `metav1.ObjectMeta`.
 pub(super) static OBJECT_META: LazyLock<&'static Definition> = LazyLock::new(|| {
@@ -67,7 +67,7 @@ pub(super) fn validate_embedded(
             for (name, value) in map {
                 if let Some(property) = node.property(name) {
                     validate_embedded(property, value, &path.child(name), errors);
-                } else if let Additional::Schema(additional) = &node.additional {
+                } else if let AdditionalProperties::Schema(additional) = &node.additional {
                     validate_embedded(additional, value, &path.key(name), errors);
                 }
             }

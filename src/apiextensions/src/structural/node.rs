@@ -42,7 +42,7 @@ impl JsonType {
 
 /// The value of `additionalProperties`, which covers undeclared fields.
 #[derive(Debug, Default)]
-pub(super) enum Additional {
+pub(super) enum AdditionalProperties {
     /// Undeclared fields are not allowed.
     #[default]
     None,
@@ -80,7 +80,7 @@ pub(super) struct StructuralNode {
     pub(super) has_rules: bool,
     /// The properties, sorted by name.
     pub(super) properties: Box<[(Box<str>, StructuralNode)]>,
-    pub(super) additional: Additional,
+    pub(super) additional: AdditionalProperties,
     pub(super) items: Option<Box<StructuralNode>>,
     pub(super) list_map_keys: Box<[Box<str>]>,
     pub(super) default: Option<Box<DefaultValue>>,
@@ -131,9 +131,9 @@ impl StructuralNode {
                     node.properties = all.collect();
                 }
                 "additionalProperties" if v.is_object() => {
-                    node.additional = Additional::Schema(Box::new(below(v)));
+                    node.additional = AdditionalProperties::Schema(Box::new(below(v)));
                 }
-                "additionalProperties" if is() => node.additional = Additional::Allowed,
+                "additionalProperties" if is() => node.additional = AdditionalProperties::Allowed,
                 "items" if v.is_object() => node.items = Some(Box::new(below(v))),
                 "default" if !v.is_null() => {
                     node.default = Some(Box::new(DefaultValue {
@@ -169,7 +169,7 @@ impl StructuralNode {
     /// The direct subschemas.
     fn subschemas(&self) -> impl Iterator<Item = &StructuralNode> {
         let additional = match &self.additional {
-            Additional::Schema(node) => Some(&**node),
+            AdditionalProperties::Schema(node) => Some(&**node),
             _ => None,
         };
         let properties = self.properties.iter().map(|(_, node)| node);
@@ -186,7 +186,7 @@ impl StructuralNode {
     /// `additionalProperties`.
     pub(super) fn field(&self, name: &str) -> Option<&StructuralNode> {
         self.property(name).or(match &self.additional {
-            Additional::Schema(node) => Some(node),
+            AdditionalProperties::Schema(node) => Some(node),
             _ => None,
         })
     }

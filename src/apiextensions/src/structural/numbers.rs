@@ -39,12 +39,12 @@ pub(super) fn canonicalize_all(value: &mut Value) {
 pub(super) fn printed(number: &Number) -> String {
     match number.as_i64() {
         Some(integer) => integer.to_string(),
-        None => printed_float(number.as_f64().unwrap_or_default()),
+        None => format_float_as_go(number.as_f64().unwrap_or_default()),
     }
 }
 
 /// Formats a float as Go's `%v` does: with an exponent below 10⁻⁴ and from 10⁶.
-pub(super) fn printed_float(f: f64) -> String {
+pub(super) fn format_float_as_go(f: f64) -> String {
     if f == 0.0 || (1e-4..1e6).contains(&f.abs()) {
         return f.to_string();
     }
@@ -101,7 +101,7 @@ mod tests {
             (1_234_567.5, "1.2345675e+06"),
             (-0.5, "-0.5"),
         ] {
-            assert_eq!(printed_float(f), text);
+            assert_eq!(format_float_as_go(f), text);
         }
     }
 

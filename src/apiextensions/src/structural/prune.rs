@@ -4,7 +4,7 @@
 use serde_json::{Map, Value};
 
 use super::metadata::{coerce, is_meta_field, repair};
-use super::node::{Additional, StructuralNode};
+use super::node::{AdditionalProperties, StructuralNode};
 use super::numbers;
 
 /// The limit for reported fields; further ones are removed silently.
@@ -12,7 +12,7 @@ const REPORTED_MAX: usize = kontiki_schema::check::UNKNOWN_MAX;
 
 /// How metadata of the wrong type is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Malformed {
+pub(crate) enum MalformedMetadata {
     /// Return an error, as for request bodies.
     Refused,
     /// Remove the malformed field, as for stored objects.
@@ -23,11 +23,11 @@ pub(crate) enum Malformed {
 /// metadata, not specified by the schema, and in the metadata of embedded resources.
 ///
 /// # Errors
-/// Metadata is malformed, and the mode is [`Malformed::Refused`].
+/// Metadata is malformed, and the mode is [`MalformedMetadata::Refused`].
 pub(super) fn prune(
     root: &StructuralNode,
     object: &mut Value,
-    malformed: Malformed,
+    malformed: MalformedMetadata,
 ) -> Result<Vec<String>, String> {
     let Value::Object(map) = object else {
         return Ok(Vec::new());
@@ -41,7 +41,7 @@ pub(super) fn prune(
     if let Some(metadata) = map.get_mut("metadata") {
         let unknown = match coerce(metadata) {
             Ok(unknown) => unknown,
-            Err(_) if malformed == Malformed::Removed => repair(metadata),
+            Err(_) if malformed == MalformedMetadata::Removed => repair(metadata),
             Err(e) => return Err(e.to_string()),
         };
         removed.extend(unknown.into_iter().map(|path| format!("metadata.{path}")));
@@ -58,7 +58,7 @@ pub(super) fn prune(
 /// Prunes a value below an object.
 pub(super) fn prune_value(node: &StructuralNode, value: &mut Value) {
     let mut pruning = Pruning {
-        malformed: Malformed::Removed,
+        malformed: MalformedMetadata::Removed,
         removed: Vec::new(),
         removed_metadata: Vec::new(),
     };
@@ -98,7 +98,7 @@ fn path(value_path: Option<&ValuePath<'_>>) -> String {
 }
 
 struct Pruning {
-    malformed: Malformed,
+    malformed: MalformedMetadata,
     removed: Vec<String>,
     removed_metadata: Vec<String>,
 }
@@ -167,7 +167,7 @@ impl Pruning {
                 (Some(field_schema), _) => {
                     result = self.value(field_schema, value, &value_path, false);
                 }
-                (None, Additional::Allowed) => self.unspecified(value, &value_path),
+                (None, AdditionalProperties::Allowed) => self.unspecified(value, &value_path),
                 (None, _) if preserves => numbers::canonicalize_all(value),
                 (None, _) => {
                     self.report(&value_path);
@@ -228,13 +228,13 @@ impl Pruning {
         if name != "metadata" {
             return match self.malformed {
                 _ if value.is_string() => Ok(true),
-                Malformed::Removed => Ok(false),
-                Malformed::Refused => refuse(value, "must be a string"),
+                MalformedMetadata::Removed => Ok(false),
+                MalformedMetadata::Refused => refuse(value, "must be a string"),
             };
         }
         let unknown = match coerce(value) {
             Ok(unknown) => unknown,
-            Err(_) if self.malformed == Malformed::Removed => repair(value),
+            Err(_) if self.malformed == MalformedMetadata::Removed => repair(value),
             Err(e) => return refuse(value, &e.to_string()),
         };
         let left = REPORTED_MAX.saturating_sub(self.removed_metadata.len());

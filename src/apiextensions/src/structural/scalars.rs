@@ -10,7 +10,7 @@ use super::constraints::Constraints;
 use super::findings::{Findings, ValuePath};
 use super::formats::Format;
 use super::node::JsonType;
-use super::numbers::{is_integer, printed, printed_float};
+use super::numbers::{format_float_as_go, is_integer, printed};
 
 /// Formats a value for a message.
 fn format_value(value: &Value) -> String {
@@ -22,7 +22,7 @@ fn format_value(value: &Value) -> String {
 }
 
 /// Checks that a value is one of the enum.
-pub(super) fn check_values(
+pub(super) fn check_enum(
     constraints: &Constraints,
     v: &Value,
     value_path: &ValuePath<'_>,
@@ -121,7 +121,10 @@ pub(super) fn check_number(
     let Some(c) = constraints else { return };
     let mut refuse = |what: &str, limit: f64| {
         out.fail(ErrorKind::Invalid, value_path, |path| {
-            let detail = format!("{path} in body should be {what} {}", printed_float(limit));
+            let detail = format!(
+                "{path} in body should be {what} {}",
+                format_float_as_go(limit)
+            );
             (Some(printed(n)), detail)
         });
     };

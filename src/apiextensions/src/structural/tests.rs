@@ -56,7 +56,7 @@ fn large_defaults_are_encoded_once() {
         "small": {"type": "integer", "default": 7},
     }));
     let (mut part, mut whole) = (json!({"spec": {}}), json!({"spec": {}}));
-    let (bytes, encoded) = schema.default_partly(&mut part);
+    let (bytes, encoded) = schema.default_for_encoding(&mut part);
     assert_eq!(schema.default(&mut whole), bytes);
     assert_eq!(part, json!({"spec": {"small": 7}}));
     assert_eq!(encoded[0].path, ["spec", "large"]);
@@ -111,7 +111,9 @@ fn embedded_resources_have_valid_metadata() {
     );
     let refused = |e: Value| {
         let mut v = json!({"spec": {"e": e}});
-        schema.coerce(&mut v, Malformed::Refused).unwrap_err()
+        schema
+            .coerce(&mut v, MalformedMetadata::Refused)
+            .unwrap_err()
     };
     assert_eq!(
         refused(json!({"kind": 1})),
@@ -340,6 +342,6 @@ fn deep_schemas_and_objects_are_no_problem() {
         assert_eq!(parsed.validate(&object, None).len(), found);
         parsed.prune(&mut object);
         parsed.default(&mut object);
-        let _ = parsed.typed();
+        let _ = parsed.as_builtin_schema();
     }
 }

@@ -8,13 +8,13 @@ use serde_json::Value;
 
 use super::formats::Format;
 use super::metadata::OBJECT_META;
-use super::node::{Additional, JsonType, StructuralNode};
+use super::node::{AdditionalProperties, JsonType, StructuralNode};
 
 /// The maximum number of properties of an object; further ones are fields without a schema.
 const PROPERTIES_MAX: usize = 60_000;
 
 /// The root schema of the objects.
-pub(super) fn typed(root: &StructuralNode) -> Schema {
+pub(super) fn to_builtin_schema(root: &StructuralNode) -> Schema {
     let mut schema = convert(root, root.preserve_unknown);
     if schema.ty != Type::Struct {
         schema.ty = Type::Struct;
@@ -67,7 +67,7 @@ fn convert(node: &StructuralNode, preserves: bool) -> Schema {
     let below =
         |node: &StructuralNode| SchemaRef::from(convert(node, preserves || node.preserve_unknown));
     let additional = match &node.additional {
-        Additional::Schema(node) => Some(below(node)),
+        AdditionalProperties::Schema(node) => Some(below(node)),
         _ => None,
     };
     let ty = match node.ty {
@@ -94,7 +94,7 @@ fn convert(node: &StructuralNode, preserves: bool) -> Schema {
         map_type: node.map_type,
         preserve_unknown: preserves
             || is_free
-            || matches!(node.additional, Additional::Allowed)
+            || matches!(node.additional, AdditionalProperties::Allowed)
             || node.properties.len() > PROPERTIES_MAX,
         embedded_resource: node.embedded_resource,
         nullable: node.nullable,
@@ -140,7 +140,7 @@ mod tests {
             }}),
             0,
         );
-        let schema = typed(&root);
+        let schema = to_builtin_schema(&root);
         let names: Vec<&str> = schema.properties.iter().map(|p| p.name.as_ref()).collect();
         assert_eq!(names, ["apiVersion", "kind", "metadata", "spec"]);
         assert!(schema.field("metadata").unwrap().field("labels").is_some());

@@ -8,9 +8,9 @@ use super::alternatives;
 use super::correlation::{OldItems, is_unchanged};
 use super::findings::{Findings, ValuePath};
 use super::formats::Format;
-use super::node::{Additional, JsonType, StructuralNode};
+use super::node::{AdditionalProperties, JsonType, StructuralNode};
 use super::numbers::is_integer;
-use super::scalars::{check_number, check_text, check_values};
+use super::scalars::{check_enum, check_number, check_text};
 
 impl JsonType {
     /// The type as messages name it.
@@ -105,20 +105,20 @@ fn check(
     }
     if value.is_null() {
         if let Some(c) = constraints {
-            check_values(c, value, value_path, out);
+            check_enum(c, value, value_path, out);
         }
         return false;
     }
     // Successful checks are counted as upstream does: one for each validator that applies.
     out.matches += 4;
     if let Some(c) = constraints {
-        if out.is_decided() {
+        if out.can_stop_early() {
             return false;
         }
         alternatives::check(c, value, value_path, out);
-        check_values(c, value, value_path, out);
+        check_enum(c, value, value_path, out);
     }
-    if out.is_decided() {
+    if out.can_stop_early() {
         return false;
     }
     match value {
@@ -215,7 +215,7 @@ fn check_items(
         for (i, v) in items.iter().enumerate() {
             let old = before.as_ref().and_then(|b| b.find(v));
             is_changed |= validate(item, v, old, &value_path.index(i), out);
-            if out.is_decided() {
+            if out.can_stop_early() {
                 return false;
             }
         }
@@ -240,7 +240,7 @@ fn check_fields(
         check_count(map.len(), limits, "properties", value_path, out);
     }
     let mut is_changed = false;
-    if !node.properties.is_empty() || matches!(node.additional, Additional::Schema(_)) {
+    if !node.properties.is_empty() || matches!(node.additional, AdditionalProperties::Schema(_)) {
         let old = old.and_then(Value::as_object);
         for (name, v) in map {
             let Some(field_schema) = node.field(name) else {
@@ -249,7 +249,7 @@ fn check_fields(
             let before = old.and_then(|old| old.get(name));
             is_changed |= old.is_some() && before.is_none();
             is_changed |= validate(field_schema, v, before, &value_path.field(name), out);
-            if out.is_decided() {
+            if out.can_stop_early() {
                 return false;
             }
         }

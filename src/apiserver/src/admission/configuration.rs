@@ -48,7 +48,7 @@ impl AdmissionConfiguration {
             || document.api_version != "apiserver.config.k8s.io/v1"
         {
             return refuse(
-                "it has to be an AdmissionConfiguration of apiserver.config.k8s.io/v1".into(),
+                "expected an AdmissionConfiguration of apiserver.config.k8s.io/v1".into(),
             );
         }
         let mut out = AdmissionConfiguration::default();
@@ -56,7 +56,7 @@ impl AdmissionConfiguration {
             let name = &plugin.name;
             if name != "PodSecurity" {
                 return refuse(format!(
-                    "plugins: {name:?} has no configuration; only PodSecurity has one"
+                    "plugins: {name:?} has no configuration; only PodSecurity is configurable"
                 ));
             }
             match PodSecurityConfiguration::parse(plugin.configuration) {

@@ -63,7 +63,7 @@ fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value)
     let (objects, effects) = (cx.objects, &mut cx.effects);
     let all = ("", "limitranges", namespace.to_owned());
     effects.complete.push(all);
-    objects.each_in("", "limitranges", namespace, &mut |range| {
+    objects.each_in_namespace("", "limitranges", namespace, &mut |range| {
         effects.depend_on(("", "limitranges"), range);
         let (mut requests, mut limits) = (ResourceList::new(), ResourceList::new());
         let is_for_containers = |l: &&Value| text(l, &["type"]) == "Container";
@@ -143,7 +143,8 @@ fn check(
         refusal = refusal.take().or(refused);
     };
     let namespace = request.namespace;
-    cx.objects.each_in("", "limitranges", namespace, visit);
+    cx.objects
+        .each_in_namespace("", "limitranges", namespace, visit);
     refusal.map_or(Ok(()), Err)
 }
 
@@ -171,8 +172,8 @@ fn violations(plural: &str, limit: &Value, object: &Value) -> Vec<String> {
                 .collect()
         }
         ("Pod", "pods") => within(
-            &resource_list::of_spec(object, ResourceField::Requests),
-            &resource_list::of_spec(object, ResourceField::Limits),
+            &resource_list::pod_total_without_overhead(object, ResourceField::Requests),
+            &resource_list::pod_total_without_overhead(object, ResourceField::Limits),
         ),
         ("PersistentVolumeClaim", "persistentvolumeclaims") => {
             let requests = resource_list::read(get(object, &["spec", "resources", "requests"]));

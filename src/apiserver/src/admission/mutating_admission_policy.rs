@@ -15,7 +15,7 @@ use kontiki_schema::patch::{PatchError, json};
 use serde_json::Value;
 
 use super::policy::{AdmissionPolicies, ConfigurationError, Invocation, RequestView, invocations};
-use super::reinvocation::Mutators;
+use super::reinvocation::MutatorKind;
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
 
 /// The plugin, with the policies of the cluster.
@@ -61,7 +61,7 @@ async fn apply(
     request: &mut AdmissionRequest<'_>,
     cx: &mut AdmissionContext<'_>,
 ) -> Result<(), ApiError> {
-    let this = Mutators::Policies;
+    let this = MutatorKind::Policies;
     cx.reinvocation.begin(this, request.object.as_ref());
     let (mut misconfigured, mut refused) = (Vec::new(), Vec::new());
     for found in found {
@@ -112,7 +112,7 @@ async fn apply(
                 Err(MutationError::Refused(e)) => return Err(e),
             }
         }
-        cx.effects.is_patched |= has_changed;
+        cx.effects.is_mutated_by_admission |= has_changed;
         cx.reinvocation
             .called(this, &id, policy.is_reinvoked, has_changed);
     }

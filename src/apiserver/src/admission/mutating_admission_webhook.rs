@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use kontiki_api::ApiError;
 use tokio::time::Instant;
 
-use super::reinvocation::Mutators;
+use super::reinvocation::MutatorKind;
 use super::webhook::{WebhookCall, WebhookConfigurations, matched_resource};
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest};
 use crate::webhook_client::WebhookClient;
@@ -32,7 +32,7 @@ impl AdmissionPlugin for MutatingAdmissionWebhook {
         request: &mut AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        let this = Mutators::Webhooks;
+        let this = MutatorKind::Webhooks;
         cx.reinvocation.begin(this, request.object.as_ref());
         for (i, webhook) in self.configurations.mutating.all().iter().enumerate() {
             let matched = matched_resource(webhook, request, cx)?;
@@ -57,12 +57,12 @@ impl AdmissionPlugin for MutatingAdmissionWebhook {
             let is_changed = matches!(object, Ok(Some(_)));
             let mutation = webhook.describe_mutation(is_changed);
             cx.effects.add_audit_annotation(key, mutation);
-            let object = object.inspect_err(|_| cx.effects.is_final = true)?;
+            let object = object.inspect_err(|_| cx.effects.is_rejection_final = true)?;
             cx.reinvocation
                 .called(this, &webhook.id, webhook.is_reinvoked, is_changed);
             if is_changed {
                 request.object = object;
-                cx.effects.is_patched = true;
+                cx.effects.is_mutated_by_admission = true;
             }
         }
         cx.reinvocation.end(this, request.object.as_ref());

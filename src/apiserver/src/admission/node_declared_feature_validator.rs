@@ -31,7 +31,7 @@ impl AdmissionPlugin for NodeDeclaredFeatureValidator {
         request: &AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        let Some((new, old, node)) = changed_spec(request) else {
+        let Some((new, old, node)) = bound_pod_spec_change(request) else {
             return Ok(());
         };
         let required = required_features(new, old);
@@ -59,7 +59,7 @@ impl AdmissionPlugin for NodeDeclaredFeatureValidator {
 }
 
 /// The new and the old pod and the name of its node, if the pod is bound and this update changes its spec.
-pub(super) fn changed_spec<'a>(
+pub(super) fn bound_pod_spec_change<'a>(
     request: &'a AdmissionRequest<'_>,
 ) -> Option<(&'a Value, &'a Value, &'a str)> {
     let (new, old) = (request.object.as_ref()?, request.old_object?);

@@ -7,7 +7,7 @@ use kontiki_api::{ApiError, catalogue};
 use serde_json::Value;
 
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, MIRROR_POD, Operation};
-use kontiki_api::pod_references::{projected_resource, referenced_objects};
+use kontiki_api::pod_references::{referenced_objects, unnamed_projected_resource};
 use kontiki_auth::authorizer::Attributes;
 use kontiki_auth::authorizer::node::{NODE_LEASE_NAMESPACE, NODE_USER_PREFIX, node_identity};
 use kontiki_registry::read_certificate_request;
@@ -189,7 +189,7 @@ fn check_mirror_pod(node: &str, pod: &Value, cx: &AdmissionContext<'_>) -> Resul
     }
     let references = referenced_objects(pod);
     let referenced = references.first().and_then(|r| r.split('/').next());
-    match referenced.or(projected_resource(pod)) {
+    match referenced.or(unnamed_projected_resource(pod)) {
         Some(resource) => refuse(format!(
             "node {node:?} can not create pods that reference {resource}"
         )),

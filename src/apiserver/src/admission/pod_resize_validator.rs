@@ -6,7 +6,7 @@ use kontiki_api::resource_list::{self, ResourceField, ResourceList};
 use kontiki_api::{ApiError, Cause, Quantity};
 use serde_json::{Value, json};
 
-use super::node_declared_feature_validator::changed_spec;
+use super::node_declared_feature_validator::bound_pod_spec_change;
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
 
 pub(super) struct PodResizeValidator;
@@ -31,7 +31,7 @@ impl AdmissionPlugin for PodResizeValidator {
         request: &AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        let Some((pod, _, node_name)) = changed_spec(request) else {
+        let Some((pod, _, node_name)) = bound_pod_spec_change(request) else {
             return Ok(());
         };
         let Some(node) = cx.objects.get("", "nodes", "", node_name) else {
@@ -70,7 +70,7 @@ impl AdmissionPlugin for PodResizeValidator {
 fn excess(pod: &Value, node: &Value) -> Vec<String> {
     // Without the status only the desired resources count.
     let desired = json!({"spec": pod.get("spec")});
-    let requests = resource_list::of_pod(&desired, ResourceField::Requests);
+    let requests = resource_list::pod_total(&desired, ResourceField::Requests);
     let allocatable = resource_list::read(get(node, &["status", "allocatable"]));
     let mut out = Vec::new();
     for name in ["cpu", "memory"] {

@@ -141,7 +141,7 @@ impl PodSecurity {
         let policy_version = match policy.version {
             _ if policy.level == Level::Privileged => "latest".to_owned(),
             Version::Latest => "latest".to_owned(),
-            Version::Minor(minor) if version::is_newer(minor) => "future".to_owned(),
+            Version::Minor(minor) if version::is_newer_than_served(minor) => "future".to_owned(),
             Version::Minor(minor) => format!("v1.{minor}"),
         };
         let policy = (policy.level.as_str(), &*policy_version);

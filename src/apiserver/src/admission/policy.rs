@@ -35,7 +35,7 @@ impl<'a> RequestView<'a> {
     ) -> RequestView<'a> {
         let review = ReviewRequest::new(request, invocation.resource, cx.kinds);
         RequestView {
-            body: review.for_conditions(),
+            body: review.to_cel_request(),
             review,
             namespace: namespace(request, cx),
         }

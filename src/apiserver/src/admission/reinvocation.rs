@@ -7,7 +7,7 @@ use serde_json::Value;
 
 /// The kinds of mutators that can be reinvoked.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Mutators {
+pub(super) enum MutatorKind {
     /// MutatingAdmissionPolicies.
     Policies,
     /// Mutating webhooks.
@@ -46,15 +46,15 @@ impl Reinvocation {
         self.is_second_round.into()
     }
 
-    fn calls_of(&mut self, mutators: Mutators) -> &mut Calls {
+    fn calls_of(&mut self, mutators: MutatorKind) -> &mut Calls {
         match mutators {
-            Mutators::Policies => &mut self.policies,
-            Mutators::Webhooks => &mut self.webhooks,
+            MutatorKind::Policies => &mut self.policies,
+            MutatorKind::Webhooks => &mut self.webhooks,
         }
     }
 
     /// Records that these mutators are about to be called.
-    pub(super) fn begin(&mut self, mutators: Mutators, object: Option<&Value>) {
+    pub(super) fn begin(&mut self, mutators: MutatorKind, object: Option<&Value>) {
         let is_second_round = self.is_second_round;
         let calls = self.calls_of(mutators);
         if is_second_round && calls.output.as_ref() != object {
@@ -64,14 +64,14 @@ impl Reinvocation {
     }
 
     /// Whether the mutator `id` may be called in this round. The second round only repeats calls of the first.
-    pub(super) fn allows(&mut self, mutators: Mutators, id: &str) -> bool {
+    pub(super) fn allows(&mut self, mutators: MutatorKind, id: &str) -> bool {
         !self.is_second_round || self.calls_of(mutators).outdated.iter().any(|o| **o == *id)
     }
 
     /// Records the call of one mutator. `is_reinvoked` is whether it has `reinvocationPolicy: IfNeeded`.
     pub(super) fn called(
         &mut self,
-        mutators: Mutators,
+        mutators: MutatorKind,
         id: &Arc<str>,
         is_reinvoked: bool,
         has_changed_object: bool,
@@ -87,10 +87,10 @@ impl Reinvocation {
     }
 
     /// Records that all of these mutators have been called.
-    pub(super) fn end(&mut self, mutators: Mutators, object: Option<&Value>) {
+    pub(super) fn end(&mut self, mutators: MutatorKind, object: Option<&Value>) {
         let (is_second_round, is_changed) = (self.is_second_round, self.is_changed);
         let calls = self.calls_of(mutators);
-        if matches!(mutators, Mutators::Policies) && is_changed {
+        if matches!(mutators, MutatorKind::Policies) && is_changed {
             // Upstream evaluates policies again after their own changes, too.
             calls.outdate();
         }
@@ -114,7 +114,11 @@ mod tests {
 
     /// Returns which of the mutators `a` (`IfNeeded`), `b` (`Never`) and `c` (`IfNeeded`) are reinvoked. `changing` marks the mutators that
     /// change the object in the first round; `by_others` is whether another plugin changes it between the rounds.
-    fn called_again(mutators: Mutators, changing: [bool; 3], by_others: bool) -> Option<[bool; 3]> {
+    fn called_again(
+        mutators: MutatorKind,
+        changing: [bool; 3],
+        by_others: bool,
+    ) -> Option<[bool; 3]> {
         let ids = ["a", "b", "c"].map(Arc::<str>::from);
         let (mut round, object) = (Reinvocation::default(), json!({"a": 1}));
         round.begin(mutators, Some(&object));
@@ -142,7 +146,7 @@ mod tests {
             ([false, false, true], false, Some([true, false, false])),
             ([false, false, true], true, Some([true, false, true])),
         ] {
-            let called = called_again(Mutators::Webhooks, changing, by_others);
+            let called = called_again(MutatorKind::Webhooks, changing, by_others);
             assert_eq!(called, again, "{changing:?}");
         }
     }
@@ -153,7 +157,7 @@ mod tests {
             ([false, false, false], None),
             ([true, false, false], Some([true, false, true])),
         ] {
-            let called = called_again(Mutators::Policies, changing, false);
+            let called = called_again(MutatorKind::Policies, changing, false);
             assert_eq!(called, again, "{changing:?}");
         }
     }

@@ -26,7 +26,8 @@ impl AdmissionPlugin for ResourceQuota {
 
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
         let resource = request.resource;
-        let is_counted = !request.namespace.is_empty() && quota::is_counted(resource);
+        let is_supported_resource =
+            !request.namespace.is_empty() && quota::is_supported_resource(resource);
         let changes_usage = match request.operation {
             Operation::Create => request.subresource.is_empty(),
             Operation::Update => matches!(
@@ -38,7 +39,7 @@ impl AdmissionPlugin for ResourceQuota {
             ),
             Operation::Delete | Operation::Connect => false,
         };
-        is_counted && changes_usage
+        is_supported_resource && changes_usage
     }
 
     async fn validate(
@@ -59,7 +60,7 @@ impl AdmissionPlugin for ResourceQuota {
         let read = || {
             let mut quotas = Vec::new();
             let visit = &mut |quota: &Value| quotas.push(quota.clone());
-            objects.each_in("", "resourcequotas", namespace, visit);
+            objects.each_in_namespace("", "resourcequotas", namespace, visit);
             quotas
         };
         if read().is_empty() {
@@ -94,7 +95,7 @@ fn extended_devices(objects: &dyn ObjectReader, namespace: &str, claim: &Value) 
     if let Some(owner) = quota::owner_of_extended_claim(claim) {
         let pod = objects.get("", "pods", namespace, text(owner, &["name"]));
         found.pods.extend(pod);
-        objects.each_in("resource.k8s.io", "resourceclaims", namespace, &mut |c| {
+        objects.each_in_namespace("resource.k8s.io", "resourceclaims", namespace, &mut |c| {
             if quota::owner_of_extended_claim(c).is_some() {
                 found.claims.push(c.clone());
             }

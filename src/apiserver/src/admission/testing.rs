@@ -192,7 +192,7 @@ pub(super) fn validate(
 /// A pod with one container and these fields in its spec.
 pub(super) fn pod(spec: Value) -> Value {
     let Value::Object(fields) = spec else {
-        panic!("the spec is no object: {spec}");
+        panic!("the spec is not an object: {spec}");
     };
     let mut pod = json!({"metadata": {"name": "x"}, "spec": {"containers": [{"name": "c"}]}});
     let spec = pod["spec"].as_object_mut().expect("an object");

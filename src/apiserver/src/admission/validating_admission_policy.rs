@@ -89,7 +89,8 @@ fn decide(
                 continue;
             }
         };
-        let view = view_of(views, invocation.resource).expect("there is one for each invocation");
+        let view =
+            view_of(views, invocation.resource).expect("every invocation has a request view");
         let (policy, binding) = (&invocation.policy, &invocation.binding);
         let PolicyDecision {
             refusals,

@@ -62,7 +62,7 @@ impl AdmissionPlugin for ValidatingAdmissionWebhook {
         cx.effects.webhook_time += started.elapsed();
         match refusal {
             Some(e) => {
-                cx.effects.is_final = true;
+                cx.effects.is_rejection_final = true;
                 Err(e)
             }
             None => Ok(()),

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use parking_lot::RwLock;
 
 use super::AdmissionRequest;
-use crate::cache::{Entry, Follower};
+use crate::cache::{CacheFollower, Entry};
 
 mod answer;
 mod call;
@@ -55,7 +55,7 @@ impl Webhooks {
     fn set(&mut self, configuration: &str, entry: Option<&Entry>) {
         match entry {
             Some(entry) => {
-                let webhooks = Webhook::all_of(&entry.decode());
+                let webhooks = Webhook::parse_all(&entry.decode());
                 self.by_configuration.insert(configuration.into(), webhooks);
             }
             None => drop(self.by_configuration.remove(configuration)),
@@ -88,7 +88,7 @@ impl WebhookConfigurations {
         self: &Arc<Self>,
         group: &str,
         plural: &str,
-    ) -> Option<Box<dyn Follower>> {
+    ) -> Option<Box<dyn CacheFollower>> {
         let is_mutating = match (group, plural) {
             (GROUP, "mutatingwebhookconfigurations") => true,
             (GROUP, "validatingwebhookconfigurations") => false,
@@ -123,7 +123,7 @@ impl ConfigurationFollower {
     }
 }
 
-impl Follower for ConfigurationFollower {
+impl CacheFollower for ConfigurationFollower {
     fn replaced(&self, all: &mut dyn Iterator<Item = &Entry>) {
         let mut webhooks = Webhooks::default();
         all.for_each(|entry| webhooks.set(&entry.name, Some(entry)));

@@ -17,7 +17,7 @@ use kontiki_reconcile::{Action, CallError, Reconciler, run};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::{Aggregator, ExtensionCall, own_user};
+use super::{Aggregator, ExtensionRequest, own_user};
 use crate::api_services::{ApiService, GROUP, ServerReference};
 use crate::engine::{MANAGER, Part, RequestContext, Target};
 use crate::options::WriteOptions;
@@ -82,7 +82,7 @@ fn plan(objects: &dyn ObjectReader, server: &ServerReference) -> Option<Availabi
     };
     let port_name = text(port, &["name"]);
     let (mut has_slice, mut has_endpoint) = (false, false);
-    objects.each_in(
+    objects.each_in_namespace(
         "discovery.k8s.io",
         "endpointslices",
         namespace,
@@ -218,9 +218,9 @@ impl AvailabilityController {
         let url = url(&*self.aggregator.engine, service, server);
         let (user, path) = (own_user(), service.path());
         let attempt = || async {
-            let call = ExtensionCall {
+            let call = ExtensionRequest {
                 time_max: CHECK_TIME_MAX,
-                ..ExtensionCall::get(&user, &path)
+                ..ExtensionRequest::get(&user, &path)
             };
             let why = match self.aggregator.call(service, call).await {
                 Ok((status, _)) if status.is_success() => return Ok(()),
@@ -246,7 +246,7 @@ impl AvailabilityController {
     async fn write(&self, name: &str, new: &Availability) -> Result<(), CallError> {
         let engine = &self.aggregator.engine;
         let kind = engine.kinds().stored(GROUP, "apiservices");
-        let kind = kind.expect("it is in the catalogue");
+        let kind = kind.expect("the resource is in the catalogue");
         let Some(entry) = kind.cache.get("", name) else {
             return Ok(());
         };
@@ -280,7 +280,7 @@ impl AvailabilityController {
                     status,
                     reason,
                     message,
-                    "the availability has changed"
+                    "APIService availability changed"
                 );
                 Ok(())
             }

@@ -111,7 +111,7 @@ fn tls_config(
         tls::client_without_verification(&alpn)
     } else {
         let ca = BASE64_STANDARD.decode(&server.ca_bundle);
-        let ca = ca.map_err(|e| format!("the caBundle is no base64: {e}"))?;
+        let ca = ca.map_err(|e| format!("the caBundle is not valid base64: {e}"))?;
         crate::tls::client(&String::from_utf8_lossy(&ca), &alpn)
     };
     let mut config = config.map_err(|e| {

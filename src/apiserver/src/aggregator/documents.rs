@@ -12,11 +12,11 @@ use kontiki_api::object::{list, text};
 use kontiki_api::user::AUTHENTICATED;
 use kontiki_base::Backoff;
 use kontiki_reconcile::{Action, CallError, Reconciler, run};
-use kontiki_schema::openapi::ForeignApi;
+use kontiki_schema::openapi::AggregatedApiDocument;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::{Aggregator, DISCOVERY_TIME_MAX, ExtensionCall, own_user};
+use super::{Aggregator, DISCOVERY_TIME_MAX, ExtensionRequest, own_user};
 use crate::api_services::{ApiService, ExtensionDocuments, aggregated_resources};
 
 /// The number of concurrent fetches, so that a server that hangs does not delay the others for long.
@@ -107,7 +107,7 @@ impl DocumentController {
         let index = index.ok().flatten().unwrap_or_default();
         let schemas = self.get(service, &openapi_user(), "/openapi/v2").await;
         let schemas = schemas.ok().flatten();
-        let schemas = schemas.map(|s| Arc::new(ForeignApi::new(s, &format!("{path}/"))));
+        let schemas = schemas.map(|s| Arc::new(AggregatedApiDocument::new(s, &format!("{path}/"))));
         let url = text(
             &index,
             &["paths", path.trim_start_matches('/'), "serverRelativeURL"],
@@ -127,9 +127,9 @@ impl DocumentController {
         user: &UserInfo,
         path: &str,
     ) -> Result<Option<Value>, String> {
-        let call = ExtensionCall {
+        let call = ExtensionRequest {
             time_max: DISCOVERY_TIME_MAX,
-            ..ExtensionCall::get(user, path)
+            ..ExtensionRequest::get(user, path)
         };
         match self.aggregator.call(service, call).await? {
             (status, _) if status.as_u16() == 404 => Ok(None),

@@ -33,8 +33,8 @@ impl Aggregator {
         // The extension server could normalize such a path, and serve a request that was not authorized.
         let path = percent_decode_str(req.uri().path()).decode_utf8_lossy();
         if path.split('/').any(|part| matches!(part, "." | "..")) {
-            let why = format!("the path {path:?} is ambiguous: a part of it is \".\" or \"..\"");
-            return respond::refusal(&ApiError::bad_request(why));
+            let why = format!("the path {path:?} is ambiguous: a segment is \".\" or \"..\"");
+            return respond::api_error(&ApiError::bad_request(why));
         }
         // A Service that points back to this server would cause a forwarding loop.
         let is_own = user.name == FRONT_PROXY;
@@ -58,7 +58,7 @@ impl Aggregator {
             let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
             head.uri = client.uri(path)?;
             let answer = client.send(Request::from_parts(head, body)).await?;
-            Ok(streams::relayed(&self.tasks, upgrade, held, answer))
+            Ok(streams::relay_response(&self.tasks, upgrade, held, answer))
         };
         let answer: Result<_, String> = exchange.await;
         answer.unwrap_or_else(|why| {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use kontiki_api::object::{is_true, list, text};
-use kontiki_schema::openapi::ForeignApi;
+use kontiki_schema::openapi::AggregatedApiDocument;
 use serde_json::{Value, json};
 
 /// The documents of an extension server for one group version.
@@ -16,7 +16,7 @@ pub(crate) struct ExtensionDocuments {
     /// The path of the OpenAPI v3 document, with its hash.
     pub(crate) openapi_v3: Option<String>,
     /// The group version's part of the OpenAPI v2 document.
-    pub(crate) openapi_v2: Option<Arc<ForeignApi>>,
+    pub(crate) openapi_v2: Option<Arc<AggregatedApiDocument>>,
 }
 
 impl Default for ExtensionDocuments {

@@ -53,7 +53,7 @@ impl KnownResources {
                 tracing::warn!(
                     group,
                     version,
-                    "an extension server has reported too many resources, or long names: controllers ignore them"
+                    "an extension server reported too many resources or names that are too long; controllers ignore them"
                 );
             }
             return None;

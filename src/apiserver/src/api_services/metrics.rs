@@ -23,7 +23,7 @@ pub(crate) fn metrics_resources() -> Value {
 
 impl ApiServices {
     /// The group version for discovery; `None` if another server serves it.
-    pub(crate) fn own_metrics(&self) -> Option<Extension> {
+    pub(crate) fn built_in_metrics_api(&self) -> Option<Extension> {
         let (group, version) = METRICS;
         if self.extension(group, version).is_some() {
             return None;
@@ -56,7 +56,7 @@ mod tests {
     #[test]
     fn another_server_takes_the_metrics_over() {
         let services = ApiServices::default();
-        let own = services.own_metrics().expect("there is no other");
+        let own = services.built_in_metrics_api().expect("there is no other");
         assert_eq!(
             own.documents.resources[1]["responseKind"]["kind"],
             "PodMetrics"
@@ -67,8 +67,8 @@ mod tests {
             services.set("v1beta1.metrics.k8s.io", Some(ApiService::parse(&object)));
         };
         set(Value::Null);
-        assert!(services.own_metrics().is_some());
+        assert!(services.built_in_metrics_api().is_some());
         set(json!({"namespace": "kube-system", "name": "metrics-server"}));
-        assert!(services.own_metrics().is_none());
+        assert!(services.built_in_metrics_api().is_none());
     }
 }

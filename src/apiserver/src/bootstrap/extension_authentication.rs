@@ -38,7 +38,7 @@ pub(super) fn object(config: &Config) -> BootstrapObject {
 /// Adds the keys that an earlier release did not write. Existing keys are kept, because an administrator may have added a CA.
 pub(super) async fn complete(engine: &Engine, config: &Config) -> Result<(), ApiError> {
     let kind = engine.kinds().stored("", "configmaps");
-    let kind = kind.expect("it is in the catalogue");
+    let kind = kind.expect("the resource is in the catalogue");
     let Some(entry) = kind.cache.get(NAMESPACE, NAME) else {
         return Ok(());
     };

@@ -9,11 +9,11 @@ use super::Entry;
 const FIELD: &str = "spec.nodeName";
 
 #[derive(Default)]
-pub(super) struct ByNode(HashMap<Box<str>, Vec<Arc<Entry>>>);
+pub(super) struct NodeIndex(HashMap<Box<str>, Vec<Arc<Entry>>>);
 
-impl ByNode {
-    pub(super) fn new<'a>(all: impl Iterator<Item = &'a Arc<Entry>>) -> ByNode {
-        let mut index = ByNode::default();
+impl NodeIndex {
+    pub(super) fn new<'a>(all: impl Iterator<Item = &'a Arc<Entry>>) -> NodeIndex {
+        let mut index = NodeIndex::default();
         all.for_each(|e| index.change(None, Some(e)));
         index
     }

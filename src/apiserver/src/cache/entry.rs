@@ -8,11 +8,11 @@ use kontiki_api::labels::Labels;
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::form_memory::FormMemory;
+use super::form_memory::ConversionMemoryBudget;
 use super::forms::{FormId, Forms};
 use super::unmanaged;
 use crate::keys;
-use crate::stored::{self, FormatError, Served};
+use crate::stored::{self, FormatError, ServedJson};
 use kontiki_registry::Strategy;
 
 /// A cached object.
@@ -25,7 +25,7 @@ pub(crate) struct Entry {
     /// The revision of its last write.
     pub(crate) revision: u64,
     /// The bytes that are served.
-    pub(crate) served: Served,
+    pub(crate) served: ServedJson,
     /// Its labels, sorted.
     pub(crate) labels: Box<[(Box<str>, Box<str>)]>,
     /// The values of its selectable fields.
@@ -63,7 +63,7 @@ impl Entry {
         strategy: &dyn Strategy,
         form: Option<FormId>,
     ) -> Result<Entry, EntryError> {
-        let served = Served::new(value, revision)?;
+        let served = ServedJson::new(value, revision)?;
         Entry::with_served(place, value, revision, served, strategy, form)
     }
 
@@ -71,7 +71,7 @@ impl Entry {
         place: &str,
         value: &[u8],
         revision: u64,
-        served: Served,
+        served: ServedJson,
         strategy: &dyn Strategy,
         form: Option<FormId>,
     ) -> Result<Entry, EntryError> {
@@ -99,7 +99,7 @@ impl Entry {
                 )
             }
         };
-        let (namespace, name) = keys::names(place);
+        let (namespace, name) = keys::split_namespaced_name(place);
         Ok(Entry {
             namespace: namespace.into(),
             name: name.into(),
@@ -113,14 +113,14 @@ impl Entry {
     }
 
     /// Builds the entry of the same object in another form (see `forms.rs`), from its decoded and encoded value. Equal bytes are shared.
-    pub(crate) fn reshaped(
+    pub(crate) fn to_form(
         &self,
         (object, stored): (&Value, &[u8]),
         form: FormId,
         strategy: &dyn Strategy,
-        memory: &FormMemory,
+        memory: &ConversionMemoryBudget,
     ) -> Arc<Entry> {
-        let served = Served::new(stored, self.revision);
+        let served = ServedJson::new(stored, self.revision);
         let served = served.expect("it was just encoded");
         let is_same = served.bytes == self.served.bytes;
         let growth = memory.reserve(self.served.bytes.len(), served.bytes.len());

@@ -7,7 +7,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::entry::{Entry, EntryError};
 use super::forms::FormId;
-use crate::stored::Served;
+use crate::stored::ServedJson;
 use kontiki_registry::Strategy;
 
 /// The type of a watch event.
@@ -67,7 +67,7 @@ impl Event {
         old: Option<Arc<Entry>>,
         (strategy, form): (&dyn Strategy, Option<FormId>),
     ) -> Result<Event, EntryError> {
-        let (served, frame) = Served::wrapped(stored, revision, kind.opening(), CLOSING)?;
+        let (served, frame) = ServedJson::wrapped(stored, revision, kind.opening(), CLOSING)?;
         let new = Some(Arc::new(Entry::with_served(
             place, stored, revision, served, strategy, form,
         )?));

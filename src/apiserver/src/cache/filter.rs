@@ -55,7 +55,7 @@ impl Filter {
     }
 
     /// The part of the filter that does not depend on the API version: the namespace and the name.
-    pub(crate) fn location(&self) -> Filter {
+    pub(crate) fn version_independent(&self) -> Filter {
         let mut fields = self.fields.clone();
         fields
             .terms
@@ -73,7 +73,7 @@ impl Filter {
     }
 
     /// Whether there is a selector beside the namespace.
-    pub(crate) fn selects(&self) -> bool {
+    pub(crate) fn has_selectors(&self) -> bool {
         !self.labels.is_everything() || !self.fields.is_everything()
     }
 
@@ -81,13 +81,13 @@ impl Filter {
     pub(super) fn place(&self) -> Option<String> {
         let name = self.fields.exact("metadata.name")?;
         (self.cluster_scoped || !self.namespace.is_empty())
-            .then(|| keys::place(&self.namespace, name))
+            .then(|| keys::namespaced_name(&self.namespace, name))
     }
 
     /// The text that the keys of all matching objects begin with, after the prefix of their resource.
     pub(crate) fn key_prefix(&self) -> String {
         self.place()
-            .unwrap_or_else(|| keys::place(&self.namespace, ""))
+            .unwrap_or_else(|| keys::namespaced_name(&self.namespace, ""))
     }
 
     /// Whether the filter selects the objects of one node.

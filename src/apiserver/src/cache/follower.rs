@@ -1,9 +1,9 @@
-//! [`Follower`]: the callback trait for state that is derived from a watch cache, such as the RBAC index.
+//! [`CacheFollower`]: the callback trait for state that is derived from a watch cache, such as the RBAC index.
 
 use super::Entry;
 
 /// Receives the changes of a cache in the thread that applies writes, before the responses to the writes are sent.
-pub(crate) trait Follower: Send + Sync {
+pub(crate) trait CacheFollower: Send + Sync {
     /// The cache was loaded with these objects.
     fn replaced(&self, all: &mut dyn Iterator<Item = &Entry>);
 

@@ -1,4 +1,4 @@
-//! [`FormMemory`]: limits the memory that custom resources gain when they are converted and defaulted for serving (into a *form*, see
+//! [`ConversionMemoryBudget`]: limits the memory that custom resources gain when they are converted and defaulted for serving (into a *form*, see
 //! `forms.rs`). No I/O.
 //!
 //! A CustomResourceDefinition can give small objects large defaults. Stored objects lack them, so each object grows when it is served. The
@@ -16,16 +16,16 @@ const USUAL_GROWTH_BYTES: usize = 1024;
 
 /// Counts the growth of all objects of a master, in bytes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct FormMemory(Arc<AtomicUsize>);
+pub(crate) struct ConversionMemoryBudget(Arc<AtomicUsize>);
 
 /// The counted growth of one object. Dropping it releases the bytes.
 #[derive(Debug)]
 pub(super) struct GrowthReservation {
-    memory: FormMemory,
+    memory: ConversionMemoryBudget,
     bytes: usize,
 }
 
-impl FormMemory {
+impl ConversionMemoryBudget {
     /// Counts an object that has this many bytes when it is served; `None` if it has not grown much.
     pub(super) fn reserve(&self, stored: usize, served: usize) -> Option<GrowthReservation> {
         let bytes = served.saturating_sub(2 * stored + USUAL_GROWTH_BYTES);
@@ -40,7 +40,7 @@ impl FormMemory {
     }
 
     /// Whether more objects can be converted.
-    pub(crate) fn has_room(&self) -> bool {
+    pub(crate) fn has_room_to_convert(&self) -> bool {
         self.0.load(Ordering::Relaxed) <= BYTES_MAX
     }
 }
@@ -57,12 +57,12 @@ mod tests {
 
     #[test]
     fn only_objects_that_grow_much_count_until_they_are_dropped() {
-        let memory = FormMemory::default();
+        let memory = ConversionMemoryBudget::default();
         assert!(memory.reserve(4096, 8192).is_none());
         let large = memory.reserve(100, KEPT_BYTES_MAX + 4096);
-        assert!(!memory.has_room_to_keep() && memory.has_room());
+        assert!(!memory.has_room_to_keep() && memory.has_room_to_convert());
         let larger = memory.reserve(100, BYTES_MAX);
-        assert!(!memory.has_room());
+        assert!(!memory.has_room_to_convert());
         drop((large, larger));
         assert!(memory.has_room_to_keep());
     }

@@ -10,7 +10,7 @@ use kontiki_base::CancellationToken;
 use parking_lot::Mutex;
 
 use super::Entry;
-use super::form_memory::{FormMemory, GrowthReservation};
+use super::form_memory::{ConversionMemoryBudget, GrowthReservation};
 
 /// Identifies a form: an API version at one revision of the CustomResourceDefinition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,7 +76,7 @@ impl Entry {
     }
 
     /// Returns the object in this form, if it has already been converted.
-    pub(crate) fn in_form(self: &Arc<Entry>, form: FormId) -> Option<Arc<Entry>> {
+    pub(crate) fn cached_form(self: &Arc<Entry>, form: FormId) -> Option<Arc<Entry>> {
         if self.has_form(form) {
             return Some(self.clone());
         }
@@ -112,7 +112,12 @@ impl Entry {
     }
 
     /// Keeps the object in another form for later requests, if there is enough memory for it.
-    pub(crate) fn keep_form(&self, form: FormId, entry: &Arc<Entry>, memory: &FormMemory) {
+    pub(crate) fn cache_form(
+        &self,
+        form: FormId,
+        entry: &Arc<Entry>,
+        memory: &ConversionMemoryBudget,
+    ) {
         let has_grown = entry.forms.as_ref().is_some_and(|f| f.growth.is_some());
         if has_grown && !memory.has_room_to_keep() {
             return;

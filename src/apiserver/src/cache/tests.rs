@@ -5,7 +5,7 @@ use kontiki_raft::{Op, Range, Store, Txn};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::feed::Feed;
+use crate::feed::CacheFeed;
 use crate::stored;
 use kontiki_registry::Strategy;
 
@@ -83,7 +83,7 @@ async fn events_follow_the_selectors_of_each_watcher() {
         SharedStrategy::BuiltIn(&Plain),
     ));
     write(&store, "a", Some(object("a", "x", ""))).await;
-    let feed = Arc::new(Feed::new([cache.clone()], Arc::default()));
+    let feed = Arc::new(CacheFeed::new([cache.clone()], Arc::default()));
     let _observation = store
         .observe(Range::prefix("/registry/"), feed)
         .expect("observed");
@@ -162,7 +162,7 @@ async fn slow_watchers_are_ended_and_old_events_are_dropped() {
     let _observation = store
         .observe(
             Range::prefix("/registry/"),
-            Arc::new(Feed::new([cache.clone()], Arc::default())),
+            Arc::new(CacheFeed::new([cache.clone()], Arc::default())),
         )
         .expect("observed");
     let mut slow = cache
@@ -202,7 +202,7 @@ async fn a_reload_ends_watches_and_expires_older_revisions() {
         "/registry/core/nodes/".into(),
         SharedStrategy::BuiltIn(&Plain),
     ));
-    let feed = Feed::new([cache.clone(), other.clone()], Arc::default());
+    let feed = CacheFeed::new([cache.clone(), other.clone()], Arc::default());
     let kept = kv("kept", object("kept", "x", ""), 3);
     let first = [
         kv("changed", object("changed", "x", ""), 2),

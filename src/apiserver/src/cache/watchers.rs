@@ -91,7 +91,7 @@ impl Watchers {
         if !self.by_place.is_empty()
             && let Some(list) = self
                 .by_place
-                .get_mut(keys::place(&about.namespace, &about.name).as_str())
+                .get_mut(keys::namespaced_name(&about.namespace, &about.name).as_str())
         {
             offer(list, event);
         }
@@ -123,7 +123,7 @@ fn offer(list: &mut Vec<Watcher>, event: &Arc<Event>) {
         match w.queue.try_send(delivery) {
             Ok(()) => true,
             Err(TrySendError::Full(_)) => {
-                tracing::debug!(watcher = w.id, "a watch has fallen behind and ends");
+                tracing::debug!(watcher = w.id, "closing a watch that has fallen behind");
                 false
             }
             Err(TrySendError::Closed(_)) => false,

@@ -121,13 +121,13 @@ async fn unfinished_headers_close_a_connection_earlier_than_idleness() {
     let all = Opened::new();
     let (idle, stalled) = (all.authenticated("10.0.0.1"), all.authenticated("10.0.0.1"));
     for opened in [&idle, &stalled] {
-        opened.connection().note_received();
+        opened.connection().record_bytes_received();
         let _request = opened.connection().begin_request();
         // These bytes belong to the request body, so they do not start new headers.
-        opened.connection().note_received();
+        opened.connection().record_bytes_received();
     }
     for _ in 0..4 {
-        stalled.connection().note_received();
+        stalled.connection().record_bytes_received();
         tokio::time::advance(Duration::from_secs(10)).await;
     }
     all.0.close_unused();

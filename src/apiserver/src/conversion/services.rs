@@ -39,11 +39,21 @@ impl ObjectReader for ServiceReader {
         self.each_of(plural, &Filter::default(), visit);
     }
 
-    fn each_in(&self, _group: &str, plural: &str, namespace: &str, visit: &mut dyn FnMut(&Value)) {
+    fn each_in_namespace(
+        &self,
+        _group: &str,
+        plural: &str,
+        namespace: &str,
+        visit: &mut dyn FnMut(&Value),
+    ) {
         self.each_of(plural, &Filter::namespaced(namespace), visit);
     }
 
-    fn any_pod_on(&self, _node: &str, _fits: &mut dyn FnMut(&PodReferences<'_>) -> bool) -> bool {
+    fn any_pod_on_node(
+        &self,
+        _node: &str,
+        _fits: &mut dyn FnMut(&PodReferences<'_>) -> bool,
+    ) -> bool {
         false
     }
 }

@@ -6,7 +6,7 @@ use kontiki_raft::{KeyValue, Observer, Revision, StatePart};
 use serde_json::json;
 
 use super::*;
-use crate::feed::Feed;
+use crate::feed::CacheFeed;
 use crate::keys;
 use crate::metrics::WebhookMetrics;
 use crate::served_kinds::ServedKinds;
@@ -55,14 +55,14 @@ fn a(name: &str, revision: u64) -> KeyValue {
 /// The caches of one master, with their converter.
 struct Caches {
     kinds: ServedKinds,
-    feed: Feed,
+    feed: CacheFeed,
     converter: Converter,
 }
 
 impl Caches {
     fn new() -> Caches {
         let kinds = ServedKinds::new(&Arc::default(), &Arc::default(), &Arc::default());
-        let feed = Feed::new(kinds.built_in_caches(), kinds.custom().clone());
+        let feed = CacheFeed::new(kinds.built_in_caches(), kinds.custom().clone());
         let client = WebhookClient {
             pods: Arc::new(NoPods),
             tasks: Tasks::default(),
@@ -152,6 +152,9 @@ async fn large_defaults_take_a_limited_amount_of_memory() {
     assert!(are_large && converted.len() == 16);
     drop(converted);
     let stored = caches.stored();
-    let kept = stored.iter().filter(|e| e.in_form(id).is_some()).count();
+    let kept = stored
+        .iter()
+        .filter(|e| e.cached_form(id).is_some())
+        .count();
     assert!((10..OBJECTS as usize).contains(&kept), "{kept} are kept");
 }

@@ -65,7 +65,7 @@ pub(super) fn object(
         None => decode(content_type, bytes, kind.schema(), expected, validation)?,
         Some(custom) => decode_custom(custom, content_type, bytes, expected, validation)?,
     };
-    kind.complete_for_engine(&mut v);
+    kind.to_engine_version_with_defaults(&mut v);
     if resets_managed_fields(bytes) {
         kontiki_api::object::map_mut(&mut v, &["metadata"])
             .insert("managedFields".into(), Value::Array(Vec::new()));

@@ -17,7 +17,7 @@ use parking_lot::RwLock;
 use ring::aead::LessSafeKey;
 use serde::{Deserialize, Serialize};
 
-use super::value::{DataKey, DecryptError, EncryptedValue, Head};
+use super::value::{DataKey, DataKeyHeader, DecryptError, EncryptedValue};
 use crate::keys;
 
 /// The version of [`KeysRecord`].
@@ -48,7 +48,7 @@ pub(super) struct StoredKey {
 }
 
 /// The keys in the store at a revision.
-pub(super) struct Current {
+pub(super) struct CurrentKeys {
     /// The revision of the record; zero if there is none.
     pub(super) revision: Revision,
     pub(super) record: KeysRecord,
@@ -62,8 +62,8 @@ pub(super) struct Keyring {
     masters_key: EncryptionKey,
     /// All keys seen since startup, because the store's history may still need them.
     keys: RwLock<HashMap<KeyId, EncryptionKey>>,
-    data_keys: RwLock<HashMap<Head, Arc<LessSafeKey>>>,
-    current: RwLock<Arc<Current>>,
+    data_keys: RwLock<HashMap<DataKeyHeader, Arc<LessSafeKey>>>,
+    current: RwLock<Arc<CurrentKeys>>,
 }
 
 impl Keyring {
@@ -79,7 +79,7 @@ impl Keyring {
             masters_key,
             keys: RwLock::default(),
             data_keys: RwLock::default(),
-            current: RwLock::new(Arc::new(Current {
+            current: RwLock::new(Arc::new(CurrentKeys {
                 revision: Revision::ZERO,
                 record,
                 data_key: None,
@@ -88,7 +88,7 @@ impl Keyring {
     }
 
     /// The keys as of the last reload.
-    pub(super) fn current(&self) -> Arc<Current> {
+    pub(super) fn current(&self) -> Arc<CurrentKeys> {
         self.current.read().clone()
     }
 
@@ -96,7 +96,7 @@ impl Keyring {
     ///
     /// # Errors
     /// The store cannot be read, or the keys are not usable.
-    pub(super) fn reload(&self) -> Result<Arc<Current>, StoreError> {
+    pub(super) fn reload(&self) -> Result<Arc<CurrentKeys>, StoreError> {
         let (current, stored) = (self.current(), self.store.get(keys::ENCRYPTION, None)?);
         let Some(stored) = stored.filter(|kv| kv.mod_revision > current.revision) else {
             return Ok(current);
@@ -113,7 +113,7 @@ impl Keyring {
                 self.keys.write().insert(id, key);
             }
         }
-        let mut new = Current {
+        let mut new = CurrentKeys {
             revision: stored.mod_revision,
             record,
             data_key: current.data_key.clone(),
@@ -130,12 +130,12 @@ impl Keyring {
     }
 
     /// Replaces a data key that has reached its limit of encrypted values.
-    pub(super) fn replace_data_key(&self, used: &Arc<Current>) -> Result<(), StoreError> {
+    pub(super) fn replace_data_key(&self, used: &Arc<CurrentKeys>) -> Result<(), StoreError> {
         let mut current = self.current.write();
         if Arc::ptr_eq(&current, used)
             && let Some(newest) = used.newest()
         {
-            *current = Arc::new(Current {
+            *current = Arc::new(CurrentKeys {
                 revision: used.revision,
                 record: used.record.clone(),
                 data_key: Some(self.new_data_key(newest)?),
@@ -203,7 +203,7 @@ impl Keyring {
     }
 }
 
-impl Current {
+impl CurrentKeys {
     /// The id of the key that encrypts what is written.
     pub(super) fn newest(&self) -> Option<KeyId> {
         self.record.keys.first()?.id.parse().ok()
@@ -226,7 +226,7 @@ fn parse(value: &[u8]) -> Result<KeysRecord, String> {
     let head: Versioned = serde_json::from_slice(value).map_err(|e| e.to_string())?;
     if head.version != VERSION {
         return Err(format!(
-            "they have version {}, and this program reads version {VERSION}",
+            "the key record has version {}, but this program reads version {VERSION}",
             head.version
         ));
     }

@@ -18,7 +18,7 @@ use kontiki_raft::{
 };
 use tokio::time::Instant;
 
-use super::keyring::{Current, KeysRecord};
+use super::keyring::{CurrentKeys, KeysRecord};
 use super::value::{self, EncryptedValue};
 use super::{EncryptedStore, NotifyingObserver, RESOURCES, TRIES_MAX, keys_keep_changing};
 use crate::keys;
@@ -95,7 +95,7 @@ impl EncryptedStore {
         }
     }
 
-    async fn update_keys(&self) -> Result<Arc<Current>, MaintenanceError> {
+    async fn update_keys(&self) -> Result<Arc<CurrentKeys>, MaintenanceError> {
         let current = self.create_first_key().await?;
         self.copy_keys(&current).await?;
         Ok(current)
@@ -131,7 +131,7 @@ impl EncryptedStore {
     }
 
     /// Returns the keys, creating the first one as soon as all masters support encryption.
-    pub(super) async fn create_first_key(&self) -> Result<Arc<Current>, StoreError> {
+    pub(super) async fn create_first_key(&self) -> Result<Arc<CurrentKeys>, StoreError> {
         self.store.read_index().await?;
         let current = self.keyring.reload()?;
         if current.revision > Revision::ZERO {
@@ -170,7 +170,7 @@ impl EncryptedStore {
     }
 
     /// Writes the keys to the file of this master, and registers that it has them.
-    async fn copy_keys(&self, current: &Current) -> Result<(), MaintenanceError> {
+    async fn copy_keys(&self, current: &CurrentKeys) -> Result<(), MaintenanceError> {
         let ids = current.record.keys.iter().filter_map(|k| k.id.parse().ok());
         let keys: Vec<EncryptionKey> = ids.filter_map(|id: KeyId| self.keyring.key(id)).collect();
         let lock = self.file_lock.lock().await;
@@ -220,7 +220,7 @@ impl EncryptedStore {
     async fn change(
         &self,
         next: impl Fn(&KeysRecord) -> Option<KeysRecord> + Send + Sync,
-    ) -> Result<Arc<Current>, StoreError> {
+    ) -> Result<Arc<CurrentKeys>, StoreError> {
         for _ in 0..TRIES_MAX {
             self.store.read_index().await?;
             let current = self.keyring.reload()?;
@@ -243,7 +243,7 @@ impl EncryptedStore {
     }
 
     /// Encrypts all objects with the newest key, and records that.
-    async fn rewrite(&self, current: &Current) -> Result<Arc<Current>, StoreError> {
+    async fn rewrite(&self, current: &CurrentKeys) -> Result<Arc<CurrentKeys>, StoreError> {
         let newest = current.newest();
         let mut rewritten = 0;
         for resource in RESOURCES {

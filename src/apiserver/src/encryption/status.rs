@@ -139,7 +139,7 @@ impl EncryptedStore {
         match outcome.map_err(|e| unavailable(&e))? {
             TxnOutcome::Committed { .. } => Ok(()),
             TxnOutcome::PreconditionFailed { .. } => {
-                Err(conflict("this Secret has just been written"))
+                Err(conflict("this Secret was modified concurrently"))
             }
         }
     }

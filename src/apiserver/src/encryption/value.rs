@@ -22,7 +22,7 @@ const HEAD_BYTES: usize = 1 + ID_BYTES + KEY_BYTES + OVERHEAD_BYTES;
 const PURPOSE: &[u8] = b"data key";
 
 /// The part of a value that identifies its data key.
-pub(super) type Head = [u8; HEAD_BYTES];
+pub(super) type DataKeyHeader = [u8; HEAD_BYTES];
 
 /// A value that cannot be decrypted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -48,7 +48,7 @@ pub(super) fn is_encrypted(value: &[u8]) -> bool {
 
 /// The key that encrypts the objects which one master writes.
 pub(super) struct DataKey {
-    head: Head,
+    head: DataKeyHeader,
     cipher: LessSafeKey,
     /// The counter for the next nonce. A data key encrypts at most 2^32 values.
     values: AtomicU64,
@@ -100,7 +100,7 @@ impl DataKey {
     }
 }
 
-fn id(head: &Head) -> KeyId {
+fn id(head: &DataKeyHeader) -> KeyId {
     let mut id = [0; ID_BYTES];
     id.copy_from_slice(&head[1..=ID_BYTES]);
     KeyId(id)
@@ -108,7 +108,7 @@ fn id(head: &Head) -> KeyId {
 
 /// The parts of an encrypted value.
 pub(super) struct EncryptedValue<'a> {
-    pub(super) head: &'a Head,
+    pub(super) head: &'a DataKeyHeader,
     nonce: &'a [u8; NONCE_LEN],
     content: &'a [u8],
 }

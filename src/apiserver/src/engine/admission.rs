@@ -7,7 +7,7 @@ use kontiki_auth::authorizer::Attributes;
 use kontiki_raft::{Op, Precondition, Revision};
 use serde_json::Value;
 
-use super::write::TxnExtras;
+use super::write::ExtraTxnParts;
 use super::{Engine, MANAGER, RequestContext, Target, stated_revision, unavailable};
 use crate::admission::webhook::KindVersions;
 use crate::admission::{
@@ -24,14 +24,14 @@ impl Engine {
         &self,
         request: &mut AdmissionRequest<'_>,
         call: &RequestContext<'_>,
-    ) -> Result<TxnExtras, ApiError> {
+    ) -> Result<ExtraTxnParts, ApiError> {
         let is_authorized = |a: &Attributes<'_>| self.allows(call.user, a);
         let read_revision = self.store.applied_revision();
         let mut cx = self.admission_context(&is_authorized, call);
         let admitted = self.admission.admit(request, &mut cx).await;
         let extras = self.transaction(admitted, cx.effects, read_revision, call)?;
         // A webhook may have changed the object in the version of its rules.
-        if let (true, Some(object)) = (extras.is_patched, &request.object)
+        if let (true, Some(object)) = (extras.is_mutated_by_admission, &request.object)
             && object::text(object, &["kind"]) == request.resource.kind
             && let Some(converted) = self.convert(object, request.resource).await?
         {
@@ -48,7 +48,7 @@ impl Engine {
         &self,
         request: &AdmissionRequest<'_>,
         call: &RequestContext<'_>,
-    ) -> Result<TxnExtras, ApiError> {
+    ) -> Result<ExtraTxnParts, ApiError> {
         let is_authorized = |a: &Attributes<'_>| self.allows(call.user, a);
         let read_revision = self.store.applied_revision();
         let mut cx = self.admission_context(&is_authorized, call);
@@ -129,20 +129,20 @@ impl Engine {
         effects: AdmissionEffects,
         read_revision: Revision,
         call: &RequestContext<'_>,
-    ) -> Result<TxnExtras, ApiError> {
+    ) -> Result<ExtraTxnParts, ApiError> {
         call.warn(effects.warnings);
         call.add_webhook_time(effects.webhook_time);
         for (key, value) in effects.audit_annotations {
             call.add_audit_annotation(key, value);
         }
-        if effects.is_final {
+        if effects.is_rejection_final {
             call.is_refused_by_webhook.store(true, Ordering::Relaxed);
         }
         result?;
-        let mut extras = TxnExtras {
+        let mut extras = ExtraTxnParts {
             locks: effects.locks,
-            is_patched: effects.is_patched,
-            ..TxnExtras::default()
+            is_mutated_by_admission: effects.is_mutated_by_admission,
+            ..ExtraTxnParts::default()
         };
         for read in effects.unchanged {
             let prefix = keys::resource(read.resource.0, read.resource.1);
@@ -152,7 +152,7 @@ impl Engine {
             });
         }
         for (group, plural, namespace) in effects.complete {
-            let key = keys::additions((group, plural), &namespace);
+            let key = keys::creation_marker((group, plural), &namespace);
             let last = self.store.get(&key, Some(read_revision));
             let last = last.map_err(|e| unavailable(&e))?;
             extras.preconditions.push(Precondition::ModRevision {

@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use super::write::WriteOutcome;
 use super::{
-    CONFLICT_RETRIES_MAX, Engine, MODIFIED, RequestContext, Target, Written, metadata, validating,
+    CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, RequestContext, Target, Written,
+    metadata, validating,
 };
 use crate::admission::{AdmissionRequest, Operation};
 use crate::cache::Entry;
@@ -58,7 +59,7 @@ impl Engine {
     ///
     /// # Errors
     /// The object names another namespace.
-    pub(crate) fn complete_unstored(
+    pub(crate) fn set_unstored_metadata(
         &self,
         kind: &Kind,
         namespace: &str,
@@ -66,7 +67,7 @@ impl Engine {
         call: &RequestContext<'_>,
     ) -> Result<(), ApiError> {
         let now = object::time_text(self.now());
-        match_namespace(object, kind, namespace)?;
+        ensure_request_namespace(object, kind, namespace)?;
         managed_fields::on_create(kind, object, &call.options.field_manager, &now);
         Ok(())
     }
@@ -79,7 +80,7 @@ impl Engine {
         call: &RequestContext<'_>,
     ) -> Result<Written, ApiError> {
         let now = object::time_text(self.now());
-        match_namespace(&mut object, kind, namespace)?;
+        ensure_request_namespace(&mut object, kind, namespace)?;
         managed_fields::on_create(kind, &mut object, &call.options.field_manager, &now);
         self.store_with_retries(kind, namespace, &object, call, &now)
             .await
@@ -115,7 +116,11 @@ impl Engine {
             }
         }
         let name = object::name(object);
-        Err(ApiError::conflict(kind.resource, name, MODIFIED))
+        Err(ApiError::conflict(
+            kind.resource,
+            name,
+            OBJECT_MODIFIED_MESSAGE,
+        ))
     }
 
     /// `None` if a precondition failed.
@@ -140,8 +145,8 @@ impl Engine {
         };
         let admitted = self.admit(&mut request, call).await?;
         let mut v = request.object.take().unwrap_or_default();
-        if admitted.is_patched {
-            match_namespace(&mut v, kind, namespace)?;
+        if admitted.is_mutated_by_admission {
+            ensure_request_namespace(&mut v, kind, namespace)?;
         }
         // A webhook may give the object another name.
         let name = object::name(&v).to_owned();
@@ -212,7 +217,7 @@ fn is_from_cache(e: &ApiError) -> bool {
 }
 
 /// Sets the namespace of the request in the object, which may leave it out but not name another.
-pub(super) fn match_namespace(
+pub(super) fn ensure_request_namespace(
     object: &mut Value,
     kind: &Kind,
     namespace: &str,

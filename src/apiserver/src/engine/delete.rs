@@ -9,9 +9,10 @@ use serde_json::{Value, json};
 
 use super::list::ResourceVersionMatch;
 use super::update::{encode_unstored, without_revision};
-use super::write::TxnExtras;
+use super::write::ExtraTxnParts;
 use super::{
-    CONFLICT_RETRIES_MAX, Engine, List, ListOptions, MODIFIED, RequestContext, Target, metadata,
+    CONFLICT_RETRIES_MAX, Engine, List, ListOptions, OBJECT_MODIFIED_MESSAGE, RequestContext,
+    Target, metadata,
 };
 use crate::admission::{AdmissionRequest, Operation};
 use crate::cache::Entry;
@@ -25,13 +26,13 @@ const FOREGROUND: &str = "foregroundDeletion";
 
 /// The outcome of a deletion.
 pub(crate) struct Deleted {
-    pub(crate) answer: DeletedAnswer,
+    pub(crate) answer: DeleteResponseBody,
     /// Whether the object was removed from the store; finalizers and a grace period prevent that.
     pub(crate) gone: bool,
 }
 
 /// The body of the response to a deletion.
-pub(crate) enum DeletedAnswer {
+pub(crate) enum DeleteResponseBody {
     /// The object in its last state.
     Object(bytes::Bytes),
     /// The `Status` of success.
@@ -72,7 +73,7 @@ impl Engine {
             }
             self.catch_up().await?;
         }
-        Err(ApiError::conflict(r, target.name, MODIFIED))
+        Err(ApiError::conflict(r, target.name, OBJECT_MODIFIED_MESSAGE))
     }
 
     /// Deletes an object at this revision; `None` if it has changed meanwhile.
@@ -108,7 +109,7 @@ impl Engine {
         let dry = options.dry_run || call.options.dry_run;
         let still_deleting = |object| {
             Some(Deleted {
-                answer: DeletedAnswer::Object(object),
+                answer: DeleteResponseBody::Object(object),
                 gone: false,
             })
         };
@@ -119,7 +120,14 @@ impl Engine {
                 Ok(still_deleting(encode_unstored(v, entry.revision)))
             }
             DeletePlan::SetDeletionTimestamp(v) => Ok(self
-                .put(kind, place, &v, entry.revision, TxnExtras::default(), call)
+                .put(
+                    kind,
+                    place,
+                    &v,
+                    entry.revision,
+                    ExtraTxnParts::default(),
+                    call,
+                )
                 .await?
                 .done()
                 .and_then(still_deleting)),
@@ -137,9 +145,9 @@ impl Engine {
                     }
                 }
                 let answer = if kind.options.returns_deleted_object {
-                    DeletedAnswer::Object(encode_unstored(v, entry.revision))
+                    DeleteResponseBody::Object(encode_unstored(v, entry.revision))
                 } else {
-                    DeletedAnswer::Status(success(kind.resource, &old))
+                    DeleteResponseBody::Status(success(kind.resource, &old))
                 };
                 Ok(Some(Deleted { answer, gone: true }))
             }
@@ -197,7 +205,11 @@ impl Engine {
                 current => entry = current?,
             }
         }
-        Err(ApiError::conflict(kind.resource, &entry.name, MODIFIED))
+        Err(ApiError::conflict(
+            kind.resource,
+            &entry.name,
+            OBJECT_MODIFIED_MESSAGE,
+        ))
     }
 }
 

@@ -6,7 +6,9 @@ use serde_json::{Value, json};
 
 use super::delete::check_preconditions;
 use super::update::{UpdateSource, without_revision};
-use super::{CONFLICT_RETRIES_MAX, Engine, MANAGER, MODIFIED, Part, RequestContext, Target};
+use super::{
+    CONFLICT_RETRIES_MAX, Engine, MANAGER, OBJECT_MODIFIED_MESSAGE, Part, RequestContext, Target,
+};
 use crate::admission::{AdmissionRequest, Operation};
 use crate::cache::{Entry, Filter};
 use crate::options::{DeleteOptions, WriteOptions};
@@ -80,7 +82,10 @@ impl Engine {
                 return Ok(());
             }
         }
-        Err(ApiError::too_many_requests(MODIFIED, RETRY_SECONDS))
+        Err(ApiError::too_many_requests(
+            OBJECT_MODIFIED_MESSAGE,
+            RETRY_SECONDS,
+        ))
     }
 
     /// Sets the condition `DisruptionTarget` and deletes the pod. Returns false if it has changed meanwhile.

@@ -152,7 +152,7 @@ pub(super) fn selectors(
     let own = kind.strategy.selectable_fields();
     for t in &mut fields.terms {
         if !kind.is_storage_version() {
-            t.field = kind.strategy.stored_field(&t.field);
+            t.field = kind.strategy.to_storage_field_name(&t.field);
         }
         let f = t.field.as_str();
         let known = f == "metadata.name" || (f == "metadata.namespace") || own.contains(&f);
@@ -283,7 +283,7 @@ impl Engine {
         };
         let start = relative_key(last, namespace);
         let token = ContinueToken::encode(&start, i64::try_from(revision).unwrap_or(INCONSISTENT));
-        let remaining = (!filter.selects()).then_some(rest as u64);
+        let remaining = (!filter.has_selectors()).then_some(rest as u64);
         Ok(List {
             entries,
             revision,
@@ -341,9 +341,9 @@ impl Engine {
         limit: usize,
     ) -> Result<(Vec<Arc<Entry>>, usize, u64), ApiError> {
         // Labels and fields of custom resources can differ between versions: all are converted before they are selected.
-        let selects_converted = kind.form.is_some() && filter.selects();
+        let selects_converted = kind.form.is_some() && filter.has_selectors();
         let snapshot = if selects_converted {
-            kind.cache.snapshot(&filter.location())
+            kind.cache.snapshot(&filter.version_independent())
         } else {
             kind.cache.snapshot(filter)
         };
@@ -373,7 +373,7 @@ impl Engine {
         }
         let mut at_revision = revision.map(Revision);
         let mut entries = Vec::new();
-        let exact = limit > 0 && !filter.selects();
+        let exact = limit > 0 && !filter.has_selectors();
         loop {
             let chunk = if limit == 0 {
                 0
@@ -449,7 +449,7 @@ impl From<PageError> for ApiError {
     fn from(e: PageError) -> ApiError {
         match e {
             PageError::Store(StoreError::FutureRevision { requested, current }) => {
-                read::too_large(requested.0, current.0)
+                read::resource_version_too_large(requested.0, current.0)
             }
             PageError::Store(e) => unavailable(&e),
             PageError::Refused(e) => e,
@@ -474,7 +474,7 @@ impl PageStart<'_> {
 /// The storage key of the object, relative to the prefix of the list.
 fn relative_key(e: &Entry, namespace: &str) -> String {
     if namespace.is_empty() {
-        keys::place(&e.namespace, &e.name)
+        keys::namespaced_name(&e.namespace, &e.name)
     } else {
         e.name.to_string()
     }

@@ -276,10 +276,10 @@ pub(super) fn validate_update(new: &Value, old: &Value, kind: &Kind) -> Vec<Erro
         }
     }
     // Upstream validates the metadata of some kinds twice, and reports each error twice.
-    if kind.options.metadata_error_repetitions > 2 {
+    if kind.options.metadata_validation_passes_on_update > 2 {
         errors.extend(errors.clone());
     }
-    for _ in 0..kind.options.metadata_error_repetitions {
+    for _ in 0..kind.options.metadata_validation_passes_on_update {
         common(new, &meta, kind, &mut errors);
     }
     errors

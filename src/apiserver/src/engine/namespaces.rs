@@ -7,7 +7,7 @@ use kontiki_api::object;
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use super::update::is_gone;
+use super::update::is_ready_for_removal;
 use super::{Engine, metadata};
 use crate::admission::NamespaceReader;
 use crate::options::DeleteOptions;
@@ -52,6 +52,6 @@ pub(super) fn plan_deletion(
     meta.entry("deletionTimestamp")
         .or_insert_with(|| object::time_text(now).into());
     object::map_mut(&mut value, &["status"]).insert("phase".into(), "Terminating".into());
-    let is_removable = is_gone(&value);
+    let is_removable = is_ready_for_removal(&value);
     (is_removable || value != before).then_some((value, is_removable))
 }

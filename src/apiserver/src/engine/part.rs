@@ -80,14 +80,14 @@ impl Part {
         if self == Part::Status {
             // The most frequent write: the large `status` and `managedFields` stay in place, and the rest rarely differs.
             reset_fields(new, old, &|name| matches!(name, "metadata" | "status"));
-            let kept = kind.strategy.status_metadata();
+            let kept = kind.strategy.metadata_writable_via_status();
             let is_kept = |name: &str| name == "managedFields" || kept.contains(&name);
             return reset_fields(&mut new["metadata"], &old["metadata"], &is_kept);
         }
         let sent = std::mem::replace(new, old.clone());
         own.iter().for_each(|path| copy_path(new, &sent, path));
         if self == Part::Approval {
-            for key in kind.strategy.status_metadata() {
+            for key in kind.strategy.metadata_writable_via_status() {
                 copy_path(new, &sent, &["metadata", key]);
             }
         }

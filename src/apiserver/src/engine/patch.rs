@@ -4,7 +4,7 @@ use kontiki_api::{ApiError, Reason, object};
 use serde_json::Value;
 
 use super::update::UpdateSource;
-use super::{Engine, MODIFIED, Part, RequestContext, Target, Written, metadata};
+use super::{Engine, OBJECT_MODIFIED_MESSAGE, Part, RequestContext, Target, Written, metadata};
 use crate::managed_fields;
 use crate::patches::{self, Patch};
 
@@ -48,7 +48,7 @@ impl Engine {
         }
         let mut config = config.clone();
         metadata::get_mut(&mut config).insert("name".into(), target.name.into());
-        super::create::match_namespace(&mut config, target.kind, target.namespace)?;
+        super::create::ensure_request_namespace(&mut config, target.kind, target.namespace)?;
         let manager = (
             call.options.field_manager.as_str(),
             part.subresource(),
@@ -89,7 +89,7 @@ impl Engine {
                 return Err(ApiError::conflict(
                     target.kind.resource,
                     target.name,
-                    MODIFIED,
+                    OBJECT_MODIFIED_MESSAGE,
                 ));
             }
             managed_fields::apply(target.kind, Some(old), &config, manager, force, &versions)

@@ -130,7 +130,7 @@ impl Engine {
         Err(ApiError::conflict(
             target.kind.resource,
             target.name,
-            super::MODIFIED,
+            super::OBJECT_MODIFIED_MESSAGE,
         ))
     }
 }

@@ -39,7 +39,7 @@ impl Engine {
                 return Ok(());
             }
             if tokio::time::Instant::now() >= deadline {
-                return Err(too_large(revision, current.0));
+                return Err(resource_version_too_large(revision, current.0));
             }
             tokio::time::sleep(poll).await;
             poll = (poll * 2).min(FUTURE_REVISION_POLL_MAX);
@@ -48,7 +48,7 @@ impl Engine {
 }
 
 /// The error for a revision that does not exist yet.
-pub(super) fn too_large(revision: u64, current: u64) -> ApiError {
+pub(super) fn resource_version_too_large(revision: u64, current: u64) -> ApiError {
     let message = format!("Too large resource version: {revision}, current: {current}");
     let mut e = ApiError::new(Reason::Timeout, format!("Timeout: {message}"));
     e.0.retry_after_seconds = 1;

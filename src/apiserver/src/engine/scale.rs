@@ -5,9 +5,9 @@ use kontiki_api::{ApiError, labels, object};
 use kontiki_apiextensions::ScalePaths;
 use serde_json::{Map, Value, json};
 
-use super::create::match_namespace;
+use super::create::ensure_request_namespace;
 use super::update::{UpdateSource, check_name};
-use super::write::TxnExtras;
+use super::write::ExtraTxnParts;
 use super::{Engine, Part, RequestContext, Target, metadata};
 use crate::admission::AdmissionRequest;
 use crate::kind::Kind;
@@ -37,7 +37,7 @@ impl Engine {
     ) -> Result<Value, ApiError> {
         check_name(&scale, target)?;
         let mut scale = scale;
-        match_namespace(&mut scale, target.kind, target.namespace)?;
+        ensure_request_namespace(&mut scale, target.kind, target.namespace)?;
         let mut make = |_: &Value| Ok(scale.clone());
         self.modify_scale(target, call, &mut make).await
     }
@@ -102,7 +102,7 @@ impl Engine {
         kind: &Kind,
         workload: &mut AdmissionRequest<'_>,
         call: &RequestContext<'_>,
-    ) -> Result<TxnExtras, ApiError> {
+    ) -> Result<ExtraTxnParts, ApiError> {
         let old = workload.old_object.map(|w| scale_of(kind, w));
         let mut request = AdmissionRequest {
             subresource: "scale",
@@ -118,9 +118,11 @@ impl Engine {
             )
         };
         let admitted = self.admit(&mut request, call).await?;
-        if let (true, Some(scale), Some(new)) =
-            (admitted.is_patched, &request.object, &mut workload.object)
-        {
+        if let (true, Some(scale), Some(new)) = (
+            admitted.is_mutated_by_admission,
+            &request.object,
+            &mut workload.object,
+        ) {
             set_replicas(kind, new, replicas_of(scale).unwrap_or(0));
         }
         self.validate(&request, call).await
@@ -141,7 +143,7 @@ fn set_replicas(kind: &Kind, workload: &mut Value, replicas: i64) {
 
 /// Removes the field manager of `replicas` after scaling to 0, which upstream encodes without the field. The next apply then has no
 /// conflict.
-pub(super) fn disown_zero(kind: &Kind, workload: &mut Value) {
+pub(super) fn drop_manager_of_zero_replicas(kind: &Kind, workload: &mut Value) {
     let is_zero = replicas_of(&scale_of(kind, workload)) == Some(0);
     let managers = metadata::get_mut(workload).get_mut("managedFields");
     if let (true, Some(managers)) = (is_zero, managers.and_then(Value::as_array_mut)) {

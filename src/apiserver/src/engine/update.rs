@@ -5,10 +5,10 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::{ApiError, Reason, object};
 use serde_json::Value;
 
-use super::write::TxnExtras;
+use super::write::ExtraTxnParts;
 use super::{
-    CONFLICT_RETRIES_MAX, Engine, MODIFIED, Part, RequestContext, Target, Written, create,
-    metadata, scale, stated_revision, validating,
+    CONFLICT_RETRIES_MAX, Engine, OBJECT_MODIFIED_MESSAGE, Part, RequestContext, Target, Written,
+    create, metadata, scale, stated_revision, validating,
 };
 use crate::admission::{AdmissionRequest, Operation};
 use crate::managed_fields;
@@ -29,7 +29,7 @@ pub(super) enum UpdateSource {
 /// The write that an update requires.
 enum UpdatePlan {
     Unchanged(Value),
-    Put(Value, TxnExtras),
+    Put(Value, ExtraTxnParts),
     /// The object is being deleted, and this update removes its last finalizer.
     Remove(Value),
 }
@@ -109,7 +109,7 @@ impl Engine {
                     if is_stored_so {
                         return Ok(written(entry.bytes().clone()));
                     }
-                    let extras = TxnExtras::default();
+                    let extras = ExtraTxnParts::default();
                     let put = self.put(target.kind, place, &v, entry.revision, extras, call);
                     if let Some(object) = put.await?.done() {
                         return Ok(written(object));
@@ -141,7 +141,7 @@ impl Engine {
         Err(ApiError::conflict(
             target.kind.resource,
             target.name,
-            MODIFIED,
+            OBJECT_MODIFIED_MESSAGE,
         ))
     }
 
@@ -158,7 +158,7 @@ impl Engine {
         let now = object::time_text(self.now());
         let cx = self.context(target.namespace, part.subresource(), call, &now);
         check_name(&new, target)?;
-        create::match_namespace(&mut new, kind, target.namespace)?;
+        create::ensure_request_namespace(&mut new, kind, target.namespace)?;
         if matches!(source, UpdateSource::Replace | UpdateSource::Scale) {
             check_uid(&new, old, target)?;
         }
@@ -179,7 +179,7 @@ impl Engine {
             let manager = (call.options.field_manager.as_str(), subresource, &*now);
             managed_fields::on_write(kind, Some(old), &mut new, manager, &versions);
             if source == UpdateSource::Scale {
-                scale::disown_zero(kind, &mut new);
+                scale::drop_manager_of_zero_replicas(kind, &mut new);
             }
         }
         if manages_all {
@@ -198,7 +198,7 @@ impl Engine {
             _ => self.admit(&mut request, call).await?,
         };
         let mut new = request.object.take().unwrap_or_default();
-        if admitted.is_patched {
+        if admitted.is_mutated_by_admission {
             part.restrict(kind, &mut new, old);
             metadata::keep_system_fields(&mut new, old);
         }
@@ -232,12 +232,12 @@ impl Engine {
         managed_fields::keep_times_if_unchanged(old, &mut new);
         request.object = Some(new);
         let validated = match source {
-            UpdateSource::Scale => TxnExtras::default(),
+            UpdateSource::Scale => ExtraTxnParts::default(),
             _ => self.validate(&request, call).await?,
         };
         let new = request.object.take().unwrap_or_default();
         call.warn_of(kind, part.subresource(), &new, Some(old));
-        if is_gone(&new) {
+        if is_ready_for_removal(&new) {
             return Ok(UpdatePlan::Remove(new));
         }
         if new == *old {
@@ -248,7 +248,7 @@ impl Engine {
 }
 
 /// Whether a deleted object has neither a grace period nor finalizers left.
-pub(super) fn is_gone(object: &Value) -> bool {
+pub(super) fn is_ready_for_removal(object: &Value) -> bool {
     let held = |path: &[&str]| !object::list(object, path).is_empty();
     object::get(object, &["metadata", "deletionTimestamp"]).is_some()
         && object::int(object, &["metadata", "deletionGracePeriodSeconds"]).unwrap_or(0) == 0
@@ -295,7 +295,7 @@ fn check_uid(new: &Value, old: &Value, target: Target<'_>) -> Result<(), ApiErro
     let key = format!(
         "{}{}",
         target.kind.cache.prefix(),
-        crate::keys::place(target.namespace, target.name)
+        crate::keys::namespaced_name(target.namespace, target.name)
     );
     let revision = object::text(old, &["metadata", "resourceVersion"]);
     Err(ApiError::conflict(
@@ -330,6 +330,6 @@ fn check_revision(new: &Value, old: &Value, target: Target<'_>) -> Result<(), Ap
     Err(ApiError::conflict(
         target.kind.resource,
         target.name,
-        MODIFIED,
+        OBJECT_MODIFIED_MESSAGE,
     ))
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use kontiki_api::{ApiError, Resource, object};
 use kontiki_schema::check::drop_empty_lists;
-use kontiki_schema::managed::{VersionChanges, merge_configuration, written_versions};
+use kontiki_schema::managed::{VersionChanges, manager_api_versions, merge_configuration};
 use kontiki_schema::{Expected, Schema, Schemas, Strictness};
 use serde_json::Value;
 
@@ -78,7 +78,7 @@ impl KindVersions for Engine {
                     .map_err(message)?;
             }
         }
-        kind.complete_for_engine(&mut object);
+        kind.to_engine_version_with_defaults(&mut object);
         Ok(object)
     }
 
@@ -137,7 +137,7 @@ impl Engine {
             return Ok(found);
         }
         let own = kind.resource.api_version();
-        for version in written_versions(old).into_iter().filter(|v| *v != own) {
+        for version in manager_api_versions(old).into_iter().filter(|v| *v != own) {
             let (group, name) = version.split_once('/').unwrap_or_default();
             // Managers of a version that is no longer served keep their fields.
             let Some(other) = self.kinds.get(group, name, kind.resource.plural) else {

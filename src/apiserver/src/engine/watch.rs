@@ -20,7 +20,7 @@ mod conversion;
 mod replay;
 
 use conversion::WatchConversion;
-pub(super) use replay::Replays;
+pub(super) use replay::WatchReplayer;
 
 /// Watches without `timeoutSeconds` end after a random time between this and its double, so that not all end together.
 const WATCH_TIME_MIN: Duration = Duration::from_secs(1800);
@@ -136,7 +136,7 @@ impl Engine {
         let mut conversion = WatchConversion::new(&self.converter, kind, filter.clone());
         if conversion.is_some() {
             // Labels and fields can differ between versions: objects are selected after their conversion.
-            filter = filter.location();
+            filter = filter.version_independent();
         }
         let now = match options.revision {
             None => self.catch_up().await?,
@@ -198,7 +198,7 @@ impl Watch {
     }
 
     /// The next item; a bookmark if there is none yet.
-    pub(crate) async fn next_or_progress(&mut self) -> Option<WatchItem> {
+    pub(crate) async fn next_or_bookmark(&mut self) -> Option<WatchItem> {
         std::future::poll_fn(|cx| {
             // Read before the queue, as in `poll_next`.
             let applied = self.store.applied_revision().0;

@@ -23,7 +23,7 @@ use crate::stored;
 /// The lifetime of Events (upstream's `--event-ttl`).
 const EVENT_TTL: Duration = Duration::from_secs(3600);
 
-/// The resources whose whole collection in a namespace can be a precondition. Each new object changes a marker key ([`keys::additions`]).
+/// The resources whose whole collection in a namespace can be a precondition. Each new object changes a marker key ([`keys::creation_marker`]).
 const COUNTED: [(&str, &str); 1] = [("", "limitranges")];
 
 /// Namespace and name.
@@ -50,17 +50,17 @@ impl<T> WriteOutcome<T> {
 
 /// The preconditions and operations of a transaction in addition to those for its object.
 #[derive(Default)]
-pub(super) struct TxnExtras {
+pub(super) struct ExtraTxnParts {
     pub(super) preconditions: Vec<Precondition>,
     pub(super) ops: Vec<Op>,
     /// Held until the transaction is done.
     pub(super) locks: Vec<OwnedMutexGuard<()>>,
     /// Whether a webhook has changed the object.
-    pub(super) is_patched: bool,
+    pub(super) is_mutated_by_admission: bool,
 }
 
-impl TxnExtras {
-    pub(super) fn and(mut self, other: TxnExtras) -> TxnExtras {
+impl ExtraTxnParts {
+    pub(super) fn and(mut self, other: ExtraTxnParts) -> ExtraTxnParts {
         self.preconditions.extend(other.preconditions);
         self.ops.extend(other.ops);
         self.locks.extend(other.locks);
@@ -76,7 +76,7 @@ impl Engine {
         place: ObjectName<'_>,
         value: &Value,
         before: u64,
-        extras: TxnExtras,
+        extras: ExtraTxnParts,
         call: &RequestContext<'_>,
     ) -> Result<WriteOutcome<Bytes>, ApiError> {
         let bytes = self.encode(kind, value).await?;
@@ -94,7 +94,7 @@ impl Engine {
             WriteOutcome::Written(revision) => {
                 let entry = kind.cache.get(place.0, place.1);
                 let entry = entry.filter(|e| e.revision == revision).unwrap_or_else(|| {
-                    let place = keys::place(place.0, place.1);
+                    let place = keys::namespaced_name(place.0, place.1);
                     let written = kind.cache.entry(&place, &bytes, revision);
                     Arc::new(written.expect("it was just encoded"))
                 });
@@ -122,7 +122,7 @@ impl Engine {
                 place,
                 Some((value, bytes)),
                 before,
-                TxnExtras::default(),
+                ExtraTxnParts::default(),
                 call,
             )
             .await?;
@@ -155,7 +155,7 @@ impl Engine {
             return Ok(false);
         };
         let bytes = self.encode(kind, value).await?;
-        let served = stored::Served::new(&bytes, entry.revision);
+        let served = stored::ServedJson::new(&bytes, entry.revision);
         Ok(served.is_ok_and(|served| served.bytes != entry.served.bytes))
     }
 
@@ -168,7 +168,7 @@ impl Engine {
         call: &RequestContext<'_>,
     ) -> Result<bool, ApiError> {
         let written = self
-            .write(kind, place, None, before, TxnExtras::default(), call)
+            .write(kind, place, None, before, ExtraTxnParts::default(), call)
             .await?;
         Ok(written.done().is_some())
     }
@@ -179,7 +179,7 @@ impl Engine {
         place: ObjectName<'_>,
         value: Option<(&Value, Bytes)>,
         before: u64,
-        extras: TxnExtras,
+        extras: ExtraTxnParts,
         call: &RequestContext<'_>,
     ) -> Result<WriteOutcome<u64>, ApiError> {
         let key = keys::object(kind.cache.prefix(), place.0, place.1);
@@ -197,7 +197,9 @@ impl Engine {
         let (ops, _locks) = (extras.ops, extras.locks);
         let mut txn = Txn { preconditions, ops };
         let new = value.as_ref().map(|(v, _)| *v);
-        if kind.strategy.has_claims() && !self.update_claims(kind, place, new, before, &mut txn)? {
+        if kind.strategy.has_unique_allocations()
+            && !self.update_claims(kind, place, new, before, &mut txn)?
+        {
             return Ok(WriteOutcome::Conflict);
         }
         txn.ops.extend(additions(kind, place, new, before));
@@ -235,18 +237,23 @@ impl Engine {
         before: u64,
         txn: &mut Txn,
     ) -> Result<bool, ApiError> {
-        let claims = |v: &Value| kind.strategy.claims(v).into_iter().collect::<BTreeSet<_>>();
+        let claims = |v: &Value| {
+            kind.strategy
+                .allocation_keys(v)
+                .into_iter()
+                .collect::<BTreeSet<_>>()
+        };
         let had = match kind.cache.get(place.0, place.1) {
             _ if before == 0 => BTreeSet::new(),
             Some(e) if e.revision == before => claims(&e.decode()),
             _ => return Ok(false),
         };
         let has = new.map(claims).unwrap_or_default();
-        let shared_prefix = kind.strategy.claims_with();
+        let shared_prefix = kind.strategy.shares_allocations_with();
         let shared_prefix = shared_prefix.map(|(group, plural)| keys::resource(group, plural));
         let prefix = shared_prefix.as_deref().unwrap_or(kind.cache.prefix());
         let claim_key = |claim: &String| keys::claim(prefix, claim);
-        let own = Bytes::from(keys::place(place.0, place.1));
+        let own = Bytes::from(keys::namespaced_name(place.0, place.1));
         for key in had.difference(&has).map(claim_key) {
             // The claim on the address of an IPAddress object may be held by a Service.
             if self.holder_of(&key)?.as_ref() == Some(&own) {
@@ -285,14 +292,14 @@ fn additions(
 ) -> Vec<Op> {
     let resource = (kind.storage.group, kind.storage.plural);
     if before == 0 && COUNTED.contains(&resource) {
-        let key = keys::additions(resource, namespace);
+        let key = keys::creation_marker(resource, namespace);
         let (value, ttl) = (Bytes::new(), None);
         return vec![Op::Put { key, value, ttl }];
     }
     if new.is_none() && resource == ("", "namespaces") {
         let keys = COUNTED
             .iter()
-            .map(|claim_key| keys::additions(*claim_key, name));
+            .map(|claim_key| keys::creation_marker(*claim_key, name));
         return keys.map(|key| Op::Delete { key }).collect();
     }
     Vec::new()

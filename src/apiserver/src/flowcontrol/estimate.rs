@@ -28,7 +28,7 @@ pub(crate) fn estimated_seats(kind: &Kind, path: &ResourcePath, query: &Query, v
     let bytes_max = BYTES_PER_SEAT * LIST_SEATS_MAX;
     let bytes = kind.cache.size(&path.namespace, limit, bytes_max);
     let seats = bytes.div_ceil(BYTES_PER_SEAT).clamp(1, LIST_SEATS_MAX);
-    u32::try_from(seats).expect("it is at most the limit")
+    u32::try_from(seats).expect("the seat count is capped")
 }
 
 /// Whether the selector names an object, or the node of pods: there are indexes for both.

@@ -13,7 +13,7 @@ use kontiki_reconcile::{CallError, ListPage, WatchEvent, WatchStream};
 use serde_json::Value;
 
 use super::InProcessApi;
-use crate::aggregator::ExtensionCall;
+use crate::aggregator::ExtensionRequest;
 use crate::api_services::ApiService;
 use crate::dispatch::resource_not_found;
 
@@ -50,7 +50,7 @@ impl InProcessApi {
     async fn call_extension(
         &self,
         service: &ApiService,
-        call: ExtensionCall<'_>,
+        call: ExtensionRequest<'_>,
     ) -> Result<Bytes, CallError> {
         let method = call.method.clone();
         if !service.is_available {
@@ -75,21 +75,21 @@ impl InProcessApi {
             "" if !body.is_empty() => "application/json",
             other => other,
         };
-        let call = ExtensionCall {
+        let call = ExtensionRequest {
             method,
             content_type,
             body,
-            ..ExtensionCall::get(&self.user, path)
+            ..ExtensionRequest::get(&self.user, path)
         };
         self.call_extension(service, call).await
     }
 
-    pub(super) async fn list_of_extension(
+    pub(super) async fn list_from_extension(
         &self,
         service: &ApiService,
         path: &str,
     ) -> Result<ListPage, CallError> {
-        let call = ExtensionCall::get(&self.user, path);
+        let call = ExtensionRequest::get(&self.user, path);
         let body = self.call_extension(service, call).await?;
         let page: Value =
             serde_json::from_slice(&body).map_err(|e| CallError::Malformed(e.to_string()))?;
@@ -109,7 +109,7 @@ impl InProcessApi {
         service: &ApiService,
         path: &str,
     ) -> Result<WatchStream, CallError> {
-        let call = ExtensionCall::get(&self.user, path);
+        let call = ExtensionRequest::get(&self.user, path);
         let answer = self.dispatcher.aggregator.open(service, call).await;
         let answer = answer.map_err(|reason| unavailable(reason, &Method::GET))?;
         if !answer.status().is_success() {

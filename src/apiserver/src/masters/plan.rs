@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 /// A master that has not responded to the leader for this long is removed from the endpoints. Shorter pauses are tolerated.
-pub const SILENCE_MAX: Duration = Duration::from_secs(5);
+pub const MASTER_UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 
 /// The Lease of a master.
 #[derive(Clone, Debug)]
@@ -51,9 +51,11 @@ pub(super) fn plan_masters(
                     plan.stale_leases.insert(master.lease.clone());
                     false
                 }
-                Some(Some(ago)) => *ago < SILENCE_MAX,
+                Some(Some(ago)) => *ago < MASTER_UNREACHABLE_AFTER,
                 // A new leader keeps the published masters until they have had time to respond.
-                Some(None) => view.leading_for < SILENCE_MAX && listed.contains(&master.address),
+                Some(None) => {
+                    view.leading_for < MASTER_UNREACHABLE_AFTER && listed.contains(&master.address)
+                }
             },
             // Without contact information no master is removed.
             _ => true,

@@ -123,7 +123,7 @@ impl Registration {
                 tracing::debug!(error = chain(&e), "the identity Lease cannot be deleted");
             }
             Err(_) => {
-                tracing::debug!("the identity Lease is not deleted: the store does not answer");
+                tracing::debug!("timed out deleting the identity Lease");
             }
         }
     }

@@ -119,7 +119,7 @@ impl WebhookMetrics {
             ),
             skipped: all.register(
                 "apiserver_admission_webhook_fail_open_count",
-                "Requests that were admitted without a webhook that could not be called",
+                "Requests that were admitted although a webhook call failed (fail open)",
                 Family::default(),
             ),
         }
@@ -234,7 +234,11 @@ impl StepTimer<'_> {
 
     /// Records the phase.
     pub(crate) fn ended(&self, is_rejected: bool) {
-        let all = self.metrics.known.last().expect("it has one more");
+        let all = self
+            .metrics
+            .known
+            .last()
+            .expect("the last entry is for all plugins");
         let histogram = all[self.index + usize::from(is_rejected)].get_or_init(|| {
             let steps = &self.metrics.metrics.steps;
             steps.get_or_create_owned(&self.labels(is_rejected))

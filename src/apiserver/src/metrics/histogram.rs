@@ -142,7 +142,7 @@ impl AtomicHistogram {
     }
 
     /// Records a whole number of the metric's unit.
-    pub(crate) fn observe_whole(&self, value: u64) {
+    pub(crate) fn observe_integer(&self, value: u64) {
         self.record(value);
     }
 

@@ -86,7 +86,7 @@ impl RequestSeries {
             service_level.observe(observation.duration.saturating_sub(observation.excluded));
         }
         if let (Some(size), Some(bytes)) = (&self.size, observation.bytes) {
-            size.observe_whole(bytes);
+            size.observe_integer(bytes);
         }
     }
 }
@@ -97,12 +97,12 @@ impl RequestMetrics {
             counts: all.register("apiserver_request", "Requests", Family::default()),
             durations: all.register(
                 "apiserver_request_duration_seconds",
-                "Time from the head of a request to that of its response",
+                "Request latency, from the request headers to the response headers",
                 histograms(&REQUESTS),
             ),
             service_level: all.register(
                 "apiserver_request_sli_duration_seconds",
-                "The same without the time for which webhooks and fairness are responsible",
+                "Request latency, excluding webhook calls and priority and fairness queues",
                 histograms(&SERVICE_LEVEL),
             ),
             sizes: all.register(

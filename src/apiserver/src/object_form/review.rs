@@ -51,7 +51,7 @@ pub(super) fn encode(
 ///
 /// # Errors
 /// The response is invalid, or the webhook could not convert the objects.
-pub(super) fn parse_answer(
+pub(super) fn parse_response(
     body: &[u8],
     version: ReviewVersion,
     expected_uid: &str,
@@ -241,7 +241,7 @@ mod tests {
     fn answers_are_checked_as_upstream_does_it() {
         let answer = |response: Value| json!({"apiVersion": "apiextensions.k8s.io/v1", "kind": "ConversionReview", "response": response});
         let parse = |version, answer: &Value| {
-            parse_answer(answer.to_string().as_bytes(), version, "u").map(|objects| objects.len())
+            parse_response(answer.to_string().as_bytes(), version, "u").map(|objects| objects.len())
         };
         let success = json!({"status": "Success"});
         let good = answer(json!({"uid": "u", "result": success, "convertedObjects": [{}, {}]}));

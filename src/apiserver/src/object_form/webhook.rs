@@ -25,7 +25,7 @@ impl ConversionWebhook {
     pub(super) fn new(config: &Value) -> ConversionWebhook {
         ConversionWebhook {
             endpoint: Endpoint::new(config.get("clientConfig").unwrap_or(&Value::Null)),
-            version: ReviewVersion::first_known(list(config, &["conversionReviewVersions"])),
+            version: ReviewVersion::first_supported(list(config, &["conversionReviewVersions"])),
         }
     }
 
@@ -52,11 +52,11 @@ impl ConversionWebhook {
         let post = Post {
             body: review::encode(version, &uid, api_version, &objects),
             timeout: TIMEOUT,
-            answer_bytes_max: ANSWER_BYTES_MAX,
+            response_bytes_max: ANSWER_BYTES_MAX,
         };
         let answer = self.endpoint.post(client, services, &post).await;
         let answer = answer.map_err(|e| e.to_string());
-        let converted = answer.and_then(|answer| review::parse_answer(&answer, version, &uid));
+        let converted = answer.and_then(|answer| review::parse_response(&answer, version, &uid));
         let converted = converted.map_err(|why| format!("{name} failed: {why}"))?;
         if converted.len() != objects.len() {
             let (returned, expected) = (converted.len(), objects.len());

@@ -61,7 +61,7 @@ const CHECKS: [Check; 19] = [
     baseline("appArmorProfile", &[(0, profiles::app_armor)]),
     baseline(
         "capabilities_baseline",
-        &[(0, privileges::added_capabilities)],
+        &[(0, privileges::baseline_capabilities)],
     ),
     baseline("hostNamespaces", &[(0, host::namespaces)]),
     baseline("hostPathVolumes", &[(0, volumes::host_path)]),
@@ -115,9 +115,9 @@ const CHECKS: [Check; 19] = [
         "capabilities_restricted",
         Some("capabilities_baseline"),
         &[
-            (22, privileges::kept_capabilities),
+            (22, privileges::restricted_capabilities),
             (25, |pod| {
-                unless_for_windows(pod, privileges::kept_capabilities)
+                unless_for_windows(pod, privileges::restricted_capabilities)
             }),
         ],
     ),

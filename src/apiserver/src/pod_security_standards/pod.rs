@@ -65,7 +65,7 @@ pub(super) fn plural(noun: &str, n: usize) -> String {
 }
 
 /// Names the source of a forbidden value in a message: the pod, containers, or both. `None` if neither sets it.
-pub(super) fn setters(pod: bool, containers: &[&str]) -> Option<String> {
+pub(super) fn describe_violators(pod: bool, containers: &[&str]) -> Option<String> {
     let pod = pod.then(|| "pod".to_owned());
     let containers = (!containers.is_empty()).then(|| named("container", containers));
     let all: Vec<String> = pod.into_iter().chain(containers).collect();

@@ -84,7 +84,7 @@ impl KubeletConnections {
             self.request(&kubelet, connection).await
         };
         let answer = tokio::time::timeout(KUBELET_TIME_MAX, exchange).await;
-        answer.unwrap_or_else(|_| Err("it does not answer in time".into()))
+        answer.unwrap_or_else(|_| Err("the request timed out".into()))
     }
 
     async fn request(

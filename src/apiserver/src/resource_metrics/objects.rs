@@ -14,7 +14,7 @@ use super::usage::{Measurement, Usage};
 use super::{ResourceMetrics, not_watched};
 use crate::api_services::METRICS;
 use crate::cache::{Entry, Filter};
-use crate::negotiate::{Accepted, Transform, negotiate};
+use crate::negotiate::{AcceptedMediaType, Transform, negotiate};
 use crate::request::{Query, ResourcePath};
 use crate::table;
 
@@ -170,7 +170,7 @@ impl ResourceMetrics {
         verb: &str,
         query: &Query,
         accept: &str,
-    ) -> Result<Option<(Value, Accepted)>, ApiError> {
+    ) -> Result<Option<(Value, AcceptedMediaType)>, ApiError> {
         let measured = match &*path.resource {
             "nodes" if path.namespace.is_empty() => MeasuredResource::Nodes,
             "pods" if path.name.is_empty() || !path.namespace.is_empty() => MeasuredResource::Pods,
@@ -241,7 +241,7 @@ fn api_version() -> String {
 fn list_of(
     measured: MeasuredResource,
     objects: Vec<Value>,
-    accepted: &Accepted,
+    accepted: &AcceptedMediaType,
     now: Timestamp,
 ) -> Value {
     match accepted.transform {

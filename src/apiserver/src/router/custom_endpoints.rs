@@ -9,7 +9,7 @@ use kontiki_api::{ApiError, Reason, UserInfo};
 use percent_encoding::percent_decode_str;
 
 use crate::body::Body;
-use crate::endpoints::{Content, EndpointCall, Endpoints};
+use crate::endpoints::{Content, EndpointRequest, Endpoints};
 use crate::flowcontrol::RequestAdmission;
 use crate::request::Query;
 use crate::respond;
@@ -34,14 +34,14 @@ pub(super) async fn answer(
         Ok(b) => b.to_bytes(),
         Err(e) if e.is::<http_body_util::LengthLimitError>() => {
             let why = format!("the body is over {BODY_BYTES_MAX} bytes long");
-            return respond::refusal(&ApiError::new(Reason::RequestEntityTooLarge, why));
+            return respond::api_error(&ApiError::new(Reason::RequestEntityTooLarge, why));
         }
-        Err(e) => return respond::refusal(&ApiError::bad_request(e.to_string())),
+        Err(e) => return respond::api_error(&ApiError::bad_request(e.to_string())),
     };
     if let Err(e) = admission.start().await {
-        return respond::refusal(&e);
+        return respond::api_error(&e);
     }
-    let call = EndpointCall {
+    let call = EndpointRequest {
         method,
         path: percent_decode_str(path).decode_utf8_lossy().into_owned(),
         query: query.pairs().to_vec(),
@@ -57,8 +57,8 @@ pub(super) async fn answer(
                     Body::Stream(BodyExt::boxed(StreamBody::new(chunks.map_ok(Frame::data))))
                 }
             };
-            respond::typed(answer.status, answer.content_type, body)
+            respond::with_content_type(answer.status, answer.content_type, body)
         }
-        Err(e) => respond::refusal(&e),
+        Err(e) => respond::api_error(&e),
     }
 }

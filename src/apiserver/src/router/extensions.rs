@@ -29,7 +29,7 @@ impl Router {
     }
 
     /// Forwards an authorized request for such a document, with a short timeout because clients request them often.
-    pub(super) async fn answer_from_extension(
+    pub(super) async fn forward_to_extension(
         &self,
         service: &Arc<ApiService>,
         user: &UserInfo,
@@ -41,8 +41,8 @@ impl Router {
         let answer = self.dispatcher.aggregator.forward(service, user, req);
         let answer = tokio::time::timeout(DISCOVERY_TIME_MAX, answer).await;
         answer.unwrap_or_else(|_| {
-            let why = format!("{} does not answer in time", service.name);
-            respond::refusal(&ApiError::new(Reason::ServiceUnavailable, why))
+            let why = format!("the request to {} timed out", service.name);
+            respond::api_error(&ApiError::new(Reason::ServiceUnavailable, why))
         })
     }
 }

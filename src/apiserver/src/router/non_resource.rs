@@ -20,7 +20,7 @@ const AGGREGATED: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGrou
 
 impl Router {
     /// Serves an authorized request.
-    pub(super) async fn answer_non_resource(
+    pub(super) async fn serve_non_resource(
         &self,
         path: &str,
         query: &Query,
@@ -43,19 +43,21 @@ impl Router {
                         self.metrics.set_objects(counts);
                         metrics::process::add_to(self.metrics.all.encode())
                     }
-                    ["slis"] => health::service_levels(engine, &self.health).await,
+                    ["slis"] => health::sli_metrics(engine, &self.health).await,
                     _ => return respond::page_not_found(),
                 };
                 let accept = req.headers().get(ACCEPT).and_then(|a| a.to_str().ok());
                 let (content_type, body) = metrics::exposition(text, accept);
-                return respond::typed(StatusCode::OK, content_type, body);
+                return respond::with_content_type(StatusCode::OK, content_type, body);
             }
             ["openapi", "v2" | "v3", ..] => {
                 return self.answer_openapi(path, query, req.headers()).await;
             }
             ["debug", "api_priority_and_fairness", table] => {
                 let dump = self.flow_control.dump(table, query, self.clock.now());
-                let page = |text| respond::typed(StatusCode::OK, "text/plain; charset=utf-8", text);
+                let page = |text| {
+                    respond::with_content_type(StatusCode::OK, "text/plain; charset=utf-8", text)
+                };
                 return dump.map_or_else(respond::page_not_found, page);
             }
             ["openid", "v1", "jwks"] => return self.jwks(req.headers()),
@@ -97,7 +99,7 @@ impl Router {
             _ => return respond::page_not_found(),
         }
         if req.method() != Method::GET && req.method() != Method::HEAD {
-            let mut r = respond::refusal(&method_not_allowed());
+            let mut r = respond::api_error(&method_not_allowed());
             r.headers_mut()
                 .insert(ALLOW, HeaderValue::from_static("GET"));
             return r;
@@ -122,7 +124,7 @@ impl Router {
         });
         answer
             .await
-            .unwrap_or_else(|e| respond::refusal(&ApiError::internal(e)))
+            .unwrap_or_else(|e| respond::api_error(&ApiError::internal(e)))
     }
 
     fn answer_discovery(&self, parts: &[&str], headers: &HeaderMap) -> Response<Body> {
@@ -148,7 +150,7 @@ impl Router {
         }
         let a = match negotiate::negotiate(accept, &Query::default(), false, true) {
             Ok(a) => a,
-            Err(e) => return respond::refusal(&e),
+            Err(e) => return respond::api_error(&e),
         };
         let found = match *parts {
             ["api"] => Some(discovery.core_versions(&self.address)),
@@ -178,7 +180,7 @@ impl Router {
                     },
                 )
             }
-            None => respond::refusal(&resource_not_found()),
+            None => respond::api_error(&resource_not_found()),
         }
     }
 
@@ -194,7 +196,7 @@ impl Router {
             "subject_types_supported": ["public"],
             "id_token_signing_alg_values_supported": algorithms,
         });
-        cached(respond::typed(
+        cached(respond::with_content_type(
             StatusCode::OK,
             "application/json",
             v.to_string(),
@@ -213,10 +215,10 @@ impl Router {
             let why = "only the following media types are accepted: application/jwk-set+json";
             let mut e = ApiError::new(Reason::NotAcceptable, why);
             e.0.with_details = true;
-            return respond::refusal(&e);
+            return respond::api_error(&e);
         }
         let keys = self.dispatcher.tokens.jwks().to_string();
-        cached(respond::typed(
+        cached(respond::with_content_type(
             StatusCode::OK,
             "application/jwk-set+json",
             keys,

@@ -90,14 +90,14 @@ impl EndpointDialer for PodDialer {
 }
 
 async fn reach(tunnels: &Tunnels, tunnels_only: bool, upstream: &Upstream) -> ConnectResult {
-    let Some(tunnel) = tunnels.newest_for(&upstream.node) else {
+    let Some(tunnel) = tunnels.newest_for_node(&upstream.node) else {
         return directly(upstream).await;
     };
     // A master may have no route to pods, and its default route would lead elsewhere.
     if upstream.backend == Backend::Pod || tunnels_only {
         return through(&tunnel, upstream).await;
     }
-    if tunnel.is_needed() {
+    if tunnel.is_preferred() {
         let routes = (Route::Tunnel, through(&tunnel, upstream));
         return first(routes, (Route::Direct, directly(upstream))).await.1;
     }
@@ -107,7 +107,7 @@ async fn reach(tunnels: &Tunnels, tunnels_only: bool, upstream: &Upstream) -> Co
     )
     .await;
     if route == Route::Tunnel && reached.is_ok() {
-        tunnel.set_needed();
+        tunnel.set_preferred();
     }
     reached
 }

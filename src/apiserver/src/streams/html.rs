@@ -1,6 +1,6 @@
 //! Rewrites the links of an HTML page chunk by chunk, for the `proxy` subresources. All other bytes stay the same. No I/O.
 
-use super::pages::Links;
+use super::pages::LinkRewriter;
 
 /// The maximum length of a tag whose links are rewritten.
 const TAG_BYTES_MAX: usize = 64 << 10;
@@ -46,17 +46,17 @@ const COMMENT: &[u8] = b"<!--";
 const COMMENT_END: &str = "-->";
 
 /// The state between two chunks of a page.
-pub(super) struct Html {
-    links: Links,
+pub(super) struct HtmlRewriter {
+    links: LinkRewriter,
     /// Buffered bytes that need the next chunk: an incomplete tag, or a possible end of raw text.
     held: Vec<u8>,
     /// The delimiter that ends the current raw text or comment, in which tags are not parsed.
     text_until: Option<&'static str>,
 }
 
-impl Html {
-    pub(super) fn new(links: Links) -> Html {
-        Html {
+impl HtmlRewriter {
+    pub(super) fn new(links: LinkRewriter) -> HtmlRewriter {
+        HtmlRewriter {
             links,
             held: Vec::new(),
             text_until: None,
@@ -231,7 +231,7 @@ mod tests {
     );
 
     fn passed(page: &[u8], piece: usize) -> Vec<u8> {
-        let (mut html, mut out) = (Html::new(Links::under("/p")), Vec::new());
+        let (mut html, mut out) = (HtmlRewriter::new(LinkRewriter::under("/p")), Vec::new());
         page.chunks(piece).for_each(|c| html.push(c, &mut out));
         html.finish(&mut out);
         out

@@ -17,14 +17,17 @@ use http_body_util::BodyExt;
 use http_body_util::combinators::BoxBody;
 
 use super::Upstream;
-use super::html::Html;
+use super::html::HtmlRewriter;
 use crate::body::{Body, BodyError};
 
 /// The header with the original path.
 const FORWARDED_URI: HeaderName = HeaderName::from_static("x-forwarded-uri");
 
 /// Redirects to the path of the proxy with a trailing slash, which relative links need.
-pub(super) fn to_root<B>(rest: &str, req: &Request<B>) -> Option<Response<Body>> {
+pub(super) fn redirect_to_trailing_slash<B>(
+    rest: &str,
+    req: &Request<B>,
+) -> Option<Response<Body>> {
     if !rest.is_empty() || !matches!(*req.method(), Method::GET | Method::HEAD) {
         return None;
     }
@@ -39,16 +42,16 @@ pub(super) fn to_root<B>(rest: &str, req: &Request<B>) -> Option<Response<Body>>
 
 /// Rewrites the links of one page.
 #[derive(Clone, Debug)]
-pub(super) struct Links {
+pub(super) struct LinkRewriter {
     /// The path of the proxy, without a trailing slash.
     prefix: String,
     /// The hosts of links to the same server: its address, and the host in the request.
     hosts: [String; 2],
 }
 
-impl Links {
+impl LinkRewriter {
     /// Prepares the request, whose path ends with `rest`.
-    pub(super) fn new<B>(rest: &str, upstream: &Upstream, req: &mut Request<B>) -> Links {
+    pub(super) fn new<B>(rest: &str, upstream: &Upstream, req: &mut Request<B>) -> LinkRewriter {
         let path = req.uri().path().to_owned();
         let request_host = req.headers().get(HOST).and_then(|h| h.to_str().ok());
         let request_host = request_host.or_else(|| req.uri().authority().map(Authority::as_str));
@@ -62,7 +65,7 @@ impl Links {
         if let Ok(uri) = HeaderValue::from_str(&path) {
             headers.insert(FORWARDED_URI, uri);
         }
-        Links {
+        LinkRewriter {
             prefix: path.strip_suffix(rest).unwrap_or(&path).to_owned(),
             hosts,
         }
@@ -70,8 +73,8 @@ impl Links {
 
     /// A rewriter for this prefix that knows no hosts.
     #[cfg(test)]
-    pub(super) fn under(prefix: &str) -> Links {
-        Links {
+    pub(super) fn under(prefix: &str) -> LinkRewriter {
+        LinkRewriter {
             prefix: prefix.to_owned(),
             hosts: Default::default(),
         }
@@ -133,7 +136,7 @@ impl Links {
             Body::Stream(page) => Body::Stream(
                 Rewritten {
                     page,
-                    html: Some(Html::new(self)),
+                    html: Some(HtmlRewriter::new(self)),
                 }
                 .boxed(),
             ),
@@ -145,7 +148,7 @@ impl Links {
 /// A page whose links are rewritten while it is streamed.
 struct Rewritten {
     page: BoxBody<Bytes, BodyError>,
-    html: Option<Html>,
+    html: Option<HtmlRewriter>,
 }
 
 impl http_body::Body for Rewritten {
@@ -203,7 +206,7 @@ mod tests {
             .header(HOST, "localhost:8001")
             .body(())
             .expect("a request");
-        let links = Links::new("/a/", &up, &mut req);
+        let links = LinkRewriter::new("/a/", &up, &mut req);
         assert_eq!(
             req.headers()[FORWARDED_URI].to_str().expect("text"),
             format!("{prefix}/a/")
@@ -232,13 +235,13 @@ mod tests {
     #[test]
     fn the_root_of_a_proxy_is_redirected() {
         let get = |uri: &str| Request::get(uri).body(()).expect("a request");
-        let r = to_root("", &get("/p/proxy?a=b")).expect("a redirect");
+        let r = redirect_to_trailing_slash("", &get("/p/proxy?a=b")).expect("a redirect");
         assert_eq!(
             (r.status().as_u16(), &r.headers()[LOCATION]),
             (301, &HeaderValue::from_static("/p/proxy/?a=b"))
         );
-        assert!(to_root("/", &get("/p/proxy/")).is_none());
+        assert!(redirect_to_trailing_slash("/", &get("/p/proxy/")).is_none());
         let post = Request::post("/p/proxy").body(()).expect("a request");
-        assert!(to_root("", &post).is_none());
+        assert!(redirect_to_trailing_slash("", &post).is_none());
     }
 }

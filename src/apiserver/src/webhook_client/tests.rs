@@ -118,7 +118,7 @@ async fn services_are_reached_by_their_endpoints_and_known_by_their_name() {
             let post = Post {
                 body: Bytes::from_static(b"{}"),
                 timeout: Duration::from_secs(10),
-                answer_bytes_max: 1024,
+                response_bytes_max: 1024,
             };
             endpoint.post(&client, &objects, &post).await
         };

@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::Method;
 use kontiki_api::ApiError;
-use kontiki_apiserver::endpoints::{EndpointAnswer, EndpointCall, Endpoints};
+use kontiki_apiserver::endpoints::{EndpointRequest, EndpointResponse, Endpoints};
 use kontiki_pki::Profile;
 use serde_json::{Value, json};
 
@@ -17,14 +17,14 @@ use super::{Cluster, start_with};
 const SECRETS: &str = "/api/v1/namespaces/kube-system/secrets";
 const INFO: &str = "/api/v1/namespaces/kube-public/configmaps/cluster-info";
 const SERVERS: &str = "/kontiki/v1/servers";
-const SERVER_GROUP: &str = "system:bootstrappers:kontiki:server";
+const MASTER_JOIN_GROUP: &str = "system:bootstrappers:kontiki:server";
 
 /// Endpoints that echo the request. The path `stream` returns a stream, and `broken` a stream that fails.
 struct Echo;
 
 #[async_trait]
 impl Endpoints for Echo {
-    async fn answer(&self, call: EndpointCall) -> Result<EndpointAnswer, ApiError> {
+    async fn answer(&self, call: EndpointRequest) -> Result<EndpointResponse, ApiError> {
         let broken = call.path == "broken";
         if broken || call.path == "stream" {
             let mut pieces = vec![Ok("one ".into()), Ok("two".into())];
@@ -32,12 +32,12 @@ impl Endpoints for Echo {
                 pieces.push(Err("the disk is gone".into()));
             }
             let pieces = Box::pin(futures::stream::iter(pieces));
-            return Ok(EndpointAnswer::stream("application/octet-stream", pieces));
+            return Ok(EndpointResponse::stream("application/octet-stream", pieces));
         }
         if call.path == "refused" {
             return Err(ApiError::bad_request("not now"));
         }
-        Ok(EndpointAnswer::json(&json!({
+        Ok(EndpointResponse::json(&json!({
             "method": call.method.as_str(), "path": call.path, "query": call.query,
             "user": call.user, "groups": call.groups, "body": String::from_utf8_lossy(&call.body),
         })))
@@ -80,7 +80,7 @@ async fn bootstrap_tokens_allow_only_what_joining_needs() {
     let c = start().await;
     let (worker, server) = ("aaaaaa.0123456789abcdef", "bbbbbb.0123456789abcdef");
     token(&c, worker, &[]).await;
-    token(&c, server, &[("auth-extra-groups", SERVER_GROUP)]).await;
+    token(&c, server, &[("auth-extra-groups", MASTER_JOIN_GROUP)]).await;
     let post = async |t: &str| {
         c.send_as(None, Some(t), Method::POST, SERVERS, r#"{"name":"m2"}"#)
             .await
@@ -93,7 +93,7 @@ async fn bootstrap_tokens_allow_only_what_joining_needs() {
     assert!(
         observed["groups"]
             .as_array()
-            .is_some_and(|g| g.contains(&SERVER_GROUP.into())),
+            .is_some_and(|g| g.contains(&MASTER_JOIN_GROUP.into())),
         "{observed}"
     );
     let refused = post(worker).await;
@@ -120,7 +120,7 @@ async fn bootstrap_tokens_allow_only_what_joining_needs() {
 #[tokio::test]
 async fn wrong_expired_and_deleted_bootstrap_tokens_are_refused() {
     let c = start().await;
-    let server = ("auth-extra-groups", SERVER_GROUP);
+    let server = ("auth-extra-groups", MASTER_JOIN_GROUP);
     let expired = "aaaaaa.0123456789abcdef";
     token(
         &c,

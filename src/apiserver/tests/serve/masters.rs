@@ -11,7 +11,7 @@ use futures::future::join_all;
 use http::Method;
 use kontiki_api::catalogue::known;
 use kontiki_api::object;
-use kontiki_apiserver::masters::{self, Master, Members, Registration, SILENCE_MAX};
+use kontiki_apiserver::masters::{self, MASTER_UNREACHABLE_AFTER, Master, Members, Registration};
 use kontiki_base::{SystemClock, Tasks};
 use kontiki_raft::{
     Change, ChangePage, KeyValue, Leadership, MemoryStore, Observer, ObserverRegistration, Range,
@@ -734,11 +734,14 @@ async fn the_service_kubernetes_has_the_reachable_masters() {
         .expect("listed");
     assert_eq!(leases.len(), 3);
     // A master that stops is removed at once, one that pauses stays, and one that fails is removed.
-    contacts.0.lock().insert(3, Some(SILENCE_MAX / 2));
+    contacts
+        .0
+        .lock()
+        .insert(3, Some(MASTER_UNREACHABLE_AFTER / 2));
     two.withdraw().await;
     until_listed(&c, &["10.0.0.1", "10.0.0.3"]).await;
     set_cluster_info(&c, "https://10.0.0.3:6443").await;
-    contacts.0.lock().insert(3, Some(SILENCE_MAX));
+    contacts.0.lock().insert(3, Some(MASTER_UNREACHABLE_AFTER));
     until_listed(&c, &["10.0.0.1"]).await;
     assert!(cluster_info_has(&c, "https://10.0.0.1:6443").await);
     // An address that an administrator has set is kept.

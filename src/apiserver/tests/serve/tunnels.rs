@@ -71,7 +71,7 @@ impl Cluster {
         });
         let remote = RestClient::new(&config).expect("a configuration");
         let api: Arc<dyn Api> = Arc::new(remote.clone());
-        remote.keep_tunnels(&api, reach, tasks);
+        remote.maintain_tunnels(&api, reach, tasks);
         let closed = "/api/v1/namespaces/default/pods/web:1/proxy/";
         let opened = async {
             // Without a tunnel the server refuses local addresses.

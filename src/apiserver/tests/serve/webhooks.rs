@@ -360,7 +360,7 @@ async fn bad_webhooks_cost_only_their_requests() {
     let undecodable = "received undecodable patch in webhook response: ";
     for (path, expected) in [
         ("redirect", "failed to call webhook: the server answered with a redirect (307), which is not followed".to_owned()),
-        ("large", post("large", "the answer is longer than 3145728 bytes")),
+        ("large", post("large", "the response is longer than 3145728 bytes")),
         ("garbage", "failed to call webhook: couldn't get version/kind; json parse error: ".to_owned()),
         ("broken", "failed to call webhook: an error on the server (\"out of order\") has prevented the request from succeeding".to_owned()),
         ("close", post("close", "EOF")),

@@ -84,12 +84,12 @@ fn validate(
                     "expired at {t}: make a new one with `kontiki token create`"
                 ));
             }
-            Err(_) => return refuse(format!("has an expiration that is no time: {expiration:?}")),
+            Err(_) => return refuse(format!("has an invalid expiration time: {expiration:?}")),
         }
     }
     if value("usage-bootstrap-authentication") != "true" {
         return refuse(
-            "is not for authentication: its Secret does not say usage-bootstrap-authentication"
+            "is not for authentication: its Secret does not set usage-bootstrap-authentication"
                 .into(),
         );
     }
@@ -97,7 +97,7 @@ fn validate(
     let mut groups = vec![GROUP.to_owned()];
     for group in extra.split(',').map(str::trim).filter(|g| !g.is_empty()) {
         if !is_extra_group(group) {
-            return refuse(format!("names a group that tokens cannot have: {group:?}"));
+            return refuse(format!("has an invalid extra group: {group:?}"));
         }
         groups.push(group.to_owned());
     }
@@ -111,7 +111,7 @@ fn validate(
 
 #[cfg(test)]
 mod tests {
-    use kontiki_pki::bootstrap::SERVER_GROUP;
+    use kontiki_pki::bootstrap::MASTER_JOIN_GROUP;
     use serde_json::json;
 
     use super::*;
@@ -143,13 +143,13 @@ mod tests {
     #[test]
     fn a_valid_token_has_its_user_and_groups() {
         let u = authenticate(
-            Some(&secret(&[("auth-extra-groups", SERVER_GROUP)])),
+            Some(&secret(&[("auth-extra-groups", MASTER_JOIN_GROUP)])),
             TOKEN,
             NOW,
         )
         .expect("valid");
         assert_eq!(u.name, "system:bootstrap:abcdef");
-        assert_eq!(u.groups, [GROUP, SERVER_GROUP, AUTHENTICATED]);
+        assert_eq!(u.groups, [GROUP, MASTER_JOIN_GROUP, AUTHENTICATED]);
         let never = secret(&[("expiration", "")]);
         assert!(authenticate(Some(&never), TOKEN, LATER).is_ok());
     }
@@ -193,7 +193,7 @@ mod tests {
                 ("auth-extra-groups", "system:masters"),
                 "\"system:masters\"",
             ),
-            (("expiration", "soon"), "no time"),
+            (("expiration", "soon"), "invalid expiration time"),
         ] {
             let e = authenticate(Some(&secret(&[change])), TOKEN, NOW).expect_err(want);
             assert!(e.contains(want), "{e}");

@@ -126,7 +126,7 @@ impl TokenAuthenticator for JwtAuthenticator {
                 Ok(Some(user))
             }
             Err(why) => {
-                tracing::debug!(issuer = url, why, "a token is refused");
+                tracing::debug!(issuer = url, why, "rejected a token");
                 Err(unauthorized())
             }
         }

@@ -51,7 +51,7 @@ impl ClientCertificateVerifier {
     }
 
     /// The verifier for handshakes, which accepts every certificate.
-    pub fn for_handshakes(&self) -> Arc<dyn ClientCertVerifier> {
+    pub fn accept_all_verifier(&self) -> Arc<dyn ClientCertVerifier> {
         Arc::new(HandshakeVerifier(self.0.clone()))
     }
 
@@ -65,7 +65,7 @@ impl ClientCertificateVerifier {
             tracing::debug!(error = %e, "invalid client certificate");
             return ClientCertificate::Invalid;
         }
-        match Subject::of_certificate(leaf) {
+        match Subject::from_certificate(leaf) {
             Ok(subject) => ClientCertificate::Valid(user(subject, leaf)),
             Err(e) => {
                 tracing::debug!(error = %e, "client certificate without a user");

@@ -15,18 +15,22 @@ const DEFAULT_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-cl
 const AUTH_ANNOTATION: &str = "nginx.ingress.kubernetes.io/auth-secret";
 
 /// Whether an Ingress or a Gateway that the nodes serve names this Secret.
-pub(super) fn is_secret(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -> bool {
+pub(super) fn references_secret(
+    in_namespace: &str,
+    secret: &str,
+    objects: &dyn ObjectReader,
+) -> bool {
     is_of_ingress(in_namespace, secret, objects) || is_of_gateway(in_namespace, secret, objects)
 }
 
 /// Whether a BackendTLSPolicy names this ConfigMap.
-pub(super) fn is_config_map(
+pub(super) fn references_config_map(
     in_namespace: &str,
     config_map: &str,
     objects: &dyn ObjectReader,
 ) -> bool {
     let mut is_named = false;
-    objects.each_in(
+    objects.each_in_namespace(
         GATEWAY_GROUP,
         "backendtlspolicies",
         in_namespace,
@@ -58,7 +62,7 @@ fn is_of_ingress(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -
         text(ingress, &["metadata", "annotations", key]).to_owned()
     };
     let mut is_named = false;
-    objects.each_in_while(INGRESS_GROUP, "ingresses", in_namespace, &mut |ingress| {
+    objects.each_in_namespace_while(INGRESS_GROUP, "ingresses", in_namespace, &mut |ingress| {
         let tls = list(ingress, &["spec", "tls"]);
         let names = tls.iter().any(|t| text(t, &["secretName"]) == secret)
             || annotation(ingress, AUTH_ANNOTATION) == secret;
@@ -101,7 +105,7 @@ fn is_served(gateway: &Value, objects: &dyn ObjectReader) -> bool {
 /// Whether a ReferenceGrant lets Gateways of a namespace name a Secret of another one.
 fn is_granted(from: &str, to: &str, secret: &str, objects: &dyn ObjectReader) -> bool {
     let mut is_granted = false;
-    objects.each_in(GATEWAY_GROUP, "referencegrants", to, &mut |grant| {
+    objects.each_in_namespace(GATEWAY_GROUP, "referencegrants", to, &mut |grant| {
         let gateways = list(grant, &["spec", "from"]).iter().any(|f| {
             (text(f, &["group"]), text(f, &["kind"])) == (GATEWAY_GROUP, "Gateway")
                 && text(f, &["namespace"]) == from
@@ -165,7 +169,7 @@ mod tests {
             ("certs", "stolen", false),
             ("certs", "foreign", false),
         ] {
-            let decision = !secret.is_empty() && is_secret(namespace, secret, &objects);
+            let decision = !secret.is_empty() && references_secret(namespace, secret, &objects);
             assert_eq!(decision, expected, "{namespace}/{secret}");
         }
     }

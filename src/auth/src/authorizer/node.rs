@@ -105,8 +105,8 @@ fn related(
         return Err("No Object name found".into());
     }
     let is_used = |plural: &str, namespace: &str, name: &str| {
-        objects.any_pod_on(node, &mut |p| {
-            p.namespace == namespace && p.names_of(plural).any(|n| n == name)
+        objects.any_pod_on_node(node, &mut |p| {
+            p.namespace == namespace && p.referenced_names(plural).any(|n| n == name)
         })
     };
     let object = || {
@@ -125,17 +125,25 @@ fn related(
         }),
         "volumeattachments" => is_on_node(&["spec", "nodeName"]),
         "resourceslices" => is_on_node(&["spec", "nodeName"]),
-        "pods" => objects.any_pod_on(node, &mut |p| {
+        "pods" => objects.any_pod_on_node(node, &mut |p| {
             (p.namespace, p.name) == (attributes.namespace, attributes.name)
         }),
         "secrets" => {
             is_used(attributes.resource, attributes.namespace, attributes.name)
                 || is_volume_secret(node, attributes.namespace, attributes.name, objects)
-                || gateway_references::is_secret(attributes.namespace, attributes.name, objects)
+                || gateway_references::references_secret(
+                    attributes.namespace,
+                    attributes.name,
+                    objects,
+                )
         }
         "configmaps" => {
             is_used(attributes.resource, attributes.namespace, attributes.name)
-                || gateway_references::is_config_map(attributes.namespace, attributes.name, objects)
+                || gateway_references::references_config_map(
+                    attributes.namespace,
+                    attributes.name,
+                    objects,
+                )
         }
         plural => is_used(plural, attributes.namespace, attributes.name),
     };
@@ -147,8 +155,8 @@ fn related(
 /// Whether a PersistentVolume that a pod of the node claims references the Secret.
 fn is_volume_secret(node: &str, namespace: &str, name: &str, objects: &dyn ObjectReader) -> bool {
     let core = |plural, namespace: &str, name: &str| objects.get("", plural, namespace, name);
-    objects.any_pod_on(node, &mut |p| {
-        p.names_of("persistentvolumeclaims").any(|claim| {
+    objects.any_pod_on_node(node, &mut |p| {
+        p.referenced_names("persistentvolumeclaims").any(|claim| {
             let claim = core("persistentvolumeclaims", p.namespace, claim);
             let volume = claim
                 .and_then(|c| core("persistentvolumes", "", text(&c, &["spec", "volumeName"])));

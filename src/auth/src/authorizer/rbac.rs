@@ -261,7 +261,7 @@ impl RbacAuthorizer {
 
 fn role_entry(role: &Value) -> (RoleRef, Box<[PolicyRule]>) {
     let key = RoleRef::new(object::namespace(role), object::name(role));
-    (key, PolicyRule::all_of(role).into())
+    (key, PolicyRule::parse_all(role).into())
 }
 
 #[cfg(test)]

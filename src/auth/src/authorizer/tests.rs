@@ -205,7 +205,7 @@ fn roles_do_not_apply_to_kontikis_own_endpoints() {
     let c = authorizer(&[("clusterrolebindings", all)]);
     let (worker, server) = (
         user("w", &[BOOTSTRAPPERS, AUTHENTICATED]),
-        user("s", &[BOOTSTRAPPERS, SERVER_GROUP, AUTHENTICATED]),
+        user("s", &[BOOTSTRAPPERS, MASTER_JOIN_GROUP, AUTHENTICATED]),
     );
     let (boss, admin) = (user("boss", &[]), user("admin", &[MASTERS]));
     check(

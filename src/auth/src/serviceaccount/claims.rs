@@ -19,7 +19,11 @@ const DELETED_SECONDS_MAX: i64 = 60;
 const CLOCK_SKEW_SECONDS_MAX: i64 = 60;
 
 /// Whether issuer and times of the claims are valid.
-pub(super) fn are_valid(claims: &Value, issuer: &TokenIssuer, now: Timestamp) -> bool {
+pub(super) fn has_valid_issuer_and_times(
+    claims: &Value,
+    issuer: &TokenIssuer,
+    now: Timestamp,
+) -> bool {
     let now = now.as_second();
     let seconds = |key| object::int(claims, &[key]);
     issuer.accepts(object::text(claims, &["iss"]))
@@ -28,7 +32,7 @@ pub(super) fn are_valid(claims: &Value, issuer: &TokenIssuer, now: Timestamp) ->
 }
 
 /// The object, unless it was deleted before this time.
-pub(super) fn find_live(
+pub(super) fn find_undeleted(
     objects: &dyn ObjectReader,
     plural: &str,
     namespace: &str,
@@ -73,7 +77,7 @@ pub(super) fn user(claims: &Value, objects: &dyn ObjectReader, now: Timestamp) -
     let namespace = object::text(private, &["namespace"]);
     let deleted_before = Timestamp::from_second(now.as_second() - DELETED_SECONDS_MAX).ok()?;
     let exists = |plural, namespace, name, uid| {
-        find_live(objects, plural, namespace, name, deleted_before)
+        find_undeleted(objects, plural, namespace, name, deleted_before)
             .is_some_and(|o| object::uid(&o) == uid)
     };
     let (name, uid) = (

@@ -11,7 +11,7 @@ use kontiki_api::{ApiError, ObjectReader, object};
 use serde_json::{Value, json};
 
 use super::ServiceAccountTokens;
-use super::claims::find_live;
+use super::claims::find_undeleted;
 use super::verified_tokens::Dependency;
 
 const ISSUER: &str = "kubernetes/serviceaccount";
@@ -78,7 +78,7 @@ pub(super) fn dependencies(claims: &Value) -> Vec<Dependency> {
 pub(super) fn user(token: &str, claims: &Value, objects: &dyn ObjectReader) -> Option<UserInfo> {
     let claim = |key: &str| object::text(claims, &[key]);
     let namespace = claim(NAMESPACE);
-    let find = |plural, name| find_live(objects, plural, namespace, name, Timestamp::MAX);
+    let find = |plural, name| find_undeleted(objects, plural, namespace, name, Timestamp::MAX);
     let secret = find("secrets", claim(SECRET))?;
     let is_valid = has_token(&secret, token)
         && object::text(&secret, &["metadata", "labels", INVALID_SINCE]).is_empty();

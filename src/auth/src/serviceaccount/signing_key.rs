@@ -21,33 +21,34 @@ pub const SIGNING_DELAY: Duration = Duration::from_secs(60);
 
 /// A rotated key, which supersedes earlier ones.
 #[derive(Clone, PartialEq, Eq)]
-pub struct NewerKey {
+pub struct RotatedKey {
     /// The key (PKCS #8; ECDSA P-256 or RSA).
     pub pkcs8: Vec<u8>,
     /// When it was created.
     pub created: Timestamp,
 }
 
-impl NewerKey {
+impl RotatedKey {
     /// Generates an ECDSA P-256 key.
     ///
     /// # Errors
     /// The system has no random numbers.
-    pub fn generate(created: Timestamp) -> Result<NewerKey, ApiError> {
+    pub fn generate(created: Timestamp) -> Result<RotatedKey, ApiError> {
         let random = SystemRandom::new();
         let key = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &random);
-        let key = key.map_err(|_| ApiError::internal("the system has no random numbers"))?;
+        let key =
+            key.map_err(|_| ApiError::internal("the system's random number generator failed"))?;
         let pkcs8 = key.as_ref().to_vec();
-        Ok(NewerKey { pkcs8, created })
+        Ok(RotatedKey { pkcs8, created })
     }
 
     /// Reads a key that the operator has generated (PKCS #8 in PEM).
     ///
     /// # Errors
     /// The text has no private key.
-    pub fn from_pem(pem: &str, created: Timestamp) -> Result<NewerKey, kontiki_pki::Error> {
+    pub fn from_pem(pem: &str, created: Timestamp) -> Result<RotatedKey, kontiki_pki::Error> {
         let pkcs8 = kontiki_pki::tls::private_key(pem)?.secret_der().to_vec();
-        Ok(NewerKey { pkcs8, created })
+        Ok(RotatedKey { pkcs8, created })
     }
 }
 

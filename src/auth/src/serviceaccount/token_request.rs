@@ -12,7 +12,10 @@ const EXPIRATION_SECONDS_MIN: i64 = 600;
 const EXPIRATION_SECONDS_DEFAULT: i64 = 3600;
 const EXPIRATION_SECONDS_MAX: i64 = 1 << 32;
 /// The maximum lifetime. Longer requests are shortened, as with upstream's `--service-account-max-token-expiration`.
-#[allow(clippy::cast_possible_wrap, reason = "a year has few seconds")]
+#[allow(
+    clippy::cast_possible_wrap,
+    reason = "the seconds of a year fit in an i64"
+)]
 const LIFE_SECONDS_MAX: i64 = TOKEN_LIFE_MAX.as_secs() as i64;
 
 /// An issued token.

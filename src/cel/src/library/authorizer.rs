@@ -5,13 +5,13 @@ use crate::authorization::{
     AUTHORIZER, Authorization, DECISION, GROUP_CHECK, PATH_CHECK, RESOURCE_CHECK,
 };
 use crate::budget::Budget;
-use crate::value::{Evaluated, Value};
+use crate::value::{EvaluationResult, Value};
 
 pub(super) fn call<'a>(
     budget: &mut Budget<'_>,
     function: &str,
     args: &[Value<'a>],
-) -> Option<Evaluated<'a>> {
+) -> Option<EvaluationResult<'a>> {
     let [Value::Authorization(target), rest @ ..] = args else {
         return None;
     };

@@ -5,13 +5,13 @@ use crate::error::EvaluationError;
 use crate::library::lists;
 use crate::opaque::Opaque;
 use crate::time;
-use crate::value::{Evaluated, Text, Value};
+use crate::value::{EvaluationResult, Text, Value};
 
 pub(super) fn call<'a>(
     budget: &mut Budget<'_>,
     function: &str,
     args: &[Value<'a>],
-) -> Option<Evaluated<'a>> {
+) -> Option<EvaluationResult<'a>> {
     if let ("@in", [item, container]) = (function, args) {
         return Some(is_in(budget, item, container));
     }
@@ -44,7 +44,11 @@ pub(super) fn call<'a>(
     })
 }
 
-fn is_in<'a>(budget: &mut Budget<'_>, item: &Value<'a>, container: &Value<'a>) -> Evaluated<'a> {
+fn is_in<'a>(
+    budget: &mut Budget<'_>,
+    item: &Value<'a>,
+    container: &Value<'a>,
+) -> EvaluationResult<'a> {
     if container.is_list() {
         let items = container.items(budget)?;
         return lists::contains(budget, &items, item).map(Value::Bool);
@@ -58,7 +62,7 @@ fn is_in<'a>(budget: &mut Budget<'_>, item: &Value<'a>, container: &Value<'a>) -
     }
 }
 
-fn negate<'a>(value: &Value<'a>) -> Evaluated<'a> {
+fn negate<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
     match value {
         Value::Int(n) => match n.checked_neg() {
             Some(n) => Ok(Value::Int(n)),
@@ -69,7 +73,7 @@ fn negate<'a>(value: &Value<'a>) -> Evaluated<'a> {
     }
 }
 
-fn to_bool<'a>(value: &Value<'a>) -> Evaluated<'a> {
+fn to_bool<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
     let text = match value {
         Value::Bool(_) => return Ok(value.clone()),
         Value::String(text) => text,
@@ -87,7 +91,7 @@ fn invalid(function: &str, text: &str) -> EvaluationError {
     EvaluationError::new(message)
 }
 
-fn to_int<'a>(value: &Value<'a>) -> Evaluated<'a> {
+fn to_int<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
     let overflow = || EvaluationError::new("integer overflow");
     let number = match value {
         Value::Int(n) => *n,
@@ -102,7 +106,7 @@ fn to_int<'a>(value: &Value<'a>) -> Evaluated<'a> {
     Ok(Value::Int(number))
 }
 
-fn to_uint<'a>(value: &Value<'a>) -> Evaluated<'a> {
+fn to_uint<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
     let overflow = || EvaluationError::new("unsigned integer overflow");
     let number = match value {
         Value::Uint(n) => *n,
@@ -115,7 +119,7 @@ fn to_uint<'a>(value: &Value<'a>) -> Evaluated<'a> {
     Ok(Value::Uint(number))
 }
 
-fn to_double<'a>(value: &Value<'a>) -> Evaluated<'a> {
+fn to_double<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
     let number = match value {
         Value::Double(f) => *f,
         Value::Int(n) => *n as f64,

@@ -3,13 +3,13 @@
 use crate::budget::Budget;
 use crate::opaque::Opaque;
 use crate::opaque::format::Format;
-use crate::value::{Evaluated, Value};
+use crate::value::{EvaluationResult, Value};
 
 pub(super) fn call<'a>(
     _: &mut Budget<'_>,
     function: &str,
     args: &[Value<'a>],
-) -> Option<Evaluated<'a>> {
+) -> Option<EvaluationResult<'a>> {
     let format_value = |format: Format| Value::opaque(Opaque::Format(format));
     Some(Ok(match (function, args) {
         ("format.named", [Value::String(name)]) => match Format::named(name) {

@@ -7,7 +7,7 @@ use crate::budget::Budget;
 use crate::compare::{equal, order};
 use crate::error::EvaluationError;
 use crate::library::operators;
-use crate::value::{Evaluated, Value};
+use crate::value::{EvaluationResult, Value};
 
 /// The functions whose first argument is a list.
 const FUNCTIONS: [&str; 15] = [
@@ -32,7 +32,7 @@ pub(super) fn call<'a>(
     budget: &mut Budget<'_>,
     function: &str,
     args: &[Value<'a>],
-) -> Option<Evaluated<'a>> {
+) -> Option<EvaluationResult<'a>> {
     if let ("lists.range", [Value::Int(count)]) = (function, args) {
         return Some(range(budget, *count));
     }
@@ -57,7 +57,7 @@ pub(super) fn call<'a>(
     };
     Some(match (function, rest) {
         ("isSorted", []) => is_sorted(&items),
-        ("sum", []) if items.is_empty() => Ok(list.zero_item()),
+        ("sum", []) if items.is_empty() => Ok(list.item_zero_value()),
         ("sum", []) => sum(budget, items),
         ("max" | "min", []) => extreme(function, items),
         ("indexOf", [item]) => position(budget, items.iter().enumerate(), item),
@@ -82,7 +82,7 @@ pub(super) fn call<'a>(
     })
 }
 
-fn range<'a>(budget: &mut Budget<'_>, count: i64) -> Evaluated<'a> {
+fn range<'a>(budget: &mut Budget<'_>, count: i64) -> EvaluationResult<'a> {
     budget.build_items(usize::try_from(count).unwrap_or(0))?;
     Ok(Value::list((0..count).map(Value::Int).collect()))
 }
@@ -101,7 +101,7 @@ pub(super) fn contains<'a>(
     Ok(false)
 }
 
-fn is_sorted<'a>(items: &[Value<'a>]) -> Evaluated<'a> {
+fn is_sorted<'a>(items: &[Value<'a>]) -> EvaluationResult<'a> {
     for pair in items.windows(2) {
         match order(&pair[0], &pair[1]) {
             Some(Ordering::Greater) => return Ok(Value::Bool(false)),
@@ -112,7 +112,7 @@ fn is_sorted<'a>(items: &[Value<'a>]) -> Evaluated<'a> {
     Ok(Value::Bool(true))
 }
 
-fn sum<'a>(budget: &mut Budget<'_>, items: Vec<Value<'a>>) -> Evaluated<'a> {
+fn sum<'a>(budget: &mut Budget<'_>, items: Vec<Value<'a>>) -> EvaluationResult<'a> {
     let mut items = items.into_iter();
     let Some(mut sum) = items.next() else {
         return Ok(Value::Int(0));
@@ -124,7 +124,7 @@ fn sum<'a>(budget: &mut Budget<'_>, items: Vec<Value<'a>>) -> Evaluated<'a> {
     Ok(sum)
 }
 
-fn extreme<'a>(function: &str, items: Vec<Value<'a>>) -> Evaluated<'a> {
+fn extreme<'a>(function: &str, items: Vec<Value<'a>>) -> EvaluationResult<'a> {
     let replaces = if function == "max" {
         Ordering::Less
     } else {
@@ -149,7 +149,7 @@ fn position<'i, 'a: 'i>(
     budget: &mut Budget<'_>,
     items: impl Iterator<Item = (usize, &'i Value<'a>)>,
     wanted: &Value<'a>,
-) -> Evaluated<'a> {
+) -> EvaluationResult<'a> {
     for (index, item) in items {
         if equal(budget, item, wanted)? {
             return Ok(Value::Int(index as i64));
@@ -158,7 +158,7 @@ fn position<'i, 'a: 'i>(
     Ok(Value::Int(-1))
 }
 
-fn slice<'a>(items: &[Value<'a>], start: i64, end: i64) -> Evaluated<'a> {
+fn slice<'a>(items: &[Value<'a>], start: i64, end: i64) -> EvaluationResult<'a> {
     let problem = if start < 0 || end < 0 {
         format!("cannot slice({start}, {end}), negative indexes not supported")
     } else if start > end {
@@ -174,7 +174,7 @@ fn slice<'a>(items: &[Value<'a>], start: i64, end: i64) -> Evaluated<'a> {
     Err(EvaluationError::new(problem))
 }
 
-fn flatten<'a>(budget: &mut Budget<'_>, items: Vec<Value<'a>>, depth: i64) -> Evaluated<'a> {
+fn flatten<'a>(budget: &mut Budget<'_>, items: Vec<Value<'a>>, depth: i64) -> EvaluationResult<'a> {
     if depth < 0 {
         return Err(EvaluationError::new("level must be non-negative"));
     }
@@ -198,7 +198,7 @@ fn flatten<'a>(budget: &mut Budget<'_>, items: Vec<Value<'a>>, depth: i64) -> Ev
     Ok(Value::list(flat))
 }
 
-fn distinct<'a>(budget: &mut Budget<'_>, items: Vec<Value<'a>>) -> Evaluated<'a> {
+fn distinct<'a>(budget: &mut Budget<'_>, items: Vec<Value<'a>>) -> EvaluationResult<'a> {
     let mut found: Vec<Value<'a>> = Vec::new();
     for item in items {
         if !contains(budget, &found, &item)? {
@@ -209,7 +209,10 @@ fn distinct<'a>(budget: &mut Budget<'_>, items: Vec<Value<'a>>) -> Evaluated<'a>
 }
 
 /// Sorts (key, value) pairs by key, and returns the values.
-fn sort<'a>(budget: &mut Budget<'_>, mut items: Vec<(Value<'a>, Value<'a>)>) -> Evaluated<'a> {
+fn sort<'a>(
+    budget: &mut Budget<'_>,
+    mut items: Vec<(Value<'a>, Value<'a>)>,
+) -> EvaluationResult<'a> {
     // Charges for about log2(n) comparisons per item.
     let rounds = items.len().checked_ilog2().unwrap_or(0) as usize + 1;
     for (key, _) in &items {
@@ -245,7 +248,7 @@ fn equivalent<'a>(
     items: &[Value<'a>],
     list: &Value<'a>,
     other: &Value<'a>,
-) -> Evaluated<'a> {
+) -> EvaluationResult<'a> {
     let others = other.items(budget)?;
     let both = contains_all(budget, items, other)? && contains_all(budget, &others, list)?;
     Ok(Value::Bool(both))
@@ -255,7 +258,7 @@ fn intersects<'a>(
     budget: &mut Budget<'_>,
     items: &[Value<'a>],
     other: &Value<'a>,
-) -> Evaluated<'a> {
+) -> EvaluationResult<'a> {
     for item in other.items(budget)? {
         if contains(budget, items, &item)? {
             return Ok(Value::Bool(true));

@@ -6,13 +6,13 @@ use std::net::IpAddr;
 use crate::budget::Budget;
 use crate::opaque::Opaque;
 use crate::opaque::net::{Cidr, masked, parse_cidr, parse_ip};
-use crate::value::{Evaluated, Value};
+use crate::value::{EvaluationResult, Value};
 
 pub(super) fn call<'a>(
     _: &mut Budget<'_>,
     function: &str,
     args: &[Value<'a>],
-) -> Option<Evaluated<'a>> {
+) -> Option<EvaluationResult<'a>> {
     match args {
         [Value::String(text)] => string_function(function, text),
         [Value::Opaque(first), rest @ ..] => match (&**first, rest) {
@@ -25,7 +25,7 @@ pub(super) fn call<'a>(
     }
 }
 
-fn string_function<'a>(function: &str, text: &str) -> Option<Evaluated<'a>> {
+fn string_function<'a>(function: &str, text: &str) -> Option<EvaluationResult<'a>> {
     Some(match function {
         "ip" => parse_ip(text).map(|address| Value::opaque(Opaque::Ip(address))),
         "isIP" => Ok(Value::Bool(parse_ip(text).is_ok())),
@@ -75,7 +75,7 @@ fn cidr_function<'a>(function: &str, cidr: Cidr) -> Option<Value<'a>> {
     })
 }
 
-fn contains<'a>(function: &str, cidr: Cidr, other: &Value<'a>) -> Option<Evaluated<'a>> {
+fn contains<'a>(function: &str, cidr: Cidr, other: &Value<'a>) -> Option<EvaluationResult<'a>> {
     let found = match (function, other) {
         ("containsIP", Value::String(text)) => parse_ip(text).map(|ip| cidr.contains(ip)),
         ("containsCIDR", Value::String(text)) => {

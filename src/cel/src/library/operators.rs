@@ -10,7 +10,7 @@ use crate::cost;
 use crate::error::EvaluationError;
 use crate::library::optional;
 use crate::types::ListKind;
-use crate::value::{Evaluated, Value};
+use crate::value::{EvaluationResult, Value};
 
 /// The result of a binary operator; `None` if `function` is not one.
 pub(crate) fn binary<'a>(
@@ -18,7 +18,7 @@ pub(crate) fn binary<'a>(
     function: &str,
     a: &Value<'a>,
     b: &Value<'a>,
-) -> Option<Evaluated<'a>> {
+) -> Option<EvaluationResult<'a>> {
     Some(match function {
         "_+_" => add(budget, a, b),
         "_-_" => subtract(budget, a, b),
@@ -80,7 +80,7 @@ fn calculate<'a>(
     a: &Value<'a>,
     b: &Value<'a>,
     with: &Arithmetic,
-) -> Evaluated<'a> {
+) -> EvaluationResult<'a> {
     budget.charge(1)?;
     let is_division = !with.by_zero.is_empty();
     match (a, b) {
@@ -103,19 +103,19 @@ fn calculate<'a>(
     }
 }
 
-fn shift<'a>(at: Timestamp, nanos: Option<i64>) -> Evaluated<'a> {
+fn shift<'a>(at: Timestamp, nanos: Option<i64>) -> EvaluationResult<'a> {
     let shifted = nanos.and_then(|n| at.checked_add(SignedDuration::from_nanos(n)).ok());
     shifted
         .map(Value::Timestamp)
         .ok_or_else(|| overflow("timestamp"))
 }
 
-fn duration<'a>(nanos: Option<i64>) -> Evaluated<'a> {
+fn duration<'a>(nanos: Option<i64>) -> EvaluationResult<'a> {
     let duration = nanos.map(Value::Duration);
     duration.ok_or_else(|| overflow("duration"))
 }
 
-fn subtract<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> Evaluated<'a> {
+fn subtract<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> EvaluationResult<'a> {
     let difference = match (a, b) {
         (Value::Duration(a), Value::Duration(b)) => duration(a.checked_sub(*b)),
         (Value::Timestamp(a), Value::Duration(b)) => shift(*a, b.checked_neg()),
@@ -128,7 +128,7 @@ fn subtract<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> Evalua
     difference
 }
 
-fn add<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> Evaluated<'a> {
+fn add<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> EvaluationResult<'a> {
     match (a, b) {
         (Value::String(x), Value::String(y)) => {
             let size = a.size().unwrap_or(0) + b.size().unwrap_or(0);
@@ -162,7 +162,7 @@ fn add<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> Evaluated<'
 
 /// Concatenates lists. Lists of type `set` or `map` are merged: an item of the second list replaces
 /// the matching item of the first.
-fn add_lists<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> Evaluated<'a> {
+fn add_lists<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> EvaluationResult<'a> {
     let mut items = a.items(budget)?;
     let kind = a.list_kind();
     if *kind == ListKind::Atomic {
@@ -191,7 +191,7 @@ fn compare<'a>(
     function: &str,
     a: &Value<'a>,
     b: &Value<'a>,
-) -> Evaluated<'a> {
+) -> EvaluationResult<'a> {
     budget.charge(cost::comparison(a, b))?;
     let is_nan = |v: &Value<'_>| matches!(v, Value::Double(f) if f.is_nan());
     let Some(order) = order(a, b) else {
@@ -209,7 +209,7 @@ fn compare<'a>(
     }))
 }
 
-fn index<'a>(budget: &mut Budget<'_>, from: &Value<'a>, at: &Value<'a>) -> Evaluated<'a> {
+fn index<'a>(budget: &mut Budget<'_>, from: &Value<'a>, at: &Value<'a>) -> EvaluationResult<'a> {
     budget.charge(1)?;
     if let Value::Optional(_) = from {
         return optional::index(from, at);

@@ -3,13 +3,13 @@
 use crate::budget::Budget;
 use crate::error::EvaluationError;
 use crate::time::SECONDS;
-use crate::value::{Evaluated, Key, Value};
+use crate::value::{EvaluationResult, Key, Value};
 
 pub(super) fn call<'a>(
     budget: &mut Budget<'_>,
     function: &str,
     args: &[Value<'a>],
-) -> Option<Evaluated<'a>> {
+) -> Option<EvaluationResult<'a>> {
     Some(Ok(match (function, args) {
         ("optional.none", []) => Value::Optional(None),
         ("optional.of", [value]) => Value::some(value.clone()),
@@ -62,7 +62,7 @@ fn is_zero(value: &Value<'_>) -> bool {
 }
 
 /// `operand.?field`
-pub(crate) fn select<'a>(operand: &Value<'a>, key: &Key<'a>) -> Evaluated<'a> {
+pub(crate) fn select<'a>(operand: &Value<'a>, key: &Key<'a>) -> EvaluationResult<'a> {
     let found = match operand {
         Value::Optional(None) => None,
         Value::Optional(Some(inner)) => return select(inner, key),
@@ -76,7 +76,7 @@ pub(crate) fn select<'a>(operand: &Value<'a>, key: &Key<'a>) -> Evaluated<'a> {
 }
 
 /// `from[?at]`
-pub(crate) fn index<'a>(from: &Value<'a>, at: &Value<'a>) -> Evaluated<'a> {
+pub(crate) fn index<'a>(from: &Value<'a>, at: &Value<'a>) -> EvaluationResult<'a> {
     if let Value::Optional(inner) = from {
         return match inner {
             None => Ok(Value::Optional(None)),

@@ -6,13 +6,13 @@ use kontiki_api::Quantity;
 use crate::budget::Budget;
 use crate::error::EvaluationError;
 use crate::opaque::Opaque;
-use crate::value::{Evaluated, Value};
+use crate::value::{EvaluationResult, Value};
 
 pub(super) fn call<'a>(
     _: &mut Budget<'_>,
     function: &str,
     args: &[Value<'a>],
-) -> Option<Evaluated<'a>> {
+) -> Option<EvaluationResult<'a>> {
     match (function, args) {
         ("isQuantity", [Value::String(text)]) => {
             return Some(Ok(Value::Bool(text.parse::<Quantity>().is_ok())));

@@ -4,13 +4,13 @@ use regex::Regex;
 
 use crate::budget::Budget;
 use crate::error::EvaluationError;
-use crate::value::{Evaluated, Value};
+use crate::value::{EvaluationResult, Value};
 
 pub(super) fn call<'a>(
     budget: &mut Budget<'_>,
     function: &str,
     args: &[Value<'a>],
-) -> Option<Evaluated<'a>> {
+) -> Option<EvaluationResult<'a>> {
     if !matches!(function, "matches" | "find" | "findAll") {
         return None;
     }
@@ -26,7 +26,7 @@ fn find<'a>(
     text: &str,
     pattern: &str,
     rest: &[Value<'a>],
-) -> Evaluated<'a> {
+) -> EvaluationResult<'a> {
     let pattern = budget.pattern(pattern)?;
     match (function, rest) {
         ("matches", []) => Ok(Value::Bool(pattern.is_match(text))),
@@ -45,7 +45,7 @@ fn find_all<'a>(
     pattern: &Regex,
     text: &str,
     count: usize,
-) -> Evaluated<'a> {
+) -> EvaluationResult<'a> {
     let mut found = Vec::new();
     for part in pattern.find_iter(text).take(count) {
         budget.build_items(1)?;

@@ -3,13 +3,13 @@
 use crate::budget::Budget;
 use crate::opaque::Opaque;
 use crate::opaque::semver::{Version, parse};
-use crate::value::{Evaluated, Value};
+use crate::value::{EvaluationResult, Value};
 
 pub(super) fn call<'a>(
     _: &mut Budget<'_>,
     function: &str,
     args: &[Value<'a>],
-) -> Option<Evaluated<'a>> {
+) -> Option<EvaluationResult<'a>> {
     let parsed = match args {
         [Value::String(text)] => parse(text, false),
         [Value::String(text), Value::Bool(normalize)] => parse(text, *normalize),

@@ -4,13 +4,13 @@ use std::rc::Rc;
 
 use crate::budget::Budget;
 use crate::error::EvaluationError;
-use crate::value::{Evaluated, Text, Value};
+use crate::value::{EvaluationResult, Text, Value};
 
 pub(super) fn call<'a>(
     budget: &mut Budget<'_>,
     function: &str,
     args: &[Value<'a>],
-) -> Option<Evaluated<'a>> {
+) -> Option<EvaluationResult<'a>> {
     if let ("join", [list, rest @ ..]) = (function, args) {
         return Some(join(budget, list, rest));
     }
@@ -62,12 +62,12 @@ pub(super) fn call<'a>(
     })
 }
 
-fn out_of_range<'a>(index: i64) -> Evaluated<'a> {
+fn out_of_range<'a>(index: i64) -> EvaluationResult<'a> {
     let message = format!("index out of range: {index}");
     Err(EvaluationError::new(message))
 }
 
-fn char_at<'a>(text: &str, at: i64) -> Evaluated<'a> {
+fn char_at<'a>(text: &str, at: i64) -> EvaluationResult<'a> {
     let length = text.chars().count() as i64;
     if at < 0 || at > length {
         return out_of_range(at);
@@ -76,7 +76,7 @@ fn char_at<'a>(text: &str, at: i64) -> Evaluated<'a> {
     Ok(Value::text(found.map(String::from).unwrap_or_default()))
 }
 
-fn substring<'a>(text: &str, start: i64, end: i64) -> Evaluated<'a> {
+fn substring<'a>(text: &str, start: i64, end: i64) -> EvaluationResult<'a> {
     let length = text.chars().count() as i64;
     if start > end {
         let message = format!("invalid substring range. start: {start}, end: {end}");
@@ -99,7 +99,7 @@ fn byte_at(text: &str, index: usize) -> usize {
     indices.nth(index).map_or(text.len(), |(at, _)| at)
 }
 
-fn index_of<'a>(text: &str, other: &str, from: i64) -> Evaluated<'a> {
+fn index_of<'a>(text: &str, other: &str, from: i64) -> EvaluationResult<'a> {
     if other.is_empty() {
         return Ok(Value::Int(from));
     }
@@ -113,7 +113,7 @@ fn index_of<'a>(text: &str, other: &str, from: i64) -> Evaluated<'a> {
     })))
 }
 
-fn last_index_of<'a>(text: &str, other: &str, from: i64) -> Evaluated<'a> {
+fn last_index_of<'a>(text: &str, other: &str, from: i64) -> EvaluationResult<'a> {
     if other.is_empty() {
         return Ok(Value::Int(from));
     }
@@ -140,7 +140,7 @@ fn replace<'a>(
     old: &str,
     new: &str,
     count: i64,
-) -> Evaluated<'a> {
+) -> EvaluationResult<'a> {
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     let found = text.matches(old).take(count).count();
     // A short input can produce a long result, which upstream's cost table does not charge for.
@@ -148,7 +148,12 @@ fn replace<'a>(
     Ok(Value::text(text.replacen(old, new, found)))
 }
 
-fn split<'a>(budget: &mut Budget<'_>, text: &str, separator: &str, count: i64) -> Evaluated<'a> {
+fn split<'a>(
+    budget: &mut Budget<'_>,
+    text: &str,
+    separator: &str,
+    count: i64,
+) -> EvaluationResult<'a> {
     let count = usize::try_from(count).unwrap_or(usize::MAX);
     if count == 0 {
         return Ok(Value::list(Vec::new()));
@@ -177,7 +182,11 @@ fn split<'a>(budget: &mut Budget<'_>, text: &str, separator: &str, count: i64) -
     Ok(Value::list(parts.drain(..).map(Value::text).collect()))
 }
 
-fn join<'a>(budget: &mut Budget<'_>, list: &Value<'a>, separator: &[Value<'a>]) -> Evaluated<'a> {
+fn join<'a>(
+    budget: &mut Budget<'_>,
+    list: &Value<'a>,
+    separator: &[Value<'a>],
+) -> EvaluationResult<'a> {
     let separator = match separator {
         [] => "",
         [Value::String(separator)] => separator,

@@ -6,13 +6,13 @@ use jiff::{SignedDuration, Timestamp, Zoned};
 use crate::budget::Budget;
 use crate::error::EvaluationError;
 use crate::time::{SECONDS, parse_duration, parse_timestamp};
-use crate::value::{Evaluated, Value};
+use crate::value::{EvaluationResult, Value};
 
 pub(super) fn call<'a>(
     _: &mut Budget<'_>,
     function: &str,
     args: &[Value<'a>],
-) -> Option<Evaluated<'a>> {
+) -> Option<EvaluationResult<'a>> {
     let [value, rest @ ..] = args else {
         return None;
     };
@@ -34,7 +34,7 @@ pub(super) fn call<'a>(
     }
 }
 
-fn to_duration<'a>(value: &Value<'a>) -> Evaluated<'a> {
+fn to_duration<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
     match value {
         Value::Duration(_) => Ok(value.clone()),
         Value::Int(nanos) => Ok(Value::Duration(*nanos)),
@@ -49,7 +49,7 @@ fn to_duration<'a>(value: &Value<'a>) -> Evaluated<'a> {
     }
 }
 
-fn to_timestamp<'a>(value: &Value<'a>) -> Evaluated<'a> {
+fn to_timestamp<'a>(value: &Value<'a>) -> EvaluationResult<'a> {
     let at = match value {
         Value::Timestamp(_) => return Ok(value.clone()),
         Value::Int(seconds) if SECONDS.contains(seconds) => Timestamp::from_second(*seconds).ok(),

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use crate::budget::Budget;
 use crate::opaque::Opaque;
 use crate::opaque::url::{Url, parse};
-use crate::value::{Evaluated, Key, Text, Value};
+use crate::value::{EvaluationResult, Key, Text, Value};
 
 pub(super) fn call<'a>(
     budget: &mut Budget<'_>,
     function: &str,
     args: &[Value<'a>],
-) -> Option<Evaluated<'a>> {
+) -> Option<EvaluationResult<'a>> {
     match (function, args) {
         ("url", [Value::String(text)]) => {
             return Some(parse(text).map(|url| Value::opaque(Opaque::Url(url))));
@@ -39,7 +39,7 @@ pub(super) fn call<'a>(
     }))
 }
 
-fn query<'a>(budget: &mut Budget<'_>, url: &Url) -> Evaluated<'a> {
+fn query<'a>(budget: &mut Budget<'_>, url: &Url) -> EvaluationResult<'a> {
     let mut parts: BTreeMap<Key<'a>, Vec<Value<'a>>> = BTreeMap::new();
     for (key, value) in form_urlencoded::parse(url.query.as_bytes()) {
         budget.build_items(2)?;

@@ -2,7 +2,7 @@
 
 #![allow(
     clippy::redundant_closure_for_method_calls,
-    reason = "the methods of a type with a lifetime are no function pointers for all lifetimes"
+    reason = "a method of a type with a lifetime does not coerce to a higher-ranked function pointer"
 )]
 
 use serde_json::{Value as Json, json};
@@ -11,7 +11,7 @@ use crate::{Declaration, Environment, Program, Type, Value};
 
 fn compile(source: &str) -> Result<Program, String> {
     let environment = Environment::new().with("object", Declaration::dynamic());
-    let compiled = Program::compile(&environment.with_patches(), source);
+    let compiled = Program::compile(&environment.with_patch_types(), source);
     compiled.map_err(|e| e.to_string())
 }
 

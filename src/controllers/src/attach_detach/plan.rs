@@ -19,7 +19,7 @@ pub struct WantedVolume {
     /// The pods of the node that use the volume.
     pub pods: Vec<Arc<Pod>>,
     /// Whether the volume is attached to another node.
-    pub is_elsewhere: bool,
+    pub is_attached_elsewhere: bool,
 }
 
 /// A VolumeAttachment of the node.
@@ -114,7 +114,7 @@ pub fn plan<'a>(input: &PlanInput<'a>) -> AttachmentPlan<'a> {
         {
             continue;
         }
-        if w.is_elsewhere && !w.volume.is_multi_attach_allowed() {
+        if w.is_attached_elsewhere && !w.volume.is_multi_attach_allowed() {
             p.blocked.push(w);
         } else if input.node.is_some() {
             p.attach.push(w);
@@ -172,13 +172,13 @@ mod tests {
         }
     }
 
-    fn wanted(volume: &str, mode: &str, is_elsewhere: bool) -> WantedVolume {
+    fn wanted(volume: &str, mode: &str, is_attached_elsewhere: bool) -> WantedVolume {
         let object = json!({"metadata": {"name": volume}, "spec": {
             "accessModes": [mode], "csi": {"driver": "d", "volumeHandle": volume}}});
         WantedVolume {
             volume: Arc::new(view(object)),
             pods: Vec::new(),
-            is_elsewhere,
+            is_attached_elsewhere,
         }
     }
 

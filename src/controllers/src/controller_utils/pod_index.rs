@@ -50,8 +50,8 @@ pub(crate) fn pods_on_node(pods: &Informer<Pod>, node: &str) -> Vec<Arc<Pod>> {
     pods.by_index(BY_NODE, node)
 }
 
-/// Adds the index that [`pods_of_claim`] reads.
-pub(crate) fn add_claim_indexer(pods: &Informer<Pod>) {
+/// Adds the index that [`pods_using_pvc`] reads.
+pub(crate) fn add_pvc_indexer(pods: &Informer<Pod>) {
     pods.add_indexer(BY_CLAIM, |p| {
         let claims = p.claims.iter();
         claims
@@ -61,7 +61,7 @@ pub(crate) fn add_claim_indexer(pods: &Informer<Pod>) {
 }
 
 /// The pods that use a claim.
-pub(crate) fn pods_of_claim(pods: &Informer<Pod>, namespace: &str, claim: &str) -> Vec<Arc<Pod>> {
+pub(crate) fn pods_using_pvc(pods: &Informer<Pod>, namespace: &str, claim: &str) -> Vec<Arc<Pod>> {
     pods.by_index(BY_CLAIM, &claim_key(namespace, claim))
 }
 

@@ -59,7 +59,7 @@ impl RevisionHistory {
         hash_label: &'static str,
     ) -> RevisionHistory {
         let resource = catalogue::by_name("apps", "v1", "controllerrevisions");
-        let resource = resource.expect("it is in the catalogue");
+        let resource = resource.expect("the resource is in the catalogue");
         RevisionHistory {
             resource,
             hash_label,

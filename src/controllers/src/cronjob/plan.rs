@@ -146,7 +146,10 @@ impl CronJobPlan {
             }
         };
         let Some(next) = schedule.next(now, &zone) else {
-            let message = format!("invalid schedule: {} : it has no next time", spec.schedule);
+            let message = format!(
+                "invalid schedule: {} : it never matches a future time",
+                spec.schedule
+            );
             return self.event(true, "InvalidSchedule", message);
         };
         let until_next = Duration::try_from(next.duration_since(now)).unwrap_or_default();

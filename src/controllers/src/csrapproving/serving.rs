@@ -49,7 +49,7 @@ pub fn decide(
     for name in dns_names {
         if name != own_name || is_service(name) || reserved.dns_names.contains(name) {
             return ServingDecision::LeavePending(format!(
-                "{name} is not the name of node {own_name} alone"
+                "the name {name} does not belong exclusively to node {own_name}"
             ));
         }
     }
@@ -64,7 +64,7 @@ pub fn decide(
             ));
         }
         if address.is_loopback() || address.is_unspecified() || address.is_multicast() {
-            return ServingDecision::LeavePending(format!("{address} is an address of no node"));
+            return ServingDecision::LeavePending(format!("{address} does not belong to any node"));
         }
         let mut master_endpoints = masters.iter().flat_map(|m| &m.endpoints);
         let is_masters =

@@ -9,7 +9,7 @@ use jiff::Timestamp;
 
 use super::annotations::{DESIRED_REPLICAS, MAX_REPLICAS, REVISION, int_annotation};
 use super::limits::{max_replicas, new_replica_set_size, proportion, rolling_limits};
-use super::revision::{age, find_new_replica_set, hash, new_set_annotations, revision};
+use super::revision::{age, find_new_replica_set, hash, missing_replica_set_annotations, revision};
 use super::status::{self, PROGRESSING, condition};
 use crate::conditions;
 use crate::views::{Deployment, DeploymentStatus, ReplicaSet};
@@ -198,7 +198,7 @@ impl Rollout<'_> {
             }
             return create;
         };
-        let annotations = new_set_annotations(self.d, Some(&new), revision_number);
+        let annotations = missing_replica_set_annotations(self.d, Some(&new), revision_number);
         if !annotations.is_empty() || new.spec.min_ready_seconds != self.d.spec.min_ready_seconds {
             self.commands.push(Command::SyncReplicaSet {
                 set: new,
@@ -216,7 +216,7 @@ impl Rollout<'_> {
     fn create(&mut self, revision_number: i64) {
         let replicas = new_replica_set_size(self.d, self.total(), 0);
         let max = max_replicas(self.d);
-        let mut annotations = new_set_annotations(self.d, None, revision_number);
+        let mut annotations = missing_replica_set_annotations(self.d, None, revision_number);
         annotations.insert(DESIRED_REPLICAS.into(), self.d.replicas().to_string());
         annotations.insert(MAX_REPLICAS.into(), max.to_string());
         let hash = hash(&self.d.template(), self.d.status.collision_count);

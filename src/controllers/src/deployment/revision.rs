@@ -82,7 +82,7 @@ pub(super) fn hash(template: &Value, collision_count: Option<i32>) -> String {
 }
 
 /// The annotations that the new ReplicaSet lacks at this revision of the Deployment.
-pub(super) fn new_set_annotations(
+pub(super) fn missing_replica_set_annotations(
     deployment: &Deployment,
     set: Option<&ReplicaSet>,
     revision_now: i64,
@@ -156,13 +156,13 @@ mod tests {
             json!({"metadata": {"annotations": {REVISION: "2", REVISION_HISTORY: "1"}}}),
         )
         .expect("a set");
-        let got = new_set_annotations(&d, Some(&s), 4);
+        let got = missing_replica_set_annotations(&d, Some(&s), 4);
         let want = [
             ("kubernetes.io/change-cause", "c"),
             (REVISION, "4"),
             (REVISION_HISTORY, "1,2"),
         ];
         assert_eq!(got, want.map(|(k, v)| (k.to_owned(), v.to_owned())).into());
-        assert!(!new_set_annotations(&d, None, 1).contains_key(REVISION_HISTORY));
+        assert!(!missing_replica_set_annotations(&d, None, 1).contains_key(REVISION_HISTORY));
     }
 }

@@ -303,7 +303,7 @@ pub fn zone(node: &NodeView) -> Option<String> {
 }
 
 /// The endpoints of a Service by their ports, for the Endpoints object, and whether each is ready.
-pub fn by_ports(
+pub fn group_endpoints_by_ports(
     service: &Service,
     pods: &[Arc<Pod>],
 ) -> BTreeMap<Vec<EndpointPort>, Vec<(Endpoint, bool)>> {

@@ -210,7 +210,7 @@ impl OwnerGraph {
     }
 
     /// The references of an object to owners that are in another namespace.
-    pub fn misplaced_owners<'a>(
+    pub fn owners_in_other_namespaces<'a>(
         &'a self,
         node: &'a ObjectNode,
     ) -> impl Iterator<Item = &'a OwnerReference> {

@@ -29,7 +29,7 @@ pub(super) type ReasonAndMessage = (&'static str, &'static str);
 
 /// A proposal within all limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Limited {
+pub(super) struct LimitedProposal {
     pub(super) replicas: i32,
     /// The reason and message of the condition `AbleToScale`.
     pub(super) stabilized: ReasonAndMessage,
@@ -100,7 +100,7 @@ impl History {
         spec: &HorizontalPodAutoscalerSpec,
         (current, proposed): (i32, i32),
         now: Timestamp,
-    ) -> Limited {
+    ) -> LimitedProposal {
         let (min, max) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
         let (stable, why) = match &spec.behavior {
             None => {
@@ -155,7 +155,7 @@ impl History {
             }
             Some(_) => (stable, WITHIN_RANGE),
         };
-        Limited {
+        LimitedProposal {
             replicas,
             stabilized: if stable == proposed { READY } else { why },
             is_limited: replicas != stable,
@@ -265,7 +265,7 @@ mod tests {
     fn a_target_is_scaled_down_after_five_minutes() {
         let (mut history, spec) = (History::default(), spec(&Value::Null));
         history.begin(10, at(0));
-        let summary = |l: Limited| (l.replicas, l.stabilized.0, l.limit.0, l.is_limited);
+        let summary = |l: LimitedProposal| (l.replicas, l.stabilized.0, l.limit.0, l.is_limited);
         let early = history.limit(&spec, (10, 1), at(60));
         assert_eq!(
             summary(early),

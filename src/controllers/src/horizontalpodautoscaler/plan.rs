@@ -40,7 +40,7 @@ pub(super) struct Replicas {
 
 /// The pods of the target, and the measurement of each metric.
 #[derive(Default)]
-pub(super) struct Measured {
+pub(super) struct TargetMeasurements {
     pub(super) pods: Vec<MeasuredPod>,
     pub(super) metrics: Vec<Result<Measurement, String>>,
 }
@@ -75,7 +75,7 @@ pub(super) struct ScalingPlan {
 
 /// The input that determines the desired replicas of a target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Basis {
+pub(super) enum ScalingBasis {
     /// A user has scaled the target to zero, which disables autoscaling.
     Disabled,
     /// The target's replicas are below `minReplicas` or above `maxReplicas`.
@@ -84,13 +84,17 @@ pub(super) enum Basis {
 }
 
 /// Returns which input determines the desired replicas of a target.
-pub(super) fn basis(hpa: &HorizontalPodAutoscaler, current: i32) -> Basis {
+pub(super) fn basis(hpa: &HorizontalPodAutoscaler, current: i32) -> ScalingBasis {
     let (min, max) = (hpa.spec.min_replicas.unwrap_or(1), hpa.spec.max_replicas);
     match current {
-        0 => Basis::Disabled,
-        n if n > max => Basis::Bounds(max, "Current number of replicas above Spec.MaxReplicas"),
-        n if n < min => Basis::Bounds(min, "Current number of replicas below Spec.MinReplicas"),
-        _ => Basis::Metrics,
+        0 => ScalingBasis::Disabled,
+        n if n > max => {
+            ScalingBasis::Bounds(max, "Current number of replicas above Spec.MaxReplicas")
+        }
+        n if n < min => {
+            ScalingBasis::Bounds(min, "Current number of replicas below Spec.MinReplicas")
+        }
+        _ => ScalingBasis::Metrics,
     }
 }
 
@@ -145,7 +149,7 @@ impl ScalingPlan {
     }
 
     /// Records that the scale of the target cannot be read.
-    pub(super) fn without_scale(mut self, why: &str) -> ScalingPlan {
+    pub(super) fn record_get_scale_failure(mut self, why: &str) -> ScalingPlan {
         let message =
             format!("the HPA controller was unable to get the target's current scale: {why}");
         self.set(ABLE_TO_SCALE, false, "FailedGetScale", message);
@@ -153,12 +157,12 @@ impl ScalingPlan {
         self
     }
 
-    /// Decides on the replicas of the target. `measured` is only read for [`Basis::Metrics`].
+    /// Decides on the replicas of the target. `measured` is only read for [`ScalingBasis::Metrics`].
     pub(super) fn decide(
         mut self,
         hpa: &HorizontalPodAutoscaler,
         replicas: Replicas,
-        measured: Result<Measured, SelectorError>,
+        measured: Result<TargetMeasurements, SelectorError>,
         history: &mut History,
     ) -> ScalingPlan {
         let current = replicas.spec;
@@ -168,13 +172,13 @@ impl ScalingPlan {
         self.current = current;
         self.metrics = Value::Null;
         let (desired, reason) = match basis(hpa, current) {
-            Basis::Disabled => {
+            ScalingBasis::Disabled => {
                 let message = "scaling is disabled since the replica count of the target is zero";
                 self.set(SCALING_ACTIVE, false, "ScalingDisabled", message);
                 (0, String::new())
             }
-            Basis::Bounds(desired, reason) => (desired, reason.to_owned()),
-            Basis::Metrics => {
+            ScalingBasis::Bounds(desired, reason) => (desired, reason.to_owned()),
+            ScalingBasis::Metrics => {
                 let proposed = self.proposed(hpa, replicas, measured);
                 let Some((proposed, name)) = proposed else {
                     // `desiredReplicas` stays as it is.
@@ -208,7 +212,7 @@ impl ScalingPlan {
         &mut self,
         hpa: &HorizontalPodAutoscaler,
         replicas: Replicas,
-        measured: Result<Measured, SelectorError>,
+        measured: Result<TargetMeasurements, SelectorError>,
     ) -> Option<(i32, String)> {
         const FAILED: &str = "FailedComputeMetricsReplicas";
         let measured = match measured {
@@ -284,7 +288,7 @@ impl ScalingPlan {
     }
 
     /// Records that the target could not be scaled.
-    pub(super) fn not_scaled(&mut self, hpa: &HorizontalPodAutoscaler, why: &str) {
+    pub(super) fn record_rescale_failure(&mut self, hpa: &HorizontalPodAutoscaler, why: &str) {
         let message = format!("the HPA controller was unable to update the target scale: {why}");
         self.set(ABLE_TO_SCALE, false, "FailedUpdateScale", message);
         self.desired = ScalingPlan::new(hpa, self.now).desired;
@@ -333,7 +337,10 @@ pub(super) fn parse_selector(selector: &str) -> Result<Selector, SelectorError> 
 }
 
 /// Fails if several autoscalers select the pods of this selector.
-pub(super) fn check_owners(selector: &str, autoscalers: &[Key]) -> Result<(), SelectorError> {
+pub(super) fn check_single_autoscaler(
+    selector: &str,
+    autoscalers: &[Key],
+) -> Result<(), SelectorError> {
     if autoscalers.len() <= 1 {
         return Ok(());
     }

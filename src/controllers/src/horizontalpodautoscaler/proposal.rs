@@ -235,7 +235,7 @@ impl ProposalContext<'_> {
         target: PodTarget<'_>,
     ) -> Result<pods::PodProposal, String> {
         let Measurement::Pods(metrics) = measured else {
-            return Err("the metric is not one of pods".into());
+            return Err("the measurement is not a Pods metric".into());
         };
         pods::replicas(
             self.pods,
@@ -286,7 +286,7 @@ impl ProposalContext<'_> {
         }
         let usage = match measured {
             Ok(Measurement::Object(usage)) => usage,
-            Ok(_) => return Err("the metric is not one of an object".into()),
+            Ok(_) => return Err("the measurement is not an Object metric".into()),
             Err(why) => {
                 let (namespace, object) = (self.namespace, text(object, &["name"]));
                 return Err(format!(
@@ -331,7 +331,7 @@ impl ProposalContext<'_> {
         }
         let usage = match measured {
             Ok(Measurement::External(values)) => values.into_iter().fold(0, i64::saturating_add),
-            Ok(_) => return Err("the metric is not an external one".into()),
+            Ok(_) => return Err("the measurement is not an External metric".into()),
             Err(why) => {
                 let namespace = self.namespace;
                 return Err(format!(

@@ -79,7 +79,7 @@ pub(super) enum Command {
 
 impl Command {
     /// Whether the command reaches the burst limit, so that more pods may have to be created or deleted.
-    pub(super) fn is_burst(&self) -> bool {
+    pub(super) fn reaches_burst_limit(&self) -> bool {
         let pods = match self {
             Command::Create(new) => new.len(),
             Command::Delete(pods) | Command::Discard(pods) => pods.len(),
@@ -198,7 +198,7 @@ pub(super) fn plan_pods(pods: &JobPods<'_>, outcome: Option<&Outcome>, now: Time
         return with(Command::Discard(discarded));
     }
     let deadline = deadline(job, now);
-    let terminating = if pods.replaces_only_failed() {
+    let terminating = if pods.replaces_only_terminated_pods() {
         pods.terminating
     } else {
         0
@@ -255,7 +255,7 @@ fn new_pods(pods: &JobPods<'_>, count: usize, now: Timestamp) -> (Vec<NewPod>, O
     }
     let active: Indexes = pods.active.iter().filter_map(|p| index(p)).collect();
     let mut taken = pods.succeeded_indexes.union(&active);
-    if pods.replaces_only_failed() {
+    if pods.replaces_only_terminated_pods() {
         taken = taken.union(&pods.terminating_indexes());
     }
     if let Some(failed) = &pods.failed_indexes {
@@ -278,7 +278,7 @@ fn new_pods(pods: &JobPods<'_>, count: usize, now: Timestamp) -> (Vec<NewPod>, O
 
 /// The failure counts for the replacement of the last pod of an index.
 fn failures_of_index(pods: &JobPods<'_>, index: i32) -> (i32, i32) {
-    let Some(pod) = pods.to_replace.get(&index) else {
+    let Some(pod) = pods.failed_pods_to_replace.get(&index) else {
         return (0, 0);
     };
     let counts = pod.job.as_ref();
@@ -293,7 +293,7 @@ fn failures_of_index(pods: &JobPods<'_>, index: i32) -> (i32, i32) {
 
 /// The new status of a Job, and the follow-up actions after it is written.
 #[derive(Debug, Default)]
-pub(super) struct Tracking {
+pub(super) struct JobStatusUpdate {
     pub(super) status: JobStatus,
     /// Pods whose finalizers can be removed.
     pub(super) counted: Vec<Arc<Pod>>,
@@ -302,7 +302,11 @@ pub(super) struct Tracking {
 }
 
 /// Counts the pods that have terminated, and sets the conditions.
-pub(super) fn track(pods: &JobPods<'_>, outcome: Option<&Outcome>, now: Timestamp) -> Tracking {
+pub(super) fn track(
+    pods: &JobPods<'_>,
+    outcome: Option<&Outcome>,
+    now: Timestamp,
+) -> JobStatusUpdate {
     let job = pods.job;
     let mut status = job.status.clone();
     let time = time_text(now);
@@ -337,7 +341,7 @@ pub(super) fn track(pods: &JobPods<'_>, outcome: Option<&Outcome>, now: Timestam
             }
         }
     }
-    Tracking {
+    JobStatusUpdate {
         status,
         counted,
         suspension_changed,
@@ -388,7 +392,7 @@ fn count(pods: &JobPods<'_>, outcome: Option<&Outcome>, status: &mut JobStatus) 
         let is_failed = pods.is_failed(pod);
         let waits_for_replacement = || {
             index(pod)
-                .and_then(|i| pods.to_replace.get(&i))
+                .and_then(|i| pods.failed_pods_to_replace.get(&i))
                 .is_some_and(|p| p.metadata.uid == pod.metadata.uid)
         };
         let is_over = job.metadata.is_deleting() || outcome.is_some() || has_succeeded;

@@ -41,7 +41,7 @@ pub(super) struct JobPods<'a> {
     pub(super) failed_indexes: Option<Indexes>,
     /// The last failed pod of each index that needs a replacement. It keeps its finalizer until the replacement has its
     /// failure count.
-    pub(super) to_replace: HashMap<i32, Arc<Pod>>,
+    pub(super) failed_pods_to_replace: HashMap<i32, Arc<Pod>>,
 }
 
 impl<'a> JobPods<'a> {
@@ -57,7 +57,7 @@ impl<'a> JobPods<'a> {
             failed: job.status.failed,
             succeeded_indexes: Indexes::default(),
             failed_indexes: None,
-            to_replace: HashMap::new(),
+            failed_pods_to_replace: HashMap::new(),
         };
         for pod in all.iter().filter(|p| !p.is_terminated()) {
             if pods.is_deleting(pod) {
@@ -140,7 +140,10 @@ impl<'a> JobPods<'a> {
                     p.job.as_ref().and_then(|j| j.finished_at),
                 )
             };
-            let last = self.to_replace.entry(index).or_insert_with(|| pod.clone());
+            let last = self
+                .failed_pods_to_replace
+                .entry(index)
+                .or_insert_with(|| pod.clone());
             if age(last) <= age(pod) {
                 *last = pod.clone();
             }
@@ -162,7 +165,7 @@ impl<'a> JobPods<'a> {
     }
 
     /// Whether terminating pods are replaced only when they have terminated.
-    pub(super) fn replaces_only_failed(&self) -> bool {
+    pub(super) fn replaces_only_terminated_pods(&self) -> bool {
         let spec = &self.job.spec;
         spec.pod_replacement_policy == "Failed" || spec.pod_failure_policy.is_some()
     }
@@ -171,7 +174,9 @@ impl<'a> JobPods<'a> {
     /// pods.
     pub(super) fn is_failed(&self, pod: &Pod) -> bool {
         pod.phase == "Failed"
-            || pod.phase != "Succeeded" && !self.replaces_only_failed() && self.is_deleting(pod)
+            || pod.phase != "Succeeded"
+                && !self.replaces_only_terminated_pods()
+                && self.is_deleting(pod)
     }
 
     /// Applies the pod failure policy to a failed pod.
@@ -201,7 +206,7 @@ impl<'a> JobPods<'a> {
 
     /// How long the replacement of the last failed pod of an index has to wait.
     pub(super) fn index_backoff(&self, index: i32, now: Timestamp) -> Duration {
-        let Some(pod) = self.to_replace.get(&index) else {
+        let Some(pod) = self.failed_pods_to_replace.get(&index) else {
             return Duration::ZERO;
         };
         let finished = pod.job.as_ref().and_then(|j| j.finished_at);

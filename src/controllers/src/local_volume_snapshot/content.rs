@@ -7,7 +7,7 @@ use kontiki_api::object::time_text;
 use serde_json::{Value, json};
 
 use super::{FINALIZER, add_finalizer, has_finalizer, remove_finalizers};
-use crate::local_volume_requests::NodeAnswers;
+use crate::local_volume_requests::DirectoryResults;
 use crate::views::{VolumeSnapshotContent, split_handle};
 
 /// The finalizer that upstream's snapshot controller adds, and that the driver has to remove.
@@ -67,7 +67,7 @@ pub(super) fn node_of(content: &VolumeSnapshotContent) -> &str {
 pub(super) fn plan(
     content: &VolumeSnapshotContent,
     is_used: bool,
-    answers: Option<&NodeAnswers>,
+    answers: Option<&DirectoryResults>,
     size_bytes: impl Fn(&str) -> Option<i64>,
     now: Timestamp,
 ) -> Vec<ContentStep> {
@@ -103,7 +103,9 @@ pub(super) fn plan(
         source,
     }) = location
     else {
-        return failure("the handle is not NODE/DIRECTORY of a local volume or snapshot");
+        return failure(
+            "the handle must have the form NODE/DIRECTORY and name a local volume or snapshot",
+        );
     };
     let Some(answers) = answers else {
         return failure(&format!("the node {node} does not exist"));
@@ -129,7 +131,11 @@ pub(super) fn plan(
 mod tests {
     use super::*;
 
-    fn steps(content: &Value, is_used: bool, answers: Option<&NodeAnswers>) -> Vec<ContentStep> {
+    fn steps(
+        content: &Value,
+        is_used: bool,
+        answers: Option<&DirectoryResults>,
+    ) -> Vec<ContentStep> {
         let content = serde_json::from_value(content.clone()).expect("a content");
         plan(&content, is_used, answers, |_| None, Timestamp::UNIX_EPOCH)
     }
@@ -141,7 +147,7 @@ mod tests {
             "spec": {"deletionPolicy": "Delete", "source": {"snapshotHandle": "n1/snapshot-1"}},
             "status": {"readyToUse": true},
         });
-        let answers = NodeAnswers::default();
+        let answers = DirectoryResults::default();
         let released = [ContentStep::Patch(
             json!({"metadata": {"finalizers": ["backup"]}}),
         )];
@@ -164,7 +170,7 @@ mod tests {
             "/snapshot-1",
         ] {
             let content = json!({"metadata": {"finalizers": [FINALIZER]}, "spec": {"source": {"snapshotHandle": handle}}});
-            let steps = steps(&content, true, Some(&NodeAnswers::default()));
+            let steps = steps(&content, true, Some(&DirectoryResults::default()));
             assert!(
                 matches!(&steps[..], [ContentStep::SetStatus(s)] if s["readyToUse"] == false),
                 "{handle}"

@@ -135,8 +135,9 @@ fn plan_content<'a>(
         .volume
         .filter(|v| claim.status.phase == "Bound" && v.is_reserved_for(claim));
     let volume = volume.ok_or_else(|| format!("the claim {name} is not bound yet"))?;
-    let node = node_of(volume)
-        .ok_or_else(|| format!("the volume of the claim {name} is not of {PROVISIONER}"))?;
+    let node = node_of(volume).ok_or_else(|| {
+        format!("the volume of the claim {name} was not provisioned by {PROVISIONER}")
+    })?;
     if !has_finalizer(&claim.metadata) {
         if claim.metadata.is_deleting() {
             return Err(format!("the claim {name} is being deleted"));

@@ -32,7 +32,7 @@ const TAINT_BY_CONDITION: [(&str, &str, &str); 6] = [
 const HEARTBEAT_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressure", "PIDPressure"];
 
 /// The conditions of a node without heartbeats. `None` if they are `Unknown` already.
-pub fn unknown_conditions(node: &NodeView, now: Timestamp) -> Option<Vec<NodeCondition>> {
+pub fn conditions_without_heartbeat(node: &NodeView, now: Timestamp) -> Option<Vec<NodeCondition>> {
     let mut out = node.status.conditions.clone();
     let time = Some(time_text(now));
     for kind in HEARTBEAT_CONDITIONS {
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn a_node_without_heartbeats_is_unknown_and_unknown_fields_are_kept() {
-        let c = unknown_conditions(&node("True", &json!({})), at(5)).expect("changed");
+        let c = conditions_without_heartbeat(&node("True", &json!({})), at(5)).expect("changed");
         assert_eq!(
             (c[0].status.as_str(), &c[0].other["extra"]),
             ("Unknown", &json!(1))
@@ -146,7 +146,7 @@ mod tests {
         );
         let mut quiet = node("True", &json!({}));
         quiet.status.conditions = c;
-        assert!(unknown_conditions(&quiet, at(9)).is_none());
+        assert!(conditions_without_heartbeat(&quiet, at(9)).is_none());
     }
 
     #[test]

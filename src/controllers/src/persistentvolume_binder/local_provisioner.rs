@@ -14,7 +14,7 @@ const HOSTNAME: &str = "kubernetes.io/hostname";
 
 impl VolumeBinder {
     /// Whether a claim has a data source that is not usable yet.
-    pub(super) fn waits_for_source(&self, claim: &PersistentVolumeClaim) -> bool {
+    pub(super) fn waits_for_data_source(&self, claim: &PersistentVolumeClaim) -> bool {
         let class = self.classes.get("", claim.class());
         claim.copied_source().is_some()
             && claim.spec.volume_name.is_empty()

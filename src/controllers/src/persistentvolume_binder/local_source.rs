@@ -79,7 +79,8 @@ impl VolumeBinder {
         let volume = volume
             .filter(|v| v.is_reserved_for(&claim))
             .ok_or("is not bound")?;
-        let node = node_of(&volume).ok_or_else(|| format!("is not of {PROVISIONER}"))?;
+        let node =
+            node_of(&volume).ok_or_else(|| format!("was not provisioned by {PROVISIONER}"))?;
         Ok(LocalSource {
             node: node.to_owned(),
             directory: volume.metadata.name.clone(),
@@ -113,6 +114,6 @@ impl VolumeBinder {
                 directory: directory.to_owned(),
                 size: content.status.restore_size.map(Quantity::from_bytes),
             });
-        Ok(source.ok_or_else(|| format!("is not of {PROVISIONER}")))
+        Ok(source.ok_or_else(|| format!("was not provisioned by {PROVISIONER}")))
     }
 }

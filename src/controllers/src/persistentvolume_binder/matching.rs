@@ -45,7 +45,7 @@ pub(super) fn mismatch(
         Some("requested PV is too small")
     } else if volume.class() != claim.class() {
         Some("storageClassName does not match")
-    } else if !volume.fulfils(claim) {
+    } else if !volume.satisfies_claim(claim) {
         Some("incompatible volumeMode or accessMode")
     } else {
         None

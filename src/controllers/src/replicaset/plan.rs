@@ -38,7 +38,7 @@ pub enum Command {
 
 impl Command {
     /// Whether the command reaches the burst limit, so that more pods may have to be created or deleted.
-    pub(super) fn is_burst(&self) -> bool {
+    pub(super) fn reaches_burst_limit(&self) -> bool {
         match self {
             Command::Create(count) => *count >= BURST_REPLICAS,
             Command::Delete(pods) => pods.len() >= BURST_REPLICAS,

@@ -13,7 +13,7 @@ pub const POD_CLAIM_NAME: &str = "resource.kubernetes.io/pod-claim-name";
 const GENERATE_NAME_BYTES_MAX: usize = 57;
 
 /// Whether no container of a pod will run any more.
-pub fn is_done(pod: &Pod) -> bool {
+pub fn is_pod_done(pod: &Pod) -> bool {
     pod.is_terminated() || pod.metadata.is_deleting() && pod.node_name.is_empty()
 }
 
@@ -60,7 +60,7 @@ pub enum ClaimStep {
 /// The next write to a claim. `remaining` are the consumers that may still use it, `owner` is the pod that it was created for.
 ///
 /// An allocation without the finalizer was not made by the scheduler, and is kept.
-pub fn next_step(
+pub fn next_claim_write(
     claim: &ResourceClaim,
     remaining: Vec<ClaimConsumer>,
     owner: Option<&Pod>,
@@ -77,7 +77,7 @@ pub fn next_step(
         return Some(ClaimStep::KeepConsumers(remaining));
     }
     // The garbage collector deletes the claims of pods that are gone.
-    (is_unused && !is_deleting && owner.is_some_and(is_done)).then_some(ClaimStep::Delete)
+    (is_unused && !is_deleting && owner.is_some_and(is_pod_done)).then_some(ClaimStep::Delete)
 }
 
 /// The patch that removes the scheduler's finalizer.
@@ -109,18 +109,21 @@ mod tests {
             &shared.status.reserved_for,
             &shared.status.reserved_for[..1],
         );
-        assert_eq!(next_step(&shared, all.clone(), None), None);
+        assert_eq!(next_claim_write(&shared, all.clone(), None), None);
         let keep = ClaimStep::KeepConsumers(first.to_vec());
-        assert_eq!(next_step(&shared, first.to_vec(), None), Some(keep));
+        assert_eq!(next_claim_write(&shared, first.to_vec(), None), Some(keep));
         assert_eq!(
-            next_step(&shared, vec![], None),
+            next_claim_write(&shared, vec![], None),
             Some(ClaimStep::Deallocate)
         );
         // The scheduler has added the finalizer, but has not written the allocation yet.
-        assert_eq!(next_step(&claim(own(), false, &[]), vec![], None), None);
+        assert_eq!(
+            next_claim_write(&claim(own(), false, &[]), vec![], None),
+            None
+        );
         let foreign = claim(json!({}), true, &["a"]);
         let keep_none = ClaimStep::KeepConsumers(vec![]);
-        assert_eq!(next_step(&foreign, vec![], None), Some(keep_none));
+        assert_eq!(next_claim_write(&foreign, vec![], None), Some(keep_none));
     }
 
     #[test]
@@ -128,10 +131,11 @@ mod tests {
         let deleted = || json!({"finalizers": [CLAIM_FINALIZER], "deletionTimestamp": "2026-01-01T00:00:00Z"});
         let used = claim(deleted(), true, &["a"]);
         assert_eq!(
-            next_step(&used, used.status.reserved_for.clone(), None),
+            next_claim_write(&used, used.status.reserved_for.clone(), None),
             None
         );
-        let step = |is_allocated| next_step(&claim(deleted(), is_allocated, &[]), vec![], None);
+        let step =
+            |is_allocated| next_claim_write(&claim(deleted(), is_allocated, &[]), vec![], None);
         assert_eq!(step(true), Some(ClaimStep::Deallocate));
         assert_eq!(step(false), Some(ClaimStep::RemoveFinalizer));
     }

@@ -114,7 +114,7 @@ fn from_nodes(
         };
         if protocol == "TCP" && cluster.host_ports.contains(&port.port) {
             return LoadBalancerPlan::error(format!(
-                "port {}/TCP is needed by the nodes themselves; take another one, or a pool of addresses (--load-balancer-pool)",
+                "port {}/TCP is reserved for the nodes themselves; use another port, or configure an address pool (--load-balancer-pool)",
                 port.port
             ));
         }
@@ -122,7 +122,7 @@ fn from_nodes(
         let mut first = other_services(service, cluster).filter(same);
         if let Some(owner) = first.find(|s| age_order(&s.metadata) < age_order(&service.metadata)) {
             return LoadBalancerPlan::error(format!(
-                "port {}/{protocol} of the nodes belongs to the Service {}; take another one, or a pool of addresses (--load-balancer-pool)",
+                "port {}/{protocol} on the nodes is already used by the Service {}; use another port, or configure an address pool (--load-balancer-pool)",
                 port.port,
                 owner.metadata.key()
             ));
@@ -136,7 +136,7 @@ fn from_nodes(
         ingress.retain(|ip| requested.parse() == Ok(*ip));
         if ingress.is_empty() {
             return LoadBalancerPlan::error(format!(
-                "loadBalancerIP {requested} is no node's address that could take its traffic"
+                "loadBalancerIP {requested} is not the address of a node that can receive the Service's traffic"
             ));
         }
     }
@@ -187,7 +187,7 @@ fn from_pool(
                 .find(|a| !taken.contains_key(a) && !is_anycast(a))
         };
         let Some(ip) = preferred.find(|ip| is_free(pool, ip)).or_else(next) else {
-            return LoadBalancerPlan::error(format!("all addresses of the pool {pool} are taken"));
+            return LoadBalancerPlan::error(format!("all addresses of the pool {pool} are in use"));
         };
         ingress.push(ip);
     }

@@ -17,7 +17,7 @@ const REVISION: &str = "controller-revision-hash";
 
 /// `statefulsets.apps`
 pub(super) fn statefulsets() -> &'static Resource {
-    catalogue::by_name("apps", "v1", "statefulsets").expect("it is in the catalogue")
+    catalogue::by_name("apps", "v1", "statefulsets").expect("the resource is in the catalogue")
 }
 
 /// The ordinal in a pod's name, if the name has the form `<set>-<ordinal>`. An ordinal is below `ordinals.start + replicas`, which
@@ -53,7 +53,7 @@ pub(super) fn identity_labels(name: &str, ordinal: i64) -> BTreeMap<&'static str
 }
 
 /// Whether a pod has the labels of its identity. Orphans that were adopted may lack them.
-pub(super) fn has_identity(pod: &Pod) -> bool {
+pub(super) fn has_identity_labels(pod: &Pod) -> bool {
     pod.metadata.labels.get(POD_NAME) == Some(&pod.metadata.name)
 }
 

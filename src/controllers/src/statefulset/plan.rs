@@ -13,7 +13,7 @@ use kontiki_api::{ObjectMeta, object};
 use serde_json::Value;
 
 use super::identity::{
-    self, claim_names, claims, has_identity, new_pod, ordinal, revision_of, statefulsets,
+    self, claim_names, claims, has_identity_labels, new_pod, ordinal, revision_of, statefulsets,
 };
 use super::retention::{self, ClaimOwnerChange};
 use crate::controller_utils::{BURST_REPLICAS, Owner, scaled_value};
@@ -279,7 +279,7 @@ impl Planner<'_> {
         if self.is_monotonic && !(Self::is_ready(pod) && self.is_available(pod)) {
             return BLOCKED;
         }
-        if !has_identity(pod) {
+        if !has_identity_labels(pod) {
             let labels = identity::identity_labels(&pod.metadata.name, ordinal);
             self.commands
                 .push(Command::SetIdentity(pod.clone(), labels));

@@ -8,7 +8,7 @@ use serde_json::Value;
 /// A HorizontalPodAutoscaler, with its status as JSON.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct HorizontalPodAutoscaler {
     pub metadata: ObjectMeta,
     pub spec: HorizontalPodAutoscalerSpec,
@@ -18,7 +18,7 @@ pub struct HorizontalPodAutoscaler {
 /// The spec of a HorizontalPodAutoscaler. Its metrics stay JSON, as the status repeats parts of them.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct HorizontalPodAutoscalerSpec {
     pub scale_target_ref: ScaleTargetRef,
     pub min_replicas: Option<i32>,
@@ -31,7 +31,7 @@ pub struct HorizontalPodAutoscalerSpec {
 /// The object that is scaled.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ScaleTargetRef {
     pub api_version: String,
     pub kind: String,
@@ -41,7 +41,7 @@ pub struct ScaleTargetRef {
 /// How fast the target is scaled in both directions.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ScalingBehavior {
     #[serde(deserialize_with = "null_is_default")]
     pub scale_up: ScalingRules,
@@ -52,7 +52,7 @@ pub struct ScalingBehavior {
 /// How fast the target is scaled in one direction.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ScalingRules {
     pub stabilization_window_seconds: Option<i64>,
     pub select_policy: String,
@@ -65,7 +65,7 @@ pub struct ScalingRules {
 /// The largest change within a period.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ScalingPolicy {
     #[serde(rename = "type")]
     pub kind: String,

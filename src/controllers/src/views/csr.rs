@@ -14,7 +14,7 @@ use super::Condition;
 /// A CertificateSigningRequest.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CertificateSigningRequest {
     pub metadata: ObjectMeta,
     pub spec: CertificateSigningRequestSpec,
@@ -24,7 +24,7 @@ pub struct CertificateSigningRequest {
 /// The spec. The API server sets the fields about the requester.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CertificateSigningRequestSpec {
     pub request: String,
     pub signer_name: String,
@@ -41,7 +41,7 @@ pub struct CertificateSigningRequestSpec {
 /// The status.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CertificateSigningRequestStatus {
     #[serde(deserialize_with = "null_is_default")]
     pub conditions: Vec<Condition>,

@@ -13,7 +13,7 @@ use super::workload::{selector, template};
 /// A Job.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Job {
     pub metadata: ObjectMeta,
     pub spec: JobSpec,
@@ -23,7 +23,7 @@ pub struct Job {
 /// The spec of a Job. The template is only parsed when it is needed.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct JobSpec {
     pub parallelism: Option<i32>,
     pub completions: Option<i32>,
@@ -46,7 +46,7 @@ pub struct JobSpec {
 /// `spec.podFailurePolicy`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct PodFailurePolicy {
     pub rules: Vec<PodFailurePolicyRule>,
 }
@@ -54,7 +54,7 @@ pub struct PodFailurePolicy {
 /// One of `spec.podFailurePolicy.rules`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct PodFailurePolicyRule {
     pub action: String,
     pub on_exit_codes: Option<OnExitCodes>,
@@ -65,7 +65,7 @@ pub struct PodFailurePolicyRule {
 /// The exit codes that a rule applies to.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct OnExitCodes {
     pub container_name: Option<String>,
     pub operator: String,
@@ -75,7 +75,7 @@ pub struct OnExitCodes {
 /// The type and the status of a condition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct PodConditionStatus {
     #[serde(rename = "type")]
     pub kind: String,
@@ -85,7 +85,7 @@ pub struct PodConditionStatus {
 /// `spec.successPolicy`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct SuccessPolicy {
     pub rules: Vec<SuccessPolicyRule>,
 }
@@ -93,7 +93,7 @@ pub struct SuccessPolicy {
 /// One of `spec.successPolicy.rules`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct SuccessPolicyRule {
     pub succeeded_indexes: Option<String>,
     pub succeeded_count: Option<i32>,
@@ -102,7 +102,7 @@ pub struct SuccessPolicyRule {
 /// The status of a Job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct JobStatus {
     pub start_time: Option<String>,
     pub completion_time: Option<String>,
@@ -137,7 +137,7 @@ pub struct JobStatus {
 /// `status.uncountedTerminatedPods`: uids of pods that have terminated, and are not in the counters yet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct UncountedTerminatedPods {
     #[serde(
         deserialize_with = "null_is_default",
@@ -166,7 +166,7 @@ fn default_is_null<T: Default + PartialEq + Serialize, S: Serializer>(
 /// A condition of a Job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct JobCondition {
     #[serde(rename = "type")]
     pub kind: String,
@@ -219,7 +219,7 @@ impl Job {
 /// A CronJob. The template of its Jobs is only parsed when it is needed.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CronJob {
     pub metadata: ObjectMeta,
     pub spec: CronJobSpec,
@@ -229,7 +229,7 @@ pub struct CronJob {
 /// The spec of a CronJob.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CronJobSpec {
     pub schedule: String,
     pub time_zone: Option<String>,
@@ -245,7 +245,7 @@ pub struct CronJobSpec {
 /// The status of a CronJob.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CronJobStatus {
     #[serde(
         deserialize_with = "null_is_default",
@@ -259,7 +259,7 @@ pub struct CronJobStatus {
 /// A reference to a running Job.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ActiveJob {
     pub api_version: String,
     pub kind: String,

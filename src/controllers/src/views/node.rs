@@ -13,7 +13,7 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// A Node.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct NodeView {
     pub metadata: ObjectMeta,
     pub spec: NodeSpec,
@@ -23,7 +23,7 @@ pub struct NodeView {
 /// The spec of a Node.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct NodeSpec {
     #[serde(rename = "podCIDR")]
     pub pod_cidr: String,
@@ -37,7 +37,7 @@ pub struct NodeSpec {
 /// The status of a Node.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct NodeStatus {
     #[serde(deserialize_with = "null_is_default")]
     pub conditions: Vec<NodeCondition>,
@@ -52,7 +52,7 @@ pub struct NodeStatus {
 /// A volume that is attached to a Node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct AttachedVolume {
     pub name: String,
     pub device_path: String,
@@ -61,7 +61,7 @@ pub struct AttachedVolume {
 /// An address of a Node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct NodeAddress {
     #[serde(rename = "type")]
     pub kind: String,
@@ -71,7 +71,7 @@ pub struct NodeAddress {
 /// A condition of a Node. Unknown fields are preserved.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct NodeCondition {
     #[serde(rename = "type")]
     pub kind: String,
@@ -109,7 +109,7 @@ impl NodeView {
 /// A Lease, which kubelets renew as a heartbeat.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Lease {
     pub metadata: ObjectMeta,
     pub spec: LeaseSpec,
@@ -118,7 +118,7 @@ pub struct Lease {
 /// The spec of a Lease.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct LeaseSpec {
     pub renew_time: Option<String>,
 }

@@ -69,7 +69,7 @@ pub struct Pod {
 /// A named port of a container.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct PodPort {
     pub name: String,
     pub container_port: i32,

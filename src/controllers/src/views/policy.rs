@@ -8,7 +8,7 @@ use serde_json::Value;
 /// A PodDisruptionBudget, with its status as JSON.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct PodDisruptionBudget {
     pub metadata: ObjectMeta,
     pub spec: PodDisruptionBudgetSpec,
@@ -18,7 +18,7 @@ pub struct PodDisruptionBudget {
 /// The spec of a PodDisruptionBudget. Its values are integers or percentages.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct PodDisruptionBudgetSpec {
     pub min_available: Option<Value>,
     pub max_unavailable: Option<Value>,
@@ -38,7 +38,7 @@ impl PodDisruptionBudget {
 /// A ResourceQuota, with spec and status as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ResourceQuota {
     pub metadata: ObjectMeta,
     pub spec: Value,

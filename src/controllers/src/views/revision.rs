@@ -7,7 +7,7 @@ use serde_json::Value;
 /// A ControllerRevision.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ControllerRevision {
     pub metadata: ObjectMeta,
     pub data: Value,

@@ -11,7 +11,7 @@ use serde_json::Value;
 /// A Service.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Service {
     pub metadata: ObjectMeta,
     pub spec: ServiceSpec,
@@ -20,7 +20,7 @@ pub struct Service {
 /// The spec of a Service.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ServiceSpec {
     #[serde(rename = "type")]
     pub kind: String,
@@ -41,7 +41,7 @@ pub struct ServiceSpec {
 /// A port of a Service.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ServicePort {
     pub name: String,
     pub protocol: String,
@@ -68,7 +68,7 @@ impl Service {
 /// An EndpointSlice.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct EndpointSlice {
     pub metadata: ObjectMeta,
     pub address_type: String,
@@ -81,7 +81,7 @@ pub struct EndpointSlice {
 /// An endpoint of a slice.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Endpoint {
     pub addresses: Vec<String>,
     pub conditions: EndpointConditions,
@@ -100,7 +100,7 @@ pub struct Endpoint {
 /// The zones and nodes whose clients an endpoint is for.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct EndpointHints {
     #[serde(
         skip_serializing_if = "Vec::is_empty",
@@ -125,7 +125,7 @@ pub struct HintTarget {
 /// The conditions of an endpoint.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct EndpointConditions {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ready: Option<bool>,
@@ -138,7 +138,7 @@ pub struct EndpointConditions {
 /// The pod that an endpoint refers to.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct TargetRef {
     pub kind: String,
     pub namespace: String,
@@ -149,7 +149,7 @@ pub struct TargetRef {
 /// A port of a slice.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct EndpointPort {
     pub name: Option<String>,
     pub protocol: Option<String>,
@@ -161,7 +161,7 @@ pub struct EndpointPort {
 /// An Endpoints object, with its subsets as JSON.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Endpoints {
     pub metadata: ObjectMeta,
     #[serde(deserialize_with = "null_is_default")]

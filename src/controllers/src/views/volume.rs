@@ -6,7 +6,7 @@ use serde::Deserialize;
 /// A VolumeAttachment.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct VolumeAttachment {
     pub metadata: ObjectMeta,
     pub spec: VolumeAttachmentSpec,
@@ -16,7 +16,7 @@ pub struct VolumeAttachment {
 /// The spec of a VolumeAttachment.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct VolumeAttachmentSpec {
     pub node_name: String,
     pub source: AttachmentSource,
@@ -25,7 +25,7 @@ pub struct VolumeAttachmentSpec {
 /// `spec.source` of a VolumeAttachment.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct AttachmentSource {
     pub persistent_volume_name: Option<String>,
 }
@@ -33,7 +33,7 @@ pub struct AttachmentSource {
 /// The status of a VolumeAttachment.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct VolumeAttachmentStatus {
     pub attached: bool,
     pub attach_error: Option<AttachError>,
@@ -42,7 +42,7 @@ pub struct VolumeAttachmentStatus {
 /// `status.attachError` of a VolumeAttachment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct AttachError {
     pub message: String,
 }
@@ -50,7 +50,7 @@ pub struct AttachError {
 /// A CSIDriver.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CsiDriver {
     pub metadata: ObjectMeta,
     pub spec: CsiDriverSpec,
@@ -59,7 +59,7 @@ pub struct CsiDriver {
 /// The spec of a CSIDriver.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CsiDriverSpec {
     pub attach_required: Option<bool>,
 }

@@ -22,7 +22,7 @@ fn resource(plural: &'static str, kind: &'static str, namespaced: bool) -> &'sta
 /// A VolumeSnapshot.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct VolumeSnapshot {
     pub metadata: ObjectMeta,
     pub spec: VolumeSnapshotSpec,
@@ -33,7 +33,7 @@ pub struct VolumeSnapshot {
 /// The spec of a VolumeSnapshot.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct VolumeSnapshotSpec {
     pub source: VolumeSnapshotSource,
     pub volume_snapshot_class_name: Option<String>,
@@ -42,7 +42,7 @@ pub struct VolumeSnapshotSpec {
 /// `spec.source` of a VolumeSnapshot.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct VolumeSnapshotSource {
     pub persistent_volume_claim_name: Option<String>,
     pub volume_snapshot_content_name: Option<String>,
@@ -51,7 +51,7 @@ pub struct VolumeSnapshotSource {
 /// The status of a VolumeSnapshot.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct VolumeSnapshotStatus {
     pub bound_volume_snapshot_content_name: Option<String>,
     pub ready_to_use: Option<bool>,
@@ -61,7 +61,7 @@ pub struct VolumeSnapshotStatus {
 /// `status.error` of a VolumeSnapshot or its content.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct SnapshotError {
     pub message: String,
 }
@@ -82,7 +82,7 @@ impl VolumeSnapshot {
 /// A VolumeSnapshotContent.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct VolumeSnapshotContent {
     pub metadata: ObjectMeta,
     pub spec: SnapshotContentSpec,
@@ -93,7 +93,7 @@ pub struct VolumeSnapshotContent {
 /// The spec of a VolumeSnapshotContent.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct SnapshotContentSpec {
     pub driver: String,
     pub deletion_policy: String,
@@ -104,7 +104,7 @@ pub struct SnapshotContentSpec {
 /// `spec.source` of a VolumeSnapshotContent. Handles of local volumes and snapshots are `NODE/DIRECTORY`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct SnapshotContentSource {
     pub volume_handle: Option<String>,
     pub snapshot_handle: Option<String>,
@@ -113,7 +113,7 @@ pub struct SnapshotContentSource {
 /// The status of a VolumeSnapshotContent.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct SnapshotContentStatus {
     pub snapshot_handle: Option<String>,
     pub ready_to_use: Option<bool>,
@@ -156,7 +156,7 @@ impl VolumeSnapshotContent {
 /// A VolumeSnapshotClass.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct VolumeSnapshotClass {
     pub metadata: ObjectMeta,
     pub driver: String,

@@ -12,7 +12,7 @@ use serde_json::value::RawValue;
 /// A condition of a workload.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Condition {
     #[serde(rename = "type")]
     pub kind: String,
@@ -30,7 +30,7 @@ pub struct Condition {
 /// A ReplicaSet or ReplicationController.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ReplicaSet {
     pub metadata: ObjectMeta,
     pub spec: ReplicaSetSpec,
@@ -40,7 +40,7 @@ pub struct ReplicaSet {
 /// The spec of a ReplicaSet. The template is only parsed when it is needed.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ReplicaSetSpec {
     pub replicas: Option<i32>,
     pub min_ready_seconds: i32,
@@ -69,7 +69,7 @@ fn any_selector<'de, D: Deserializer<'de>>(d: D) -> Result<Option<LabelSelector>
 /// The status of a ReplicaSet.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ReplicaSetStatus {
     pub replicas: i32,
     pub fully_labeled_replicas: i32,
@@ -111,7 +111,7 @@ pub(super) fn template(t: Option<&RawValue>) -> Value {
 /// A Deployment.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Deployment {
     pub metadata: ObjectMeta,
     pub spec: DeploymentSpec,
@@ -121,7 +121,7 @@ pub struct Deployment {
 /// The spec of a Deployment. The template is only parsed when it is needed.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct DeploymentSpec {
     pub replicas: Option<i32>,
     pub min_ready_seconds: i32,
@@ -137,7 +137,7 @@ pub struct DeploymentSpec {
 /// `spec.strategy`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Strategy {
     #[serde(rename = "type")]
     pub kind: String,
@@ -147,7 +147,7 @@ pub struct Strategy {
 /// `spec.strategy.rollingUpdate`: integers or percentages.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct RollingUpdate {
     pub max_surge: Option<Value>,
     pub max_unavailable: Option<Value>,
@@ -156,7 +156,7 @@ pub struct RollingUpdate {
 /// The status of a Deployment.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct DeploymentStatus {
     pub observed_generation: i64,
     pub replicas: i32,

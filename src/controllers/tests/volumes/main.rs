@@ -155,7 +155,7 @@ async fn a_volumeattributesclass_is_deleted_when_no_claim_and_no_volume_uses_it(
     let fake = FakeApi::default();
     let tasks = start(&fake);
     let classes = by_name("storage.k8s.io", "v1", "volumeattributesclasses");
-    let classes = classes.expect("it is in the catalogue");
+    let classes = classes.expect("the resource is in the catalogue");
     let (claims, volumes) = (known::persistentvolumeclaims(), known::persistentvolumes());
     let mut used = claim("manual");
     used["spec"]["volumeAttributesClassName"] = "gold".into();
@@ -192,7 +192,7 @@ async fn a_csi_volume_is_attached_for_its_pod_and_detached_when_the_node_has_unm
     let fake = FakeApi::default();
     let tasks = start(&fake);
     let attachments = by_name("storage.k8s.io", "v1", "volumeattachments");
-    let attachments = attachments.expect("it is in the catalogue");
+    let attachments = attachments.expect("the resource is in the catalogue");
     let nodes = known::nodes();
     fake.put(nodes, json!({"metadata": {"name": "n1"}, "status": {"conditions": [{"type": "Ready", "status": "True"}]}}));
     let mut bound = claim("csi");

@@ -1,7 +1,9 @@
 //! Tests of snapshots and clones of local volumes against the in-memory `FakeApi`. The tests answer copy requests in place of the kubelet.
 
 use kontiki_api::catalogue::known;
-use kontiki_api::local_volumes::{COPIED, COPY, DISCARD, DISCARDED, SNAPSHOT_GROUP, SOURCE_NODE};
+use kontiki_api::local_volumes::{
+    COPY_REQUESTS, COPY_RESULTS, DISCARD_REQUESTS, DISCARD_RESULTS, SNAPSHOT_GROUP, SOURCE_NODE,
+};
 use kontiki_api::object::{name, text};
 use kontiki_controllers::views::{VolumeSnapshot, VolumeSnapshotClass, VolumeSnapshotContent};
 use kontiki_reconcile::fake::FakeApi;
@@ -52,7 +54,8 @@ async fn annotate(
 /// Waits for the request of a copy whose name has this prefix, and answers it as the kubelet does. Returns the name and the request.
 async fn answer_copy(fake: &FakeApi, prefix: &str, result: Value) -> (String, Value) {
     let request = |nodes: &[Value]| {
-        let all = serde_json::from_str(text(&nodes[0], &["metadata", "annotations", COPY]));
+        let all =
+            serde_json::from_str(text(&nodes[0], &["metadata", "annotations", COPY_REQUESTS]));
         let all: serde_json::Map<String, Value> = all.ok()?;
         all.into_iter().find(|(name, _)| name.starts_with(prefix))
     };
@@ -63,7 +66,13 @@ async fn answer_copy(fake: &FakeApi, prefix: &str, result: Value) -> (String, Va
     let (target, request) =
         request(&fake.objects(known::nodes())).expect("it stays until it is answered");
     let answer = json!({target.clone(): result}).to_string();
-    annotate(fake, known::nodes(), ("", "n1"), json!({COPIED: answer})).await;
+    annotate(
+        fake,
+        known::nodes(),
+        ("", "n1"),
+        json!({COPY_RESULTS: answer}),
+    )
+    .await;
     (target, request)
 }
 
@@ -152,7 +161,7 @@ async fn a_snapshot_is_taken_restored_and_removed() {
     wait_for_phase(&fake, "Bound").await;
 
     fake.wait_for(known::nodes(), "had a snapshot to remove", |n| {
-        n[0]["metadata"]["annotations"][DISCARD] == *directory
+        n[0]["metadata"]["annotations"][DISCARD_REQUESTS] == *directory
     })
     .await;
     assert_eq!(fake.objects(snapshots).len(), 1);
@@ -160,7 +169,7 @@ async fn a_snapshot_is_taken_restored_and_removed() {
         &fake,
         known::nodes(),
         ("", "n1"),
-        json!({DISCARDED: directory}),
+        json!({DISCARD_RESULTS: directory}),
     )
     .await;
     fake.wait_for(snapshots, "were gone", <[Value]>::is_empty)

@@ -26,7 +26,7 @@ fn workloads() -> Vec<(&'static Resource, Value, &'static str)> {
         let mut workload = deployment(PODS as i32, "image");
         let fields = fields.as_object().expect("an object").clone();
         object::map_mut(&mut workload, &["spec"]).extend(fields);
-        let resource = by_name(group, "v1", plural).expect("it is in the catalogue");
+        let resource = by_name(group, "v1", plural).expect("the resource is in the catalogue");
         (resource, workload, done)
     };
     let claims = json!([{"metadata": {"name": "data"}, "spec": {}}]);

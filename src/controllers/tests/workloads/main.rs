@@ -161,7 +161,7 @@ async fn a_replica_set_replaces_pods_adopts_orphans_and_scales_down() {
 async fn a_replication_controller_selects_pods_by_plain_labels() {
     let fake = FakeApi::default();
     let tasks = start(&fake);
-    let r = by_name("", "v1", "replicationcontrollers").expect("it is in the catalogue");
+    let r = by_name("", "v1", "replicationcontrollers").expect("the resource is in the catalogue");
     let template =
         json!({"metadata": {"labels": {"app": "x"}}, "spec": {"containers": [{"name": "c"}]}});
     let spec = json!({"replicas": 2, "selector": {"app": "x"}, "template": template});
@@ -256,9 +256,12 @@ fn images(pods: &[Value]) -> Vec<&str> {
 async fn a_statefulset_keeps_names_and_volumes_over_an_update() {
     let fake = FakeApi::default();
     let tasks = start(&fake);
-    let statefulsets = by_name("apps", "v1", "statefulsets").expect("it is in the catalogue");
-    let claims = by_name("", "v1", "persistentvolumeclaims").expect("it is in the catalogue");
-    let revisions = by_name("apps", "v1", "controllerrevisions").expect("it is in the catalogue");
+    let statefulsets =
+        by_name("apps", "v1", "statefulsets").expect("the resource is in the catalogue");
+    let claims =
+        by_name("", "v1", "persistentvolumeclaims").expect("the resource is in the catalogue");
+    let revisions =
+        by_name("apps", "v1", "controllerrevisions").expect("the resource is in the catalogue");
     let container = json!({"name": "c", "image": "one"});
     let template =
         json!({"metadata": {"labels": {"app": "x"}}, "spec": {"containers": [container]}});
@@ -303,7 +306,7 @@ async fn a_statefulset_keeps_names_and_volumes_over_an_update() {
 async fn a_daemonset_runs_one_pod_on_each_node() {
     let fake = FakeApi::default();
     let tasks = start(&fake);
-    let daemonsets = by_name("apps", "v1", "daemonsets").expect("it is in the catalogue");
+    let daemonsets = by_name("apps", "v1", "daemonsets").expect("the resource is in the catalogue");
     for name in ["n1", "n2"] {
         let labels = json!({"disk": "ssd"});
         fake.put(

@@ -29,7 +29,7 @@ impl Forwarder {
         match order.first().map(|u| u.health()) {
             None => return Err(ForwardError::NoUpstreams),
             Some(UpstreamHealth::Up) => {}
-            Some(_) => self.metrics.no_healthy_upstream(),
+            Some(_) => self.metrics.count_no_healthy_upstream(),
         }
         let attempts = order.len().max(ATTEMPTS_MIN);
         let mut candidates = order.iter().cycle().take(attempts);
@@ -85,7 +85,7 @@ impl Forwarder {
         };
         upstream.answered();
         self.metrics
-            .upstream_answered(upstream.address, code, started.elapsed());
+            .record_upstream_response(upstream.address, code, started.elapsed());
         result
     }
 }

@@ -31,7 +31,7 @@ impl Zone {
         below: &[&str],
         query: &RecordQuery<'_>,
     ) -> ZoneLookup {
-        if service.is_alias() {
+        if service.is_external_name() {
             return match (below, alias_target(&service.spec.external_name)) {
                 ([], Some(target)) => ZoneLookup::Alias(target),
                 _ => ZoneLookup::NotFound,

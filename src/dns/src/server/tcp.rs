@@ -90,7 +90,7 @@ impl Server {
                 Parsed::Ignored => return Ok(()),
                 Parsed::Refused(m) => self.encode(&incoming, None, &m, TCP_BYTES_MAX),
                 Parsed::Request(request) => {
-                    let m = match self.resolver.answer_now(&request, TCP_BYTES_MAX) {
+                    let m = match self.resolver.try_answer(&request, TCP_BYTES_MAX) {
                         Some(m) => m,
                         None => self.resolver.answer(&request, TCP_BYTES_MAX).await,
                     };

@@ -41,7 +41,7 @@ impl Server {
             Parsed::Request(request) => request,
         };
         let limit = message::udp_limit_bytes(&request.message);
-        if let Some(m) = self.resolver.answer_now(&request, limit) {
+        if let Some(m) = self.resolver.try_answer(&request, limit) {
             return self.send(&incoming, Some(&request), &m, socket).await;
         }
         let Ok(permit) = self.waiting.clone().try_acquire_owned() else {

@@ -10,7 +10,7 @@ use kontiki_api::Resource;
 use kontiki_api::catalogue::{self, known};
 use kontiki_base::Tasks;
 use kontiki_base::testing::reserve_tcp_port;
-use kontiki_gateway::gateway_api::{gateway_classes, gateways, routes_of};
+use kontiki_gateway::gateway_api::{gateway_classes, gateways, route_resource};
 use kontiki_gateway::ingress::class::CONTROLLER;
 use kontiki_gateway::views::gateway_api::RouteKind;
 use kontiki_gateway::{Gateway, GatewayOptions, GatewayProxy};
@@ -34,7 +34,7 @@ pub(crate) enum Kind {
 }
 
 fn resource(group: &str, plural: &str) -> &'static Resource {
-    catalogue::by_name(group, "v1", plural).expect("it is in the catalogue")
+    catalogue::by_name(group, "v1", plural).expect("the resource is in the catalogue")
 }
 
 fn put(api: &FakeApi, resource: &'static Resource, name: &str, mut object: Value) {
@@ -69,7 +69,7 @@ fn put_route(api: &FakeApi, kind: Kind, number: usize, version: usize) {
                 json!({"parentRefs": [{"name": "web"}], "hostnames": [name], "rules": [rule]});
             put(
                 api,
-                routes_of(RouteKind::Http),
+                route_resource(RouteKind::Http),
                 &name,
                 json!({"spec": spec}),
             );

@@ -12,16 +12,16 @@ use crate::problem::Problem;
 use crate::views::ObjectName;
 
 /// Reports each problem once, and again only if it recurs after being resolved.
-pub(super) struct ProblemEvents {
+pub(super) struct ProblemEventReporter {
     recorder: EventRecorder,
     reported: BTreeMap<ObjectName, Vec<Problem>>,
     /// The reported messages about certificates, with their Gateways.
     reported_certificates: BTreeSet<(ObjectName, String)>,
 }
 
-impl ProblemEvents {
-    pub(super) fn new(recorder: EventRecorder) -> ProblemEvents {
-        ProblemEvents {
+impl ProblemEventReporter {
+    pub(super) fn new(recorder: EventRecorder) -> ProblemEventReporter {
+        ProblemEventReporter {
             recorder,
             reported: BTreeMap::new(),
             reported_certificates: BTreeSet::new(),

@@ -56,7 +56,7 @@ impl Reconciler<String> for ClassController {
         let meta = &class.metadata;
         let present = class.status.get("conditions").and_then(Value::as_array);
         let present = present.map(Vec::as_slice).unwrap_or_default();
-        let accepted = Condition::yes("Accepted", "Accepted");
+        let accepted = Condition::new_true("Accepted", "Accepted");
         let accepted = accepted.write(present, meta.generation, self.clock.now());
         if present.contains(&accepted) {
             return Ok(Action::AwaitChange);

@@ -20,7 +20,7 @@ use crate::node::NodeView;
 use crate::objects::Objects;
 use crate::plan::GatewayPlan;
 use crate::views::ObjectName;
-use crate::views::gateway_api::{GatewayView, RouteKind, TlsPolicyView};
+use crate::views::gateway_api::{BackendTlsPolicyView, GatewayView, RouteKind};
 
 /// The maximum number of addresses that the schema allows in the status of a Gateway.
 const ADDRESSES_MAX: usize = 16;
@@ -38,7 +38,8 @@ impl GatewayStatus {
     pub(super) async fn write(&self, plan: &GatewayPlan, objects: &CachedObjects) {
         let now = self.clock.now();
         let nodes = self.nodes.list();
-        let nodes: Vec<(IpAddr, Vec<u16>)> = nodes.iter().flat_map(|n| n.served()).collect();
+        let nodes: Vec<(IpAddr, Vec<u16>)> =
+            nodes.iter().flat_map(|n| n.gateway_addresses()).collect();
         for gateway in objects.gateways() {
             let name = ObjectName::of(&gateway.metadata);
             if plan.gateways().listeners().gateways.contains(&name) {
@@ -63,7 +64,7 @@ impl GatewayStatus {
                 if parents != route.status.parents {
                     let status = json!({"parents": parents});
                     self.patch(
-                        gateway_api::routes_of(kind),
+                        gateway_api::route_resource(kind),
                         &route.metadata,
                         &Value::Null,
                         status,
@@ -101,7 +102,7 @@ fn conditions_of(status: &Value) -> &[Value] {
 
 /// The status of a policy: its conditions, for each Gateway whose routes lead to one of its Services.
 fn policy_status(
-    policy: &TlsPolicyView,
+    policy: &BackendTlsPolicyView,
     plan: &GatewayPlan,
     objects: &CachedObjects,
     now: Timestamp,
@@ -115,13 +116,13 @@ fn policy_status(
         .flat_map(|r| r.listeners.iter().map(|(gateway, _)| gateway))
         .collect();
     let mut conditions = [
-        Condition::yes("Accepted", "Accepted"),
-        Condition::yes("ResolvedRefs", "ResolvedRefs"),
+        Condition::new_true("Accepted", "Accepted"),
+        Condition::new_true("ResolvedRefs", "ResolvedRefs"),
     ];
     if let Err(failed) = backend_tls::read(policy, objects) {
         if failed.kind == "ResolvedRefs" {
             let message = failed.message.clone();
-            conditions[0] = Condition::no("Accepted", "NoValidCACertificate", message);
+            conditions[0] = Condition::new_false("Accepted", "NoValidCACertificate", message);
         }
         let at = usize::from(failed.kind == "ResolvedRefs");
         conditions[at] = failed;
@@ -152,7 +153,7 @@ fn unserved(ports: &BTreeSet<u16>, nodes: &[(IpAddr, Vec<u16>)]) -> String {
         return "no node serves all ports".to_owned();
     }
     format!(
-        "no node serves port {} yet; another process may have it",
+        "no node serves port {} yet; another process may be using it",
         unserved.join(", ")
     )
 }
@@ -179,20 +180,20 @@ fn gateway_status(
     let addresses: BTreeSet<IpAddr> = nodes.iter().filter(serves).map(|node| node.0).collect();
     let usable = listeners.iter().filter(|l| l.is_usable()).count();
     let accepted = match usable {
-        0 => Condition::no("Accepted", "ListenersNotValid", "no listener is valid"),
+        0 => Condition::new_false("Accepted", "ListenersNotValid", "no listener is valid"),
         n if n < listeners.len() => Condition {
             message: "some listeners are not valid".to_owned(),
-            ..Condition::yes("Accepted", "ListenersNotValid")
+            ..Condition::new_true("Accepted", "ListenersNotValid")
         },
-        _ => Condition::yes("Accepted", "Accepted"),
+        _ => Condition::new_true("Accepted", "Accepted"),
     };
-    let programmed = match (accepted.holds, addresses.is_empty()) {
-        (false, _) => Condition::no("Programmed", "Invalid", "no listener is valid"),
+    let programmed = match (accepted.is_true, addresses.is_empty()) {
+        (false, _) => Condition::new_false("Programmed", "Invalid", "no listener is valid"),
         (true, true) => {
             let message = unserved(&ports, nodes);
-            Condition::no("Programmed", "AddressNotAssigned", message)
+            Condition::new_false("Programmed", "AddressNotAssigned", message)
         }
-        (true, false) => Condition::yes("Programmed", "Programmed"),
+        (true, false) => Condition::new_true("Programmed", "Programmed"),
     };
     let addresses = addresses.into_iter().take(ADDRESSES_MAX);
     let addresses = addresses.map(|ip| json!({"type": "IPAddress", "value": ip.to_string()}));

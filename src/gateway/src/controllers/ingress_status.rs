@@ -57,7 +57,7 @@ pub(super) fn start(
     let enqueue = enqueue_all.clone();
     classes.add_event_handler(move |_| enqueue());
     nodes.add_event_handler(move |e| {
-        if !matches!(e, Event::Updated { old, new } if old.served() == new.served()) {
+        if !matches!(e, Event::Updated { old, new } if old.gateway_addresses() == new.gateway_addresses()) {
             enqueue_all();
         }
     });
@@ -75,7 +75,7 @@ pub(super) fn start(
 
 /// The value of `status.loadBalancer`.
 fn load_balancer(nodes: &[Arc<NodeView>], ingress_ports: [u16; 2]) -> Value {
-    let served = nodes.iter().flat_map(|n| n.served());
+    let served = nodes.iter().flat_map(|n| n.gateway_addresses());
     let served = served.filter_map(|(ip, mut ports)| {
         ports.retain(|port| ingress_ports.contains(port));
         (!ports.is_empty()).then_some((ip, ports))
@@ -112,7 +112,7 @@ impl Reconciler<ObjectName> for StatusController {
         };
         let metadata = &ingress.metadata;
         // The status of an Ingress of another class belongs to that class's controller.
-        if metadata.is_deleting() || !ServedClasses::of(&self.classes.list()).serve(&ingress) {
+        if metadata.is_deleting() || !ServedClasses::of(&self.classes.list()).includes(&ingress) {
             return Ok(Action::AwaitChange);
         }
         let wanted = load_balancer(&self.nodes.list(), self.ports);

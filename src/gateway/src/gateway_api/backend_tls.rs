@@ -9,8 +9,8 @@ use rustls_pki_types::pem::PemObject;
 use super::condition::Condition;
 use crate::backends::{BackendRef, BackendTls};
 use crate::objects::Objects;
-use crate::views::gateway_api::{Reference, TlsPolicyView};
-use crate::views::{DataState, ObjectName, ServiceView};
+use crate::views::gateway_api::{BackendTlsPolicyView, Reference};
+use crate::views::{ObjectName, ReferencedObjectState, ServiceView};
 
 /// The key of a ConfigMap with CA certificates.
 const CA_KEY: &str = "ca.crt";
@@ -53,7 +53,7 @@ fn is_service(reference: &Reference) -> bool {
 }
 
 /// The ConfigMaps with the CA certificates of policies.
-pub fn config_maps(policies: &[Arc<TlsPolicyView>]) -> BTreeSet<ObjectName> {
+pub fn config_maps(policies: &[Arc<BackendTlsPolicyView>]) -> BTreeSet<ObjectName> {
     let references = policies.iter().flat_map(|policy| {
         let references = policy.spec.validation.ca_certificate_refs.iter();
         references.map(|r| ObjectName::new(&policy.metadata.namespace, &r.name))
@@ -65,9 +65,9 @@ pub fn config_maps(policies: &[Arc<TlsPolicyView>]) -> BTreeSet<ObjectName> {
 ///
 /// # Errors
 /// The policy is not valid; the error is the false condition for its status.
-pub fn read(policy: &TlsPolicyView, objects: &dyn Objects) -> Result<BackendTls, Condition> {
+pub fn read(policy: &BackendTlsPolicyView, objects: &dyn Objects) -> Result<BackendTls, Condition> {
     let validation = &policy.spec.validation;
-    let no = |reason, message: String| Err(Condition::no("ResolvedRefs", reason, message));
+    let no = |reason, message: String| Err(Condition::new_false("ResolvedRefs", reason, message));
     let mut ca_pem = String::new();
     for reference in &validation.ca_certificate_refs {
         let kind = reference.kind.as_deref().unwrap_or_default();
@@ -78,7 +78,7 @@ pub fn read(policy: &TlsPolicyView, objects: &dyn Objects) -> Result<BackendTls,
             );
         }
         let name = ObjectName::new(&policy.metadata.namespace, &reference.name);
-        let DataState::Found(found) = objects.config_map(&name) else {
+        let ReferencedObjectState::Found(found) = objects.config_map(&name) else {
             return no(
                 "InvalidCACertificateRef",
                 format!("ConfigMap {name} does not exist"),
@@ -98,7 +98,7 @@ pub fn read(policy: &TlsPolicyView, objects: &dyn Objects) -> Result<BackendTls,
     }
     if ca_pem.is_empty() {
         let message = "caCertificateRefs is empty, and well-known CAs are not supported".to_owned();
-        return Err(Condition::no("Accepted", "Invalid", message));
+        return Err(Condition::new_false("Accepted", "Invalid", message));
     }
     Ok(BackendTls {
         hostname: validation.hostname.clone(),

@@ -10,7 +10,7 @@ pub struct Condition {
     /// The condition's `type`.
     pub kind: &'static str,
     /// Whether the condition's `status` is `True`.
-    pub holds: bool,
+    pub is_true: bool,
     /// The condition's `reason`.
     pub reason: &'static str,
     /// The condition's `message`.
@@ -19,20 +19,24 @@ pub struct Condition {
 
 impl Condition {
     /// A condition with status `True`.
-    pub fn yes(kind: &'static str, reason: &'static str) -> Condition {
+    pub fn new_true(kind: &'static str, reason: &'static str) -> Condition {
         Condition {
             kind,
-            holds: true,
+            is_true: true,
             reason,
             message: String::new(),
         }
     }
 
     /// A condition with status `False`.
-    pub fn no(kind: &'static str, reason: &'static str, message: impl Into<String>) -> Condition {
+    pub fn new_false(
+        kind: &'static str,
+        reason: &'static str,
+        message: impl Into<String>,
+    ) -> Condition {
         Condition {
             kind,
-            holds: false,
+            is_true: false,
             reason,
             message: message.into(),
         }
@@ -40,7 +44,7 @@ impl Condition {
 
     /// Returns the condition as JSON. If its status is unchanged, `lastTransitionTime` is kept from `old`, the current conditions.
     pub fn write(&self, old: &[Value], generation: i64, now: Timestamp) -> Value {
-        let status = if self.holds { "True" } else { "False" };
+        let status = if self.is_true { "True" } else { "False" };
         let old = old.iter().find(|c| text(c, &["type"]) == self.kind);
         let same = old.filter(|c| text(c, &["status"]) == status);
         let since = same.map(|c| text(c, &["lastTransitionTime"]).to_owned());

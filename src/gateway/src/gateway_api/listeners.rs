@@ -13,11 +13,11 @@ use crate::config::{ListenerProtocol, TlsCertificate};
 use crate::ingress::class::CONTROLLER;
 use crate::objects::Objects;
 use crate::views::gateway_api::{GatewayView, ListenerView, Reference, RouteKind};
-use crate::views::{DataState, ObjectName};
+use crate::views::{ObjectName, ReferencedObjectState};
 
 /// How a listener handles connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names say it")]
+#[allow(missing_docs, reason = "the names are self-explanatory")]
 pub enum ListenerMode {
     Http,
     Https,
@@ -92,7 +92,7 @@ impl Listener {
     /// Whether the listener can serve routes.
     pub fn is_usable(&self) -> bool {
         let mut conditions = self.conditions.iter();
-        self.mode.is_some() && conditions.any(|c| c.kind == "Programmed" && c.holds)
+        self.mode.is_some() && conditions.any(|c| c.kind == "Programmed" && c.is_true)
     }
 
     /// Whether the listener accepts routes from this namespace.
@@ -110,7 +110,7 @@ impl Listener {
 
 impl Listeners {
     /// Whether any listener selects routes by Namespace labels.
-    pub fn select_namespaces(&self) -> bool {
+    pub fn uses_namespace_selector(&self) -> bool {
         let mut all = self.all.iter();
         all.any(|l| matches!(l.namespaces, Namespaces::Selected(_)))
     }
@@ -174,18 +174,18 @@ impl Listeners {
                     "protocol {} with this TLS mode is not supported",
                     view.protocol
                 );
-                Condition::no("Accepted", "UnsupportedProtocol", message)
+                Condition::new_false("Accepted", "UnsupportedProtocol", message)
             }
             Some(mode) if *ports.entry(view.port).or_insert(mode.protocol()) != mode.protocol() => {
                 is_conflicted = true;
                 let message = format!("port {} is used with another protocol", view.port);
-                Condition::no("Accepted", "PortUnavailable", message)
+                Condition::new_false("Accepted", "PortUnavailable", message)
             }
-            Some(_) => Condition::yes("Accepted", "Accepted"),
+            Some(_) => Condition::new_true("Accepted", "Accepted"),
         };
         let conflicted = Condition {
-            holds: is_conflicted,
-            ..Condition::yes(
+            is_true: is_conflicted,
+            ..Condition::new_true(
                 "Conflicted",
                 if is_conflicted {
                     "ProtocolConflict"
@@ -196,7 +196,7 @@ impl Listeners {
         };
         let (kinds, invalid_kind) = route_kinds(view, mode);
         let mut certificate = None;
-        let mut resolved = Condition::yes("ResolvedRefs", "ResolvedRefs");
+        let mut resolved = Condition::new_true("ResolvedRefs", "ResolvedRefs");
         if mode == Some(ListenerMode::Https) {
             match self.certificate(&name, view, objects, now) {
                 Ok(found) => certificate = Some(found),
@@ -204,15 +204,15 @@ impl Listeners {
             }
         }
         if let Some(kind) = invalid_kind {
-            let message = format!("listeners of this protocol take no {kind}");
-            resolved = Condition::no("ResolvedRefs", "InvalidRouteKinds", message);
+            let message = format!("listeners of this protocol do not support {kind}");
+            resolved = Condition::new_false("ResolvedRefs", "InvalidRouteKinds", message);
         }
         let is_usable =
-            accepted.holds && (certificate.is_some() || mode != Some(ListenerMode::Https));
+            accepted.is_true && (certificate.is_some() || mode != Some(ListenerMode::Https));
         let programmed = if is_usable {
-            Condition::yes("Programmed", "Programmed")
+            Condition::new_true("Programmed", "Programmed")
         } else {
-            Condition::no("Programmed", "Invalid", "the listener is not valid")
+            Condition::new_false("Programmed", "Invalid", "the listener is not valid")
         };
         self.all.push(Listener {
             gateway: name,
@@ -235,8 +235,9 @@ impl Listeners {
         objects: &dyn Objects,
         now: Timestamp,
     ) -> Result<TlsCertificate, Condition> {
-        let invalid =
-            |message: String| Condition::no("ResolvedRefs", "InvalidCertificateRef", message);
+        let invalid = |message: String| {
+            Condition::new_false("ResolvedRefs", "InvalidCertificateRef", message)
+        };
         let references = view.tls.iter().flat_map(|t| &t.certificate_refs);
         let mut result = Err(invalid("the listener names no certificate".to_owned()));
         for reference in references {
@@ -259,13 +260,17 @@ impl Listeners {
                 objects,
             ) {
                 let message = format!("no ReferenceGrant allows Secret {secret}");
-                return Err(Condition::no("ResolvedRefs", "RefNotPermitted", message));
+                return Err(Condition::new_false(
+                    "ResolvedRefs",
+                    "RefNotPermitted",
+                    message,
+                ));
             }
             self.secrets.insert(secret.clone());
             let certificate = match objects.secret(&secret) {
-                DataState::Found(found) => NamedCertificate::read(&found),
-                DataState::Missing => Err("does not exist".to_owned()),
-                DataState::Unknown => Err("is not read yet".to_owned()),
+                ReferencedObjectState::Found(found) => NamedCertificate::read(&found),
+                ReferencedObjectState::Missing => Err("does not exist".to_owned()),
+                ReferencedObjectState::Unknown => Err("is not read yet".to_owned()),
             };
             let certificate = certificate.and_then(|c| match c.has_expired(now) {
                 true => Err("has an expired certificate".to_owned()),

@@ -91,7 +91,7 @@ pub fn attach(
             None => out.attach_to(kind, view, &reference, &gateway, listeners, objects),
         };
         let accepted = accepted.err();
-        let accepted = accepted.unwrap_or_else(|| Condition::yes("Accepted", "Accepted"));
+        let accepted = accepted.unwrap_or_else(|| Condition::new_true("Accepted", "Accepted"));
         out.parents.push(ParentStatus {
             parent: written.clone(),
             conditions: vec![accepted, rules.resolved.clone()],
@@ -126,7 +126,7 @@ impl RoutePlan {
         listeners: &Listeners,
         objects: &dyn Objects,
     ) -> Result<(), Condition> {
-        let no = |reason, message: &str| Err(Condition::no("Accepted", reason, message));
+        let no = |reason, message: &str| Err(Condition::new_false("Accepted", reason, message));
         let mut found: Vec<&Listener> = listeners.all.iter().collect();
         found.retain(|l| {
             l.gateway == *gateway
@@ -144,7 +144,7 @@ impl RoutePlan {
         if found.is_empty() {
             return no(
                 "NotAllowedByListeners",
-                "no listener takes this kind of route from this namespace",
+                "no listener allows this kind of route from this namespace",
             );
         }
         let mut is_attached = false;
@@ -170,7 +170,7 @@ impl RoutePlan {
         }
         no(
             "NoMatchingListenerHostname",
-            "no listener has a hostname of the route",
+            "no listener hostname matches the route's hostnames",
         )
     }
 

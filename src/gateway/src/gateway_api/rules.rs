@@ -10,7 +10,7 @@ use crate::config::{
     Filter, HeaderChanges, HttpRoute, PathMatch, PathRewrite, Redirect, RequestMatch, ValueMatch,
     WeightedBackend,
 };
-use crate::ingress::is_pattern;
+use crate::ingress::is_valid_regex;
 use crate::objects::Objects;
 use crate::precedence::{Precedence, RankedRoute};
 use crate::views::ObjectName;
@@ -41,13 +41,13 @@ impl<'a> Rules<'a> {
             name: name.clone(),
             objects,
             backends: BTreeSet::new(),
-            resolved: Condition::yes("ResolvedRefs", "ResolvedRefs"),
+            resolved: Condition::new_true("ResolvedRefs", "ResolvedRefs"),
             refused: None,
         }
     }
 
     fn refuse(&mut self, message: String) {
-        let refused = Condition::no("Accepted", "UnsupportedValue", message);
+        let refused = Condition::new_false("Accepted", "UnsupportedValue", message);
         self.refused.get_or_insert(refused);
     }
 
@@ -147,7 +147,7 @@ impl<'a> Rules<'a> {
     }
 
     fn unresolved(&mut self, condition: Condition) {
-        if self.resolved.holds {
+        if self.resolved.is_true {
             self.resolved = condition;
         }
     }
@@ -158,11 +158,14 @@ impl<'a> Rules<'a> {
         reference: &Reference,
         cookie: Option<&str>,
     ) -> Result<String, Condition> {
-        let no = |reason, message: String| Condition::no("ResolvedRefs", reason, message);
+        let no = |reason, message: String| Condition::new_false("ResolvedRefs", reason, message);
         let kind = reference.kind.as_deref().unwrap_or("Service");
         let group = reference.group.as_deref().unwrap_or_default();
         if (group, kind) != ("", "Service") {
-            let message = format!("{kind} {} is no backend; only Services are", reference.name);
+            let message = format!(
+                "{kind} {} is not a supported backend; only Services are",
+                reference.name
+            );
             return Err(no("InvalidKind", message));
         }
         let namespace = reference.namespace.as_ref();
@@ -207,10 +210,10 @@ impl<'a> Rules<'a> {
     }
 
     fn pattern(&mut self, pattern: String) -> Option<String> {
-        if is_pattern(&pattern) {
+        if is_valid_regex(&pattern) {
             return Some(pattern);
         }
-        self.refuse(format!("{pattern:?} is no valid regular expression"));
+        self.refuse(format!("{pattern:?} is not a valid regular expression"));
         None
     }
 
@@ -243,8 +246,8 @@ impl<'a> Rules<'a> {
                 service,
                 method,
             }) => {
-                let is_pattern = type_.as_deref() == Some("RegularExpression");
-                let path = self.grpc_path(is_pattern, service.as_deref(), method.as_deref())?;
+                let is_regex = type_.as_deref() == Some("RegularExpression");
+                let path = self.grpc_path(is_regex, service.as_deref(), method.as_deref())?;
                 (path, None)
             }
             Some(MethodView::Http(method)) => (self.path(view)?, Some(method.clone())),
@@ -277,12 +280,12 @@ impl<'a> Rules<'a> {
     /// gRPC has the path `/SERVICE/METHOD`.
     fn grpc_path(
         &mut self,
-        is_pattern: bool,
+        is_regex: bool,
         service: Option<&str>,
         method: Option<&str>,
     ) -> Option<PathMatch> {
         let any = "[^/]+";
-        if is_pattern {
+        if is_regex {
             let (service, method) = (service.unwrap_or(any), method.unwrap_or(any));
             let pattern = self.pattern(format!("/(?:{service})/(?:{method})$"));
             return pattern.map(PathMatch::Regex);

@@ -22,7 +22,7 @@ pub struct ListenerHost {
     /// The routes for the hostname itself.
     pub routes: Vec<RankedRoute>,
     /// The routes of wildcards that match the hostname, most specific first. They receive the requests that `routes` does not match.
-    pub wider: Vec<Vec<RankedRoute>>,
+    pub wildcard_routes: Vec<Vec<RankedRoute>>,
 }
 
 /// Listeners and routes.
@@ -51,7 +51,7 @@ impl GatewayState {
     }
 
     /// The routes that refer to a Service.
-    pub fn routes_to(&self, service: &ObjectName) -> Vec<RouteId> {
+    pub fn routes_to_service(&self, service: &ObjectName) -> Vec<RouteId> {
         let uses = |route: &RoutePlan| route.backends.iter().any(|b| b.service == *service);
         let found = self.routes.iter().filter(|(_, route)| uses(route));
         found.map(|(id, _)| id.clone()).collect()
@@ -155,7 +155,7 @@ impl GatewayState {
         Some(ListenerHost {
             tls,
             routes: http(&own),
-            wider: wider.filter(|routes| !routes.is_empty()).collect(),
+            wildcard_routes: wider.filter(|routes| !routes.is_empty()).collect(),
         })
     }
 

@@ -30,7 +30,7 @@ impl ServedClasses {
 
     /// Whether the gateway serves an Ingress, according to its `ingressClassName`, else its deprecated class annotation, else the default
     /// class.
-    pub fn serve(&self, ingress: &IngressView) -> bool {
+    pub fn includes(&self, ingress: &IngressView) -> bool {
         let annotation = ingress.metadata.annotations.get(CLASS_ANNOTATION);
         let class = ingress.spec.ingress_class_name.as_ref().or(annotation);
         let class = class.filter(|c| !c.is_empty());

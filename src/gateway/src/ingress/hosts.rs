@@ -17,7 +17,7 @@ const FORWARDED_SCHEME_HEADER: &str = "x-forwarded-proto";
 
 /// The routes and certificate of a hostname for the HTTP and HTTPS ports.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct HostPorts {
+pub struct IngressVirtualHosts {
     /// Routes for HTTP.
     pub http: Vec<RankedRoute>,
     /// Routes for HTTPS.
@@ -35,11 +35,11 @@ pub fn virtual_hosts(
     parts: &[(&ObjectName, &IngressHost)],
     for_all: &[(&ObjectName, &IngressHost)],
     https_port: u16,
-) -> HostPorts {
-    let mut out = HostPorts {
+) -> IngressVirtualHosts {
+    let mut out = IngressVirtualHosts {
         certificate: parts.iter().find_map(|(_, h)| h.certificate.clone()),
         has_tls: parts.iter().any(|(_, h)| h.has_tls),
-        ..HostPorts::default()
+        ..IngressVirtualHosts::default()
     };
     let routes = parts.iter().flat_map(|(_, h)| &h.routes);
     let (canaries, mains): (Vec<&IngressRoute>, Vec<_>) = routes.partition(|r| r.canary.is_some());
@@ -86,7 +86,7 @@ fn fallback<'a>(
     all.find_map(|(_, host)| host.fallback.as_ref())
 }
 
-impl HostPorts {
+impl IngressVirtualHosts {
     fn add(&mut self, from: &IngressRoute, route: HttpRoute, https_port: u16) {
         let precedence = from.ranked.precedence.with_conditions(&route.matches);
         let is_redirected = match from.https_redirect {

@@ -9,7 +9,7 @@ use crate::config::{PathMatch, PathRewrite};
 const PATTERN_BYTES_MAX: usize = 256 << 10;
 
 /// Whether the text is a valid regular expression within the size limit.
-pub fn is_pattern(text: &str) -> bool {
+pub fn is_valid_regex(text: &str) -> bool {
     let mut builder = RegexBuilder::new(text);
     builder.size_limit(PATTERN_BYTES_MAX).build().is_ok()
 }
@@ -24,7 +24,7 @@ pub(super) fn condition(path: &str, path_type: &str, settings: &Settings) -> Opt
     let is_special = path.contains(|c: char| "()[]{}*+?|^$\\".contains(c));
     if is_special && (settings.use_regex || has_groups) {
         let pattern = format!("(?i){path}");
-        return is_pattern(&pattern).then_some(PathMatch::Regex(pattern));
+        return is_valid_regex(&pattern).then_some(PathMatch::Regex(pattern));
     }
     if path_type == "Exact" {
         return Some(PathMatch::Exact(path.to_owned()));

@@ -6,7 +6,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 
 use super::canary::Canary;
-use super::paths::is_pattern;
+use super::paths::is_valid_regex;
 use crate::backends::ProtocolChoice;
 use crate::config::{PathRewrite, Redirect};
 use crate::problem::Problem;
@@ -61,7 +61,7 @@ pub struct AuthSettings {
     /// The name of the Secret in the namespace of the Ingress.
     pub secret: String,
     /// Whether each key of the Secret is a user (`auth-map`). Else its key `auth` is an htpasswd file.
-    pub is_map: bool,
+    pub is_auth_map: bool,
     /// The realm that clients show.
     pub realm: String,
 }
@@ -270,7 +270,7 @@ fn unsupported_restrictions(reader: &mut AnnotationReader<'_>) -> bool {
 fn auth(reader: &mut AnnotationReader<'_>) -> (Option<AuthSettings>, bool) {
     let kind = reader.take("auth-type");
     let secret = reader.take("auth-secret");
-    let is_map = reader.take("auth-secret-type") == Some("auth-map");
+    let is_auth_map = reader.take("auth-secret-type") == Some("auth-map");
     let realm = reader.take("auth-realm").unwrap_or_default().to_owned();
     match (kind, secret) {
         (None, _) => (None, false),
@@ -278,7 +278,7 @@ fn auth(reader: &mut AnnotationReader<'_>) -> (Option<AuthSettings>, bool) {
             let secret = secret.to_owned();
             let auth = AuthSettings {
                 secret,
-                is_map,
+                is_auth_map,
                 realm,
             };
             (Some(auth), false)
@@ -297,7 +297,7 @@ fn auth(reader: &mut AnnotationReader<'_>) -> (Option<AuthSettings>, bool) {
 fn canary(reader: &mut AnnotationReader<'_>) -> Option<Canary> {
     let is_canary = reader.flag("canary");
     let number = |text: &str| text.parse::<u32>().ok();
-    let pattern = |text: &str| is_pattern(text).then(|| text.to_owned());
+    let pattern = |text: &str| is_valid_regex(text).then(|| text.to_owned());
     let canary = Canary {
         weight: reader.parsed("canary-weight", number).unwrap_or_default(),
         weight_total: reader.parsed("canary-weight-total", number).unwrap_or(100),

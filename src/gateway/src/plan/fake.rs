@@ -14,11 +14,11 @@ use serde_json::{Value, json};
 use super::*;
 use crate::config::{Filter, HttpRoute, PathMatch, PathRewrite, ValueMatch};
 use crate::views::gateway_api::{
-    GatewayClassView, GatewayView, GrantView, RouteView, TlsPolicyView,
+    BackendTlsPolicyView, GatewayClassView, GatewayView, ReferenceGrantView, RouteView,
 };
 use crate::views::{
-    DataState, DataView, EndpointSliceView, IngressClassView, IngressView, NamespaceView,
-    ServiceView,
+    EndpointSliceView, IngressClassView, IngressView, NamespaceView, ReferencedObjectState,
+    SecretOrConfigMapView, ServiceView,
 };
 
 /// Objects by kind and name.
@@ -101,21 +101,21 @@ impl Objects for FakeObjects {
         self.get(kind.name(), name)
     }
 
-    fn grants(&self, namespace: &str) -> Vec<Arc<GrantView>> {
-        let mut all = self.all::<GrantView>("ReferenceGrant");
+    fn grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrantView>> {
+        let mut all = self.all::<ReferenceGrantView>("ReferenceGrant");
         all.retain(|g| g.metadata.namespace == namespace);
         all
     }
 
-    fn tls_policies(&self, namespace: &str) -> Vec<Arc<TlsPolicyView>> {
-        let mut all = self.all::<TlsPolicyView>("BackendTLSPolicy");
+    fn tls_policies(&self, namespace: &str) -> Vec<Arc<BackendTlsPolicyView>> {
+        let mut all = self.all::<BackendTlsPolicyView>("BackendTLSPolicy");
         all.retain(|p| namespace.is_empty() || p.metadata.namespace == namespace);
         all
     }
 
-    fn config_map(&self, name: &ObjectName) -> DataState {
-        let found = self.get::<DataView>("ConfigMap", name);
-        found.map_or(DataState::Missing, DataState::Found)
+    fn config_map(&self, name: &ObjectName) -> ReferencedObjectState {
+        let found = self.get::<SecretOrConfigMapView>("ConfigMap", name);
+        found.map_or(ReferencedObjectState::Missing, ReferencedObjectState::Found)
     }
 
     fn namespace(&self, name: &str) -> Option<Arc<NamespaceView>> {
@@ -144,9 +144,9 @@ impl Objects for FakeObjects {
             .collect()
     }
 
-    fn secret(&self, name: &ObjectName) -> DataState {
-        let found = self.get::<DataView>("Secret", name);
-        found.map_or(DataState::Missing, DataState::Found)
+    fn secret(&self, name: &ObjectName) -> ReferencedObjectState {
+        let found = self.get::<SecretOrConfigMapView>("Secret", name);
+        found.map_or(ReferencedObjectState::Missing, ReferencedObjectState::Found)
     }
 }
 

@@ -1,4 +1,4 @@
-//! The proxy's backends, and load balancing across their endpoints. Routes refer to a [`BackendSlot`], so that endpoints can change without
+//! The proxy's backends, and load balancing across their endpoints. Routes refer to a [`SharedBackend`], so that endpoints can change without
 //! touching routes.
 
 use std::collections::HashMap;
@@ -17,12 +17,12 @@ use crate::config::{Affinity, Backend, WeightedBackend};
 /// All backends by name.
 #[derive(Debug, Default)]
 pub(crate) struct Backends {
-    slots: Mutex<HashMap<String, Arc<BackendSlot>>>,
+    slots: Mutex<HashMap<String, Arc<SharedBackend>>>,
 }
 
 /// A named backend, whose endpoints can be replaced at any time. It has none until they are configured.
 #[derive(Debug, Default)]
-pub(crate) struct BackendSlot {
+pub(crate) struct SharedBackend {
     current: RwLock<Arc<EndpointSet>>,
 }
 
@@ -49,9 +49,9 @@ pub(crate) struct Endpoint {
 
 /// Counts a request or a stream as active at its endpoint.
 #[derive(Debug)]
-pub(crate) struct ActiveGuard(pub(crate) Arc<Endpoint>);
+pub(crate) struct InFlightGuard(pub(crate) Arc<Endpoint>);
 
-impl Drop for ActiveGuard {
+impl Drop for InFlightGuard {
     fn drop(&mut self) {
         self.0.active.fetch_sub(1, Ordering::Relaxed);
     }
@@ -59,39 +59,40 @@ impl Drop for ActiveGuard {
 
 impl Backends {
     /// The backend of this name; it is created without endpoints if it is not configured yet.
-    pub(crate) fn slot(&self, name: &str) -> Arc<BackendSlot> {
+    pub(crate) fn get_or_create(&self, name: &str) -> Arc<SharedBackend> {
         let mut slots = self.slots.lock();
-        if let Some(slot) = slots.get(name) {
-            return slot.clone();
+        if let Some(shared_backend) = slots.get(name) {
+            return shared_backend.clone();
         }
         slots.entry(name.to_owned()).or_default().clone()
     }
 
     /// Replaces the endpoints of a backend. Endpoints that remain keep their connections.
     pub(crate) fn configure(&self, name: &str, backend: Option<&Backend>) {
-        let slot = self.slot(name);
-        let old = slot.endpoints();
+        let shared_backend = self.get_or_create(name);
+        let old = shared_backend.endpoints();
         let new = backend
             .map(|b| EndpointSet::new(name, b, &old))
             .unwrap_or_default();
-        *slot.current.write() = Arc::new(new);
+        *shared_backend.current.write() = Arc::new(new);
     }
 
     /// Removes backends that have neither routes nor endpoints, and closes idle connections.
-    pub(crate) fn clean(&self) {
+    pub(crate) fn remove_unused(&self) {
         let mut slots = self.slots.lock();
-        slots.retain(|_, slot| {
-            Arc::strong_count(slot) > 1 || !slot.current.read().endpoints.is_empty()
+        slots.retain(|_, shared_backend| {
+            Arc::strong_count(shared_backend) > 1
+                || !shared_backend.current.read().endpoints.is_empty()
         });
-        for slot in slots.values() {
-            for endpoint in &slot.current.read().endpoints {
+        for shared_backend in slots.values() {
+            for endpoint in &shared_backend.current.read().endpoints {
                 endpoint.pool.close_idle();
             }
         }
     }
 }
 
-impl BackendSlot {
+impl SharedBackend {
     pub(crate) fn endpoints(&self) -> Arc<EndpointSet> {
         self.current.read().clone()
     }
@@ -128,7 +129,7 @@ impl EndpointSet {
 
     /// Chooses the less busy of two random endpoints that are not in `tried`. Endpoints that refuse connections are chosen only if there
     /// are no others. Returns `None` if no endpoint is left.
-    pub(crate) fn choose(&self, tried: &[SocketAddr]) -> Option<ActiveGuard> {
+    pub(crate) fn choose(&self, tried: &[SocketAddr]) -> Option<InFlightGuard> {
         let mut random = rand::rng();
         let mut candidate = || match self.endpoints.len() {
             0 => None,
@@ -158,7 +159,7 @@ impl EndpointSet {
     }
 
     /// The endpoint that the request's affinity cookie identifies.
-    pub(crate) fn by_cookie(&self, headers: &http::HeaderMap) -> Option<ActiveGuard> {
+    pub(crate) fn endpoint_for_cookie(&self, headers: &http::HeaderMap) -> Option<InFlightGuard> {
         let name = self.cookie.as_ref()?;
         let cookies = headers.get_all(http::header::COOKIE);
         let mut pairs = cookies
@@ -183,9 +184,9 @@ impl Endpoint {
         }
     }
 
-    fn activate(self: &Arc<Endpoint>) -> ActiveGuard {
+    fn activate(self: &Arc<Endpoint>) -> InFlightGuard {
         self.active.fetch_add(1, Ordering::Relaxed);
-        ActiveGuard(self.clone())
+        InFlightGuard(self.clone())
     }
 
     fn load(&self, now_ms: u64) -> (bool, usize) {
@@ -215,24 +216,24 @@ fn fnv1a(bytes: &[u8]) -> u64 {
 
 /// The weighted backends of a route, or of a stream.
 #[derive(Debug)]
-pub(crate) struct Weighted<T> {
+pub(crate) struct WeightedChoice<T> {
     items: Vec<(u64, T)>,
     total: u64,
 }
 
-impl<T> Weighted<T> {
+impl<T> WeightedChoice<T> {
     /// Keeps the backends with a weight above 0, and converts each with `make`.
     pub(crate) fn new(
         backends: &[WeightedBackend],
         mut make: impl FnMut(&WeightedBackend) -> T,
-    ) -> Weighted<T> {
+    ) -> WeightedChoice<T> {
         let mut total = 0;
         let mut items = Vec::with_capacity(backends.len());
         for backend in backends.iter().filter(|b| b.weight > 0) {
             total += u64::from(backend.weight);
             items.push((total, make(backend)));
         }
-        Weighted { items, total }
+        WeightedChoice { items, total }
     }
 
     /// Chooses a random item by weight; `None` if there is none.
@@ -266,8 +267,8 @@ mod tests {
     fn the_less_busy_endpoint_gets_the_request() {
         let backends = Backends::default();
         backends.configure("web", Some(&backend(&[1, 2])));
-        let set = backends.slot("web").endpoints();
-        let active: Vec<ActiveGuard> = (0..200).filter_map(|_| set.choose(&[])).collect();
+        let set = backends.get_or_create("web").endpoints();
+        let active: Vec<InFlightGuard> = (0..200).filter_map(|_| set.choose(&[])).collect();
         let first = active.iter().filter(|a| a.0.address.port() == 1).count();
         assert!((80..=120).contains(&first), "{first} of 200");
     }
@@ -276,7 +277,7 @@ mod tests {
     fn endpoints_that_were_tried_or_have_failed_are_avoided() {
         let backends = Backends::default();
         backends.configure("web", Some(&backend(&[1, 2, 3])));
-        let set = backends.slot("web").endpoints();
+        let set = backends.get_or_create("web").endpoints();
         set.endpoints[0].observe(false);
         let tried = [set.endpoints[1].address];
         for _ in 0..50 {
@@ -298,14 +299,14 @@ mod tests {
     fn endpoints_that_stay_keep_their_state() {
         let backends = Backends::default();
         backends.configure("web", Some(&backend(&[1, 2])));
-        let slot = backends.slot("web");
-        let old = slot.endpoints();
+        let shared_backend = backends.get_or_create("web");
+        let old = shared_backend.endpoints();
         backends.configure("web", Some(&backend(&[2, 3])));
         assert!(Arc::ptr_eq(
             &old.endpoints[1],
-            &slot.endpoints().endpoints[0]
+            &shared_backend.endpoints().endpoints[0]
         ));
         backends.configure("web", None);
-        assert!(slot.endpoints().choose(&[]).is_none());
+        assert!(shared_backend.endpoints().choose(&[]).is_none());
     }
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::time::Sleep;
 
-use super::backends::ActiveGuard;
+use super::backends::InFlightGuard;
 use super::connections::Http1Connection;
 use super::limits::BODY_IDLE_TIMEOUT;
 use super::stats::RequestRecord;
@@ -54,7 +54,7 @@ pub(crate) struct RequestStream {
     has_idle_timeout: bool,
     idle: Option<Pin<Box<Sleep>>>,
     /// The process uptime when the last chunk arrived.
-    last_part_ms: Arc<AtomicU64>,
+    last_chunk_ms: Arc<AtomicU64>,
 }
 
 impl RequestStream {
@@ -64,13 +64,13 @@ impl RequestStream {
             allowed_bytes: bytes_max,
             has_idle_timeout,
             idle: None,
-            last_part_ms: Arc::new(AtomicU64::new(uptime_ms())),
+            last_chunk_ms: Arc::new(AtomicU64::new(uptime_ms())),
         }
     }
 
     /// The time when the last chunk arrived, in milliseconds of [`uptime_ms`].
-    pub(crate) fn last_part_ms(&self) -> Arc<AtomicU64> {
-        self.last_part_ms.clone()
+    pub(crate) fn last_chunk_ms(&self) -> Arc<AtomicU64> {
+        self.last_chunk_ms.clone()
     }
 
     fn poll_idle(&mut self, cx: &mut Context<'_>) -> Poll<BodyError> {
@@ -97,7 +97,7 @@ impl Body for RequestStream {
             return this.poll_idle(cx).map(|e| Some(Err(e)));
         };
         this.idle = None;
-        this.last_part_ms.store(uptime_ms(), Ordering::Relaxed);
+        this.last_chunk_ms.store(uptime_ms(), Ordering::Relaxed);
         if let Some(Ok(frame)) = &frame
             && let Some(data) = frame.data_ref()
         {
@@ -171,8 +171,8 @@ pub(crate) struct Forwarded {
     /// The HTTP/1.1 connection, which returns to the pool after the body is complete.
     pub(crate) connection: Option<Box<Http1Connection>>,
     /// Counts the request as active on its HTTP/2 connection.
-    pub(crate) counted: Option<Arc<()>>,
-    pub(crate) active: ActiveGuard,
+    pub(crate) http2_stream_guard: Option<Arc<()>>,
+    pub(crate) active: InFlightGuard,
     /// The deadline for the complete response.
     pub(crate) deadline: Option<Pin<Box<Sleep>>>,
 }
@@ -215,7 +215,7 @@ impl Forwarded {
         if let Some(connection) = self.connection.take() {
             self.active.0.pool.return_to_pool(connection);
         }
-        self.counted = None;
+        self.http2_stream_guard = None;
     }
 }
 

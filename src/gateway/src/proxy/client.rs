@@ -19,7 +19,7 @@ pub(crate) struct Client {
     pub(crate) is_tls: bool,
     pub(crate) headers: ClientHeaders,
     /// Notified by each request while the process drains its connections.
-    pub(crate) has_request: Notify,
+    pub(crate) request_received: Notify,
     open: Gauge,
     _slot: OwnedSemaphorePermit,
 }
@@ -40,7 +40,7 @@ impl Client {
             port,
             is_tls,
             headers: ClientHeaders::new(address, port, is_tls),
-            has_request: Notify::new(),
+            request_received: Notify::new(),
             open: open.clone(),
             _slot: slot,
         })

@@ -62,7 +62,7 @@ impl Connector {
                         tracing::warn!(
                             backend,
                             error = e,
-                            "a backend has invalid CA certificates and is not reached"
+                            "a backend has invalid CA certificates and receives no requests"
                         );
                     })
                     .ok()
@@ -216,7 +216,7 @@ struct Http2Connection {
 #[derive(Debug)]
 pub(crate) struct Http2Stream {
     pub(crate) sender: http2::SendRequest<RequestBody>,
-    pub(crate) counted: Arc<()>,
+    pub(crate) http2_stream_guard: Arc<()>,
 }
 
 /// The open connections to an endpoint.
@@ -264,7 +264,7 @@ impl Pool {
     }
 
     /// Closes all idle HTTP/1.1 connections: if the endpoint has closed one, it has probably closed the others too.
-    pub(crate) fn close_unused(&self) {
+    pub(crate) fn close_idle_http1(&self) {
         self.http1.lock().clear();
     }
 
@@ -312,7 +312,7 @@ impl Pool {
         let requests = Arc::new(());
         let stream = Http2Stream {
             sender: sender.clone(),
-            counted: requests.clone(),
+            http2_stream_guard: requests.clone(),
         };
         self.http2.lock().push(Http2Connection { sender, requests });
         Ok(stream)
@@ -328,7 +328,7 @@ impl Pool {
         }
         Some(Http2Stream {
             sender: connection.sender.clone(),
-            counted: connection.requests.clone(),
+            http2_stream_guard: connection.requests.clone(),
         })
     }
 

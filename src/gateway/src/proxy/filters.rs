@@ -10,7 +10,7 @@ use http::{StatusCode, Uri};
 use ipnet::IpNet;
 use rand::Rng;
 
-use super::backends::{BackendSlot, Backends};
+use super::backends::{Backends, SharedBackend};
 use super::basic_auth::BasicAuth;
 use super::client::Client;
 use super::headers::{HeaderEdits, hostname};
@@ -34,7 +34,7 @@ enum Filter {
     },
     Headers(HeaderEdits),
     Mirror {
-        backend: Arc<BackendSlot>,
+        backend: Arc<SharedBackend>,
         per_million: u32,
     },
     AllowSources(Vec<IpNet>),
@@ -79,7 +79,7 @@ pub(crate) struct FilteredRequest<'r> {
     /// The maximum body size.
     pub(crate) body_bytes_max: u64,
     /// Backends that get a copy.
-    pub(crate) mirrors: Vec<Arc<BackendSlot>>,
+    pub(crate) mirrors: Vec<Arc<SharedBackend>>,
 }
 
 fn status(code: u16) -> StatusCode {
@@ -114,7 +114,7 @@ impl Filters {
                     backend,
                     per_million,
                 } => Filter::Mirror {
-                    backend: backends.slot(backend),
+                    backend: backends.get_or_create(backend),
                     per_million: *per_million,
                 },
                 config::Filter::AllowSources(ranges) => Filter::AllowSources(ranges.clone()),

@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, copy, split};
 use tokio::time::timeout;
 
 use super::Shared;
-use super::backends::BackendSlot;
+use super::backends::SharedBackend;
 use super::body::{BodyError, Forwarded, RequestBody, RequestStream, ResponseBody};
 use super::client::Client;
 use super::connections::Http1Connection;
@@ -61,7 +61,7 @@ pub(crate) async fn respond(
     mut request: Request<Incoming>,
 ) -> Response<ResponseBody> {
     if shared.is_draining.load(Ordering::Relaxed) {
-        client.has_request.notify_one();
+        client.request_received.notify_one();
     }
     let protocol = upgrade(request.headers()).filter(|_| request.version() == Version::HTTP_11);
     let upgrade = protocol.map(|protocol| Upgrade {
@@ -82,7 +82,7 @@ pub(crate) async fn respond(
         Err(status) => return answer(status.into(), None, record),
     };
     record.set_host(host.to_str().unwrap_or_default());
-    record.set_source(&route.source);
+    record.set_object_stats(&route.object_stats);
     let routed = RoutedRequest {
         shared,
         client,
@@ -266,7 +266,7 @@ impl RoutedRequest<'_> {
             let forwarded = Forwarded {
                 body,
                 connection: received.connection,
-                counted: received.counted,
+                http2_stream_guard: received.http2_stream_guard,
                 active: received.active,
                 deadline: None,
             };
@@ -297,7 +297,7 @@ impl RoutedRequest<'_> {
     }
 
     /// Sends a copy of a request, and discards the response.
-    fn mirror(&self, backend: Arc<BackendSlot>, head: Parts, body: Bytes, host: HeaderValue) {
+    fn mirror(&self, backend: Arc<SharedBackend>, head: Parts, body: Bytes, host: HeaderValue) {
         let Ok(slot) = self.shared.mirrored.clone().try_acquire_owned() else {
             return;
         };
@@ -321,7 +321,7 @@ impl RoutedRequest<'_> {
                     let mut response = Forwarded {
                         body: received.response.into_body(),
                         connection: received.connection,
-                        counted: received.counted,
+                        http2_stream_guard: received.http2_stream_guard,
                         active: received.active,
                         deadline: None,
                     };

@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use http::request::Parts;
 
-use super::backends::{BackendSlot, Backends, Weighted};
+use super::backends::{Backends, SharedBackend, WeightedChoice};
 use super::filters::Filters;
 use super::limits::RETRIES_MAX;
 use super::pattern::{PathIndex, RequestPattern};
 use super::server_tls::{HostTls, ServerTls};
-use super::stats::{SourceStats, Stats};
+use super::stats::{RouteObjectStats, Stats};
 use crate::config::{HostKey, HttpRoute, VirtualHost};
 
 /// The virtual hosts of all ports.
@@ -106,10 +106,10 @@ impl Host {
 /// A route.
 #[derive(Debug)]
 pub(crate) struct Route {
-    pub(crate) source: Arc<SourceStats>,
+    pub(crate) object_stats: Arc<RouteObjectStats>,
     pub(crate) pattern: RequestPattern,
     pub(crate) filters: Filters,
-    pub(crate) targets: Weighted<Target>,
+    pub(crate) targets: WeightedChoice<Target>,
     pub(crate) request_timeout: Option<Duration>,
     pub(crate) backend_timeout: Option<Duration>,
     pub(crate) retries: u32,
@@ -119,18 +119,18 @@ pub(crate) struct Route {
 /// A backend of a route.
 #[derive(Debug)]
 pub(crate) struct Target {
-    pub(crate) backend: Arc<BackendSlot>,
+    pub(crate) backend: Arc<SharedBackend>,
     pub(crate) filters: Filters,
 }
 
 impl Route {
     fn new(route: &HttpRoute, backends: &Backends, stats: &Stats) -> Route {
         Route {
-            source: stats.source(&route.source),
+            object_stats: stats.for_route_object(&route.source),
             pattern: RequestPattern::new(&route.matches),
             filters: Filters::new(&route.source, &route.filters, backends),
-            targets: Weighted::new(&route.backends, |b| Target {
-                backend: backends.slot(&b.name),
+            targets: WeightedChoice::new(&route.backends, |b| Target {
+                backend: backends.get_or_create(&b.name),
                 filters: Filters::new(&route.source, &b.filters, backends),
             }),
             request_timeout: route.request_timeout,

@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use super::Shared;
-use super::backends::BackendSlot;
+use super::backends::SharedBackend;
 use super::client::Client;
 use super::connections::connect_tcp;
 use super::forward::respond;
@@ -254,8 +254,8 @@ async fn run<C: Future>(
     let mut is_drained = pin!(async {
         shared.draining.cancelled().await;
         // Clears the notification of earlier requests. The response to the next request announces that the connection closes.
-        let _ = client.has_request.notified().now_or_never();
-        let _ = timeout(LAST_REQUEST_TIMEOUT, client.has_request.notified()).await;
+        let _ = client.request_received.notified().now_or_never();
+        let _ = timeout(LAST_REQUEST_TIMEOUT, client.request_received.notified()).await;
     });
     // All connections share the token's lock, so the token is polled only once, and again when the process drains.
     let mut is_registered = false;
@@ -277,7 +277,7 @@ async fn run<C: Future>(
 }
 
 /// Copies bytes in both directions. `read` holds the bytes that were already read from the client.
-async fn tunnel(mut client: TcpStream, read: Bytes, backend: &BackendSlot) {
+async fn tunnel(mut client: TcpStream, read: Bytes, backend: &SharedBackend) {
     let endpoints = backend.endpoints();
     let mut tried = Vec::new();
     while tried.len() < ENDPOINTS_TRIED_MAX as usize {

@@ -33,7 +33,7 @@ impl LazyRegex {
                 .size_limit(REGEX_BYTES_MAX)
                 .build();
             regex
-                .inspect_err(|e| tracing::warn!(pattern = self.pattern, error = %e, "a route has an invalid regular expression and takes no requests"))
+                .inspect_err(|e| tracing::warn!(pattern = self.pattern, error = %e, "a route has an invalid regular expression and matches no requests"))
                 .ok()
         };
         self.compiled.get_or_init(compile).as_ref()

@@ -105,7 +105,7 @@ fn drop_privileges(root: &Path) -> Result<(), StartError> {
         rustix::process::chroot(root).map_err(cannot("change the root directory"))?;
         rustix::process::chdir("/").map_err(cannot("change the directory"))?;
         let (user, group) = (Uid::from_raw(USER), Gid::from_raw(USER));
-        rustix::thread::set_thread_groups(&[]).map_err(cannot("leave the groups of root"))?;
+        rustix::thread::set_thread_groups(&[]).map_err(cannot("drop the supplementary groups"))?;
         rustix::thread::set_thread_res_gid(group, group, group)
             .map_err(cannot("change the group"))?;
         // This call drops root's capabilities.
@@ -135,7 +135,10 @@ async fn serve(receiver: Receiver, options: &ProcessOptions) -> Result<(), Start
                     );
                 }
                 Err(error) => {
-                    tracing::error!(error = chain(&error), "the gateway gets no more changes");
+                    tracing::error!(
+                        error = chain(&error),
+                        "the gateway no longer receives configuration changes"
+                    );
                 }
             }
         })

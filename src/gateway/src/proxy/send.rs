@@ -14,7 +14,7 @@ use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
 use hyper::body::Incoming;
 use kontiki_base::Tasks;
 
-use super::backends::{ActiveGuard, EndpointSet};
+use super::backends::{EndpointSet, InFlightGuard};
 use super::body::{BodyError, RequestBody};
 use super::connections::{ConnectError, Http1Connection};
 use super::headers::{affinity_cookie, join_cookies};
@@ -27,8 +27,8 @@ use crate::config::BackendProtocol;
 pub(crate) struct BackendResponse {
     pub(crate) response: Response<Incoming>,
     pub(crate) connection: Option<Box<Http1Connection>>,
-    pub(crate) counted: Option<Arc<()>>,
-    pub(crate) active: ActiveGuard,
+    pub(crate) http2_stream_guard: Option<Arc<()>>,
+    pub(crate) active: InFlightGuard,
     /// The `Set-Cookie` value that binds the client to this endpoint, if one is needed.
     pub(crate) cookie: Option<HeaderValue>,
 }
@@ -81,7 +81,7 @@ struct OutgoingRequest {
     /// A copy for retrying after a connection has consumed the request.
     copy: Option<(Parts, Bytes)>,
     /// The arrival time of the last chunk, if the client is still sending the body.
-    last_part_ms: Option<Arc<AtomicU64>>,
+    last_chunk_ms: Option<Arc<AtomicU64>>,
 }
 
 impl OutgoingRequest {
@@ -115,15 +115,15 @@ impl OutgoingRequest {
             head.uri = Uri::from(path);
             head.version = Version::HTTP_11;
         }
-        let (copy, last_part_ms) = match &body {
+        let (copy, last_chunk_ms) = match &body {
             RequestBody::Buffered(_) if !needs_copy => (None, None),
             RequestBody::Buffered(bytes) => (Some((head.clone(), bytes.clone())), None),
-            RequestBody::Stream(stream) => (None, Some(stream.last_part_ms())),
+            RequestBody::Stream(stream) => (None, Some(stream.last_chunk_ms())),
         };
         Some(OutgoingRequest {
             request: Some(Request::from_parts(head, body)),
             copy,
-            last_part_ms,
+            last_chunk_ms,
         })
     }
 
@@ -161,7 +161,7 @@ pub(crate) async fn send(
     };
     let default_timeout = (!with_http2).then_some(RESPONSE_TIMEOUT);
     let timeout = policy.timeout.or(default_timeout);
-    let mut next = endpoints.by_cookie(&head.headers);
+    let mut next = endpoints.endpoint_for_cookie(&head.headers);
     let named = next.as_ref().map(|active| active.0.address);
     next = next.or_else(|| endpoints.choose(&[]));
     // An endpoint that does not respond may still have processed the request.
@@ -248,15 +248,15 @@ pub(crate) async fn send(
 
 async fn send_once(
     endpoints: &EndpointSet,
-    active: ActiveGuard,
+    active: InFlightGuard,
     outgoing: &mut OutgoingRequest,
     with_http2: bool,
     timeout: Option<Duration>,
     tasks: &Tasks,
 ) -> Result<BackendResponse, Failure> {
     let (endpoint, connector) = (&active.0, &endpoints.connector);
-    let last_part_ms = outgoing.last_part_ms.clone();
-    let last_part_ms = last_part_ms.as_deref();
+    let last_chunk_ms = outgoing.last_chunk_ms.clone();
+    let last_chunk_ms = last_chunk_ms.as_deref();
     if with_http2 {
         let opened = endpoint
             .pool
@@ -267,7 +267,7 @@ async fn send_once(
         let request = outgoing.request.take().expect("it was restored");
         let sent = within(
             timeout,
-            last_part_ms,
+            last_chunk_ms,
             stream.sender.try_send_request(request),
         )
         .await?;
@@ -281,7 +281,7 @@ async fn send_once(
         return Ok(BackendResponse {
             response,
             connection: None,
-            counted: Some(stream.counted),
+            http2_stream_guard: Some(stream.http2_stream_guard),
             active,
             cookie: None,
         });
@@ -290,10 +290,10 @@ async fn send_once(
     endpoint.observe(opened.is_ok());
     let (mut connection, was_used_before) = opened.map_err(Failure::Connect)?;
     let request = outgoing.request.take().expect("it was restored");
-    let sent = within(timeout, last_part_ms, connection.send(request)).await?;
+    let sent = within(timeout, last_chunk_ms, connection.send(request)).await?;
     let response = sent.map_err(|mut e| {
         outgoing.request = e.take_message();
-        endpoint.pool.close_unused();
+        endpoint.pool.close_idle_http1();
         Failure::Lost {
             error: e.into_error(),
             is_unsent_or_stale: was_used_before || outgoing.request.is_some(),
@@ -302,7 +302,7 @@ async fn send_once(
     Ok(BackendResponse {
         response,
         connection: Some(connection),
-        counted: None,
+        http2_stream_guard: None,
         active,
         cookie: None,
     })
@@ -311,7 +311,7 @@ async fn send_once(
 /// Waits for a response. The timeout starts when the client has finished sending its body.
 async fn within<T>(
     timeout: Option<Duration>,
-    last_part_ms: Option<&AtomicU64>,
+    last_chunk_ms: Option<&AtomicU64>,
     response: impl Future<Output = T>,
 ) -> Result<T, Failure> {
     let Some(timeout) = timeout else {
@@ -322,10 +322,10 @@ async fn within<T>(
         if let Ok(received) = tokio::time::timeout(left, response.as_mut()).await {
             return Ok(received);
         }
-        let last_part_ms = last_part_ms
+        let last_chunk_ms = last_chunk_ms
             .ok_or(Failure::Timeout)?
             .load(Ordering::Relaxed);
-        let waited = Duration::from_millis(uptime_ms().saturating_sub(last_part_ms));
+        let waited = Duration::from_millis(uptime_ms().saturating_sub(last_chunk_ms));
         left = timeout.saturating_sub(waited);
         if left.is_zero() {
             return Err(Failure::Timeout);

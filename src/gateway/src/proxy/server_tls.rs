@@ -13,7 +13,7 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
-use super::backends::{BackendSlot, Backends, Weighted};
+use super::backends::{Backends, SharedBackend, WeightedChoice};
 use crate::config::{HostKey, TlsCertificate, TlsMode};
 
 /// The maximum size of a ClientHello.
@@ -40,7 +40,7 @@ impl Alert {
 #[derive(Clone, Debug)]
 pub(crate) enum HostTls {
     Terminate(Arc<ServerConfig>),
-    Passthrough(Arc<Weighted<Arc<BackendSlot>>>),
+    Passthrough(Arc<WeightedChoice<Arc<SharedBackend>>>),
     /// The certificate is invalid.
     Broken,
 }
@@ -96,7 +96,9 @@ impl ServerTls {
     pub(crate) fn host(&self, key: &HostKey, mode: &TlsMode, backends: &Backends) -> HostTls {
         match mode {
             TlsMode::Passthrough(targets) => {
-                HostTls::Passthrough(Arc::new(Weighted::new(targets, |b| backends.slot(&b.name))))
+                HostTls::Passthrough(Arc::new(WeightedChoice::new(targets, |b| {
+                    backends.get_or_create(&b.name)
+                })))
             }
             TlsMode::Terminate(certificate) => match self.certified_key(certificate) {
                 Ok(certificate) => {

@@ -40,20 +40,20 @@ pub(crate) struct Stats {
     seconds: Histogram,
     unlogged: Counter,
     log: Option<SyncSender<String>>,
-    sources: Mutex<HashMap<String, Arc<SourceStats>>>,
-    no_route: Arc<SourceStats>,
+    sources: Mutex<HashMap<String, Arc<RouteObjectStats>>>,
+    no_route: Arc<RouteObjectStats>,
 }
 
 /// The counters of an Ingress or a route.
 #[derive(Debug)]
-pub(crate) struct SourceStats {
+pub(crate) struct RouteObjectStats {
     name: String,
     by_code: RwLock<Vec<(u16, Counter)>>,
 }
 
-impl SourceStats {
-    fn new(name: &str) -> Arc<SourceStats> {
-        Arc::new(SourceStats {
+impl RouteObjectStats {
+    fn new(name: &str) -> Arc<RouteObjectStats> {
+        Arc::new(RouteObjectStats {
             name: name.to_owned(),
             by_code: RwLock::default(),
         })
@@ -88,25 +88,25 @@ impl Stats {
             ),
             log: log.and_then(start_log),
             sources: Mutex::default(),
-            no_route: SourceStats::new(NO_ROUTE),
+            no_route: RouteObjectStats::new(NO_ROUTE),
             metrics,
         }
     }
 
     /// The counters of a source.
-    pub(crate) fn source(&self, name: &str) -> Arc<SourceStats> {
+    pub(crate) fn for_route_object(&self, name: &str) -> Arc<RouteObjectStats> {
         let mut sources = self.sources.lock();
         if let Some(source) = sources.get(name) {
             return source.clone();
         }
         sources
             .entry(name.to_owned())
-            .or_insert_with(|| SourceStats::new(name))
+            .or_insert_with(|| RouteObjectStats::new(name))
             .clone()
     }
 
     /// Removes the counters of sources without routes.
-    pub(crate) fn clean(&self) {
+    pub(crate) fn remove_unused(&self) {
         self.sources.lock().retain(|_, source| {
             let is_used = Arc::strong_count(source) > 1;
             if !is_used {
@@ -118,14 +118,14 @@ impl Stats {
         });
     }
 
-    fn labels(&self, source: &SourceStats, code: u16) -> RequestLabels {
+    fn labels(&self, source: &RouteObjectStats, code: u16) -> RequestLabels {
         RequestLabels {
             source: source.name.clone(),
             code,
         }
     }
 
-    fn count(&self, source: &SourceStats, code: u16) {
+    fn count(&self, source: &RouteObjectStats, code: u16) {
         if let Some((_, counter)) = source.by_code.read().iter().find(|(c, _)| *c == code) {
             counter.inc();
             return;
@@ -188,7 +188,7 @@ struct LogLine {
 #[derive(Debug)]
 pub(crate) struct RequestRecord {
     stats: Arc<Stats>,
-    source: Arc<SourceStats>,
+    source: Arc<RouteObjectStats>,
     started: Instant,
     status: u16,
     bytes_sent: u64,
@@ -238,7 +238,7 @@ impl RequestRecord {
         }
     }
 
-    pub(crate) fn set_source(&mut self, source: &Arc<SourceStats>) {
+    pub(crate) fn set_object_stats(&mut self, source: &Arc<RouteObjectStats>) {
         self.source = source.clone();
     }
 

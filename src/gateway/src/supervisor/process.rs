@@ -38,7 +38,7 @@ pub(super) struct Process {
 impl Process {
     pub(super) fn start(options: &GatewayProxyOptions) -> Result<Process> {
         let [program, arguments @ ..] = &*options.command else {
-            return Err(Error::other("the gateway has no program"));
+            return Err(Error::other("the gateway command is empty"));
         };
         fs::create_dir_all(GatewayProxyOptions::root(&options.run_dir))?;
         let (connection, theirs) = UnixStream::pair()?;

@@ -44,7 +44,7 @@ impl RouteKind {
 /// A GatewayClass.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct GatewayClassView {
     pub metadata: ObjectMeta,
     pub spec: GatewayClassSpec,
@@ -54,7 +54,7 @@ pub struct GatewayClassView {
 /// `GatewayClassSpec`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct GatewayClassSpec {
     pub controller_name: String,
 }
@@ -62,7 +62,7 @@ pub struct GatewayClassSpec {
 /// A Gateway.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct GatewayView {
     pub metadata: ObjectMeta,
     pub spec: GatewaySpec,
@@ -72,7 +72,7 @@ pub struct GatewayView {
 /// `GatewaySpec`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct GatewaySpec {
     pub gateway_class_name: String,
     #[serde(deserialize_with = "null_is_default")]
@@ -82,7 +82,7 @@ pub struct GatewaySpec {
 /// `Listener`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ListenerView {
     pub name: String,
     pub hostname: Option<String>,
@@ -96,7 +96,7 @@ pub struct ListenerView {
 /// `ListenerTLSConfig`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ListenerTls {
     pub mode: Option<String>,
     #[serde(deserialize_with = "null_is_default")]
@@ -106,7 +106,7 @@ pub struct ListenerTls {
 /// `AllowedRoutes`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct AllowedRoutes {
     #[serde(deserialize_with = "null_is_default")]
     pub namespaces: RouteNamespaces,
@@ -117,7 +117,7 @@ pub struct AllowedRoutes {
 /// `RouteNamespaces`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct RouteNamespaces {
     pub from: Option<String>,
     pub selector: Option<LabelSelector>,
@@ -126,7 +126,7 @@ pub struct RouteNamespaces {
 /// `RouteGroupKind`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct RouteGroupKind {
     pub group: Option<String>,
     pub kind: String,
@@ -135,7 +135,7 @@ pub struct RouteGroupKind {
 /// A reference to an object: `ParentReference`, `BackendObjectReference`, `SecretObjectReference` and others.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Reference {
     pub group: Option<String>,
     pub kind: Option<String>,
@@ -148,7 +148,7 @@ pub struct Reference {
 /// A route of any kind.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct RouteView {
     pub metadata: ObjectMeta,
     pub spec: RouteSpec,
@@ -159,7 +159,7 @@ pub struct RouteView {
 /// The spec of a route.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct RouteSpec {
     /// The parent references as raw JSON, because the status repeats them verbatim.
     #[serde(deserialize_with = "null_is_default")]
@@ -173,7 +173,7 @@ pub struct RouteSpec {
 /// `RouteStatus`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct RouteStatus {
     #[serde(deserialize_with = "null_is_default")]
     pub parents: Vec<Value>,
@@ -182,7 +182,7 @@ pub struct RouteStatus {
 /// A rule of a route.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct RuleView {
     #[serde(deserialize_with = "null_is_default")]
     pub matches: Vec<MatchView>,
@@ -198,7 +198,7 @@ pub struct RuleView {
 /// `HTTPRouteMatch` and `GRPCRouteMatch`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct MatchView {
     pub path: Option<ValueView>,
     #[serde(deserialize_with = "null_is_default")]
@@ -211,7 +211,7 @@ pub struct MatchView {
 /// `HTTPPathMatch`, `HTTPHeaderMatch` and others.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ValueView {
     #[serde(rename = "type")]
     pub type_: Option<String>,
@@ -222,7 +222,7 @@ pub struct ValueView {
 /// The method of an HTTP or a gRPC request.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
 #[serde(untagged)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub enum MethodView {
     Http(String),
     Grpc {
@@ -236,7 +236,7 @@ pub enum MethodView {
 /// `HTTPRouteFilter` and `GRPCRouteFilter`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct FilterView {
     #[serde(rename = "type")]
     pub type_: String,
@@ -250,7 +250,7 @@ pub struct FilterView {
 /// `HTTPHeaderFilter`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct HeaderModifier {
     #[serde(deserialize_with = "null_is_default")]
     pub set: Vec<ValueView>,
@@ -263,7 +263,7 @@ pub struct HeaderModifier {
 /// `HTTPRequestMirrorFilter`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct MirrorView {
     pub backend_ref: Reference,
     pub percent: Option<u32>,
@@ -273,7 +273,7 @@ pub struct MirrorView {
 /// `Fraction`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Fraction {
     pub numerator: u32,
     pub denominator: Option<u32>,
@@ -282,7 +282,7 @@ pub struct Fraction {
 /// `HTTPRequestRedirectFilter`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct RedirectView {
     pub scheme: Option<String>,
     pub hostname: Option<String>,
@@ -294,7 +294,7 @@ pub struct RedirectView {
 /// `HTTPURLRewriteFilter`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct RewriteView {
     pub hostname: Option<String>,
     pub path: Option<PathModifier>,
@@ -303,7 +303,7 @@ pub struct RewriteView {
 /// `HTTPPathModifier`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct PathModifier {
     pub replace_full_path: Option<String>,
     pub replace_prefix_match: Option<String>,
@@ -312,7 +312,7 @@ pub struct PathModifier {
 /// `HTTPBackendRef` and others.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct BackendRefView {
     #[serde(flatten)]
     pub reference: Reference,
@@ -324,7 +324,7 @@ pub struct BackendRefView {
 /// `HTTPRouteTimeouts`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct TimeoutsView {
     pub request: Option<String>,
     pub backend_request: Option<String>,
@@ -333,7 +333,7 @@ pub struct TimeoutsView {
 /// `HTTPRouteRetry`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct RetryView {
     #[serde(deserialize_with = "null_is_default")]
     pub codes: Vec<u16>,
@@ -343,7 +343,7 @@ pub struct RetryView {
 /// `SessionPersistence`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct SessionPersistence {
     pub session_name: Option<String>,
     pub cookie: Option<SessionCookie>,
@@ -352,7 +352,7 @@ pub struct SessionPersistence {
 /// `CookieConfig`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct SessionCookie {
     pub name: Option<String>,
 }
@@ -360,8 +360,8 @@ pub struct SessionCookie {
 /// A ReferenceGrant.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
-pub struct GrantView {
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
+pub struct ReferenceGrantView {
     pub metadata: ObjectMeta,
     pub spec: GrantSpec,
 }
@@ -369,7 +369,7 @@ pub struct GrantView {
 /// `ReferenceGrantSpec`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct GrantSpec {
     #[serde(deserialize_with = "null_is_default")]
     pub from: Vec<Reference>,
@@ -380,8 +380,8 @@ pub struct GrantSpec {
 /// A BackendTLSPolicy.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
-pub struct TlsPolicyView {
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
+pub struct BackendTlsPolicyView {
     pub metadata: ObjectMeta,
     pub spec: TlsPolicySpec,
     pub status: Value,
@@ -390,7 +390,7 @@ pub struct TlsPolicyView {
 /// `BackendTLSPolicySpec`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct TlsPolicySpec {
     #[serde(deserialize_with = "null_is_default")]
     pub target_refs: Vec<Reference>,
@@ -400,7 +400,7 @@ pub struct TlsPolicySpec {
 /// `BackendTLSPolicyValidation`.
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct TlsValidation {
     pub hostname: String,
     #[serde(rename = "caCertificateRefs", deserialize_with = "null_is_default")]
@@ -421,6 +421,6 @@ views!(
     GatewayClassView,
     GatewayView,
     RouteView,
-    GrantView,
-    TlsPolicyView
+    ReferenceGrantView,
+    BackendTlsPolicyView
 );

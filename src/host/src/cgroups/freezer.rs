@@ -14,7 +14,7 @@ pub trait Freezer {
     fn set_frozen(&self, path: &str, is_frozen: bool) -> Result<(), CgroupError>;
 
     /// Whether processes in the cgroup can run: the cgroup exists and is not yet completely frozen.
-    fn can_run(&self, path: &str) -> bool;
+    fn exists_and_is_not_frozen(&self, path: &str) -> bool;
 }
 
 impl KernelCgroups {
@@ -42,7 +42,7 @@ impl Freezer for KernelCgroups {
         }
     }
 
-    fn can_run(&self, path: &str) -> bool {
+    fn exists_and_is_not_frozen(&self, path: &str) -> bool {
         let (name, frozen) = if self.unified {
             ("cgroup.events", "frozen 1")
         } else {
@@ -63,7 +63,7 @@ impl Freezer for FakeCgroups {
         Ok(())
     }
 
-    fn can_run(&self, path: &str) -> bool {
+    fn exists_and_is_not_frozen(&self, path: &str) -> bool {
         self.limits(path).is_some() && !self.frozen.lock().iter().any(|p| p == path)
     }
 }
@@ -83,7 +83,7 @@ mod tests {
         groups
             .set_frozen(&path, true)
             .expect("a missing group is no error");
-        assert!(!groups.can_run(&path));
+        assert!(!groups.exists_and_is_not_frozen(&path));
         let container = groups.freezer_dir(&path).join("container");
         fs::create_dir_all(&container).expect("created");
         let mut child = Command::new("sleep").arg("600").spawn().expect("started");
@@ -96,9 +96,9 @@ mod tests {
             }
         };
         for is_frozen in [true, false, true] {
-            assert_eq!(groups.can_run(&path), is_frozen);
+            assert_eq!(groups.exists_and_is_not_frozen(&path), is_frozen);
             groups.set_frozen(&path, is_frozen).expect("written");
-            until(&|| groups.can_run(&path) != is_frozen);
+            until(&|| groups.exists_and_is_not_frozen(&path) != is_frozen);
         }
         until(&|| groups.remove(&path).is_ok());
         assert!(!child.wait().expect("it was killed").success());

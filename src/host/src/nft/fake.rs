@@ -8,7 +8,7 @@ use kontiki_base::IpFamily;
 use parking_lot::Mutex;
 
 use super::elements::{self, Element};
-use super::{Nft, NftError, TableNames};
+use super::{Nft, NftError, TableObjectNames};
 use crate::command::CommandError;
 
 /// A table with its objects.
@@ -238,8 +238,8 @@ impl Nft for FakeNft {
         self.run(&commands).await
     }
 
-    async fn names(&self, family: &str, table: &str) -> Result<Option<TableNames>, NftError> {
-        Ok(self.table(family, table).map(|t| TableNames {
+    async fn names(&self, family: &str, table: &str) -> Result<Option<TableObjectNames>, NftError> {
+        Ok(self.table(family, table).map(|t| TableObjectNames {
             chains: t.chains.into_keys().collect(),
             maps: t.maps.into_keys().collect(),
             sets: t.sets.into_keys().collect(),

@@ -108,11 +108,11 @@ impl MembershipRecord {
     ///
     /// # Errors
     /// The record cannot be read or written.
-    pub(crate) fn keep_added_family(config: &Config) -> Result<()> {
+    pub(crate) fn persist_added_ip_family(config: &Config) -> Result<()> {
         let Some(mut record) = MembershipRecord::read(&config.data_dir)? else {
             return Ok(());
         };
-        let settings = record.settings.with_added_family(config);
+        let settings = record.settings.with_added_ip_family(config);
         if settings == record.settings {
             return Ok(());
         }
@@ -130,7 +130,7 @@ impl MembershipRecord {
     }
 
     /// The cluster settings that the node's options must match; `None` while the cluster may not exist yet.
-    pub(crate) fn binding_settings(&self) -> Option<&ClusterSettings> {
+    pub(crate) fn immutable_settings(&self) -> Option<&ClusterSettings> {
         (self.stage != Stage::New).then_some(&self.settings)
     }
 
@@ -139,15 +139,15 @@ impl MembershipRecord {
     /// # Errors
     /// Options and settings differ; the message lists the differences.
     pub(crate) fn check_options(&self, options: &Options, config: &Config) -> Result<()> {
-        let Some(settings) = self.binding_settings() else {
+        let Some(settings) = self.immutable_settings() else {
             return Ok(());
         };
         let conflicts = settings
-            .with_added_family(config)
+            .with_added_ip_family(config)
             .conflicts(&ClusterSettings::requested(options, config));
         if !conflicts.is_empty() {
             bail!(
-                "the options do not fit the cluster that {} belongs to: {}; remove them, because they cannot be changed after the cluster was created",
+                "the options conflict with the cluster that {} belongs to: {}; remove them, because they cannot be changed after the cluster was created",
                 config.data_dir.display(),
                 conflicts.join("; ")
             );

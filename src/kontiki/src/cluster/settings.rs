@@ -89,7 +89,7 @@ impl ClusterSettings {
     }
 
     /// These settings with the ranges of the configuration, if they only add a second family.
-    pub(crate) fn with_added_family(&self, config: &Config) -> ClusterSettings {
+    pub(crate) fn with_added_ip_family(&self, config: &Config) -> ClusterSettings {
         let mut settings = self.clone();
         if config.service_cidr.extends(self.service_cluster_ip_range)
             && config.cluster_cidr.extends(self.cluster_cidr)
@@ -257,7 +257,7 @@ mod tests {
             let yaml = format!("nodeIp: 192.0.2.1,2001:db8::1\nclusterCidr: {pods}");
             let options = Options::parse(&yaml).expect("valid");
             let config = resolve(&options);
-            let extended = settings.with_added_family(&config);
+            let extended = settings.with_added_ip_family(&config);
             (
                 extended
                     .conflicts(&ClusterSettings::requested(&options, &config))

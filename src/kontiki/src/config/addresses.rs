@@ -88,10 +88,10 @@ fn check_ranges(services: IpNet, pods: IpNet) -> Result<()> {
     ] {
         let (shortest, longest) = prefixes.into_inner();
         if range.prefix_len() > longest {
-            bail!("{flag} {range} is too small; it takes a prefix of at most /{longest}");
+            bail!("{flag} {range} is too small; the prefix length must be at most /{longest}");
         }
         if range.prefix_len() < shortest {
-            bail!("{flag} {range} is too large; it takes a prefix of at least /{shortest}");
+            bail!("{flag} {range} is too large; the prefix length must be at least /{shortest}");
         }
         // The first IPv6 /8 contains the loopback address and the IPv4-mapped addresses.
         let reserved = [
@@ -119,7 +119,7 @@ fn node_ips(
             && (a.is_unspecified() || a.to_canonical() != *a || a.family().link_local().contains(a))
     };
     if let Some(address) = given.into_iter().flatten().find(is_unusable) {
-        bail!("--node-ip {address} is no address at which other nodes reach this one");
+        bail!("--node-ip {address} is not an address at which other nodes reach this one");
     }
     let find = |family: IpFamily| {
         let mut all = given
@@ -252,7 +252,7 @@ mod tests {
             ("clusterCidr: 2001:db8::/56", "choose other ranges"),
             (
                 "clusterCidr: fd01::/56,fd02::/56",
-                "more than one of a family",
+                "more than one value of the same IP family",
             ),
             (
                 "clusterCidr: fd01::/56,10.1.0.0/16\nserviceClusterIpRange: 10.2.0.0/16,fd02::/112",

@@ -37,7 +37,7 @@ impl AuditOptions {
         };
         let size_mb = options.audit_log_maxsize.unwrap_or(SIZE_DEFAULT_MB);
         if size_mb == 0 {
-            bail!("--audit-log-maxsize 0 has no room for events; write it as 100");
+            bail!("--audit-log-maxsize 0 is not valid; use a positive size such as 100");
         }
         let path = options.audit_log_path.clone();
         let path = path.unwrap_or_else(|| PathBuf::from(PATH_DEFAULT));

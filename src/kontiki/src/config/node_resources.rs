@@ -35,7 +35,7 @@ pub(crate) struct NodeResources {
     pub(crate) reserved: ReservedResources,
     pub(crate) eviction: EvictionConfig,
     pub(crate) image_gc: ImageGcConfig,
-    pub(crate) has_static_cpus: bool,
+    pub(crate) has_static_cpu_policy: bool,
     pub(crate) topology: TopologyConfig,
     /// The maximum number of concurrent image pulls.
     pub(crate) image_pulls_max: u32,
@@ -174,14 +174,14 @@ fn shutdown_groups(options: &Options) -> Result<ShutdownGroups> {
         .into())
 }
 
-fn has_static_cpus(options: &Options, reserved: &ReservedResources) -> Result<bool> {
+fn has_static_cpu_policy(options: &Options, reserved: &ReservedResources) -> Result<bool> {
     match options.cpu_manager_policy.as_deref().unwrap_or("none") {
         "none" => Ok(false),
         "static" if reserved.cpu_millis > 0 => Ok(true),
         "static" => bail!(
-            "--cpu-manager-policy static takes a reservation of CPU for the system, as in --kube-reserved cpu=500m"
+            "--cpu-manager-policy static requires a CPU reservation for the system, as in --kube-reserved cpu=500m"
         ),
-        other => bail!("--cpu-manager-policy {other:?} is not known: it takes none or static"),
+        other => bail!("--cpu-manager-policy {other:?} is not valid: expected none or static"),
     }
 }
 
@@ -189,7 +189,7 @@ fn memory(options: &Options) -> Result<MemoryConfig> {
     let swap_behavior = match options.swap_behavior.as_deref().unwrap_or("NoSwap") {
         "NoSwap" => SwapBehavior::NoSwap,
         "LimitedSwap" => SwapBehavior::LimitedSwap,
-        other => bail!("--swap-behavior {other:?} is not known: it takes NoSwap or LimitedSwap"),
+        other => bail!("--swap-behavior {other:?} is not valid: expected NoSwap or LimitedSwap"),
     };
     Ok(MemoryConfig {
         swap_behavior,
@@ -236,7 +236,7 @@ impl NodeResources {
                     .unwrap_or_default(),
             )
             .context("--allowed-unsafe-sysctls is not valid")?,
-            has_static_cpus: has_static_cpus(options, &reserved)?,
+            has_static_cpu_policy: has_static_cpu_policy(options, &reserved)?,
             reserved,
             topology: super::topology::resolve(
                 options,
@@ -245,7 +245,7 @@ impl NodeResources {
             eviction,
             image_gc: image_gc(options)?,
             image_pulls_max: match options.max_parallel_image_pulls {
-                Some(0) => bail!("--max-parallel-image-pulls has to be 1 at least"),
+                Some(0) => bail!("--max-parallel-image-pulls must be at least 1"),
                 pulls => pulls.unwrap_or(IMAGE_PULLS_MAX_DEFAULT),
             },
             shutdown_groups: shutdown_groups(options)?,

@@ -29,7 +29,7 @@ impl SnapshotConfig {
         let retention = options.snapshot_retention.unwrap_or(RETENTION_DEFAULT);
         if retention == 0 {
             bail!(
-                "--snapshot-retention 0 would keep none; to take no snapshots, give --snapshot-interval 0"
+                "--snapshot-retention 0 would keep no snapshots; to disable snapshots, use --snapshot-interval 0"
             );
         }
         let destination = options.snapshot_destination.clone();
@@ -41,7 +41,7 @@ impl SnapshotConfig {
         };
         if bucket.endpoint.is_some() && !destination.starts_with("s3://") {
             bail!(
-                "--snapshot-s3-endpoint goes with a --snapshot-destination s3://BUCKET/PREFIX, and not with {destination:?}"
+                "--snapshot-s3-endpoint requires --snapshot-destination s3://BUCKET/PREFIX, not {destination:?}"
             );
         }
         let interval = options

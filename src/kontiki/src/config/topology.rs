@@ -23,7 +23,7 @@ fn choice<T: Copy + Default>(
     let found = all.iter().copied().find(|c| name(*c) == text);
     found.with_context(|| {
         format!(
-            "{flag} {text:?} is not known: it takes {}",
+            "{flag} {text:?} is not valid: expected {}",
             names.join(", ")
         )
     })
@@ -45,10 +45,11 @@ pub(super) fn resolve(
     options: &Options,
     unallocatable_bytes: Option<i64>,
 ) -> Result<TopologyConfig> {
-    let has_static_memory = match options.memory_manager_policy.as_deref().unwrap_or("None") {
+    let has_static_memory_policy = match options.memory_manager_policy.as_deref().unwrap_or("None")
+    {
         "None" => false,
         "Static" => true,
-        other => bail!("--memory-manager-policy {other:?} is not known: it takes None or Static"),
+        other => bail!("--memory-manager-policy {other:?} is not valid: expected None or Static"),
     };
     let flag = "--reserved-memory";
     let mut reserved_memory_bytes = BTreeMap::new();
@@ -61,8 +62,8 @@ pub(super) fn resolve(
     let sum = reserved_memory_bytes.values().copied();
     let sum = sum.fold(0, i64::saturating_add);
     match unallocatable_bytes {
-        _ if !has_static_memory && reserved_memory_bytes.is_empty() => {}
-        _ if !has_static_memory => bail!("{flag} takes --memory-manager-policy Static"),
+        _ if !has_static_memory_policy && reserved_memory_bytes.is_empty() => {}
+        _ if !has_static_memory_policy => bail!("{flag} requires --memory-manager-policy Static"),
         Some(kept) if kept == sum => {}
         Some(kept) => bail!(
             "{flag} adds up to {}, and has to be the {} of --kube-reserved, --system-reserved and the memory.available of --eviction-hard, \
@@ -71,7 +72,7 @@ pub(super) fn resolve(
             Quantity::from_bytes(kept)
         ),
         None => bail!(
-            "--memory-manager-policy Static takes a quantity as memory.available of --eviction-hard, not a percentage"
+            "--memory-manager-policy Static requires a quantity for memory.available of --eviction-hard, not a percentage"
         ),
     }
     Ok(TopologyConfig {
@@ -87,7 +88,7 @@ pub(super) fn resolve(
             &TopologyScope::ALL,
             TopologyScope::name,
         )?,
-        has_static_memory,
+        has_static_memory_policy,
         reserved_memory_bytes,
     })
 }
@@ -112,7 +113,7 @@ mod tests {
         let want = TopologyConfig {
             policy: TopologyPolicy::SingleNumaNode,
             scope: TopologyScope::Pod,
-            has_static_memory: true,
+            has_static_memory_policy: true,
             reserved_memory_bytes: [(0, 100 << 20), (1, 1 << 30)].into(),
         };
         assert_eq!(all.expect("valid"), want);
@@ -122,10 +123,13 @@ mod tests {
     fn wrong_options_are_named() {
         for (yaml, want) in [
             ("topologyManagerPolicy: strict", "none, best-effort, restr"),
-            ("topologyManagerScope: node", "it takes container, pod"),
-            ("memoryManagerPolicy: static", "it takes None or Static"),
+            ("topologyManagerScope: node", "expected container, pod"),
+            ("memoryManagerPolicy: static", "expected None or Static"),
             ("memoryManagerPolicy: Static", "as in 0:memory=100Mi"),
-            ("reservedMemory: ['0:memory=1']", "takes --memory-manager"),
+            (
+                "reservedMemory: ['0:memory=1']",
+                "requires --memory-manager",
+            ),
             ("reservedMemory: ['0:memory=-1']", "is not valid"),
             ("reservedMemory: ['0:hugepages-1Gi=1']", "is not valid"),
             ("reservedMemory: ['0:memory=1', '0:memory=2']", "twice"),

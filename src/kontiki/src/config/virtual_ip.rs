@@ -16,7 +16,7 @@ pub(super) fn check(config: &Config) -> Result<()> {
     };
     let choose = "choose a free address in the network of the masters";
     if ip.is_loopback() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST {
-        bail!("--api-virtual-ip {ip} cannot belong to one machine; {choose}");
+        bail!("--api-virtual-ip {ip} is a loopback, multicast or broadcast address; {choose}");
     }
     if [
         config.node_ip,

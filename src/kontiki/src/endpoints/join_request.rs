@@ -141,7 +141,7 @@ pub(super) fn check(
     let conflicts = settings.conflicts(&request.settings);
     if !conflicts.is_empty() {
         return Err(ApiError::bad_request(format!(
-            "{} asks for settings that this cluster does not have: {}; leave these options away",
+            "{} asks for settings that this cluster does not have: {}; omit these options",
             request.name,
             conflicts.join("; ")
         )));
@@ -157,7 +157,7 @@ pub(super) fn check(
         let mut e = ApiError::new(
             Reason::Conflict,
             format!(
-                "{} at {} cannot join: a master {name} at {address} ({id}) is a member and answers; take another {}, or stop that one \
+                "{} at {} cannot join: a master {name} at {address} ({id}) is a running member; choose another {}, or stop that one \
                  and remove it with `kontiki members remove {id}`",
                 request.name,
                 request.peer_address,
@@ -268,7 +268,10 @@ pub(super) mod tests {
         let mut renamed = request(2);
         renamed.name = "m9".into();
         let e = seeds(&renamed, &members).expect_err("its address is taken");
-        assert!(e.to_string().contains("take another --peer-address"), "{e}");
+        assert!(
+            e.to_string().contains("choose another --peer-address"),
+            "{e}"
+        );
         let mut moved = request(2);
         moved.peer_address = "192.0.2.9:2380".into();
         let e = seeds(&moved, &members).expect_err("its name is taken");

@@ -2,7 +2,7 @@
 
 use kontiki_api::{ApiError, Reason};
 use kontiki_apiserver::encryption::EncryptedStore;
-use kontiki_apiserver::endpoints::{EndpointAnswer, EndpointCall};
+use kontiki_apiserver::endpoints::{EndpointRequest, EndpointResponse};
 use kontiki_raft::MemberStatus;
 use serde_json::{Value, json};
 
@@ -13,10 +13,10 @@ use super::hex;
 /// # Errors
 /// The request is refused, or the store is unavailable.
 pub(super) async fn answer(
-    call: &EndpointCall,
+    call: &EndpointRequest,
     encryption: &EncryptedStore,
     members: &[MemberStatus],
-) -> Result<EndpointAnswer, ApiError> {
+) -> Result<EndpointResponse, ApiError> {
     let parts: Vec<&str> = call.path.trim_end_matches('/').split('/').collect();
     match (call.method.as_str(), parts.as_slice()) {
         ("GET", ["secrets"]) => {
@@ -31,12 +31,12 @@ pub(super) async fn answer(
             let masters: Vec<Value> = masters.collect();
             let mut answer = serde_json::to_value(&status).map_err(ApiError::internal)?;
             answer["masters"] = masters.into();
-            Ok(EndpointAnswer::json(&answer))
+            Ok(EndpointResponse::json(&answer))
         }
         ("POST", ["secrets", "rotate-key"]) => {
             let key = encryption.rotate_key().await?;
-            tracing::info!(%key, by = call.user, "Secrets get a new encryption key");
-            Ok(EndpointAnswer::json(&json!({"key": key.to_string()})))
+            tracing::info!(%key, by = call.user, "rotating the encryption key of Secrets");
+            Ok(EndpointResponse::json(&json!({"key": key.to_string()})))
         }
         ("DELETE", ["secrets", namespace, name]) => {
             encryption.discard_unreadable(namespace, name).await?;
@@ -46,7 +46,7 @@ pub(super) async fn answer(
                 by = call.user,
                 "a Secret that could not be decrypted was deleted"
             );
-            Ok(EndpointAnswer::json(
+            Ok(EndpointResponse::json(
                 &json!({"discarded": format!("{namespace}/{name}")}),
             ))
         }

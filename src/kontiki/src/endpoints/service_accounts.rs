@@ -2,7 +2,7 @@
 
 use kontiki_api::object::time_text;
 use kontiki_api::{ApiError, Reason};
-use kontiki_apiserver::endpoints::{EndpointAnswer, EndpointCall};
+use kontiki_apiserver::endpoints::{EndpointRequest, EndpointResponse};
 use kontiki_apiserver::service_account_keys::ServiceAccountKeys;
 use serde_json::{Value, json};
 
@@ -12,23 +12,20 @@ use serde_json::{Value, json};
 /// # Errors
 /// The request is refused, or the store is unavailable.
 pub(super) async fn answer(
-    call: &EndpointCall,
+    call: &EndpointRequest,
     keys: &ServiceAccountKeys,
-) -> Result<EndpointAnswer, ApiError> {
+) -> Result<EndpointResponse, ApiError> {
     let path = call.path.trim_end_matches('/');
     match (call.method.as_str(), path) {
         ("GET", "service-accounts") => {}
         ("POST", "service-accounts/rotate-key") => {
             keys.rotate(None).await?;
-            tracing::info!(by = call.user, "tokens of service accounts get a new key");
+            tracing::info!(by = call.user, "rotating the service account signing key");
         }
         ("POST", "service-accounts/import-key") => {
             keys.rotate(Some(&String::from_utf8_lossy(&call.body)))
                 .await?;
-            tracing::info!(
-                by = call.user,
-                "tokens of service accounts get an imported key"
-            );
+            tracing::info!(by = call.user, "importing a service account signing key");
         }
         (_, "service-accounts" | "service-accounts/rotate-key" | "service-accounts/import-key") => {
             return Err(ApiError::new(
@@ -51,5 +48,5 @@ pub(super) async fn answer(
         })
     });
     let keys: Vec<Value> = keys.collect();
-    Ok(EndpointAnswer::json(&json!({"keys": keys})))
+    Ok(EndpointResponse::json(&json!({"keys": keys})))
 }

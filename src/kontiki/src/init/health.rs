@@ -108,5 +108,5 @@ fn connect(role: Role, config: &Config) -> Result<RestClient> {
         return Ok(RestClient::new(&remote)?);
     }
     let joined = JoinedWorker::read(config)?.context("the node has not joined yet")?;
-    joined.remote()
+    joined.rest_client()
 }

@@ -30,7 +30,7 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
     let disk = DiskState::read(&config)?;
     if let Some(node) = disk.record.as_ref().and_then(MembershipRecord::worker) {
         bail!(
-            "this machine is worker {node} of a cluster; `kontiki leave` takes it out, and then it can join as a master"
+            "this machine is worker {node} of a cluster; run `kontiki leave` before it joins as a master"
         );
     }
     // With --wait, `kontiki machine bootstrap` may have created the cluster here, and been interrupted.
@@ -39,7 +39,7 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
         return already_joined(target, &disk, config);
     }
     if config.peer_port == 0 {
-        bail!("a master of several needs a --peer-port");
+        bail!("joining as a master requires a --peer-port");
     }
     check_keys(target, &disk, &config)?;
     for port in [config.secure_port, config.peer_port] {
@@ -60,10 +60,10 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
     };
     let response = request_keys(target, &ca_pem, &request).await?;
     let keys = ClusterKeys::from_json(&response.keys.to_string())
-        .context("the keys that the cluster gave are not usable")?;
+        .context("the keys received from the cluster are not usable")?;
     if kontiki_pki::ca::pin(&keys.ca_cert_pem)? != kontiki_pki::ca::pin(&ca_pem)? {
         bail!(
-            "the cluster gave the keys of another CA than its own; is there a proxy before {}?",
+            "the received keys do not match the cluster's CA; check for a proxy in front of {}",
             target.masters.join(", ")
         );
     }
@@ -71,7 +71,7 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
     write(&config, &disk, response, &keys)?;
     tracing::info!(
         masters = target.masters.join(", "),
-        "the cluster's keys are here; this master joins"
+        "received the cluster's keys; joining as a master"
     );
     Ok(config)
 }
@@ -126,15 +126,14 @@ async fn request_keys(
     let body = Bytes::from(serde_json::to_vec(request)?);
     let deadline = tokio::time::Instant::now() + REPLACE_TIMEOUT;
     loop {
-        let path = kontiki_apiserver::endpoints::SERVERS_PATH;
+        let path = kontiki_apiserver::endpoints::JOIN_MASTER_PATH;
         let answer = remote
             .raw(http::Method::POST, path, "application/json", body.clone())
             .await;
         match answer {
             Ok(a) => {
-                return serde_json::from_slice(&a.body).context(
-                    "the answer of the master is not understood; is it of another version?",
-                );
+                return serde_json::from_slice(&a.body)
+                    .context("cannot parse the master's response; it may run a different version");
             }
             Err(CallError::Refused(e))
                 if e.0.retry_after_seconds > 0 && tokio::time::Instant::now() < deadline =>
@@ -148,7 +147,7 @@ async fn request_keys(
             {
                 bail!(target.unknown_token(" --role server"))
             }
-            Err(e) => return Err(e).context("the cluster does not take this master"),
+            Err(e) => return Err(e).context("the cluster rejected this master"),
         }
     }
 }
@@ -177,6 +176,6 @@ fn write(
 
 /// Removes the store of an interrupted join to another cluster. It has no data that the masters of that cluster do not have.
 fn remove_unfinished(store: &Path) -> Result<()> {
-    tracing::info!(path = %store.display(), "what is left of a join to another cluster is removed");
+    tracing::info!(path = %store.display(), "removing the state of an incomplete join to another cluster");
     std::fs::remove_dir_all(store).with_context(|| format!("cannot remove {}", store.display()))
 }

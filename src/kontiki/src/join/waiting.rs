@@ -32,7 +32,7 @@ pub(super) async fn discover(target: &JoinTarget, config: &Config) -> Result<Str
     let address = SocketAddr::new(config.bind_address, config.secure_port);
     let listener = TcpListener::bind(address)
         .await
-        .with_context(|| format!("{address} cannot be listened on"))?;
+        .with_context(|| format!("cannot listen on {address}"))?;
     let machine = SocketAddr::from((Ipv4Addr::LOCALHOST, api::PORT));
     tokio::select! {
         found = discover_with_retries(target) => Ok(found?),

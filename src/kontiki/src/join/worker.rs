@@ -62,7 +62,7 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
     let conflicts = settings.conflicts(&ClusterSettings::requested(&options, &config));
     if !conflicts.is_empty() {
         bail!(
-            "the options do not fit the cluster: {}; remove them, because they cannot be changed after the cluster was created",
+            "the options conflict with the cluster: {}; remove them, because they cannot be changed after the cluster was created",
             conflicts.join("; ")
         );
     }
@@ -83,7 +83,7 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
 fn check_cluster(target: &JoinTarget, ca_pem: &str, config: &Config) -> Result<()> {
     if !target.matches_ca(ca_pem)? {
         bail!(
-            "{} holds a worker of another cluster, whose CA has pin {}: take it out with `kontiki leave`, or, if that cluster is gone, \
+            "{} holds a worker of another cluster, whose CA has pin {}: remove it with `kontiki leave`, or, if that cluster is gone, \
              `kontiki reset`",
             config.data_dir.display(),
             kontiki_pki::ca::pin(ca_pem)?

@@ -36,7 +36,7 @@ pub(super) async fn run(args: &Bootstrap, out: &mut impl Write) -> Result<()> {
     let machine_config = super::read(&args.filename)?;
     let init = machine_config.cluster.init.with_context(|| {
         format!(
-            "{} does not say what a cluster begins with: there is no `cluster.init`",
+            "{} cannot bootstrap a cluster: there is no `cluster.init`",
             args.filename.display()
         )
     })?;
@@ -45,7 +45,7 @@ pub(super) async fn run(args: &Bootstrap, out: &mut impl Write) -> Result<()> {
     let remote = RestClient::new(&access.clone().into())?;
     if answers(&remote).await {
         bail!(
-            "a cluster answers at {}: it has begun already",
+            "a cluster answers at {}: it is already bootstrapped",
             access.server
         );
     }
@@ -59,14 +59,14 @@ pub(super) async fn run(args: &Bootstrap, out: &mut impl Write) -> Result<()> {
     while !answers(&remote).await {
         ensure!(
             started_at.elapsed() < START_TIMEOUT,
-            "the machine has begun, and no API server answers at {} yet: `kontiki machine status` or its console say why",
+            "the machine is bootstrapped, but no API server answers at {} yet: `kontiki machine status` or its console say why",
             access.server
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     writeln!(
         out,
-        "the cluster has begun; its other machines join by themselves"
+        "the cluster is bootstrapped; its other machines join automatically"
     )?;
     Ok(())
 }

@@ -135,7 +135,7 @@ pub(super) fn run(args: &MachineInit) -> Result<String> {
     let secrets = Secrets::create(if args.terraform {
         Lifetime::Week
     } else {
-        Lifetime::Lasting
+        Lifetime::SameAsCa
     })?;
     let (server, mut all) = if args.terraform {
         let text = format!("{:#}\n", secrets.terraform()?);
@@ -162,7 +162,7 @@ pub(super) fn run(args: &MachineInit) -> Result<String> {
     all.extend([
         (
             BOOTSTRAP,
-            "what the cluster begins with, for `kontiki machine bootstrap`",
+            "the cluster's initial secrets, for `kontiki machine bootstrap`",
             bootstrap,
         ),
         ("admin.kubeconfig", "the administrator's access", admin),
@@ -172,7 +172,7 @@ pub(super) fn run(args: &MachineInit) -> Result<String> {
         .find(|(name, ..)| args.output.join(name).exists())
     {
         bail!(
-            "{} is there already; a cluster may rest on it, so choose another directory with --output",
+            "{} already exists; a cluster may depend on it, so choose another directory with --output",
             args.output.join(name).display()
         );
     }
@@ -225,7 +225,7 @@ pub(super) mod tests {
         );
         // The secrets of a cluster are not overwritten.
         let e = initialise(dir.path(), false).expect_err("there already");
-        assert!(e.to_string().contains("is there already"), "{e}");
+        assert!(e.to_string().contains("already exists"), "{e}");
     }
 
     #[test]

@@ -134,7 +134,7 @@ pub(crate) async fn run(command: &RemoteCommand, out: &mut impl Write) -> Result
         if let Err(e) = run_on(node, &access.ca_pem, &identity, command, out).await {
             failed.push(format!("{node}: {e:#}"));
             if matches!(command, RemoteCommand::Upgrade(_)) {
-                failed.push("The machines after it were left as they are.".into());
+                failed.push("The remaining machines were not changed.".into());
                 break;
             }
         }
@@ -221,7 +221,7 @@ async fn until_ready(
         }
         if now.slot == before.slot {
             bail!(
-                "the new version did not start, or its node was not ready in time: the machine has gone back to the version that it had"
+                "the new version did not start, or its node was not ready in time: the machine has rolled back to its previous version"
             );
         }
         if now.health == console::READY {
@@ -297,7 +297,7 @@ mod tests {
         assert_eq!(now, Ok(ready));
         let back = status("3", "root-a", "starting");
         let e = see([Ok(still), away(), Ok(starts.clone()), Ok(back)]).await;
-        assert!(e.expect_err("it is back").contains("has gone back"));
+        assert!(e.expect_err("it is back").contains("has rolled back"));
         let e = see([away(), away(), away(), Ok(starts)]).await;
         assert!(e.expect_err("it hangs").contains("after 15 minutes"));
     }

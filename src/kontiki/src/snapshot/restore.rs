@@ -108,7 +108,7 @@ async fn refuse_running(config: &Config) -> Result<()> {
     {
         bail!(
             "the cluster of {} runs and is ready: a restore would make a second one beside it with the same keys. \
-             To replace a lost master, join it with `kontiki join`; if the cluster is really to be set back, stop all of its masters first",
+             To replace a lost master, join it with `kontiki join`; if the cluster really must be rolled back, stop all of its masters first",
             path.display()
         );
     }

@@ -145,7 +145,7 @@ impl SnapshotSchedule {
     async fn due(&self) -> Result<Duration> {
         let names = self.names().await?;
         let now = jiff::Timestamp::now();
-        Ok(schedule::due_in(
+        Ok(schedule::time_until_due(
             &names,
             self.source.cluster_id(),
             self.interval,
@@ -176,7 +176,7 @@ impl SnapshotSchedule {
         let written = self.destination.read(&name.to_string()).await?;
         let summary = transfer::verify(written, |_| Ok(()))
             .await
-            .with_context(|| format!("the snapshot {name} was written, and is damaged"))?;
+            .with_context(|| format!("the snapshot {name} was written, but failed verification"))?;
         tracing::info!(
             %name, destination = %self.destination, size = size(summary.file_bytes), keys = summary.records,
             "a snapshot was taken"

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use bytes::Bytes;
 use futures::TryStreamExt;
 use kontiki_api::{ApiError, Reason};
-use kontiki_apiserver::endpoints::EndpointAnswer;
+use kontiki_apiserver::endpoints::EndpointResponse;
 use kontiki_backup::{ChunkStream, PipeWriter, pipe};
 use kontiki_raft::RaftStore;
 use kontiki_raft::backup::{BackupError, BackupHeader, BackupOptions, BackupSummary};
@@ -75,14 +75,14 @@ impl SnapshotSource {
     ///
     /// # Errors
     /// The limit of concurrent snapshots is reached.
-    pub(crate) fn respond(&self) -> Result<EndpointAnswer, ApiError> {
+    pub(crate) fn respond(&self) -> Result<EndpointResponse, ApiError> {
         let stream = self.start().map_err(ApiError::internal)?.ok_or_else(|| {
             ApiError::new(
                 Reason::TooManyRequests,
                 format!("{CONCURRENT_MAX} snapshots are being taken already; try again when they are done"),
             )
         })?;
-        Ok(EndpointAnswer::stream(
+        Ok(EndpointResponse::stream(
             "application/octet-stream",
             Box::pin(stream.chunks.map_err(Into::into)),
         ))
@@ -111,7 +111,7 @@ pub(super) fn spawn(
     let work = move || {
         // On Linux this sets the priority of the thread, not of the process.
         if let Err(error) = rustix::process::setpriority_process(None, NICE) {
-            tracing::debug!(%error, "the snapshot's thread keeps the usual priority");
+            tracing::debug!(%error, "cannot lower the priority of the snapshot thread");
         }
         let out = &mut writer;
         let begin: Begin<'_> = Box::new(move |header| {

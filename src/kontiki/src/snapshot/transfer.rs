@@ -21,7 +21,7 @@ pub(super) async fn copy(
 ) -> Result<()> {
     let mut progress = Progress::new();
     while let Some(chunk) = chunks.next().await {
-        let chunk = chunk.context("the snapshot broke off")?;
+        let chunk = chunk.context("the snapshot transfer was interrupted")?;
         progress.add(chunk.len());
         upload.write(chunk).await?;
     }

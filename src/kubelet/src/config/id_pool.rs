@@ -33,7 +33,9 @@ pub enum IdPoolError {
         ids_per_pod: u32,
     },
     /// There are fewer ranges than the node can have pods.
-    #[error("the IDs are enough for {ranges} pods, but the node can have {pods_max}")]
+    #[error(
+        "the subordinate IDs are enough for only {ranges} pods, but the node allows {pods_max}"
+    )]
     TooSmall {
         /// The number of ranges.
         ranges: u32,
@@ -105,7 +107,7 @@ impl IdPool {
     }
 
     /// Returns the first ID of every range, starting at the range that `start` selects and wrapping around.
-    pub(crate) fn ranges_from(self, start: u32) -> impl Iterator<Item = u32> {
+    pub(crate) fn range_starts_from(self, start: u32) -> impl Iterator<Item = u32> {
         let start = start.checked_rem(self.ranges).unwrap_or(0);
         let indices = (start..self.ranges).chain(0..start);
         indices.map(move |index| self.first + index * self.ids_per_pod)
@@ -146,15 +148,15 @@ mod tests {
     fn the_default_has_neither_the_ids_of_the_node_nor_the_invalid_one() {
         let pool = detect("anna:100000:65536\n", "").expect("valid");
         assert_eq!(pool, IdPool::default());
-        assert_eq!(pool.ranges_from(7).min(), Some(65_536));
-        assert_eq!(pool.ranges_from(7).max(), Some(0xfffe_0000));
+        assert_eq!(pool.range_starts_from(7).min(), Some(65_536));
+        assert_eq!(pool.range_starts_from(7).max(), Some(0xfffe_0000));
     }
 
     #[test]
     fn the_ids_of_the_user_kubelet_are_used_if_they_are_valid() {
         let both = |line: &str| detect(line, line);
         let pool = both("kubelet:131072:196608").expect("valid");
-        let ranges: Vec<u32> = pool.ranges_from(4).collect();
+        let ranges: Vec<u32> = pool.range_starts_from(4).collect();
         assert_eq!(ranges, [196_608, 262_144, 131_072]);
         for line in ["kubelet:0:131072", "kubelet:100000:131072"] {
             assert!(matches!(both(line), Err(IdPoolError::Alignment { .. })));

@@ -74,7 +74,12 @@ impl SysctlAllowlist {
     }
 
     /// Returns the reason why a pod must not set a sysctl, if any, given the namespaces that it shares with the host.
-    pub(crate) fn refusal(&self, name: &str, host_network: bool, host_ipc: bool) -> Option<String> {
+    pub(crate) fn rejection_reason(
+        &self,
+        name: &str,
+        host_network: bool,
+        host_ipc: bool,
+    ) -> Option<String> {
         let name = normalized(name);
         let matches = |pattern: &String| match pattern.strip_suffix('*') {
             Some(start) => name.starts_with(start),
@@ -106,17 +111,19 @@ mod tests {
             "kernel.msgmax",
             "net.core.somaxconn",
         ] {
-            assert_eq!(list.refusal(name, false, false), None, "{name}");
+            assert_eq!(list.rejection_reason(name, false, false), None, "{name}");
         }
         assert_eq!(
-            list.refusal("kernel.shmmax", false, false).as_deref(),
+            list.rejection_reason("kernel.shmmax", false, false)
+                .as_deref(),
             Some(r#""kernel.shmmax" not allowlisted"#)
         );
         assert_eq!(
-            list.refusal("net.ipv4.tcp_rmem", true, false).as_deref(),
+            list.rejection_reason("net.ipv4.tcp_rmem", true, false)
+                .as_deref(),
             Some(r#""net.ipv4.tcp_rmem" not allowed with host Net enabled"#)
         );
-        assert_eq!(list.refusal("kernel.msgmax", true, false), None);
+        assert_eq!(list.rejection_reason("kernel.msgmax", true, false), None);
         assert!(SysctlAllowlist::new(&["kernel.*".into()]).is_err());
         assert_eq!(normalized("net/conf/eth0.7/x"), "net.conf.eth0/7.x");
     }

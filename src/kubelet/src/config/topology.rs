@@ -67,7 +67,7 @@ pub struct TopologyConfig {
     /// The topology manager scope.
     pub scope: TopologyScope,
     /// Whether the memory of containers in Guaranteed pods is bound to NUMA nodes.
-    pub has_static_memory: bool,
+    pub has_static_memory_policy: bool,
     /// The memory that is reserved for the system, by NUMA node.
     pub reserved_memory_bytes: BTreeMap<u32, i64>,
 }

@@ -30,7 +30,7 @@ fn parse_list(text: &str) -> CpuSet {
 }
 
 /// Formats CPUs in the list format of the kernel and CRI, as in `0-3,8`.
-pub(crate) fn list_text(cpus: &CpuSet) -> String {
+pub(crate) fn format_cpuset(cpus: &CpuSet) -> String {
     let mut ranges: Vec<(u32, u32)> = Vec::new();
     for cpu in cpus {
         match ranges.last_mut() {
@@ -161,7 +161,7 @@ mod tests {
     #[test]
     fn cpus_of_one_numa_node_and_whole_cores_come_first() {
         let t = topology();
-        let take = |free: &str, count| t.take(&parse_list(free), count).map(|s| list_text(&s));
+        let take = |free: &str, count| t.take(&parse_list(free), count).map(|s| format_cpuset(&s));
         let taken = |text: &str| Some(text.to_owned());
         assert_eq!(take("0-7", 2), taken("0,4"));
         assert_eq!(take("0-7", 4), taken("0-1,4-5"));
@@ -178,7 +178,7 @@ mod tests {
     #[test]
     fn lists_are_read_and_written_as_by_the_kernel() {
         for text in ["", "0", "0-3,8", "1,3"] {
-            assert_eq!(list_text(&parse_list(text)), text);
+            assert_eq!(format_cpuset(&parse_list(text)), text);
         }
         assert_eq!(parse_list("0-1\n").len(), 2);
     }

@@ -25,7 +25,11 @@ impl Runtime {
     ///
     /// # Errors
     /// The call fails: there is no such image, or the runtime is not containerd.
-    pub async fn view_image(&self, image: &str, key: &str) -> Result<Vec<PathBuf>, RuntimeError> {
+    pub async fn create_image_view(
+        &self,
+        image: &str,
+        key: &str,
+    ) -> Result<Vec<PathBuf>, RuntimeError> {
         let snapshotter = self.snapshotter().await?;
         let request = snapshots::ViewSnapshotRequest {
             snapshotter: snapshotter.clone(),

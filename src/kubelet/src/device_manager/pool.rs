@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::Devices;
-use crate::topology_manager::{Hint, NumaMask, UnitPositions};
+use crate::topology_manager::{Hint, NumaMask, ResourceNumaAffinity};
 
 /// Devices of one resource.
 pub(crate) type DeviceIds = BTreeSet<String>;
@@ -54,7 +54,7 @@ impl DevicePool {
     /// Returns topology hints for the sets of NUMA nodes that have `count` devices; `None` if the plugin reports no NUMA nodes.
     pub(crate) fn hints(&self, machine: NumaMask, count: usize) -> Option<Vec<Hint>> {
         let on = |ids: &DeviceIds| ids.iter().map(|id| self.position(id)).collect();
-        let units = UnitPositions {
+        let units = ResourceNumaAffinity {
             all: self.devices.values().map(|d| d.nodes).collect(),
             free: on(&self.free),
             reusable: on(&self.reusable),

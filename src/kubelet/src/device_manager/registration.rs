@@ -11,7 +11,8 @@ use tonic::{Request, Response, Status};
 
 use super::v1beta1::registration_server::{Registration, RegistrationServer};
 use super::{
-    Device, DeviceManager, DevicePlugin, DeviceResource, PluginState, RESOURCES_MAX, v1beta1 as api,
+    Device, DeviceManager, DevicePlugin, DeviceResource, PLUGIN_RESOURCES_MAX, PluginState,
+    v1beta1 as api,
 };
 use crate::grpc_server;
 use crate::plugin_watcher::{PluginHandler, PluginInfo, RegistrationError};
@@ -104,11 +105,11 @@ impl DeviceManager {
         registration_socket: Option<&Path>,
     ) -> Result<(), String> {
         let mut all = self.resources.lock();
-        if all.len() >= RESOURCES_MAX && !all.contains_key(name) {
+        if all.len() >= PLUGIN_RESOURCES_MAX && !all.contains_key(name) {
             all.retain(|_, r| !r.is_expired());
-            if all.len() >= RESOURCES_MAX {
+            if all.len() >= PLUGIN_RESOURCES_MAX {
                 return Err(format!(
-                    "the node has {RESOURCES_MAX} resources of device plugins already"
+                    "the node already has the maximum of {PLUGIN_RESOURCES_MAX} device plugin resources"
                 ));
             }
         }
@@ -167,7 +168,11 @@ impl Registration for Registrar {
             invalid => invalid,
         };
         if let Err(error) = registered {
-            tracing::warn!(resource = name, error, "a device plugin is refused");
+            tracing::warn!(
+                resource = name,
+                error,
+                "rejected the registration of a device plugin"
+            );
             return Err(Status::unknown(error));
         }
         Ok(Response::new(api::Empty {}))

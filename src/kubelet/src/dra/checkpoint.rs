@@ -25,7 +25,7 @@ pub(super) struct ClaimRecord {
     pub(super) prepared: Option<Vec<PreparedDevice>>,
     /// Whether this kubelet process received the responses. Responses to an earlier process may predate a reboot.
     #[serde(skip)]
-    pub(super) is_current: bool,
+    pub(super) is_prepared_since_kubelet_start: bool,
 }
 
 /// A device that a driver has prepared.
@@ -83,7 +83,10 @@ pub(super) fn read(pod_dir: &Path) -> Result<Vec<ClaimRecord>, String> {
     };
     let file: Checkpoint = serde_json::from_slice(&bytes).map_err(|e| failed(e.to_string()))?;
     if file.version != FORMAT_VERSION {
-        return Err(failed(format!("it has the format {}", file.version)));
+        return Err(failed(format!(
+            "unsupported checkpoint version {}",
+            file.version
+        )));
     }
     Ok(file.claims)
 }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use kontiki_api::Quantity;
 use kontiki_host::DiskUsage;
 
-use crate::pod::resources::{STORAGE, storage_limit};
+use crate::pod::resources::{EPHEMERAL_STORAGE, storage_limit};
 use crate::pod::volume::{EmptyDirSource, VolumeSource};
 use crate::pod::{Container, Pod};
 
@@ -45,7 +45,7 @@ fn size_limit(source: &EmptyDirSource) -> Option<Quantity> {
 }
 
 /// Whether the pod has limits of its local storage.
-pub fn is_limited(pod: &Pod) -> bool {
+pub fn has_storage_limits(pod: &Pod) -> bool {
     disk_volumes(pod).any(|(_, e)| size_limit(e).is_some()) || storage_limit(pod).is_some()
 }
 
@@ -60,7 +60,11 @@ pub struct Violation {
 
 /// Returns the first limit that the pod exceeds. Writable layers on a dedicated image file system count for the pod, but not for its
 /// containers.
-pub fn violation(pod: &Pod, usage: &StorageUsage, has_image_fs: bool) -> Option<Violation> {
+pub fn violation(
+    pod: &Pod,
+    usage: &StorageUsage,
+    has_dedicated_image_fs: bool,
+) -> Option<Violation> {
     let exceeds = |used: DiskUsage, limit: Quantity| {
         i64::try_from(used.bytes).unwrap_or(i64::MAX) > limit.units()
     };
@@ -85,7 +89,7 @@ pub fn violation(pod: &Pod, usage: &StorageUsage, has_image_fs: bool) -> Option<
         });
     }
     let used = |c: &Container| {
-        let layer = if has_image_fs {
+        let layer = if has_dedicated_image_fs {
             DiskUsage::default()
         } else {
             of(&usage.layers, &c.name)
@@ -93,7 +97,7 @@ pub fn violation(pod: &Pod, usage: &StorageUsage, has_image_fs: bool) -> Option<
         of(&usage.logs, &c.name) + layer
     };
     pod.spec.containers.iter().find_map(|c| {
-        let limit = c.resources.limit(STORAGE)?;
+        let limit = c.resources.limit(EPHEMERAL_STORAGE)?;
         exceeds(used(c), limit).then(|| Violation {
             signal: "ephemeralcontainerfs.limit",
             message: format!(
@@ -128,7 +132,7 @@ mod tests {
             ],
         });
         let pod: Pod = serde_json::from_value(json!({"spec": spec})).expect("a pod");
-        assert!(is_limited(&pod));
+        assert!(has_storage_limits(&pod));
         let usage = |volume, log, layer| StorageUsage {
             volumes: [("v".to_owned(), mib(volume))].into(),
             logs: [("a".to_owned(), mib(log))].into(),
@@ -155,7 +159,7 @@ mod tests {
         );
         let unlimited =
             json!({"spec": {"containers": [{"name": "a"}], "volumes": [{"name": "v"}]}});
-        assert!(!is_limited(
+        assert!(!has_storage_limits(
             &serde_json::from_value(unlimited).expect("a pod")
         ));
     }

@@ -8,7 +8,7 @@ use crate::config::threshold::StarvedResource;
 
 /// A container's usage of the starved resource.
 #[derive(Clone, Debug)]
-pub struct ContainerUse {
+pub struct ContainerResourceUsage {
     /// The container name.
     pub name: String,
     /// The container's usage.
@@ -26,10 +26,10 @@ fn amount(resource: StarvedResource, n: i64) -> Quantity {
 }
 
 /// Returns the message for a pod that is evicted under node pressure. `observed` is the threshold and the available amount.
-pub fn node_low(
+pub fn node_low_on_resource(
     resource: StarvedResource,
     observed: Option<(i64, i64)>,
-    containers: &[ContainerUse],
+    containers: &[ContainerResourceUsage],
 ) -> String {
     let mut out = format!("The node was low on resource: {resource}. ");
     let mut add = |text: std::fmt::Arguments<'_>| {
@@ -61,7 +61,7 @@ mod tests {
 
     #[test]
     fn the_message_names_the_containers_that_exceed_their_requests() {
-        let container = |name: &str, usage, request: &str| ContainerUse {
+        let container = |name: &str, usage, request: &str| ContainerResourceUsage {
             name: name.into(),
             usage,
             request: request.parse().expect("a quantity"),
@@ -72,13 +72,13 @@ mod tests {
             container("small", 1 << 20, "2Mi"),
         ];
         assert_eq!(
-            node_low(StarvedResource::Memory, Some((100 << 20, 90 << 20)), &all),
+            node_low_on_resource(StarvedResource::Memory, Some((100 << 20, 90 << 20)), &all),
             "The node was low on resource: memory. Threshold quantity: 100Mi, available: 90Mi. \
              Container web was using 300Mi, request is 100Mi, has larger consumption of memory. \
              Container log was using 1Mi, request is 0, has larger consumption of memory. "
         );
         assert_eq!(
-            node_low(StarvedResource::Inodes, Some((5000, 4096)), &[]),
+            node_low_on_resource(StarvedResource::Inodes, Some((5000, 4096)), &[]),
             "The node was low on resource: inodes. Threshold quantity: 5k, available: 4096. "
         );
     }

@@ -13,7 +13,7 @@ use crate::host_stats::HostStats;
 pub(super) struct NodeSignals {
     pub(super) observations: Observations,
     /// Whether images and writable layers have a file system of their own.
-    pub(super) has_image_fs: bool,
+    pub(super) has_dedicated_image_fs: bool,
 }
 
 /// The sources from which the signals are read.
@@ -81,7 +81,7 @@ impl SignalReader {
         let device = |fs: Option<crate::host_stats::FileSystemStats>| fs.map(|fs| fs.device);
         NodeSignals {
             observations: out,
-            has_image_fs: image_fs.is_some() && device(image_fs) != device(node_fs),
+            has_dedicated_image_fs: image_fs.is_some() && device(image_fs) != device(node_fs),
         }
     }
 }

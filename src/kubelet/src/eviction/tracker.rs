@@ -25,7 +25,7 @@ pub struct Assessment {
     /// The conditions that the node reports.
     pub pressure: BTreeSet<Pressure>,
     /// The thresholds for which the node has to act now, the most urgent first.
-    pub starved: Vec<Threshold>,
+    pub thresholds_to_enforce: Vec<Threshold>,
 }
 
 /// The history of the thresholds.
@@ -36,7 +36,7 @@ pub struct ThresholdTracker {
     /// When each condition was last caused by a threshold.
     last_seen: BTreeMap<Pressure, Instant>,
     /// The thresholds that stay active until their minimum reclaim is reached.
-    starved: Vec<Threshold>,
+    thresholds_to_enforce: Vec<Threshold>,
 }
 
 /// Returns the thresholds that the observations meet. With `must_reclaim`, a threshold is met until its minimum reclaim is reached.
@@ -66,7 +66,7 @@ impl ThresholdTracker {
         now: Instant,
     ) -> Assessment {
         let mut current = met(thresholds, observations, false);
-        for t in met(&self.starved, observations, true) {
+        for t in met(&self.thresholds_to_enforce, observations, true) {
             if !current.contains(&t) {
                 current.push(t);
             }
@@ -82,16 +82,16 @@ impl ThresholdTracker {
             .retain(|_, seen| *seen == now || now.duration_since(*seen) < transition_period);
         let is_due =
             |(t, since): &&(Threshold, Instant)| now.duration_since(*since) >= t.grace_period;
-        self.starved = self
+        self.thresholds_to_enforce = self
             .met_since
             .iter()
             .filter(is_due)
             .map(|(t, _)| *t)
             .collect();
-        self.starved.sort_by_key(|t| t.signal);
+        self.thresholds_to_enforce.sort_by_key(|t| t.signal);
         Assessment {
             pressure: self.last_seen.keys().copied().collect(),
-            starved: self.starved.clone(),
+            thresholds_to_enforce: self.thresholds_to_enforce.clone(),
         }
     }
 }
@@ -128,7 +128,7 @@ mod tests {
         let mut at = |seconds, available| {
             let now = start + Duration::from_secs(seconds);
             let a = tracker.observe(&all, PERIOD, &memory(available), now);
-            (a.pressure.len(), a.starved.len())
+            (a.pressure.len(), a.thresholds_to_enforce.len())
         };
         assert_eq!(at(0, 100), (0, 0), "as much as the threshold is enough");
         assert_eq!(at(10, 99), (1, 1));
@@ -147,7 +147,7 @@ mod tests {
         let mut at = |seconds, available| {
             let now = start + Duration::from_secs(seconds);
             let a = tracker.observe(&all, PERIOD, &memory(available), now);
-            (a.pressure.len(), a.starved.len())
+            (a.pressure.len(), a.thresholds_to_enforce.len())
         };
         assert_eq!(at(0, 50), (1, 0), "the condition is reported at once");
         assert_eq!(at(50, 100), (1, 0));
@@ -165,7 +165,7 @@ mod tests {
         let observations = all.iter().map(|t| (t.signal, Observation::default()));
         let mut tracker = ThresholdTracker::default();
         let a = tracker.observe(&all, PERIOD, &observations.collect(), Instant::now());
-        let signals: Vec<Signal> = a.starved.iter().map(|t| t.signal).collect();
+        let signals: Vec<Signal> = a.thresholds_to_enforce.iter().map(|t| t.signal).collect();
         let want = [
             Signal::MemoryAvailable,
             Signal::NodeFsAvailable,

@@ -10,24 +10,24 @@ use kontiki_host::DiskUsage;
 use kontiki_host::cgroups::Cgroups;
 
 use super::local_storage::{StorageUsage, disk_volumes};
-use super::message::ContainerUse;
+use super::message::ContainerResourceUsage;
 use crate::config::threshold::{Signal, StarvedResource};
 use crate::cri::{Runtime, v1 as cri};
 use crate::host_stats::HostStats;
 use crate::logs::pod_log_dir;
-use crate::pod::resources::{STORAGE, pod_cgroup};
+use crate::pod::resources::{EPHEMERAL_STORAGE, pod_cgroup};
 use crate::pod_workers::forced::ActivePod;
 use crate::volumes::VolumePlugin as _;
 use crate::volumes::empty_dir::EmptyDirPlugin;
 
 /// The disk usage of the writable layers of containers, by container ID.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Layers(HashMap<String, DiskUsage>);
+pub(super) struct WritableLayerUsage(HashMap<String, DiskUsage>);
 
-impl Layers {
+impl WritableLayerUsage {
     /// Reads the layer sizes from the runtime's statistics, for all containers or for one sandbox. If the call fails, the sizes are
     /// unknown.
-    pub(super) async fn read(runtime: &Runtime, sandbox: Option<String>) -> Layers {
+    pub(super) async fn read(runtime: &Runtime, sandbox: Option<String>) -> WritableLayerUsage {
         let filter = sandbox.map(|pod_sandbox_id| cri::ContainerStatsFilter {
             pod_sandbox_id,
             ..cri::ContainerStatsFilter::default()
@@ -50,17 +50,17 @@ impl Layers {
             };
             Some((s.attributes?.id, usage))
         };
-        Layers(stats.into_iter().filter_map(layer).collect())
+        WritableLayerUsage(stats.into_iter().filter_map(layer).collect())
     }
 
     /// Measures the current layer sizes of these pods if the runtime supports it: a container can fill a disk before the statistics show
     /// it.
-    pub(super) async fn measure(runtime: &Runtime, pods: &[ActivePod]) -> Layers {
-        let mut layers = Layers::read(runtime, None).await;
+    pub(super) async fn measure(runtime: &Runtime, pods: &[ActivePod]) -> WritableLayerUsage {
+        let mut layers = WritableLayerUsage::read(runtime, None).await;
         for c in pods.iter().flat_map(|p| &p.observed.containers) {
             match runtime.layer_usage(&c.id).await {
                 Ok(usage) => layers.0.extend([(c.id.clone(), usage)]),
-                Err(e) if e.is_deadline() => break,
+                Err(e) if e.is_timeout() => break,
                 Err(e) => tracing::debug!(error = chain(&e), "cannot measure a writable layer"),
             }
         }
@@ -69,22 +69,22 @@ impl Layers {
 }
 
 /// Measures pods.
-pub(super) struct PodMeter {
+pub(super) struct PodUsageReader {
     pub(super) host: Arc<dyn HostStats>,
     pub(super) cgroups: Arc<dyn Cgroups>,
     pub(super) cgroup_root: String,
     pub(super) root_dir: PathBuf,
     pub(super) pod_logs_dir: PathBuf,
-    pub(super) layers: Layers,
+    pub(super) layers: WritableLayerUsage,
     /// Whether images and writable layers have a file system of their own.
-    pub(super) has_image_fs: bool,
+    pub(super) has_dedicated_image_fs: bool,
 }
 
 fn signed(n: u64) -> i64 {
     i64::try_from(n).unwrap_or(i64::MAX)
 }
 
-impl PodMeter {
+impl PodUsageReader {
     /// Returns a pod's usage of the resource of a signal.
     pub(super) fn pod(&self, active_pod: &ActivePod, signal: Signal) -> Option<i64> {
         let group = pod_cgroup(&self.cgroup_root, &active_pod.pod);
@@ -93,7 +93,7 @@ impl PodMeter {
             let layers = usage.layers.values().copied().sum();
             let is_image_fs =
                 matches!(signal, Signal::ImageFsAvailable | Signal::ImageFsInodesFree);
-            match (self.has_image_fs, is_image_fs) {
+            match (self.has_dedicated_image_fs, is_image_fs) {
                 (false, _) => usage.total(),
                 (true, true) => layers,
                 (true, false) => {
@@ -153,11 +153,11 @@ impl PodMeter {
         &self,
         active_pod: &ActivePod,
         resource: StarvedResource,
-    ) -> Vec<ContainerUse> {
+    ) -> Vec<ContainerResourceUsage> {
         let group = pod_cgroup(&self.cgroup_root, &active_pod.pod);
         let name = match resource {
             StarvedResource::Memory => "memory",
-            StarvedResource::Storage => STORAGE,
+            StarvedResource::Storage => EPHEMERAL_STORAGE,
             StarvedResource::Inodes | StarvedResource::Pids => return Vec::new(),
         };
         let storage = (resource == StarvedResource::Storage).then(|| self.storage(active_pod));
@@ -176,7 +176,7 @@ impl PodMeter {
         let main = active_pod.pod.spec.containers.iter();
         let all = main.chain(&active_pod.pod.spec.init_containers);
         all.filter_map(|c| {
-            Some(ContainerUse {
+            Some(ContainerResourceUsage {
                 name: c.name.clone(),
                 usage: usage(&c.name)?,
                 request: c

@@ -11,7 +11,7 @@ use kontiki_host::mounts::Mounts;
 use serde_json::Value;
 
 use super::node::FaultyNode;
-use super::pods::MOUNTED;
+use super::pods::MOUNT_POINTS_DIR;
 use crate::cri::v1::PodSandboxState;
 use crate::labels::POD_NAME_LABEL;
 use crate::testing::csi_driver::NAME;
@@ -25,10 +25,13 @@ fn is_empty<T: Debug>(what: &str, items: impl IntoIterator<Item = T>) -> Result<
 }
 
 /// No container runs twice or without its volumes, and the driver is called in the order of CSI.
-pub(super) fn hold_always(node: &FaultyNode) -> Result<(), String> {
+pub(super) fn check_safety_invariants(node: &FaultyNode) -> Result<(), String> {
     // The containers that are alive both before and after the list of mounts were alive when it was read.
     let before = node.runtime.live_containers();
-    let mounts = node.mounts.below(Path::new("/")).expect("it is a fake");
+    let mounts = node
+        .mounts
+        .mount_points_under(Path::new("/"))
+        .expect("it is a fake");
     let after = node.runtime.live_containers();
     let mut names = BTreeSet::new();
     let doubled = after.iter().filter(|c| !names.insert((&c.pod, &c.name)));
@@ -38,7 +41,8 @@ pub(super) fn hold_always(node: &FaultyNode) -> Result<(), String> {
         .filter(|c| before.contains(c))
         .flat_map(|c| &c.mounts);
     let missing = volumes.filter(|m| {
-        m.container_path.starts_with(MOUNTED) && !mounts.contains(&PathBuf::from(&m.host_path))
+        m.container_path.starts_with(MOUNT_POINTS_DIR)
+            && !mounts.contains(&PathBuf::from(&m.host_path))
     });
     is_empty(
         "volumes of running containers that are not mounted",
@@ -124,7 +128,9 @@ pub(super) fn nothing_is_left(node: &FaultyNode) -> Result<(), String> {
     is_empty("published volumes", node.driver.targets())?;
     is_empty(
         "mounts",
-        node.mounts.below(Path::new("/")).expect("it is a fake"),
+        node.mounts
+            .mount_points_under(Path::new("/"))
+            .expect("it is a fake"),
     )?;
     let root = &node.config.root_dir;
     let staging = root.join("plugins/kubernetes.io/csi").join(NAME);

@@ -58,10 +58,12 @@ impl FaultyNode {
         pods::create_sources(&api);
         let api_faults = faults.clone();
         api.fail_when(move |_| {
-            api_faults.strikes().then(|| CallError::Unavailable {
-                reason: "injected error".into(),
-                maybe_done: false,
-            })
+            api_faults
+                .should_inject_fault()
+                .then(|| CallError::Unavailable {
+                    reason: "injected error".into(),
+                    maybe_done: false,
+                })
         });
         let (executor, mounts) = (executor(), Arc::new(FakeMounts::default()));
         let runtime = FakeRuntime::new([10, 244, 0, 0].into());
@@ -96,7 +98,7 @@ impl FaultyNode {
         let host = Host {
             mounts: self.mounts.clone(),
             cgroups: self.cgroups.clone(),
-            stats: Arc::new(FakeStats::unloaded()),
+            stats: Arc::new(FakeStats::without_pressure()),
         };
         let (executor, tasks, metrics) = (executor(), Tasks::default(), Metrics::default());
         let start = Kubelet::start(self.config.clone(), self.api.api(), host, &metrics, &tasks);
@@ -117,7 +119,11 @@ impl FaultyNode {
     pub(super) fn cut_power(&mut self) {
         self.kill_kubelet();
         self.runtime.cut_power();
-        for mount in self.mounts.below(Path::new("/")).expect("it is a fake") {
+        for mount in self
+            .mounts
+            .mount_points_under(Path::new("/"))
+            .expect("it is a fake")
+        {
             self.mounts.unmount(&mount).expect("it is a fake");
         }
         self.cgroups.remove("/").expect("it is a fake");

@@ -10,7 +10,7 @@ use crate::testing::csi_driver::NAME;
 
 pub(super) const NAMESPACE: &str = "default";
 /// The volumes below this path in containers are mount points on the node.
-pub(super) const MOUNTED: &str = "/mounted/";
+pub(super) const MOUNT_POINTS_DIR: &str = "/mounted/";
 /// The claims that pods share. Each is bound to the CSI volume of the same name.
 const CLAIMS: [&str; 3] = ["first", "second", "third"];
 
@@ -20,7 +20,7 @@ pub(super) fn create_sources(api: &FakeApi) {
     let spec =
         json!({"attachRequired": false, "volumeLifecycleModes": ["Persistent", "Ephemeral"]});
     api.put(
-        drivers.expect("it is in the catalogue"),
+        drivers.expect("the resource is in the catalogue"),
         json!({"metadata": {"name": NAME}, "spec": spec}),
     );
     let metadata = |name: &str| json!({"namespace": NAMESPACE, "name": name});
@@ -44,7 +44,8 @@ pub(super) fn create_sources(api: &FakeApi) {
 /// A pod with some volumes, perhaps with an init container and a sidecar. It runs two containers for good, or one container once.
 pub(super) fn draw(name: &str, random: &mut StdRng) -> Value {
     let claim = CLAIMS[random.random_range(0..CLAIMS.len())];
-    let mounted = |name: &str| json!({"name": name, "mountPath": format!("{MOUNTED}{name}")});
+    let mounted =
+        |name: &str| json!({"name": name, "mountPath": format!("{MOUNT_POINTS_DIR}{name}")});
     let choices = [
         (
             json!({"name": "claim", "persistentVolumeClaim": {"claimName": claim}}),
@@ -64,7 +65,7 @@ pub(super) fn draw(name: &str, random: &mut StdRng) -> Value {
         ),
         (
             json!({"name": "disk", "emptyDir": {}}),
-            json!({"name": "disk", "mountPath": format!("{MOUNTED}part"), "subPath": "part"}),
+            json!({"name": "disk", "mountPath": format!("{MOUNT_POINTS_DIR}part"), "subPath": "part"}),
         ),
         (
             json!({"name": "image", "image": {"reference": "example/data:1"}}),

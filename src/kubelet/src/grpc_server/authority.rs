@@ -1,4 +1,4 @@
-//! [`AnyAuthority`]: accepts gRPC clients that send the socket path as `:authority`.
+//! [`AuthorityRewritingStream`]: accepts gRPC clients that send the socket path as `:authority`.
 //!
 //! Most device plugins do, and the HTTP/2 library refuses such requests as malformed. The value is overwritten with letters before the
 //! library reads it. Frames keep their lengths, and the entry in the HPACK table (RFC 7541) does not grow, so the server's table keeps
@@ -182,19 +182,19 @@ impl Rewriter {
 }
 
 /// A client connection whose requests are rewritten to have a valid authority.
-pub(super) struct AnyAuthority {
+pub(super) struct AuthorityRewritingStream {
     stream: UnixStream,
     rewriter: Rewriter,
 }
 
-impl AnyAuthority {
-    pub(super) fn new(stream: UnixStream) -> AnyAuthority {
+impl AuthorityRewritingStream {
+    pub(super) fn new(stream: UnixStream) -> AuthorityRewritingStream {
         let rewriter = Rewriter::default();
-        AnyAuthority { stream, rewriter }
+        AuthorityRewritingStream { stream, rewriter }
     }
 }
 
-impl AsyncRead for AnyAuthority {
+impl AsyncRead for AuthorityRewritingStream {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -209,7 +209,7 @@ impl AsyncRead for AnyAuthority {
     }
 }
 
-impl AsyncWrite for AnyAuthority {
+impl AsyncWrite for AuthorityRewritingStream {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,

@@ -39,7 +39,7 @@ pub(super) enum CopyError {
     #[error("cannot freeze the pods that use the volume")]
     Freeze(#[from] CgroupError),
     #[error(
-        "the volume was not copied in the {FREEZE_TIME_MAX:?} that its pods may be frozen for; stop them"
+        "the volume was not copied within {FREEZE_TIME_MAX:?}, the longest time that its pods may be frozen; stop them first"
     )]
     TooSlow,
     #[error("cannot copy the volume")]
@@ -137,7 +137,9 @@ impl Directories {
 
     /// The cgroups in which processes can run.
     pub(super) fn running(&self, cgroups: &[String]) -> Vec<String> {
-        let running = cgroups.iter().filter(|g| self.cgroups.can_run(g));
+        let running = cgroups
+            .iter()
+            .filter(|g| self.cgroups.exists_and_is_not_frozen(g));
         running.cloned().collect()
     }
 

@@ -101,9 +101,10 @@ async fn only_directories_of_volumes_and_snapshots_are_removed() {
     for path in ["snapshot-1/a", "..snapshot-1/b", "other", "../pvc-2"] {
         fs::create_dir_all(node.path(path)).expect("created");
     }
-    let request = json!({DISCARD: "pvc-1,pvc-gone,snapshot-1,other,../pvc-2,pvc-/../other"});
+    let request =
+        json!({DISCARD_REQUESTS: "pvc-1,pvc-gone,snapshot-1,other,../pvc-2,pvc-/../other"});
     let answer = node.answer(request, Box::new(copy_file)).await;
-    assert_eq!(answer[DISCARDED], "pvc-1,pvc-gone,snapshot-1");
+    assert_eq!(answer[DISCARD_RESULTS], "pvc-1,pvc-gone,snapshot-1");
     assert_eq!(fs::read_dir(node.path("")).expect("there").count(), 1);
     assert!(node.path("other").exists() && node.path("../pvc-2").exists());
 }
@@ -114,18 +115,23 @@ async fn a_volume_is_copied_while_its_pods_are_frozen_and_before_it_is_removed()
     let (user, other) = (node.run_pod("user", "data"), node.run_pod("other", "logs"));
     let (cgroups, groups) = (node.cgroups.clone(), [user.clone(), other]);
     let copy_tree: CopyTree = Box::new(move |source, target, deadline| {
-        assert_eq!(groups.each_ref().map(|g| cgroups.can_run(g)), [false, true]);
+        assert_eq!(
+            groups
+                .each_ref()
+                .map(|g| cgroups.exists_and_is_not_frozen(g)),
+            [false, true]
+        );
         assert!(deadline.is_some());
         copy_file(source, target, deadline)
     });
-    let request = json!({COPY: snapshot_request(), DISCARD: "pvc-1"});
+    let request = json!({COPY_REQUESTS: snapshot_request(), DISCARD_REQUESTS: "pvc-1"});
     let answer = node.answer(request, copy_tree).await;
-    assert_eq!(answer[COPIED], r#"{"snapshot-1":"done"}"#);
+    assert_eq!(answer[COPY_RESULTS], r#"{"snapshot-1":"done"}"#);
     assert_eq!(
         fs::read_to_string(node.path("snapshot-1/file")).expect("copied"),
         "rows"
     );
-    assert!(node.cgroups.can_run(&user) && !node.path("pvc-1").exists());
+    assert!(node.cgroups.exists_and_is_not_frozen(&user) && !node.path("pvc-1").exists());
 }
 
 #[tokio::test]
@@ -133,13 +139,17 @@ async fn a_copy_that_fails_leaves_no_directory_and_no_frozen_pod() {
     let node = TestNode::new();
     let user = node.run_pod("user", "data");
     let refuse: CopyTree = Box::new(|_, _, _| Err(ReflinkError::Unsupported));
-    let answer = node.answer(json!({COPY: snapshot_request()}), refuse).await;
+    let answer = node
+        .answer(json!({COPY_REQUESTS: snapshot_request()}), refuse)
+        .await;
     assert!(
-        answer[COPIED].to_string().contains("has no reflinks"),
+        answer[COPY_RESULTS]
+            .to_string()
+            .contains("does not support reflinks"),
         "{answer}"
     );
     assert_eq!(fs::read_dir(node.path("")).expect("there").count(), 1);
-    assert!(node.cgroups.can_run(&user));
+    assert!(node.cgroups.exists_and_is_not_frozen(&user));
 }
 
 #[tokio::test]
@@ -153,10 +163,10 @@ async fn a_copy_is_discarded_if_a_pod_starts_during_it() {
         copy_file(source, target, deadline)
     });
     let answer = node
-        .answer(json!({COPY: snapshot_request()}), copy_tree)
+        .answer(json!({COPY_REQUESTS: snapshot_request()}), copy_tree)
         .await;
     assert!(
-        answer[COPIED].to_string().contains("has started"),
+        answer[COPY_RESULTS].to_string().contains("has started"),
         "{answer}"
     );
     assert!(!node.path("snapshot-1").exists());
@@ -169,5 +179,5 @@ async fn a_kubelet_that_starts_thaws_the_pods_of_an_interrupted_copy() {
     node.cgroups.set_frozen(&user, true).expect("frozen");
     fs::write(node.path("..frozen"), &user).expect("written");
     node.answer(json!({}), Box::new(copy_file)).await;
-    assert!(node.cgroups.can_run(&user));
+    assert!(node.cgroups.exists_and_is_not_frozen(&user));
 }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 
 use super::format::{Formatter, LogOptions};
 use super::tail;
-use crate::dir_changes::DirChanges;
+use crate::dir_changes::DirWatcher;
 
 /// The maximum size of one read.
 const BLOCK_BYTES: usize = 64 << 10;
@@ -41,7 +41,7 @@ pub struct Reader {
 
 struct FollowState {
     is_running: IsRunning,
-    changes: DirChanges,
+    changes: DirWatcher,
     /// The new file after a rotation. The open file is read to its end first.
     successor: Option<File>,
     running_checked_at: Instant,
@@ -150,9 +150,9 @@ async fn successor(open: &File, path: &Path) -> io::Result<Option<File>> {
 }
 
 /// Watches the directory in which the runtime writes and rotates a log.
-fn watch(path: &Path) -> DirChanges {
+fn watch(path: &Path) -> DirWatcher {
     let flags = WatchFlags::MODIFY | WatchFlags::CREATE | WatchFlags::MOVED_TO;
-    DirChanges::watch(
+    DirWatcher::watch(
         path.parent().unwrap_or(Path::new("/")),
         flags,
         POLL_INTERVAL,
@@ -251,7 +251,7 @@ mod tests {
             )
             .await;
             if polled && let Some(f) = &mut reader.follow {
-                f.changes = DirChanges::poll(POLL_INTERVAL);
+                f.changes = DirWatcher::poll(POLL_INTERVAL);
             }
             append(&path, "one");
             assert_eq!(next(&mut reader).await.as_deref(), Some("one\n"));

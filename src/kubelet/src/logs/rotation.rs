@@ -221,7 +221,7 @@ pub fn start_rotation(config: &Config, runtime: &Runtime, pods: Arc<dyn PodListe
                     () = tokio::time::sleep(INTERVAL) => {}
                 }
                 if let Err(e) = rotate_all(&root, limits, &runtime, &*pods).await {
-                    tracing::debug!(error = chain(&e), "cannot rotate logs, it is retried");
+                    tracing::debug!(error = chain(&e), "cannot rotate logs, will retry");
                 }
             }
         }

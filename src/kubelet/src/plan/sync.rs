@@ -12,7 +12,7 @@ use crate::container_config::hash;
 use crate::crash_backoff::{CrashBackoff, after};
 use crate::pod::resources::{max_limits, pod_limits};
 use crate::pod::{Container, ContainerStatusView, Pod, RestartPolicy};
-use crate::pod_state::{NodeResources, Operation};
+use crate::pod_state::{Operation, PodSetupState};
 use crate::restart_rounds;
 use crate::runtime_status::{
     ContainerState, ContainerStatus, PodRuntimeStatus, RestartReason, SandboxStatus,
@@ -24,7 +24,7 @@ const VOLUME_REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 const CONTAINERS_KEPT: u32 = 2;
 
 pub(super) fn sync_pod(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
-    let NodeResources::Ready { refreshed_at, .. } = input.state.resources else {
+    let PodSetupState::Ready { refreshed_at, .. } = input.state.resources else {
         return plan.push_pod_step(input, Command::SetUp);
     };
     refresh_volumes(input, plan, refreshed_at);
@@ -57,7 +57,7 @@ pub(super) fn sync_pod(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
             .observed()
             .latest(&c.name)
             .filter(|s| s.state == ContainerState::Exited);
-        if exited.is_none_or(|s| s.is_restarted(input.pod, c)) {
+        if exited.is_none_or(|s| s.should_be_restarted(input.pod, c)) {
             sync_container(input, plan, sandbox, c);
         }
     }
@@ -66,7 +66,11 @@ pub(super) fn sync_pod(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
 /// Kills the containers from before a restart of all containers, without hooks and grace period. Returns whether new ones may start.
 fn end_earlier_round(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) -> bool {
     let mut is_ended = true;
-    for c in input.observed().running().filter(|c| c.is_of_earlier_round) {
+    for c in input
+        .observed()
+        .running()
+        .filter(|c| c.is_from_earlier_restart_round)
+    {
         let message = format!(
             "Stopping container {}, all containers are restarted",
             c.name
@@ -80,7 +84,7 @@ fn end_earlier_round(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) -> bool {
             .all_containers()
             .any(|c| input.is_starting(&c.name))
     };
-    is_ended && !(restart_rounds::is_between_rounds(input.observed()) && is_starting())
+    is_ended && !(restart_rounds::is_restarting_all_containers(input.observed()) && is_starting())
 }
 
 /// Whether an init container has succeeded. Later containers imply that it has, even if the runtime no longer lists it.
@@ -89,7 +93,7 @@ fn is_initialized(input: &PlanInput<'_>, index: usize) -> bool {
     let newest = input.observed().sandboxes.first();
     let latest = |name: &str| {
         let latest = input.observed().latest_in(&newest?.id, name);
-        latest.filter(|c| !c.is_of_earlier_round)
+        latest.filter(|c| !c.is_from_earlier_restart_round)
     };
     let mut later = spec.init_containers[index + 1..]
         .iter()
@@ -116,7 +120,7 @@ fn refresh_volumes(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, refreshed_at
 fn resize(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
     let limits = input.state.cgroup_limits.as_ref();
     let diff = ResizeDiff::new(input.pod, input.observed(), input.applied, limits);
-    if !diff.is_applicable() || input.state.operations.contains(&Operation::Resize) {
+    if !diff.needs_in_place_update() || input.state.operations.contains(&Operation::Resize) {
         return;
     }
     match input.state.resize.failure {
@@ -210,7 +214,7 @@ fn sync_container(
             false
         }
         ContainerState::Created | ContainerState::Exited => {
-            if status.is_restarted(input.pod, container) {
+            if status.should_be_restarted(input.pod, container) {
                 let finished_at = status.finished_at.unwrap_or(status.created_at);
                 let at = CrashBackoff::restart_at(
                     input.state.crash_backoff(&container.name),

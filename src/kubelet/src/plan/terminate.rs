@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 use super::{Command, PlanInput, PodWorkerPlan};
 use crate::crash_backoff::after;
-use crate::pod_state::NodeResources;
+use crate::pod_state::PodSetupState;
 use crate::runtime_status::ContainerStatus;
 
 /// The shortest grace period of a sidecar, unless the pod's own is shorter: the other containers may have used it up.
@@ -46,7 +46,7 @@ pub(super) fn sync_terminated_pod(
     if !is_deleted && !input.pod.metadata.is_deleting() {
         let is_released = matches!(
             input.state.resources,
-            NodeResources::Released | NodeResources::Removed
+            PodSetupState::Released | PodSetupState::Removed
         );
         if !is_released {
             plan.push_pod_step(input, Command::CleanUp);
@@ -61,7 +61,7 @@ pub(super) fn sync_terminated_pod(
         for s in &input.observed().sandboxes {
             plan.push(input, Command::RemoveSandbox { id: s.id.clone() });
         }
-    } else if !matches!(input.state.resources, NodeResources::Removed) {
+    } else if !matches!(input.state.resources, PodSetupState::Removed) {
         plan.push_pod_step(input, Command::CleanUp);
     } else if !is_deleted {
         plan.push_pod_step(input, Command::DeletePod);

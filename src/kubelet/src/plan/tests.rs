@@ -6,7 +6,7 @@ use super::*;
 use crate::container_config::hash;
 use crate::crash_backoff::CrashBackoff;
 use crate::pod::resources::pod_limits;
-use crate::pod_state::{ContainerFailures, NodeResources, OperationFailure};
+use crate::pod_state::{ContainerFailures, OperationFailure, PodSetupState};
 use crate::runtime_status::SandboxStatus;
 use crate::volumes::VolumePaths;
 
@@ -43,7 +43,7 @@ struct Case {
 impl Case {
     /// A pod that is set up and has no sandbox yet.
     fn of(pod: Pod) -> Case {
-        let resources = NodeResources::Ready {
+        let resources = PodSetupState::Ready {
             volume_paths: VolumePaths::new(),
             refreshed_at: at(100),
         };
@@ -187,7 +187,7 @@ fn a_healthy_pod_is_left_alone() {
 #[test]
 fn a_failed_set_up_is_retried_after_its_delay() {
     let mut case = Case::of(web());
-    case.state.pod_failure = failure(at(130));
+    case.state.pod_operation_failure = failure(at(130));
     assert_eq!(
         case.plan(),
         PodWorkerPlan {
@@ -335,7 +335,7 @@ fn a_completed_pod_releases_its_network_and_volumes() {
             .sandbox("s", 0, false)
             .container("web", 0, ContainerState::Exited, 0);
     assert_eq!(case.commands(), [Command::CleanUp]);
-    case.state.resources = NodeResources::Released;
+    case.state.resources = PodSetupState::Released;
     assert_eq!(case.commands(), []);
 }
 
@@ -458,7 +458,7 @@ fn a_deleted_pod_is_stopped_and_reported_before_it_is_removed() {
     assert_eq!(case.commands(), [Command::RemoveSandbox { id: "s".into() }]);
     case.state.runtime.observed = PodRuntimeStatus::default();
     assert_eq!(case.commands(), [Command::CleanUp]);
-    case.state.resources = NodeResources::Removed;
+    case.state.resources = PodSetupState::Removed;
     assert_eq!(case.commands(), [Command::DeletePod]);
     case.state.is_deleted = true;
     assert_eq!(case.commands(), []);

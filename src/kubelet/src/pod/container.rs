@@ -63,7 +63,7 @@ impl Container {
 
     /// Whether the container is restarted after an exit: by one of its restart rules, or else by its own policy, or else by the pod's
     /// policy. Not called for an init container that has succeeded.
-    pub fn restarts_after(&self, exit_code: i32, pod_policy: RestartPolicy) -> bool {
+    pub fn should_restart_after_exit(&self, exit_code: i32, pod_policy: RestartPolicy) -> bool {
         self.restart_rule(exit_code).is_some()
             || match self.restart_policy.unwrap_or(pod_policy) {
                 RestartPolicy::Always => true,
@@ -92,7 +92,7 @@ pub struct RestartRule {
 
 impl RestartRule {
     /// Whether all containers of the pod are restarted, and not only the container with this rule.
-    pub fn restarts_all(&self) -> bool {
+    pub fn restarts_all_containers(&self) -> bool {
         self.action == "RestartAllContainers"
     }
 }

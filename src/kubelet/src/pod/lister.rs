@@ -18,7 +18,7 @@ pub(crate) struct NodePods {
     /// The pods that are assigned to the node in the API, including mirror pods.
     pub(crate) assigned: Informer<Pod>,
     /// The running or terminating static pods, with their current status.
-    pub(crate) statics: Informer<Pod>,
+    pub(crate) running_static_pods: Informer<Pod>,
 }
 
 impl NodePods {
@@ -26,7 +26,7 @@ impl NodePods {
     pub(crate) fn list(&self) -> Vec<Arc<Pod>> {
         let assigned = self.assigned.list().into_iter();
         let assigned = assigned.filter(|p| !p.is_mirror());
-        assigned.chain(self.statics.list()).collect()
+        assigned.chain(self.running_static_pods.list()).collect()
     }
 
     /// The mirror pod of this name.

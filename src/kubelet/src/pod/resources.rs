@@ -22,9 +22,9 @@ pub const CLUSTER_CRITICAL_PRIORITY: i64 = 2_000_000_000;
 const NODE_CRITICAL_PRIORITY: i64 = 2_000_001_000;
 const OOM_SCORE_GUARANTEED: i64 = -997;
 /// The resource of local storage.
-pub const STORAGE: &str = "ephemeral-storage";
+pub const EPHEMERAL_STORAGE: &str = "ephemeral-storage";
 /// Resources that can be changed while a container runs.
-pub const RESIZABLE: [&str; 2] = ["cpu", "memory"];
+pub const RESIZABLE_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
 /// `core/v1` ResourceRequirements.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -94,7 +94,7 @@ impl Qos {
         }
         let (mut any, mut guaranteed) = (false, true);
         let mut count = |resources: &Resources| {
-            for r in RESIZABLE {
+            for r in RESIZABLE_RESOURCES {
                 let (request, limit) = (
                     resources.request(r).filter(|q| !q.is_zero()),
                     resources.limit(r),
@@ -155,7 +155,7 @@ pub fn pod_cgroup_candidates(cgroup_root: &str, uid: &str) -> [String; 3] {
 }
 
 /// CPU shares for a CPU request.
-pub fn shares_of_millis(millis: i64) -> i64 {
+pub fn milli_cpu_to_shares(millis: i64) -> i64 {
     (millis * CPU_SHARES_PER_CORE / 1000).clamp(CPU_SHARES_MIN, CPU_SHARES_MAX)
 }
 
@@ -165,7 +165,7 @@ pub fn quota_of_millis(millis: i64) -> i64 {
 }
 
 /// A resource's sum over a pod: the highest sum of containers that run at the same time.
-pub(crate) fn pod_sum(pod: &Pod, of: impl Fn(&Container) -> Option<i64>) -> i64 {
+pub(crate) fn aggregate_over_containers(pod: &Pod, of: impl Fn(&Container) -> Option<i64>) -> i64 {
     let main: i64 = pod.spec.containers.iter().filter_map(&of).sum();
     let (mut sidecars, mut peak) = (0, 0);
     for c in &pod.spec.init_containers {
@@ -186,7 +186,7 @@ pub(crate) fn pod_request(pod: &Pod, resource: &str, amount: fn(Quantity) -> i64
     pod_level
         .and_then(|r| r.request(resource))
         .map_or_else(
-            || pod_sum(pod, |c| c.resources.request(resource).map(amount)),
+            || aggregate_over_containers(pod, |c| c.resources.request(resource).map(amount)),
             amount,
         )
         .saturating_add(overhead(pod, resource).map_or(0, amount))
@@ -204,16 +204,18 @@ pub fn memory_request_bytes(pod: &Pod) -> i64 {
 
 /// The bytes of local storage that a pod requests.
 pub fn storage_request_bytes(pod: &Pod) -> i64 {
-    pod_request(pod, STORAGE, Quantity::units)
+    pod_request(pod, EPHEMERAL_STORAGE, Quantity::units)
 }
 
 /// The limit of a pod's local storage: the sum of the limits that its containers set.
 pub fn storage_limit(pod: &Pod) -> Option<Quantity> {
     let mut limits = pod
         .all_containers()
-        .filter_map(|c| c.resources.limit(STORAGE));
+        .filter_map(|c| c.resources.limit(EPHEMERAL_STORAGE));
     let format = limits.next()?.format();
-    let sum = pod_sum(pod, |c| c.resources.limit(STORAGE).map(Quantity::units));
+    let sum = aggregate_over_containers(pod, |c| {
+        c.resources.limit(EPHEMERAL_STORAGE).map(Quantity::units)
+    });
     Some(match format {
         Format::BinarySi => Quantity::from_bytes(sum),
         Format::DecimalExponent | Format::DecimalSi => Quantity::from_units(sum),
@@ -233,7 +235,7 @@ fn pod_limit(pod: &Pod, resource: &str, amount: fn(Quantity) -> i64) -> Option<i
             .all_containers()
             .all(|c| c.resources.limit(resource).is_some()) =>
         {
-            pod_sum(pod, |c| c.resources.limit(resource).map(amount))
+            aggregate_over_containers(pod, |c| c.resources.limit(resource).map(amount))
         }
         None => return None,
     };
@@ -245,7 +247,7 @@ pub fn pod_limits(pod: &Pod) -> CgroupLimits {
     let positive = |n: i64| u64::try_from(n).ok();
     let quota = pod_limit(pod, "cpu", Quantity::millis).map(quota_of_millis);
     CgroupLimits {
-        cpu_shares: positive(shares_of_millis(cpu_request_millis(pod))),
+        cpu_shares: positive(milli_cpu_to_shares(cpu_request_millis(pod))),
         cpu_quota_us: quota.and_then(positive),
         cpu_period_us: 100_000,
         memory_max_bytes: pod_limit(pod, "memory", Quantity::units).and_then(positive),
@@ -292,7 +294,7 @@ pub fn container_resources(
     let request = own.map(Quantity::millis).or(limit).unwrap_or(0);
     let quota = limit.map_or(0, quota_of_millis);
     cri::LinuxContainerResources {
-        cpu_shares: shares_of_millis(request),
+        cpu_shares: milli_cpu_to_shares(request),
         cpu_quota: quota,
         cpu_period: if quota > 0 { CPU_PERIOD_US } else { 0 },
         memory_limit_in_bytes: memory_limit_bytes(pod, container).unwrap_or(0),
@@ -308,7 +310,7 @@ pub fn sandbox_resources(
     let resources = |request: Option<i64>, limit: Option<i64>, memory: Option<i64>| {
         let quota = limit.map_or(0, quota_of_millis);
         cri::LinuxContainerResources {
-            cpu_shares: request.or(limit).map_or(0, shares_of_millis),
+            cpu_shares: request.or(limit).map_or(0, milli_cpu_to_shares),
             cpu_quota: quota,
             cpu_period: if quota > 0 { CPU_PERIOD_US } else { 0 },
             memory_limit_in_bytes: memory.unwrap_or(0),
@@ -353,7 +355,8 @@ fn unassigned_memory_bytes(pod: &Pod) -> i64 {
     let Some(whole) = pod_level.and_then(|r| r.request("memory")) else {
         return 0;
     };
-    let containers_sum = pod_sum(pod, |c| c.resources.request("memory").map(Quantity::units));
+    let containers_sum =
+        aggregate_over_containers(pod, |c| c.resources.request("memory").map(Quantity::units));
     let containers = pod.spec.containers.len()
         + pod
             .spec

@@ -47,7 +47,7 @@ impl Default for VolumeSource {
 
 impl VolumeSource {
     /// Whether the volume projects API objects, which can change while the pod runs.
-    pub fn shows_api_objects(&self) -> bool {
+    pub fn projects_api_objects(&self) -> bool {
         match self {
             VolumeSource::ConfigMap(_)
             | VolumeSource::Secret(_)
@@ -66,8 +66,8 @@ impl VolumeSource {
     }
 
     /// Whether the volume can change while the pod runs: by API objects, by its driver, or in size.
-    pub fn is_refreshed(&self) -> bool {
-        self.shows_api_objects()
+    pub fn needs_periodic_refresh(&self) -> bool {
+        self.projects_api_objects()
             || matches!(
                 self,
                 VolumeSource::Claim(_) | VolumeSource::Ephemeral | VolumeSource::Csi(_)
@@ -82,7 +82,7 @@ impl VolumeSource {
             VolumeSource::Csi(csi) => csi.read_only,
             VolumeSource::Nfs(nfs) => nfs.read_only,
             VolumeSource::Iscsi(iscsi) => iscsi.read_only,
-            _ => self.shows_api_objects(),
+            _ => self.projects_api_objects(),
         }
     }
 }

@@ -42,7 +42,7 @@ impl PodWorkers {
             unhealthy
                 .or_else(|| admission::rejection(pod, others, &inner.config, &inner.machine))
                 .or_else(|| {
-                    match admission::preempted(pod, others, &inner.config, &inner.machine) {
+                    match admission::pods_to_preempt(pod, others, &inner.config, &inner.machine) {
                         Ok(pods) => victims = pods,
                         Err(reason) => return Some(reason),
                     }

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use super::PodWorkers;
 use crate::pod::{Container, Pod};
 use crate::pod_state::{PodState, PodWorkerState, StatusReason};
-use crate::resource_manager::{AssignError, StartOptions};
+use crate::resource_manager::{AssignError, RunContainerOptions};
 use crate::{events, pod_resources};
 
 /// How long a pod waits for the resources of terminating pods. The scheduler counts them as free as soon as such a pod is force-deleted.
@@ -22,7 +22,7 @@ const CHANGE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 impl PodWorkers {
     /// Starts to serve device plugins and monitoring agents.
-    pub(super) fn run_assignments(&self) {
+    pub(super) fn start_resource_manager(&self) {
         let inner = &self.0;
         let (workers, token) = (self.clone(), inner.tasks.token().clone());
         let manager = inner.assignments.clone();
@@ -60,7 +60,7 @@ impl PodWorkers {
 
     /// Whether the node can still reject a new pod. No status is written until that is decided, because clients would show waiting
     /// containers instead of the reason for the rejection.
-    pub(super) fn awaits_assignment(&self, state: &PodState, pod: &Pod) -> bool {
+    pub(super) fn awaits_resource_assignment(&self, state: &PodState, pod: &Pod) -> bool {
         state.worker == PodWorkerState::Sync
             && pod.status.start_time.is_none()
             && state.runtime.observed.sandboxes.is_empty()
@@ -94,12 +94,12 @@ impl PodWorkers {
     ///
     /// # Errors
     /// The container cannot start now, or its pod is terminating.
-    pub(super) async fn start_options(
+    pub(super) async fn run_container_options(
         &self,
         state: &Mutex<PodState>,
         pod: &Pod,
         container: &Container,
-    ) -> Result<StartOptions, String> {
+    ) -> Result<RunContainerOptions, String> {
         let manager = &self.0.assignments;
         let options = Box::pin(async {
             // The pod ran before the plugin registered, or its assignment is lost.
@@ -178,7 +178,7 @@ impl PodWorkers {
                 }
                 None => {
                     inner.pods.assigned.has_synced()
-                        && inner.static_pods.start.borrow().has_running_pods
+                        && inner.static_pods.start.borrow().has_listed_runtime_pods
                         && !inner.static_pods.has_pod(&uid)
                         && !inner.pods.list().iter().any(|p| p.metadata.uid == uid)
                 }

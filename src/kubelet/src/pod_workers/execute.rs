@@ -82,10 +82,10 @@ impl PodWorkers {
     ) {
         let mut locked_state = state.lock();
         let now: Timestamp = self.0.clock.now();
-        locked_state.pod_failure = match result {
+        locked_state.pod_operation_failure = match result {
             Ok(_) => None,
             Err(_) => Some(OperationFailure::next(
-                locked_state.pod_failure.as_ref(),
+                locked_state.pod_operation_failure.as_ref(),
                 now,
                 retry,
             )),
@@ -106,6 +106,6 @@ impl PodWorkers {
 fn log_retry(pod: &Pod, operation: &str, result: &Result<(), RuntimeError>) {
     if let Err(e) = result {
         let (pod, error) = (pod.key(), chain(e));
-        tracing::warn!(pod, error, "cannot {operation}, it is retried");
+        tracing::warn!(pod, error, "cannot {operation}, will retry");
     }
 }

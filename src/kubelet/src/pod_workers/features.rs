@@ -9,22 +9,26 @@ use crate::pod::resources::pods_cgroup;
 use crate::pod::{Container, Pod};
 use crate::pod_state::PodState;
 use crate::runtime_class;
-use crate::runtime_features::{PodFeatures, no_user_namespaces};
+use crate::runtime_features::{PodRuntimeFeatures, user_namespaces_unsupported_message};
 use crate::swap::SwapPolicy;
 use crate::user_namespaces::IdRange;
 
 impl PodWorkers {
     /// Reads the runtime's features if the pod needs any. They are not cached, because the runtime can be replaced while pods run. Returns
     /// whether the read succeeded.
-    pub(super) async fn observe_features(&self, pod: &Pod, state: &Mutex<PodState>) -> bool {
-        if !PodFeatures::are_needed(pod) {
+    pub(super) async fn observe_runtime_features(
+        &self,
+        pod: &Pod,
+        state: &Mutex<PodState>,
+    ) -> bool {
+        if !PodRuntimeFeatures::are_needed_by(pod) {
             return true;
         }
         let request = cri::StatusRequest { verbose: false };
         match self.0.runtime.status(request).await {
             Ok(status) => {
                 let handler = runtime_class::handler(&self.0.runtime_classes, pod).ok();
-                state.lock().runtime.features = PodFeatures::of(&status, handler.as_deref());
+                state.lock().runtime.features = PodRuntimeFeatures::of(&status, handler.as_deref());
                 true
             }
             Err(e) => {
@@ -46,7 +50,7 @@ impl PodWorkers {
         }
         let handler = runtime_class::handler(&self.0.runtime_classes, pod)?;
         if !state.lock().runtime.features.user_namespaces {
-            return Err(no_user_namespaces(&handler));
+            return Err(user_namespaces_unsupported_message(&handler));
         }
         let (workers, uid) = (self.clone(), pod.metadata.uid.clone());
         let range = tokio::task::spawn_blocking(move || workers.0.user_namespaces.allocate(&uid));
@@ -57,7 +61,7 @@ impl PodWorkers {
     }
 
     /// Adds the settings of these features to the CRI configurations of a container and its sandbox.
-    pub(super) async fn apply_features(
+    pub(super) async fn apply_runtime_features(
         &self,
         state: &Mutex<PodState>,
         pod: &Pod,
@@ -68,7 +72,7 @@ impl PodWorkers {
         let features = state.lock().runtime.features.clone();
         // The mounts of volumes come first, in the order of the spec.
         for (mount, spec_mount) in config.mounts.iter_mut().zip(&container.volume_mounts) {
-            mount.recursive_read_only = features.is_recursive(spec_mount)?;
+            mount.recursive_read_only = features.is_recursive_read_only(spec_mount)?;
         }
         if let Some(resources) = config.linux.as_mut().and_then(|l| l.resources.as_mut()) {
             self.swap_policy().apply(pod, container, resources);

@@ -9,7 +9,7 @@ use crate::cri::v1 as cri;
 use crate::events;
 use crate::pod::Pod;
 use crate::pod::resources::pods_cgroup;
-use crate::pod_state::{ForcedTermination, NodeResources, PodWorkerState, StatusReason};
+use crate::pod_state::{ForcedTermination, PodSetupState, PodWorkerState, StatusReason};
 use crate::preemption;
 use crate::runtime_status::{ContainerState, PodRuntimeStatus};
 
@@ -22,12 +22,15 @@ pub(crate) struct ActivePod {
 
 impl PodWorkers {
     /// Limits the parent cgroup of all pods to the resources that are not reserved for the system.
-    pub(crate) fn limit_all_pods(&self) {
+    pub(crate) fn enforce_node_allocatable(&self) {
         let inner = &self.0;
-        let limits = inner.machine.limits_of_all_pods(&inner.config);
+        let limits = inner.machine.pods_cgroup_limits(&inner.config);
         let group = pods_cgroup(&inner.config.cgroup_root);
         if let Err(e) = inner.cgroups.apply(&group, &limits) {
-            tracing::warn!(error = chain(&e), "the limits of all pods are not set");
+            tracing::warn!(
+                error = chain(&e),
+                "cannot set the limits of the parent cgroup of all pods"
+            );
         }
     }
 
@@ -96,13 +99,13 @@ impl PodWorkers {
             matches!(locked_state.worker, PodWorkerState::Terminated { .. })
                 && matches!(
                     locked_state.resources,
-                    NodeResources::Released | NodeResources::Removed
+                    PodSetupState::Released | PodSetupState::Removed
                 )
         })
     }
 
     /// Whether an evicted pod is cleaned up and its containers are removed.
-    pub(crate) fn has_released_all(&self, uid: &str) -> bool {
+    pub(crate) fn is_fully_reclaimed(&self, uid: &str) -> bool {
         let state = self.0.states.get(uid);
         let is_empty = state.is_none_or(|s| s.lock().runtime.observed.containers.is_empty());
         is_empty && self.is_cleaned_up(uid)

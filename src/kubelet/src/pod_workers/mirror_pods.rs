@@ -75,7 +75,7 @@ impl MirrorPods {
     /// The static pod that runs under this name, and its manifest.
     fn running(&self, key: &PodKey) -> Option<Arc<StaticPod>> {
         let inner = &self.0.0;
-        let running = inner.pods.statics.get(&key.0, &key.1)?;
+        let running = inner.pods.running_static_pods.get(&key.0, &key.1)?;
         let wanted = inner.static_pods.wanted.lock();
         let manifest = wanted.get(key)?;
         (manifest.uid() == running.metadata.uid).then(|| manifest.clone())

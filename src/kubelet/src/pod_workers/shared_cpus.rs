@@ -13,7 +13,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl PodWorkers {
     /// Starts updating cpusets, if the node has the static CPU policy.
-    pub(super) fn run_shared_cpus(&self) {
+    pub(super) fn start_cpuset_reconciler(&self) {
         if self.0.assignments.cpus.is_none() {
             return;
         }

@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::PodWorkers;
-use crate::dir_changes::DirChanges;
+use crate::dir_changes::DirWatcher;
 use crate::pod::{Pod, PodStatus};
 use crate::pod_state::SharedPodState;
 use crate::static_pods::{ManifestFiles, PodKey, key_of};
@@ -27,7 +27,7 @@ impl PodWorkers {
         let inner = &self.0;
         let Some(dir) = inner.config.static_pods_path.clone() else {
             let start = &inner.static_pods.start;
-            return start.send_modify(|s| s.has_manifests = true);
+            return start.send_modify(|s| s.has_read_manifests = true);
         };
         let (workers, token) = (self.clone(), inner.tasks.token().clone());
         inner.tasks.spawn("static-pods", async move {
@@ -51,7 +51,7 @@ impl PodWorkers {
         loop {
             // The watch starts before the files are read, so that no later change is missed. It is renewed because the directory can be
             // replaced.
-            let mut changes = DirChanges::watch(dir, flags, POLL_INTERVAL);
+            let mut changes = DirWatcher::watch(dir, flags, POLL_INTERVAL);
             files = self.read_manifests(dir, files).await;
             changes.next().await;
             tokio::time::sleep(BATCH_DELAY).await;
@@ -103,7 +103,7 @@ impl PodWorkers {
         let old = std::mem::replace(&mut *static_pods.wanted.lock(), new);
         keys.extend(old.into_keys());
         static_pods.start.send_modify(|s| {
-            s.has_manifests = true;
+            s.has_read_manifests = true;
             s.has_static_pods |= has_static_pods;
         });
         for key in keys {
@@ -115,8 +115,8 @@ impl PodWorkers {
     pub(super) fn start_static_pods(&self) {
         let static_pods = &self.0.static_pods;
         let is_first = static_pods.start.send_if_modified(|s| {
-            let is_first = !s.has_running_pods;
-            s.has_running_pods = true;
+            let is_first = !s.has_listed_runtime_pods;
+            s.has_listed_runtime_pods = true;
             is_first
         });
         if !is_first {
@@ -135,17 +135,20 @@ impl PodWorkers {
         let (namespace, name) = (&*key.0, &*key.1);
         let wanted = inner.static_pods.wanted.lock();
         let manifest = wanted.get(key);
-        let running = inner.pods.statics.get(namespace, name);
+        let running = inner.pods.running_static_pods.get(namespace, name);
         match (&running, manifest) {
             (None, None) if inner.pods.mirror(namespace, name).is_none() => return,
             (Some(running), _) if manifest.is_none_or(|m| m.uid() != running.metadata.uid) => {
-                inner.pods.statics.remove(namespace, name);
+                inner.pods.running_static_pods.remove(namespace, name);
             }
             (None, Some(manifest))
-                if inner.static_pods.start.borrow().has_running_pods
+                if inner.static_pods.start.borrow().has_listed_runtime_pods
                     && !inner.states.is_terminating(key) =>
             {
-                inner.pods.statics.insert(Pod::clone(&manifest.pod));
+                inner
+                    .pods
+                    .running_static_pods
+                    .insert(Pod::clone(&manifest.pod));
             }
             _ => {}
         }
@@ -166,7 +169,7 @@ impl PodWorkers {
         }
         let key = key_of(&pod.metadata);
         let wanted = inner.static_pods.wanted.lock();
-        let Some(current) = inner.pods.statics.get(&key.0, &key.1) else {
+        let Some(current) = inner.pods.running_static_pods.get(&key.0, &key.1) else {
             return;
         };
         if current.metadata.uid != pod.metadata.uid {
@@ -174,7 +177,7 @@ impl PodWorkers {
         }
         // As with a patch in the API, the last address is kept when the pod no longer has one.
         new.pod_ip = new.pod_ip.or_else(|| current.status.pod_ip.clone());
-        inner.pods.statics.insert(Pod {
+        inner.pods.running_static_pods.insert(Pod {
             status: new,
             ..Pod::clone(&current)
         });

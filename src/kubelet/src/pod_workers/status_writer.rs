@@ -66,7 +66,9 @@ impl PodWorkers {
         for c in pod.all_containers() {
             let latest = state.runtime.observed.latest(&c.name);
             let Some(exited) = latest.filter(|l| {
-                l.state == ContainerState::Exited && l.has_crashed() && l.is_restarted(pod, c)
+                l.state == ContainerState::Exited
+                    && l.has_crashed()
+                    && l.should_be_restarted(pod, c)
             }) else {
                 continue;
             };

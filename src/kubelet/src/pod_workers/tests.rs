@@ -328,7 +328,7 @@ async fn a_pod_is_deleted_without_the_backoff_of_its_set_up() {
         state.is_some_and(|state| {
             let mut state = state.lock();
             let is_idle = state.operations.is_empty();
-            let failure = state.pod_failure.as_mut().filter(|_| is_idle);
+            let failure = state.pod_operation_failure.as_mut().filter(|_| is_idle);
             failure.map(|f| f.retry_at = Timestamp::MAX).is_some()
         })
     };

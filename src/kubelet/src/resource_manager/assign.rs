@@ -12,7 +12,7 @@ use crate::cpu_manager::{CpuPool, CpuSet};
 use crate::device_manager::{DeviceIds, DevicePlugin, DevicePool, Devices, PluginState};
 use crate::memory_manager::MemoryPool;
 use crate::plugin_watcher::rpc_error;
-use crate::pod::resources::pod_sum;
+use crate::pod::resources::aggregate_over_containers;
 use crate::pod::{Container, Pod};
 use crate::pod_state::StatusReason;
 use crate::topology_manager::{Hint, merge};
@@ -104,7 +104,8 @@ impl ResourceManager {
                 })
             }
             _ => {
-                let requested = pod_sum(pod, |c| Some(device_request(pod, c, resource)));
+                let requested =
+                    aggregate_over_containers(pod, |c| Some(device_request(pod, c, resource)));
                 Err(AssignError::Failed(StatusReason {
                     reason: format!("OutOf{resource}"),
                     message: format!(
@@ -152,7 +153,7 @@ impl ResourceManager {
         }
         let request = |of: &dyn Fn(&Container) -> i64| match container {
             Some(c) => of(c),
-            None => pod_sum(pod, |c| Some(of(c))),
+            None => aggregate_over_containers(pod, |c| Some(of(c))),
         };
         let mut hints = Vec::new();
         let cpus = count(request(&|c| self.cpu_request(pod, c)));

@@ -90,7 +90,7 @@ impl Checkpoint {
         let content: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();
         match content["version"].as_u64() {
             Some(version) if version > u64::from(VERSION) => Err(format!(
-                "{} has format {version}, which a newer version has written",
+                "{} has format version {version}: it was written by a newer version of Kontiki",
                 path.display()
             )),
             _ => Ok(()),
@@ -98,7 +98,12 @@ impl Checkpoint {
     }
 
     /// Drops the CPUs and memory that containers can no longer have. After a reboot, devices have to be prepared again.
-    pub(super) fn adapt(&mut self, boot_id: &str, cpus: &CpuSet, memory_nodes: NumaMask) {
+    pub(super) fn drop_stale_assignments(
+        &mut self,
+        boot_id: &str,
+        cpus: &CpuSet,
+        memory_nodes: NumaMask,
+    ) {
         let is_same_boot = self.boot_id == boot_id;
         for pod in self.pods.values_mut() {
             for c in pod.containers.values_mut() {
@@ -126,7 +131,7 @@ impl CheckpointFile {
         let read = fs::read(&path).and_then(|text| Ok(serde_json::from_slice(&text)?));
         let checkpoint = read.unwrap_or_else(|error: io::Error| {
             if error.kind() != io::ErrorKind::NotFound {
-                tracing::warn!(%error, path = %path.display(), "the assignments of containers are lost");
+                tracing::warn!(%error, path = %path.display(), "cannot read the checkpoint; the CPU, memory and device assignments of containers are lost");
             }
             Checkpoint::default()
         });

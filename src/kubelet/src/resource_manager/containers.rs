@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::ResourceManager;
 use crate::container_config::ContainerInputs;
-use crate::cpu_manager::{CpuSet, list_text};
+use crate::cpu_manager::{CpuSet, format_cpuset};
 use crate::cri::v1 as cri;
 use crate::device_manager::PluginState;
 use crate::device_manager::v1beta1::ContainerAllocateResponse;
@@ -15,13 +15,13 @@ use crate::root_dir::RootDir;
 
 /// The settings that a container needs to use its assigned resources. Of two entries with the same name or path, the first wins.
 #[derive(Debug, Default)]
-pub(crate) struct StartOptions {
+pub(crate) struct RunContainerOptions {
     responses: Vec<ContainerAllocateResponse>,
     cpuset_cpus: String,
     cpuset_mems: String,
 }
 
-impl StartOptions {
+impl RunContainerOptions {
     /// Adds variables, mounts and device files. Entries from the pod's spec take precedence.
     pub(crate) fn add_to_inputs(&self, inputs: &mut ContainerInputs, root_dir: &Path) {
         let root = RootDir::new(root_dir);
@@ -82,12 +82,12 @@ impl ResourceManager {
         let pods = self.pods.lock();
         let own = pods.get(uid).and_then(|p| p.containers.get(container));
         if let Some(own) = own.filter(|c| !c.cpus.is_empty()) {
-            return (list_text(&own.cpus), false);
+            return (format_cpuset(&own.cpus), false);
         }
         let containers = pods.values().flat_map(|p| p.containers.values());
         let assigned: CpuSet = containers.flat_map(|c| &c.cpus).copied().collect();
         let shared = self.cpus.as_ref().map(|all| all.shared(&assigned));
-        (list_text(&shared.unwrap_or_default()), true)
+        (format_cpuset(&shared.unwrap_or_default()), true)
     }
 
     /// Calls the plugins that require `PreStartContainer`. Without such plugins a container can restart while its plugins
@@ -99,7 +99,7 @@ impl ResourceManager {
         &self,
         uid: &str,
         container: &str,
-    ) -> Result<StartOptions, String> {
+    ) -> Result<RunContainerOptions, String> {
         let assignment = self.container_assignment(uid, container);
         let mut responses = Vec::new();
         for (resource, devices) in assignment.devices {
@@ -116,14 +116,16 @@ impl ResourceManager {
                 }
                 _ => {}
             }
-            let unprepared = || format!("the device plugin of {resource} has not allocated");
+            let unprepared = || {
+                format!("the device plugin of {resource} has not allocated the container's devices")
+            };
             responses.push(devices.response.ok_or_else(unprepared)?);
         }
         let nodes = assignment.memory.iter().flat_map(|m| m.nodes.nodes());
-        Ok(StartOptions {
+        Ok(RunContainerOptions {
             responses,
             cpuset_cpus: self.cpus_of(uid, container).0,
-            cpuset_mems: list_text(&nodes.collect()),
+            cpuset_mems: format_cpuset(&nodes.collect()),
         })
     }
 

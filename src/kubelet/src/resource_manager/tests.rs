@@ -36,10 +36,10 @@ impl TestNode {
         let mut config = testing::config();
         config.root_dir = dir.path().to_owned();
         config.system_devices_dir = dir.path().to_owned();
-        config.has_static_cpus = true;
+        config.has_static_cpu_policy = true;
         config.reserved.cpu_millis = 500;
         config.topology.policy = policy;
-        config.topology.has_static_memory = true;
+        config.topology.has_static_memory_policy = true;
         TestNode {
             config,
             machine: MachineInfo::default(),
@@ -182,7 +182,7 @@ async fn assignments_survive_a_restart_and_devices_are_prepared_again_after_a_re
     assert_eq!(place(&manager, &second).await, "2/0/d0");
 
     node.machine.boot_id = "next".into();
-    node.config.has_static_cpus = false;
+    node.config.has_static_cpu_policy = false;
     let manager = node.open();
     assert!(place(&manager, &second).await.starts_with("AwaitsPlugin"));
     let plugin = node.plug(&manager, &[0]).await;
@@ -219,7 +219,7 @@ async fn exclusive_resources_are_not_resized() {
         rejection.map(|r| r.reason).unwrap_or_default()
     };
     assert_eq!(reason(&node, "1", "2Gi"), "Infeasible");
-    node.config.topology.has_static_memory = false;
+    node.config.topology.has_static_memory_policy = false;
     assert_eq!(reason(&node, "1", "2Gi"), "");
     assert_eq!(reason(&node, "2", "1Gi"), "Infeasible");
 }

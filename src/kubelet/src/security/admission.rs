@@ -4,14 +4,14 @@ use crate::config::Config;
 use crate::machine_info::MachineInfo;
 use crate::pod::Pod;
 use crate::pod_state::StatusReason;
-use crate::runtime_features::PodFeatures;
+use crate::runtime_features::PodRuntimeFeatures;
 
 /// Returns the reason for rejecting a new pod, or `None` to admit it.
 pub(crate) fn rejection(
     pod: &Pod,
     config: &Config,
     machine: &MachineInfo,
-    features: &PodFeatures,
+    features: &PodRuntimeFeatures,
 ) -> Option<StatusReason> {
     let reject = |reason: &str, message: String| {
         let reason = reason.to_owned();
@@ -22,11 +22,11 @@ pub(crate) fn rejection(
     if let Some(why) = sysctls.find_map(|s| {
         config
             .sysctls
-            .refusal(&s.name, spec.host_network, spec.host_ipc)
+            .rejection_reason(&s.name, spec.host_network, spec.host_ipc)
     }) {
         return reject("SysctlForbidden", format!("forbidden sysctl: {why}"));
     }
-    if pod.has_strict_groups() && !features.supplemental_groups_policy {
+    if pod.has_strict_supplemental_groups() && !features.supplemental_groups_policy {
         let message = "SupplementalGroupsPolicy=Strict is not supported in this node";
         return reject("SupplementalGroupsPolicyNotSupported", message.to_owned());
     }
@@ -58,9 +58,9 @@ mod tests {
                 has_apparmor: is_capable,
                 ..MachineInfo::default()
             };
-            let features = PodFeatures {
+            let features = PodRuntimeFeatures {
                 supplemental_groups_policy: is_capable,
-                ..PodFeatures::default()
+                ..PodRuntimeFeatures::default()
             };
             rejection(&pod, &testing::config(), &machine, &features).map(|r| r.reason)
         };

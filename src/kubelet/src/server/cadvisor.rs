@@ -6,12 +6,12 @@ use std::path::Path;
 
 use kontiki_host::cgroups::IoUsage;
 
-use super::group_usage::{CgroupSample, NodeSources, escaped};
+use super::group_usage::{CgroupSample, StatsSources, escape_label_value};
 use crate::host_stats::FileSystemStats;
 use crate::machine_info::MachineInfo;
 
 /// The metrics as Prometheus text.
-pub(super) fn encode(node: &NodeSources, groups: &[CgroupSample]) -> String {
+pub(super) fn encode(node: &StatsSources, groups: &[CgroupSample]) -> String {
     let mut out = MetricText::default();
     out.machine(&node.machine, node.host.memory().total_bytes);
     out.usage(groups);
@@ -163,9 +163,9 @@ impl MetricText {
     fn machine(&mut self, machine: &MachineInfo, memory_bytes: u64) {
         let labels = format!(
             "boot_id=\"{}\",machine_id=\"{}\",system_uuid=\"{}\"",
-            escaped(&machine.boot_id),
-            escaped(&machine.machine_id),
-            escaped(&machine.system_uuid)
+            escape_label_value(&machine.boot_id),
+            escape_label_value(&machine.machine_id),
+            escape_label_value(&machine.system_uuid)
         );
         for (name, value) in [
             ("machine_cpu_cores", f64::from(machine.cpus)),

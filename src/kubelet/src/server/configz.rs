@@ -52,7 +52,7 @@ pub(super) fn configuration(config: &Config) -> Value {
         "containerLogMaxFiles": config.log_files_max,
         "containerLogMaxSize": Quantity::from_bytes(i64::try_from(config.log_bytes_max).unwrap_or(i64::MAX)).to_string(),
         "containerRuntimeEndpoint": format!("unix://{}", config.cri_socket.display()),
-        "cpuManagerPolicy": if config.has_static_cpus { "static" } else { "none" },
+        "cpuManagerPolicy": if config.has_static_cpu_policy { "static" } else { "none" },
         "enforceNodeAllocatable": ["pods"],
         "evictionHard": thresholds(all, |t| t.is_hard().then(|| value(t.value))),
         "evictionSoft": thresholds(all, |t| soft(t).then(|| value(t.value))),
@@ -87,7 +87,7 @@ pub(super) fn configuration(config: &Config) -> Value {
     let fields = &mut out["kubeletconfig"];
     fields["topologyManagerPolicy"] = topology.policy.name().into();
     fields["topologyManagerScope"] = topology.scope.name().into();
-    fields["memoryManagerPolicy"] = if topology.has_static_memory {
+    fields["memoryManagerPolicy"] = if topology.has_static_memory_policy {
         "Static"
     } else {
         "None"

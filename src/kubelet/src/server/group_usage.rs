@@ -55,7 +55,7 @@ impl CgroupSample {
         of: &HashMap<String, String>,
         usage: CgroupUsage,
     ) -> CgroupSample {
-        let label = |k: &str| of.get(k).map(|v| escaped(v)).unwrap_or_default();
+        let label = |k: &str| of.get(k).map(|v| escape_label_value(v)).unwrap_or_default();
         let container = match scope {
             CgroupScope::Container => label(CONTAINER_NAME_LABEL),
             _ => String::new(),
@@ -66,9 +66,9 @@ impl CgroupSample {
             scope,
             labels: format!(
                 "container=\"{container}\",id=\"{}\",image=\"{}\",name=\"{}\",namespace=\"{namespace}\",pod=\"{pod}\"",
-                escaped(id),
-                escaped(image),
-                escaped(name),
+                escape_label_value(id),
+                escape_label_value(image),
+                escape_label_value(name),
             ),
             owner,
             usage,
@@ -79,7 +79,7 @@ impl CgroupSample {
 
 /// The sources that the metrics are read from.
 #[derive(Clone)]
-pub(super) struct NodeSources {
+pub(super) struct StatsSources {
     pub(super) cgroups: Arc<dyn Cgroups>,
     pub(super) host: Arc<dyn HostStats>,
     pub(super) claims: Arc<crate::volumes::UsedClaims>,
@@ -90,7 +90,7 @@ pub(super) struct NodeSources {
 }
 
 /// Escapes a label value for the Prometheus text format.
-pub(super) fn escaped(value: &str) -> String {
+pub(super) fn escape_label_value(value: &str) -> String {
     let escaped = value.replace('\\', "\\\\").replace('"', "\\\"");
     escaped.replace('\n', "\\n")
 }
@@ -125,7 +125,7 @@ fn interfaces(pid: u32) -> Vec<InterfaceUsage> {
     parse_interfaces(&text.unwrap_or_default())
 }
 
-impl NodeSources {
+impl StatsSources {
     /// The usage of the node, its pods and their containers.
     ///
     /// # Errors
@@ -265,7 +265,7 @@ mod tests {
             ]),
             ..cri::Container::default()
         };
-        let sources = NodeSources {
+        let sources = StatsSources {
             claims: Arc::default(),
             cgroups: Arc::new(cgroups),
             host: Arc::new(FakeStats::default()),

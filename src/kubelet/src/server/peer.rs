@@ -14,7 +14,7 @@ pub(super) struct Peer(Option<UserInfo>);
 impl Peer {
     pub(super) fn of(certificates: Option<&[CertificateDer<'_>]>) -> Peer {
         let first = certificates.and_then(<[_]>::first);
-        Peer(first.and_then(|c| Subject::of_certificate(c).ok().map(user)))
+        Peer(first.and_then(|c| Subject::from_certificate(c).ok().map(user)))
     }
 
     /// The user of the certificate, if the client has one.

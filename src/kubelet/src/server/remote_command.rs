@@ -193,7 +193,7 @@ async fn forward_output(
             // The runtime's pings have even IDs. Odd IDs would be replies to the kubelet's pings.
             Some(Ok(Frame::Ping { id })) if id % 2 == 0 => {
                 if pings.try_send(id).is_err() {
-                    tracing::debug!("too many pings of the runtime, one gets no reply");
+                    tracing::debug!("too many pending pings from the runtime, dropping one");
                 }
             }
             // The runtime has sent everything before it closes the connection.

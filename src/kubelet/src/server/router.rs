@@ -15,7 +15,7 @@ use tokio::sync::Semaphore;
 
 use super::access::AccessControl;
 use super::containers::ContainerRef;
-use super::group_usage::NodeSources;
+use super::group_usage::StatsSources;
 use super::peer::Peer;
 use super::query::Query;
 use super::response::{self, Body};
@@ -45,7 +45,7 @@ pub(super) fn requests_metric(metrics: &Metrics) -> Family<RequestLabels, Counte
 pub(super) struct ServerState {
     pub(super) node_name: String,
     pub(super) access: AccessControl,
-    pub(super) node: NodeSources,
+    pub(super) node: StatsSources,
     pub(super) runtime: Runtime,
     pub(super) pods: Arc<dyn PodLister>,
     pub(super) tasks: Tasks,
@@ -234,14 +234,14 @@ async fn summary(state: &ServerState, query: &Query) -> Result<Value, ApiError> 
     let node_values = stats::NodeUsage::read(&state.node.root_dir);
     let mut summary = stats::summary(&state.node_name, &usage, &node_values);
     let groups = state.node.read(&state.runtime).await?;
-    summary_details::add_groups(&mut summary, &state.node, &groups);
+    summary_details::add_cgroup_stats(&mut summary, &state.node, &groups);
     if query.flag("only_cpu_and_memory") {
         return Ok(summary);
     }
     let images_dir = state.runtime.images_dir().await;
     let node = state.node.clone();
     let measured = tokio::task::spawn_blocking(move || {
-        summary_details::add_files(&mut summary, &node, images_dir.as_deref());
+        summary_details::add_filesystem_stats(&mut summary, &node, images_dir.as_deref());
         summary
     });
     Ok(measured

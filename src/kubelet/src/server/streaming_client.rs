@@ -37,7 +37,7 @@ pub(super) async fn connect(
     match tokio::time::timeout(CONNECT_TIMEOUT, upgrade(url, protocols, tasks)).await {
         Ok(connection) => connection,
         Err(_) => Err(ApiError::internal(
-            "the container runtime does not accept the stream in time",
+            "timed out waiting for the container runtime to accept the stream",
         )),
     }
 }
@@ -57,7 +57,7 @@ async fn upgrade(
     let uri: Uri = url.parse().map_err(|e| failed(&e))?;
     let (Some("http"), Some(authority)) = (uri.scheme_str(), uri.authority()) else {
         return Err(ApiError::internal(format!(
-            "the container runtime streams at {url}, and only http is supported"
+            "the container runtime returned the streaming URL {url}, but only http is supported"
         )));
     };
     let tcp = TcpStream::connect((authority.host(), authority.port_u16().unwrap_or(80)))

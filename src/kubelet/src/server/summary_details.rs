@@ -6,7 +6,7 @@ use kontiki_api::object::text;
 use kontiki_host::DiskUsage;
 use serde_json::{Value, json};
 
-use super::group_usage::{CgroupSample, CgroupScope, InterfaceUsage, NodeSources};
+use super::group_usage::{CgroupSample, CgroupScope, InterfaceUsage, StatsSources};
 use crate::logs::pod_log_dir;
 use crate::volumes::VolumePlugin as _;
 use crate::volumes::empty_dir::EmptyDirPlugin;
@@ -34,7 +34,7 @@ fn items<'a>(v: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value>
 }
 
 /// Adds the swap, network and process statistics of the cgroups.
-pub(super) fn add_groups(summary: &mut Value, node: &NodeSources, groups: &[CgroupSample]) {
+pub(super) fn add_cgroup_stats(summary: &mut Value, node: &StatsSources, groups: &[CgroupSample]) {
     let time = summary["node"]["memory"]["time"].clone();
     let (used, all) = (node.host.memory().swap_used_bytes, node.machine.swap_bytes);
     summary["node"]["swap"] = swap(&time, used, u64::try_from(all).ok());
@@ -72,7 +72,11 @@ pub(super) fn add_groups(summary: &mut Value, node: &NodeSources, groups: &[Cgro
 }
 
 /// Adds the usage of logs, volumes and local storage of pods, and of the image file system. This walks whole directories.
-pub(super) fn add_files(summary: &mut Value, node: &NodeSources, images_dir: Option<&Path>) {
+pub(super) fn add_filesystem_stats(
+    summary: &mut Value,
+    node: &StatsSources,
+    images_dir: Option<&Path>,
+) {
     let time = summary["node"]["memory"]["time"].clone();
     let entry = |dir: &Path, used: DiskUsage| {
         let fs = node.host.file_system(dir).unwrap_or_default();
@@ -140,10 +144,10 @@ mod tests {
             .path()
             .join("pods/u/volumes/kubernetes.io~empty-dir/cache");
         std::fs::create_dir_all(volume).expect("created");
-        let host = FakeStats::unloaded();
+        let host = FakeStats::without_pressure();
         let used = |bytes| DiskUsage { bytes, inodes: 1 };
         host.0.lock().directories = [("cache".into(), used(100)), ("c".into(), used(20))].into();
-        let node = NodeSources {
+        let node = StatsSources {
             claims: Arc::default(),
             cgroups: Arc::new(FakeCgroups::default()),
             host: Arc::new(host),
@@ -166,8 +170,8 @@ mod tests {
             "podRef": {"namespace": "n", "name": "p", "uid": "u"},
             "containers": [{"name": "c", "rootfs": {"usedBytes": 3}}],
         }]});
-        add_groups(&mut summary, &node, &[container]);
-        add_files(&mut summary, &node, None);
+        add_cgroup_stats(&mut summary, &node, &[container]);
+        add_filesystem_stats(&mut summary, &node, None);
         let pod = &summary["pods"][0];
         assert_eq!(pod["containers"][0]["swap"]["swapAvailableBytes"], 6);
         assert_eq!(pod["volume"][0]["name"], "cache");

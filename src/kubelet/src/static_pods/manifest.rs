@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use kontiki_api::object::{self, list, map_mut, text};
-use kontiki_api::pod_references::{projected_resource, referenced_objects};
+use kontiki_api::pod_references::{referenced_objects, unnamed_projected_resource};
 use kontiki_api::{ObjectReader, PodReferences, UserInfo, names};
 use kontiki_registry::Context;
 use kontiki_schema::{Expected, Schemas, Strictness, yaml};
@@ -77,7 +77,7 @@ impl ObjectReader for NoObjects {
 
     fn each(&self, _: &str, _: &str, _: &mut dyn FnMut(&Value)) {}
 
-    fn any_pod_on(&self, _: &str, _: &mut dyn FnMut(&PodReferences<'_>) -> bool) -> bool {
+    fn any_pod_on_node(&self, _: &str, _: &mut dyn FnMut(&PodReferences<'_>) -> bool) -> bool {
         false
     }
 }
@@ -193,7 +193,7 @@ fn complete_and_validate(pod: &mut Value, source: ManifestSource<'_>) -> Result<
     }
     let referenced = referenced_objects(pod);
     let resource = referenced.first().and_then(|r| r.split('/').next());
-    match resource.or(projected_resource(pod)) {
+    match resource.or(unnamed_projected_resource(pod)) {
         Some(resource) => Err(ManifestError::Reference(resource.to_owned())),
         None => Ok(()),
     }

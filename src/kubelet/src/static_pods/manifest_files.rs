@@ -64,7 +64,10 @@ impl ManifestFiles {
                 Err(format!("the directory has more than {FILES_MAX} files"))
             };
             let result = result.and_then(|pod| match taken.get(&key_of(&pod.pod.metadata)) {
-                Some(other) => Err(format!("{} has a pod of this name", other.display())),
+                Some(other) => Err(format!(
+                    "{} already defines a pod with this name",
+                    other.display()
+                )),
                 None => Ok(pod),
             });
             let file = self.0.entry(path.clone()).or_default();
@@ -105,7 +108,7 @@ impl ManifestFile {
             return;
         }
         for warning in &new.warnings {
-            tracing::warn!(manifest = %path.display(), warning, "a part of a static pod is ignored");
+            tracing::warn!(manifest = %path.display(), warning, "ignoring part of a static pod manifest");
         }
         self.pod = Some(Arc::new(new));
     }

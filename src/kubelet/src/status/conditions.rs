@@ -114,7 +114,8 @@ pub(super) fn conditions(
     add("ContainersReady", containers_ready, Some(reason), message);
     add("PodScheduled", true, None, None);
     out.extend(
-        restart_rounds::is_possible(input.pod).then(|| all_containers_restarting(input, phase)),
+        restart_rounds::has_restart_all_rule(input.pod)
+            .then(|| all_containers_restarting(input, phase)),
     );
     out.extend(resize(input).into_iter().filter(|_| !is_completed));
     if input.state.termination.is_some_and(|t| t.is_disruption) {
@@ -154,7 +155,7 @@ fn all_containers_restarting(input: &StatusInput<'_>, phase: &str) -> Condition 
     let (is_restarting, reason) = match phase {
         "Succeeded" => (false, Some("PodCompleted")),
         "Failed" => (false, Some("PodFailed")),
-        _ if restart_rounds::is_between_rounds(input.observed()) => {
+        _ if restart_rounds::is_restarting_all_containers(input.observed()) => {
             (true, Some("RestartAllContainersStarted"))
         }
         _ => (false, None),

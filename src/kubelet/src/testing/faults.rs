@@ -57,13 +57,13 @@ impl SeededFaults {
     }
 
     /// Whether the next call has a fault.
-    pub(crate) fn strikes(&self) -> bool {
+    pub(crate) fn should_inject_fault(&self) -> bool {
         let rate = *self.rate.borrow();
         self.random.lock().random_bool(rate)
     }
 
     /// Whether a call is still to have its effect.
-    pub(crate) fn has_late_calls(&self) -> bool {
+    pub(crate) fn has_delayed_calls(&self) -> bool {
         self.late_calls.load(Ordering::SeqCst) > 0
     }
 
@@ -85,7 +85,7 @@ impl SeededFaults {
         &self,
         call: impl Future<Output = Result<T, Status>> + Send + 'static,
     ) -> Result<T, Status> {
-        if !self.strikes() {
+        if !self.should_inject_fault() {
             return call.await;
         }
         let timeout = Status::deadline_exceeded("injected timeout");

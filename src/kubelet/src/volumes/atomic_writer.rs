@@ -57,7 +57,7 @@ pub fn is_safe(path: &str) -> bool {
 pub fn write(dir: &Path, files: &VolumeFiles, group: Option<u32>) -> Result<(), VolumeError> {
     if let Some(bad) = files.keys().find(|p| !is_safe(p)) {
         return Err(VolumeError::Invalid(format!(
-            "the path {bad:?} leads out of the volume"
+            "the path {bad:?} escapes the volume"
         )));
     }
     fs::create_dir_all(dir).map_err(file_error("create", dir))?;

@@ -88,7 +88,8 @@ impl Volumes {
             return Err(VolumeError::Invalid(message));
         };
         let bound =
-            claims::bound(&self.client, context.pod, &source.claim_name, is_ephemeral).await?;
+            claims::get_bound_claim(&self.client, context.pod, &source.claim_name, is_ephemeral)
+                .await?;
         let volume = &bound.volume;
         check_mode(context.pod, pod_volume, volume.is_block())?;
         let set_up = self
@@ -156,7 +157,11 @@ impl Volumes {
             if prepared.limit == Some(SizeLimit::Unsupported) {
                 self.report_unlimited(bound, &local.path);
             }
-            self.report_ignored_options(context.pod, name, &prepared.ignored_options.join(","));
+            self.report_ignored_options(
+                context.pod,
+                name,
+                &prepared.unsupported_mount_options.join(","),
+            );
             return Ok(prepared.path);
         }
         if let Some(nfs) = &spec.nfs {
@@ -219,7 +224,8 @@ impl Volumes {
             return Ok(());
         };
         let bound =
-            claims::bound(&self.client, context.pod, &source.claim_name, is_ephemeral).await?;
+            claims::get_bound_claim(&self.client, context.pod, &source.claim_name, is_ephemeral)
+                .await?;
         if let Some(csi) = bound.volume.csi(source.read_only) {
             self.csi.refresh(context, &csi).await?;
         }

@@ -136,7 +136,7 @@ async fn get<T: DeserializeOwned>(
 ///
 /// # Errors
 /// The claim is unbound or belongs to another pod, or the API server does not return it.
-pub(super) async fn bound(
+pub(super) async fn get_bound_claim(
     client: &Client,
     pod: &Pod,
     name: &str,

@@ -88,7 +88,7 @@ impl CsiPlugin {
 
     /// Starts to create the CSINode, and to unstage volumes that no pod uses.
     pub(super) fn start(self: &Arc<Self>, tasks: &Tasks) {
-        for (paths, _) in self.layout.all_staged() {
+        for (paths, _) in self.layout.all_staged_volumes() {
             self.released.add(paths);
         }
         let unstage = Arc::new(stage::ReleasedVolumes(self.clone()));

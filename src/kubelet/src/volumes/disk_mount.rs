@@ -112,7 +112,7 @@ async fn create_file_system(
     let has_data = has_data.expect("reading does not panic");
     if has_data.map_err(file_error("read", device))? {
         let message = format!(
-            "{} has data of an unknown kind, it is not formatted",
+            "{} contains unrecognized data; refusing to format it",
             device.display()
         );
         return Err(VolumeError::Invalid(message));

@@ -71,11 +71,11 @@ fn tmpfs_bytes(context: &VolumeContext<'_>, source: &EmptyDirSource) -> Option<u
 /// Creates the directory under a temporary name, and renames it once its mode and group are set. An existing directory is therefore
 /// complete, and the pod's later changes to it are kept.
 fn create(dir: &Path, group: Option<u32>) -> Result<(), VolumeError> {
-    fs::rename(create_unfinished(dir, group)?, dir).map_err(file_error("create", dir))
+    fs::rename(create_temporary_dir(dir, group)?, dir).map_err(file_error("create", dir))
 }
 
 /// Creates a directory with its mode and group under a temporary name, and returns the temporary path.
-pub(super) fn create_unfinished(dir: &Path, group: Option<u32>) -> Result<PathBuf, VolumeError> {
+pub(super) fn create_temporary_dir(dir: &Path, group: Option<u32>) -> Result<PathBuf, VolumeError> {
     let name = dir.file_name().unwrap_or_default().to_string_lossy();
     let unfinished = dir.with_file_name(format!("..{name}"));
     fs::create_dir_all(&unfinished).map_err(file_error("create", &unfinished))?;

@@ -46,7 +46,7 @@ impl ImagePlugin {
     ) -> Result<(), VolumeError> {
         let _mounting = self.mounting.lock().await;
         let key = snapshot_key(pod_uid, volume);
-        let layers = self.runtime.view_image(image_id, &key).await?;
+        let layers = self.runtime.create_image_view(image_id, &key).await?;
         if self.mounts.is_mounted(dir)? {
             return Ok(());
         }

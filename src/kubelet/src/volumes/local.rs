@@ -37,7 +37,7 @@ pub(super) struct PreparedVolume<'a> {
     /// Whether the size of a provisioned volume is enforced.
     pub(super) limit: Option<SizeLimit>,
     /// The mount options that a directory cannot have.
-    pub(super) ignored_options: Vec<&'a str>,
+    pub(super) unsupported_mount_options: Vec<&'a str>,
 }
 
 impl PreparedVolume<'_> {
@@ -45,7 +45,7 @@ impl PreparedVolume<'_> {
         PreparedVolume {
             path,
             limit: None,
-            ignored_options: Vec::new(),
+            unsupported_mount_options: Vec::new(),
         }
     }
 }
@@ -114,7 +114,7 @@ impl LocalVolumes {
             }
         }
         ownership::apply_fs_group(context.pod, &path).await?;
-        let (options, ignored_options) = BindOptions::parse(&volume.spec.mount_options);
+        let (options, unsupported_mount_options) = BindOptions::parse(&volume.spec.mount_options);
         let path = if options.is_empty() {
             path
         } else {
@@ -124,7 +124,7 @@ impl LocalVolumes {
         Ok(PreparedVolume {
             path,
             limit,
-            ignored_options,
+            unsupported_mount_options,
         })
     }
 
@@ -169,7 +169,7 @@ impl LocalVolumes {
 
 /// Creates a volume's directory. It gets its final name only after its quota project is assigned.
 fn create(limits: &SizeLimits, dir: &Path, group: Option<u32>) -> Result<(), VolumeError> {
-    let unfinished = empty_dir::create_unfinished(dir, group)?;
+    let unfinished = empty_dir::create_temporary_dir(dir, group)?;
     limits.assign_project(&unfinished)?;
     limits.rename(&unfinished, dir)
 }

@@ -21,7 +21,7 @@ pub(super) fn fs_group(pod: &Pod) -> Result<Option<u32>, VolumeError> {
 }
 
 /// Returns the `runAsUser` of the containers if all have the same.
-pub(super) fn common_user(pod: &Pod) -> Result<Option<u32>, VolumeError> {
+pub(super) fn common_run_as_user(pod: &Pod) -> Result<Option<u32>, VolumeError> {
     let pod_level = pod
         .spec
         .security_context
@@ -163,12 +163,12 @@ mod tests {
         };
         let user = |containers: Value| {
             let pod_level = json!({"securityContext": {"runAsUser": 7}, "containers": containers});
-            common_user(&pod(pod_level)).expect("in range")
+            common_run_as_user(&pod(pod_level)).expect("in range")
         };
         let own = json!({"name": "b", "securityContext": {"runAsUser": 8}});
         assert_eq!(user(json!([{"name": "a"}, {"name": "b"}])), Some(7));
         assert_eq!(user(json!([{"name": "a"}, own])), None);
         let unset = pod(json!({"containers": [{"name": "a"}, own]}));
-        assert_eq!(common_user(&unset).expect("in range"), None);
+        assert_eq!(common_run_as_user(&unset).expect("in range"), None);
     }
 }

@@ -10,7 +10,7 @@ use kontiki_host::mounts::Mounts;
 
 use super::atomic_writer::{self, VolumeFile, VolumeFiles};
 use super::locks::PathLocks;
-use super::ownership::{common_user, fs_group};
+use super::ownership::{common_run_as_user, fs_group};
 use super::token::TokenCache;
 use super::{VolumeContext, VolumeError, VolumePlugin, ensure_tmpfs};
 use crate::config_cache::ConfigData;
@@ -184,7 +184,7 @@ impl ProjectedPlugin {
         projection: &ServiceAccountTokenProjection,
         mode: u32,
     ) -> Result<VolumeFile, VolumeError> {
-        let user = common_user(context.pod)?;
+        let user = common_run_as_user(context.pod)?;
         let is_private = user.is_some() || fs_group(context.pod)?.is_some();
         let audience = projection.audience.as_deref().filter(|a| !a.is_empty());
         let seconds = projection

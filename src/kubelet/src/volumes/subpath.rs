@@ -30,10 +30,14 @@ pub fn bind(
     let sub = sub.trim_end_matches('/');
     if sub.is_empty() || sub.split('/').any(|p| p == "..") {
         return Err(VolumeError::Invalid(format!(
-            "subPath {sub:?} leads out of the volume"
+            "subPath {sub:?} escapes the volume"
         )));
     }
-    if mounts.below(target)?.iter().any(|m| m == target) {
+    if mounts
+        .mount_points_under(target)?
+        .iter()
+        .any(|m| m == target)
+    {
         // An earlier container's mount is replaced, because the volume's files may have been replaced since.
         mounts.unmount(target)?;
     }
@@ -132,7 +136,7 @@ mod tests {
         assert_eq!(made.mode() & 0o7777, open_to_all.mode());
         bind(&base, "fine/b", &target, false, &mounts).expect("bound");
         assert_eq!(
-            mounts.below(&target).expect("listed").len(),
+            mounts.mount_points_under(&target).expect("listed").len(),
             1,
             "bound once, not twice"
         );

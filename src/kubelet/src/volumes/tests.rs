@@ -100,7 +100,7 @@ async fn volumes_are_completed_after_a_missing_secret_and_after_a_reboot() {
     set_up(&pod_volumes, &pod, &keys()).await.expect("set up");
     assert_eq!(mode(&paths["disk"]), 0o700);
     for mounts in [before_boot, after_boot] {
-        let mut mounted = mounts.below(dir.path()).expect("listed");
+        let mut mounted = mounts.mount_points_under(dir.path()).expect("listed");
         mounted.sort();
         assert_eq!(mounted, [paths["fast"].clone(), paths["keys"].clone()]);
     }
@@ -134,7 +134,7 @@ impl Mounts for SlowMounts {
         Ok(())
     }
 
-    fn below(&self, _: &Path) -> Result<Vec<PathBuf>, MountError> {
+    fn mount_points_under(&self, _: &Path) -> Result<Vec<PathBuf>, MountError> {
         let ran = self.0.lock().recv_timeout(Duration::from_secs(10));
         ran.expect("the async runtime is not blocked");
         Ok(Vec::new())

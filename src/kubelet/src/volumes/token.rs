@@ -99,7 +99,7 @@ impl TokenCache {
                 tracing::warn!(
                     pod = pod.key(),
                     error = kontiki_base::chain(&e),
-                    "cannot renew a service-account token, the cached one is used"
+                    "cannot renew a service-account token, using the cached one"
                 );
                 Ok(token)
             }

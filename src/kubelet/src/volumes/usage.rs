@@ -112,7 +112,11 @@ impl UsedClaims {
                 Ok(usage) => all.extend(usage.map(|usage| (labels, usage))),
                 Err(e) => {
                     let claim = labels.persistentvolumeclaim;
-                    tracing::debug!(claim, error = chain(&e), "no usage of a volume");
+                    tracing::debug!(
+                        claim,
+                        error = chain(&e),
+                        "cannot measure the usage of a volume"
+                    );
                 }
             }
         }

@@ -26,9 +26,9 @@ const HOOK: &str = "type filter hook postrouting priority 90; policy accept;";
 const FORWARD_HOOK: &str = "type filter hook forward priority 0; policy accept;";
 const SOURCE_HOOK: &str = "type filter hook prerouting priority raw; policy accept;";
 /// The chain of pods that no policy restricts.
-pub(super) const OPEN: &str = "open";
+pub(super) const UNRESTRICTED_CHAIN: &str = "open";
 /// Pairs of equal source and destination address, for pods that connect to themselves through a Service.
-pub(super) const SELF: &str = "self";
+pub(super) const HAIRPIN_SET: &str = "self";
 
 /// The map from the addresses of this node's pods to their chains.
 pub(super) fn pods_map(direction: Direction) -> &'static str {
@@ -59,7 +59,7 @@ fn sides(direction: Direction) -> (&'static str, &'static str) {
 
 /// The commands that replace the table of an address family that the cluster does not use. Pods still have link-local addresses in that
 /// family, which no policy covers, and could use them to bypass all policies.
-pub(crate) fn unused_family(family: IpFamily, bridge: &str) -> String {
+pub(crate) fn unused_family_commands(family: IpFamily, bridge: &str) -> String {
     let (table, rule) = (
         nft::table(family, NAME),
         format!("iifname \"{bridge}\" drop"),
@@ -71,7 +71,7 @@ pub(crate) fn unused_family(family: IpFamily, bridge: &str) -> String {
 }
 
 /// The commands for the part of the table that does not depend on policies, without the hook.
-pub(super) fn static_part(family: IpFamily, options: &TableOptions) -> String {
+pub(super) fn base_table_commands(family: IpFamily, options: &TableOptions) -> String {
     let table = nft::table(family, NAME);
     let (ip, address) = (nft::family_name(family), nft::address_type(family));
     let mut out = delete_table_commands(&table);
@@ -79,8 +79,8 @@ pub(super) fn static_part(family: IpFamily, options: &TableOptions) -> String {
         out.push_str(&format!("{verb} {kind} {table} {rest}\n"));
     };
     command("add", "table", "");
-    command("add", "chain", OPEN);
-    let pair = format!("{SELF} {{ type {address} . {address}; }}");
+    command("add", "chain", UNRESTRICTED_CHAIN);
+    let pair = format!("{HAIRPIN_SET} {{ type {address} . {address}; }}");
     command("add", "set", &pair);
     for direction in Direction::BOTH {
         let (name, (own, _)) = (direction.name(), sides(direction));
@@ -103,7 +103,7 @@ pub(super) fn static_part(family: IpFamily, options: &TableOptions) -> String {
         command("add", "chain", &check);
         let mut rules = vec![
             "ct state related accept".to_owned(),
-            format!("{ip} saddr . {ip} daddr @{SELF} accept"),
+            format!("{ip} saddr . {ip} daddr @{HAIRPIN_SET} accept"),
             format!(
                 "meta l4proto {{ tcp, udp, sctp }} update @dropped-{name} {{ {ip} saddr . {ip} daddr . meta l4proto . th dport counter }}"
             ),
@@ -200,7 +200,7 @@ pub(super) fn chain_rules(
             policies = spec.comment,
             rules = out.len(),
             rules_max = RULES_MAX,
-            "network policies have too many rules for one pod, what the last ones allow is dropped"
+            "network policies have too many rules for one pod; traffic that only the excess rules allow is dropped"
         );
         out.truncate(RULES_MAX);
     }

@@ -286,7 +286,7 @@ impl PolicyTable {
     }
 
     /// The commands that create everything.
-    pub(crate) fn everything(&self) -> String {
+    pub(crate) fn full_script(&self) -> String {
         self.creation(|_| true)
             + &nft::elements::commands(&nft::table(self.family, NAME), &[], &self.elements.all())
     }

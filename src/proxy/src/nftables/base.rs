@@ -50,15 +50,15 @@ pub(super) fn node_port_endpoints(protocol: Protocol) -> &'static str {
 }
 
 /// Service addresses with `loadBalancerSourceRanges`.
-pub(super) const LIMITED_IPS: &str = "limited-ips";
-/// The allowed source ranges of the addresses in [`LIMITED_IPS`].
-pub(super) const SOURCES: &str = "sources";
+pub(super) const SOURCE_RESTRICTED_IPS: &str = "limited-ips";
+/// The allowed source ranges of the addresses in [`SOURCE_RESTRICTED_IPS`].
+pub(super) const ALLOWED_SOURCES: &str = "sources";
 /// The load balancer addresses that are assigned to the node. Host ports are not reachable on them.
-pub(super) const HELD_IPS: &str = "held-ips";
+pub(super) const ASSIGNED_LB_IPS: &str = "held-ips";
 /// Service addresses that IPVS balances.
 pub(super) const IPVS_SERVICES: &str = "ipvs-services";
 /// The chain for packets that IPVS handles.
-pub(super) const BY_IPVS: &str = "by-ipvs";
+pub(super) const IPVS_CHAIN: &str = "by-ipvs";
 /// Pairs of equal source and destination address, for pods that connect to themselves through a Service.
 pub(super) const HAIRPIN: &str = "hairpin";
 /// Service addresses and ports that the node itself listens on.
@@ -94,11 +94,14 @@ pub(super) fn element_sets(config: &NftablesConfig) -> Vec<ElementSet> {
         verdicts(OUTSIDE_NODE_PORTS, PORT),
         set(REFUSED_IPS, &frontend),
         set(REFUSED_NODE_PORTS, PORT),
-        set(LIMITED_IPS, &frontend),
-        set(SOURCES, &format!("{frontend} . {address}; flags interval")),
+        set(SOURCE_RESTRICTED_IPS, &frontend),
+        set(
+            ALLOWED_SOURCES,
+            &format!("{frontend} . {address}; flags interval"),
+        ),
         set(IPVS_SERVICES, &frontend),
         set(HAIRPIN, &format!("{address} . {address}")),
-        set(HELD_IPS, address),
+        set(ASSIGNED_LB_IPS, address),
     ];
     let mut all: Vec<ElementSet> = fixed
         .into_iter()
@@ -151,7 +154,9 @@ fn chain(name: &'static str, hook: &'static str, rules: &[&str]) -> Chain {
 fn node_port_address(config: &NftablesConfig) -> String {
     let (ip, cidr) = (config.ip(), config.service_cidr);
     let loopback = config.family().loopback();
-    format!("fib daddr type local {ip} daddr != {{ {loopback}, {cidr} }} {ip} daddr != @{HELD_IPS}")
+    format!(
+        "fib daddr type local {ip} daddr != {{ {loopback}, {cidr} }} {ip} daddr != @{ASSIGNED_LB_IPS}"
+    )
 }
 
 fn chains(config: &NftablesConfig) -> Vec<Chain> {
@@ -164,7 +169,9 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
     let exceptions = [
         format!("{by_address} @{LOCAL_VIPS} accept"),
         format!("{BY_PORT} @{HOST_PORTS} {ip} daddr != {cidr} fib daddr type local accept"),
-        format!("{by_address} @{LIMITED_IPS} {by_address_and_source} != @{SOURCES} drop"),
+        format!(
+            "{by_address} @{SOURCE_RESTRICTED_IPS} {by_address_and_source} != @{ALLOWED_SOURCES} drop"
+        ),
     ];
     let nat = |name, hook, jumps: &[String]| Chain {
         name,
@@ -264,7 +271,7 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
     if config.with_ipvs {
         let mark = ClientScope::Cluster.mark(config).into_iter();
         all.push(Chain {
-            name: BY_IPVS,
+            name: IPVS_CHAIN,
             hook: "",
             rules: mark.collect(),
         });
@@ -289,7 +296,7 @@ fn unserved(config: &NftablesConfig, node_port_address: &str) -> Vec<String> {
         "ct direction reply return".to_owned(),
         format!("{by_address} @{REFUSED_IPS} goto refuse"),
         format!("{BY_PORT} @{REFUSED_NODE_PORTS} {node_port_address} goto refuse"),
-        format!("{ip} daddr @{HELD_IPS} goto refuse"),
+        format!("{ip} daddr @{ASSIGNED_LB_IPS} goto refuse"),
     ];
     if config.family() == IpFamily::V6 {
         // Neighbours must be able to check that load balancer addresses are still reachable.

@@ -7,8 +7,8 @@ use kontiki_host::nft::elements::{Element, Field, Value};
 use super::NftablesConfig;
 use super::affinity::chain_name;
 use super::base::{
-    self, BY_IPVS, IPVS_SERVICES, LIMITED_IPS, NODE_PORTS, OUTSIDE_IPS, OUTSIDE_NODE_PORTS,
-    REFUSED_IPS, REFUSED_NODE_PORTS, SERVICE_IPS, SOURCES,
+    self, ALLOWED_SOURCES, IPVS_CHAIN, IPVS_SERVICES, NODE_PORTS, OUTSIDE_IPS, OUTSIDE_NODE_PORTS,
+    REFUSED_IPS, REFUSED_NODE_PORTS, SERVICE_IPS, SOURCE_RESTRICTED_IPS,
 };
 use super::endpoint_chain::{ClientScope, EndpointChain, OUTSIDE_OFFSET, by_source};
 use crate::plan::{Frontend, ServiceRoute, Target};
@@ -38,7 +38,7 @@ pub(super) fn elements(
 ) -> Elements {
     let mut out = Elements::default();
     if config.uses_ipvs(route) {
-        let chain = Value::Goto(BY_IPVS.to_owned());
+        let chain = Value::Goto(IPVS_CHAIN.to_owned());
         out.add(SERVICE_IPS, key(frontend), chain);
         out.add(IPVS_SERVICES, key(frontend), Value::None);
         return out;
@@ -79,11 +79,11 @@ pub(super) fn elements(
         out.add(set, key(frontend), Value::None);
     }
     if !route.sources.is_empty() && !is_node_port {
-        out.add(LIMITED_IPS, key(frontend), Value::None);
+        out.add(SOURCE_RESTRICTED_IPS, key(frontend), Value::None);
         for range in &route.sources {
             let mut key = key(frontend);
             key.push(Field::Range(*range));
-            out.add(SOURCES, key, Value::None);
+            out.add(ALLOWED_SOURCES, key, Value::None);
         }
     }
     out

@@ -216,7 +216,11 @@ fn retransmitted_syns(at: &NetworkNamespace) -> u64 {
 
 /// Repeats a TCP request from `client` to this address while `act` runs ([`while_running`]), and asserts that every request succeeds
 /// without a retransmitted SYN. Latency cannot show a lost SYN: the kernel retransmits after a second, and a busy machine can be as slow.
-pub(crate) fn no_connection_fails(client: &NetworkNamespace, to: &str, act: impl FnOnce() + Send) {
+pub(crate) fn assert_no_connection_fails(
+    client: &NetworkNamespace,
+    to: &str,
+    act: impl FnOnce() + Send,
+) {
     let before = retransmitted_syns(client);
     while_running(act, || drop(tcp(client, to, TIMEOUT).expect("an answer")));
     let lost = retransmitted_syns(client) - before;

@@ -9,8 +9,8 @@ use crate::cluster::{
     SERVICE, TestProxy, config, node_with_pods, node_with_service, service, slice,
 };
 use crate::node::{
-    SHORT_TIMEOUT, TIMEOUT, connect, eventually, exchange, no_connection_fails, tcp, udp_client,
-    udp_from,
+    SHORT_TIMEOUT, TIMEOUT, assert_no_connection_fails, connect, eventually, exchange, tcp,
+    udp_client, udp_from,
 };
 
 #[test]
@@ -47,7 +47,7 @@ fn no_connection_fails_while_the_proxy_restarts() {
     let (test_node, api, proxy) = node_with_service(&json!({}), &[0, 1]);
     proxy.stop();
     let restart = || (0..3).for_each(|_| TestProxy::start(&test_node, &api).stop());
-    no_connection_fails(&test_node.pods[0], SERVICE, restart);
+    assert_no_connection_fails(&test_node.pods[0], SERVICE, restart);
 }
 
 #[test]

@@ -12,8 +12,8 @@ use crate::cluster::{
     slice, slice_of,
 };
 use crate::node::{
-    NODE_IP, SHORT_TIMEOUT, TIMEOUT, TestNode, answers, eventually, names, no_connection_fails,
-    pod_ip, refused, serve, tcp, udp, udp_client, udp_from,
+    NODE_IP, SHORT_TIMEOUT, TIMEOUT, TestNode, answers, assert_no_connection_fails, eventually,
+    names, pod_ip, refused, serve, tcp, udp, udp_client, udp_from,
 };
 
 #[test]
@@ -76,7 +76,7 @@ fn no_connection_fails_while_endpoints_change() {
             eventually("it is back", || test_node.mentions(&removed_ip));
         }
     };
-    no_connection_fails(&test_node.pods[0], SERVICE, change);
+    assert_no_connection_fails(&test_node.pods[0], SERVICE, change);
 }
 
 #[test]

@@ -15,7 +15,7 @@ use crate::informer::View;
 /// A ResourceClaim.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ResourceClaim {
     pub metadata: ObjectMeta,
     pub spec: ResourceClaimSpec,
@@ -47,7 +47,7 @@ impl ResourceClaim {
     }
 
     /// The consumers, with this pod as one of them.
-    pub fn consumers_with(&self, pod: &ObjectMeta) -> Vec<ClaimConsumer> {
+    pub fn consumers_with_pod(&self, pod: &ObjectMeta) -> Vec<ClaimConsumer> {
         let mut consumers = self.status.reserved_for.clone();
         if !self.is_reserved_for(&pod.uid) {
             consumers.push(ClaimConsumer {
@@ -72,7 +72,7 @@ impl ResourceClaim {
 /// The spec of a ResourceClaim.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ResourceClaimSpec {
     #[serde(deserialize_with = "null_is_default")]
     pub devices: DeviceClaim,
@@ -81,7 +81,7 @@ pub struct ResourceClaimSpec {
 /// The devices that a claim requests.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct DeviceClaim {
     #[serde(deserialize_with = "null_is_default")]
     pub requests: Vec<DeviceRequest>,
@@ -94,7 +94,7 @@ pub struct DeviceClaim {
 /// A request of a claim.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct DeviceRequest {
     pub name: String,
     pub exactly: Option<ExactDeviceRequest>,
@@ -115,7 +115,7 @@ impl DeviceRequest {
 /// The field `exactly` of a request, or a named subrequest.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ExactDeviceRequest {
     pub name: String,
     pub device_class_name: String,
@@ -135,7 +135,7 @@ pub struct ExactDeviceRequest {
 /// The capacity that a request needs of each device.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CapacityRequirements {
     #[serde(deserialize_with = "null_is_default")]
     pub requests: BTreeMap<String, Amount>,
@@ -144,7 +144,7 @@ pub struct CapacityRequirements {
 /// A condition on the devices of several requests.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct DeviceConstraint {
     #[serde(deserialize_with = "null_is_default")]
     pub requests: Vec<String>,
@@ -155,7 +155,7 @@ pub struct DeviceConstraint {
 /// Parameters for a driver in a claim or, without requests, in a class.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ClaimConfiguration {
     #[serde(deserialize_with = "null_is_default")]
     pub requests: Vec<String>,
@@ -165,7 +165,7 @@ pub struct ClaimConfiguration {
 /// The status of a ResourceClaim.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ResourceClaimStatus {
     pub allocation: Option<AllocationResult>,
     #[serde(deserialize_with = "null_is_default")]
@@ -177,7 +177,7 @@ pub struct ResourceClaimStatus {
 /// An object that may use a claim.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ClaimConsumer {
     #[serde(skip_serializing_if = "String::is_empty")]
     pub api_group: String,
@@ -196,7 +196,7 @@ impl ClaimConsumer {
 /// The allocation of a claim.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct AllocationResult {
     pub devices: AllocatedDevices,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -215,7 +215,7 @@ impl AllocationResult {
 /// The devices of an allocation, with their configuration.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct AllocatedDevices {
     #[serde(
         deserialize_with = "null_is_default",
@@ -232,7 +232,7 @@ pub struct AllocatedDevices {
 /// A device that was allocated for a request.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct AllocatedDevice {
     pub request: String,
     pub driver: String,
@@ -282,7 +282,7 @@ impl AllocatedDevice {
 /// Parameters for a driver in an allocation.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct AllocationConfiguration {
     pub source: String,
     #[serde(
@@ -296,7 +296,7 @@ pub struct AllocationConfiguration {
 /// The status that a driver reports for an allocated device.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct AllocatedDeviceStatus {
     pub driver: String,
     pub pool: String,
@@ -308,7 +308,7 @@ pub struct AllocatedDeviceStatus {
 /// A condition of an allocated device.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct DeviceCondition {
     #[serde(rename = "type")]
     pub kind: String,

@@ -14,7 +14,7 @@ use crate::informer::View;
 /// A ResourceSlice.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ResourceSlice {
     pub metadata: ObjectMeta,
     pub spec: ResourceSliceSpec,
@@ -28,7 +28,7 @@ impl View for ResourceSlice {
 
 impl ResourceSlice {
     /// The nodes that can access a device of this slice.
-    pub fn nodes_of<'a>(&'a self, device: &'a Device) -> &'a NodeSelection {
+    pub fn node_selection_for<'a>(&'a self, device: &'a Device) -> &'a NodeSelection {
         if self.spec.per_device_node_selection {
             &device.nodes
         } else {
@@ -40,7 +40,7 @@ impl ResourceSlice {
 /// The spec of a ResourceSlice.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ResourceSliceSpec {
     pub driver: String,
     pub pool: ResourcePool,
@@ -57,7 +57,7 @@ pub struct ResourceSliceSpec {
 /// The nodes that can access a device. At most one field is set.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct NodeSelection {
     pub node_name: Option<String>,
     pub node_selector: Option<NodeSelector>,
@@ -77,7 +77,7 @@ impl NodeSelection {
 /// The pool that a slice belongs to.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ResourcePool {
     pub name: String,
     pub generation: i64,
@@ -87,7 +87,7 @@ pub struct ResourcePool {
 /// A device.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Device {
     pub name: String,
     #[serde(deserialize_with = "null_is_default")]
@@ -124,7 +124,7 @@ impl Device {
 /// The value of an attribute. Exactly one field is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct DeviceAttribute {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bool: Option<bool>,
@@ -139,7 +139,7 @@ pub struct DeviceAttribute {
 /// A capacity of a device, such as its memory.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct DeviceCapacity {
     pub value: Amount,
     #[serde(default, deserialize_with = "null_is_default")]
@@ -149,7 +149,7 @@ pub struct DeviceCapacity {
 /// The amounts of a capacity that a request may consume.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct RequestPolicy {
     pub default: Option<Amount>,
     #[serde(deserialize_with = "null_is_default")]
@@ -160,7 +160,7 @@ pub struct RequestPolicy {
 /// A range of valid amounts.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CapacityRange {
     pub min: Option<Amount>,
     pub max: Option<Amount>,
@@ -170,7 +170,7 @@ pub struct CapacityRange {
 /// Counters that the devices of a pool share, as the partitions of one card share its memory.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CounterSet {
     pub name: String,
     #[serde(deserialize_with = "null_is_default")]
@@ -180,7 +180,7 @@ pub struct CounterSet {
 /// The counters of a [`CounterSet`] that an allocated device consumes.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CounterConsumption {
     pub counter_set: String,
     #[serde(deserialize_with = "null_is_default")]
@@ -189,7 +189,7 @@ pub struct CounterConsumption {
 
 /// The value of a counter.
 #[derive(Clone, Copy, Debug, Deserialize)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Counter {
     pub value: Amount,
 }

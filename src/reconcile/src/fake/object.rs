@@ -34,7 +34,7 @@ fn has_list(value: &Value) -> bool {
 pub(super) fn patch(kind: PatchKind, old: &Value, body: &[u8]) -> Result<Value, ApiError> {
     let bad = |e: serde_json::Error| ApiError::bad_request(e.to_string());
     let unsupported = || {
-        let text = format!("the fake API does not take this {}", kind.content_type());
+        let text = format!("the fake API does not support this {}", kind.content_type());
         ApiError::new(Reason::UnsupportedMediaType, text)
     };
     let mut new = old.clone();
@@ -71,7 +71,7 @@ pub(super) fn patch(kind: PatchKind, old: &Value, body: &[u8]) -> Result<Value, 
 }
 
 /// Applies only the part of an update that its subresource (or the main resource) may change.
-pub(super) fn merge_part(subresource: &str, old: &Value, mut new: Value) -> Value {
+pub(super) fn merge_subresource_update(subresource: &str, old: &Value, mut new: Value) -> Value {
     let mut out = old.clone();
     match subresource {
         "status" | "approval" => out["status"] = new["status"].take(),
@@ -197,7 +197,7 @@ pub(super) fn mark_deleted(r: &Resource, old: &Value, options: &Value, now: Time
 }
 
 /// Whether an object is deleted and nothing delays its removal.
-pub(super) fn is_finished(r: &Resource, v: &Value) -> bool {
+pub(super) fn is_ready_for_removal(r: &Resource, v: &Value) -> bool {
     let m = &v["metadata"];
     let finalized = read::list(v, &["metadata", "finalizers"]).is_empty()
         && ((r.group, r.plural) != ("", "namespaces")

@@ -79,7 +79,7 @@ impl<V: View> Informer<V> {
                     tracing::debug!(
                         resource = resource.plural,
                         error = chain(&e),
-                        "following the resource was interrupted"
+                        "list and watch failed; retrying"
                     );
                     let delay = if selection.optional && e.is_not_found() {
                         self.0.synced.send_replace(true);

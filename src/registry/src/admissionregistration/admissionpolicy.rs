@@ -10,12 +10,12 @@ use super::admissionrules::{
 };
 use super::policyexpressions::PolicyExpressions;
 use super::policyvalidation::{
-    RULES, validate_annotations, validate_match_resources, validate_mutating_operations,
+    RULE_FIELDS, validate_annotations, validate_match_resources, validate_mutating_operations,
     validate_mutations, validate_param_kind, validate_validations, validate_variables,
 };
 use crate::conditions::validate_conditions;
 use crate::fields::{default_text, get_field, object_mut, restore};
-use crate::printers::{AGE, Column, NAME, integer, named_row, string};
+use crate::printers::{AGE, Column, NAME, integer, row_with_name_and_age, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
@@ -66,7 +66,7 @@ impl Strategy for AdmissionPolicy {
             categories: &["api-extensions"],
             has_generation: true,
             allow_unconditional_update: false,
-            hashed_version: self.mutating.then_some("v1beta1"),
+            storage_version_for_hash: self.mutating.then_some("v1beta1"),
             // Validation compiles the CEL expressions.
             has_costly_validation: true,
             ..KindOptions::default()
@@ -79,7 +79,7 @@ impl Strategy for AdmissionPolicy {
         };
         default_text(spec, "failurePolicy", "Fail");
         if let Some(m) = object_mut(spec, "matchConstraints") {
-            default_match_criteria(m, &RULES);
+            default_match_criteria(m, &RULE_FIELDS);
         }
     }
 
@@ -171,20 +171,20 @@ impl Strategy for AdmissionPolicy {
             format!("{}/{}", text(p, &["apiVersion"]), text(p, &["kind"]))
         });
         let steps = list(object, &["spec", self.steps()]).len();
-        named_row(object, now, [steps.into(), shown.into()])
+        row_with_name_and_age(object, now, [steps.into(), shown.into()])
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     const VALIDATING: AdmissionPolicy = AdmissionPolicy { mutating: false };
 
     #[test]
     fn policies_need_match_constraints_and_validations() {
-        let o = idempotent(
+        let o = defaulted(
             &VALIDATING,
             json!({"metadata": {"name": "p"}, "spec": {"auditAnnotations": [{"key": "k", "valueExpression": "'x'"}]}}),
         );

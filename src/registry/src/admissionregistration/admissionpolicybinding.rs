@@ -12,10 +12,10 @@ use serde_json::Value;
 use super::admissionpolicy::UNSET;
 use super::admissionrules::default_match_criteria;
 use super::policyvalidation::{
-    RULES, validate_match_resources, validate_mutating_operations, validate_param_ref,
+    RULE_FIELDS, validate_match_resources, validate_mutating_operations, validate_param_ref,
 };
 use crate::fields::{get_field, object_mut};
-use crate::printers::{AGE, Column, NAME, named_row, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, not_supported};
 
@@ -43,14 +43,14 @@ impl Strategy for AdmissionPolicyBinding {
             categories: &["api-extensions"],
             has_generation: !self.mutating,
             allow_unconditional_update: self.mutating,
-            hashed_version: self.mutating.then_some("v1beta1"),
+            storage_version_for_hash: self.mutating.then_some("v1beta1"),
             ..KindOptions::default()
         }
     }
 
     fn default(&self, object: &mut Value) {
         if let Some(m) = object_mut(object, "spec").and_then(|s| object_mut(s, "matchResources")) {
-            default_match_criteria(m, &RULES);
+            default_match_criteria(m, &RULE_FIELDS);
         }
     }
 
@@ -95,7 +95,7 @@ impl Strategy for AdmissionPolicyBinding {
             "" => text(p, &["name"]).to_owned(),
             ns => format!("{ns}/{}", text(p, &["name"])),
         });
-        named_row(
+        row_with_name_and_age(
             object,
             now,
             [text(object, &["spec", "policyName"]).into(), shown.into()],

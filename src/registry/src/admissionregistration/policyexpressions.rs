@@ -176,7 +176,7 @@ impl PolicyExpressions {
             ),
         });
         let annotations = annotations.collect();
-        let for_mutations = for_steps.with_patches();
+        let for_mutations = for_steps.with_patch_types();
         let mutations = items("mutations").map(|(mutation, at)| {
             let is_json_patch = text(mutation, &["patchType"]) == "JSONPatch";
             let (key, kind) = if is_json_patch {

@@ -30,7 +30,7 @@ pub struct ExpressionWarning {
 type KindName = (String, String, String);
 
 /// The groups of the kinds that a policy is checked with.
-pub fn groups_of_policy(policy: &Value) -> BTreeSet<&str> {
+pub fn type_checked_api_groups(policy: &Value) -> BTreeSet<&str> {
     let rules = list(policy, &["spec", "matchConstraints", "resourceRules"]);
     let groups = rules.iter().flat_map(|rule| list(rule, &["apiGroups"]));
     let param = text(policy, &["spec", "paramKind", "apiVersion"]);
@@ -143,7 +143,7 @@ fn declaration(
             let found = definitions.find(|d| d.group == *group && d.names.kind == *kind)?;
             let mut versions = found.versions.iter();
             let version = versions.find(|v| v.name == *version && v.served)?;
-            structural(version.schema.typed(), &mut Vec::new())
+            structural(version.schema.as_builtin_schema(), &mut Vec::new())
         }
     };
     Declaration::from_schema(&schema, true)
@@ -260,7 +260,7 @@ mod tests {
             "object.spec.maxRetries < 10",
         ];
         let policy = policy("example.com", &json!(["crontabs"]), &expressions);
-        assert!(groups_of_policy(&policy).contains("example.com"));
+        assert!(type_checked_api_groups(&policy).contains("example.com"));
         let warnings = check_policy_types(&policy, &[definition]);
         assert_eq!(warnings.len(), 2, "{warnings:?}");
         assert!(warnings[1].warning.contains("undefined field 'maxRetries'"));

@@ -13,7 +13,7 @@ use crate::fields::get_field;
 use crate::validation::{Errors, add_invalid, not_supported, validate_label_selector};
 
 /// The fields of match criteria that have rules.
-pub(super) const RULES: [&str; 2] = ["resourceRules", "excludeResourceRules"];
+pub(super) const RULE_FIELDS: [&str; 2] = ["resourceRules", "excludeResourceRules"];
 
 const REASONS: [&str; 3] = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
 const NOT_FOUND_ACTIONS: [&str; 2] = ["Deny", "Allow"];
@@ -54,7 +54,7 @@ const RESERVED: [&str; 21] = [
 /// Validates the criteria that select the requests of a policy or binding.
 pub(super) fn validate_match_resources(errors: &mut Errors, at: &Path, criteria: &Value) {
     validate_match_criteria(errors, at, criteria);
-    for key in RULES {
+    for key in RULE_FIELDS {
         for (i, rule) in list(criteria, &[key]).iter().enumerate() {
             let at = at.child(key).index(i);
             let mut seen = HashSet::new();

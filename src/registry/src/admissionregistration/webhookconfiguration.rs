@@ -15,7 +15,7 @@ use super::admissionrules::{
 };
 use super::matchconditions;
 use crate::fields::{default_int, default_text, get_field, items_mut, object_mut};
-use crate::printers::{AGE, Column, NAME, integer, named_row};
+use crate::printers::{AGE, Column, NAME, integer, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, PORT_RANGE, add_invalid, is_port};
 
@@ -103,7 +103,7 @@ impl Strategy for WebhookConfiguration {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        named_row(object, now, [list(object, &["webhooks"]).len().into()])
+        row_with_name_and_age(object, now, [list(object, &["webhooks"]).len().into()])
     }
 }
 
@@ -182,12 +182,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     #[test]
     fn webhooks_need_client_config_and_side_effects() {
         let s = WebhookConfiguration { mutating: true };
-        let o = idempotent(
+        let o = defaulted(
             &s,
             json!({"webhooks": [{
                 "name": "x", "admissionReviewVersions": ["v9"], "timeoutSeconds": 31,

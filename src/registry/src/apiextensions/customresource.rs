@@ -45,7 +45,7 @@ impl CustomResource {
             allow_unconditional_update: false,
             allow_unqualified_finalizers: true,
             deprecation_warning: warning.map(interned::text),
-            metadata_error_repetitions: 2,
+            metadata_validation_passes_on_update: 2,
             ..KindOptions::default()
         };
         let (mut columns, mut cells) = (vec![NAME], Vec::new());
@@ -86,7 +86,7 @@ impl CustomResource {
     }
 
     /// Applies the defaults of the object's own version. Returns the memory that they add to the object, in bytes.
-    pub fn default_by_own_version(&self, object: &mut Value) -> usize {
+    pub fn default_for_object_version(&self, object: &mut Value) -> usize {
         let (_, name) = text(object, &["apiVersion"])
             .split_once('/')
             .unwrap_or_default();
@@ -95,15 +95,15 @@ impl CustomResource {
         own.map_or(0, |version| version.schema.default(object))
     }
 
-    /// Like [`CustomResource::default_by_own_version`], for an object that is only pruned and encoded afterwards. Large defaults are
+    /// Like [`CustomResource::default_for_object_version`], for an object that is only pruned and encoded afterwards. Large defaults are
     /// returned as encoded JSON instead of being inserted, if nothing else depends on them.
-    pub fn default_partly(&self, object: &mut Value) -> (usize, Vec<EncodedDefault<'_>>) {
+    pub fn default_for_encoding(&self, object: &mut Value) -> (usize, Vec<EncodedDefault<'_>>) {
         let definition = &self.definition;
         let own = format!("{}/{}", definition.group, self.version().name);
         if self.selectable_fields.is_empty() && text(object, &["apiVersion"]) == own {
-            return self.version().schema.default_partly(object);
+            return self.version().schema.default_for_encoding(object);
         }
-        (self.default_by_own_version(object), Vec::new())
+        (self.default_for_object_version(object), Vec::new())
     }
 
     /// The errors of the fields that the subresource `scale` reads.

@@ -5,7 +5,7 @@ use kontiki_apiextensions::{definition, names};
 use serde_json::{Value, json};
 
 use crate::fields::restore;
-use crate::strategy::{CLIENT_METADATA, Context, KindOptions, Strategy};
+use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 
 pub(crate) struct CustomResourceDefinition;
 
@@ -19,7 +19,7 @@ impl Strategy for CustomResourceDefinition {
             // The cleanup finalizer that a deletion adds has no domain prefix.
             allow_unqualified_finalizers: true,
             deletion_finalizer: Some(names::CLEANUP_FINALIZER),
-            hashed_version: Some("v1beta1"),
+            storage_version_for_hash: Some("v1beta1"),
             has_costly_validation: true,
             ..KindOptions::default()
         }
@@ -49,8 +49,8 @@ impl Strategy for CustomResourceDefinition {
         definition::validate_update(new, old)
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
-        CLIENT_METADATA
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
+        CLIENT_WRITABLE_METADATA
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Vec<Error> {
@@ -65,7 +65,7 @@ impl Strategy for CustomResourceDefinition {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     fn definition() -> Value {
         let schema = json!({"type": "object", "properties": {"spec": {"type": "object"}}});
@@ -73,7 +73,7 @@ mod tests {
         let names = json!({"plural": "xs", "kind": "X"});
         let spec = json!({"group": "example.com", "scope": "Namespaced", "names": names, "versions": [version]});
         let object = json!({"metadata": {"name": "xs.example.com"}, "spec": spec});
-        idempotent(&CustomResourceDefinition, object)
+        defaulted(&CustomResourceDefinition, object)
     }
 
     #[test]

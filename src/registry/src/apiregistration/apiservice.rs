@@ -7,7 +7,7 @@ use kontiki_api::object::{int, is_true, list, name, text};
 use serde_json::{Value, json};
 
 use crate::fields::{default_int, get_field, object_mut, remove, restore};
-use crate::printers::{AGE, Column, NAME, named_row, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, PORT_RANGE, is_port};
 
@@ -32,7 +32,7 @@ impl Strategy for ApiService {
         KindOptions {
             categories: &["api-extensions"],
             allow_unconditional_update: false,
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             ..KindOptions::default()
         }
     }
@@ -178,14 +178,14 @@ impl Strategy for ApiService {
             "True" => "True".to_owned(),
             other => format!("{other} ({})", text(c, &["reason"])),
         });
-        named_row(object, now, [shown.into(), available.into()])
+        row_with_name_and_age(object, now, [shown.into(), available.into()])
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     #[test]
     fn names_and_priorities_are_validated() {
@@ -193,7 +193,7 @@ mod tests {
             "group": "g", "version": "v1", "versionPriority": 10, "insecureSkipTLSVerify": true, "caBundle": "eA==",
             "service": {"namespace": "n", "name": "s"},
         }});
-        let o = idempotent(&ApiService, o);
+        let o = defaulted(&ApiService, o);
         assert_eq!(o["spec"]["service"]["port"], 443);
         assert_eq!(
             fields(&ApiService.validate(&cx(), &o)),

@@ -6,7 +6,7 @@ use kontiki_api::object::{is_true, list, text};
 use serde_json::Value;
 
 use crate::fields::get_field;
-use crate::printers::{AGE, Column, NAME, named_row, number, or_none, string};
+use crate::printers::{AGE, Column, NAME, number, or_none, row_with_name_and_age, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_immutable, validate_non_negative};
 
@@ -25,7 +25,7 @@ static COLUMNS: [Column; 4] = [
 impl Strategy for ControllerRevision {
     fn options(&self) -> KindOptions {
         KindOptions {
-            metadata_error_repetitions: 5,
+            metadata_validation_passes_on_update: 5,
             ..KindOptions::default()
         }
     }
@@ -65,7 +65,7 @@ impl Strategy for ControllerRevision {
                 None => format!("{kind}/{}", text(o, &["name"])),
             }
         });
-        named_row(
+        row_with_name_and_age(
             object,
             now,
             [or_none(&shown), number(object, &["revision"])],

@@ -10,9 +10,9 @@ use crate::fields::{
 };
 use crate::pod_spec::{default_template, template_warnings};
 use crate::printers::{
-    AGE, Column, NAME, age, containers, integer, map_text, number, selector, string, wide,
+    AGE, Column, NAME, age, containers, format_labels, integer, number, selector, string, wide,
 };
-use crate::strategy::{CLIENT_METADATA, Context, KindOptions, Strategy};
+use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{
     Errors, int_or_percent_value, validate_at_most_100_percent, validate_int_or_percent,
     validate_non_negative,
@@ -164,8 +164,8 @@ impl Strategy for DaemonSet {
         errors
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
-        CLIENT_METADATA
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
+        CLIENT_WRITABLE_METADATA
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -205,7 +205,7 @@ impl Strategy for DaemonSet {
             status_count("numberReady"),
             status_count("updatedNumberScheduled"),
             status_count("numberAvailable"),
-            map_text(get(object, &["spec", "template", "spec", "nodeSelector"])),
+            format_labels(get(object, &["spec", "template", "spec", "nodeSelector"])),
             age(object, now),
             names,
             images,
@@ -258,10 +258,10 @@ fn validate_rolling_update(errors: &mut Errors, at: &Path, r: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     fn minimal() -> Value {
-        idempotent(
+        defaulted(
             &DaemonSet,
             json!({"spec": {"selector": {"matchLabels": {"app": "x"}}, "template": {"metadata": {"labels": {"app": "x"}},
                 "spec": {"containers": [{"name": "c", "image": "i:1"}]}}}}),

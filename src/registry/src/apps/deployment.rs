@@ -134,7 +134,7 @@ impl Strategy for Deployment {
         errors
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
         &["annotations", "finalizers", "ownerReferences"]
     }
 
@@ -238,7 +238,7 @@ fn validate_rolling_update(errors: &mut Errors, at: &Path, r: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     fn minimal() -> Value {
         json!({"spec": {"selector": {"matchLabels": {"app": "x"}}, "template": {"metadata": {"labels": {"app": "x"}},
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn defaults_complete_a_minimal_deployment() {
-        let o = idempotent(&Deployment, minimal());
+        let o = defaulted(&Deployment, minimal());
         assert!(Deployment.validate(&cx(), &o).is_empty());
         assert_eq!(
             o["spec"]["strategy"],
@@ -263,7 +263,7 @@ mod tests {
     fn the_strategy_recreate_has_no_rolling_update() {
         let mut o = minimal();
         o["spec"]["strategy"] = json!({"type": "Recreate"});
-        let o = idempotent(&Deployment, o);
+        let o = defaulted(&Deployment, o);
         assert_eq!(o["spec"]["strategy"], json!({"type": "Recreate"}));
     }
 
@@ -272,7 +272,7 @@ mod tests {
         let errors_with = |path: &str, value: Value| {
             let mut o = minimal();
             *o.pointer_mut(path).expect("a path of the object") = value;
-            let o = idempotent(&Deployment, o);
+            let o = defaulted(&Deployment, o);
             fields(&Deployment.validate(&cx(), &o))
         };
         assert_eq!(
@@ -317,7 +317,7 @@ mod tests {
 
     #[test]
     fn the_selector_is_immutable_and_status_counts_are_consistent() {
-        let old = idempotent(&Deployment, minimal());
+        let old = defaulted(&Deployment, minimal());
         let mut new = old.clone();
         new["spec"]["selector"]["matchLabels"]["app"] = "y".into();
         new["spec"]["template"]["metadata"]["labels"]["app"] = "y".into();

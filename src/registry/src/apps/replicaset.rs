@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::fields::{default_value, object_mut, restore};
 use crate::pod_spec::{default_template, workload_warnings};
 use crate::printers::{AGE, Column, NAME, age, containers, integer, number, selector, wide};
-use crate::strategy::{CLIENT_METADATA, Context, KindOptions, Strategy};
+use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_non_negative};
 use crate::workload::{
     REPLICASET_NAMES, validate_replica_status, validate_selector_and_template,
@@ -88,8 +88,8 @@ impl Strategy for ReplicaSet {
         errors
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
-        CLIENT_METADATA
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
+        CLIENT_WRITABLE_METADATA
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -122,11 +122,11 @@ impl Strategy for ReplicaSet {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     #[test]
     fn defaults_are_valid_and_mistakes_are_reported() {
-        let mut o = idempotent(
+        let mut o = defaulted(
             &ReplicaSet,
             json!({"spec": {"selector": {"matchLabels": {"app": "x"}}, "template": {"metadata": {"labels":
                 {"app": "x"}}, "spec": {"containers": [{"name": "c", "image": "i:1"}]}}}}),

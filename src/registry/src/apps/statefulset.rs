@@ -12,7 +12,7 @@ use crate::fields::{
 };
 use crate::pod_spec::{default_template, template_warnings};
 use crate::printers::{AGE, Column, NAME, age, containers, string, wide};
-use crate::strategy::{CLIENT_METADATA, Context, KindOptions, Strategy};
+use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{Errors, invalid_formatted, validate_non_negative};
 use crate::workload::{WorkloadNames, validate_selector_and_template, validate_status_counts};
 
@@ -158,8 +158,8 @@ impl Strategy for StatefulSet {
         errors
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
-        CLIENT_METADATA
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
+        CLIENT_WRITABLE_METADATA
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -269,10 +269,10 @@ fn validate_update_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     fn full() -> Value {
-        idempotent(
+        defaulted(
             &StatefulSet,
             json!({"spec": {"serviceName": "s", "selector": {"matchLabels": {"app": "x"}}, "template": {"metadata":
                 {"labels": {"app": "x"}}, "spec": {"containers": [{"name": "c", "image": "i:1"}]}},

@@ -12,15 +12,21 @@ use kontiki_api::object::{get, int, list, text};
 use serde_json::{Map, Value, json};
 
 use crate::fields::{default_int, default_text, default_value, get_field, object_mut, restore};
-use crate::printers::{AGE, Column, NAME, described_in, named_row, number, string};
-use crate::strategy::{CLIENT_METADATA, Context, KindOptions, Strategy};
+use crate::printers::{
+    AGE, Column, NAME, field_description_in_version, number, row_with_name_and_age, string,
+};
+use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{Errors, not_supported};
 
 pub(crate) struct HorizontalPodAutoscaler;
 
 static COLUMNS: LazyLock<[Column; 7]> = LazyLock::new(|| {
-    let column =
-        |title, kind, field| string(title, described_in("autoscaling", "v2", kind, &[field]));
+    let column = |title, kind, field| {
+        string(
+            title,
+            field_description_in_version("autoscaling", "v2", kind, &[field]),
+        )
+    };
     let spec = "HorizontalPodAutoscalerSpec";
     [
         NAME,
@@ -141,8 +147,8 @@ impl Strategy for HorizontalPodAutoscaler {
         restore(new, old, "status");
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
-        CLIENT_METADATA
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
+        CLIENT_WRITABLE_METADATA
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -152,7 +158,7 @@ impl Strategy for HorizontalPodAutoscaler {
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let target_field = |key| text(object, &["spec", "scaleTargetRef", key]);
         let min = int(object, &["spec", "minReplicas"]);
-        named_row(
+        row_with_name_and_age(
             object,
             now,
             [
@@ -346,13 +352,13 @@ fn target(metric: &Value, now: Option<&Value>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     const HPA: HorizontalPodAutoscaler = HorizontalPodAutoscaler;
 
     #[test]
     fn metrics_and_behavior_have_defaults() {
-        let o = idempotent(
+        let o = defaulted(
             &HPA,
             json!({"spec": {"maxReplicas": 3, "behavior": {"scaleDown": {"stabilizationWindowSeconds": 4000}},
                 "scaleTargetRef": {"kind": "Deployment", "name": "d", "apiVersion": "apps/v1"}}}),

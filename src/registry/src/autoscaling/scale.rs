@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use kontiki_api::object::int;
 use serde_json::Value;
 
-use crate::printers::{AGE, Column, NAME_DESCRIPTION, integer, named_row, string};
+use crate::printers::{AGE, Column, NAME_DESCRIPTION, integer, row_with_name_and_age, string};
 use crate::strategy::{KindOptions, Strategy};
 
 /// The strategy of `Scale`.
@@ -35,6 +35,6 @@ impl Strategy for Scale {
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let replicas =
             |section: &str| Value::from(int(object, &[section, "replicas"]).unwrap_or(0));
-        named_row(object, now, ["spec", "status"].map(replicas))
+        row_with_name_and_age(object, now, ["spec", "status"].map(replicas))
     }
 }

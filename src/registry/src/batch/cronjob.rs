@@ -12,7 +12,7 @@ use crate::pod_spec::{default_template, workload_warnings};
 use crate::printers::{
     AGE, Column, NAME, age, boolean, containers, integer, selector, since, string, wide,
 };
-use crate::strategy::{CLIENT_METADATA, Context, KindOptions, Strategy};
+use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_non_negative};
 
 pub(crate) struct CronJob;
@@ -136,8 +136,8 @@ impl Strategy for CronJob {
         restore(new, old, "status");
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
-        CLIENT_METADATA
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
+        CLIENT_WRITABLE_METADATA
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
@@ -220,7 +220,7 @@ fn validate_schedule(errors: &mut Errors, at: &Path, spec: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     fn cron(spec: Value) -> Vec<String> {
         let mut o = json!({"metadata": {"name": "c"}, "spec": {"schedule": "@daily", "jobTemplate": {"spec": {"template":
@@ -229,7 +229,7 @@ mod tests {
             .as_object_mut()
             .expect("an object")
             .extend(spec.as_object().expect("an object").clone());
-        fields(&CronJob.validate(&cx(), &idempotent(&CronJob, o)))
+        fields(&CronJob.validate(&cx(), &defaulted(&CronJob, o)))
     }
 
     #[test]

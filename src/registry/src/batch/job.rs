@@ -13,7 +13,9 @@ use crate::fields::{
 };
 use crate::pod_spec::{default_template, workload_warnings};
 use crate::printers::{AGE, Column, NAME, age, containers, human_duration, selector, string, wide};
-use crate::strategy::{CLIENT_METADATA, Context, GarbageCollectionPolicy, KindOptions, Strategy};
+use crate::strategy::{
+    CLIENT_WRITABLE_METADATA, Context, GarbageCollectionPolicy, KindOptions, Strategy,
+};
 use crate::validation::Errors;
 
 pub(crate) use validation::validate_spec;
@@ -53,7 +55,7 @@ impl Strategy for Job {
             categories: &["all"],
             has_generation: true,
             garbage_collection: GarbageCollectionPolicy::OrphanDependents,
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             propagation_warning: Some(
                 "child pods are preserved by default when jobs are deleted; set propagationPolicy=Background to remove them or set propagationPolicy=Orphan to suppress this warning",
             ),
@@ -95,8 +97,8 @@ impl Strategy for Job {
         validation::validate_update(new, old)
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
-        CLIENT_METADATA
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
+        CLIENT_WRITABLE_METADATA
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -240,7 +242,7 @@ fn duration(object: &Value, now: Timestamp) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     fn job(spec: Value) -> Value {
         let mut o = json!({"metadata": {"name": "j", "uid": "u"}, "spec": {"template": {"metadata": {"labels": {"app": "x"}},
@@ -249,7 +251,7 @@ mod tests {
             .as_object_mut()
             .expect("an object")
             .extend(spec.as_object().expect("an object").clone());
-        let mut o = idempotent(&Job, o);
+        let mut o = defaulted(&Job, o);
         Job.prepare_for_create(&cx(), &mut o);
         o
     }

@@ -9,8 +9,8 @@ use kontiki_api::object::{int, list, map_mut, name, text};
 use serde_json::{Value, json};
 
 use crate::fields::restore;
-use crate::printers::{AGE, Column, NAME, age, described, human_duration, string};
-use crate::strategy::{CLIENT_METADATA, Context, KindOptions, Strategy};
+use crate::printers::{AGE, Column, NAME, age, field_description, human_duration, string};
+use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
 mod spec;
@@ -27,7 +27,7 @@ const SIGNER_DESCRIPTION: &str = "Requested signer for the request. It is a qual
 
 static COLUMNS: LazyLock<[Column; 6]> = LazyLock::new(|| {
     let spec_type = "CertificateSigningRequestSpec";
-    let duration = described("certificates.k8s.io", spec_type, &["expirationSeconds"]);
+    let duration = field_description("certificates.k8s.io", spec_type, &["expirationSeconds"]);
     [
         NAME,
         AGE,
@@ -45,7 +45,7 @@ impl Strategy for CertificateSigningRequest {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["csr"],
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             ..KindOptions::default()
         }
     }
@@ -88,15 +88,15 @@ impl Strategy for CertificateSigningRequest {
         Errors::new()
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
-        CLIENT_METADATA
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
+        CLIENT_WRITABLE_METADATA
     }
 
     fn prepare_for_status_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {
         let none = json!({});
         let before = old.get("status").unwrap_or(&none);
         if cx.subresource != APPROVAL {
-            status::restore_decisions(new, before);
+            status::restore_approval_conditions(new, before);
         }
         status::default_condition_times(new, before, cx.now);
     }

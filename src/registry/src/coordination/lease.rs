@@ -5,7 +5,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{int, text};
 use serde_json::Value;
 
-use crate::printers::{AGE, Column, NAME, named_row, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_non_negative};
 
@@ -52,7 +52,7 @@ impl Strategy for Lease {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        named_row(
+        row_with_name_and_age(
             object,
             now,
             [text(object, &["spec", "holderIdentity"]).into()],

@@ -6,9 +6,9 @@ use kontiki_api::object::is_true;
 use serde_json::{Map, Value};
 
 use crate::fields::semantically_equal;
-use crate::printers::{AGE, Column, NAME, named_row, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, config_key};
+use crate::validation::{Errors, add_invalid, config_key_errors};
 
 /// The limit for all values of a ConfigMap or Secret together.
 pub(crate) const DATA_BYTES_MAX: usize = 1024 * 1024;
@@ -28,7 +28,7 @@ impl Strategy for ConfigMap {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["cm"],
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             ..KindOptions::default()
         }
     }
@@ -42,7 +42,7 @@ impl Strategy for ConfigMap {
                 &mut errors,
                 &Path::new("data").key(key),
                 key,
-                config_key(key),
+                config_key_errors(key),
             );
             if binary.is_some_and(|b| b.contains_key(key)) {
                 let why = "duplicate of key present in binaryData";
@@ -59,7 +59,7 @@ impl Strategy for ConfigMap {
                 &mut errors,
                 &Path::new("binaryData").key(key),
                 key,
-                config_key(key),
+                config_key_errors(key),
             );
             bytes += decoded_bytes(value);
         }
@@ -89,7 +89,7 @@ impl Strategy for ConfigMap {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let count = |key| map(object, key).map_or(0, Map::len);
-        named_row(object, now, [(count("data") + count("binaryData")).into()])
+        row_with_name_and_age(object, now, [(count("data") + count("binaryData")).into()])
     }
 }
 

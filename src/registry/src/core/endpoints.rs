@@ -7,7 +7,7 @@ use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
 use crate::fields::{default_text, items_mut};
-use crate::printers::{AGE, Column, NAME, named_row, or_none, string};
+use crate::printers::{AGE, Column, NAME, or_none, row_with_name_and_age, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{
     Errors, PORT_RANGE, add_invalid, is_port, not_supported, validate_endpoint_ip, validate_ip,
@@ -33,7 +33,7 @@ impl Strategy for Endpoints {
         KindOptions {
             short_names: &["ep"],
             allow_create_on_update: true,
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             deprecation_warning: Some(
                 "v1 Endpoints is deprecated in v1.33+; use discovery.k8s.io/v1 EndpointSlice",
             ),
@@ -81,7 +81,7 @@ impl Strategy for Endpoints {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        named_row(object, now, [first_endpoints(object)])
+        row_with_name_and_age(object, now, [first_endpoints(object)])
     }
 }
 
@@ -182,7 +182,7 @@ fn first_endpoints(object: &Value) -> Value {
 }
 
 /// The errors of a port name in an EndpointSlice; it may be empty.
-pub(crate) fn slice_port_name(name: &str) -> Vec<String> {
+pub(crate) fn slice_port_name_errors(name: &str) -> Vec<String> {
     if name.is_empty() {
         Vec::new()
     } else {
@@ -195,7 +195,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     #[test]
     fn addresses_and_ports_are_validated() {
@@ -220,7 +220,7 @@ mod tests {
         let ips: Vec<Value> = (1..=5)
             .map(|i| json!({"ip": format!("10.0.0.{i}")}))
             .collect();
-        let o = idempotent(
+        let o = defaulted(
             &Endpoints,
             json!({"subsets": [{"addresses": ips, "ports": [{"port": 80}]}]}),
         );

@@ -85,7 +85,7 @@ impl Strategy for Event {
             short_names: &["ev"],
             allow_create_on_update: true,
             garbage_collection: GarbageCollectionPolicy::Unsupported,
-            metadata_error_repetitions: if self.strict { 3 } else { 2 },
+            metadata_validation_passes_on_update: if self.strict { 3 } else { 2 },
             ..KindOptions::default()
         }
     }
@@ -105,7 +105,7 @@ impl Strategy for Event {
         }
     }
 
-    fn stored_field(&self, served: &str) -> String {
+    fn to_storage_field_name(&self, served: &str) -> String {
         if self.strict {
             conversion::core_field(served)
         } else {

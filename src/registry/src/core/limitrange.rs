@@ -208,10 +208,10 @@ fn validate_order(errors: &mut Errors, at: &Path, limit: &Value, resource: &str)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     fn range(limit: Value) -> Value {
-        idempotent(&LimitRange, json!({"spec": {"limits": [limit]}}))
+        defaulted(&LimitRange, json!({"spec": {"limits": [limit]}}))
     }
 
     #[test]

@@ -9,8 +9,8 @@ use kontiki_api::object::{list, map_mut, name, text};
 use serde_json::{Value, json};
 
 use crate::fields::{restore, set_label};
-use crate::printers::{AGE, Column, NAME, named_row, string};
-use crate::strategy::{CLIENT_METADATA, Context, KindOptions, Strategy};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
+use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid};
 
 pub(crate) struct Namespace;
@@ -26,7 +26,7 @@ impl Strategy for Namespace {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["ns"],
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             has_spec_finalizers: true,
             ..KindOptions::default()
         }
@@ -98,8 +98,8 @@ impl Strategy for Namespace {
         self.validate(cx, new)
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
-        CLIENT_METADATA
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
+        CLIENT_WRITABLE_METADATA
     }
 
     fn prepare_for_status_update(&self, _cx: &Context<'_>, new: &mut Value, _old: &Value) {
@@ -142,18 +142,18 @@ impl Strategy for Namespace {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        named_row(object, now, [text(object, &["status", "phase"]).into()])
+        row_with_name_and_age(object, now, [text(object, &["status", "phase"]).into()])
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, idempotent};
+    use crate::testing::{cx, defaulted};
 
     #[test]
     fn new_namespaces_are_active_and_have_label_and_finalizer() {
-        let mut o = idempotent(&Namespace, json!({"metadata": {"name": "a"}}));
+        let mut o = defaulted(&Namespace, json!({"metadata": {"name": "a"}}));
         Namespace.prepare_for_create(&cx(), &mut o);
         Namespace.prepare_for_create(&cx(), &mut o);
         assert_eq!(

@@ -13,7 +13,7 @@ use crate::fields::{default_value, get_field, object_mut, remove, restore};
 use crate::pod_spec::resources;
 use crate::pod_spec::scheduling::EFFECTS;
 use crate::printers::{AGE, Column, NAME, age, or_none, string, wide};
-use crate::strategy::{CLIENT_METADATA, Context, KindOptions, Strategy};
+use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, not_supported, validate_cidr};
 
 pub(crate) struct Node;
@@ -58,7 +58,7 @@ impl Strategy for Node {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["no"],
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             ..KindOptions::default()
         }
     }
@@ -132,8 +132,8 @@ impl Strategy for Node {
         errors
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
-        CLIENT_METADATA
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
+        CLIENT_WRITABLE_METADATA
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -303,11 +303,11 @@ fn address(object: &Value, kind: &str) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     #[test]
     fn allocatable_defaults_to_the_capacity() {
-        let o = idempotent(
+        let o = defaulted(
             &Node,
             json!({"spec": {"podCIDR": "10.0.0.0/24"}, "status": {"capacity": {"cpu": "4"}}}),
         );

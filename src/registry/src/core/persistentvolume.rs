@@ -16,10 +16,10 @@ use crate::node_labels::term_warnings;
 use crate::pod_spec::affinity::validate_node_selector;
 use crate::pod_spec::defaults::default_volume_source;
 use crate::pod_spec::volumes::validate_host_path;
-use crate::pod_spec::warnings::removed_volume;
+use crate::pod_spec::warnings::volume_type_removal_reason;
 use crate::printers::{AGE, Column, NAME, age, string, wide};
-use crate::strategy::{CLIENT_METADATA, Context, KindOptions, Strategy};
-use crate::unsupported::{NOT_MOUNTED, Unsupported};
+use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
+use crate::unsupported::{Unsupported, VOLUME_NOT_MOUNTED_WARNING};
 use crate::validation::{Errors, add_invalid};
 
 pub(crate) struct PersistentVolume;
@@ -101,8 +101,11 @@ impl Strategy for PersistentVolume {
         KindOptions {
             short_names: &["pv"],
             returns_deleted_object: true,
-            metadata_error_repetitions: 4,
-            unsupported: &[Unsupported::Field(&["spec", "fc"], NOT_MOUNTED)],
+            metadata_validation_passes_on_update: 4,
+            unsupported: &[Unsupported::Field(
+                &["spec", "fc"],
+                VOLUME_NOT_MOUNTED_WARNING,
+            )],
             ..KindOptions::default()
         }
     }
@@ -209,8 +212,8 @@ impl Strategy for PersistentVolume {
         errors
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
-        CLIENT_METADATA
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
+        CLIENT_WRITABLE_METADATA
     }
 
     fn prepare_for_status_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {
@@ -238,7 +241,9 @@ impl Strategy for PersistentVolume {
         let removed = REMOVED
             .iter()
             .filter(|kind| get(new, &["spec", kind]).is_some_and(Value::is_object));
-        out.extend(removed.map(|kind| format!("spec.{kind}: {}", removed_volume(kind))));
+        out.extend(
+            removed.map(|kind| format!("spec.{kind}: {}", volume_type_removal_reason(kind))),
+        );
         out
     }
 
@@ -349,10 +354,10 @@ fn validate_volume_source(errors: &mut Errors, at: &Path, spec: &Value) {
 mod tests {
     use super::*;
     use crate::core::persistentvolumeclaim::PersistentVolumeClaim;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     fn volume() -> Value {
-        idempotent(
+        defaulted(
             &PersistentVolume,
             json!({"spec": {"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/x"}}}),
         )

@@ -11,9 +11,9 @@ use serde_json::{Value, json};
 use crate::fields::{
     default_text, default_value, get_field, object_mut, remove, restore, semantically_equal,
 };
-use crate::pod_spec::warnings::fractions;
+use crate::pod_spec::warnings::warn_of_fractional_bytes;
 use crate::printers::{AGE, Column, NAME, age, string, wide};
-use crate::strategy::{CLIENT_METADATA, Context, KindOptions, Strategy};
+use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, validate_label_selector};
 
 pub(crate) struct PersistentVolumeClaim;
@@ -79,7 +79,7 @@ impl Strategy for PersistentVolumeClaim {
         KindOptions {
             short_names: &["pvc"],
             returns_deleted_object: true,
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             ..KindOptions::default()
         }
     }
@@ -181,8 +181,8 @@ impl Strategy for PersistentVolumeClaim {
         errors
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
-        CLIENT_METADATA
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
+        CLIENT_WRITABLE_METADATA
     }
 
     fn warnings(&self, new: &Value, _old: Option<&Value>) -> Vec<String> {
@@ -190,7 +190,7 @@ impl Strategy for PersistentVolumeClaim {
         for side in ["requests", "limits"] {
             let at = Path::new("spec").child("resources").child(side);
             let amounts = get(new, &["spec", "resources", side]);
-            fractions(&mut out, &at, amounts, &["storage"]);
+            warn_of_fractional_bytes(&mut out, &at, amounts, &["storage"]);
         }
         out
     }
@@ -284,10 +284,10 @@ pub(crate) fn short_access_modes(modes: &[Value]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     fn claim() -> Value {
-        idempotent(
+        defaulted(
             &PersistentVolumeClaim,
             json!({"spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}),
         )

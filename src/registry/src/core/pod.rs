@@ -18,7 +18,7 @@ use crate::pod_spec::{
 };
 use crate::printers::Column;
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::unsupported::{NOT_MOUNTED, Unsupported};
+use crate::unsupported::{Unsupported, VOLUME_NOT_MOUNTED_WARNING};
 use crate::validation::Errors;
 
 pub(crate) struct Pod;
@@ -33,10 +33,10 @@ impl Strategy for Pod {
             categories: &["all"],
             has_generation: true,
             returns_deleted_object: true,
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             unsupported: &[Unsupported::Field(
                 &["spec", "volumes", "*", "fc"],
-                NOT_MOUNTED,
+                VOLUME_NOT_MOUNTED_WARNING,
             )],
             ..KindOptions::default()
         }
@@ -110,7 +110,7 @@ impl Strategy for Pod {
         }
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
         // Status updates cannot change owner references, because old kubelets corrupt them.
         &["labels", "annotations", "finalizers"]
     }
@@ -269,7 +269,7 @@ fn remove_fields(spec: &mut Value, keys: &[&str]) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, idempotent};
+    use crate::testing::{cx, defaulted};
 
     #[test]
     fn the_qos_class_follows_from_requests_and_limits() {
@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn new_pods_are_pending_and_pod_ips_agree() {
-        let mut o = idempotent(
+        let mut o = defaulted(
             &Pod,
             json!({"spec": {"containers": [{"name": "c", "image": "i"}]},
             "status": {"podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.2"}]}}),

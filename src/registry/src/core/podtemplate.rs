@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::pod_spec::{
     PodTemplateRules, default_template, template_warnings, validate_pod_template,
 };
-use crate::printers::{Column, NAME, containers, map_text, string};
+use crate::printers::{Column, NAME, containers, format_labels, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
@@ -65,7 +65,7 @@ impl Strategy for PodTemplate {
             name(object).into(),
             names,
             images,
-            map_text(get(object, &["template", "metadata", "labels"])),
+            format_labels(get(object, &["template", "metadata", "labels"])),
         ]
     }
 }
@@ -75,11 +75,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     #[test]
     fn templates_need_containers() {
-        let o = idempotent(&PodTemplate, json!({}));
+        let o = defaulted(&PodTemplate, json!({}));
         assert_eq!(
             fields(&PodTemplate.validate(&cx(), &o)),
             ["template.spec.containers"]

@@ -10,8 +10,10 @@ use serde_json::{Map, Value, json};
 
 use crate::fields::{default_value, object_mut, restore, semantically_equal};
 use crate::pod_spec::{default_template, workload_warnings};
-use crate::printers::{AGE, Column, NAME, age, containers, integer, map_text, number, wide};
-use crate::strategy::{CLIENT_METADATA, Context, GarbageCollectionPolicy, KindOptions, Strategy};
+use crate::printers::{AGE, Column, NAME, age, containers, format_labels, integer, number, wide};
+use crate::strategy::{
+    CLIENT_WRITABLE_METADATA, Context, GarbageCollectionPolicy, KindOptions, Strategy,
+};
 use crate::validation::{Errors, validate_non_negative};
 use crate::workload::{REPLICASET_NAMES, validate_replica_status, validate_workload_template};
 
@@ -104,8 +106,8 @@ impl Strategy for ReplicationController {
         restore(new, old, "status");
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
-        CLIENT_METADATA
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
+        CLIENT_WRITABLE_METADATA
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -143,7 +145,7 @@ impl Strategy for ReplicationController {
             age(object, now),
             names,
             images,
-            map_text(get(object, &["spec", "selector"])),
+            format_labels(get(object, &["spec", "selector"])),
         ]
     }
 }
@@ -161,12 +163,12 @@ fn to_selector(selector: Option<&Map<String, Value>>) -> Selector {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     #[test]
     fn the_selector_defaults_to_the_template_labels() {
         let template = json!({"metadata": {"labels": {"app": "x"}}, "spec": {"containers": [{"name": "c", "image": "i:1"}]}});
-        let mut o = idempotent(
+        let mut o = defaulted(
             &ReplicationController,
             json!({"spec": {"template": template}}),
         );

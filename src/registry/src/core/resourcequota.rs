@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use crate::fields::restore;
 use crate::pod_spec::resources::{is_standard_resource, validate_quantity, validate_resource_name};
-use crate::printers::{AGE, Column, NAME, named_row, string};
-use crate::strategy::{CLIENT_METADATA, Context, KindOptions, Strategy};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
+use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_immutable};
 
 mod scopes;
@@ -83,8 +83,8 @@ impl Strategy for ResourceQuota {
         errors
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
-        CLIENT_METADATA
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
+        CLIENT_WRITABLE_METADATA
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -117,7 +117,7 @@ impl Strategy for ResourceQuota {
                 requests.push(shown);
             }
         }
-        named_row(
+        row_with_name_and_age(
             object,
             now,
             [requests.join(", ").into(), limits.join(", ").into()],

@@ -11,9 +11,9 @@ use serde_json::{Map, Value};
 
 use super::configmap::{DATA_BYTES_MAX, decoded_bytes};
 use crate::fields::{default_text, semantically_equal};
-use crate::printers::{AGE, Column, NAME, named_row, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
 use crate::strategy::{Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, config_key, validate_immutable};
+use crate::validation::{Errors, add_invalid, config_key_errors, validate_immutable};
 
 pub(crate) struct Secret;
 
@@ -36,7 +36,7 @@ const SERVICE_ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 impl Strategy for Secret {
     fn options(&self) -> KindOptions {
         KindOptions {
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             ..KindOptions::default()
         }
     }
@@ -63,7 +63,7 @@ impl Strategy for Secret {
         let data = object.get("data").and_then(Value::as_object);
         let mut bytes = 0;
         for (key, value) in data.into_iter().flatten() {
-            add_invalid(&mut errors, &at.key(key), key, config_key(key));
+            add_invalid(&mut errors, &at.key(key), key, config_key_errors(key));
             bytes += decoded_bytes(value);
         }
         if bytes > DATA_BYTES_MAX {
@@ -110,7 +110,7 @@ impl Strategy for Secret {
             .get("data")
             .and_then(Value::as_object)
             .map_or(0, Map::len);
-        named_row(object, now, [text(object, &["type"]).into(), count.into()])
+        row_with_name_and_age(object, now, [text(object, &["type"]).into(), count.into()])
     }
 }
 
@@ -176,11 +176,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     #[test]
     fn string_data_is_merged_into_data() {
-        let o = idempotent(
+        let o = defaulted(
             &Secret,
             json!({"data": {"a": "AAE="}, "stringData": {"a": "y", "b": "x"}}),
         );

@@ -17,11 +17,11 @@ use crate::fields::{
     default_int, default_text, default_value, items_mut, object_mut, remove, restore,
 };
 use crate::validation::Errors;
-pub(crate) use allocation::is_reservation;
+pub(crate) use allocation::reserves_address;
 pub(crate) use validation::validate_load_balancer_ingress;
 
-use crate::printers::{AGE, Column, NAME, age, map_text, or_none, string, wide};
-use crate::strategy::{CLIENT_METADATA, Context, KindOptions, Strategy};
+use crate::printers::{AGE, Column, NAME, age, format_labels, or_none, string, wide};
+use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 
 pub(crate) struct Service;
 
@@ -138,12 +138,12 @@ impl Strategy for Service {
         allocation::allocate(cx, object, None)
     }
 
-    fn has_claims(&self) -> bool {
+    fn has_unique_allocations(&self) -> bool {
         true
     }
 
-    fn claims(&self, object: &Value) -> Vec<String> {
-        allocation::claims(object)
+    fn allocation_keys(&self, object: &Value) -> Vec<String> {
+        allocation::allocation_keys(object)
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
@@ -172,8 +172,8 @@ impl Strategy for Service {
         errors
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
-        CLIENT_METADATA
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
+        CLIENT_WRITABLE_METADATA
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -230,7 +230,7 @@ impl Strategy for Service {
             external_ips(object, kind),
             port_list(object),
             age(object, now),
-            map_text(get(object, &["spec", "selector"])),
+            format_labels(get(object, &["spec", "selector"])),
         ]
     }
 }
@@ -310,7 +310,7 @@ mod tests {
     use kontiki_api::FakeObjectReader;
 
     use super::*;
-    use crate::testing::{cx, fields, idempotent, with};
+    use crate::testing::{cx, defaulted, fields, with};
 
     fn service(spec: Value) -> Value {
         let mut o = json!({"metadata": {"name": "s", "namespace": "ns"}, "spec": {"ports": [{"port": 80}]}});
@@ -318,7 +318,7 @@ mod tests {
             .as_object_mut()
             .expect("an object")
             .extend(spec.as_object().expect("an object").clone());
-        idempotent(&Service, o)
+        defaulted(&Service, o)
     }
 
     fn created(spec: Value) -> Value {

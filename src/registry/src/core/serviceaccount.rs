@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::printers::{AGE, Column, NAME, named_row};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age};
 use crate::strategy::{KindOptions, Strategy};
 
 pub(crate) struct ServiceAccount;
@@ -15,7 +15,7 @@ impl Strategy for ServiceAccount {
         KindOptions {
             short_names: &["sa"],
             returns_deleted_object: true,
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             ..KindOptions::default()
         }
     }
@@ -25,6 +25,6 @@ impl Strategy for ServiceAccount {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        named_row(object, now, [])
+        row_with_name_and_age(object, now, [])
     }
 }

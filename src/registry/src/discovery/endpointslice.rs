@@ -9,9 +9,9 @@ use kontiki_api::names;
 use kontiki_api::object::{get, int, list, text};
 use serde_json::Value;
 
-use crate::core::endpoints::{PROTOCOLS, slice_port_name};
+use crate::core::endpoints::{PROTOCOLS, slice_port_name_errors};
 use crate::fields::{default_text, default_value, get_field, items_mut, semantically_equal};
-use crate::printers::{AGE, Column, NAME, named_row, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{
     Errors, PORT_RANGE, add_invalid, is_port, validate_endpoint_ip, validate_immutable,
@@ -117,7 +117,7 @@ impl Strategy for EndpointSlice {
             .iter()
             .flat_map(|e| list(e, &["addresses"]));
         let addresses = addresses.map(|a| a.as_str().unwrap_or_default().to_owned());
-        named_row(
+        row_with_name_and_age(
             object,
             now,
             [
@@ -200,7 +200,12 @@ fn validate_ports(errors: &mut Errors, all: &[Value]) {
     for (i, p) in all.iter().enumerate() {
         let at = Path::new("ports").index(i);
         let name = text(p, &["name"]);
-        add_invalid(errors, &at.child("name"), name, slice_port_name(name));
+        add_invalid(
+            errors,
+            &at.child("name"),
+            name,
+            slice_port_name_errors(name),
+        );
         if !names.insert(name) {
             errors.push(Error::duplicate(&at.child("name"), name));
         }
@@ -235,7 +240,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     #[test]
     fn addresses_match_the_address_type() {
@@ -252,7 +257,7 @@ mod tests {
 
     #[test]
     fn ports_are_unique_by_name() {
-        let o = idempotent(
+        let o = defaulted(
             &EndpointSlice,
             json!({"addressType": "IPv4", "ports": [
                 // Port names of Services can be longer than port names of containers.

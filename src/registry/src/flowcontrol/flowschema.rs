@@ -10,7 +10,7 @@ use kontiki_flowcontrol::defaults::FLOW_SCHEMAS;
 use serde_json::{Value, json};
 
 use crate::fields::{get_field, object_mut, restore};
-use crate::printers::{AGE, Column, NAME, age, described, or_none, string};
+use crate::printers::{AGE, Column, NAME, age, field_description, or_none, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, not_supported};
 
@@ -18,7 +18,7 @@ pub(crate) struct FlowSchema;
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 static COLUMNS: LazyLock<[Column; 6]> = LazyLock::new(|| {
-    let column = |title, kind, field| string(title, described(GROUP, kind, &[field]));
+    let column = |title, kind, field| string(title, field_description(GROUP, kind, &[field]));
     [
         NAME,
         column(
@@ -310,11 +310,11 @@ fn validate_account(errors: &mut Errors, at: &Path, name: &str, namespace: &str)
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     #[test]
     fn flow_schemas_need_a_priority_level_and_subjects() {
-        let o = idempotent(
+        let o = defaulted(
             &FlowSchema,
             json!({"spec": {
                 "priorityLevelConfiguration": {"name": ""}, "distinguisherMethod": {"type": "x"},

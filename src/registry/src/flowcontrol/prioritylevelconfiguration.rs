@@ -9,7 +9,9 @@ use kontiki_flowcontrol::defaults::PRIORITY_LEVELS;
 use serde_json::{Value, json};
 
 use crate::fields::{default_int, default_value, get_field, object_mut, restore};
-use crate::printers::{AGE, Column, NAME, described, named_row, or_none, string};
+use crate::printers::{
+    AGE, Column, NAME, field_description, or_none, row_with_name_and_age, string,
+};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, not_supported};
 
@@ -17,7 +19,7 @@ pub(crate) struct PriorityLevelConfiguration;
 
 const GROUP: &str = "flowcontrol.apiserver.k8s.io";
 static COLUMNS: LazyLock<[Column; 7]> = LazyLock::new(|| {
-    let column = |title, kind, field| string(title, described(GROUP, kind, &[field]));
+    let column = |title, kind, field| string(title, field_description(GROUP, kind, &[field]));
     [
         NAME,
         column("Type", "PriorityLevelConfigurationSpec", "type"),
@@ -168,7 +170,7 @@ impl Strategy for PriorityLevelConfiguration {
         ];
         let shares = shares.into_iter().find(Value::is_number);
         let queuing = |key| number(&["spec", "limited", "limitResponse", "queuing", key]);
-        named_row(
+        row_with_name_and_age(
             object,
             now,
             [
@@ -255,7 +257,7 @@ fn has_enough_entropy(queues: i64, hand: i64) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     const LEVEL: PriorityLevelConfiguration = PriorityLevelConfiguration;
 
@@ -264,7 +266,7 @@ mod tests {
         let o = json!({"metadata": {"name": "x"}, "spec": {"type": "Limited", "limited": {
             "limitResponse": {"type": "Queue", "queuing": {"queues": 4}},
         }}});
-        let o = idempotent(&LEVEL, o);
+        let o = defaulted(&LEVEL, o);
         assert_eq!(o["spec"]["limited"]["nominalConcurrencyShares"], 30);
         assert_eq!(
             fields(&LEVEL.validate(&cx(), &o)),

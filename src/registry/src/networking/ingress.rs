@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use crate::fields::{get_field, restore};
 use crate::printers::{AGE, Column, NAME, age, or_none, string};
-use crate::strategy::{CLIENT_METADATA, Context, KindOptions, Strategy};
-use crate::validation::{Errors, PORT_RANGE, add_invalid, is_port, port_name};
+use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
+use crate::validation::{Errors, PORT_RANGE, add_invalid, is_port, port_name_errors};
 
 pub(crate) struct Ingress;
 
@@ -42,7 +42,7 @@ impl Strategy for Ingress {
         KindOptions {
             short_names: &["ing"],
             has_generation: true,
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             ..KindOptions::default()
         }
     }
@@ -107,8 +107,8 @@ impl Strategy for Ingress {
         restore(new, old, "status");
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
-        CLIENT_METADATA
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
+        CLIENT_WRITABLE_METADATA
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -311,7 +311,12 @@ fn validate_backend(errors: &mut Errors, at: &Path, b: &Value) {
                     ));
                 }
                 ("", _) => {}
-                (n, 0) => add_invalid(errors, &path.child("port").child("name"), n, port_name(n)),
+                (n, 0) => add_invalid(
+                    errors,
+                    &path.child("port").child("name"),
+                    n,
+                    port_name_errors(n),
+                ),
                 _ => errors.push(Error::invalid(
                     at,
                     "",

@@ -7,7 +7,7 @@ use kontiki_api::object::{get, text};
 use serde_json::Value;
 
 use crate::fields::{default_text, get_field, object_mut};
-use crate::printers::{AGE, Column, NAME, named_row, or_none, string};
+use crate::printers::{AGE, Column, NAME, or_none, row_with_name_and_age, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, validate_immutable};
 
@@ -32,7 +32,7 @@ impl Strategy for IngressClass {
     fn options(&self) -> KindOptions {
         KindOptions {
             has_generation: true,
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             ..KindOptions::default()
         }
     }
@@ -111,7 +111,7 @@ impl Strategy for IngressClass {
                 group => format!("{kind}.{group}/{name}"),
             }
         });
-        named_row(
+        row_with_name_and_age(
             object,
             now,
             [
@@ -127,7 +127,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     #[test]
     fn the_controller_is_required_and_immutable() {
@@ -136,7 +136,7 @@ mod tests {
             ["spec.controller"]
         );
         let class_with = |c: &str| {
-            idempotent(
+            defaulted(
                 &IngressClass,
                 json!({"spec": {"controller": c, "parameters": {"kind": "X", "name": "x"}}}),
             )

@@ -7,7 +7,7 @@ use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, name, text};
 use serde_json::Value;
 
-use crate::core::service::is_reservation;
+use crate::core::service::reserves_address;
 use crate::fields::semantically_equal;
 use crate::printers::{Column, NAME, age, string};
 use crate::strategy::{Context, KindOptions, Strategy};
@@ -28,7 +28,7 @@ impl Strategy for IpAddress {
     fn options(&self) -> KindOptions {
         KindOptions {
             short_names: &["ip"],
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             ..KindOptions::default()
         }
     }
@@ -41,16 +41,16 @@ impl Strategy for IpAddress {
         }
     }
 
-    fn has_claims(&self) -> bool {
+    fn has_unique_allocations(&self) -> bool {
         true
     }
 
-    fn claims(&self, object: &Value) -> Vec<String> {
-        let ip = is_reservation(object).then(|| format!("ip/{}", name(object)));
+    fn allocation_keys(&self, object: &Value) -> Vec<String> {
+        let ip = reserves_address(object).then(|| format!("ip/{}", name(object)));
         ip.into_iter().collect()
     }
 
-    fn claims_with(&self) -> Option<(&'static str, &'static str)> {
+    fn shares_allocations_with(&self) -> Option<(&'static str, &'static str)> {
         Some(("", "services"))
     }
 

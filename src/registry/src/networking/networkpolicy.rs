@@ -6,10 +6,10 @@ use kontiki_api::object::{get, int, list, map_mut, text};
 use serde_json::{Value, json};
 
 use crate::fields::{default_text, default_value, get_field, items_mut, object_mut};
-use crate::printers::{AGE, Column, NAME, named_row, selector, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, selector, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{
-    Errors, PORT_RANGE, add_invalid, is_port, not_supported, port_name, validate_cidr,
+    Errors, PORT_RANGE, add_invalid, is_port, not_supported, port_name_errors, validate_cidr,
     validate_label_selector,
 };
 
@@ -108,7 +108,7 @@ impl Strategy for NetworkPolicy {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        named_row(
+        row_with_name_and_age(
             object,
             now,
             [selector(get(object, &["spec", "podSelector"]))],
@@ -132,7 +132,7 @@ fn validate_port(errors: &mut Errors, at: &Path, p: &Value) {
                 let why = "may not be specified when `port` is non-numeric";
                 errors.push(Error::forbidden(&at.child("endPort"), why));
             }
-            add_invalid(errors, &at.child("port"), s, port_name(s));
+            add_invalid(errors, &at.child("port"), s, port_name_errors(s));
         }
         (Some(n), _) => {
             let number = n.as_i64().unwrap_or_default();
@@ -212,12 +212,12 @@ fn validate_ip_block(errors: &mut Errors, at: &Path, b: &Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     #[test]
     fn policy_types_default_to_the_rules() {
         let types = |spec: Value| {
-            idempotent(&NetworkPolicy, json!({"spec": spec}))["spec"]["policyTypes"].clone()
+            defaulted(&NetworkPolicy, json!({"spec": spec}))["spec"]["policyTypes"].clone()
         };
         assert_eq!(types(json!({})), json!(["Ingress"]));
         assert_eq!(types(json!({"egress": [{}]})), json!(["Ingress", "Egress"]));
@@ -228,7 +228,7 @@ mod tests {
         let o = json!({"spec": {"policyTypes": ["x"], "egress": [{"to": [{}, {"ipBlock": {"cidr": "10.0.0.0/8",
             "except": ["11.0.0.0/8", "10.1.0.0/16"]}}], "ports": [{"port": 80, "endPort": 70}]}]}});
         assert_eq!(
-            fields(&NetworkPolicy.validate(&cx(), &idempotent(&NetworkPolicy, o))),
+            fields(&NetworkPolicy.validate(&cx(), &defaulted(&NetworkPolicy, o))),
             [
                 "spec.egress[0].ports[0].endPort",
                 "spec.egress[0].to[0]",

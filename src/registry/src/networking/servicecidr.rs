@@ -6,7 +6,7 @@ use kontiki_api::object::{list, map_mut};
 use serde_json::{Value, json};
 
 use crate::fields::restore;
-use crate::printers::{AGE, Column, NAME, named_row, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
 use crate::strategy::{Context, Strategy};
 use crate::validation::{Errors, validate_cidr};
 
@@ -88,7 +88,7 @@ impl Strategy for ServiceCidr {
             .iter()
             .filter_map(Value::as_str)
             .collect();
-        named_row(object, new_cidrs, [all.join(",").into()])
+        row_with_name_and_age(object, new_cidrs, [all.join(",").into()])
     }
 }
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::pod_spec::resources;
 use crate::pod_spec::scheduling::validate_tolerations;
-use crate::printers::{AGE, Column, NAME, named_row, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, validate_immutable, validate_labels};
 
@@ -21,7 +21,7 @@ impl Strategy for RuntimeClass {
         KindOptions {
             allow_create_on_update: true,
             allow_unconditional_update: false,
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             ..KindOptions::default()
         }
     }
@@ -74,7 +74,7 @@ impl Strategy for RuntimeClass {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        named_row(object, now, [text(object, &["handler"]).into()])
+        row_with_name_and_age(object, now, [text(object, &["handler"]).into()])
     }
 }
 

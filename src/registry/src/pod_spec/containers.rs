@@ -12,7 +12,7 @@ use super::probes::{validate_lifecycle, validate_probe};
 use super::{ephemeral_containers, resources, restart_rules, security};
 use crate::fields::get_field;
 use crate::validation::{
-    Errors, PORT_RANGE, add_invalid, is_port, not_supported, port_name,
+    Errors, PORT_RANGE, add_invalid, is_port, not_supported, port_name_errors,
     validate_local_descending_path,
 };
 
@@ -186,7 +186,7 @@ fn validate_ports(errors: &mut Errors, at: &Path, all: &[Value], host_network: b
         let at = at.index(i);
         let name = text(p, &["name"]);
         if !name.is_empty() {
-            let bad = port_name(name);
+            let bad = port_name_errors(name);
             if bad.is_empty() && !names.insert(name) {
                 errors.push(Error::duplicate(&at.child("name"), name));
             }

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::fields::get_field;
 use crate::validation::{
-    Errors, add_invalid, config_key, not_supported, validate_path_no_backsteps,
+    Errors, add_invalid, config_key_errors, not_supported, validate_path_no_backsteps,
 };
 
 /// The fields of a pod that variables can refer to.
@@ -125,7 +125,7 @@ fn validate_value_from(errors: &mut Errors, at: &Path, from: &Value, value: &str
                 }
                 match text(v, &["key"]) {
                     "" => errors.push(Error::required(&at.child("key"), "")),
-                    k => add_invalid(errors, &at.child("key"), k, config_key(k)),
+                    k => add_invalid(errors, &at.child("key"), k, config_key_errors(k)),
                 }
             }
         }

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::fields::get_field;
 use crate::validation::{
-    Errors, NOT_NEGATIVE, PORT_RANGE, add_invalid, is_port, not_supported, port_name,
+    Errors, NOT_NEGATIVE, PORT_RANGE, add_invalid, is_port, not_supported, port_name_errors,
     validate_non_negative,
 };
 
@@ -133,7 +133,7 @@ fn validate_http_get(errors: &mut Errors, at: &Path, h: &Value) {
 /// Validates a port number or the name of a port.
 fn validate_port(errors: &mut Errors, at: &Path, port: Option<&Value>) {
     match port {
-        Some(Value::String(name)) => add_invalid(errors, at, name, port_name(name)),
+        Some(Value::String(name)) => add_invalid(errors, at, name, port_name_errors(name)),
         other => validate_port_number(
             errors,
             at,

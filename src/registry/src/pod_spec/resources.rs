@@ -175,7 +175,7 @@ fn is_pod_level_resource(name: &str) -> bool {
 /// The sum of the requests of all containers.
 pub(super) fn container_requests(spec: &Value) -> ResourceList {
     let pod = json!({"spec": spec});
-    resource_list::of_containers_alone(&pod, ResourceField::Requests)
+    resource_list::containers_total(&pod, ResourceField::Requests)
 }
 
 pub(super) fn validate_resize_policy(

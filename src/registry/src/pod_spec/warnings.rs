@@ -53,7 +53,7 @@ const VOLUMES: [(&str, &str); 9] = [
 ];
 
 /// The reason why a volume type is no longer supported; empty if it is supported.
-pub(crate) fn removed_volume(kind: &str) -> &'static str {
+pub(crate) fn volume_type_removal_reason(kind: &str) -> &'static str {
     let found = VOLUMES.iter().find(|(removed, _)| *removed == kind);
     found.map_or("", |(_, why)| why)
 }
@@ -148,14 +148,14 @@ fn warnings(at: &Path, pod: &Value) -> Vec<String> {
     }
     let bytes = ["memory", "ephemeral-storage"];
     let overhead = path.child("overhead");
-    fractions(&mut out, &overhead, spec.get("overhead"), &bytes);
+    warn_of_fractional_bytes(&mut out, &overhead, spec.get("overhead"), &bytes);
     for key in CONTAINERS {
         for (i, c) in list(spec, &[key]).iter().enumerate() {
             let at = path.child(key).index(i);
             for side in ["limits", "requests"] {
                 let amounts = get(c, &["resources", side]);
                 let at = at.child("resources").child(side);
-                fractions(&mut out, &at, amounts, &bytes);
+                warn_of_fractional_bytes(&mut out, &at, amounts, &bytes);
             }
             variables(&mut out, &at.child("env"), list(c, &["env"]));
         }
@@ -249,7 +249,7 @@ fn duplicates(out: &mut Vec<String>, at: &Path, spec: &Value, items: &str, key: 
 }
 
 /// Adds a warning for each of these byte quantities that is not a whole number.
-pub(crate) fn fractions(
+pub(crate) fn warn_of_fractional_bytes(
     out: &mut Vec<String>,
     at: &Path,
     amounts: Option<&Value>,

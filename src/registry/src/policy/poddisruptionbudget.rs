@@ -6,8 +6,8 @@ use kontiki_api::object::{get, map_mut, text};
 use serde_json::{Value, json};
 
 use crate::fields::{get_field, restore};
-use crate::printers::{AGE, Column, NAME, named_row, number, string};
-use crate::strategy::{CLIENT_METADATA, Context, KindOptions, Strategy};
+use crate::printers::{AGE, Column, NAME, number, row_with_name_and_age, string};
+use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{
     Errors, invalid_formatted, validate_at_most_100_percent, validate_int_or_percent,
     validate_label_selector,
@@ -47,7 +47,7 @@ impl Strategy for PodDisruptionBudget {
             short_names: &["pdb"],
             has_generation: true,
             allow_unconditional_update: false,
-            metadata_error_repetitions: 2,
+            metadata_validation_passes_on_update: 2,
             ..KindOptions::default()
         }
     }
@@ -111,8 +111,8 @@ impl Strategy for PodDisruptionBudget {
         restore(new, old, "status");
     }
 
-    fn status_metadata(&self) -> &'static [&'static str] {
-        CLIENT_METADATA
+    fn metadata_writable_via_status(&self) -> &'static [&'static str] {
+        CLIENT_WRITABLE_METADATA
     }
 
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
@@ -137,7 +137,7 @@ impl Strategy for PodDisruptionBudget {
             _ => "N/A".into(),
         };
         let allowed = number(object, &["status", "disruptionsAllowed"]);
-        named_row(
+        row_with_name_and_age(
             object,
             now,
             [shown("minAvailable"), shown("maxUnavailable"), allowed],

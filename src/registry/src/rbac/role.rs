@@ -18,7 +18,7 @@ impl Strategy for Role {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_create_on_update: true,
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             ..KindOptions::default()
         }
     }

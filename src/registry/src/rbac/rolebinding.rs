@@ -50,7 +50,7 @@ impl Strategy for RoleBinding {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_create_on_update: true,
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             ..KindOptions::default()
         }
     }
@@ -200,7 +200,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     const BINDING: RoleBinding = RoleBinding { namespaced: true };
 
@@ -208,7 +208,7 @@ mod tests {
     fn roles_and_subjects_are_validated() {
         let o = json!({"roleRef": {"kind": "x", "name": ""}, "subjects": [{"kind": "Robot", "name": "r"},
             {"kind": "User", "name": "u"}, {"kind": "ServiceAccount", "name": "s"}]});
-        let o = idempotent(&BINDING, o);
+        let o = defaulted(&BINDING, o);
         assert_eq!(
             fields(&BINDING.validate(&cx(), &o)),
             ["roleRef.kind", "roleRef.name", "subjects[0].kind"]
@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn the_role_reference_is_immutable() {
         let binding_to =
-            |n: &str| idempotent(&BINDING, json!({"roleRef": {"kind": "Role", "name": n}}));
+            |n: &str| defaulted(&BINDING, json!({"roleRef": {"kind": "Role", "name": n}}));
         assert_eq!(
             fields(&BINDING.validate_update(&cx(), &binding_to("b"), &binding_to("a"))),
             ["roleRef"]

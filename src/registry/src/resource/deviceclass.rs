@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::validation::{ITEMS_MAX, items, validate_opaque, validate_selectors};
 use crate::pod_spec::resources::is_extended;
-use crate::printers::{Column, NAME_AND_AGE, named_row};
+use crate::printers::{Column, NAME_AND_AGE, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
@@ -18,7 +18,7 @@ impl Strategy for DeviceClass {
         KindOptions {
             has_generation: true,
             returns_deleted_object: true,
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             has_costly_validation: true,
             ..KindOptions::default()
         }
@@ -45,6 +45,6 @@ impl Strategy for DeviceClass {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        named_row(object, now, [])
+        row_with_name_and_age(object, now, [])
     }
 }

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 pub(super) use self::spec::validate_spec;
 use crate::fields::{default_text, get_field, items_mut, object_mut, restore};
-use crate::printers::{AGE, Column, NAME, named_row, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_immutable};
 
@@ -31,7 +31,7 @@ impl Strategy for ResourceClaim {
     fn options(&self) -> KindOptions {
         KindOptions {
             returns_deleted_object: true,
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             has_costly_validation: true,
             ..KindOptions::default()
         }
@@ -85,7 +85,7 @@ impl Strategy for ResourceClaim {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        named_row(object, now, [state(object).into()])
+        row_with_name_and_age(object, now, [state(object).into()])
     }
 }
 
@@ -148,11 +148,11 @@ fn default_request(request: &mut Value) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent, with};
+    use crate::testing::{cx, defaulted, fields, with};
 
     #[test]
     fn requests_need_a_device_class() {
-        let o = idempotent(
+        let o = defaulted(
             &ResourceClaim,
             json!({"spec": {"devices": {"requests": [{"name": "r", "exactly": {}}, {"name": "r", "exactly": {"deviceClassName": "c"}}]}}}),
         );
@@ -173,7 +173,7 @@ mod tests {
     }
 
     fn claim(devices: &Value) -> Value {
-        idempotent(&ResourceClaim, json!({"spec": {"devices": devices}}))
+        defaulted(&ResourceClaim, json!({"spec": {"devices": devices}}))
     }
 
     #[test]

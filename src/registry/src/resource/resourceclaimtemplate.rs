@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::resourceclaim::{default_spec, validate_spec};
 use crate::fields::object_mut;
-use crate::printers::{Column, NAME_AND_AGE, named_row};
+use crate::printers::{Column, NAME_AND_AGE, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_immutable, validate_template_metadata};
 
@@ -17,7 +17,7 @@ impl Strategy for ResourceClaimTemplate {
     fn options(&self) -> KindOptions {
         KindOptions {
             returns_deleted_object: true,
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             has_costly_validation: true,
             ..KindOptions::default()
         }
@@ -58,6 +58,6 @@ impl Strategy for ResourceClaimTemplate {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        named_row(object, now, [])
+        row_with_name_and_age(object, now, [])
     }
 }

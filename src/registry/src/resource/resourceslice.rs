@@ -11,7 +11,7 @@ use kontiki_api::object::{get, list, text};
 use serde_json::Value;
 
 use crate::fields::{default_value, items_mut};
-use crate::printers::{AGE, Column, NAME, described, named_row, string};
+use crate::printers::{AGE, Column, NAME, field_description, row_with_name_and_age, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, validate_immutable};
 
@@ -21,9 +21,15 @@ const GROUP: &str = "resource.k8s.io";
 static COLUMNS: LazyLock<[Column; 5]> = LazyLock::new(|| {
     [
         NAME,
-        string("Node", described(GROUP, "ResourceSliceSpec", &["nodeName"])),
-        string("Driver", described(GROUP, "ResourceSliceSpec", &["driver"])),
-        string("Pool", described(GROUP, "ResourcePool", &["name"])),
+        string(
+            "Node",
+            field_description(GROUP, "ResourceSliceSpec", &["nodeName"]),
+        ),
+        string(
+            "Driver",
+            field_description(GROUP, "ResourceSliceSpec", &["driver"]),
+        ),
+        string("Pool", field_description(GROUP, "ResourcePool", &["name"])),
         AGE,
     ]
 });
@@ -95,7 +101,7 @@ impl Strategy for ResourceSlice {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let cell_at = |path: &[&str]| text(object, path).into();
-        named_row(
+        row_with_name_and_age(
             object,
             now,
             [

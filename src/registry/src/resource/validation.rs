@@ -69,7 +69,7 @@ pub(super) fn validate_name(
     }
 }
 
-pub(super) fn driver_name(name: &str) -> Vec<String> {
+pub(super) fn driver_name_errors(name: &str) -> Vec<String> {
     let mut messages = names::dns1123_subdomain(&name.to_ascii_lowercase());
     if name.len() > DRIVER_BYTES_MAX {
         messages.push(format!("may not be more than {DRIVER_BYTES_MAX} bytes"));
@@ -77,7 +77,7 @@ pub(super) fn driver_name(name: &str) -> Vec<String> {
     messages
 }
 
-pub(super) fn pool_name(name: &str) -> Vec<String> {
+pub(super) fn pool_name_errors(name: &str) -> Vec<String> {
     if name.len() > names::DNS_SUBDOMAIN_BYTES_MAX {
         let max = names::DNS_SUBDOMAIN_BYTES_MAX;
         return vec![format!("may not be more than {max} bytes")];
@@ -86,10 +86,10 @@ pub(super) fn pool_name(name: &str) -> Vec<String> {
 }
 
 /// The errors of an attribute or capacity name: it must be a C identifier, with or without a domain.
-pub(super) fn attribute_name(name: &str) -> Vec<String> {
+pub(super) fn attribute_name_errors(name: &str) -> Vec<String> {
     let (mut messages, id) = match name.split_once('/') {
         Some(("", id)) => (vec!["the domain must not be empty".to_owned()], id),
-        Some((domain, id)) => (driver_name(domain), id),
+        Some((domain, id)) => (driver_name_errors(domain), id),
         None => (Vec::new(), name),
     };
     if id.len() > IDENTIFIER_BYTES_MAX {
@@ -139,7 +139,7 @@ pub(super) fn validate_opaque(errors: &mut Errors, at: &Path, configuration: &Va
     let Some(opaque) = get_field(configuration, "opaque") else {
         return errors.push(Error::required(&at, ""));
     };
-    validate_name(errors, &at, (opaque, "driver"), driver_name);
+    validate_name(errors, &at, (opaque, "driver"), driver_name_errors);
     match get_field(opaque, "parameters") {
         Some(parameters) => validate_driver_data(errors, &at.child("parameters"), parameters),
         None => errors.push(Error::required(&at.child("parameters"), "")),

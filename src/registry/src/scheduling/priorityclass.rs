@@ -135,12 +135,12 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     #[test]
     fn values_and_names_are_limited() {
         let error_fields =
-            |o: Value| fields(&PriorityClass.validate(&cx(), &idempotent(&PriorityClass, o)));
+            |o: Value| fields(&PriorityClass.validate(&cx(), &defaulted(&PriorityClass, o)));
         assert!(error_fields(json!({"metadata": {"name": "a"}, "value": 5})).is_empty());
         assert_eq!(
             error_fields(json!({"metadata": {"name": "a"}, "value": 2_000_000_000})),
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn the_value_is_immutable() {
-        let with_value = |v: i64| idempotent(&PriorityClass, json!({"value": v}));
+        let with_value = |v: i64| defaulted(&PriorityClass, json!({"value": v}));
         assert_eq!(
             fields(&PriorityClass.validate_update(&cx(), &with_value(2), &with_value(1))),
             ["value"]

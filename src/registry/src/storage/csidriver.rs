@@ -164,11 +164,11 @@ impl Strategy for CsiDriver {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     #[test]
     fn defaults_are_valid_and_mistakes_are_reported() {
-        let mut o = idempotent(
+        let mut o = defaulted(
             &CsiDriver,
             json!({"spec": {"tokenRequests": [{"audience": "a"}]}}),
         );

@@ -8,7 +8,7 @@ use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
 use crate::fields::semantically_equal;
-use crate::printers::{AGE, Column, NAME, integer, named_row};
+use crate::printers::{AGE, Column, NAME, integer, row_with_name_and_age};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, NOT_NEGATIVE};
 
@@ -92,7 +92,7 @@ impl Strategy for CsiNode {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        named_row(
+        row_with_name_and_age(
             object,
             now,
             [list(object, &["spec", "drivers"]).len().into()],

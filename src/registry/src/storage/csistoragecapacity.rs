@@ -17,7 +17,7 @@ impl Strategy for CsiStorageCapacity {
     fn options(&self) -> KindOptions {
         KindOptions {
             allow_unconditional_update: false,
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             ..KindOptions::default()
         }
     }

@@ -7,7 +7,7 @@ use kontiki_api::object::{is_true, text};
 use serde_json::Value;
 
 use crate::fields::default_value;
-use crate::printers::{AGE, Column, NAME, named_row, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, validate_immutable};
 
@@ -44,7 +44,7 @@ impl Strategy for StorageClass {
         KindOptions {
             short_names: &["sc"],
             returns_deleted_object: true,
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             ..KindOptions::default()
         }
     }
@@ -97,7 +97,7 @@ impl Strategy for StorageClass {
             .map(|key| Value::from(text(object, &[key])));
         let [provisioner, policy, mode] = cells;
         let expands = is_true(object, &["allowVolumeExpansion"]).into();
-        let mut row = named_row(object, now, [provisioner, policy, mode, expands]);
+        let mut row = row_with_name_and_age(object, now, [provisioner, policy, mode, expands]);
         if text(object, &["metadata", "annotations", DEFAULT]) == "true" {
             row[0] = format!("{} (default)", kontiki_api::object::name(object)).into();
         }
@@ -110,11 +110,11 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::testing::{cx, fields, idempotent};
+    use crate::testing::{cx, defaulted, fields};
 
     #[test]
     fn defaults_validation_and_immutable_fields() {
-        let old = idempotent(&StorageClass, json!({"provisioner": "p.example.com"}));
+        let old = defaulted(&StorageClass, json!({"provisioner": "p.example.com"}));
         assert!(StorageClass.validate(&cx(), &old).is_empty());
         let new = json!({"provisioner": "p.example.com", "reclaimPolicy": "x", "volumeBindingMode": "Immediate"});
         assert_eq!(

@@ -7,7 +7,7 @@ use kontiki_api::object::{get, is_true, map_mut, text};
 use serde_json::{Value, json};
 
 use crate::fields::{get_field, restore};
-use crate::printers::{AGE, Column, NAME, boolean, named_row, reference, string};
+use crate::printers::{AGE, Column, NAME, boolean, reference, row_with_name_and_age, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, add_invalid, validate_immutable};
 
@@ -107,7 +107,7 @@ impl Strategy for VolumeAttachment {
             spec(&["spec", "nodeName"]),
             is_true(object, &["status", "attached"]).into(),
         ];
-        named_row(object, now, cells)
+        row_with_name_and_age(object, now, cells)
     }
 }
 

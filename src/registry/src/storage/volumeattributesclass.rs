@@ -6,7 +6,7 @@ use kontiki_api::object::text;
 use serde_json::Value;
 
 use crate::fields::semantically_equal;
-use crate::printers::{AGE, Column, NAME, named_row, string};
+use crate::printers::{AGE, Column, NAME, row_with_name_and_age, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::Errors;
 
@@ -26,7 +26,7 @@ impl Strategy for VolumeAttributesClass {
         KindOptions {
             short_names: &["vac"],
             returns_deleted_object: true,
-            metadata_error_repetitions: 4,
+            metadata_validation_passes_on_update: 4,
             ..KindOptions::default()
         }
     }
@@ -63,7 +63,7 @@ impl Strategy for VolumeAttributesClass {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        named_row(object, now, [text(object, &["driverName"]).into()])
+        row_with_name_and_age(object, now, [text(object, &["driverName"]).into()])
     }
 }
 

@@ -25,9 +25,9 @@ pub struct NodeCriteria {
 
 /// Whether each node fulfils some criteria, by the node's index in the cache.
 #[derive(Debug, Default)]
-pub(super) struct FulfillingNodes(Vec<(NodeCriteria, Arc<[bool]>)>);
+pub(super) struct MatchingNodesCache(Vec<(NodeCriteria, Arc<[bool]>)>);
 
-impl FulfillingNodes {
+impl MatchingNodesCache {
     /// The nodes that fulfil the criteria. `fulfils` is only called for new criteria.
     pub(super) fn get<'a>(
         &mut self,

@@ -14,7 +14,7 @@ use crate::pod::Pod;
 /// A Service.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct Service {
     pub metadata: ObjectMeta,
     pub spec: ServiceSpec,
@@ -23,7 +23,7 @@ pub struct Service {
 /// The spec of a Service.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct ServiceSpec {
     #[serde(deserialize_with = "null_is_default")]
     pub selector: BTreeMap<String, String>,
@@ -85,7 +85,7 @@ impl Services {
     }
 
     /// The union of the selectors of the Services that select a pod; empty if there is no such Service.
-    pub fn labels_selected(&self, pod: &Pod) -> BTreeMap<String, String> {
+    pub fn merged_selector_for(&self, pod: &Pod) -> BTreeMap<String, String> {
         let labels = &pod.metadata.labels;
         let Some(services) = self.0.get(&pod.metadata.namespace) else {
             return BTreeMap::new();

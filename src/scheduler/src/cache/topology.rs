@@ -109,7 +109,7 @@ impl DomainCounts {
     }
 
     /// The counter of the node's domain.
-    pub fn at_node(&self, node: usize) -> Option<i64> {
+    pub fn count_in_domain_of(&self, node: usize) -> Option<i64> {
         self.domains.domain_of(node).map(|d| self.counts[d])
     }
 }

@@ -19,7 +19,7 @@ use kontiki_reconcile::devices::{
 
 use super::DeviceObjects;
 use super::pool::{PoolContent, PoolDevice, PoolId, PoolState};
-use super::usage::DeviceUse;
+use super::usage::SingleDeviceUsage;
 
 /// The maximum number of devices of a claim.
 const CLAIM_DEVICES_MAX: usize = 32;
@@ -56,8 +56,8 @@ struct Candidate<'a> {
     pool: &'a PoolId,
     content: &'a PoolContent,
     /// The usage of the pool's devices by other claims.
-    pool_usage: Option<&'a HashMap<String, DeviceUse>>,
-    used: Option<&'a DeviceUse>,
+    pool_usage: Option<&'a HashMap<String, SingleDeviceUsage>>,
+    used: Option<&'a SingleDeviceUsage>,
     device: &'a PoolDevice,
 }
 

@@ -144,7 +144,7 @@ impl DeviceObjects {
 }
 
 /// Whether a device plugin of the node has an extended resource.
-pub fn has_plugin(node: &SchedulerNode, resource: &str) -> bool {
+pub fn has_device_plugin_for(node: &SchedulerNode, resource: &str) -> bool {
     node.allocatable
         .extended
         .get(resource)
@@ -152,13 +152,16 @@ pub fn has_plugin(node: &SchedulerNode, resource: &str) -> bool {
 }
 
 /// The claim that a pod needs on a node for the resources of [`DeviceObjects::extended_resources`] that no device plugin provides.
-pub fn claim_on(
+pub fn extended_claim_for_node(
     pod: &Pod,
     node: &SchedulerNode,
     resources: &[(String, String)],
 ) -> Option<ExtendedClaim> {
     let mut new = ExtendedClaim::default();
-    for (resource, class) in resources.iter().filter(|(r, _)| !has_plugin(node, r)) {
+    for (resource, class) in resources
+        .iter()
+        .filter(|(r, _)| !has_device_plugin_for(node, r))
+    {
         let requests = pod.extended_requests.iter();
         let requests: Vec<_> = requests.filter(|r| r.resource == *resource).collect();
         new.add_resource(&requests, class);
@@ -199,7 +202,7 @@ mod tests {
             node("n", &json!({}), &json!({})),
         );
         let resources = [("x.io/gpu".to_owned(), "gpu".to_owned())];
-        let new = claim_on(&pod, &node, &resources).expect("the node has no plugin");
+        let new = extended_claim_for_node(&pod, &node, &resources).expect("the node has no plugin");
         let requests = new
             .claim
             .spec
@@ -231,6 +234,6 @@ mod tests {
             ["1", "1", "42", "42", "4"]
         );
         node.allocatable.extended.insert("x.io/gpu".into(), 1);
-        assert!(claim_on(&pod, &node, &resources).is_none());
+        assert!(extended_claim_for_node(&pod, &node, &resources).is_none());
     }
 }

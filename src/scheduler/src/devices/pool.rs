@@ -69,7 +69,7 @@ impl PoolDevice {
 
     /// The nodes that can access the device.
     pub(super) fn nodes(&self) -> &NodeSelection {
-        self.slice.nodes_of(self.spec())
+        self.slice.node_selection_for(self.spec())
     }
 
     /// The device as the input of CEL selectors.

@@ -9,7 +9,7 @@ use super::pool::PoolId;
 
 /// The usage of one device. Allocations with admin access do not count.
 #[derive(Debug, Default)]
-pub(super) struct DeviceUse {
+pub(super) struct SingleDeviceUsage {
     /// The number of allocations of the whole device. It is 2 while an assumed allocation and the written allocation overlap.
     pub(super) exclusive: usize,
     /// The number of allocations of a share.
@@ -20,10 +20,10 @@ pub(super) struct DeviceUse {
 
 /// The devices that are in use, by pool and name.
 #[derive(Debug, Default)]
-pub(super) struct DeviceUsage(HashMap<PoolId, HashMap<String, DeviceUse>>);
+pub(super) struct DeviceUsage(HashMap<PoolId, HashMap<String, SingleDeviceUsage>>);
 
 impl DeviceUsage {
-    pub(super) fn for_pool(&self, pool: &PoolId) -> Option<&HashMap<String, DeviceUse>> {
+    pub(super) fn for_pool(&self, pool: &PoolId) -> Option<&HashMap<String, SingleDeviceUsage>> {
         self.0.get(pool)
     }
 

@@ -129,7 +129,7 @@ impl PreFilterState {
     /// The extended resources for which the pod gets a claim on a node.
     pub fn claimed_resources(&self, node: &SchedulerNode) -> impl Iterator<Item = &String> {
         let resources = self.extended.iter().map(|(resource, _)| resource);
-        resources.filter(move |r| !extended::has_plugin(node, r))
+        resources.filter(move |r| !extended::has_device_plugin_for(node, r))
     }
 
     /// Rejects a node, whose index in the cache is `index`, on which not all claims can be used.
@@ -152,7 +152,10 @@ impl PreFilterState {
             let granted = (*work_left).clamp(NODE_WORK_MIN, NODE_WORK_MAX);
             let mut left = granted;
             let mut claims = self.claims.clone();
-            claims.extend(extended::claim_on(pod, node, &self.extended).map(|e| Arc::new(e.claim)));
+            claims.extend(
+                extended::extended_claim_for_node(pod, node, &self.extended)
+                    .map(|e| Arc::new(e.claim)),
+            );
             let allocations = allocations(&claims, node, objects, &mut left);
             *work_left = work_left.saturating_sub(granted - left);
             let allocations = allocations.map_err(|e| {
@@ -239,7 +242,7 @@ pub struct NewAllocations {
 /// Allocates the claims of a pod on a node that has passed the filter.
 pub fn new_allocations(pod: &Pod, node: &SchedulerNode, objects: &DeviceObjects) -> NewAllocations {
     let mut claims = claims_of(pod, objects).unwrap_or_default();
-    let extended = extended::claim_on(pod, node, &objects.extended_resources(pod));
+    let extended = extended::extended_claim_for_node(pod, node, &objects.extended_resources(pod));
     claims.extend(extended.as_ref().map(|e| Arc::new(e.claim.clone())));
     let mut work_left = NODE_WORK_MAX;
     let found = allocations(&claims, node, objects, &mut work_left).unwrap_or_default();
@@ -271,7 +274,7 @@ pub fn claim_to_release(
 }
 
 /// Whether an event may make the pod schedulable.
-pub fn is_helped(pod: &Pod, event: &ClusterEvent) -> bool {
+pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     match event {
         ClusterEvent::DevicesChanged => true,
         ClusterEvent::ResourceClaimChanged(claim) => {

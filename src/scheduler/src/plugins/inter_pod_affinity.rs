@@ -118,14 +118,17 @@ impl PreFilterState {
     /// Rejects nodes that violate required affinity, anti-affinity, or the anti-affinity of existing pods.
     #[inline]
     pub fn filter(&self, node: usize) -> Result<(), Rejection> {
-        let has_pods = |pods: &DomainCounts| pods.at_node(node).is_some_and(|n| n > 0);
+        let has_pods = |pods: &DomainCounts| pods.count_in_domain_of(node).is_some_and(|n| n > 0);
         if let Some(affinity) = &self.affinity
             && !affinity.pods.iter().all(has_pods)
         {
             // The first pod of a group with affinity to itself has no other pod to match.
             let is_first = self.matches_itself
                 && affinity.pods.iter().all(|p| p.sum() == 0)
-                && affinity.pods.iter().all(|p| p.at_node(node).is_some());
+                && affinity
+                    .pods
+                    .iter()
+                    .all(|p| p.count_in_domain_of(node).is_some());
             if !is_first {
                 let text = "node(s) didn't match pod affinity rules";
                 return Err(Rejection::unresolvable(Plugin::InterPodAffinity, text));
@@ -232,7 +235,7 @@ pub fn score(
     let sum = |i: &&NodeInfo| {
         weights
             .iter()
-            .filter_map(|w| w.at_node(i.index))
+            .filter_map(|w| w.count_in_domain_of(i.index))
             .sum::<i64>()
     };
     scaled(&nodes.iter().map(sum).collect::<Vec<i64>>())
@@ -257,7 +260,7 @@ fn scaled(sums: &[i64]) -> Vec<i64> {
 }
 
 /// Whether an event may make a pod schedulable that this plugin has rejected.
-pub fn is_helped(pod: &Pod, event: &ClusterEvent) -> bool {
+pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     let terms = &pod.spec.affinity.pod_affinity.required;
     let anti_terms = &pod.spec.affinity.pod_anti_affinity.required;
     let selects = |terms: &[PodAffinityTerm], owner: &Pod, other: &Pod| {

@@ -82,9 +82,10 @@ pub fn score(pod: &Pod, node: &SchedulerNode, profile: &Profile) -> i64 {
 }
 
 /// Whether an event may make a pod schedulable that this plugin has rejected.
-pub fn is_helped(pod: &Pod, event: &ClusterEvent) -> bool {
+pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     // A pod without its own affinity was rejected by the profile's affinity.
-    event.accepts_now(|n| matches(pod, n)) || (matches_all(pod) && event.changes_node_labels())
+    event.is_node_newly_accepted(|n| matches(pod, n))
+        || (matches_all(pod) && event.changes_node_labels())
 }
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ pub fn filter(pod: &Pod, info: &NodeInfo) -> Result<(), Rejection> {
 }
 
 /// Whether an event may make a pod schedulable that this plugin has rejected.
-pub fn is_helped(pod: &Pod, event: &ClusterEvent) -> bool {
+pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     let (mut wanted, freed) = match event {
         ClusterEvent::PodRemoved(removed) => (pod.spec.host_ports.iter(), &removed.spec.host_ports),
         _ => return event.is_new_node(),

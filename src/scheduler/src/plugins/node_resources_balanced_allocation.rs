@@ -26,7 +26,7 @@ pub fn score(pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> i64 {
 #[allow(
     clippy::cast_possible_truncation,
     clippy::cast_precision_loss,
-    reason = "shares do not need all digits"
+    reason = "utilization fractions do not need full precision"
 )]
 fn balance(milli_cpu: i64, memory_bytes: i64, all: &Resources) -> i64 {
     if all.milli_cpu == 0 || all.memory_bytes == 0 {

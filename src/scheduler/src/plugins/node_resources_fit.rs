@@ -20,9 +20,9 @@ pub fn filter(pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> Result<(), Re
         && fits(want.milli_cpu, used.milli_cpu, all.milli_cpu)
         && fits(want.memory_bytes, used.memory_bytes, all.memory_bytes)
         && fits(
-            want.ephemeral_bytes,
-            used.ephemeral_bytes,
-            all.ephemeral_bytes,
+            want.ephemeral_storage_bytes,
+            used.ephemeral_storage_bytes,
+            all.ephemeral_storage_bytes,
         )
         && want.extended.is_empty()
     {
@@ -32,7 +32,7 @@ pub fn filter(pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> Result<(), Re
 }
 
 /// Like [`filter`], but ignores the extended resources for which the pod gets a ResourceClaim on this node.
-pub fn filter_without<'a>(
+pub fn filter_ignoring_claimed<'a>(
     pod: &Pod,
     node: &SchedulerNode,
     info: &NodeInfo,
@@ -75,9 +75,9 @@ fn filter_with_reasons(
         ),
         (
             "Insufficient ephemeral-storage",
-            want.ephemeral_bytes,
-            used.ephemeral_bytes,
-            all.ephemeral_bytes,
+            want.ephemeral_storage_bytes,
+            used.ephemeral_storage_bytes,
+            all.ephemeral_storage_bytes,
         ),
     ] {
         if !fits(want, used, all) {
@@ -103,7 +103,7 @@ fn filter_with_reasons(
 }
 
 /// Whether an event may make a pod schedulable that this plugin has rejected.
-pub fn is_helped(pod: &Pod, event: &ClusterEvent) -> bool {
+pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     let want = &pod.spec.request;
     match event {
         ClusterEvent::PodRemoved(_) => true,

@@ -27,8 +27,8 @@ pub fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), Rejection> {
 }
 
 /// Whether an event may make a pod schedulable that this plugin has rejected.
-pub fn is_helped(pod: &Pod, event: &ClusterEvent) -> bool {
-    event.accepts_now(|n| filter(pod, n).is_ok())
+pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
+    event.is_node_newly_accepted(|n| filter(pod, n).is_ok())
 }
 
 #[cfg(test)]

@@ -58,16 +58,16 @@ impl PreFilterState {
 }
 
 fn volumes<'a>(pod: &'a Pod, storage: &'a StorageObjects) -> impl Iterator<Item = VolumeId> + 'a {
-    let claims = pod.spec.claims.iter();
+    let claims = pod.spec.pvcs.iter();
     let claims = claims.filter_map(|c| storage.claim(&pod.metadata.namespace, &c.name));
     claims.filter_map(|c| storage.csi_volume(c))
 }
 
 /// Whether an event may make a pod schedulable that this plugin has rejected.
-pub fn is_helped(pod: &Pod, event: &ClusterEvent) -> bool {
+pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     match event {
-        ClusterEvent::PodRemoved(removed) => !removed.spec.claims.is_empty(),
-        ClusterEvent::ClaimChanged(claim) => pod.uses_claim(&claim.metadata),
+        ClusterEvent::PodRemoved(removed) => !removed.spec.pvcs.is_empty(),
+        ClusterEvent::ClaimChanged(claim) => pod.uses_pvc(&claim.metadata),
         ClusterEvent::CsiChanged => true,
         _ => event.is_new_node(),
     }

@@ -73,7 +73,7 @@ impl Constraint {
         }
         criteria.tolerations = self.honors_taints.then(|| spec.tolerations.clone());
         let repels = |effect: &str| matches!(effect, NO_SCHEDULE | NO_EXECUTE);
-        cache.nodes_fulfilling(criteria, |node| {
+        cache.nodes_matching_criteria(criteria, |node| {
             let mut taints = node.taints.iter().filter(|t| repels(&t.effect));
             (!self.honors_affinity || node_affinity::matches(pod, node))
                 && (!self.honors_taints || taints.all(|t| tolerated(&spec.tolerations, t)))
@@ -135,7 +135,7 @@ fn default_constraints(
         let mut kinds = SPREAD_CONTROLLERS.iter();
         kinds.any(|(version, kind)| o.api_version == *version && o.kind == *kind)
     });
-    let labels = cache.services.labels_selected(pod);
+    let labels = cache.services.merged_selector_for(pod);
     if controller.is_none() && labels.is_empty() {
         return Vec::new();
     }
@@ -413,7 +413,7 @@ fn count_for_scores(
 }
 
 /// Whether an event may make a pod schedulable that this plugin has rejected.
-pub fn is_helped(pod: &Pod, event: &ClusterEvent) -> bool {
+pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     let constraints = &pod.spec.topology_spread_constraints;
     if constraints.is_empty() {
         // The constraints of the profile count pods that are not known here.

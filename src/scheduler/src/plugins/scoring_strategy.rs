@@ -83,8 +83,8 @@ fn amounts(name: &str, pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> (i64
             info.score_memory_bytes + pod.spec.score_memory_bytes,
         ),
         "ephemeral-storage" => (
-            all.ephemeral_bytes,
-            used.ephemeral_bytes + want.ephemeral_bytes,
+            all.ephemeral_storage_bytes,
+            used.ephemeral_storage_bytes + want.ephemeral_storage_bytes,
         ),
         // Other resources only score for pods that request them.
         _ => match (all.extended.get(name), want.extended.get(name)) {

@@ -10,7 +10,7 @@ use crate::cluster_event::ClusterEvent;
 use crate::node::SchedulerNode;
 use crate::pod::Pod;
 use crate::storage::StorageObjects;
-use crate::volumes::PodClaim;
+use crate::volumes::PodPvc;
 
 /// The provisioner of classes whose volumes are created by hand.
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
@@ -75,7 +75,7 @@ impl PreFilterState {
     pub fn new(pod: &Pod, storage: &StorageObjects) -> Result<PreFilterState, Rejection> {
         let reject = |text| Rejection::for_pod(Plugin::VolumeBinding, text);
         let find = |c| find_claim(pod, c, storage).map_err(reject);
-        let claims = pod.spec.claims.iter().map(find);
+        let claims = pod.spec.pvcs.iter().map(find);
         let claims: Vec<Arc<PersistentVolumeClaim>> = claims.collect::<Result<_, _>>()?;
         let mut out = PreFilterState::default();
         for claim in claims {
@@ -166,7 +166,7 @@ pub fn volumes_to_bind(
 
 fn find_claim(
     pod: &Pod,
-    claim: &PodClaim,
+    claim: &PodPvc,
     storage: &StorageObjects,
 ) -> Result<Arc<PersistentVolumeClaim>, String> {
     let (m, name) = (&pod.metadata, &claim.name);
@@ -200,9 +200,9 @@ fn find_claim(
 }
 
 /// Whether an event may make a pod schedulable that this plugin has rejected.
-pub fn is_helped(pod: &Pod, event: &ClusterEvent) -> bool {
+pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     match event {
-        ClusterEvent::ClaimChanged(claim) => pod.uses_claim(&claim.metadata),
+        ClusterEvent::ClaimChanged(claim) => pod.uses_pvc(&claim.metadata),
         ClusterEvent::VolumeChanged | ClusterEvent::ClassChanged(_) | ClusterEvent::CsiChanged => {
             true
         }

@@ -24,7 +24,7 @@ impl PreFilterState {
     pub fn new(pod: &Pod, cache: &SchedulerCache) -> Result<PreFilterState, Rejection> {
         let namespace = &pod.metadata.namespace;
         let mut out = PreFilterState::default();
-        for claim in pod.spec.claims.iter().filter(|c| !c.is_ephemeral) {
+        for claim in pod.spec.pvcs.iter().filter(|c| !c.is_ephemeral) {
             let name = &claim.name;
             let Some(object) = cache.storage.claim(namespace, name) else {
                 let text = format!("persistentvolumeclaim {name:?} not found");
@@ -36,7 +36,7 @@ impl PreFilterState {
                 .iter()
                 .any(|m| m == READ_WRITE_ONCE_POD)
             {
-                out.uses += i64::from(cache.is_claim_used(&object.metadata().key()));
+                out.uses += i64::from(cache.is_pvc_used(&object.metadata().key()));
                 out.exclusive_claims.push(name.clone());
             }
         }
@@ -48,7 +48,7 @@ impl PreFilterState {
         if self.exclusive_claims.is_empty() || other.metadata.namespace != pod.metadata.namespace {
             return;
         }
-        let claims = other.spec.claims.iter();
+        let claims = other.spec.pvcs.iter();
         let shared = claims.filter(|c| self.exclusive_claims.contains(&c.name));
         self.uses += n * i64::try_from(shared.count()).unwrap_or(i64::MAX);
     }
@@ -73,16 +73,16 @@ impl PreFilterState {
 }
 
 /// Whether an event may make a pod schedulable that this plugin has rejected.
-pub fn is_helped(pod: &Pod, event: &ClusterEvent) -> bool {
+pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     match event {
         ClusterEvent::PodRemoved(removed) => {
             let mut disks = pod.spec.disks.iter();
-            let mut claims = pod.spec.claims.iter();
+            let mut claims = pod.spec.pvcs.iter();
             removed.metadata.namespace == pod.metadata.namespace
-                && (claims.any(|c| removed.spec.claims.contains(c))
+                && (claims.any(|c| removed.spec.pvcs.contains(c))
                     || disks.any(|a| removed.spec.disks.iter().any(|b| a.conflicts(b))))
         }
-        ClusterEvent::ClaimChanged(claim) => pod.uses_claim(&claim.metadata),
+        ClusterEvent::ClaimChanged(claim) => pod.uses_pvc(&claim.metadata),
         _ => event.is_new_node(),
     }
 }

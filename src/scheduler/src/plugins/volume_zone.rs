@@ -41,7 +41,7 @@ impl PreFilterState {
         let mut zones = Vec::new();
         for name in pod
             .spec
-            .claims
+            .pvcs
             .iter()
             .filter(|c| !c.is_ephemeral)
             .map(|c| &c.name)
@@ -93,9 +93,9 @@ fn zones_of(volume: &PersistentVolume) -> impl Iterator<Item = VolumeZones> + '_
 }
 
 /// Whether an event may make a pod schedulable that this plugin has rejected.
-pub fn is_helped(pod: &Pod, event: &ClusterEvent) -> bool {
+pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
     match event {
-        ClusterEvent::ClaimChanged(claim) => pod.uses_claim(&claim.metadata),
+        ClusterEvent::ClaimChanged(claim) => pod.uses_pvc(&claim.metadata),
         ClusterEvent::ClassChanged(class) => class.waits_for_first_consumer(),
         ClusterEvent::VolumeChanged => true,
         _ => event.changes_node_labels(),

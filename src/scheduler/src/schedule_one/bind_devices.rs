@@ -19,7 +19,7 @@ use crate::devices::AssumedAllocation;
 use crate::devices::extended::claim_name;
 use crate::plugins::dynamic_resources::{claims_of, new_allocations};
 use crate::pod::Pod;
-use crate::select_node::NO_RESOURCE_CLAIMS;
+use crate::select_node::NO_CLAIMS_TO_DEALLOCATE;
 
 /// How long after their allocation devices have to be ready (upstream's `bindingTimeout`).
 const BINDING_TIMEOUT_SECONDS: i64 = 600;
@@ -160,7 +160,7 @@ impl SchedulingLoop {
             let written = match allocation {
                 None if claim.is_reserved_for(&pod.metadata.uid) => return Ok(()),
                 None => {
-                    let status = json!({"reservedFor": claim.consumers_with(&pod.metadata)});
+                    let status = json!({"reservedFor": claim.consumers_with_pod(&pod.metadata)});
                     self.patch_claim(&claim, "status", json!({"status": status}))
                         .await
                 }
@@ -202,7 +202,7 @@ impl SchedulingLoop {
         allocation.allocation_timestamp = kontiki_api::object::time_text(self.clock.now())
             .parse()
             .ok();
-        let consumers = claim.consumers_with(&pod.metadata);
+        let consumers = claim.consumers_with_pod(&pod.metadata);
         let patch = json!({"status": {"allocation": allocation, "reservedFor": consumers}});
         let written = self.patch_claim(&claim, "status", patch).await;
         if written.as_ref().is_err_and(may_be_done) {
@@ -361,7 +361,7 @@ impl SchedulingLoop {
         if !pod.spec.resource_claims.is_empty() || pod.may_have_devices() && has_extended() {
             return "still not schedulable";
         }
-        NO_RESOURCE_CLAIMS
+        NO_CLAIMS_TO_DEALLOCATE
     }
 
     /// Frees the devices that were selected for a pod and not written. Written allocations stay for its next attempt.
@@ -370,7 +370,7 @@ impl SchedulingLoop {
             let mut s = self.state.lock();
             s.cache.devices.release(&pod.metadata.uid);
             s.queue
-                .retry_on(ClusterEvent::DevicesChanged, Instant::now());
+                .retry_on_event(ClusterEvent::DevicesChanged, Instant::now());
         }
     }
 }

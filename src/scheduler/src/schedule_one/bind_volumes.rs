@@ -17,7 +17,7 @@ use super::SchedulingLoop;
 use crate::cache::SchedulerCache;
 use crate::plugins::volume_binding::volumes_to_bind;
 use crate::pod::Pod;
-use crate::volumes::PodClaim;
+use crate::volumes::PodPvc;
 
 /// How long a pod waits for its volumes on a node (upstream's `bindTimeoutSeconds`).
 const BIND_TIMEOUT: Duration = Duration::from_secs(600);
@@ -38,7 +38,7 @@ pub(super) enum BindVolumesError {
 /// Reserves the existing volumes that the unbound claims of a pod get on its node.
 pub(super) fn reserve_volumes(pod: &Pod, node: &str, cache: &mut SchedulerCache) {
     let node = cache.node(node).and_then(|i| i.node.clone());
-    let Some(node) = node.filter(|_| !pod.spec.claims.is_empty()) else {
+    let Some(node) = node.filter(|_| !pod.spec.pvcs.is_empty()) else {
         return;
     };
     for (volume, claim) in volumes_to_bind(pod, &node, &cache.storage) {
@@ -49,7 +49,7 @@ pub(super) fn reserve_volumes(pod: &Pod, node: &str, cache: &mut SchedulerCache)
 impl SchedulingLoop {
     /// Selects the node for claims that wait for it, and waits until all claims of the pod are bound.
     pub(super) async fn bind_volumes(&self, pod: &Pod, node: &str) -> Result<(), BindVolumesError> {
-        if pod.spec.claims.is_empty() {
+        if pod.spec.pvcs.is_empty() {
             return Ok(());
         }
         let mut changes = self.storage_changed.subscribe();
@@ -171,12 +171,12 @@ impl SchedulingLoop {
         if s.cache.node_of(&pod.metadata.uid).is_none() {
             return Err(BindVolumesError::Gone);
         }
-        let claim = |c: &PodClaim| {
+        let claim = |c: &PodPvc| {
             let found = s.cache.storage.claim(&pod.metadata.namespace, &c.name);
             found.cloned()
         };
         let claims: Option<Vec<Arc<PersistentVolumeClaim>>> =
-            pod.spec.claims.iter().map(claim).collect();
+            pod.spec.pvcs.iter().map(claim).collect();
         let mut claims = claims.ok_or(BindVolumesError::Gone)?;
         claims.retain(|c| c.bound_volume().is_none() || c.status.phase == "Pending");
         Ok(claims)

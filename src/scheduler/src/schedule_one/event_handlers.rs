@@ -94,7 +94,7 @@ impl SchedulingLoop {
             let mut s = me.state.lock();
             let change = set(&mut s.cache, e.object(), matches!(e, Event::Deleted(_)));
             if let Some(change) = change {
-                s.queue.retry_on(change, Instant::now());
+                s.queue.retry_on_event(change, Instant::now());
             }
             drop(s);
             me.storage_changed.send_replace(());
@@ -126,7 +126,8 @@ impl SchedulingLoop {
             self.storage_changed.send_replace(());
             s.queue.remove(uid);
             if s.cache.remove_pod(uid).is_some() {
-                s.queue.retry_on(ClusterEvent::PodRemoved(pod.clone()), now);
+                s.queue
+                    .retry_on_event(ClusterEvent::PodRemoved(pod.clone()), now);
             }
         } else if !pod.node_name.is_empty() {
             s.queue.remove(uid);
@@ -134,10 +135,11 @@ impl SchedulingLoop {
             match old.filter(|o| !o.node_name.is_empty()) {
                 None => s
                     .queue
-                    .retry_on(ClusterEvent::PodAssigned(pod.clone()), now),
-                Some(old) if !old.counts_like(pod) => {
+                    .retry_on_event(ClusterEvent::PodAssigned(pod.clone()), now),
+                Some(old) if !old.has_same_scheduling_effect(pod) => {
                     let (old, new) = (old.clone(), pod.clone());
-                    s.queue.retry_on(ClusterEvent::PodUpdated { old, new }, now);
+                    s.queue
+                        .retry_on_event(ClusterEvent::PodUpdated { old, new }, now);
                 }
                 Some(_) => {}
             }
@@ -173,7 +175,7 @@ impl SchedulingLoop {
             Event::Deleted(_) => {
                 s.cache.remove_node(&node.metadata.name);
                 s.queue
-                    .retry_on(ClusterEvent::NodeRemoved(node.clone()), now);
+                    .retry_on_event(ClusterEvent::NodeRemoved(node.clone()), now);
                 drop(s);
                 return self.changed.notify_one();
             }
@@ -182,7 +184,7 @@ impl SchedulingLoop {
         if old.as_ref().is_none_or(|old| node.differs(old)) {
             let new = node.clone();
             s.queue
-                .retry_on(ClusterEvent::NodeChanged { old, new }, now);
+                .retry_on_event(ClusterEvent::NodeChanged { old, new }, now);
             drop(s);
             self.changed.notify_one();
         }

@@ -21,11 +21,11 @@ const WRITE_TRIES_MAX: usize = 4;
 
 impl SchedulingLoop {
     /// Removes the nominations of pods whose nominated node was given to another pod. These pods are retried at once.
-    pub(super) async fn clear_displaced(&self, pods: &[Arc<Pod>]) {
+    pub(super) async fn clear_displaced_nominations(&self, pods: &[Arc<Pod>]) {
         for pod in pods {
             if let Err(e) = self.clear_nomination(pod).await {
                 let (pod, error) = (pod.metadata.key(), chain(&e));
-                tracing::debug!(pod, error, "the nomination was not removed");
+                tracing::debug!(pod, error, "failed to clear the nominated node");
             }
             let mut s = self.state.lock();
             s.queue.retry_pod(&pod.metadata.uid, Instant::now());
@@ -54,7 +54,7 @@ impl SchedulingLoop {
                     tracing::warn!(
                         pod,
                         error = chain(&e),
-                        "the victim of a preemption was not deleted"
+                        "failed to delete a preemption victim"
                     );
                 }
             }

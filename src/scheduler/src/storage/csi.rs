@@ -12,7 +12,7 @@ use serde::Deserialize;
 /// A CSINode: the drivers of a node.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CsiNode {
     pub metadata: ObjectMeta,
     pub spec: CsiNodeSpec,
@@ -21,7 +21,7 @@ pub struct CsiNode {
 /// The spec of a CSINode.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CsiNodeSpec {
     #[serde(deserialize_with = "null_is_default")]
     pub drivers: Vec<CsiNodeDriver>,
@@ -30,7 +30,7 @@ pub struct CsiNodeSpec {
 /// A driver on a node.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CsiNodeDriver {
     pub name: String,
     #[serde(deserialize_with = "null_is_default")]
@@ -40,7 +40,7 @@ pub struct CsiNodeDriver {
 /// How many volumes of a driver can be attached to a node.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct VolumeLimits {
     pub count: Option<usize>,
 }
@@ -56,7 +56,7 @@ impl CsiNode {
 /// A CSIDriver.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CsiDriver {
     pub metadata: ObjectMeta,
     pub spec: CsiDriverSpec,
@@ -65,7 +65,7 @@ pub struct CsiDriver {
 /// The spec of a CSIDriver.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CsiDriverSpec {
     pub storage_capacity: Option<bool>,
 }
@@ -73,7 +73,7 @@ pub struct CsiDriverSpec {
 /// A CSIStorageCapacity: the free storage of a class for some nodes.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct CsiStorageCapacity {
     pub metadata: ObjectMeta,
     pub storage_class_name: String,
@@ -95,7 +95,7 @@ impl CsiStorageCapacity {
 /// A VolumeAttachment.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct VolumeAttachment {
     pub metadata: ObjectMeta,
     pub spec: VolumeAttachmentSpec,
@@ -104,7 +104,7 @@ pub struct VolumeAttachment {
 /// The spec of a VolumeAttachment.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct VolumeAttachmentSpec {
     pub attacher: String,
     pub node_name: String,
@@ -115,7 +115,7 @@ pub struct VolumeAttachmentSpec {
 /// The volume that is attached.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-#[allow(missing_docs, reason = "the fields are the API's")]
+#[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct AttachmentSource {
     pub persistent_volume_name: Option<String>,
 }

@@ -245,12 +245,12 @@ fn compare_items(
 }
 
 /// The fields of an apply configuration, which its field manager owns.
-pub(super) fn fields_of(cursor: Option<SchemaCursor<'_>>, value: &Value) -> FieldSet {
+pub(super) fn applied_fields(cursor: Option<SchemaCursor<'_>>, value: &Value) -> FieldSet {
     let mut set = FieldSet::default();
     match value {
         Value::Object(map) if !is_atomic_map(cursor) => {
             for (name, value) in map {
-                let mut child = fields_of(cursor.and_then(|s| s.field(name)), value);
+                let mut child = applied_fields(cursor.and_then(|s| s.field(name)), value);
                 let declared = cursor.and_then(|s| s.declared(name)).is_some();
                 let empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
                 child.contains_self |= empty || !declared;
@@ -264,7 +264,7 @@ pub(super) fn fields_of(cursor: Option<SchemaCursor<'_>>, value: &Value) -> Fiel
                 let child = match set.children.get(&step) {
                     // For duplicate items only the item is owned, not its fields.
                     Some(_) => FieldSet::default(),
-                    None => fields_of(list.items(), item),
+                    None => applied_fields(list.items(), item),
                 };
                 set.children.insert(
                     step,
@@ -275,7 +275,7 @@ pub(super) fn fields_of(cursor: Option<SchemaCursor<'_>>, value: &Value) -> Fiel
                 );
             }
         }
-        Value::Null if cursor.is_some_and(SchemaCursor::is_composed) => {}
+        Value::Null if cursor.is_some_and(SchemaCursor::is_map_or_list) => {}
         _ => set.contains_self = true,
     }
     set

@@ -46,7 +46,7 @@ pub(super) fn check(
         text("/metadata/name"),
         text("/kind"),
     );
-    Err(ApplyError::NotTyped {
+    Err(ApplyError::SchemaMismatch {
         object: format!("{namespace}/{name}; {api_version}, Kind={kind}"),
         reason,
     })
@@ -97,7 +97,7 @@ fn check_value(
                 let path = format!("{path}.{name}");
                 match cursor.field(name) {
                     Some(field_schema) => check_value(Some(field_schema), value, &path, errors),
-                    None if cursor.ty() == Type::Struct && !cursor.keeps_unknown() => {
+                    None if cursor.ty() == Type::Struct && !cursor.preserves_unknown_fields() => {
                         errors.push(format!("{path}: field not declared in schema"));
                     }
                     None => {}

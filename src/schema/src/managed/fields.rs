@@ -95,14 +95,14 @@ impl FieldSet {
     }
 
     /// Adds the paths of another set.
-    pub(super) fn unite(&mut self, other: FieldSet) {
+    pub(super) fn union_with(&mut self, other: FieldSet) {
         self.contains_self |= other.contains_self;
         if self.children.is_empty() {
             self.children = other.children;
             return;
         }
         for (step, child) in other.children {
-            self.children.entry(step).or_default().unite(child);
+            self.children.entry(step).or_default().union_with(child);
         }
     }
 
@@ -157,7 +157,7 @@ impl FieldSet {
 
     /// Adds the declared properties that are ancestors of each path, such as `spec` for
     /// `spec.replicas`.
-    pub(super) fn with_declared(mut self, cursor: Option<SchemaCursor<'_>>) -> FieldSet {
+    pub(super) fn with_declared_ancestors(mut self, cursor: Option<SchemaCursor<'_>>) -> FieldSet {
         let children = std::mem::take(&mut self.children);
         for (step, child) in children {
             let (declared, below) = match step.strip_prefix("f:") {
@@ -167,7 +167,7 @@ impl FieldSet {
                 ),
                 None => (false, cursor.and_then(SchemaCursor::items)),
             };
-            let mut child = child.with_declared(below);
+            let mut child = child.with_declared_ancestors(below);
             child.contains_self |= declared;
             self.children.insert(step, child);
         }
@@ -291,13 +291,13 @@ mod tests {
         #[test]
         fn sets_obey_the_laws_of_sets(a in sets(), b in sets()) {
             let mut union = a.clone();
-            union.unite(b.clone());
+            union.union_with(b.clone());
             prop_assert!(a.is_subset(&union) && b.is_subset(&union));
             let mut only_a = a.clone();
             only_a.subtract(&b);
             prop_assert!(only_a.intersection(&b).is_empty());
             let mut again = only_a;
-            again.unite(a.intersection(&b));
+            again.union_with(a.intersection(&b));
             prop_assert_eq!(&again, &a);
             prop_assert_eq!(FieldSet::from_value(a.clone().into_value()).unwrap(), a);
         }

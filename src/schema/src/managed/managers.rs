@@ -167,7 +167,7 @@ pub(super) fn set(object: &mut Value, list: Option<Value>) {
 pub(super) fn add(managers: &mut Vec<Manager>, changed: Manager) {
     match managers.iter_mut().find(|m| m.is(&changed)) {
         Some(manager) => {
-            manager.fields.unite(changed.fields);
+            manager.fields.union_with(changed.fields);
             manager.time = changed.time;
         }
         None => managers.push(changed),
@@ -210,7 +210,7 @@ pub(super) fn cap(managers: &mut Vec<Manager>) {
         for i in &bucket[1..] {
             merged
                 .fields
-                .unite(std::mem::take(&mut managers[*i].fields));
+                .union_with(std::mem::take(&mut managers[*i].fields));
             merged.time.clone_from(&managers[*i].time);
         }
         managers[bucket[0]] = merged;

@@ -136,7 +136,7 @@ fn owners_of_another_version_lose_what_changes_there() {
         "manager": "one", "operation": "Update", "apiVersion": "v0", "time": T1, "fieldsType": "FieldsV1",
         "fieldsV1": {"f:metadata": {"f:labels": {"f:old-name": {}}}},
     }]);
-    assert_eq!(written_versions(&live), BTreeSet::from(["v0"]));
+    assert_eq!(manager_api_versions(&live), BTreeSet::from(["v0"]));
     let (before, after) = (labelled("old-name", "1"), labelled("old-name", "2"));
     let versions = [VersionChanges::between(
         &workload(),

@@ -1,27 +1,27 @@
-//! [`ForeignApi`]: extracts the part of an aggregated API server's OpenAPI v2 document that is
+//! [`AggregatedApiDocument`]: extracts the part of an aggregated API server's OpenAPI v2 document that is
 //! merged into this server's document. No I/O.
 
 use serde_json::{Map, Value};
 
 /// The operations of one group version and the definitions that they refer to.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct ForeignApi {
+pub struct AggregatedApiDocument {
     pub(super) paths: Map<String, Value>,
     pub(super) definitions: Map<String, Value>,
     pub(super) parameters: Map<String, Value>,
 }
 
-impl ForeignApi {
+impl AggregatedApiDocument {
     /// The part of a document whose paths begin with `prefix`, such as `/apis/example.com/v1/`.
-    pub fn new(mut document: Value, prefix: &str) -> ForeignApi {
+    pub fn new(mut document: Value, prefix: &str) -> AggregatedApiDocument {
         let mut fields = |key: &str| match document.get_mut(key).map(Value::take) {
             Some(Value::Object(fields)) => fields,
             _ => Map::new(),
         };
         let (mut definitions, mut parameters) = (fields("definitions"), fields("parameters"));
-        let mut out = ForeignApi {
+        let mut out = AggregatedApiDocument {
             paths: fields("paths"),
-            ..ForeignApi::default()
+            ..AggregatedApiDocument::default()
         };
         out.paths.retain(|path, _| path.starts_with(prefix));
         let mut references = Vec::new();

@@ -182,7 +182,11 @@ fn camel_case(group: &str, version: &str) -> String {
     } else {
         group.trim_end_matches(".k8s.io")
     };
-    group.split(['.', '-']).chain([version]).map(title).collect()
+    group
+        .split(['.', '-'])
+        .chain([version])
+        .map(title)
+        .collect()
 }
 
 fn tag(group: &str, version: &str) -> String {

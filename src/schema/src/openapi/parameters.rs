@@ -58,7 +58,7 @@ const FIELD_VALIDATION: Parameter = query(
 const FORCE: Parameter = query(
     "force",
     "boolean",
-    "Apply takes fields over that other managers own, instead of failing with a conflict. For apply patches only.",
+    "Apply takes ownership of fields that other managers own, instead of failing with a conflict. For apply patches only.",
 );
 const CONTINUE: Parameter = query(
     "continue",

@@ -30,7 +30,7 @@ impl Version {
 
 /// Separates the definitions of custom resources from the built-in ones, and adds the built-in
 /// definitions that custom resources refer to.
-pub(super) fn split_custom<'a>(
+pub(super) fn split_custom_definitions<'a>(
     api: &ServedApi<'a>,
     roots: BTreeSet<String>,
 ) -> (BTreeSet<String>, Vec<(&'a str, &'a Value)>) {

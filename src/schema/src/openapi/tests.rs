@@ -264,7 +264,10 @@ fn the_api_of_another_server_is_merged() {
         "parameters": {"limit-1": {"name": "limit", "in": "query", "type": "integer"}, "other": {}},
         "definitions": {"Flunder": {"properties": {"metadata": reference(metadata)}}, metadata: {"description": "foreign"}, "Unused": {}},
     });
-    let other = Arc::new(ForeignApi::new(document, "/apis/wardle.example.com/v1/"));
+    let other = Arc::new(AggregatedApiDocument::new(
+        document,
+        "/apis/wardle.example.com/v1/",
+    ));
     let resources = resources();
     let api = ServedApi {
         resources: &resources,

@@ -8,8 +8,8 @@ use serde_json::{Map, Value, json};
 use super::operations::{self, Body, Operation, PathItem, Paths, Response};
 use super::parameters::Parameter;
 use super::schemas::{self, Version};
-use super::v3::{extensions, patch_types, phrase, roots};
-use super::{ForeignApi, JsonObjectWriter, ServedApi, bearer_token, gnostic, info};
+use super::v3::{extensions, patch_types, roots, status_description};
+use super::{AggregatedApiDocument, JsonObjectWriter, ServedApi, bearer_token, gnostic, info};
 
 const OBJECTS: &[&str] = &[
     "application/json",
@@ -53,7 +53,7 @@ fn key(parameter: &Parameter) -> String {
 }
 
 /// The document as JSON.
-pub(super) fn json(api: &ServedApi<'_>, others: &[Arc<ForeignApi>]) -> Vec<u8> {
+pub(super) fn json(api: &ServedApi<'_>, others: &[Arc<AggregatedApiDocument>]) -> Vec<u8> {
     let paths = paths(api);
     let mut out = JsonObjectWriter::new();
     out.object("definitions", |writer| {
@@ -100,7 +100,7 @@ pub(super) fn json(api: &ServedApi<'_>, others: &[Arc<ForeignApi>]) -> Vec<u8> {
 }
 
 /// The document as protobuf.
-pub(super) fn protobuf(api: &ServedApi<'_>, others: &[Arc<ForeignApi>]) -> Vec<u8> {
+pub(super) fn protobuf(api: &ServedApi<'_>, others: &[Arc<AggregatedApiDocument>]) -> Vec<u8> {
     let paths = paths(api);
     let mut document = gnostic::Document::new("2.0", &info(api));
     for (path, item) in &paths {
@@ -140,8 +140,8 @@ pub(super) fn protobuf(api: &ServedApi<'_>, others: &[Arc<ForeignApi>]) -> Vec<u
 
 /// Adds the parts of aggregated APIs' documents, skipping names that already exist.
 fn foreign(
-    others: &[Arc<ForeignApi>],
-    part: fn(&ForeignApi) -> &Map<String, Value>,
+    others: &[Arc<AggregatedApiDocument>],
+    part: fn(&AggregatedApiDocument) -> &Map<String, Value>,
     mut known: BTreeSet<String>,
     mut add: impl FnMut(&str, &Value),
 ) {
@@ -154,7 +154,7 @@ fn foreign(
 
 fn definitions(api: &ServedApi<'_>, paths: &Paths, mut add: impl FnMut(&str, Value)) {
     let kinds = schemas::kinds(api);
-    let (roots, custom) = schemas::split_custom(api, roots(paths));
+    let (roots, custom) = schemas::split_custom_definitions(api, roots(paths));
     for (name, schema) in custom {
         add(name, schemas::definition_to_version_2(schema));
     }
@@ -211,11 +211,14 @@ fn operation(op: &Operation) -> Value {
         .map(|code| {
             (
                 code.to_string(),
-                json!({"description": phrase(*code), "schema": schema}),
+                json!({"description": status_description(*code), "schema": schema}),
             )
         })
         .collect();
-    responses.insert("401".into(), json!({"description": phrase(401)}));
+    responses.insert(
+        "401".into(),
+        json!({"description": status_description(401)}),
+    );
     let body = |name: &str, required: bool| {
         let mut v = json!({"in": "body", "name": "body", "schema": Version::V2.reference(name)});
         if required {

@@ -47,7 +47,7 @@ pub(super) fn document(api: &ServedApi<'_>, paths: &Paths) -> Vec<u8> {
     out.object("components", |components| {
         components.object("schemas", |writer| {
             let kinds = schemas::kinds(api);
-            let (roots, custom) = schemas::split_custom(api, roots(paths));
+            let (roots, custom) = schemas::split_custom_definitions(api, roots(paths));
             for (name, schema) in custom {
                 writer.add(name, schema);
             }
@@ -137,11 +137,14 @@ fn operation(op: &Operation) -> Value {
         .map(|code| {
             (
                 code.to_string(),
-                json!({"description": phrase(*code), "content": answer}),
+                json!({"description": status_description(*code), "content": answer}),
             )
         })
         .collect();
-    responses.insert("401".into(), json!({"description": phrase(401)}));
+    responses.insert(
+        "401".into(),
+        json!({"description": status_description(401)}),
+    );
     let mut v = json!({
         "operationId": op.id, "tags": [op.tag], "description": op.description, "responses": responses,
     });
@@ -177,7 +180,7 @@ pub(super) fn extensions(operation: &Operation, value: &mut Value) {
 }
 
 /// The description of a status code.
-pub(super) fn phrase(code: u16) -> &'static str {
+pub(super) fn status_description(code: u16) -> &'static str {
     match code {
         200 => "OK",
         201 => "Created",

@@ -148,7 +148,7 @@ fn single_value(
             match last(raw, 1)?.map_or(Ok(&[][..]), wire::Field::bytes)? {
                 [] => Value::Null,
                 body if is_protobuf(body) => decode_within(body, budget)?.object,
-                body => json::parse_within(body, budget)?.value,
+                body => json::parse_with_budget(body, budget)?.value,
             }
         }
         Kind::PropsOrArray => match last(raw, 1)? {

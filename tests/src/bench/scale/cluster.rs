@@ -1,4 +1,4 @@
-//! [`FakeCluster`]: a lab (a local cluster of `kontiki lab`) with one master and fake nodes, an API
+//! [`FakeNodeCluster`]: a lab (a local cluster of `kontiki lab`) with one master and fake nodes, an API
 //! client for it, and the CPU and memory usage of its two processes.
 
 use std::fmt;
@@ -65,7 +65,7 @@ impl fmt::Display for Progress {
 }
 
 /// One master with fake nodes.
-pub(super) struct FakeCluster {
+pub(super) struct FakeNodeCluster {
     pub(super) nodes: u64,
     pub(super) runtime: Runtime,
     api: RestClient,
@@ -74,10 +74,10 @@ pub(super) struct FakeCluster {
     lab: TestLab,
 }
 
-impl FakeCluster {
+impl FakeNodeCluster {
     /// Starts the lab, and waits until its nodes are ready and pods can be created.
-    pub(super) fn up(kontiki: &Path, nodes: u64) -> Result<FakeCluster> {
-        let lab = TestLab::of_program(kontiki, 1, &["--fake-nodes", &nodes.to_string()])?;
+    pub(super) fn up(kontiki: &Path, nodes: u64) -> Result<FakeNodeCluster> {
+        let lab = TestLab::up_with_program(kontiki, 1, &["--fake-nodes", &nodes.to_string()])?;
         let (init, dir) = (
             lab.lab().host_pid("master-1")?,
             lab.path().display().to_string(),
@@ -86,7 +86,7 @@ impl FakeCluster {
         let nodes_pid = process::find(|_, command| {
             command.contains(" lab fake-nodes ") && command.contains(&dir)
         });
-        let cluster = FakeCluster {
+        let cluster = FakeNodeCluster {
             nodes,
             runtime: Runtime::new()?,
             api: RestClient::from_kubeconfig(&lab.lab().kubeconfig())?,

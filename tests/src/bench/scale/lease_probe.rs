@@ -8,7 +8,7 @@ use kontiki_base::CancellationToken;
 use serde_json::json;
 use tokio::task::JoinHandle;
 
-use super::cluster::FakeCluster;
+use super::cluster::FakeNodeCluster;
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 const MERGE_PATCH: &str = "application/merge-patch+json";
@@ -17,14 +17,14 @@ const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Renewals in the background.
 pub(super) struct LeaseProbe<'a> {
-    cluster: &'a FakeCluster,
+    cluster: &'a FakeNodeCluster,
     stop: CancellationToken,
     /// Returns the times of all renewals, and how many have failed.
     task: JoinHandle<(Vec<Duration>, usize)>,
 }
 
 impl<'a> LeaseProbe<'a> {
-    pub(super) fn start(cluster: &'a FakeCluster) -> Result<LeaseProbe<'a>> {
+    pub(super) fn start(cluster: &'a FakeNodeCluster) -> Result<LeaseProbe<'a>> {
         let name = format!("probe-{}", rand::random::<u32>());
         cluster.create(LEASES, &json!({"metadata": {"name": name}}))?;
         let (api, stop) = (cluster.connect()?, CancellationToken::new());

@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use serde_json::json;
 
-use super::objects::{CONFIG_MAPS, WRITTEN, encode};
+use super::objects::{CONFIG_MAPS, WRITE_NAMESPACE, encode};
 use super::under_test::ServerUnderTest;
 use super::{Print, ROUNDS, line, median, microseconds};
 use crate::bench::http::Connection;
@@ -24,7 +24,7 @@ pub(super) async fn compare(servers: &[ServerUnderTest], print: Print<'_>) -> Re
         ("create a ConfigMap", "configmaps", config_map),
         ("create a pod", "pods", pod),
     ] {
-        let path = format!("/api/v1/namespaces/{WRITTEN}/{plural}");
+        let path = format!("/api/v1/namespaces/{WRITE_NAMESPACE}/{plural}");
         let mut figures = Vec::new();
         for server in servers {
             let mut connection = server.admin.connect().await?;

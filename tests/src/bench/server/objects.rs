@@ -10,10 +10,10 @@ use super::under_test::wait_for;
 use crate::bench::http::Access;
 
 /// The namespace with the objects that are read.
-pub(super) const READ: &str = "read";
+pub(super) const READ_NAMESPACE: &str = "read";
 /// The namespace that is written to. It is empty between measurements.
-pub(super) const WRITTEN: &str = "written";
-/// The objects of each kind in [`READ`].
+pub(super) const WRITE_NAMESPACE: &str = "written";
+/// The objects of each kind in [`READ_NAMESPACE`].
 pub(super) const OBJECTS: usize = 2000;
 pub(super) const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 const RBAC: &str = "/apis/rbac.authorization.k8s.io/v1";
@@ -135,12 +135,12 @@ fn role(name: &str, verbs: &[&str]) -> Value {
     json!({"metadata": {"name": name}, "rules": [rule]})
 }
 
-/// Binds the ClusterRole of this name to the service account of the same name in [`WRITTEN`].
+/// Binds the ClusterRole of this name to the service account of the same name in [`WRITE_NAMESPACE`].
 fn binding(name: &str) -> Value {
     json!({
         "metadata": {"name": name},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": name},
-        "subjects": [{"kind": "ServiceAccount", "namespace": WRITTEN, "name": name}],
+        "subjects": [{"kind": "ServiceAccount", "namespace": WRITE_NAMESPACE, "name": name}],
     })
 }
 
@@ -154,7 +154,7 @@ pub(super) async fn prepare(admin: &Access) -> Result<Access> {
     let spec = json!({"type": "object", "properties": {"after": text, "payload": text}});
     create(DEFINITIONS, definition("example.com", WIDGETS.kind, &spec)).await?;
     create(&format!("{RBAC}/clusterroles"), role("default", &["*"])).await?;
-    for namespace in [READ, WRITTEN] {
+    for namespace in [READ_NAMESPACE, WRITE_NAMESPACE] {
         create("/api/v1/namespaces", named(namespace)).await?;
         create(
             &format!("{RBAC}/namespaces/{namespace}/rolebindings"),
@@ -162,7 +162,7 @@ pub(super) async fn prepare(admin: &Access) -> Result<Access> {
         )
         .await?;
     }
-    let accounts = format!("/api/v1/namespaces/{WRITTEN}/serviceaccounts");
+    let accounts = format!("/api/v1/namespaces/{WRITE_NAMESPACE}/serviceaccounts");
     create(&accounts, named("default")).await?;
     let request =
         json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {}});
@@ -174,14 +174,14 @@ pub(super) async fn prepare(admin: &Access) -> Result<Access> {
             .context("the answer has a token")?,
     )?;
     for collection in [CONFIG_MAPS, WIDGETS] {
-        let path = collection.path(READ);
+        let path = collection.path(READ_NAMESPACE);
         wait_for(&account, &path).await?;
         create_many(admin, &path, OBJECTS, |n| collection.object(n, "")).await?;
     }
     Ok(account)
 }
 
-/// Creates 1,000 ClusterRoles, each with a ClusterRoleBinding and a RoleBinding in [`READ`] for another service account.
+/// Creates 1,000 ClusterRoles, each with a ClusterRoleBinding and a RoleBinding in [`READ_NAMESPACE`] for another service account.
 pub(super) async fn create_roles(admin: &Access) -> Result<()> {
     let name = |n: usize| format!("bench-{n}");
     create_many(admin, &format!("{RBAC}/clusterroles"), ROLES, |n| {
@@ -190,7 +190,7 @@ pub(super) async fn create_roles(admin: &Access) -> Result<()> {
     .await?;
     for path in [
         format!("{RBAC}/clusterrolebindings"),
-        format!("{RBAC}/namespaces/{READ}/rolebindings"),
+        format!("{RBAC}/namespaces/{READ_NAMESPACE}/rolebindings"),
     ] {
         create_many(admin, &path, ROLES, |n| encode(&binding(&name(n)))).await?;
     }

@@ -8,7 +8,7 @@ use anyhow::{Result, ensure};
 use bytes::Bytes;
 use futures::future::try_join_all;
 
-use super::objects::{self, Collection, OBJECTS, READ, WRITTEN};
+use super::objects::{self, Collection, OBJECTS, READ_NAMESPACE, WRITE_NAMESPACE};
 use super::under_test::ServerUnderTest;
 use crate::bench::http::{Access, Connection};
 
@@ -16,11 +16,11 @@ pub(super) const CLIENTS: usize = 16;
 /// Lists use fewer clients, so that a round of a slow server stays short.
 const LISTING_CLIENTS: usize = 4;
 /// How long new requests of one kind are sent. A fast server handles more of them than a slow one.
-pub(super) const SPAN: Duration = Duration::from_millis(700);
+pub(super) const MEASUREMENT_DURATION: Duration = Duration::from_millis(700);
 
 /// The result of measuring one operation.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Figures {
+pub(super) struct OperationStats {
     /// The server's CPU time for one operation.
     pub(super) cpu: Duration,
     /// Requests a second.
@@ -28,17 +28,17 @@ pub(super) struct Figures {
     pub(super) p99: Duration,
 }
 
-impl Figures {
+impl OperationStats {
     /// Computes the figures from the requests' latencies, and the total `elapsed` and `cpu` times.
     pub(super) fn new(
         mut latencies: Vec<Duration>,
         elapsed: Duration,
         cpu: Duration,
-    ) -> Result<Figures> {
+    ) -> Result<OperationStats> {
         let count = u32::try_from(latencies.len())?;
         ensure!(count > 0, "no request was made in {elapsed:?}");
         latencies.sort();
-        Ok(Figures {
+        Ok(OperationStats {
             cpu: cpu / count,
             rate: f64::from(count) / elapsed.as_secs_f64(),
             p99: latencies[latencies.len() * 99 / 100],
@@ -49,7 +49,7 @@ impl Figures {
 /// When clients stop.
 #[derive(Clone, Copy)]
 enum Until {
-    /// After [`SPAN`].
+    /// After [`MEASUREMENT_DURATION`].
     Time,
     Count(usize),
 }
@@ -71,7 +71,7 @@ impl<'a> Load<'a> {
             let mut connection = client.connect().await?;
             // A first request ensures that the server has finished the handshake.
             connection
-                .call("GET", &collection.path_of(READ, 0), Bytes::new())
+                .call("GET", &collection.path_of(READ_NAMESPACE, 0), Bytes::new())
                 .await?;
             anyhow::Ok(connection)
         });
@@ -83,24 +83,38 @@ impl<'a> Load<'a> {
         })
     }
 
-    pub(super) async fn get(&mut self) -> Result<Figures> {
+    pub(super) async fn get(&mut self) -> Result<OperationStats> {
         let collection = self.collection;
-        let request = |n| ("GET", collection.path_of(READ, n % OBJECTS), Bytes::new());
+        let request = |n| {
+            (
+                "GET",
+                collection.path_of(READ_NAMESPACE, n % OBJECTS),
+                Bytes::new(),
+            )
+        };
         self.run(CLIENTS, Until::Time, request, |_, _| Ok(())).await
     }
 
-    pub(super) async fn list(&mut self) -> Result<Figures> {
-        let path = self.collection.path(READ);
+    pub(super) async fn list(&mut self) -> Result<OperationStats> {
+        let path = self.collection.path(READ_NAMESPACE);
         let request = |_| ("GET", path.clone(), Bytes::new());
         self.run(LISTING_CLIENTS, Until::Time, request, |_, _| Ok(()))
             .await
     }
 
     /// Creates objects for a while, updates each with its revision as precondition, and deletes them.
-    pub(super) async fn create_update_delete(&mut self) -> Result<[(&'static str, Figures); 3]> {
+    pub(super) async fn create_update_delete(
+        &mut self,
+    ) -> Result<[(&'static str, OperationStats); 3]> {
         let collection = self.collection;
         let created = RefCell::new(Vec::new());
-        let request = |n| ("POST", collection.path(WRITTEN), collection.object(n, ""));
+        let request = |n| {
+            (
+                "POST",
+                collection.path(WRITE_NAMESPACE),
+                collection.object(n, ""),
+            )
+        };
         let note = |n: usize, answer: &[u8]| {
             created.borrow_mut().push((n, objects::revision(answer)?));
             Ok(())
@@ -112,12 +126,18 @@ impl<'a> Load<'a> {
             let (n, revision) = &created[i];
             (
                 "PUT",
-                collection.path_of(WRITTEN, *n),
+                collection.path_of(WRITE_NAMESPACE, *n),
                 collection.object(*n, revision),
             )
         };
         let update = self.run(CLIENTS, all, request, |_, _| Ok(())).await?;
-        let request = |n| ("DELETE", collection.path_of(WRITTEN, n), Bytes::new());
+        let request = |n| {
+            (
+                "DELETE",
+                collection.path_of(WRITE_NAMESPACE, n),
+                Bytes::new(),
+            )
+        };
         let delete = self.run(CLIENTS, all, request, |_, _| Ok(())).await?;
         Ok([("create", create), ("update", update), ("delete", delete)])
     }
@@ -129,7 +149,7 @@ impl<'a> Load<'a> {
         until: Until,
         request: impl Fn(usize) -> (&'static str, String, Bytes),
         answered: impl Fn(usize, &[u8]) -> Result<()>,
-    ) -> Result<Figures> {
+    ) -> Result<OperationStats> {
         let (request, answered, next) = (&request, &answered, &Cell::new(0));
         let cpu = self.server.cpu_time()?;
         let started = Instant::now();
@@ -138,7 +158,7 @@ impl<'a> Load<'a> {
             .map(|connection| async move {
                 let mut latencies = Vec::new();
                 while match until {
-                    Until::Time => started.elapsed() < SPAN,
+                    Until::Time => started.elapsed() < MEASUREMENT_DURATION,
                     Until::Count(count) => next.get() < count,
                 } {
                     let n = next.replace(next.get() + 1);
@@ -152,7 +172,7 @@ impl<'a> Load<'a> {
             });
         let latencies = try_join_all(clients).await?.concat();
         let elapsed = started.elapsed();
-        Figures::new(
+        OperationStats::new(
             latencies,
             elapsed,
             self.server.cpu_time()?.saturating_sub(cpu),

@@ -9,8 +9,8 @@ use futures::future::try_join_all;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 
-use super::objects::{self, Collection, WRITTEN};
-use super::requests::{Figures, SPAN};
+use super::objects::{self, Collection, WRITE_NAMESPACE};
+use super::requests::{MEASUREMENT_DURATION, OperationStats};
 use super::under_test::ServerUnderTest;
 use crate::bench::http::Access;
 
@@ -23,8 +23,8 @@ pub(super) async fn deliveries(
     server: &ServerUnderTest,
     client: &Access,
     collection: Collection,
-) -> Result<Figures> {
-    let path = collection.path(WRITTEN);
+) -> Result<OperationStats> {
+    let path = collection.path(WRITE_NAMESPACE);
     let mut writer = server.admin.connect().await?;
     let mut revision =
         objects::revision(&writer.call("POST", &path, collection.object(0, "")).await?)?;
@@ -35,11 +35,11 @@ pub(super) async fn deliveries(
         anyhow::Ok((connection, events.into_body()))
     });
     let mut watchers = try_join_all(watchers).await?;
-    let path = collection.path_of(WRITTEN, 0);
+    let path = collection.path_of(WRITE_NAMESPACE, 0);
     let mut latencies = Vec::new();
     let cpu = server.cpu_time()?;
     let started = Instant::now();
-    while started.elapsed() < SPAN {
+    while started.elapsed() < MEASUREMENT_DURATION {
         let sent = Instant::now();
         revision = objects::revision(
             &writer
@@ -54,7 +54,7 @@ pub(super) async fn deliveries(
     let (elapsed, cpu) = (started.elapsed(), server.cpu_time()?.saturating_sub(cpu));
     drop(watchers);
     writer.call("DELETE", &path, Bytes::new()).await?;
-    Figures::new(latencies, elapsed, cpu / WATCHERS)
+    OperationStats::new(latencies, elapsed, cpu / WATCHERS)
 }
 
 /// Reads the one pending event: a line of JSON, or protobuf with a four-byte length prefix.

@@ -45,7 +45,7 @@ fn a_failed_upgrade_is_rolled_back_and_a_reset_removes_the_state() -> Result<()>
         node.machine_command(&["upgrade", "--image", &dir.to_string_lossy()])
     };
     let failed = upgrade(&node, &broken).expect_err("the image has no root file system");
-    assert!(failed.to_string().contains("has gone back"), "{failed}");
+    assert!(failed.to_string().contains("has rolled back"), "{failed}");
     node.wait_until_ready_again()?;
     let image_dir = node.image.uki.parent().unwrap_or(&node.image.uki);
     let output = upgrade(&node, image_dir)?;

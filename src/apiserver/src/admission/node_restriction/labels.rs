@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_api::node_labels::may_set;
+use kontiki_api::node_labels::kubelet_may_set;
 use kontiki_api::object::get;
 use serde_json::Value;
 
@@ -18,7 +18,7 @@ pub(super) fn forbidden<'a>(new: &'a Value, old: &'a Value) -> Vec<&'a str> {
     let differs = |k: &&str| new.and_then(|m| m.get(*k)) != old.and_then(|m| m.get(*k));
     keys.into_iter()
         .filter(differs)
-        .filter(|k| !may_set(k))
+        .filter(|k| !kubelet_may_set(k))
         .collect()
 }
 

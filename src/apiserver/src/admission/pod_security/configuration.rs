@@ -60,9 +60,7 @@ impl PodSecurityConfiguration {
             || !API_VERSIONS.contains(&document.api_version.as_str())
         {
             let expected = API_VERSIONS[0];
-            return Err(format!(
-                "it has to be a PodSecurityConfiguration of {expected}"
-            ));
+            return Err(format!("expected a PodSecurityConfiguration of {expected}"));
         }
         let defaults = document.defaults;
         let exemptions = document.exemptions;

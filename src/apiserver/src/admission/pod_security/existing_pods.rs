@@ -27,7 +27,7 @@ pub(super) fn warnings(
 ) -> Vec<String> {
     let (mut firsts, mut others): (Vec<CheckedPod>, Vec<CheckedPod>) = Default::default();
     let (mut controllers, mut exempt) = (HashSet::new(), 0);
-    let pods = objects.each_in_while("", "pods", namespace, &mut |pod| {
+    let pods = objects.each_in_namespace_while("", "pods", namespace, &mut |pod| {
         if is_exempt(pod) {
             exempt += 1;
             return true;

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::admission::AdmissionRequest;
 use crate::admission::webhook::{GROUP, MatchCriteria, read_selector};
-use crate::cache::{Entry, Follower};
+use crate::cache::{CacheFollower, Entry};
 
 /// A parsed MutatingAdmissionPolicy or ValidatingAdmissionPolicy.
 pub(in crate::admission) struct Policy {
@@ -76,7 +76,7 @@ pub(super) struct ParamsReference {
     pub(super) namespace: String,
     pub(super) selector: Result<Selector, String>,
     /// Whether requests are rejected if no parameter object is found.
-    pub(super) are_required: bool,
+    pub(super) denies_if_not_found: bool,
 }
 
 impl Binding {
@@ -96,7 +96,7 @@ impl Binding {
                     name: text(r, &["name"]).to_owned(),
                     namespace: text(r, &["namespace"]).to_owned(),
                     selector: read_selector(r.get("selector")),
-                    are_required: text(r, &["parameterNotFoundAction"]) == "Deny",
+                    denies_if_not_found: text(r, &["parameterNotFoundAction"]) == "Deny",
                 }),
             denies: acts("Deny"),
             warns: acts("Warn"),
@@ -112,7 +112,7 @@ type InForce = Arc<[(Arc<Policy>, Vec<Arc<Binding>>)]>;
 struct BoundPolicies {
     policies: BTreeMap<Box<str>, Arc<Policy>>,
     bindings: BTreeMap<Box<str>, Arc<Binding>>,
-    in_force: InForce,
+    bound_policies: InForce,
 }
 
 impl BoundPolicies {
@@ -128,7 +128,7 @@ impl BoundPolicies {
             .policies
             .values()
             .filter_map(|policy| Some((policy.clone(), bindings.remove(policy.name.as_str())?)));
-        self.in_force = bound.collect();
+        self.bound_policies = bound.collect();
     }
 
     fn set(&mut self, are_bindings: bool, place: &str, entry: Option<&Entry>) {
@@ -159,15 +159,15 @@ pub(in crate::admission) struct PolicyList(RwLock<BoundPolicies>);
 
 impl PolicyList {
     /// The policies that are bound, in the order of their names.
-    pub(super) fn in_force(&self) -> InForce {
-        self.0.read().in_force.clone()
+    pub(super) fn bound_policies(&self) -> InForce {
+        self.0.read().bound_policies.clone()
     }
 
     /// Whether any policy may match the request. Policies never apply to policies and bindings, so that a broken one can be removed.
     pub(in crate::admission) fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
         !is_policy(request.resource)
             && !request.options.skips_webhooks
-            && !self.0.read().in_force.is_empty()
+            && !self.0.read().bound_policies.is_empty()
     }
 
     #[cfg(test)]
@@ -215,7 +215,7 @@ impl AdmissionPolicies {
         self: &Arc<Self>,
         group: &str,
         plural: &str,
-    ) -> Option<Box<dyn Follower>> {
+    ) -> Option<Box<dyn CacheFollower>> {
         let (are_mutating, are_bindings) = place_of(group, plural)?;
         Some(Box::new(PolicyFollower {
             policies: self.clone(),
@@ -257,7 +257,7 @@ impl PolicyFollower {
     }
 }
 
-impl Follower for PolicyFollower {
+impl CacheFollower for PolicyFollower {
     fn replaced(&self, all: &mut dyn Iterator<Item = &Entry>) {
         let mut state = self.list().0.write();
         if self.are_bindings {

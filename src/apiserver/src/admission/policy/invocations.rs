@@ -33,7 +33,7 @@ pub(in crate::admission) fn invocations(
     cx: &AdmissionContext<'_>,
 ) -> Vec<Result<Invocation, ConfigurationError>> {
     let mut found = Vec::new();
-    for (policy, bindings) in &*policies.in_force() {
+    for (policy, bindings) in &*policies.bound_policies() {
         let error = |binding: Option<&Arc<Binding>>, why: String| {
             let subject = if binding.is_some() {
                 "binding"

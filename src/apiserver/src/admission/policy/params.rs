@@ -50,7 +50,8 @@ pub(super) fn resolve(
             }
         };
         if resource.namespaced {
-            cx.objects.each_in(group, plural, namespace, &mut add);
+            cx.objects
+                .each_in_namespace(group, plural, namespace, &mut add);
         } else {
             cx.objects.each(group, plural, &mut add);
         }
@@ -59,10 +60,10 @@ pub(super) fn resolve(
     }
     if params.len() > PARAMS_MAX {
         return Err(format!(
-            "the selector of paramRef gives more than {PARAMS_MAX} objects"
+            "the selector of paramRef matches more than {PARAMS_MAX} objects"
         ));
     }
-    if params.is_empty() && reference.are_required {
+    if params.is_empty() && reference.denies_if_not_found {
         let why = "no params found for policy binding with `Deny` parameterNotFoundAction";
         return Err(why.to_owned());
     }

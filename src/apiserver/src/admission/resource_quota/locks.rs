@@ -21,7 +21,7 @@ impl QuotaLocks {
     /// Locks the quotas of a namespace.
     pub(super) async fn lock(&self, namespace: &str) -> OwnedMutexGuard<()> {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(namespace);
-        let lock = usize::try_from(hash % LOCKS as u64).expect("it is less than a usize");
+        let lock = usize::try_from(hash % LOCKS as u64).expect("the lock index fits in a usize");
         self.0[lock].clone().lock_owned().await
     }
 }

@@ -17,7 +17,7 @@ const JSON_PATCH: &str = "JSONPatch";
 
 /// A validated webhook response.
 #[derive(Debug, Default, PartialEq)]
-pub(super) struct ReviewAnswer {
+pub(super) struct ReviewResponse {
     pub(super) is_allowed: bool,
     /// The `Status` of a denial.
     pub(super) status: Option<Value>,
@@ -50,12 +50,12 @@ struct ResponseBody {
 ///
 /// # Errors
 /// The response is invalid; the message is upstream's.
-pub(super) fn parse_answer(
+pub(super) fn parse_response(
     body: &[u8],
     version: ReviewVersion,
     uid: &str,
     is_mutating: bool,
-) -> Result<ReviewAnswer, String> {
+) -> Result<ReviewResponse, String> {
     let review = kontiki_schema::json::parse(body)
         .map_err(|e| {
             format!("failed to call webhook: couldn't get version/kind; json parse error: {e}")
@@ -105,7 +105,7 @@ pub(super) fn parse_answer(
     let patch = BASE64_STANDARD.decode(patch);
     let patch =
         patch.map_err(|e| format!("failed to call webhook: the patch is not base64: {e}"))?;
-    Ok(ReviewAnswer {
+    Ok(ReviewResponse {
         is_allowed: response.allowed.unwrap_or(false),
         status: response.status.filter(|s| !s.is_null()),
         patch: if is_mutating { patch } else { Vec::new() },
@@ -173,18 +173,18 @@ mod tests {
         version: ReviewVersion,
         is_mutating: bool,
         review: &Value,
-    ) -> Result<ReviewAnswer, String> {
-        parse_answer(review.to_string().as_bytes(), version, "1", is_mutating)
+    ) -> Result<ReviewResponse, String> {
+        parse_response(review.to_string().as_bytes(), version, "1", is_mutating)
     }
 
     #[test]
     fn answers_are_checked() {
         let answer = |api: &str, response: Value| json!({"apiVersion": api, "kind": KIND, "response": response});
         let v1 = |response| answer("admission.k8s.io/v1", response);
-        let allowed = |patch: &[u8]| ReviewAnswer {
+        let allowed = |patch: &[u8]| ReviewResponse {
             is_allowed: true,
             patch: patch.to_vec(),
-            ..ReviewAnswer::default()
+            ..ReviewResponse::default()
         };
         let ok = json!({"uid": "1", "allowed": true});
         assert_eq!(parse(ReviewVersion::V1, false, &v1(ok)), Ok(allowed(b"")));
@@ -216,7 +216,7 @@ mod tests {
             assert_eq!(parse(ReviewVersion::V1, is_mutating, &review), Err(expected));
         }
         for garbage in [&b"<html>"[..], b"", b"[]", b"null", b"{\"response\": 1}"] {
-            assert!(parse_answer(garbage, ReviewVersion::V1, "1", true).is_err());
+            assert!(parse_response(garbage, ReviewVersion::V1, "1", true).is_err());
         }
     }
 

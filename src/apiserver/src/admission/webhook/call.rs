@@ -9,7 +9,7 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use super::KindVersions;
-use super::answer::{ReviewAnswer, parse_answer, refusal};
+use super::answer::{ReviewResponse, parse_response, refusal};
 use super::compiled::Webhook;
 use super::review::ReviewRequest;
 use crate::admission::{AdmissionEffects, AdmissionRequest};
@@ -107,16 +107,10 @@ impl WebhookCall<'_> {
             Err(CallError::Failed(why)) => {
                 let why = format!("failed calling webhook {name:?}: {why}");
                 if self.webhook.ignores_failures {
-                    tracing::warn!(
-                        error = why,
-                        "a request is admitted without a webhook that cannot be called"
-                    );
+                    tracing::warn!(error = why, "failed calling webhook, failing open");
                     outcome.skipped = Some(name.clone());
                 } else {
-                    tracing::warn!(
-                        error = why,
-                        "a request is refused for a webhook that cannot be called"
-                    );
+                    tracing::warn!(error = why, "failed calling webhook, failing closed");
                     outcome.result = Err(ApiError::internal(why));
                 }
                 ("calling_webhook_error", 0)
@@ -163,15 +157,15 @@ impl WebhookCall<'_> {
         let post = Post {
             body: review.encode(&uid, version),
             timeout: webhook.timeout.min(remaining),
-            answer_bytes_max: ANSWER_BYTES_MAX,
+            response_bytes_max: ANSWER_BYTES_MAX,
         };
         let answer = webhook.endpoint.post(self.client, self.objects, &post);
         let answer = answer.await.map_err(|e| match e {
             PostError::NotUsable(why) => why,
             PostError::Failed(why) => format!("failed to call webhook: {why}"),
         });
-        let answer = answer.and_then(|a| parse_answer(&a, version, &uid, is_mutating));
-        let ReviewAnswer {
+        let answer = answer.and_then(|a| parse_response(&a, version, &uid, is_mutating));
+        let ReviewResponse {
             is_allowed,
             status,
             patch,

@@ -36,7 +36,7 @@ pub(crate) struct Webhook {
 
 impl Webhook {
     /// Parses all webhooks of a configuration.
-    pub(super) fn all_of(configuration: &Value) -> Vec<Arc<Webhook>> {
+    pub(super) fn parse_all(configuration: &Value) -> Vec<Arc<Webhook>> {
         let webhooks = list(configuration, &["webhooks"]).iter().enumerate();
         webhooks
             .map(|(i, webhook)| {
@@ -57,7 +57,10 @@ impl Webhook {
             supports_dry_run: matches!(text(webhook, &["sideEffects"]), "None" | "NoneOnDryRun"),
             is_reinvoked: text(webhook, &["reinvocationPolicy"]) == "IfNeeded",
             timeout: Duration::from_secs(timeout.unwrap_or(TIMEOUT_DEFAULT_SECONDS)),
-            review_version: ReviewVersion::first_known(list(webhook, &["admissionReviewVersions"])),
+            review_version: ReviewVersion::first_supported(list(
+                webhook,
+                &["admissionReviewVersions"],
+            )),
             endpoint: Endpoint::new(webhook.get("clientConfig").unwrap_or(&Value::Null)),
         }
     }

@@ -53,7 +53,7 @@ impl MatchCriteria {
     /// Whether there is a rule for some operation on this resource.
     pub(super) fn has_rule_for(&self, resource: &Resource) -> bool {
         let rules = self.rules.as_ref();
-        rules.is_none_or(|rules| rules.iter().any(|r| r.names(resource)))
+        rules.is_none_or(|rules| rules.iter().any(|r| r.covers_resource(resource)))
     }
 
     /// Returns the resource that the rules match, whose version can differ from the request's, or `None` if the request does not match.

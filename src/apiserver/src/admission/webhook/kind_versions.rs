@@ -8,7 +8,7 @@ use kontiki_api::{ApiError, Resource};
 use kontiki_schema::Strictness;
 use serde_json::Value;
 
-use super::review::{has_own_kind, kind_of};
+use super::review::{kind_of, subresource_has_own_kind};
 
 /// Converts objects between their storage version and the versions in which they are served.
 #[async_trait]
@@ -76,7 +76,7 @@ impl dyn KindVersions + '_ {
         subresource: &str,
         strictness: Strictness,
     ) -> Result<Value, String> {
-        if has_own_kind(resource, subresource) {
+        if subresource_has_own_kind(resource, subresource) {
             self.check_body(changed, kind_of(resource, subresource))
         } else {
             self.to_stored(changed, resource, strictness)

@@ -41,7 +41,7 @@ fn matches_conditions(
     let matches = conditions.matches(&ConditionVariables {
         object: review.object.as_deref(),
         old_object: review.old_object.as_deref(),
-        request: &review.for_conditions(),
+        request: &review.to_cel_request(),
         authorize: &|check| decide(check, cx),
         resource: authorization_check(request),
     });
@@ -112,7 +112,7 @@ mod tests {
             fields["rules"] = json!([{"operations": ["*"], "apiGroups": [""], "apiVersions": ["v1"], "resources": ["*"]}]);
         }
         let configuration = json!({"metadata": {"name": "c"}, "webhooks": [fields]});
-        Webhook::all_of(&configuration).remove(0)
+        Webhook::parse_all(&configuration).remove(0)
     }
 
     /// The API version of the resource that the webhook is called with.

@@ -68,7 +68,7 @@ pub(super) fn kind_of<'a>(
 }
 
 /// Whether the objects in a request are not those of the resource, such as the `Eviction` of a pod.
-pub(super) fn has_own_kind(resource: &Resource, subresource: &str) -> bool {
+pub(super) fn subresource_has_own_kind(resource: &Resource, subresource: &str) -> bool {
     kind_of(resource, subresource).2 != resource.kind
 }
 
@@ -78,9 +78,9 @@ impl<'a> ReviewRequest<'a> {
         resource: &'a Resource,
         kinds: &dyn KindVersions,
     ) -> ReviewRequest<'a> {
-        let has_own_kind = has_own_kind(resource, request.subresource);
+        let subresource_has_own_kind = subresource_has_own_kind(resource, request.subresource);
         let served = |stored| {
-            if has_own_kind {
+            if subresource_has_own_kind {
                 Cow::Borrowed(stored)
             } else {
                 kinds.to_served(stored, resource)
@@ -105,7 +105,7 @@ impl<'a> ReviewRequest<'a> {
         &mut self,
         kinds: &dyn KindVersions,
     ) -> Result<(), ApiError> {
-        if has_own_kind(self.resource, self.request.subresource) {
+        if subresource_has_own_kind(self.resource, self.request.subresource) {
             return Ok(());
         }
         for object in [&mut self.object, &mut self.old_object] {
@@ -164,13 +164,13 @@ impl<'a> ReviewRequest<'a> {
     }
 
     /// The variable `request` of match conditions, which has no objects.
-    pub(in crate::admission) fn for_conditions(&self) -> Value {
+    pub(in crate::admission) fn to_cel_request(&self) -> Value {
         let body = RequestBody {
             object: None,
             old_object: None,
             ..self.body("")
         };
-        let mut body = serde_json::to_value(body).expect("it is plain data");
+        let mut body = serde_json::to_value(body).expect("a review serializes to JSON");
         if let Some(fields) = body.as_object_mut() {
             fields.retain(|key, _| !matches!(key.as_str(), "object" | "oldObject"));
         }

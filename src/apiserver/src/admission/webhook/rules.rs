@@ -96,7 +96,7 @@ impl Rule {
     }
 
     /// Whether the rule matches any operation on the resource or on one of its subresources.
-    pub(super) fn names(&self, resource: &Resource) -> bool {
+    pub(super) fn covers_resource(&self, resource: &Resource) -> bool {
         let mut resources = self.resources.iter();
         resources.any(|(r, _)| r == ANY || r == resource.plural)
     }

@@ -59,7 +59,10 @@ impl WatchConversion {
 
     /// Polls the conversion in progress.
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Converted> {
-        let pending = self.pending.as_mut().expect("it is called when it is busy");
+        let pending = self
+            .pending
+            .as_mut()
+            .expect("polled only while a conversion is pending");
         let converted = pending.as_mut().poll(cx);
         if converted.is_ready() {
             self.pending = None;
@@ -73,10 +76,10 @@ impl WatchConversion {
             return Some(Some(delivery));
         };
         // The old object is needed only for selectors and deletions.
-        let needs_old = event.new.is_none() || self.filter.selects();
+        let needs_old = event.new.is_none() || self.filter.has_selectors();
         let (old, new) = (event.old.clone(), event.new.clone());
         let ready = |entry: &Option<Arc<Entry>>| match entry {
-            Some(entry) => entry.in_form(self.form).map(Some),
+            Some(entry) => entry.cached_form(self.form).map(Some),
             None => Some(None),
         };
         let ready_old = if needs_old {

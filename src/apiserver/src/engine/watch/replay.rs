@@ -22,14 +22,14 @@ const UNSELECTED_MAX: usize = 256;
 const WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Runs the replays of an API server.
-pub(in crate::engine) struct Replays {
+pub(in crate::engine) struct WatchReplayer {
     store: Arc<dyn Store>,
     running: Arc<Semaphore>,
 }
 
-impl Replays {
-    pub(in crate::engine) fn new(store: Arc<dyn Store>) -> Replays {
-        Replays {
+impl WatchReplayer {
+    pub(in crate::engine) fn new(store: Arc<dyn Store>) -> WatchReplayer {
+        WatchReplayer {
             store,
             running: Arc::new(Semaphore::new(1)),
         }

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::Violation;
 use crate::pod_security_standards::pod::{
-    PodParts, Values, named, plural, quoted, security, setters,
+    PodParts, Values, describe_violators, named, plural, quoted, security,
 };
 
 pub(super) fn namespaces(pod: PodParts<'_>) -> Option<Violation> {
@@ -89,7 +89,7 @@ pub(super) fn windows_process(pod: PodParts<'_>) -> Option<Violation> {
     let is_set = |holder: &Value| {
         security(holder, &["windowsOptions", "hostProcess"]) == Some(&Value::Bool(true))
     };
-    let violators = setters(is_set(pod.spec), &pod.containers_where(is_set))?;
+    let violators = describe_violators(is_set(pod.spec), &pod.containers_where(is_set))?;
     Some(Violation {
         reason: "hostProcess",
         detail: format!("{violators} must not set securityContext.windowsOptions.hostProcess=true"),

@@ -68,7 +68,7 @@ fn forbidden_additions(pod: PodParts<'_>, allowed: &[&str]) -> Option<String> {
     })
 }
 
-pub(super) fn added_capabilities(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn baseline_capabilities(pod: PodParts<'_>) -> Option<Violation> {
     forbidden_additions(pod, &ADDABLE).map(|detail| Violation {
         reason: "non-default capabilities",
         detail,
@@ -76,7 +76,7 @@ pub(super) fn added_capabilities(pod: PodParts<'_>) -> Option<Violation> {
 }
 
 /// Checks that containers drop all capabilities, and add none but `NET_BIND_SERVICE`.
-pub(super) fn kept_capabilities(pod: PodParts<'_>) -> Option<Violation> {
+pub(super) fn restricted_capabilities(pod: PodParts<'_>) -> Option<Violation> {
     let drops_all = |c: &Value| {
         security(c, &["capabilities"])
             .is_some_and(|all| list(all, &["drop"]).iter().any(|name| name == "ALL"))

@@ -7,7 +7,7 @@ use serde_json::{Map, Value};
 
 use super::Violation;
 use crate::pod_security_standards::pod::{
-    PodParts, Values, named, plural, quoted, security, setters,
+    PodParts, Values, describe_violators, named, plural, quoted, security,
 };
 
 /// The prefix of annotations that older clients set instead of the field.
@@ -55,7 +55,7 @@ pub(super) fn app_armor(pod: PodParts<'_>) -> Option<Violation> {
         annotated.filter_map(|(key, v)| Some((key, v.as_str().filter(|v| !is_allowed(v))?)));
     let annotated: BTreeSet<String> = annotated.map(|(key, v)| format!("{key}={v:?}")).collect();
     let noted = (!annotated.is_empty()).then(|| plural("annotation", annotated.len()));
-    let violators: Vec<String> = setters(is_pod_bad, &containers)
+    let violators: Vec<String> = describe_violators(is_pod_bad, &containers)
         .into_iter()
         .chain(noted)
         .collect();
@@ -91,7 +91,7 @@ pub(super) fn selinux(pod: PodParts<'_>, types: &[&str]) -> Option<Violation> {
     };
     let is_pod_bad = is_bad(pod.spec);
     let containers = pod.containers_where(is_bad);
-    let violators = setters(is_pod_bad, &containers)?;
+    let violators = describe_violators(is_pod_bad, &containers)?;
     let forbidden: Vec<&str> = forbidden.into_iter().collect();
     let kinds = (!forbidden.is_empty()).then(|| named("type", &forbidden));
     let user = sets_user.then(|| "user may not be set".to_owned());
@@ -141,7 +141,7 @@ pub(super) fn seccomp(pod: PodParts<'_>) -> Option<Violation> {
     };
     let is_pod_bad = is_bad(pod.spec);
     let containers = pod.containers_where(is_bad);
-    let violators = setters(is_pod_bad, &containers)?;
+    let violators = describe_violators(is_pod_bad, &containers)?;
     Some(Violation {
         reason: SECCOMP,
         detail: format!(

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::{CheckFn, Violation};
-use crate::pod_security_standards::pod::{PodParts, named, security, setters};
+use crate::pod_security_standards::pod::{PodParts, describe_violators, named, security};
 
 /// Skips a check for pods with a user namespace, whose root is an unprivileged user of the node.
 pub(super) fn unless_in_user_namespace(pod: PodParts<'_>, check: CheckFn) -> Option<Violation> {
@@ -24,7 +24,7 @@ pub(super) fn non_root(pod: PodParts<'_>) -> Option<Violation> {
     };
     let pod_setting = setting(pod.spec);
     let allowing = pod.containers_where(|c| setting(c) == Some(false));
-    if let Some(violators) = setters(pod_setting == Some(false), &allowing) {
+    if let Some(violators) = describe_violators(pod_setting == Some(false), &allowing) {
         return violation(format!(
             "{violators} must not set securityContext.runAsNonRoot=false"
         ));
@@ -42,7 +42,7 @@ pub(super) fn non_root(pod: PodParts<'_>) -> Option<Violation> {
 pub(super) fn root(pod: PodParts<'_>) -> Option<Violation> {
     let is_root =
         |holder: &Value| security(holder, &["runAsUser"]).and_then(Value::as_i64) == Some(0);
-    let violators = setters(is_root(pod.spec), &pod.containers_where(is_root))?;
+    let violators = describe_violators(is_root(pod.spec), &pod.containers_where(is_root))?;
     Some(Violation {
         reason: "runAsUser=0",
         detail: format!("{violators} must not set runAsUser=0"),

@@ -120,7 +120,7 @@ impl Mapping {
             Mapping::Claim { name, prefix } => (name, prefix),
         };
         let value = claims.get(name).and_then(Value::as_str);
-        let value = value.ok_or_else(|| format!("oidc: the claim {name:?} is no text"))?;
+        let value = value.ok_or_else(|| format!("oidc: the claim {name:?} is not a string"))?;
         let is_unverified = |v: &Value| *v != Value::Bool(true);
         if name == "email" && claims.get("email_verified").is_some_and(is_unverified) {
             return Err("oidc: email not verified".into());

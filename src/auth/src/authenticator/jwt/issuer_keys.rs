@@ -109,7 +109,7 @@ impl IssuerKeys {
         let is_valid = keys().is_some_and(|k| !Arc::ptr_eq(&k, &known) && k.has_signed(jwt));
         is_valid
             .then_some(())
-            .ok_or_else(|| "no key of its issuer has signed it".into())
+            .ok_or_else(|| "the signature matches none of the issuer's keys".into())
     }
 }
 

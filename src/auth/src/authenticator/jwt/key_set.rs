@@ -47,7 +47,7 @@ impl KeySet {
         let keys = list(set, &["keys"]).iter().filter_map(PublicKey::parse);
         let keys: Vec<PublicKey> = keys.take(KEYS_MAX).collect();
         if keys.is_empty() {
-            return Err("its key set has no key for signatures that are supported".into());
+            return Err("the issuer's key set has no supported signing key".into());
         }
         Ok(KeySet(keys))
     }

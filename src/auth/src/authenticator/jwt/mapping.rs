@@ -75,7 +75,7 @@ impl Expression {
         let source = &self.source;
         let value = outcome.value.map_err(|e| format!("oidc: {source}: {e}"))?;
         let value = value.to_json();
-        value.ok_or_else(|| format!("oidc: {source}: it gives no value of JSON"))
+        value.ok_or_else(|| format!("oidc: {source}: the result is not a JSON value"))
     }
 
     /// Evaluates the expression to a string.

@@ -42,7 +42,7 @@ impl RoleRef {
     }
 
     /// Reads the `roleRef` of a binding in this namespace.
-    pub fn of_binding(binding: &Value, namespace: &str) -> RoleRef {
+    pub fn from_binding(binding: &Value, namespace: &str) -> RoleRef {
         let is_role = text(binding, &["roleRef", "kind"]) == "Role";
         let namespace = if is_role { namespace } else { "" };
         RoleRef::new(namespace, text(binding, &["roleRef", "name"]))
@@ -125,7 +125,7 @@ impl Binding {
         Binding {
             namespace: namespace.into(),
             name: object::name(binding).into(),
-            role: RoleRef::of_binding(binding, namespace),
+            role: RoleRef::from_binding(binding, namespace),
             subjects: subjects
                 .filter_map(|s| Subject::parse(s, namespace))
                 .collect(),

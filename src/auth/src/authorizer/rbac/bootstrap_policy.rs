@@ -30,7 +30,7 @@ pub(in crate::authorizer) fn node_rules() -> Vec<PolicyRule> {
         o.plural == "clusterroles" && kontiki_api::object::name(&o.object) == "system:node"
     };
     let role = all.iter().find(is_node_role).expect("it is in the table");
-    PolicyRule::all_of(&role.object)
+    PolicyRule::parse_all(&role.object)
 }
 
 /// All roles and bindings.
@@ -62,7 +62,7 @@ fn parse_head(words: &[&'static str]) -> PolicyObject {
         ["clusterrolebinding", name] => ("clusterrolebindings", "", name, &[][..]),
         ["role", namespace, name] => ("roles", namespace, name, &[][..]),
         ["rolebinding", namespace, name] => ("rolebindings", namespace, name, &[][..]),
-        _ => panic!("{words:?} is no object"),
+        _ => panic!("{words:?} does not describe an object"),
     };
     let mut object = json!({"metadata": {
         "name": name,
@@ -76,7 +76,7 @@ fn parse_head(words: &[&'static str]) -> PolicyObject {
                 object["metadata"]["labels"][format!("{AGGREGATE_PREFIX}{role}")] = "true".into();
             }
             Some(("from", role)) => selectors.push(selector(role)),
-            _ => panic!("{word} is no option of a role"),
+            _ => panic!("unknown role option {word}"),
         }
     }
     if !selectors.is_empty() {

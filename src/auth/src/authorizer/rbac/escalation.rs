@@ -61,20 +61,20 @@ pub fn check(
         ..Attributes::default()
     };
     if w.resource.plural.ends_with("bindings") {
-        let role = RoleRef::of_binding(w.new, w.namespace);
+        let role = RoleRef::from_binding(w.new, w.namespace);
         if is_authorized(&with_verb("bind", role.plural(), role.name())) {
             return Ok(());
         }
         let rules = rbac.role_rules(&role).ok_or_else(|| {
             let r = catalogue::by_name(GROUP, "v1", role.plural());
-            ApiError::not_found(r.expect("it is in the catalogue"), role.name())
+            ApiError::not_found(r.expect("the resource is in the catalogue"), role.name())
         })?;
         return check_covered(w, rbac, &rules);
     }
     if is_authorized(&with_verb("escalate", w.resource.plural, w.name)) {
         return Ok(());
     }
-    check_covered(w, rbac, &PolicyRule::all_of(w.new))?;
+    check_covered(w, rbac, &PolicyRule::parse_all(w.new))?;
     let aggregates = |role: &Value| get(role, &["aggregationRule"]).is_some_and(|r| !r.is_null());
     if (aggregates(w.new) || w.old.is_some_and(aggregates))
         && check_covered(w, rbac, &*CLUSTER_ADMIN).is_err()

@@ -41,7 +41,7 @@ impl PolicyRule {
     }
 
     /// Reads the rules of a role.
-    pub fn all_of(role: &Value) -> Vec<PolicyRule> {
+    pub fn parse_all(role: &Value) -> Vec<PolicyRule> {
         list(role, &["rules"])
             .iter()
             .map(PolicyRule::parse)

@@ -44,7 +44,10 @@ pub fn plan(existing: &Value, expected: &Value) -> ReconcileAction {
     }
     // The controller for aggregation writes the rules of aggregated roles.
     if get(expected, &["aggregationRule"]).is_none() {
-        let missing = uncovered(&PolicyRule::all_of(existing), &PolicyRule::all_of(expected));
+        let missing = uncovered(
+            &PolicyRule::parse_all(existing),
+            &PolicyRule::parse_all(expected),
+        );
         let missing = compact(missing);
         add(
             &mut new,

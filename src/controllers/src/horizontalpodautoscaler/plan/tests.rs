@@ -61,7 +61,7 @@ fn decide(
         spec: replicas,
         status: replicas,
     };
-    let measured = Ok(Measured { pods, metrics });
+    let measured = Ok(TargetMeasurements { pods, metrics });
     ScalingPlan::new(hpa, now()).decide(hpa, replicas, measured, &mut History::default())
 }
 
@@ -216,8 +216,9 @@ fn an_unchanged_status_is_not_written() {
 #[test]
 fn pods_belong_to_one_autoscaler() {
     let key = |name: &str| ("ns".to_owned(), name.to_owned());
-    assert_eq!(check_owners("app=x", &[key("a")]), Ok(()));
-    let refused = check_owners("app=x", &[key("a"), key("b")]).expect_err("there are two");
+    assert_eq!(check_single_autoscaler("app=x", &[key("a")]), Ok(()));
+    let refused =
+        check_single_autoscaler("app=x", &[key("a"), key("b")]).expect_err("there are two");
     assert_eq!(
         refused.event.1,
         "pods by selector app=x are controlled by multiple HPAs: [{a ns} {b ns}]"

@@ -17,7 +17,7 @@ fn a_crashed_container_does_not_wait_for_a_clock_that_was_set_back() {
 #[test]
 fn a_retry_does_not_wait_for_a_clock_that_was_set_back() {
     let mut case = Case::of(web());
-    case.state.pod_failure = Some(OperationFailure {
+    case.state.pod_operation_failure = Some(OperationFailure {
         at: at(3700),
         retry_at: at(3701),
         count: 1,

@@ -1,10 +1,10 @@
 //! Plans for the restart rule action `RestartAllContainers`.
 
 use super::*;
-use crate::restart_rounds::mark_earlier;
+use crate::restart_rounds::mark_containers_of_earlier_rounds;
 
 fn commands(case: &mut Case) -> Vec<String> {
-    mark_earlier(&case.pod, &mut case.state.runtime.observed);
+    mark_containers_of_earlier_rounds(&case.pod, &mut case.state.runtime.observed);
     let described = case.commands().into_iter().map(|command| match command {
         Command::StartContainer {
             name,

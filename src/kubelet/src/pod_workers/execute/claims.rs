@@ -70,13 +70,13 @@ impl PodWorkers {
             tracing::warn!(
                 pod = pod.key(),
                 error,
-                "cannot unprepare the devices of a pod, it is retried"
+                "cannot unprepare the devices of a pod, will retry"
             );
         }
     }
 
     /// Returns the CDI devices of the claims that a container uses. Fails if the runtime lacks CDI, because it would ignore the devices.
-    pub(super) async fn claimed_devices(
+    pub(super) async fn cdi_devices_from_claims(
         &self,
         pod: &Pod,
         container: &Container,
@@ -104,7 +104,7 @@ fn check_cdi(runtime: &str, version: &str) -> Result<(), String> {
     let numbers: Vec<u64> = parts.map_while(|p| p.parse().ok()).take(3).collect();
     if runtime == "containerd" && numbers.len() == 3 && numbers[..] < CONTAINERD_WITH_CDI[..] {
         return Err(format!(
-            "containerd {version} cannot give CDI devices to containers: the node needs containerd 1.7.2 or newer"
+            "containerd {version} does not support CDI devices: the node needs containerd 1.7.2 or newer"
         ));
     }
     Ok(())

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use super::TERMINATION_RETRY;
 use crate::logs;
 use crate::pod::{Pod, resources};
-use crate::pod_state::{NodeResources, PodState, RetryDelay};
+use crate::pod_state::{PodSetupState, PodState, RetryDelay};
 use crate::pod_workers::PodWorkers;
 
 impl PodWorkers {
@@ -21,16 +21,16 @@ impl PodWorkers {
             Ok(()) => {
                 self.0.assignments.release(&metadata.uid);
                 state.lock().resources = if is_deleted {
-                    NodeResources::Removed
+                    PodSetupState::Removed
                 } else {
-                    NodeResources::Released
+                    PodSetupState::Released
                 };
             }
             Err(error) => {
                 tracing::debug!(
                     uid = metadata.uid,
                     error,
-                    "cannot clean up a pod, it is retried"
+                    "cannot clean up a pod, will retry"
                 );
             }
         }
@@ -77,7 +77,7 @@ impl PodWorkers {
         let retry = match &result {
             Err(e) if !e.is_not_found() && !e.is_conflict() => {
                 let (pod, error) = (pod.key(), chain(e));
-                tracing::warn!(pod, error, "cannot delete a terminated pod, it is retried");
+                tracing::warn!(pod, error, "cannot delete a terminated pod, will retry");
                 TERMINATION_RETRY
             }
             // The pod is deleted, or replaced by a pod of the same name. There is nothing to do until the watch reports that.

@@ -101,7 +101,7 @@ impl PodWorkers {
         let mut found = None;
         if policy != PullPolicy::Always {
             found = inner.runtime.image(image).await.map_err(|e| {
-                let message = format!("Failed to inspect image \"\": {}", e.go_text());
+                let message = format!("Failed to inspect image \"\": {}", e.to_go_grpc_message());
                 failed("InspectFailed", "ImageInspectError", message)
             })?;
         }
@@ -269,7 +269,10 @@ struct PullError {
 
 impl PullError {
     fn new(errors: &[RuntimeError]) -> PullError {
-        let mut texts: Vec<String> = errors.iter().map(RuntimeError::go_text).collect();
+        let mut texts: Vec<String> = errors
+            .iter()
+            .map(RuntimeError::to_go_grpc_message)
+            .collect();
         texts.dedup();
         PullError {
             text: match &texts[..] {

@@ -60,7 +60,7 @@ impl PodWorkers {
         let inner = &self.0;
         let resolv_conf = fs::read_to_string(&inner.config.resolv_conf).unwrap_or_default();
         let resolver = sandbox_config::node_dns(&inner.config, &resolv_conf);
-        for message in dns::omissions(pod, &resolver) {
+        for message in dns::limit_warnings(pod, &resolver) {
             inner
                 .recorder
                 .warning(events::pod(pod), "DNSConfigForming", message);
@@ -81,7 +81,7 @@ impl PodWorkers {
             runtime_handler: runtime_class::handler(&inner.runtime_classes, pod)?,
         };
         let created = inner.runtime.run_pod_sandbox(request).await;
-        created.map(drop).map_err(|e| e.go_text())
+        created.map(drop).map_err(|e| e.to_go_grpc_message())
     }
 
     pub(super) async fn stop_sandbox(&self, state: &Mutex<PodState>, pod: &Pod, id: String) {

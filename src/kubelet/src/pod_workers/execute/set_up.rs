@@ -12,7 +12,7 @@ use crate::config_cache::{self, ConfigReferences};
 use crate::events;
 use crate::logs;
 use crate::pod::{Pod, Qos, resources};
-use crate::pod_state::{NodeResources, PodState, RetryDelay};
+use crate::pod_state::{PodSetupState, PodState, RetryDelay};
 use crate::pod_workers::PodWorkers;
 use crate::volumes::{VolumeInputs, VolumePaths};
 
@@ -33,7 +33,7 @@ impl PodWorkers {
         self.finish_pod_step(state, &result, SET_UP_RETRY);
         match result {
             Ok(volume_paths) => {
-                state.lock().resources = NodeResources::Ready {
+                state.lock().resources = PodSetupState::Ready {
                     volume_paths,
                     refreshed_at: self.0.clock.now(),
                 };
@@ -120,7 +120,7 @@ impl PodWorkers {
     pub(super) async fn refresh_volumes(&self, state: &Mutex<PodState>, pod: &Pod) {
         let terminating = {
             let mut locked_state = state.lock();
-            if let NodeResources::Ready { refreshed_at, .. } = &mut locked_state.resources {
+            if let PodSetupState::Ready { refreshed_at, .. } = &mut locked_state.resources {
                 *refreshed_at = self.0.clock.now();
             }
             locked_state.terminating.clone()
@@ -144,7 +144,11 @@ impl PodWorkers {
         let references = ConfigReferences::from_volumes(pod);
         let objects = inner
             .config_cache
-            .get(&pod.metadata.namespace, &references, config_cache::AGE_MAX)
+            .get(
+                &pod.metadata.namespace,
+                &references,
+                config_cache::CACHE_AGE_MAX,
+            )
             .await
             .map_err(|e| chain(&e))?;
         let downward = self.downward_context(state.lock().runtime.observed.ips());

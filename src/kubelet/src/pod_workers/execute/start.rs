@@ -18,10 +18,10 @@ use crate::crash_backoff::CrashBackoff;
 use crate::cri::v1 as cri;
 use crate::env::{self, Service};
 use crate::images::is_pull_failure;
-use crate::labels::ROUND_ANNOTATION;
+use crate::labels::RESTART_ROUND_ANNOTATION;
 use crate::pod::{Container, Pod};
 use crate::pod_state::{
-    NodeResources, OperationFailure, PodState, RetryDelay, StartFailure, StatusReason,
+    OperationFailure, PodSetupState, PodState, RetryDelay, StartFailure, StatusReason,
 };
 use crate::pod_workers::PodWorkers;
 use crate::probe::ProbeTarget;
@@ -178,23 +178,24 @@ impl PodWorkers {
             .inputs(state, pod, container, attempt, images.own)
             .await?;
         let assigned = self
-            .start_options(state, pod, container)
+            .run_container_options(state, pod, container)
             .await
             .map_err(config_error)?;
         assigned.add_to_inputs(&mut inputs, &i.config.root_dir);
         let mut config = container_config::config(pod, container, attempt, inputs, &i.config)
             .map_err(|e| config_error(e.to_string()))?;
-        let claimed = self.claimed_devices(pod, container).await;
+        let claimed = self.cdi_devices_from_claims(pod, container).await;
         config.cdi_devices.extend(claimed.map_err(config_error)?);
         assigned.add_to_config(&mut config);
         if planned.round > 0 {
             config
                 .annotations
-                .insert(ROUND_ANNOTATION.into(), planned.round.to_string());
+                .insert(RESTART_ROUND_ANNOTATION.into(), planned.round.to_string());
         }
         let resolv_conf = fs::read_to_string(&i.config.resolv_conf).unwrap_or_default();
         let mut sandbox = sandbox_config::config(pod, sandbox_attempt, &i.config, &resolv_conf);
-        let completed = self.apply_features(state, pod, container, &mut config, &mut sandbox);
+        let completed =
+            self.apply_runtime_features(state, pod, container, &mut config, &mut sandbox);
         completed.await.map_err(config_error)?;
         let request = cri::CreateContainerRequest {
             pod_sandbox_id: planned.sandbox_id,
@@ -301,7 +302,7 @@ impl PodWorkers {
                 }
             };
             let volume_paths = match &locked_state.resources {
-                NodeResources::Ready { volume_paths, .. } => volume_paths.clone(),
+                PodSetupState::Ready { volume_paths, .. } => volume_paths.clone(),
                 _ => return Err(config_error("the pod's volumes are not set up")),
             };
             (

@@ -63,7 +63,7 @@ impl PodWorkers {
                 pod = pod.key(),
                 container = name,
                 error = chain(&e),
-                "cannot stop a container, it is retried"
+                "cannot stop a container, will retry"
             );
             tokio::time::sleep(STOP_RETRY_DELAY).await;
         }

@@ -58,7 +58,7 @@ impl CsiPlugin {
     pub(super) async fn options(&self, volume: &CsiVolume) -> Result<DriverOptions, VolumeError> {
         let driver = &volume.source.driver;
         let drivers = catalogue::by_name("storage.k8s.io", "v1", "csidrivers")
-            .expect("it is in the catalogue");
+            .expect("the resource is in the catalogue");
         let mode = if volume.is_ephemeral {
             "Ephemeral"
         } else {
@@ -88,7 +88,7 @@ impl CsiPlugin {
 
 impl DriverOptions {
     /// Whether the kubelet changes the ownership of a volume's files to the pod's `fsGroup`.
-    pub(super) fn sets_group(&self, volume: &CsiVolume) -> bool {
+    pub(super) fn supports_fs_group(&self, volume: &CsiVolume) -> bool {
         if volume.read_only || volume.is_block {
             return false;
         }

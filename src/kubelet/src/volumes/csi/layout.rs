@@ -169,7 +169,7 @@ impl Layout {
     }
 
     /// All volumes that are staged for the node, or may be.
-    pub(super) fn all_staged(&self) -> Vec<(StagedPaths, VolumeData)> {
+    pub(super) fn all_staged_volumes(&self) -> Vec<(StagedPaths, VolumeData)> {
         let plugin_dir = self.plugin_dir();
         let mut found = Vec::new();
         for driver in entries(&plugin_dir).iter().filter(|d| *d != DEVICES) {

@@ -22,7 +22,8 @@ struct NodeView {
 }
 
 fn csi_nodes() -> &'static Resource {
-    catalogue::by_name("storage.k8s.io", "v1", "csinodes").expect("it is in the catalogue")
+    catalogue::by_name("storage.k8s.io", "v1", "csinodes")
+        .expect("the resource is in the catalogue")
 }
 
 impl CsiPlugin {

@@ -74,7 +74,7 @@ impl CsiPlugin {
         // A driver that hangs must not delay the pod's termination. Steps that it has completed are undone later.
         tokio::select! {
             biased;
-            () = context.terminating.cancelled() => Err(VolumeError::Invalid("the pod is terminated".into())),
+            () = context.terminating.cancelled() => Err(VolumeError::Invalid("the pod is terminating".into())),
             result = set_up => result,
         }
     }
@@ -142,7 +142,7 @@ impl CsiPlugin {
             }
             return Err(e.into());
         }
-        if !capabilities.has(Type::VolumeMountGroup) && options.sets_group(volume) {
+        if !capabilities.has(Type::VolumeMountGroup) && options.supports_fs_group(volume) {
             ownership::apply_fs_group(context.pod, &paths.target).await?;
         }
         Ok(())

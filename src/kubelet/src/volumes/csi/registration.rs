@@ -63,7 +63,7 @@ impl Reconciler<()> for CsiPlugin {
             ensured => ensured?,
         };
         // The kubelet may have stopped before it could report the last change.
-        self.report_in_use().await?;
+        self.report_volumes_in_use().await?;
         Ok(Action::AwaitChange)
     }
 }
@@ -101,7 +101,7 @@ impl PluginHandler for CsiPlugin {
         };
         self.drivers.0.lock().insert(name.clone(), registered);
         // Volumes may have waited for the driver.
-        for (paths, _) in self.layout.all_staged() {
+        for (paths, _) in self.layout.all_staged_volumes() {
             self.released.add(paths);
         }
         Ok(())

@@ -56,7 +56,8 @@ struct AttachError {
 }
 
 fn volume_attachments() -> &'static Resource {
-    catalogue::by_name("storage.k8s.io", "v1", "volumeattachments").expect("it is in the catalogue")
+    catalogue::by_name("storage.k8s.io", "v1", "volumeattachments")
+        .expect("the resource is in the catalogue")
 }
 
 impl CsiPlugin {
@@ -83,7 +84,7 @@ impl CsiPlugin {
         let mut publish_context = HashMap::new();
         if options.attach_required {
             // The volume is reported first, or the control plane could detach it while it is mounted.
-            let reported = self.report_in_use().await;
+            let reported = self.report_volumes_in_use().await;
             reported.map_err(|e| VolumeError::Api("the status of the node", e))?;
             let attached = self.wait_for_attachment(volume).await;
             publish_context =
@@ -180,9 +181,9 @@ impl CsiPlugin {
     }
 
     /// Writes the volumes that are staged, or are about to be, to the status of the node.
-    pub(super) async fn report_in_use(&self) -> Result<(), CallError> {
+    pub(super) async fn report_volumes_in_use(&self) -> Result<(), CallError> {
         let mut reported = self.reported_in_use.lock().await;
-        let staged = self.layout.all_staged().into_iter();
+        let staged = self.layout.all_staged_volumes().into_iter();
         let names: BTreeSet<String> = staged.map(|(_, data)| data.unique_name()).collect();
         if reported.as_ref() == Some(&names) {
             return Ok(());
@@ -217,7 +218,7 @@ impl CsiPlugin {
             }
             remove_staged(paths)?;
         }
-        let reported = self.report_in_use().await;
+        let reported = self.report_volumes_in_use().await;
         reported.map_err(|e| VolumeError::Api("the status of the node", e))
     }
 }

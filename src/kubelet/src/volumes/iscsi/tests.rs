@@ -76,8 +76,8 @@ impl Mounts for FakeHost {
         self.mounts.unmount(target)
     }
 
-    fn below(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError> {
-        self.mounts.below(dir)
+    fn mount_points_under(&self, dir: &Path) -> Result<Vec<PathBuf>, MountError> {
+        self.mounts.mount_points_under(dir)
     }
 }
 
@@ -130,7 +130,12 @@ async fn a_disk_is_formatted_once_and_detached_after_its_last_pod() {
     assert_eq!(count("--logout"), 0, "another pod uses the disk");
     plugin.tear_down("b").await.expect("torn down");
     assert_eq!(count("--logout"), 1);
-    assert!(host.mounts.below(dir.path()).expect("listed").is_empty());
+    assert!(
+        host.mounts
+            .mount_points_under(dir.path())
+            .expect("listed")
+            .is_empty()
+    );
     assert!(plugin.records().is_empty());
 }
 
@@ -145,6 +150,6 @@ async fn a_disk_with_unknown_data_is_not_formatted() {
     fs::write(&host.device, b"data").expect("written");
     let refused = disk_mount::mount(&host, &host.device, dir.path(), "", &[]).await;
     let message = refused.expect_err("it has data").to_string();
-    assert!(message.contains("it is not formatted"), "{message}");
+    assert!(message.contains("refusing to format it"), "{message}");
     assert_eq!(host.calls.lock().len(), 1, "it was only probed");
 }

@@ -8,7 +8,7 @@ use crate::testing::csi_driver::{FakeDriver, Fault, NAME};
 use crate::testing::plugin::until;
 
 fn storage_resource(plural: &str) -> &'static Resource {
-    catalogue::by_name("storage.k8s.io", "v1", plural).expect("it is in the catalogue")
+    catalogue::by_name("storage.k8s.io", "v1", plural).expect("the resource is in the catalogue")
 }
 
 struct Fixture {

@@ -88,7 +88,12 @@ async fn an_nfs_export_is_shared_and_keeps_its_files() {
     for uid in ["writer", "reader", "lost"] {
         unmount(&pod_volumes, uid).await;
     }
-    assert!(KernelMounts.below(dir.path()).expect("listed").is_empty());
+    assert!(
+        KernelMounts
+            .mount_points_under(dir.path())
+            .expect("listed")
+            .is_empty()
+    );
     assert_eq!(fs::read("/tmp/export/file").expect("read"), b"shared");
 }
 
@@ -141,7 +146,12 @@ async fn iscsi_disks_share_a_session_and_keep_their_files() {
         .expect("mounted");
     assert_eq!(fs::read(again.join("file")).expect("read"), b"kept");
     unmount(&pod_volumes, "again").await;
-    assert!(KernelMounts.below(dir.path()).expect("listed").is_empty());
+    assert!(
+        KernelMounts
+            .mount_points_under(dir.path())
+            .expect("listed")
+            .is_empty()
+    );
 }
 
 #[tokio::test]

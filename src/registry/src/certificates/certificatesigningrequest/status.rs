@@ -22,7 +22,7 @@ fn conditions_of_type<'a>(conditions: &'a [Value], kind: &str) -> Vec<&'a Value>
 }
 
 /// Restores the `Approved` and `Denied` conditions from the old object. Validation refuses adding or removing them.
-pub(super) fn restore_decisions(new: &mut Value, before: &Value) {
+pub(super) fn restore_approval_conditions(new: &mut Value, before: &Value) {
     let Some(status) = object_mut(new, "status") else {
         return;
     };

@@ -98,7 +98,7 @@ fn ports_of(service: &Value) -> Vec<(i64, String)> {
 }
 
 /// The cluster IPs and node ports, which no other Service may have.
-pub(super) fn claims(service: &Value) -> Vec<String> {
+pub(super) fn allocation_keys(service: &Value) -> Vec<String> {
     let ips = ips_of(service).map(|ip| format!("ip/{ip}"));
     let ports = ports_of(service)
         .into_iter()
@@ -156,7 +156,7 @@ fn needs_health_check_port(spec: &Value) -> bool {
 }
 
 /// Whether an IPAddress object reserves its address. The objects for cluster IPs do not: they only show which Service has the address.
-pub(crate) fn is_reservation(object: &Value) -> bool {
+pub(crate) fn reserves_address(object: &Value) -> bool {
     let managed_by = text(
         object,
         &["metadata", "labels", "ipaddress.kubernetes.io/managed-by"],
@@ -181,7 +181,7 @@ fn allocate_cluster_ips(
             let (group, name) = ("networking.k8s.io", ip.to_string());
             cx.objects.get(group, "ipaddresses", "", &name)
         };
-        !taken.ips.contains(&ip) && !object().is_some_and(|o| is_reservation(&o))
+        !taken.ips.contains(&ip) && !object().is_some_and(|o| reserves_address(&o))
     };
     let requested = list(spec, &["clusterIPs"]).to_vec();
     let refuse = |why: String| {

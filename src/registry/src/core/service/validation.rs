@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::{HEADLESS, ip_families, is_externally_accessible, is_headless, needs_cluster_ip};
 use crate::fields::{get_field, semantically_equal};
 use crate::validation::{
-    Errors, PORT_RANGE, add_invalid, is_port, port_name, validate_cidr, validate_ip,
+    Errors, PORT_RANGE, add_invalid, is_port, port_name_errors, validate_cidr, validate_ip,
     validate_labels,
 };
 
@@ -130,7 +130,9 @@ fn validate_port(errors: &mut Errors, at: &Path, p: &Value, has_others: bool, is
         ));
     }
     match p.get("targetPort") {
-        Some(Value::String(s)) => add_invalid(errors, &at.child("targetPort"), s, port_name(s)),
+        Some(Value::String(s)) => {
+            add_invalid(errors, &at.child("targetPort"), s, port_name_errors(s))
+        }
         Some(Value::Number(n)) if !n.as_i64().is_some_and(is_port) => {
             errors.push(Error::invalid(
                 &at.child("targetPort"),

@@ -7,8 +7,8 @@ use serde_json::Value;
 
 use crate::fields::get_field;
 use crate::resource::validation::{
-    ITEMS_MAX, TAINT_EFFECTS, attribute_name, items, unique_items, validate_name, validate_opaque,
-    validate_selectors,
+    ITEMS_MAX, TAINT_EFFECTS, attribute_name_errors, items, unique_items, validate_name,
+    validate_opaque, validate_selectors,
 };
 use crate::strategy::Context;
 use crate::validation::{Errors, add_invalid};
@@ -66,7 +66,7 @@ pub(in crate::resource) fn validate_spec(
             continue;
         };
         let (at, name) = (at.child(key), text(constraint, &[key]));
-        add_invalid(errors, &at, name, attribute_name(name));
+        add_invalid(errors, &at, name, attribute_name_errors(name));
         if !name.contains('/') {
             let why = "a fully qualified name must be a domain and a name separated by a slash";
             errors.push(Error::invalid(&at, name, why));

@@ -12,8 +12,8 @@ use crate::conditions::validate_conditions;
 use crate::fields::get_field;
 use crate::pod_spec::affinity::validate_node_selector;
 use crate::resource::validation::{
-    ITEMS_MAX, driver_name, items, pool_name, unique_items, validate_binding_conditions,
-    validate_driver_data, validate_name, validate_opaque,
+    ITEMS_MAX, driver_name_errors, items, pool_name_errors, unique_items,
+    validate_binding_conditions, validate_driver_data, validate_name, validate_opaque,
 };
 use crate::strategy::Context;
 use crate::validation::{Errors, validate_immutable};
@@ -122,8 +122,8 @@ fn validate_allocation(
             text(result, &["request"]),
             spec,
         );
-        validate_name(errors, &at, (result, "driver"), driver_name);
-        validate_name(errors, &at, (result, "pool"), pool_name);
+        validate_name(errors, &at, (result, "driver"), driver_name_errors);
+        validate_name(errors, &at, (result, "pool"), pool_name_errors);
         validate_name(errors, &at, (result, "device"), names::dns1123_label);
         validate_binding_conditions(errors, &at, result);
         validate_admin_access(errors, cx, &at, result);

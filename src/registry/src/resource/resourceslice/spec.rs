@@ -8,8 +8,8 @@ use serde_json::{Map, Value};
 use crate::fields::get_field;
 use crate::pod_spec::affinity::validate_node_selector;
 use crate::resource::validation::{
-    ITEMS_MAX, TAINT_EFFECTS, attribute_name, driver_name, items, pool_name, unique_items,
-    validate_binding_conditions, validate_name,
+    ITEMS_MAX, TAINT_EFFECTS, attribute_name_errors, driver_name_errors, items, pool_name_errors,
+    unique_items, validate_binding_conditions, validate_name,
 };
 use crate::validation::{Errors, add_invalid};
 
@@ -37,9 +37,9 @@ fn entries<'a>(
 }
 
 pub(super) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
-    validate_name(errors, at, (spec, "driver"), driver_name);
+    validate_name(errors, at, (spec, "driver"), driver_name_errors);
     let (pool_at, pool) = (at.child("pool"), &spec["pool"]);
-    validate_name(errors, &pool_at, (pool, "name"), pool_name);
+    validate_name(errors, &pool_at, (pool, "name"), pool_name_errors);
     for (key, min, why) in [
         ("resourceSliceCount", 1, "must be greater than zero"),
         ("generation", 0, "must be greater than or equal to zero"),
@@ -155,11 +155,21 @@ fn validate_device(errors: &mut Errors, at: &Path, device: &Value) {
         return errors.push(Error::invalid(at, count, why));
     }
     for (name, attribute) in entries(device, "attributes") {
-        add_invalid(errors, &at.child("attributes"), name, attribute_name(name));
+        add_invalid(
+            errors,
+            &at.child("attributes"),
+            name,
+            attribute_name_errors(name),
+        );
         validate_attribute(errors, &at.child("attributes").key(name), attribute);
     }
     for (name, capacity) in entries(device, "capacity") {
-        add_invalid(errors, &at.child("capacity"), name, attribute_name(name));
+        add_invalid(
+            errors,
+            &at.child("capacity"),
+            name,
+            attribute_name_errors(name),
+        );
         let at = at.child("capacity").key(name);
         let policy_at = at.child("requestPolicy");
         match (
