@@ -355,6 +355,7 @@ pub struct Options {
     pub ingress_https_port: Option<u16>,
     /// Address ranges of load balancers in front of the gateway, whose X-Forwarded-For names the client [default: none]
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "CIDRS", value_delimiter = ',')]
     pub gateway_trusted_proxies: Option<Vec<String>>,
     /// Whether the trusted proxies name the client with the PROXY protocol instead [default: false]
@@ -380,6 +381,7 @@ pub struct Options {
     pub load_balancer_pool: Option<DualStack<IpNet>>,
     /// Routers that this node announces the addresses of the pool to with BGP, as ADDRESS=AS-NUMBER [default: none]
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "list::commas")]
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     pub bgp_peers: Option<Vec<String>>,
     /// AS number of this node for BGP
