@@ -170,7 +170,7 @@ impl Forwarder {
         let token = self.tasks.token().clone();
         self.tasks.spawn_transient("dns-check", async move {
             let checks = Upstream::monitor(upstream, |address| {
-                metrics.count_failed_health_check(address)
+                metrics.count_failed_health_check(address);
             });
             token.run_until_cancelled(checks).await;
         });

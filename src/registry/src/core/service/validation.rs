@@ -131,7 +131,7 @@ fn validate_port(errors: &mut Errors, at: &Path, p: &Value, has_others: bool, is
     }
     match p.get("targetPort") {
         Some(Value::String(s)) => {
-            add_invalid(errors, &at.child("targetPort"), s, port_name_errors(s))
+            add_invalid(errors, &at.child("targetPort"), s, port_name_errors(s));
         }
         Some(Value::Number(n)) if !n.as_i64().is_some_and(is_port) => {
             errors.push(Error::invalid(
