@@ -1,7 +1,8 @@
 //! Network tests of a whole cluster in a lab (a local cluster of `kontiki lab`): pods, Services,
-//! dual-stack, and a third-party CNI plugin.
+//! dual-stack, the gateway, and a third-party CNI plugin.
 
 mod dual_stack;
 mod foreign_cni;
+mod gateway;
 mod pods;
 mod services;

@@ -1,0 +1,85 @@
+//! Cluster test of the gateway: after one `kubectl apply` on a new lab, the sample answers through an Ingress and through a Gateway with a
+//! certificate, on ports 80 and 443 of the worker. The primary family is IPv6.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, ensure};
+use kontiki_pki::ca::{Ca, Profile};
+use kontiki_tests::bench::node::SAMPLE_MANIFEST;
+use kontiki_tests::lab::TestLab;
+use kontiki_tests::{process, wait};
+use serde_json::{Value, json};
+
+const DEADLINE: Duration = Duration::from_secs(60);
+const HOSTNAME: &str = "www.example.com";
+const GATEWAY_API: &str = "gateway.networking.k8s.io/v1";
+
+/// An Ingress that rewrites `/app/PATH` to `/PATH`, and a Gateway with a certificate of this CA and a route.
+fn routes(ca: &Ca) -> Result<Value> {
+    let identity = ca.issue(&Profile::server(HOSTNAME, &[HOSTNAME.to_owned()], &[]))?;
+    let path = json!({"path": "/app/(.*)", "pathType": "ImplementationSpecific", "backend": {"service": {"name": "nginx", "port": {"number": 80}}}});
+    let listener = json!({"name": "https", "protocol": "HTTPS", "port": 443, "hostname": HOSTNAME, "tls": {"certificateRefs": [{"name": "web"}]}});
+    Ok(json!({"apiVersion": "v1", "kind": "List", "items": [
+        {"apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
+            "metadata": {"name": "web", "annotations": {"nginx.ingress.kubernetes.io/rewrite-target": "/$1"}},
+            "spec": {"rules": [{"host": "app.example.com", "http": {"paths": [path]}}]}},
+        {"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/tls", "metadata": {"name": "web"},
+            "stringData": {"tls.crt": identity.cert_pem, "tls.key": identity.key_pem}},
+        {"apiVersion": GATEWAY_API, "kind": "Gateway", "metadata": {"name": "web"},
+            "spec": {"gatewayClassName": "kontiki", "listeners": [listener]}},
+        {"apiVersion": GATEWAY_API, "kind": "HTTPRoute", "metadata": {"name": "web"},
+            "spec": {"parentRefs": [{"name": "web"}], "rules": [{"backendRefs": [{"name": "nginx", "port": 80}]}]}},
+    ]}))
+}
+
+#[test]
+fn the_sample_answers_through_an_ingress_and_a_gateway() -> Result<()> {
+    let image = process::run(
+        concat!(env!("CARGO_MANIFEST_DIR"), "/scripts/web-image"),
+        &[],
+    )?;
+    let lab = TestLab::up(1, &["--workers", "1", "--ip-families", "IPv6,IPv4"])?;
+    lab.run(
+        "exec",
+        &["worker-1", "--", "kontiki", "image", "import", image.trim()],
+    )?;
+    let (ca, dir) = (Ca::create("test")?, tempfile::tempdir()?);
+    let dir = dir.path().to_str().context("a path")?;
+    let (manifest, ca_file) = (format!("{dir}/routes.json"), format!("{dir}/ca.crt"));
+    std::fs::write(&manifest, routes(&ca)?.to_string())?;
+    std::fs::write(&ca_file, ca.cert_pem())?;
+    lab.kubectl("lab", &["apply", "-f", SAMPLE_MANIFEST, "-f", &manifest])?;
+
+    for worker in ["192.0.2.51", "[2001:db8::51]"] {
+        for url in [
+            "http://app.example.com/app/index.html",
+            &format!("https://{HOSTNAME}/"),
+        ] {
+            let to_worker = format!("::{worker}:");
+            let curl = [
+                "master-1",
+                "--",
+                "curl",
+                "-sS",
+                "-m",
+                "5",
+                "--noproxy",
+                "*",
+                "--cacert",
+                &ca_file,
+                "--connect-to",
+                &to_worker,
+                url,
+            ];
+            wait::until("the sample answers", DEADLINE, || {
+                let page = lab.run("exec", &curl)?;
+                ensure!(
+                    page.contains("Welcome to nginx"),
+                    "{url} at {worker}: {page}"
+                );
+                Ok(())
+            })?;
+        }
+    }
+    Ok(())
+}
