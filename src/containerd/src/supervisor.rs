@@ -64,7 +64,7 @@ pub enum Error {
         message: String,
     },
     /// No process listens on the socket, or the connection was refused.
-    #[error("containerd cannot be reached at {}; is the node running?", socket.display())]
+    #[error("containerd cannot be reached at {}; is the node running, and does it run pods (a master alone does not)?", socket.display())]
     Unreachable {
         /// The socket.
         socket: PathBuf,

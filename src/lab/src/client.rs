@@ -26,7 +26,7 @@ impl Lab {
         let dir = LabDir::new(dir)?;
         if dir.config()?.is_none() {
             return Err(Error::Refused(format!(
-                "there is no lab in {}; start one with `kontiki lab up`",
+                "there is no lab in {}; start one with `kontiki lab up`, or name its directory with --dir",
                 dir.path().display()
             )));
         }

@@ -113,7 +113,7 @@ impl api::MachineControl for MachineApi {
         let mut status = self.console.status();
         // The boot menu has not made the new version the default yet: a reboot now would start the old one.
         if status.is_trial && status.health == console::READY {
-            status.health = "keeps its new version".to_owned();
+            status.health = "confirming the upgrade; do not reboot yet".to_owned();
         }
         status
     }
