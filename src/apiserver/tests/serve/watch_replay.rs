@@ -49,3 +49,43 @@ async fn old_revisions_are_replayed_unless_most_changes_are_not_selected() {
     assert_eq!(error.refusal().map(kontiki_api::ApiError::code), Some(410));
     c.tasks.stop().await;
 }
+
+#[tokio::test]
+async fn watches_resume_after_a_restart() {
+    let c = start().await;
+    let list = c.request(Method::GET, CONFIGMAPS, Value::Null).await.json();
+    let revision = list["metadata"]["resourceVersion"]
+        .as_str()
+        .expect("a revision")
+        .to_owned();
+    c.request(Method::POST, CONFIGMAPS, configmap("a")).await;
+    c.request(Method::DELETE, &format!("{CONFIGMAPS}/a"), Value::Null)
+        .await;
+    c.tasks.stop().await;
+    let again = start_on(c.store.clone()).await;
+    again
+        .request(Method::POST, CONFIGMAPS, configmap("b"))
+        .await;
+    let path = format!("{CONFIGMAPS}?watch=1&timeoutSeconds=1&resourceVersion={revision}");
+    let observed = again.request(Method::GET, &path, Value::Null).await.body;
+    let lines = observed.split(|b| *b == b'\n').filter(|l| !l.is_empty());
+    let events: Vec<(String, String)> = lines
+        .map(|l| serde_json::from_slice::<Value>(l).expect("an event"))
+        .map(|e| {
+            (
+                e["type"].to_string(),
+                e["object"]["metadata"]["name"].to_string(),
+            )
+        })
+        .collect();
+    let event = |t: &str, n: &str| (format!("{t:?}"), format!("{n:?}"));
+    assert_eq!(
+        events,
+        [
+            event("ADDED", "a"),
+            event("DELETED", "a"),
+            event("ADDED", "b")
+        ]
+    );
+    again.tasks.stop().await;
+}
