@@ -20,7 +20,7 @@ pub const TTL_MAX: Duration = Duration::from_secs(10 * 365 * 24 * 3600);
 
 /// Transactions in a Raft entry.
 pub(crate) const BATCH_TXNS_MAX: usize = 512;
-/// A Raft entry of this size gets no further transaction.
+/// Bytes of the transactions in a Raft entry. A single transaction may be bigger.
 pub(crate) const BATCH_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Transactions that wait to be proposed. With more of them, writers wait for [`QUEUE_WAIT_MAX`].
 pub(crate) const QUEUE_TXNS_MAX: usize = 4096;

@@ -227,7 +227,7 @@ impl OpenedFiles {
                 return Err(error);
             }
         };
-        // After a crash before this, the next start creates the directory again.
+        // Records that the database is complete. After a crash before this, the next start initializes the member again.
         let data_dir = spawn_blocking(move || data_dir.set_ready().map(|()| data_dir)).await?;
         // A sole voter leads when this returns. With others, the leadership may be lost before it is published.
         while node.leader.raft.is_leader() && !leadership.borrow_and_update().leads {

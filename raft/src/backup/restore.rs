@@ -26,8 +26,8 @@ use crate::storage::{ColumnFamily, Db, WriteBatch, keys};
 use crate::type_config::{LogId, StoredMembership, Vote};
 use crate::{Bootstrap, Member, OpenError, Revision};
 
-/// The number of revisions that a restored or recovered store skips. No cluster writes more between
-/// two backups: at 20,000 writes a second this is 14 hours.
+/// The number of revisions that a store skips when it is restored from a backup, or recovered after losing its quorum. No cluster writes
+/// more between two backups: at 20,000 writes a second this is 14 hours.
 pub const REVISIONS_SKIPPED: u64 = 1_000_000_000;
 
 /// Why a backup was not restored. No data directory was created.

@@ -154,7 +154,7 @@ pub(crate) fn read_applied(db: &Db, path: &Path) -> Result<AppliedState, OpenErr
     Ok(applied.unwrap_or_default())
 }
 
-/// The last entry of the log, which may be purged.
+/// The id of the log's last entry. If all entries were purged, the id of the last purged one.
 pub(crate) fn last_log_id(db: &Db, path: &Path) -> Result<Option<LogId>, OpenError> {
     let purged: Option<LogId> = db
         .get_meta(keys::META_PURGED)

@@ -73,7 +73,7 @@ pub(crate) async fn transfer_leadership(node: &NodeHandle) {
             requested = Instant::now();
             transferred = raft.trigger().transfer_leader(next.id).await;
         }
-        // Raft has shut down, so this member no longer leads.
+        // An error of the channel means that Raft has shut down, so this member no longer leads.
         if let Ok(Err(_)) = tokio::time::timeout(LEADER_RETRY_INTERVAL, changed.changed()).await {
             return;
         }

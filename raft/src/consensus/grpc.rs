@@ -68,7 +68,7 @@ pub(crate) struct GrpcTransport {
 enum ConnectionKind {
     /// For small requests that must not wait.
     Control,
-    /// For entries.
+    /// For requests that may be large: appends with entries, and forwarded writes.
     Bulk,
 }
 

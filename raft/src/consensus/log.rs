@@ -346,7 +346,7 @@ fn scan_entries(db: &Db, purged: Option<&LogId>) -> io::Result<Extents> {
         expected += 1;
         entries += 1;
         bytes += value.len() as u64;
-        // Only the last entry of an extent is decoded.
+        // An extent is a run of entries that is purged as a unit. Only its last entry is decoded.
         if bytes >= platform::byte_limit(LOG_EXTENT_BYTES) {
             let entry: Entry = codec::decode(value).map_err(invalid_data)?;
             extents.load(entry.log_id, entries, bytes, now);

@@ -113,7 +113,7 @@ impl Maintenance {
 
     async fn run_round(&self, raft: &Raft, round: &Round) -> Result<(), StoreError> {
         if round.became_leader {
-            // An earlier leader may have expired the key with the known deadline.
+            // The cached time of the next expiry may be outdated: an earlier leader may have expired that key.
             self.update_deadline()?;
         }
         if round.leads {
@@ -242,7 +242,7 @@ struct Round {
     expire: bool,
 }
 
-/// The last entry that all active members have. For each other member, `others` gives its last
+/// The last entry that all active members (those that have responded recently) have. For each other member, `others` gives its last
 /// confirmed entry and the time since its last response. On a follower `others` is empty.
 fn confirmed_by_all(others: impl Iterator<Item = (Option<LogId>, Duration)>) -> u64 {
     others

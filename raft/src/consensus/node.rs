@@ -263,7 +263,7 @@ impl RaftNode {
         members.any(|(id, _)| *id == self.core.identity.node_id)
     }
 
-    /// Sends join requests to the seed addresses until the leader admits this node.
+    /// Sends join requests to `seeds` (the addresses of existing members) until the leader admits this node.
     async fn join(&self, leader: &LeaderClient, seeds: &[String]) -> Result<(), OpenError> {
         let mut seeds: Vec<String> = seeds.to_vec();
         // A leader may admit this node and fail before it responds. Then the log shows the

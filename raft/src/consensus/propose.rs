@@ -171,8 +171,8 @@ impl Batcher<'_> {
                     if received == 0 {
                         return None;
                     }
-                    // Writers of the same entry resume together. Yielding lets their next
-                    // transactions join this batch.
+                    // The writers whose transactions shared the previous entry wake up together. Yielding lets their next transactions join
+                    // this batch.
                     tokio::task::yield_now().await;
                 }
                 () = stop.cancelled(), if !self.txns.is_closed() => self.txns.close(),

@@ -22,7 +22,7 @@ use crate::storage::{Db, keys};
 pub(crate) struct StoreCore {
     pub(crate) identity: MemberIdentity,
     pub(crate) state: StoredState,
-    /// Registrations may outlive the store. They keep this alive, but not the store's files.
+    /// An observer's registration may outlive the store. It keeps this alive, but not the store's files.
     pub(crate) observers: Arc<Observers>,
     pub(crate) snapshots: SnapshotTransfers,
     pub(crate) maintenance: MaintenanceSignals,

@@ -333,7 +333,7 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
-        // The current state is sent. It is at least as new as the snapshot that Raft refers to, which is only a marker.
+        // The current state is sent. It is at least as new as the snapshot that Raft refers to, which is only a log position without data.
         let target = self.target();
         let sent = self.transport.snapshot(&target, vote);
         let called = tokio::select! {

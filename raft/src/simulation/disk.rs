@@ -157,7 +157,8 @@ struct OpenDatabase {
     files: Arc<Mutex<DatabaseFiles>>,
     opened: u64,
     path: PathBuf,
-    /// Whether this is the store's active database. An inactive database emits no events.
+    /// Whether this is the database that the store uses, and not a received snapshot that waits to be installed. Only then do writes emit a
+    /// `StorageEvent`.
     active: AtomicBool,
     removed_on_close: AtomicBool,
 }

@@ -97,7 +97,7 @@ pub(super) fn emit_writes(machine: &SimulatedMachine, writes: &[TableWrite]) {
     let mut put: Option<&TableWrite> = None;
     for write in writes {
         match write {
-            // The new value of a key is written right before the change row.
+            // The new value of a key is written right before the row that records the change in the history.
             TableWrite::Put(ColumnFamily::Current, ..) => put = Some(write),
             TableWrite::Put(ColumnFamily::Changes, key, row) => {
                 machine.emit(changed(key, row, put.take()));

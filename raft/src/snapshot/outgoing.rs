@@ -37,7 +37,7 @@ impl OutgoingSnapshot {
                 Ok(outgoing) => tracing::info!(bytes = outgoing.bytes(), "sending the state"),
                 Err(error) => tracing::warn!(%error, "a snapshot could not be taken"),
             }
-            // Receivers refuse an empty stream.
+            // After a failure the stream is empty, which the receiver refuses.
             futures::stream::iter(taken)
         };
         futures::stream::once(taken)

@@ -92,7 +92,7 @@ impl Engine for RocksDb {
         options.set_stats_dump_period_sec(0);
         options.set_stats_persist_period_sec(0);
         options.set_skip_stats_update_on_db_open(true);
-        // There are only two writers. They need no spinning while they wait.
+        // There are only two writers, the Raft thread and the log thread. They need no spinning while they wait.
         options.set_enable_write_thread_adaptive_yield(false);
         let families = ColumnFamily::ALL.map(|family| {
             let (memtable_bytes, compression) = match family {

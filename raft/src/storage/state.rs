@@ -162,7 +162,7 @@ pub(crate) struct PendingWrites {
     records: HashMap<Bytes, Option<Record>>,
     /// The buffer that all encodings share.
     scratch: Vec<u8>,
-    /// The earliest deadline among the effects.
+    /// The earliest expiry time of the keys in the batch.
     earliest_expiry_ms: Option<u64>,
 }
 

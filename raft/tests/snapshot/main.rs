@@ -56,7 +56,7 @@ async fn write_until_purged(store: &RaftStore) -> usize {
     writes
 }
 
-/// The files in a data directory, without the marker.
+/// The files in a data directory, without the file that identifies it as one.
 fn databases(data_dir: &Path) -> Vec<String> {
     std::fs::read_dir(data_dir)
         .unwrap()
@@ -154,7 +154,7 @@ async fn members_catch_up_by_the_log_after_short_outages_and_by_snapshot_after_l
     cluster.stop(stopped).await;
     let many = 2 * LOG_BYTES_MAX as usize / VALUE_BYTES;
     write(&store, some..some + many).await;
-    // A member keeps at most the limit and the entries since its last check.
+    // A member's log has at most the size limit, plus the entries since its size was last checked.
     let entries_max = (LOG_BYTES_MAX as usize + 16 * 1024 * 1024) / VALUE_BYTES;
     until("the logs are cut", || async {
         let entries = cluster.running().map(|store| store.metrics().log_entries);

@@ -218,7 +218,8 @@ pub(crate) struct AdmissionEffects {
     pub(crate) locks: Vec<OwnedMutexGuard<()>>,
     /// Whether a webhook or a policy has changed the object, which may now have other values in fields that clients cannot write.
     pub(crate) is_mutated_by_admission: bool,
-    /// Whether the rejection is independent of this server's cache, which may be stale.
+    /// Whether the rejection is returned at once. Other rejections may come from a stale cache, so admission is repeated after the cache
+    /// has caught up with the store.
     pub(crate) is_rejection_final: bool,
 }
 

@@ -297,7 +297,8 @@ impl ApiServices {
         }
     }
 
-    /// Returns the cache follower that updates this index, or `None` if the index does not depend on the resource.
+    /// Returns the callback with which the resource's watch cache updates this index, or `None` if the index does not depend on the
+    /// resource.
     pub(crate) fn follower(
         self: &Arc<ApiServices>,
         group: &str,

@@ -2,8 +2,8 @@
 //!
 //! The store's observer updates it in the thread that applies writes, before the response is sent, so clients read their own writes.
 //! Readers take a snapshot (a vector of shared entries) under a short read lock. An event is encoded once for all watchers, and
-//! [`watchers`] are indexed by their selectors. Custom resources are cached in a *form*: one version at one revision of their
-//! CustomResourceDefinition (see [`FormId`]).
+//! [`watchers`] are indexed by their selectors. Objects are keyed by their *place*: `NAMESPACE/NAME`, or `NAME` if they are cluster-scoped.
+//! Custom resources are cached in a *form*: one version at one revision of their CustomResourceDefinition (see [`FormId`]).
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;

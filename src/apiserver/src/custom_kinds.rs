@@ -80,7 +80,8 @@ enum Change {
 /// Hashes of the parts of a definition that affect its kinds; the definition itself is in the watch cache.
 #[derive(Clone, Copy, PartialEq)]
 struct DefinitionSource {
-    /// The hash of the parts that affect served objects: the schemas without descriptions, and the conversion settings.
+    /// The hash of the parts that decide the *form* in which objects are served: the schemas without descriptions, and the conversion
+    /// settings.
     form: u64,
     spec: u64,
     /// The hash of the accepted names and of whether the definition is being deleted.
@@ -260,7 +261,8 @@ impl CustomKinds {
         self.generation.fetch_add(1, Ordering::Release);
     }
 
-    /// Builds the kinds of the served versions. If `form` is `None`, cached objects will be converted again.
+    /// Builds the kinds of the served versions. `form` is the previous one if the schemas and conversion settings are unchanged; with
+    /// `None`, cached objects will be converted again.
     fn kinds_of(
         &self,
         name: &str,

@@ -68,7 +68,8 @@ pub(crate) struct ResourceRequest<'a> {
     pub(crate) content_type: &'a str,
     pub(crate) user_agent: &'a str,
     pub(crate) body: RequestBody<'a>,
-    /// The revision of the leader's fencing key (see `engine/fence.rs`). Writes are rejected if the key has changed.
+    /// Set for the scheduler and the controllers: the revision at which their master wrote the store key that names the leader (see
+    /// `engine/fence.rs`). Their writes are rejected once another master has written that key.
     pub(crate) fence: Option<u64>,
     /// `None` if the request is not logged.
     pub(crate) audit: Option<&'a RequestAudit>,
@@ -77,7 +78,8 @@ pub(crate) struct ResourceRequest<'a> {
 /// The body of a request. It is read after authorization only.
 pub(crate) enum RequestBody<'a> {
     Full(Bytes),
-    /// An HTTP body. The request waits for its flow control seats only after the body has been read.
+    /// An HTTP body. The request waits for its seats (its share of concurrency in API Priority and Fairness) only after the body has been
+    /// read.
     Incoming(&'a mut Incoming, &'a RequestAdmission),
 }
 

@@ -62,7 +62,7 @@ pub struct EncryptedStore {
     store: Arc<dyn Store>,
     keyring: Arc<Keyring>,
     config: EncryptionConfig,
-    /// Notified when the key record, or a master's registration of its key copy, changes in the store.
+    /// Notified when the store's record of the cluster's keys changes, or a master's entry that lists the keys in its key file.
     changed: Arc<Notify>,
     /// Set if some master does not support encryption; the check is not repeated before this time.
     unsupported_until: Mutex<Option<Instant>>,
@@ -116,8 +116,8 @@ impl EncryptedStore {
         self.create_first_key().await
     }
 
-    /// The transaction with encrypted objects, and with the revision of the keys as its last precondition. `None` if the data
-    /// key has to be replaced.
+    /// The transaction with encrypted objects, and with the revision of the keys as its last precondition. `None` if this master's data key
+    /// (which encrypts the objects, and is encrypted with the cluster's key) has reached its usage limit.
     fn encrypt(&self, txn: &Txn, current: &CurrentKeys) -> Result<Option<Txn>, StoreError> {
         let mut txn = txn.clone();
         txn.preconditions.push(Precondition::ModRevision {

@@ -92,7 +92,8 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) user: &'a UserInfo,
     /// The options of a write.
     pub(crate) options: WriteOptions,
-    /// The revision of the leader's fencing key (see `engine/fence.rs`). Writes are rejected if the key has changed.
+    /// Set for the scheduler and the controllers: the revision at which their master wrote the store key that names the leader (see
+    /// `engine/fence.rs`). Their writes are rejected once another master has written that key.
     pub(crate) fence: Option<u64>,
     /// The deadline for webhook calls.
     deadline: Instant,

@@ -41,7 +41,7 @@ pub(super) struct Extents {
 pub(crate) struct Retention {
     /// The last entry whose effects are in the state.
     pub(crate) applied: u64,
-    /// The last entry that all active members have. Only the leader knows the progress of other
+    /// The last entry that all active members (those that have responded recently) have. Only the leader knows the progress of other
     /// members.
     pub(crate) confirmed: u64,
     /// A bigger log is cut to `bytes_kept`, even if a member still needs the entries.

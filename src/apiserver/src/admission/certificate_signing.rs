@@ -1,5 +1,5 @@
-//! The `CertificateSigning` admission plugin: writing the certificate of a CertificateSigningRequest requires the verb `sign` on its
-//! signer.
+//! The `CertificateSigning` admission plugin: changing the certificate or the conditions in the status of a CertificateSigningRequest
+//! requires the verb `sign` on its signer.
 
 use async_trait::async_trait;
 use kontiki_api::ApiError;
@@ -47,6 +47,7 @@ mod tests {
     use super::*;
     use crate::admission::signers::testing::validate;
 
+    /// `right` is the user's only permission: a verb and the name of a signer.
     #[test]
     fn signing_takes_a_right_on_the_signer() {
         let old = json!({"spec": {"signerName": "a.b/c"}, "status": {}});

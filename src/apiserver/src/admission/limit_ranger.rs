@@ -61,6 +61,7 @@ impl AdmissionPlugin for LimitRanger {
 /// Gives the containers of a new pod the default requests and limits of its namespace.
 fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value) {
     let (objects, effects) = (cx.objects, &mut cx.effects);
+    // Admission runs again if a LimitRange is added (`complete`) or changed (`depend_on`) before the write commits.
     let all = ("", "limitranges", namespace.to_owned());
     effects.complete.push(all);
     objects.each_in_namespace("", "limitranges", namespace, &mut |range| {

@@ -205,7 +205,7 @@ fn message(policy: &str, binding: Option<&str>, why: &str) -> String {
     }
 }
 
-/// The error for policies that are misconfigured (`wrong`) or could not be evaluated for this request.
+/// The error for policies that are misconfigured or could not be evaluated for this request (`refused`).
 fn refusal(
     request: &AdmissionRequest<'_>,
     misconfigured: Vec<String>,

@@ -57,6 +57,8 @@ impl AdmissionPlugin for MutatingAdmissionWebhook {
             let is_changed = matches!(object, Ok(Some(_)));
             let mutation = webhook.describe_mutation(is_changed);
             cx.effects.add_audit_annotation(key, mutation);
+            // A rejected write is normally checked again after this server's cache has caught up with the store. A webhook's rejection
+            // does not depend on that cache, so it is marked as final.
             let object = object.inspect_err(|_| cx.effects.is_rejection_final = true)?;
             cx.reinvocation
                 .called(this, &webhook.id, webhook.is_reinvoked, is_changed);

@@ -43,7 +43,8 @@ impl AdmissionPlugin for NamespaceLifecycle {
             return Err(ApiError::not_found(resource, name));
         };
         if text(&namespace, &["status", "phase"]) != "Terminating" {
-            // Otherwise an object could be stored after the namespace controller has emptied the namespace.
+            // The write commits only if the Namespace is unchanged. Otherwise an object could be stored after the namespace controller has
+            // emptied the namespace.
             cx.effects.depend_on(("", "namespaces"), &namespace);
             return Ok(());
         }

@@ -171,7 +171,8 @@ impl PodSecurity {
         let old = request.old_object;
         let is_significant = old.is_none_or(|old| is_significant_update(pod, old));
         if is_significant && old.is_some() {
-            // Otherwise another master could store a stricter level before this update. `NamespaceLifecycle` does the same for creations.
+            // The update commits only if the Namespace is unchanged. Otherwise another master could store a stricter level before it.
+            // `NamespaceLifecycle` does the same for creations.
             cx.effects.depend_on(("", "namespaces"), &namespace);
         }
         if errors.is_empty() && policy.is_privileged() {

@@ -39,7 +39,7 @@ impl AdmissionPlugin for ResourceClaimStatus {
             return Ok(());
         };
         let (new, old) = (&new["status"], &old["status"]);
-        // Either verb can make any change.
+        // `update` and `patch` can make the same changes, so a permission for either is enough.
         let may = |prefix: &str, subresource: &str, namespace: &str, name: &str| {
             ["update", "patch"].iter().any(|verb| {
                 (cx.is_authorized)(&Attributes {

@@ -101,6 +101,7 @@ fn decide(
         annotations.add(&policy.name, found);
         for r in refusals {
             let (policy, name) = (&policy.name, &binding.name);
+            // `is_enforced` marks failures that reject the request whatever the binding's `validationActions` say.
             if binding.warns && !r.is_enforced {
                 let message = &r.message;
                 cx.effects.warnings.push(format!("Validation failed for ValidatingAdmissionPolicy '{policy}' with binding '{name}': {message}"));

@@ -62,6 +62,8 @@ impl AdmissionPlugin for ValidatingAdmissionWebhook {
         cx.effects.webhook_time += started.elapsed();
         match refusal {
             Some(e) => {
+                // A rejected write is normally checked again after this server's cache has caught up with the store. A webhook's rejection
+                // does not depend on that cache, so it is marked as final.
                 cx.effects.is_rejection_final = true;
                 Err(e)
             }

@@ -77,13 +77,15 @@ impl WebhookList {
     /// a broken webhook can be removed.
     pub(super) fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
         request.resource.group != GROUP
+            // Set for the server's own writes that must not depend on a webhook, such as those of its bootstrap objects.
             && !request.options.skips_webhooks
             && !self.0.read().all.is_empty()
     }
 }
 
 impl WebhookConfigurations {
-    /// Returns the cache follower that updates the webhooks, or `None` if the resource holds no webhook configurations.
+    /// Returns the callback with which the resource's watch cache updates the webhooks, or `None` if the resource holds no webhook
+    /// configurations.
     pub(crate) fn follower(
         self: &Arc<Self>,
         group: &str,

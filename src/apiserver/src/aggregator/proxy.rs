@@ -36,7 +36,8 @@ impl Aggregator {
             let why = format!("the path {path:?} is ambiguous: a segment is \".\" or \"..\"");
             return respond::api_error(&ApiError::bad_request(why));
         }
-        // A Service that points back to this server would cause a forwarding loop.
+        // A request with this server's own front-proxy certificate means that the Service points back to this server. Forwarding it would
+        // cause a loop.
         let is_own = user.name == FRONT_PROXY;
         let Some(server) = service
             .server
@@ -54,6 +55,7 @@ impl Aggregator {
         let exchange = async {
             let (request, upgrade) = forwarded(user, req)?;
             let (mut head, body) = request.into_parts();
+            // The request's extensions must stay alive for as long as the response is relayed.
             let held = std::mem::take(&mut head.extensions);
             let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
             head.uri = client.uri(path)?;

@@ -30,9 +30,10 @@ pub(crate) struct Entry {
     pub(crate) labels: Box<[(Box<str>, Box<str>)]>,
     /// The values of its selectable fields.
     fields: Box<[(&'static str, Box<str>)]>,
-    /// The objects that it refers to, one a line; see [`Strategy::uses`].
+    /// The objects that it refers to, such as the Secrets of a pod, one per line; see [`Strategy::references`].
     pub(crate) uses: Box<str>,
-    /// The form of a custom resource; `None` for built-in kinds.
+    /// The API version and CustomResourceDefinition revision of a custom resource (its *form*), with its cached conversions to other forms;
+    /// `None` for built-in kinds.
     pub(super) forms: Option<Box<Forms>>,
 }
 
@@ -55,7 +56,7 @@ struct MetadataView<'a> {
 }
 
 impl Entry {
-    /// Decodes what selectors need of a stored object.
+    /// Decodes what selectors need of a stored object. `place` is `NAMESPACE/NAME`, or `NAME` if the object is cluster-scoped.
     pub(crate) fn new(
         place: &str,
         value: &[u8],

@@ -22,6 +22,7 @@ pub(crate) struct Filter {
 pub(super) enum Scope {
     All,
     Namespace(Box<str>),
+    /// One object: `NAMESPACE/NAME`, or `NAME` if it is cluster-scoped.
     Place(Box<str>),
     Node(Box<str>),
 }
@@ -77,7 +78,7 @@ impl Filter {
         !self.labels.is_everything() || !self.fields.is_everything()
     }
 
-    /// The key of the only object that can match, if the filter names one.
+    /// The cache key (`NAMESPACE/NAME` or `NAME`) of the only object that can match, if the filter names one.
     pub(super) fn place(&self) -> Option<String> {
         let name = self.fields.exact("metadata.name")?;
         (self.cluster_scoped || !self.namespace.is_empty())

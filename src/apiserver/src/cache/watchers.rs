@@ -22,6 +22,7 @@ pub(super) struct Watchers {
     scopes: HashMap<u64, Scope>,
     all: Vec<Watcher>,
     by_namespace: HashMap<Box<str>, Vec<Watcher>>,
+    /// Watchers of a single object, by `NAMESPACE/NAME` or, if it is cluster-scoped, `NAME`.
     by_place: HashMap<Box<str>, Vec<Watcher>>,
     by_node: HashMap<Box<str>, Vec<Watcher>>,
 }

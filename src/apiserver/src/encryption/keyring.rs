@@ -1,4 +1,5 @@
-//! The cluster's encryption keys: reads their record from the store, and keeps them decrypted in memory.
+//! The cluster's encryption keys: reads their record from the store, and keeps them decrypted in memory. They encrypt *data keys*, which
+//! each master generates and which in turn encrypt the objects.
 //!
 //! The stored keys are encrypted with a key derived from the masters' peer CA, which every master has. A new key reaches each master
 //! through the Raft log before the first value that needs it, even if the master is down or joins later.

@@ -155,7 +155,7 @@ impl EncryptedStore {
         .await
     }
 
-    /// Whether all masters have registered their key copies. Releases without encryption never register.
+    /// Whether all other masters have registered in the store which keys they have. Releases without encryption never register.
     async fn is_supported_by_all(&self) -> Result<bool, StoreError> {
         let members = self.config.masters.last_contacts().await;
         let members = members.ok_or_else(|| StoreError::Unavailable {

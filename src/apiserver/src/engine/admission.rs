@@ -121,8 +121,8 @@ impl Engine {
         self.admit_and_validate(request, call).await.map(drop)
     }
 
-    /// Converts the effects of the plugins into transaction extras. The plugins have read the state at revision `seen` or later. Their
-    /// warnings reach the client even if the write is rejected.
+    /// Converts the effects of the plugins into additional preconditions and writes of the transaction. The plugins have read the state at
+    /// `read_revision` or later. Their warnings reach the client even if the write is rejected.
     fn transaction(
         &self,
         result: Result<(), ApiError>,
@@ -151,6 +151,7 @@ impl Engine {
                 revision: Revision(read.revision),
             });
         }
+        // Each creation in such a collection also writes its marker key, so an unchanged marker means that no object was added.
         for (group, plural, namespace) in effects.complete {
             let key = keys::creation_marker((group, plural), &namespace);
             let last = self.store.get(&key, Some(read_revision));

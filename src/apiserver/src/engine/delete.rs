@@ -163,7 +163,7 @@ impl Engine {
         options: &DeleteOptions,
         call: &RequestContext<'_>,
     ) -> Result<List, ApiError> {
-        // Upstream ignores the limit, and pages of a given revision are exact.
+        // Upstream ignores the limit, and lists exactly at the requested resourceVersion, if there is one.
         list_options.limit = 0;
         if list_options.matching == ResourceVersionMatch::Unset
             && list_options.revision.is_some_and(|r| r > 0)

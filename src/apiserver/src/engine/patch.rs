@@ -69,7 +69,8 @@ impl Engine {
             Ok(_) => {}
         }
         let force = call.options.force;
-        // With a conversion webhook, conflict detection first needs the changes in the other versions.
+        // Field managers may own fields in other API versions. With a conversion webhook, the changes in those versions have to be computed
+        // before conflicts can be detected.
         let has_webhook = target
             .kind
             .form

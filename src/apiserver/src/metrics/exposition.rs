@@ -48,7 +48,8 @@ fn classic(text: &str) -> String {
     out
 }
 
-/// Splits `le="5.0"` around its fraction. Rules for kube-apiserver select buckets such as `le="5"`.
+/// If the `le` label (a histogram bucket's upper bound) is a whole number, as in `le="5.0"`, returns the text before and after the `.0`,
+/// which the caller leaves out. Prometheus rules written for kube-apiserver select buckets by the exact text `le="5"`.
 fn whole_bound(line: &str) -> Option<(&str, &str)> {
     let bound = line.find("le=\"")? + 4;
     let end = bound + line[bound..].find('"')?;

@@ -131,6 +131,7 @@ impl BoundPolicies {
         self.bound_policies = bound.collect();
     }
 
+    /// Adds, replaces or, with `None`, removes the policy or binding whose name is `place`.
     fn set(&mut self, are_bindings: bool, place: &str, entry: Option<&Entry>) {
         let object = entry.map(Entry::decode);
         if are_bindings {
@@ -166,6 +167,7 @@ impl PolicyList {
     /// Whether any policy may match the request. Policies never apply to policies and bindings, so that a broken one can be removed.
     pub(in crate::admission) fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
         !is_policy(request.resource)
+            // The server's own writes that skip webhooks, such as those of its bootstrap objects, skip policies too.
             && !request.options.skips_webhooks
             && !self.0.read().bound_policies.is_empty()
     }
@@ -210,7 +212,8 @@ pub(crate) struct AdmissionPolicies {
 }
 
 impl AdmissionPolicies {
-    /// Returns the cache follower that updates this index, or `None` if the resource holds neither policies nor bindings.
+    /// Returns the callback with which the resource's watch cache updates this index, or `None` if the resource holds neither policies nor
+    /// bindings.
     pub(crate) fn follower(
         self: &Arc<Self>,
         group: &str,

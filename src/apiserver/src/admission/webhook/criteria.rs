@@ -111,7 +111,7 @@ impl MatchCriteria {
     /// Whether the object selector matches the new or the old object.
     fn matches_object(&self, request: &AdmissionRequest<'_>) -> Result<bool, ApiError> {
         let selector = self.object_selector.as_ref().map_err(ApiError::internal)?;
-        // The options of a connection have no metadata.
+        // The object of a CONNECT request is its options, such as `PodExecOptions`, which have no metadata.
         let has_metadata = request.operation != Operation::Connect;
         let matches = |o: Option<&Value>| o.is_some_and(|o| has_metadata && selects(selector, o));
         Ok(selector.is_everything()
