@@ -33,6 +33,7 @@ impl CacheFeed {
 
     /// Returns the cache for a storage key, and the rest of the key. Custom resources may be loaded before their definition.
     fn find<'a>(&self, key: &'a [u8], revision: u64) -> Option<(Arc<Cache>, &'a str)> {
+        // `place` is `NAMESPACE/NAME`, or `NAME` if the object is cluster-scoped.
         let (prefix, place) = keys::split(key)?;
         let built_in = self.built_in.get(prefix).cloned();
         let cache = built_in.unwrap_or_else(|| self.custom.cache(prefix, revision));

@@ -254,7 +254,7 @@ pub(crate) struct Seats {
     _held: HeldTicket,
 }
 
-/// The flow control state of one request.
+/// The flow control state of one request. It has nothing to do with admission plugins.
 pub(crate) struct RequestAdmission {
     control: Arc<FlowControl>,
     request: Arc<PendingRequest>,

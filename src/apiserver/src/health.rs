@@ -17,7 +17,8 @@ use crate::engine::Engine;
 use crate::request::Query;
 use crate::respond;
 
-/// The checks of `/healthz` and `/livez`. The loopback of this server is a call in the same process, which needs no certificate.
+/// The checks of `/healthz` and `/livez`, with upstream's names. `etcd` checks this master's own store. The last one always passes:
+/// components of this process call the API directly, without a loopback connection.
 const LIVE: [&str; 4] = ["ping", "log", "etcd", "loopback-serving-certificate"];
 /// The checks of `/readyz`.
 const READY: [&str; 6] = [

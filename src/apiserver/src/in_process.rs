@@ -32,7 +32,8 @@ const USER_AGENT: &str = "kontiki";
 pub(crate) struct InProcessApi {
     dispatcher: Arc<Dispatcher>,
     user: UserInfo,
-    /// The revision of the leader's fencing key, a precondition of the controllers' writes (see `engine/fence.rs`).
+    /// Set for the scheduler and the controllers: the revision at which this master wrote the store key that names the leader (see
+    /// `engine/fence.rs`). Their writes are rejected once another master has written that key.
     fence: Option<u64>,
     /// Feeds the watch cache for as long as it is held.
     _observation: Arc<ObserverRegistration>,
@@ -237,7 +238,8 @@ impl Api for InProcessApi {
             let mut is_due = requests.has_changed().unwrap_or(false);
             let item = loop {
                 if is_due {
-                    // Done before the bookmark's revision is read, so that a later progress request gets another bookmark.
+                    // A call of `progress` asks every watch for a bookmark. The request is marked as seen before the bookmark's revision is
+                    // read, so that a later request gets another bookmark.
                     requests.mark_unchanged();
                     let item = watch.next_or_bookmark().await?;
                     if !matches!(item, WatchItem::Bookmark { .. }) {

@@ -12,7 +12,7 @@ const CLAIMS: &str = "/claims/";
 /// The prefix of the keys that change with each new object of a resource in a namespace, for writes that depend on all of them.
 const ADDITIONS: &str = "/additions/";
 
-/// The leader's fencing key. Its value is not an API object.
+/// The key that names the master whose scheduler and controllers may write (see `engine/fence.rs`). Its value is not an API object.
 pub(crate) const LEADER: &[u8] = b"/leader";
 
 /// The key of the record of the cluster's encryption keys. Its value is not an API object.

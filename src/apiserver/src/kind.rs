@@ -43,7 +43,7 @@ impl Kind {
         }
     }
 
-    /// The custom resource with the form of its objects; `None` for built-in kinds.
+    /// The custom resource with its `ObjectForm` (the schemas and conversion settings of its definition); `None` for built-in kinds.
     pub(crate) fn custom_form(&self) -> Option<(&CustomResource, &ObjectForm)> {
         Some((self.custom()?, self.form.as_deref()?))
     }

@@ -160,8 +160,8 @@ fn finish(mut response: Response<Body>, format: &ResponseFormat) -> Response<Bod
 pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response<Body> {
     let mut meta = json!({"resourceVersion": list.revision.to_string()});
     // Upstream's lists of custom resources always have the `continue` field.
-    let is_plain_json = format.accepted.transform == Transform::None;
-    if !list.token.is_empty() || is_plain_json && kind.custom().is_some() {
+    let is_untransformed = format.accepted.transform == Transform::None;
+    if !list.token.is_empty() || is_untransformed && kind.custom().is_some() {
         meta["continue"] = list.token.into();
     }
     if let Some(n) = list.remaining {
@@ -189,7 +189,7 @@ pub(crate) fn list(kind: &Kind, list: List, format: &ResponseFormat) -> Response
         let objects = list.entries.iter();
         let objects = objects.map(|e| kind.decode_served(e.bytes()));
         let media = format.accepted.format;
-        if is_plain_json && media == Format::Protobuf {
+        if is_untransformed && media == Format::Protobuf {
             return match schemas::protobuf_list(kind.resource, meta.clone(), objects) {
                 Ok(body) => finish(
                     with_content_type(StatusCode::OK, media.content_type(), body),

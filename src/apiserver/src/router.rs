@@ -48,7 +48,8 @@ mod non_resource;
 /// The timeout of requests other than watches and streams.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(60);
 
-/// A response extension that marks requests with a valid credential other than the connection's client certificate.
+/// A response extension that marks requests with a valid credential other than the connection's client certificate. The connection then
+/// counts as authenticated for the connection limits.
 #[derive(Clone)]
 pub(crate) struct Authenticated;
 
@@ -109,7 +110,8 @@ impl Router {
         let labels = self.labels(path.as_ref().ok().and_then(Option::as_ref), &query, &req);
         let counted = labels.is_long_running().then(|| {
             let counted = Arc::new(self.metrics.long_running(&labels));
-            // Upgraded streams keep the extensions of their request.
+            // The request counts as long-running while `counted` exists. Upgraded streams keep the extensions of their request until they
+            // end.
             req.extensions_mut().insert(counted.clone());
             counted
         });
@@ -234,7 +236,8 @@ impl Router {
         audit: Option<&RequestAudit>,
     ) -> Response<Body> {
         if req.uri().path() == kontiki_tunnel::PATH {
-            // A node's certificate is sufficient authorization to open its tunnel.
+            // A node opens a tunnel here, through which this master can connect to its kubelet and pods. The node's certificate is
+            // sufficient authorization.
             return self.streams.tunnels.accept(user, req, &self.tasks);
         }
         let admission = self.admission(user, path, query, &req);
@@ -388,7 +391,8 @@ impl Router {
             return dispatched(req).await;
         }
         let is_mutating = !matches!(*req.method(), Method::GET | Method::HEAD | Method::OPTIONS);
-        // Mutating requests wait for their flow control seats later, after their body has been read.
+        // Mutating requests wait for their seats (their share of concurrency in API Priority and Fairness) later, after their body has been
+        // read.
         if !is_mutating && let Err(e) = guards.admission.start().await {
             return respond::api_error(&e);
         }

@@ -30,7 +30,8 @@ use crate::store_error::unavailable;
 
 /// The version of [`KeysRecord`].
 const VERSION: u32 = 1;
-/// The value with which a master registers. Versions that read only ECDSA keys register with `1`.
+/// The value that a master writes under its own key in the store to register that it reads the rotated keys. Versions that read only ECDSA
+/// keys write `1`.
 const READS_RSA_KEYS: &[u8] = b"2";
 /// The purpose (associated data) with which the keys are encrypted in the store.
 const PURPOSE: &[u8] = b"service account key";
@@ -113,7 +114,7 @@ impl ServiceAccountKeys {
         });
         let range = Range::prefix(keys::SERVICE_ACCOUNT_KEYS);
         let registration = self.store.observe(range, observer)?;
-        // A second server of the same process would have keys of its own.
+        // The cell is empty, because each API server has its own `ServiceAccountKeys`.
         drop(self.followed.set((tokens.clone(), registration)));
         let (me, token) = (self.clone(), tasks.token().clone());
         tasks.spawn_transient("service account keys", async move {

@@ -106,8 +106,8 @@ impl Running {
         self.health.is_ready()
     }
 
-    /// Writes the fencing key, so that only this master's scheduler and controllers may write, and returns the API for them. Writes by the
-    /// controllers of earlier leaders are rejected from then on.
+    /// Writes the store key that names the leader (the fencing key), so that only this master's scheduler and controllers may write, and
+    /// returns the API for them. Writes by the controllers of earlier leaders are rejected from then on.
     ///
     /// # Errors
     /// Another master has a later term, or the store is unavailable.

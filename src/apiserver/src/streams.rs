@@ -37,7 +37,7 @@ pub(crate) use locate::{kubelet, locate};
 pub(crate) struct StreamProxy {
     pub(crate) connectors: TlsConnectors,
     pub(crate) tunnels: Tunnels,
-    /// Whether nodes are reached through their tunnels only.
+    /// Whether a node that has opened a tunnel to this master is reached only through that tunnel, and never directly.
     pub(crate) tunnels_only: bool,
     pub(crate) tasks: Tasks,
 }

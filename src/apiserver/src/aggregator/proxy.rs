@@ -55,7 +55,7 @@ impl Aggregator {
         let exchange = async {
             let (request, upgrade) = forwarded(user, req)?;
             let (mut head, body) = request.into_parts();
-            // The request's extensions must stay alive for as long as the response is relayed.
+            // The extensions contain the request's audit record, which is kept until an upgraded stream ends.
             let held = std::mem::take(&mut head.extensions);
             let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
             head.uri = client.uri(path)?;

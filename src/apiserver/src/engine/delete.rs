@@ -213,7 +213,8 @@ impl Engine {
     }
 }
 
-/// Jobs are the only kind whose dependents are orphaned by default.
+/// Adds the kind's warning, if it has one, to a deletion without a propagation policy. Jobs have one, because their pods are orphaned by
+/// default.
 fn warn_of_default_propagation(kind: &Kind, options: &DeleteOptions, call: &RequestContext<'_>) {
     let silent = options.propagation.is_none() && options.orphan_dependents.is_none();
     if let (true, Some(warning)) = (silent, kind.options.propagation_warning) {

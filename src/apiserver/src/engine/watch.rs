@@ -200,7 +200,7 @@ impl Watch {
     /// The next item; a bookmark if there is none yet.
     pub(crate) async fn next_or_bookmark(&mut self) -> Option<WatchItem> {
         std::future::poll_fn(|cx| {
-            // Read before the queue, as in `poll_next`.
+            // The revision is read before the queue is polled, so that a bookmark never overtakes an event.
             let applied = self.store.applied_revision().0;
             let next = self.poll_next(cx);
             let converts = self

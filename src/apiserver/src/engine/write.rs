@@ -227,8 +227,8 @@ impl Engine {
         }
     }
 
-    /// Adds the creation and release of the object's claims to the transaction. Returns false if the object no longer has the revision
-    /// `before`.
+    /// Adds the creation and release of the object's claims (the strategy's `allocation_keys`) to the transaction. Returns false if the
+    /// object no longer has the revision `before`.
     fn update_claims(
         &self,
         kind: &Kind,
@@ -255,15 +255,15 @@ impl Engine {
         let claim_key = |claim: &String| keys::claim(prefix, claim);
         let own = Bytes::from(keys::namespaced_name(place.0, place.1));
         for key in had.difference(&has).map(claim_key) {
-            // The claim on the address of an IPAddress object may be held by a Service.
+            // A Service and an IPAddress object can have the same address, so the claim may be held by the other one.
             if self.holder_of(&key)?.as_ref() == Some(&own) {
                 txn.ops.push(Op::Delete { key });
             }
         }
         for claim in &has {
             let (key, is_new) = (claim_key(claim), !had.contains(claim));
-            // Earlier releases could lose claims, which are restored here. An IPAddress that is no longer managed by the controller leaves
-            // the claim to the Service.
+            // A claim that the object already had is restored if it is missing: earlier releases could lose claims. An updated IPAddress
+            // object leaves the claim on its address to the Service that holds it.
             let can_be_held_by_other = !is_new || (before > 0 && shared_prefix.is_some());
             if can_be_held_by_other && self.holder_of(&key)?.is_some() {
                 continue;
@@ -276,7 +276,7 @@ impl Engine {
         Ok(true)
     }
 
-    /// Returns the storage key of the object that holds a claim. A claim changes only together with that object.
+    /// Returns the `NAMESPACE/NAME` (or `NAME`) of the object that holds a claim. A claim changes only together with that object.
     fn holder_of(&self, claim: &[u8]) -> Result<Option<Bytes>, ApiError> {
         let found = self.store.get(claim, None).map_err(|e| unavailable(&e))?;
         Ok(found.map(|found| found.value))
@@ -299,7 +299,7 @@ fn additions(
     if new.is_none() && resource == ("", "namespaces") {
         let keys = COUNTED
             .iter()
-            .map(|claim_key| keys::creation_marker(*claim_key, name));
+            .map(|counted| keys::creation_marker(*counted, name));
         return keys.map(|key| Op::Delete { key }).collect();
     }
     Vec::new()

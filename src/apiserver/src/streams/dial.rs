@@ -97,6 +97,7 @@ async fn reach(tunnels: &Tunnels, tunnels_only: bool, upstream: &Upstream) -> Co
     if upstream.backend == Backend::Pod || tunnels_only {
         return through(&tunnel, upstream).await;
     }
+    // Once the tunnel has connected before the direct route, it is tried first for this node.
     if tunnel.is_preferred() {
         let routes = (Route::Tunnel, through(&tunnel, upstream));
         return first(routes, (Route::Direct, directly(upstream))).await.1;

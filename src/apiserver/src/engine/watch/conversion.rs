@@ -18,6 +18,7 @@ type Converted = Result<Option<Delivery>, ApiError>;
 pub(super) struct WatchConversion {
     converter: Arc<Converter>,
     kind: Arc<Kind>,
+    /// The API version of the watch, at one revision of the CustomResourceDefinition.
     form: FormId,
     filter: Filter,
     /// The conversion in progress. Later events wait for it, to keep their order.

@@ -45,7 +45,7 @@ impl WatchReplayer {
         now: u64,
     ) -> Option<Subscription> {
         let revisions = cache.history_starts_after().saturating_sub(after);
-        // Nearly all changes are of other nodes' pods, while the cache lists the pods of a node from an index.
+        // A watch of one node's pods would discard nearly all replayed changes, while listing them from the cache's index is cheap.
         let revisions_max = if filter.selects_node() {
             UNSELECTED_MAX as u64
         } else {
