@@ -66,6 +66,7 @@ fn row(
 fn partial_metadata(strategy: &dyn Strategy, mut o: Value, accepted: &AcceptedMediaType) -> Value {
     let meta = o.get_mut("metadata");
     let mut meta = meta.map_or_else(|| Value::Object(Map::new()), Value::take);
+    // Upstream adds these annotations only when it encodes a whole object, so its `PartialObjectMetadata` lacks them.
     for annotation in strategy.encoded_annotations() {
         remove_annotation(&mut meta, annotation);
     }

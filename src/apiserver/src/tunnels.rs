@@ -34,7 +34,7 @@ pub(crate) struct Tunnels(Arc<Mutex<HashMap<String, Vec<Arc<Tunnel>>>>>);
 /// An open tunnel.
 pub(crate) struct Tunnel {
     dialer: Dialer,
-    /// Whether a direct connection to the node has failed since it was opened.
+    /// Whether the tunnel has connected to the node when a direct connection failed or was slower.
     is_preferred: AtomicBool,
 }
 
@@ -52,7 +52,7 @@ impl Tunnel {
         self.is_preferred.load(Ordering::Relaxed)
     }
 
-    /// Records that the node was reached through the tunnel only.
+    /// Records that the tunnel has connected to the node when a direct connection failed or was slower.
     pub(crate) fn set_preferred(&self) {
         self.is_preferred.store(true, Ordering::Relaxed);
     }

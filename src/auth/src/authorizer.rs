@@ -20,10 +20,10 @@ use rbac::{Binding, RbacAuthorizer};
 
 /// The prefix of Kontiki's own endpoints.
 pub const ENDPOINTS_PATH: &str = "/kontiki/v1/";
-/// The endpoint that adds a master.
+/// The endpoint that adds a master. In this path and in `--role server`, "server" means master.
 pub const JOIN_MASTER_PATH: &str = "/kontiki/v1/servers";
 
-/// How long a denial waits for permissions that other masters may have granted.
+/// How long a request that would be denied waits for this master's cache to catch up: another master may have just granted the permission.
 const READ_INDEX_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// The attributes of a request that authorization depends on.

@@ -48,7 +48,8 @@ pub async fn impersonate(
     }
     for a in required_permissions(&impersonated) {
         if let Decision::Denied(reason) = authorizer.authorize(&user, &a, objects).await {
-            // The check above has waited for the newest permissions. Upstream reports the error of the first mode that applies.
+            // `authorize` has waited for the newest permissions, so constrained impersonation is checked again. If it applies and fails
+            // too, upstream reports its error.
             let denied = forbidden(&user, &a, &reason);
             return constrained().unwrap_or(Err(denied));
         }

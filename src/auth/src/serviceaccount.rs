@@ -268,7 +268,8 @@ impl TokenAuthenticator for ServiceAccountAuthenticator {
         }
         if legacy::is_legacy(&claims) {
             let (objects, secrets) = (&*tokens.objects, &*tokens.secrets);
-            // The use of an invalidated token is recorded, too, so that an administrator sees that it is still needed.
+            // The use of a legacy token whose Secret has the label `kubernetes.io/legacy-token-invalid-since` is recorded, too, so that an
+            // administrator sees that it is still needed.
             if found.is_some() || legacy::is_invalidated(token, &claims, objects) {
                 legacy::record_use(&claims, objects, secrets, now).await;
             }

@@ -1,4 +1,5 @@
-//! One priority level of API Priority and Fairness: its seats (units of concurrency), its queues, and the requests in them. No I/O.
+//! One priority level of API Priority and Fairness: its seats (units of concurrency), its queues, and the requests in them. A *flow* is the
+//! requests of one FlowSchema with the same distinguisher, such as the user. No I/O.
 //!
 //! Queues are served by start-time fair queueing. Each has a virtual time, which advances by the seat-seconds that its requests use, and
 //! the queue that has used least is served next. A queue that was idle starts at the level's virtual time, so it cannot save up credit.

@@ -47,7 +47,7 @@ pub struct Rejection {
 #[derive(Debug)]
 pub(crate) struct RetryAfter {
     seconds: u32,
-    /// When the current period began. A period is as long as the wait.
+    /// When the current period began, in seconds. A period lasts for the current `Retry-After`.
     since: u64,
     refused: u32,
 }

@@ -1,5 +1,5 @@
-//! Tests leader fencing with API servers on an in-memory store: only the current leader's controllers may write, and the leader is ready
-//! only while they run.
+//! Tests leader fencing with API servers on an in-memory store: only the controllers of the master that last wrote the *fence* (the store
+//! key that names the leader) may write, and the leader is ready only while they run.
 
 use http::Method;
 use kontiki_api::catalogue::known;

@@ -124,7 +124,7 @@ async fn a_new_key_signs_at_all_masters_and_earlier_tokens_stay_valid() {
     let old = a.robot_token().await;
 
     let rotated = async {
-        // Masters register in the background.
+        // Each master registers in the background that it reads rotated keys. Until all have, a rotation is refused.
         while let Err(e) = keys.rotate(None).await {
             assert!(e.to_string().contains("has not registered"), "{e}");
             tokio::task::yield_now().await;

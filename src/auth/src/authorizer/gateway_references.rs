@@ -11,7 +11,7 @@ const INGRESS_GROUP: &str = "networking.k8s.io";
 const GATEWAY_GROUP: &str = "gateway.networking.k8s.io";
 const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
 const DEFAULT_CLASS_ANNOTATION: &str = "ingressclass.kubernetes.io/is-default-class";
-/// The annotation with the Secret of users and passwords.
+/// The annotation of an Ingress that names the Secret with the users and passwords for basic authentication.
 const AUTH_ANNOTATION: &str = "nginx.ingress.kubernetes.io/auth-secret";
 
 /// Whether an Ingress or a Gateway that the nodes serve names this Secret.

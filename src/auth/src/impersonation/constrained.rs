@@ -94,7 +94,7 @@ fn required_permissions<'a>(
         impersonated.name.strip_prefix(NODE_USER_PREFIX),
         serviceaccount::split_username(&impersonated.name),
     ) {
-        // The permission has to be for all nodes.
+        // `associated-node` is for the node of the caller's own pod, whatever its name is, so the permission has to be for all nodes.
         (Some(_), _) if mode == "associated-node" => attributes_for("nodes", "*"),
         (Some(node), _) => attributes_for("nodes", node),
         (None, Some((namespace, name))) => Attributes {

@@ -201,7 +201,8 @@ pub(super) fn describe(rules: Vec<PolicyRule>) -> String {
 
 fn has(list: &[String], one: &str) -> bool {
     if one.is_empty() {
-        // The core group. With AVX-512, `memcmp` takes 25 times as long for empty strings, whose pointers are not mapped.
+        // An empty string, such as the name of the core group, is compared without `memcmp`: with AVX-512 that takes 25 times as long for
+        // empty strings, whose pointers are not mapped.
         return list.iter().any(|x| x.is_empty() || x == ALL);
     }
     list.iter().any(|x| x == ALL || x == one)
