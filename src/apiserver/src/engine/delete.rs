@@ -163,7 +163,7 @@ impl Engine {
         options: &DeleteOptions,
         call: &RequestContext<'_>,
     ) -> Result<List, ApiError> {
-        // Upstream ignores the limit, and pages of a given revision are exact.
+        // Upstream ignores the limit, and lists exactly at the requested resourceVersion, if there is one.
         list_options.limit = 0;
         if list_options.matching == ResourceVersionMatch::Unset
             && list_options.revision.is_some_and(|r| r > 0)
@@ -213,7 +213,8 @@ impl Engine {
     }
 }
 
-/// Jobs are the only kind whose dependents are orphaned by default.
+/// Adds the kind's warning, if it has one, to a deletion without a propagation policy. Jobs have one, because their pods are orphaned by
+/// default.
 fn warn_of_default_propagation(kind: &Kind, options: &DeleteOptions, call: &RequestContext<'_>) {
     let silent = options.propagation.is_none() && options.orphan_dependents.is_none();
     if let (true, Some(warning)) = (silent, kind.options.propagation_warning) {
