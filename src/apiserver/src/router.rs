@@ -66,6 +66,16 @@ pub(crate) struct ClientConnection {
     pub(crate) address: IpAddr,
 }
 
+impl ClientConnection {
+    /// The certificate as it counts for a request at this time. A connection can outlive the certificate that its handshake verified.
+    fn certificate_at(&self, now: Timestamp) -> &ClientCertificate {
+        match self.not_after {
+            Some(not_after) if now > not_after => &ClientCertificate::Invalid,
+            _ => &self.certificate,
+        }
+    }
+}
+
 /// The flow control state and the audit record of a request.
 #[derive(Clone, Copy)]
 struct RequestGuards<'a> {
@@ -182,7 +192,7 @@ impl Router {
         let user = self
             .authenticator
             .authenticate(
-                &client.connection.certificate,
+                client.connection.certificate_at(self.clock.now()),
                 req.headers(),
                 req.uri().path(),
             )
@@ -518,4 +528,27 @@ fn terminated(e: &ApiError) -> Response<Body> {
     let mut response = respond::api_error(e);
     response.extensions_mut().insert(TerminatedByServer);
     response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_certificate_expires_while_its_connection_is_open() {
+        let at = |seconds| Timestamp::from_second(seconds).expect("a time");
+        let connection = ClientConnection {
+            certificate: ClientCertificate::Valid(UserInfo::server()),
+            not_after: Some(at(100)),
+            address: IpAddr::from([127, 0, 0, 1]),
+        };
+        assert!(matches!(
+            connection.certificate_at(at(100)),
+            ClientCertificate::Valid(_)
+        ));
+        assert!(matches!(
+            connection.certificate_at(at(101)),
+            ClientCertificate::Invalid
+        ));
+    }
 }
