@@ -180,6 +180,8 @@ impl ResourcePath {
             Method::PATCH => "patch",
             Method::DELETE if named => "delete",
             Method::DELETE => "deletecollection",
+            // The query of a log or proxy request must not change the permission that the request needs.
+            Method::GET | Method::HEAD if !self.subresource.is_empty() => "get",
             Method::GET | Method::HEAD if query.flag("watch") => "watch",
             Method::GET | Method::HEAD if named => "get",
             Method::GET | Method::HEAD => "list",
@@ -274,6 +276,14 @@ mod tests {
     fn path(p: &str) -> ResourcePath {
         let parsed = ResourcePath::parse(p).expect("a clear path");
         parsed.expect("a resource")
+    }
+
+    #[test]
+    fn subresources_are_read_with_get_whatever_the_query_says() {
+        let verb = |url| path(url).verb(&Method::GET, &Query::parse(Some("watch=true")));
+        assert_eq!(verb("/api/v1/nodes"), "watch");
+        assert_eq!(verb("/api/v1/nodes/n/proxy/pods"), "get");
+        assert_eq!(verb("/api/v1/namespaces/n/pods/p/log"), "get");
     }
 
     #[test]
