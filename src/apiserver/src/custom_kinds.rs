@@ -112,7 +112,10 @@ fn hash_form(value: &Value, hasher: &mut DefaultHasher) {
     match value {
         Value::Object(fields) => {
             for (name, value) in fields {
-                if name != "description" || !value.is_string() {
+                if name == "default" {
+                    // A default is data, in which a field `description` counts.
+                    (name, value).hash(hasher);
+                } else if name != "description" || !value.is_string() {
                     name.hash(hasher);
                     hash_form(value, hasher);
                 }
@@ -366,5 +369,24 @@ impl CacheFollower for DefinitionFollower {
         let revision = new.map_or(0, |e| e.revision);
         let change = self.0.change(place, definition.as_ref(), revision);
         self.0.apply(place, change);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn descriptions_change_the_form_only_inside_defaults() {
+        let form = |description: &str, default: &str| {
+            let schema = json!({"description": description, "default": {"description": default}});
+            let mut hasher = DefaultHasher::new();
+            hash_form(&schema, &mut hasher);
+            hasher.finish()
+        };
+        assert_eq!(form("a", "x"), form("b", "x"));
+        assert_ne!(form("a", "x"), form("a", "y"));
     }
 }
