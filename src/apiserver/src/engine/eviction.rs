@@ -43,7 +43,7 @@ impl Engine {
         let mut options =
             DeleteOptions::from_value(eviction.get("deleteOptions").unwrap_or(&Value::Null))?;
         options.dry_run |= call.options.dry_run;
-        let call = &RequestContext::new(
+        let own = &RequestContext::new(
             call.user,
             WriteOptions {
                 dry_run: options.dry_run,
@@ -52,6 +52,22 @@ impl Engine {
         )
         .fenced(call.fence)
         .audited(call.audit);
+        let result = self
+            .evict_with_retries(target, eviction, options, own)
+            .await;
+        call.warn(own.take_warnings());
+        call.add_webhook_time(own.webhook_time());
+        result
+    }
+
+    /// Admits the eviction and deletes the pod. Repeats both while other clients change the pod.
+    async fn evict_with_retries(
+        &self,
+        target: Target<'_>,
+        eviction: &Value,
+        mut options: DeleteOptions,
+        call: &RequestContext<'_>,
+    ) -> Result<(), ApiError> {
         let mut grounds = None;
         for _ in 0..CONFLICT_RETRIES_MAX {
             // Another master may have used up the budget.
