@@ -20,6 +20,8 @@ use node::FaultyNode;
 const STEPS: usize = 120;
 /// The pause after a step is at most this many checks of the invariants.
 const CHECKS_PER_STEP_MAX: u32 = 12;
+/// The checks of the invariants while the last pods end under faults.
+const CHECKS_PER_TEARDOWN: u32 = 150;
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 const PODS_MAX: usize = 6;
 const FAULT_RATE: f64 = 0.12;
@@ -53,9 +55,13 @@ impl Scenario {
         }
         scenario.node.faults.set_rate(0.0);
         scenario.converge(invariants::pods_match_their_specs);
+        // Later pods and power cuts can hide a leak, so the last pods also end under faults.
+        scenario.node.faults.set_rate(FAULT_RATE);
         for pod in scenario.node.api.objects(known::pods()) {
             scenario.node.delete_pod(name(&pod));
         }
+        (0..CHECKS_PER_TEARDOWN).for_each(|_| scenario.check_and_pause());
+        scenario.node.faults.set_rate(0.0);
         scenario.converge(invariants::nothing_is_left);
     }
 

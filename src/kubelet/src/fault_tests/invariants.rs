@@ -24,7 +24,7 @@ fn is_empty<T: Debug>(what: &str, items: impl IntoIterator<Item = T>) -> Result<
     Err(format!("{what}: {items:?}"))
 }
 
-/// No container runs twice or without its volumes, and the driver is called in the order of CSI.
+/// No container runs twice or without its volumes, no mount is abandoned, and the driver is called in the order of CSI.
 pub(super) fn check_safety_invariants(node: &FaultyNode) -> Result<(), String> {
     // The containers that are alive both before and after the list of mounts were alive when it was read.
     let before = node.runtime.live_containers();
@@ -48,6 +48,10 @@ pub(super) fn check_safety_invariants(node: &FaultyNode) -> Result<(), String> {
         "volumes of running containers that are not mounted",
         missing,
     )?;
+    // The kernel refuses to remove a mount point, and the fake cannot.
+    let is_mounted = |path: &Path| node.mounts.is_mounted(path).expect("it is a fake");
+    let removed = mounts.iter().filter(|m| !m.exists() && is_mounted(m));
+    is_empty("mount points that were removed", removed)?;
     is_empty("calls that CSI forbids", node.driver.violations())
 }
 
