@@ -70,7 +70,7 @@ struct CacheState {
     entries: HashMap<Question, Entry>,
     by_expiry: BTreeMap<Expiry, Question>,
     records: usize,
-    /// The number of negative answers.
+    /// The number of negative answers (NXDOMAIN or no data), which CoreDNS's metrics call denials.
     denials: usize,
     serial: u64,
 }

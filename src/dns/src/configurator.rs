@@ -34,7 +34,7 @@ pub(crate) enum HostResolvers {
     List(Vec<SocketAddr>),
 }
 
-/// Computes the routes of the forwarder.
+/// Computes the routes of the forwarder: which resolvers serve which domain.
 pub(crate) struct Configurator {
     pub(crate) cluster: ClusterCache,
     pub(crate) cluster_domain: Name,

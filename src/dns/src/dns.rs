@@ -1,4 +1,5 @@
-//! Starts the cluster DNS server: binds its sockets, loads the saved state, and starts its watches and tasks.
+//! Starts the cluster DNS server: binds its sockets, loads the saved state, and starts its watches and tasks. The saved state is a copy of
+//! the watch caches on disk, for a start while no API server is reachable.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;

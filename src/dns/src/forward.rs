@@ -61,7 +61,7 @@ impl Forwarder {
         })
     }
 
-    /// The current routes.
+    /// The current routes: which resolvers serve which domain.
     pub(crate) fn routes(&self) -> Arc<ForwardRoutes> {
         self.routes.read().clone()
     }

@@ -62,7 +62,7 @@ pub(crate) struct Upstream {
     pub(crate) address: SocketAddr,
     /// The unique name in health checks: a request for it means that the resolver forwards to this server.
     check_name: Name,
-    /// Whether the name was requested from this server since the last check began.
+    /// Whether `check_name` was requested from this server since the last check began.
     has_looped: AtomicBool,
     health: Mutex<UpstreamHealth>,
     /// Whether a task is checking the resolver's health.

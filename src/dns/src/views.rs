@@ -1,6 +1,6 @@
 //! Partial types ("views") of Services, EndpointSlices, Namespaces and ConfigMaps, with only the fields that the DNS server reads.
 //!
-//! They are also serializable, for the saved state (see `saved_state.rs`).
+//! They are also serializable, because `saved_state.rs` keeps a copy of the watch caches on disk.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -31,7 +31,8 @@ pub fn secret_text(secret: &SecretOrConfigMapView, key: &str) -> Option<String> 
     String::from_utf8(bytes).ok()
 }
 
-/// Checks that TLS can use the key, and that it belongs to the first certificate. The error follows the name of the Secret.
+/// Checks that TLS can use the key, and that it belongs to the first certificate. The error message is meant to be appended to the name of
+/// the Secret.
 fn check_key(chain_pem: &str, key_pem: &str) -> Result<(), String> {
     let certificate = CertificateDer::from_pem_slice(chain_pem.as_bytes())
         .map_err(|_| "has no PEM certificate in tls.crt")?;

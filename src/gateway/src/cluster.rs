@@ -1,5 +1,5 @@
-//! Watches Ingresses, Gateway API objects and the objects that they refer to, and keeps a [`GatewayPlan`] up to date with them. Both the
-//! gateway of each node and the controllers on the leader use this module.
+//! Watches Ingresses, Gateway API objects and the objects that they refer to, and keeps a [`GatewayPlan`] up to date with them: the proxy
+//! configuration that is computed from these objects. Both the gateway of each node and the controllers on the leader use this module.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,7 +25,7 @@ use crate::views::{
     ReferencedObjectState, ServiceView,
 };
 
-/// How often certificates are checked for expiry, and unwatched Secrets are read again.
+/// How often certificates are checked for expiry, and the Secrets and ConfigMaps that exceed the limit of watches are read again.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// How long startup waits for the Gateway API resources, whose CRDs may be missing.
 const DEFINITIONS_TIMEOUT: Duration = Duration::from_secs(2);

@@ -18,7 +18,7 @@ const WATCHES_MAX: usize = 500;
 /// How long new routes wait for the first read of their objects.
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The objects of one resource that the plan refers to.
+/// The Secrets or the ConfigMaps that the `GatewayPlan`, which computes the proxy's configuration, refers to.
 pub(crate) struct ReferencedObjects {
     resource: &'static Resource,
     /// Maps a changed object to a [`Change`] of the plan.

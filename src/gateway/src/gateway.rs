@@ -65,7 +65,7 @@ impl Gateway {
         });
         let (api, group) = (api.clone(), tasks.clone());
         tasks.spawn_restarting("gateway", move || {
-            // The informers of a run stop with that run.
+            // The informers stop with this task, so that they do not accumulate when it is restarted.
             let watches = group.child();
             let updater = PlanUpdater {
                 api: api.clone(),
@@ -90,7 +90,7 @@ impl Gateway {
         Ok(Gateway)
     }
 
-    /// Removes the Node's ports annotation, which an earlier run with the gateway enabled has left.
+    /// Removes the Node's ports annotation, which an earlier process with the gateway enabled has left.
     pub fn remove_ports_annotation(node_name: &str, api: &Arc<dyn Api>, tasks: &Tasks) {
         PortsAnnotator::start(api, node_name, tasks).set(Vec::new());
     }
@@ -105,7 +105,7 @@ struct NodeGateway {
 
 struct NodeObserver {
     shared: Arc<NodeGateway>,
-    /// Whether the proxy has a configuration of this run.
+    /// Whether this observer has sent a configuration to the proxy yet.
     is_applied: bool,
     /// Ports that could not be bound. They are retried with the next change, and once a minute.
     refused: BTreeSet<u16>,

@@ -22,7 +22,7 @@ pub trait Objects {
     fn service(&self, name: &ObjectName) -> Option<Arc<ServiceView>>;
     /// The EndpointSlices of a Service.
     fn endpoint_slices(&self, service: &ObjectName) -> Vec<Arc<EndpointSliceView>>;
-    /// A Secret that the plan refers to.
+    /// A Secret that an Ingress or a Gateway refers to.
     fn secret(&self, name: &ObjectName) -> ReferencedObjectState;
     /// All GatewayClasses.
     fn gateway_classes(&self) -> Vec<Arc<GatewayClassView>>;
@@ -36,7 +36,7 @@ pub trait Objects {
     fn grants(&self, namespace: &str) -> Vec<Arc<ReferenceGrantView>>;
     /// The BackendTLSPolicies of a namespace; all of them for an empty name.
     fn tls_policies(&self, namespace: &str) -> Vec<Arc<BackendTlsPolicyView>>;
-    /// A ConfigMap that the plan refers to.
+    /// A ConfigMap that a BackendTLSPolicy refers to.
     fn config_map(&self, name: &ObjectName) -> ReferencedObjectState;
     /// A Namespace.
     fn namespace(&self, name: &str) -> Option<Arc<NamespaceView>>;

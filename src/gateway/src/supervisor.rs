@@ -158,7 +158,7 @@ struct Supervisor {
     config: GatewayConfig,
     sockets: BTreeMap<u16, Arc<OwnedFd>>,
     process: Option<Process>,
-    /// The process of an earlier agent.
+    /// The proxy process that an earlier agent process has started. It serves until this supervisor's own process takes over.
     predecessor: Option<Predecessor>,
     /// The predecessor's sockets, by port and whether they are UDP.
     inherited: HashMap<(u16, bool), OwnedFd>,

@@ -47,7 +47,7 @@ pub struct DestinationEntry {
     pub active_connections: u32,
     /// Connections in any other state, for instance closed ones that have not timed out yet.
     pub inactive_connections: u32,
-    /// Persistence entries for this destination.
+    /// The clients that session affinity ("persistence") currently binds to this destination.
     pub persistent_connections: u32,
     /// The destination's counters.
     pub stats: Stats,

@@ -1,7 +1,7 @@
-//! The resources that the node has allocated to pods, and those that the runtime has applied.
+//! The resources that the node has allocated to pods (also "admitted" or "granted"), and those that the runtime has applied.
 //!
-//! A change of a pod's resources takes effect when the node has capacity for it ([`Allocations::resize`]); until then the
-//! pod keeps its allocation. Both survive a restart of the kubelet in a file next to the pod's volumes.
+//! A change of a pod's resources takes effect when the node has capacity for it ([`Allocations::resize`]); until then the pod keeps its
+//! allocation. The allocated and the applied resources survive a restart of the kubelet in a file next to the pod's volumes.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::Path;

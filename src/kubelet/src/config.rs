@@ -72,7 +72,7 @@ pub struct Config {
     pub cluster_dns: Vec<IpAddr>,
     /// The file with registry credentials for all pods, as `docker login` writes it. It need not exist.
     pub registry_credentials: Option<PathBuf>,
-    /// Decides when containers may use the network of their pod; `None` allows it immediately.
+    /// Delays the start of a pod's containers until its NetworkPolicies are enforced; `None` starts them immediately.
     pub network_admission: Option<Arc<dyn NetworkAdmission>>,
     /// The cluster's domain.
     pub cluster_domain: String,

@@ -307,7 +307,8 @@ impl DraManager {
         let extended = extended
             .flat_map(|s| &s.request_mappings)
             .filter(|m| m.container_name == container.name);
-        // The entry of the claim for extended resources has no name.
+        // The scheduler can create a claim for a pod's extended resources. That claim is not in `spec.resourceClaims`, so its entry name is
+        // empty.
         for (name, request) in own.chain(extended.map(|m| ("", m.request_name.as_str()))) {
             if let Some((claim, devices)) = self.devices_for(pod, name, request)? {
                 all.entry(claim).or_default().extend(devices);
@@ -316,7 +317,8 @@ impl DraManager {
         Ok(all)
     }
 
-    /// Returns the name of the claim that a pod's entry refers to, with its devices for one request, or for all if the request is empty.
+    /// Returns the name of the claim that an entry of `spec.resourceClaims` refers to, with its devices for one request, or for all if the
+    /// request is empty.
     fn devices_for(
         &self,
         pod: &Pod,

@@ -38,7 +38,7 @@ use servers::cri::runtime_service_server::{RuntimeService, RuntimeServiceServer}
 use servers::events::events_server::{Events, EventsServer};
 use servers::snapshots::snapshots_server::{Snapshots, SnapshotsServer};
 
-/// The number of relists that still show a container as running after its exit event.
+/// The number of relists (unfiltered `ListContainers` calls) that still show a container as running after its exit event.
 const RELISTS_BEFORE_EXIT: u32 = 3;
 
 struct Container {
@@ -54,11 +54,11 @@ struct RuntimeState {
     serial: u32,
     /// The response to `Status`.
     status: v1::StatusResponse,
-    /// The handlers of all created sandboxes.
+    /// The runtime handlers (from RuntimeClasses) of all created sandboxes.
     handlers: Vec<String>,
     /// The resources of `UpdateContainerResources` calls.
     updates: Vec<v1::LinuxContainerResources>,
-    /// The keys of snapshot views.
+    /// The keys of containerd's read-only snapshots ("views"), which the kubelet creates for image volumes.
     views: BTreeSet<String>,
     /// Sandboxes with their address.
     sandboxes: BTreeMap<String, (v1::PodSandbox, Ipv4Addr)>,

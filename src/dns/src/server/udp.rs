@@ -52,7 +52,7 @@ impl Server {
         let token = self.tasks.token().clone();
         self.tasks.spawn_transient("dns-request", async move {
             let answering = server.resolver.answer(&request, limit);
-            // When the agent stops, the client gets no answer and tries the next server.
+            // When the DNS server stops, the client gets no answer and tries the next server.
             if let Some(m) = token.run_until_cancelled(answering).await {
                 server.send(&incoming, Some(&request), &m, &socket).await;
             }

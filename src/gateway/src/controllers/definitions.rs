@@ -1,4 +1,4 @@
-//! Creates the Gateway API CRDs and the GatewayClass `kontiki`, unless the cluster already has others.
+//! Creates the Gateway API CRDs, unless the cluster already has them from another source, and the GatewayClass `kontiki`.
 
 use std::sync::Arc;
 

@@ -34,7 +34,8 @@ pub(super) struct GatewayStatus {
 }
 
 impl GatewayStatus {
-    /// Updates the status of all objects to match the plan. Failed writes are retried after the next change, and once a minute.
+    /// Updates the status of all objects to match `plan`, the translation of the objects that the nodes serve. Failed writes are retried
+    /// after the next change, and once a minute.
     pub(super) async fn write(&self, plan: &GatewayPlan, objects: &CachedObjects) {
         let now = self.clock.now();
         let nodes = self.nodes.list();

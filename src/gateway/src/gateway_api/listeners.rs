@@ -115,7 +115,8 @@ impl Listeners {
         all.any(|l| matches!(l.namespaces, Namespaces::Selected(_)))
     }
 
-    /// Validates the listeners of all Gateways. `reserved` are the ports of Ingresses.
+    /// Validates the listeners of all Gateways. `reserved` are the ports of Ingresses, which a listener can share only with the same
+    /// protocol.
     pub fn of(
         objects: &dyn Objects,
         reserved: &BTreeMap<u16, ListenerProtocol>,

@@ -25,7 +25,8 @@ pub struct IngressVirtualHosts {
     /// The certificate; `None` selects the default certificate.
     pub certificate: Option<TlsCertificate>,
     has_tls: bool,
-    /// The canaries that have no matching main route, with their Ingress.
+    /// The canaries that have no matching main route, with their Ingress. A canary (`canary.rs`) takes a part of the requests of another
+    /// Ingress's route, its main route.
     pub problems: Vec<(ObjectName, Problem)>,
 }
 

@@ -14,7 +14,7 @@ use crate::views::NGINX_PREFIX as PREFIX;
 
 /// How long a backend may take to send its response headers, as with nginx.
 const BACKEND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
-/// The maximum number of ranges or names in one annotation. Longer lists are refused.
+/// The maximum number of ranges or names in one annotation. Further items are ignored.
 const LIST_ITEMS_MAX: usize = 1000;
 
 /// Annotations that tune nginx' buffers, connections and cookies. The proxy needs none of them.

@@ -18,7 +18,7 @@ pub(crate) struct Client {
     pub(crate) port: u16,
     pub(crate) is_tls: bool,
     pub(crate) headers: ClientHeaders,
-    /// Notified by each request while the process drains its connections.
+    /// Notified by each request while the process shuts down gracefully ("drains"), so that the connection closes after that request.
     pub(crate) request_received: Notify,
     open: Gauge,
     _slot: OwnedSemaphorePermit,

@@ -208,7 +208,7 @@ impl Http1Connection {
 #[derive(Debug)]
 struct Http2Connection {
     sender: http2::SendRequest<RequestBody>,
-    /// Each request has a clone.
+    /// Each request in flight holds a clone, so the reference count is the load of the connection.
     requests: Arc<()>,
 }
 

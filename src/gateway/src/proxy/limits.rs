@@ -13,7 +13,7 @@ pub(crate) const STREAMS_MAX: u32 = 128;
 /// Bytes that the stream of an HTTP/2 connection buffers in each direction.
 pub(crate) const STREAM_BYTES_MAX: u32 = 256 << 10;
 /// The flow-control window of an HTTP/2 connection to a backend. The library `h2` closes a connection that has more than one small unread
-/// frame for every 512 bytes of it, as when one client reads a stream of short gRPC messages slowly.
+/// frame for every 512 bytes of this window, as when one client reads a stream of short gRPC messages slowly.
 pub(crate) const BACKEND_WINDOW_BYTES: u32 = 32 << 20;
 /// The timeout for the first bytes of a connection including its TLS handshake, and for the headers of a request. An idle connection is
 /// closed after the same time.
@@ -58,5 +58,5 @@ pub(crate) const REGEX_BYTES_MAX: usize = 1 << 20;
 pub(crate) const KNOWN_PASSWORDS_MAX: usize = 1024;
 /// The maximum number of queued access log lines. Further lines are dropped.
 pub(crate) const ACCESS_LOG_LINES_MAX: usize = 4096;
-/// How long a replaced proxy process may take to finish its requests.
+/// How long a proxy process may take to finish its requests after SIGTERM, which it gets when a new process replaces it.
 pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(240);

@@ -42,7 +42,8 @@ use crate::config::ListenerProtocol;
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// Enough for the headers of most requests.
 const FIRST_READ_BYTES: usize = 2048;
-/// How long an idle connection stays open while the process drains. Its client may be about to send a request, which would be lost.
+/// How long an idle connection stays open while the process drains (shuts down gracefully). Its client may be about to send a request,
+/// which would be lost.
 const LAST_REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of connections that are accepted from the kernel's queue after a port was closed.
 const ACCEPTED_LATE_MAX: usize = 4096;
@@ -107,7 +108,7 @@ async fn serve(
             return;
         };
         address = source.map_or(address, |source| source.to_canonical());
-        // Such a proxy passes on the headers of its client unchanged.
+        // A proxy that uses the PROXY protocol passes on the HTTP headers of its client unchanged, so they cannot be trusted.
         is_trusted_proxy = false;
     }
     let client = Client::new(

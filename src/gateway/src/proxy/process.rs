@@ -144,7 +144,7 @@ async fn serve(receiver: Receiver, options: &ProcessOptions) -> Result<(), Start
         })
         .map_err(cannot("start a thread"))?;
     terminated.recv().await;
-    // The replacement process serves its own metrics at the same address.
+    // SIGTERM usually means that the agent has started a new proxy process, which serves its own metrics at the same address.
     metrics.token().cancel();
     proxy.drain().await;
     tasks.token().cancel();

@@ -61,7 +61,8 @@ fn bind_address(address: SocketAddr, is_udp: bool) -> std::result::Result<OwnedF
     if address.is_ipv6() {
         sockopt::set_ipv6_v6only(&socket, false)?;
     }
-    // The process of an earlier agent serves the port until the new process takes over. Programs of other users cannot share the port.
+    // The proxy process of an earlier agent may still have the port bound until the new process takes over. Programs of other users cannot
+    // share the port.
     sockopt::set_socket_reuseport(&socket, true)?;
     if !is_udp {
         sockopt::set_socket_reuseaddr(&socket, true)?;

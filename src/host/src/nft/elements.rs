@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 const SUBSYSTEM: u16 = 10;
 /// The attribute type of plain data (`NFTA_DATA_VALUE`).
 const DATA_VALUE: u16 = 1;
-/// The limit follows from the 16-bit length of the attribute that contains the elements.
+/// The maximum number of elements in one netlink message. It follows from the 16-bit length of the attribute that contains them.
 const ELEMENTS_PER_MESSAGE: usize = 250;
 /// The largest batch that a socket accepts. Larger changes use the `nft` program.
 pub(super) const BATCH_BYTES_MAX: usize = 150_000;

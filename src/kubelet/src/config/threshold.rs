@@ -185,7 +185,7 @@ pub struct UnparsedThresholds {
     pub hard: ThresholdTexts,
     /// `evictionSoft`.
     pub soft: ThresholdTexts,
-    /// `evictionSoftGracePeriod`, in seconds.
+    /// `evictionSoftGracePeriod`.
     pub soft_grace_periods: BTreeMap<String, Duration>,
     /// `evictionMinimumReclaim`.
     pub min_reclaim: ThresholdTexts,

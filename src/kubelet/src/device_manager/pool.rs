@@ -51,7 +51,8 @@ impl DevicePool {
         self.devices.get(id).map(|d| d.nodes).unwrap_or_default()
     }
 
-    /// Returns topology hints for the sets of NUMA nodes that have `count` devices; `None` if the plugin reports no NUMA nodes.
+    /// Returns topology hints for the sets of NUMA nodes that have `count` devices; `None` if the plugin reports no NUMA nodes. `machine`
+    /// is the set of all NUMA nodes.
     pub(crate) fn hints(&self, machine: NumaMask, count: usize) -> Option<Vec<Hint>> {
         let on = |ids: &DeviceIds| ids.iter().map(|id| self.position(id)).collect();
         let units = ResourceNumaAffinity {
