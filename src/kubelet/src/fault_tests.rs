@@ -1,5 +1,6 @@
-//! A whole kubelet under faults that a seed draws: its container runtime, CSI driver and API fail, hang and lose responses, while pods come and go,
-//! containers and sandboxes crash, the kubelet is killed and the power is cut. When the faults end, the node has to converge without a restart.
+//! Tests a whole kubelet under random faults, chosen from a seed: its container runtime, CSI driver and API fail, hang and lose responses,
+//! while pods come and go, containers and sandboxes crash, the kubelet is killed and the power is cut. When the faults end, the node has to
+//! converge without a restart.
 //!
 //! `KONTIKI_SEED` runs one seed. A seed fixes the steps and the sequence of faults, but not the order of concurrent calls.
 
@@ -59,7 +60,7 @@ impl Scenario {
         scenario.converge(invariants::nothing_is_left);
     }
 
-    /// Does one thing to the node and describes it; `None` if there is nothing to do it to.
+    /// Performs one random action on the node and describes it; `None` if the action has no target.
     fn step(&mut self, number: usize) -> Option<String> {
         let (node, random) = (&mut self.node, &mut self.random);
         let all = node.api.objects(known::pods());

@@ -22,7 +22,8 @@ pub const MESSAGE_PATH_ANNOTATION: &str = "io.kubernetes.container.terminationMe
 pub const MESSAGE_POLICY_ANNOTATION: &str = "io.kubernetes.container.terminationMessagePolicy";
 /// How many containers of this name the pod had before.
 pub const RESTART_COUNT_ANNOTATION: &str = "io.kubernetes.container.restartCount";
-/// How often all containers of the pod were restarted before this container; absent for 0. Upstream has no such annotation.
+/// How often the restart rule `RestartAllContainers` had restarted the pod before this container was created; absent for 0. Upstream has no
+/// such annotation.
 pub const RESTART_ROUND_ANNOTATION: &str = "kontiki.dev/restart-round";
 /// The termination grace period of the pod in seconds, for containers whose pod object is gone.
 pub const GRACE_PERIOD_ANNOTATION: &str = "io.kubernetes.pod.terminationGracePeriod";

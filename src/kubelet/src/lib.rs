@@ -98,7 +98,8 @@ use node_status::NodeContext;
 use pod_workers::PodWorkers;
 use server::ServerSources;
 
-/// The directory of local volumes, below the root directory.
+/// The directory of local volumes, below the root directory. They are the PersistentVolumes that Kontiki's built-in provisioner creates on
+/// this node.
 const LOCAL_VOLUMES_DIR: &str = "local-volumes";
 
 /// The kubelet could not be started.

@@ -1,7 +1,9 @@
-//! Copies and removes the directories of local volumes and their snapshots. Requests and results are annotations of the Node object,
-//! following the protocol of [`kontiki_api::local_volumes`].
+//! Copies and removes the directories of local volumes (the PersistentVolumes that Kontiki's built-in provisioner creates on this node) and
+//! their snapshots. The control plane's requests and the results are annotations of the Node object, following the protocol of
+//! [`kontiki_api::local_volumes`].
 //!
-//! A copy is made file by file. The pods that use its source are frozen meanwhile, so that the copy is crash-consistent.
+//! A copy is made file by file. The pods that use its source are frozen meanwhile with the cgroup freezer, so that the copy is
+//! crash-consistent.
 
 mod directories;
 

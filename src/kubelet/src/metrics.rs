@@ -40,7 +40,7 @@ pub struct KubeletMetrics {
     pub started_user_namespaced_pods: Counter,
     /// Failed starts of sandboxes and containers that have a user namespace. Mounts with mapped IDs fail only with the container.
     pub started_user_namespaced_pods_errors: Counter,
-    /// Durations of relists of the runtime.
+    /// Durations of PLEG relists, which list all sandboxes and containers of the runtime.
     pub relist_seconds: Histogram,
     /// Durations of sandbox starts.
     pub sandbox_seconds: Histogram,

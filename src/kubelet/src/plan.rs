@@ -52,7 +52,7 @@ pub enum Command {
         attempt: u32,
         /// The ID of the container's sandbox.
         sandbox_id: String,
-        /// How often all containers of the pod were restarted before.
+        /// How often the restart rule `RestartAllContainers` has restarted all containers of the pod before.
         round: u32,
     },
     /// Stop a container: its preStop hook, SIGTERM, SIGKILL.

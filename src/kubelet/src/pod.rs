@@ -350,7 +350,7 @@ impl Pod {
         matches!(self.status.phase.as_deref(), Some("Succeeded" | "Failed"))
     }
 
-    /// The pod's host name: `spec.hostname` or else the pod's name, truncated to the length of a DNS label.
+    /// The pod's host name: `spec.hostnameOverride`, `spec.hostname` or else the pod's name, truncated to the length of a DNS label.
     pub fn hostname(&self) -> String {
         let name = (self.spec.hostname_override.as_deref())
             .or(self.spec.hostname.as_deref())

@@ -173,7 +173,8 @@ pub struct ResizeState {
 pub struct RuntimeState {
     /// Sandboxes and containers at the last sync.
     pub observed: PodRuntimeStatus,
-    /// When the read of `observed` began. `None` if it may be stale because an operation has ended or a relist has shown a change.
+    /// When the read of `observed` began. `None` if `observed` may be stale, because an operation has ended or the PLEG has reported a
+    /// change.
     pub observed_at: Option<Instant>,
     /// The cached statuses of sandboxes and containers that no longer change.
     pub cache: RuntimeStatusCache,

@@ -202,7 +202,7 @@ impl PodWorkers {
         self.start_cpuset_reconciler();
         let workers = self.clone();
         // Existing pods can be distinguished from deleted pods only after the first list from the API server. Static pods do not wait for
-        // it.
+        // that list.
         let synced = async move {
             let inner = &workers.0;
             inner.static_pods.wait_for_manifests().await;
@@ -288,7 +288,8 @@ impl PodWorkers {
         self.0.queue.add(uid.clone());
     }
 
-    /// Syncs the pods whose containers have changed, and terminates pods that exist neither in the API nor as a manifest.
+    /// Handles a relist, the PLEG's listing of the runtime: syncs the pods whose containers have changed, and terminates pods that exist
+    /// neither in the API nor as a static pod manifest.
     fn on_relist(&self, relist: Relist) {
         let inner = &self.0;
         let Relist {
@@ -459,7 +460,8 @@ impl PodWorkers {
     ) -> Option<(Arc<Pod>, PodWorkerPlan)> {
         let inner = &self.0;
         let mut locked_state = state.lock();
-        // An operation that has ended during the observation would be planned again. Its end has queued the pod.
+        // If an operation has ended during the observation, `observed_at` is `None`: a plan from that stale observation would repeat the
+        // operation. The end of the operation has already queued another sync.
         locked_state.runtime.observed_at?;
         // The clock is read under the lock, because an operation can have recorded a time after `now`.
         locked_state.handle_clock_rollback(inner.clock.now());

@@ -1,5 +1,5 @@
-//! Derives the runtime's optional CRI features from its status. Runtimes ignore unknown fields, so a pod that relies on such a feature is
-//! not started unless the runtime reports it. No I/O.
+//! Derives the runtime's optional CRI features from its status, for the handler that a pod's RuntimeClass names. Runtimes ignore unknown
+//! fields, so a pod that relies on such a feature is not started unless the runtime reports it. No I/O.
 
 use serde_json::{Value, json};
 

@@ -91,9 +91,9 @@ pub struct ContainerStatus {
     pub grace_seconds: i64,
     /// Set if the kubelet has stopped the container in order to restart it.
     pub restart: Option<RestartReason>,
-    /// How often all containers of the pod were restarted before it was created.
+    /// How often the restart rule `RestartAllContainers` had restarted the pod before this container was created.
     pub round: u32,
-    /// Whether all containers of the pod are to be restarted, or were, since it was created.
+    /// Whether that rule has been triggered since this container was created, so that the container has to be replaced, or has been.
     pub is_from_earlier_restart_round: bool,
 }
 

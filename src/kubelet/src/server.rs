@@ -88,7 +88,7 @@ pub struct ServerSources {
     pub cgroups: Arc<dyn Cgroups>,
     /// The node's memory and disks.
     pub host: Arc<dyn HostStats>,
-    /// The usage of the volumes of claims.
+    /// The usage of the volumes of PersistentVolumeClaims.
     pub claims: Arc<UsedClaims>,
     /// Facts about the machine.
     pub machine: MachineInfo,

@@ -108,7 +108,8 @@ pub fn compute(input: &StatusInput<'_>) -> Value {
         "conditions".into(),
         json!(conditions(input, phase, &init, &main)),
     );
-    // Clients show a waiting container instead of the reason for which the node has rejected the pod.
+    // A pod that the node has rejected gets no container statuses: clients would show a waiting container instead of the reason for the
+    // rejection.
     let is_rejected = phase == "Failed" && !has_created_containers(input);
     if !init.is_empty() && !is_rejected {
         s.insert("initContainerStatuses".into(), init.into());
@@ -152,7 +153,8 @@ fn has_created_containers(input: &StatusInput<'_>) -> bool {
 
 fn phase(input: &StatusInput<'_>) -> &'static str {
     match phase_of_containers(input) {
-        // The phase is not terminal while claims are prepared, because a terminal pod's devices are allocated to other pods.
+        // The phase is not terminal until DRA drivers have unprepared the pod's ResourceClaims, because a terminal pod's devices are
+        // allocated to other pods.
         "Succeeded" | "Failed" if input.state.has_prepared_claims && !input.pod.is_terminal() => {
             if has_created_containers(input) {
                 "Running"
@@ -273,7 +275,8 @@ fn ephemeral_status(input: &StatusInput<'_>, container: &Container) -> Value {
     if let Some(status) = status.as_object_mut() {
         status.remove("resources");
     }
-    // An ephemeral container is removed with its sandbox, and is not recreated in the next sandbox.
+    // An ephemeral container is removed with its sandbox, and is not recreated in the next sandbox. Without a recorded exit it is reported
+    // as lost (`ContainerStatusUnknown`).
     let written = input.pod.container_status(&container.name);
     if input.observed().latest(&container.name).is_none()
         && let Some(w) = written.filter(|w| w.was_created())

@@ -52,7 +52,7 @@ impl FakeRuntime {
         }
     }
 
-    /// Brings exits closer to the lists, as time does in a real runtime.
+    /// Counts one relist. The fake lists a container as exited only some relists after its exit event, as a real runtime does with a delay.
     pub(crate) fn tick(&self) {
         self.state.lock().age_exits();
     }

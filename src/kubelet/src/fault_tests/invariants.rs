@@ -116,7 +116,7 @@ fn has_converged(pod: &Value) -> bool {
     status["phase"] == "Running" && statuses(pod).all(|s| s["ready"] == true)
 }
 
-/// After the deletion of all pods the node has nothing of them.
+/// After the deletion of all pods, the node has no leftovers of them.
 pub(super) fn nothing_is_left(node: &FaultyNode) -> Result<(), String> {
     is_empty("pods", node.api.objects(known::pods()))?;
     is_empty("sandboxes", node.runtime.sandboxes())?;

@@ -19,7 +19,8 @@ use crate::testing::csi_driver::FakeDriver;
 use crate::testing::faults::{FaultyService, SeededFaults};
 use crate::{Config, Host, Kubelet, testing};
 
-/// A kubelet with its own executor. The end of the executor ends each task at the point where it waits, and no task can clean up.
+/// A kubelet with its own async runtime (the executor). Dropping the runtime simulates SIGKILL: each task ends where it waits, and cannot
+/// clean up.
 struct KubeletProcess {
     _executor: tokio::runtime::Runtime,
     _tasks: Tasks,

@@ -41,7 +41,8 @@ pub(super) fn create_sources(api: &FakeApi) {
     }
 }
 
-/// A pod with some volumes, perhaps with an init container and a sidecar. It runs two containers for good, or one container once.
+/// A random pod with some volumes, perhaps with an init container and a sidecar. It has two long-running containers, or one container that
+/// runs once.
 pub(super) fn draw(name: &str, random: &mut StdRng) -> Value {
     let claim = CLAIMS[random.random_range(0..CLAIMS.len())];
     let mounted =

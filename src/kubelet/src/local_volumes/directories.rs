@@ -100,7 +100,7 @@ impl Directories {
         }
         remove_if_present(&unfinished)?;
         fs::create_dir(&unfinished).map_err(file_error("create", &unfinished))?;
-        // The size limit of a volume is set when it is mounted. A snapshot has no limit.
+        // A volume gets a quota project, whose size limit is set when the volume is mounted. A snapshot has no limit.
         if name.starts_with(NAME_PREFIX) {
             self.limits.assign_project(&unfinished)?;
         }

@@ -63,7 +63,8 @@ pub(super) fn sync_pod(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
     }
 }
 
-/// Kills the containers from before a restart of all containers, without hooks and grace period. Returns whether new ones may start.
+/// Handles the restart rule `RestartAllContainers`, each use of which begins a new round: kills the containers of earlier rounds, without
+/// hooks and grace period. Returns whether new containers may start.
 fn end_earlier_round(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) -> bool {
     let mut is_ended = true;
     for c in input
@@ -166,7 +167,7 @@ fn remove_superseded(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, current: &
             obsolete.push(c);
         }
     }
-    // This includes old sandboxes that are kept: a container that was never started there reserves the name of its successor.
+    // Containers in old sandboxes that are kept are removed too: one that was never started there reserves the name of its successor.
     obsolete.retain(|c| c.sandbox_id == current.id || in_use.contains(&*c.sandbox_id));
     for c in obsolete {
         plan.push(input, Command::RemoveContainer { id: c.id.clone() });
@@ -281,7 +282,7 @@ fn start_ephemeral(
     }
 }
 
-/// The attempt of the next container of this name.
+/// The attempt number of the next container of this name, which is its `restartCount`.
 pub fn next_attempt(pod: &Pod, observed: &PodRuntimeStatus, name: &str) -> u32 {
     match observed.latest(name) {
         Some(c) if c.state == ContainerState::Created => c.attempt,

@@ -21,7 +21,7 @@ pub(super) fn sync_terminating_pod(
     since: Timestamp,
 ) {
     stop_containers(input, plan, since);
-    // A container that is still being started is stopped in a later round.
+    // A container that is still being started is stopped by a later plan.
     if input.observed().running().next().is_some() || !input.state.operations.is_empty() {
         return;
     }

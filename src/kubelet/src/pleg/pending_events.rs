@@ -1,5 +1,5 @@
 //! Tracks the runtime events whose change is not yet visible in the runtime's lists. While any are pending, the pod lifecycle event
-//! generator relists at short intervals. No I/O.
+//! generator relists (lists all sandboxes and containers) at short intervals. No I/O.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -72,7 +72,7 @@ impl Container {
             }
     }
 
-    /// The first of its rules that matches an exit code.
+    /// The first of the container's `restartPolicyRules` that matches an exit code.
     pub fn restart_rule(&self, exit_code: i32) -> Option<&RestartRule> {
         self.restart_policy_rules.iter().find(|rule| {
             let codes = rule.exit_codes.as_ref();

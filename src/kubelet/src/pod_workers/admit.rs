@@ -17,7 +17,7 @@ impl PodWorkers {
         state.is_admission_decided = true;
         let is_known = !state.runtime.observed.sandboxes.is_empty();
         if is_known || pod.is_terminal() || pod.metadata.is_deleting() {
-            // The pod was admitted before the kubelet restarted, and its eviction may have begun.
+            // The pod was admitted before the kubelet restarted, and its eviction, preemption or termination for a shutdown may have begun.
             let reason = pod.status.reason.as_deref();
             if let Some(reason @ ("Evicted" | "Terminated" | preemption::REASON)) = reason {
                 state.failure = Some(StatusReason {

@@ -175,7 +175,7 @@ impl PodWorkers {
         if current.metadata.uid != pod.metadata.uid {
             return;
         }
-        // As with a patch in the API, the last address is kept when the pod no longer has one.
+        // The last `podIP` is kept when the pod no longer has an address, as the status patch of an ordinary pod does.
         new.pod_ip = new.pod_ip.or_else(|| current.status.pod_ip.clone());
         inner.pods.running_static_pods.insert(Pod {
             status: new,

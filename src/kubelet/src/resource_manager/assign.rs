@@ -72,7 +72,8 @@ impl ResourceManager {
         let uid = &pod.metadata.uid;
         if !self.contains(uid) {
             let _choosing = self.choosing.lock().await;
-            // Two containers of the pod can have waited for the lock.
+            // Checked again: a concurrent call for another container of the pod may have assigned the resources during the wait for the
+            // lock.
             if !self.contains(uid) {
                 let assignment = self.choose(pod).await?;
                 self.pods.lock().insert(uid.clone(), assignment);
@@ -162,7 +163,8 @@ impl ResourceManager {
         }
         let bytes = request(&|c| self.memory_request(pod, c));
         if let Some(pool) = pools.memory.as_ref().filter(|_| bytes > 0) {
-            // A lack of memory on all nodes has a message of its own.
+            // If no set of NUMA nodes has enough memory, there are no hints; `MemoryPool::assign` then reports the shortage with a more
+            // specific message.
             hints.extend(Some(pool.hints(bytes)).filter(|h| !h.is_empty()));
         }
         for (resource, (_, pool)) in &pools.devices {

@@ -34,7 +34,7 @@ const SERVICES_MAX: usize = 4;
 const TAIL_LINES_MAX: u64 = 100_000;
 /// The timeout for reading the journal.
 const JOURNAL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The service that the kubelet is a part of.
+/// The systemd unit of the program that contains the kubelet. A query for `kubelet` also returns its log.
 const OWN_SERVICE: &str = "kontiki";
 
 /// Opens a file or directory in the directory of logs. Links that lead out of it are refused.

@@ -22,7 +22,8 @@ impl Peer {
         self.0.as_ref()
     }
 
-    /// Whether the client is the API server or an administrator. Both have full access, even while no API server is available for reviews.
+    /// Whether the client is the API server or in the group `system:masters`. Both have full access without a SubjectAccessReview, so even
+    /// while no API server is available.
     pub(super) fn is_privileged(&self) -> bool {
         let is_privileged = |u: &UserInfo| u.name == API_SERVER_USER || u.is_in(MASTERS);
         self.0.as_ref().is_some_and(is_privileged)

@@ -38,7 +38,7 @@ impl PodWorkers {
 
     async fn try_clean_up(&self, pod: &Pod, is_deleted: bool) -> Result<(), String> {
         let (i, m) = (&self.0, &pod.metadata);
-        // The directory of the pod is removed last: a restarted kubelet finds the rest by it.
+        // The pod's directory is removed last: a restarted kubelet finds the leftovers of a pod through its directory.
         let groups = resources::pod_cgroup_candidates(&i.config.cgroup_root, &m.uid);
         let removed = groups.iter().try_for_each(|g| i.cgroups.remove(g));
         removed.map_err(|e| chain(&e))?;

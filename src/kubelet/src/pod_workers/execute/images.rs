@@ -112,7 +112,8 @@ impl PodWorkers {
             let id = found.as_ref().map(|f| &f.id);
             id.is_some_and(|id| inner.pulled_images.allows(id, named, credentials))
         };
-        // Most images are available to all pods, in which case no Secret has to be read.
+        // `pulled_images` records the credentials that each image was pulled with, and a pod may use a private image only with those. Most
+        // images are available to all pods, in which case no Secret has to be read.
         let needs_credentials = match &found {
             Some(_) => !is_allowed(&[]),
             None => policy != PullPolicy::Never,

@@ -52,7 +52,7 @@ impl PodWorkers {
     ) -> Result<VolumePaths, String> {
         let inner = &self.0;
         let metadata = &pod.metadata;
-        // The directory comes first: a restarted kubelet finds by it what is left of a deleted pod.
+        // The pod's directory is created first: a restarted kubelet finds the leftovers of a deleted pod through it.
         let pod_dir = inner.volumes.pod_dir(&metadata.uid);
         let log_dir = logs::pod_log_dir(
             &inner.config.pod_logs_dir,

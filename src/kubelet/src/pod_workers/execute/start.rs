@@ -32,7 +32,7 @@ const PULL_RETRY: RetryDelay = RetryDelay {
     initial: Duration::from_secs(10),
     max: Duration::from_secs(300),
 };
-/// The retry delays for images that are never pulled, which the user can load at any time.
+/// The retry delays for a missing image that is not pulled, as with `imagePullPolicy: Never`. The user can load it at any time.
 const IMAGE_RETRY: RetryDelay = RetryDelay {
     initial: Duration::from_secs(10),
     max: Duration::from_secs(10),
@@ -45,7 +45,8 @@ const START_RETRY: RetryDelay = RetryDelay {
 pub(super) const CONFIG_AGE_MAX: Duration = Duration::from_secs(1);
 const POST_START_HOOK_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The fields of [`crate::plan::Command::StartContainer`] that identify the new container.
+/// The fields of [`crate::plan::Command::StartContainer`] that identify the new container. `attempt` is its `restartCount`, and `round`
+/// counts how often the restart rule `RestartAllContainers` has restarted the pod.
 pub(super) struct PlannedStart {
     pub(super) attempt: u32,
     pub(super) round: u32,
@@ -346,7 +347,7 @@ impl PodWorkers {
         })
     }
 
-    /// Creates the file for the container's termination message. The container can run as any user.
+    /// Creates the file for the container's termination message. It is world-writable, because the container can run as any user.
     fn create_message_file(
         &self,
         pod: &Pod,
