@@ -164,7 +164,8 @@ fn read(pod_dir: &Path) -> Result<Option<IdRange>, UserNamespaceError> {
     }
 }
 
-/// After a power failure the file is complete or absent, and no sandbox uses the range any more.
+/// Writes the range atomically. The directory is not synced: a power failure can lose the file, but it also ends the sandbox that uses the
+/// range.
 fn write(pod_dir: &Path, ids: IdRange) -> io::Result<()> {
     let new = pod_dir.join(format!("{FILE}.new"));
     let mut file = fs::File::create(&new)?;

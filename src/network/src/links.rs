@@ -26,7 +26,8 @@ pub(crate) enum Tunnel {
     WireGuard(WireGuard),
 }
 
-/// Sets up the links for these pod ranges, and returns the public key of a WireGuard link. `underlays` has one entry for each family.
+/// Sets up the links for these pod ranges, and returns the public key of a WireGuard link. `underlays` are the host's links that carry the
+/// traffic between nodes, one for each family.
 pub(crate) async fn set_up(
     host: &HostNetwork,
     bridge: &str,

@@ -16,7 +16,7 @@ pub(crate) const TABLE: &str = "kontiki-network";
 /// If this chain exists, so does the table.
 pub(crate) const CHAIN: &str = "postrouting";
 
-/// The commands that replace the table. Packets to `direct_nodes` are not masqueraded.
+/// The commands that replace the table. Packets to `direct_nodes`, the nodes that are reached without a tunnel, are not masqueraded.
 pub(crate) fn commands(
     network_family: &NetworkFamily,
     bridge: &str,

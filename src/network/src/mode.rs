@@ -1,4 +1,5 @@
-//! The modes of the pod network (VXLAN, direct routes, or both), and the transport that two nodes derive from their modes. No I/O.
+//! The modes of the pod network (VXLAN, direct routes, both, or WireGuard), and the transport that two nodes derive from their modes. No
+//! I/O.
 
 use std::fmt;
 use std::str::FromStr;

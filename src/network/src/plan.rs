@@ -30,7 +30,7 @@ pub(crate) struct LocalNode<'a> {
     pub(crate) underlay: &'a Underlay,
     /// The source address of the node's tunnel packets, which can be of the other family.
     pub(crate) tunnel_address: IpAddr,
-    /// The addresses of the masters.
+    /// The addresses of the masters (control plane nodes).
     pub(crate) masters: &'a BTreeSet<IpAddr>,
     pub(crate) mode: NetworkMode,
     /// The MTU of the node's pods.
@@ -268,7 +268,7 @@ impl NetworkPlan {
             mode,
             local: local.mode,
         })?;
-        // Packets to masters never depend on the pod network, because not every master is part of it.
+        // Packets to the address of a master never use the pod network, because a master that runs no pods is not part of it.
         let is_master = local.masters.contains(&tunnel_address);
         let to_pods = Route {
             destination: other.pod_cidr,

@@ -141,7 +141,7 @@ struct Reconciler {
     status: Arc<watch::Sender<NetworkStatus>>,
     /// The commands of the last update of each nftables table.
     nft_commands: BTreeMap<IpFamily, String>,
-    /// The excluded nodes of the last plan, to log only changes.
+    /// The nodes whose pods the last plan could not reach, to log only changes.
     excluded: ExcludedNodes,
 }
 

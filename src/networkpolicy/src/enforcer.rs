@@ -54,7 +54,7 @@ enum TableState {
 struct Enforcement<'a> {
     enforcer: &'a Enforcer,
     objects: WatchedObjects,
-    /// The plan of each family.
+    /// For each address family, the plan: the content of its nftables table, computed from the objects.
     plans: Vec<(PolicyPlan, TableOptions)>,
     table: TableState,
 }
@@ -245,7 +245,7 @@ impl Enforcement<'_> {
         }
     }
 
-    /// The addresses of a new pod that are not in its status yet.
+    /// The addresses of a new pod that the kubelet has passed to `admit_pod`, as long as they are not in the pod's status.
     fn assigned(&self, name: &ObjectName, pod: Option<&PodView>) -> Option<Vec<IpAddr>> {
         let mut all = self.enforcer.shared.assigned.lock();
         let set = |ips: &[IpAddr]| ips.iter().copied().collect::<BTreeSet<_>>();

@@ -187,7 +187,8 @@ impl PolicyPlan {
         self.changed_pods.extend(self.local_pods.keys());
     }
 
-    /// Adds or replaces a pod, or removes it with `None`. `assigned` are addresses that are newer than the pod's status.
+    /// Adds or replaces a pod, or removes it with `None`. `assigned` are the addresses that the kubelet has reported for a new pod, which
+    /// are newer than the pod's status.
     pub fn set_pod(
         &mut self,
         name: &ObjectName,

@@ -268,7 +268,8 @@ impl MergedRules {
         }
     }
 
-    /// For each node whose address is in an `ipBlock`, adds the node's address in the pod network.
+    /// For each node whose address is in an `ipBlock`, adds the node's address in the pod network, which is the source of its packets
+    /// through the tunnel between nodes.
     pub(crate) fn add_nodes(&mut self, nodes: &BTreeMap<String, NodeAddresses>) {
         for peers in self.0.values_mut().flatten() {
             let has = |address: &IpAddr| peers.blocks.contains(ip::number(*address));

@@ -67,7 +67,7 @@ pub trait Backend: Send + Sync + 'static {
     /// The kernel refused. The next call has to be [`Backend::replace`].
     async fn change(&mut self, changes: &RouteChanges) -> Result<(), BackendError>;
 
-    /// Sets the load balancer addresses that are assigned to the node. Host ports are not reachable on them.
+    /// Sets the load balancer addresses that are assigned to the node. The ports of the node's own components are not reachable on them.
     ///
     /// # Errors
     /// The kernel refused; the call can be repeated.

@@ -1,5 +1,6 @@
 //! The sync loop of the service proxy: recomputes the routes of changed Services, and passes the differences to the backend (IPVS or
-//! nftables). It also deletes stale UDP flows, updates health check ports, and records Events.
+//! nftables). A route is the forwarding rule for one frontend, which is an address and port of a Service. The loop also deletes stale UDP
+//! flows, updates health check ports, and records Events.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;

@@ -36,7 +36,8 @@ impl SelectedBackend {
         matches!(self, SelectedBackend::Ipvs(_))
     }
 
-    /// Creates the backend of a family. It does not change the kernel yet.
+    /// Creates the backend of an IP family. It does not change the kernel yet. The IPVS backend contains an nftables backend, for what IPVS
+    /// cannot do, such as rejecting and masquerading packets.
     pub(crate) fn create(
         &self,
         config: &ProxyConfig,
@@ -46,8 +47,11 @@ impl SelectedBackend {
         let nftables = NftablesConfig {
             service_cidr: family.service_cidr,
             cluster_cidr: family.cluster_cidr,
+            // Service addresses that the node itself listens on, such as the cluster DNS address.
             local_vips: config.local_vips_of(family.family()).cloned().collect(),
+            // Ports of the node's own components, which Services must not capture.
             host_ports: config.host_ports.clone(),
+            // Whether pods may connect to the cloud's metadata service (169.254.169.254). If not, nftables blocks it.
             metadata_access: config.metadata_access,
             with_ipvs: self.is_ipvs(),
         };

@@ -116,7 +116,8 @@ impl Volumes {
         if volume.is_block() || volume.spec.host_path.is_some() {
             return;
         }
-        // The quota of a provisioned volume is found by a comparison with its parent directory.
+        // For a directory from Kontiki's provisioner, the directory itself is measured instead of its bind mount: its project quota is
+        // detected by comparing its capacity with that of its parent directory.
         let provisioned = volume
             .spec
             .local

@@ -133,7 +133,7 @@ impl LocalVolumes {
         if !self.mounts.is_mounted(dir)? {
             self.mounts.bind(source, dir)?;
         }
-        // Also for an existing mount: the kubelet may have ended between the two steps.
+        // The options are applied to an existing mount too: the kubelet may have stopped between the bind mount and the remount.
         Ok(self.mounts.remount(dir, options)?)
     }
 

@@ -177,7 +177,8 @@ impl ProjectedPlugin {
         Ok(out)
     }
 
-    /// Only the containers' common user or the pod's group can read a token. Without either, containers can run as any user.
+    /// A token is readable only by the containers' common `runAsUser` or the pod's `fsGroup`. Without either, containers can run as any
+    /// user, so the file has the volume's mode.
     async fn token_file(
         &self,
         context: &VolumeContext<'_>,

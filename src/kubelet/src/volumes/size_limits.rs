@@ -1,4 +1,5 @@
-//! [`SizeLimits`]: limits the size of local volumes by setting project quotas on their directories.
+//! [`SizeLimits`]: limits the size of local volumes by setting project quotas (the per-directory quotas of XFS and ext4) on their
+//! directories.
 
 use std::path::Path;
 use std::sync::Arc;

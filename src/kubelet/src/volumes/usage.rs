@@ -171,7 +171,7 @@ fn usage_of_directory(path: &Path, size_bytes: Option<u64>) -> std::io::Result<V
     })
 }
 
-/// The usage of the file system of a directory, or of its project if it has a quota.
+/// The usage of the file system of a directory. For a directory with a project quota (XFS, ext4), the kernel reports that quota instead.
 fn usage_of_file_system(path: &Path) -> std::io::Result<VolumeUsage> {
     let fs = rustix::fs::statvfs(path)?;
     let bytes = |blocks: u64| i64::try_from(blocks.saturating_mul(fs.f_frsize)).unwrap_or(i64::MAX);

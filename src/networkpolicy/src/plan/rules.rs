@@ -137,7 +137,8 @@ pub(super) fn base_table_commands(family: IpFamily, options: &TableOptions) -> S
 pub(super) fn hooks(family: IpFamily, options: &TableOptions) -> String {
     let table = nft::table(family, NAME);
     let mut out = format!("add chain {table} {HOOK_CHAIN} {{ {HOOK} }}\n");
-    // Packets of the node itself are not checked. The kernel only refuses such sources when it routes a packet, and not on a bridge.
+    // Packets of the node itself are not checked, so pods must not spoof its addresses. The kernel only refuses such sources when it routes
+    // a packet, and not on a bridge.
     let spoofed = format!("iifname \"{}\" fib saddr type local drop", options.bridge);
     out += &format!(
         "add chain {table} prerouting {{ {SOURCE_HOOK} }}\nadd rule {table} prerouting {spoofed}\n"

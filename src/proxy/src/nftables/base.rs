@@ -165,7 +165,7 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
     // With `meta l4proto` in the key of an interval set, nft 1.0.6 emits a byte-order conversion for a single byte, which newer kernels
     // refuse.
     let by_address_and_source = format!("{ip} daddr . ct protocol . th dport . {ip} saddr");
-    // Host ports and local Service addresses precede all Services.
+    // The ports of the node's own components and the Service addresses that the node itself listens on take precedence over all Services.
     let exceptions = [
         format!("{by_address} @{LOCAL_VIPS} accept"),
         format!("{BY_PORT} @{HOST_PORTS} {ip} daddr != {cidr} fib daddr type local accept"),
@@ -355,7 +355,7 @@ pub(super) fn write(config: &NftablesConfig, is_new: bool, out: &mut NftScript) 
             out.line(&command);
         }
     }
-    // IPv6 needs no such table: it answers only for the addresses of the link that receives the solicitation.
+    // IPv6 needs no ARP table: it answers only for the addresses of the link that receives the solicitation.
     if config.family() == IpFamily::V4 {
         write_arp(config, out);
     }

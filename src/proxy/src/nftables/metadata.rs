@@ -10,7 +10,8 @@ use super::{NftScript, NftablesConfig};
 
 pub(super) const TABLE: &str = "inet kontiki-metadata";
 
-/// The rules are in the forward hook, which packets of the node itself do not pass.
+/// Writes the rules, or only removes them if `metadata_access` allows pods to reach the metadata services. They are in the forward hook,
+/// which packets of the node itself do not pass.
 pub(super) fn write(config: &NftablesConfig, out: &mut NftScript) {
     for verb in ["add", "delete"] {
         out.line(&format!("{verb} table {TABLE}"));

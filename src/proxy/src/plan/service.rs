@@ -104,7 +104,8 @@ pub fn service(
         routes.internal(&others, false, &mut out.routes);
         routes.external(&in_range, &mut out.routes);
     }
-    // Only Services with addresses of the pool have the annotation. With BGP, every node that can serve them announces them.
+    // Only Services whose address is from Kontiki's load balancer address pool have the annotation. In layer 2 mode it names the one node
+    // that announces the address; with BGP, every node that can serve the Service announces it.
     let is_announced = match service.metadata.annotations.get(ANNOUNCED_BY) {
         Some(_) if node.uses_bgp => {
             spec.external_traffic_policy != "Local" || local_ready_count > 0

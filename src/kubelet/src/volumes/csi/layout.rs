@@ -7,7 +7,7 @@
 //! plugins/kubernetes.io/csi/volumeDevices/{staging/NAME,publish/NAME/UID,NAME/data/vol_data.json}
 //! ```
 //!
-//! The files are the state of the plugin: what is mounted is found by them after a restart.
+//! The `vol_data.json` files are the state of the plugin: after a restart, the kubelet finds the mounted volumes through them.
 
 use std::fs;
 use std::io::{self, ErrorKind};

@@ -139,7 +139,7 @@ impl CsiPlugin {
             let problem = match found {
                 Ok(a) if a.metadata.is_deleting() => "volume attachment is being deleted".into(),
                 Ok(a) if a.status.attached => {
-                    // The control plane removes the volume from the list before it detaches it.
+                    // The control plane removes the volume from the Node's `volumesAttached` before it detaches it.
                     if self.is_listed_as_attached(volume).await {
                         return Ok(a.status.attachment_metadata);
                     }
@@ -248,7 +248,7 @@ pub(super) fn remove_target(path: &Path) -> Result<(), VolumeError> {
     }
 }
 
-/// Unstages the volumes that were released.
+/// Unstages the volumes that were released, that is, unpublished from a pod, unless another pod still uses them.
 pub(super) struct ReleasedVolumes(pub(super) Arc<CsiPlugin>);
 
 #[async_trait]

@@ -150,7 +150,7 @@ impl IscsiDisk {
             if source.chap_auth_session {
                 set_chap(&node, "node.session.auth").await?;
             }
-            // The kubelet logs in after a reboot, if the volume is still needed.
+            // No automatic login at boot: the kubelet logs in again if the volume is still needed.
             set(&node, "node.startup", "manual").await?;
             // Another disk of the target may have a session, which has not seen this disk. Without a session the scan fails.
             match run(&node, &["--rescan"]).await {
