@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use ipnet::IpNet;
-use kontiki_api::annotations::ANNOUNCED_BY;
+use kontiki_api::annotations::{ANNOUNCED_BY, EXCLUDE_FROM_LOAD_BALANCERS};
 use kontiki_api::catalogue::known;
 use kontiki_base::{DualStack, IpFamily};
 use kontiki_reconcile::{
@@ -33,8 +33,6 @@ use service::Service;
 
 /// One worker, so that no address is assigned twice.
 const WORKERS: usize = 1;
-/// The label of a node that external load balancers must not use.
-const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// The source of load balancer addresses.
 #[derive(Clone, Debug, Default)]
@@ -105,7 +103,10 @@ fn enqueue_all(queue: &WorkQueue<Key>, services: &Informer<Service>) {
 /// Returns the node with its external (or else internal) address in each family, if it can accept external traffic.
 fn ingress_node(node: &NodeView) -> Option<IngressNode> {
     let is_ready = node.condition("Ready").is_some_and(|c| c.status == "True");
-    let is_excluded = node.metadata.labels.contains_key(EXCLUDE_LABEL);
+    let is_excluded = node
+        .metadata
+        .labels
+        .contains_key(EXCLUDE_FROM_LOAD_BALANCERS);
     if !is_ready || is_excluded || node.metadata.is_deleting() {
         return None;
     }

@@ -3,15 +3,13 @@
 use std::net::IpAddr;
 
 use kontiki_api::ObjectMeta;
+use kontiki_api::annotations::EXCLUDE_FROM_LOAD_BALANCERS;
 use kontiki_api::meta::null_is_default;
 use kontiki_base::IpFamily;
 use kontiki_reconcile::View;
 use serde::Deserialize;
 
 use crate::announcement::PORTS_ANNOTATION;
-
-/// The label that excludes a node from serving clients outside the cluster.
-const EXCLUDE_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 
 /// A Node.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -64,7 +62,10 @@ impl NodeView {
     pub(crate) fn gateway_addresses(&self) -> Vec<(IpAddr, Vec<u16>)> {
         let mut conditions = self.status.conditions.iter();
         let is_ready = conditions.any(|c| c.type_ == "Ready" && c.status == "True");
-        let is_excluded = self.metadata.labels.contains_key(EXCLUDE_LABEL);
+        let is_excluded = self
+            .metadata
+            .labels
+            .contains_key(EXCLUDE_FROM_LOAD_BALANCERS);
         let ports = self.metadata.annotations.get(PORTS_ANNOTATION);
         let ports = ports.into_iter().flat_map(|list| list.split(','));
         let ports: Vec<u16> = ports.filter_map(|p| p.parse().ok()).collect();

@@ -112,7 +112,7 @@ fn slice_changed(recorder: &ChangeRecorder, event: &Event<EndpointSliceView>) {
     }
 }
 
-/// Endpoints depend on the zone of the node, so a change of the zone affects all Services.
+/// Endpoints depend on the zone of the node, and announcements on its exclusion from load balancers: a change affects all Services.
 fn node_changed(
     recorder: &ChangeRecorder,
     services: &Informer<ServiceView>,
@@ -127,13 +127,18 @@ fn node_changed(
             .iter()
             .any(|t| t.key == TO_BE_DELETED_TAINT);
     recorder.health.node_is_eligible(!is_leaving);
-    let zone = |n: &NodeView| n.metadata.labels.get(ZONE_LABEL).cloned();
+    let topology = |n: &NodeView| {
+        (
+            n.metadata.labels.get(ZONE_LABEL).cloned(),
+            n.is_excluded_from_load_balancers(),
+        )
+    };
     let before = match event {
-        Event::Added(_) => None,
-        Event::Updated { old, .. } => zone(old),
+        Event::Added(_) => (None, false),
+        Event::Updated { old, .. } => topology(old),
         Event::Deleted(_) => return,
     };
-    if before != zone(node) {
+    if before != topology(node) {
         for service in services.list() {
             recorder.record(ServiceName::of(&service.metadata), None);
         }

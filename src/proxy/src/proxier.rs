@@ -110,10 +110,14 @@ impl Proxier {
     /// Updates the plans for changed Services, and returns the changes of each family.
     async fn update_plan(&mut self, changed: &ChangedServices) -> Vec<RouteChanges> {
         let node = self.state.nodes.get("", &self.config.node_name);
+        let is_excluded = node
+            .as_ref()
+            .is_some_and(|n| n.is_excluded_from_load_balancers());
         let zone = node.and_then(|n| n.metadata.labels.get(ZONE_LABEL).cloned());
         let topology = |f: &FamilyState| NodeTopology {
             node_name: self.config.node_name.clone(),
             zone: zone.clone(),
+            is_excluded,
             uses_bgp: self.config.uses_bgp(f.family()),
             service_cidr: f.range.cidr,
         };

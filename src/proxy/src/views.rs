@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use kontiki_api::ObjectMeta;
+use kontiki_api::annotations::EXCLUDE_FROM_LOAD_BALANCERS;
 use kontiki_api::meta::null_is_default;
 use kontiki_api::taints::Taint;
 use kontiki_reconcile::View;
@@ -55,6 +56,7 @@ pub struct ServiceSpec {
     #[serde(deserialize_with = "null_is_default")]
     pub load_balancer_source_ranges: Vec<String>,
     pub health_check_node_port: u16,
+    pub load_balancer_class: Option<String>,
 }
 
 /// `ServicePort`.
@@ -189,6 +191,15 @@ pub struct NodeView {
     pub metadata: ObjectMeta,
     /// The object's spec.
     pub spec: NodeSpec,
+}
+
+impl NodeView {
+    /// Whether the node has the label that keeps traffic of external load balancers away.
+    pub(crate) fn is_excluded_from_load_balancers(&self) -> bool {
+        self.metadata
+            .labels
+            .contains_key(EXCLUDE_FROM_LOAD_BALANCERS)
+    }
 }
 
 /// `NodeSpec`.

@@ -5,13 +5,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use kontiki_api::{ObjectMeta, annotations::ANNOUNCED_BY};
+use kontiki_api::ObjectMeta;
+use kontiki_api::annotations::{ANNOUNCED_BY, LOAD_BALANCER_CLASS};
 use kontiki_base::{DualStack, HasIpFamily, ip};
 
 use super::service::Service;
-
-/// The `loadBalancerClass` of this controller. It also manages Services without a class.
-pub const LOAD_BALANCER_CLASS: &str = "kontiki.dev/load-balancer";
 
 /// A node that can accept external traffic.
 #[derive(Clone, Debug, PartialEq, Eq)]

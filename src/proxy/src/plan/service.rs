@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use ipnet::IpNet;
-use kontiki_api::annotations::ANNOUNCED_BY;
+use kontiki_api::annotations::{ANNOUNCED_BY, LOAD_BALANCER_CLASS};
 use kontiki_base::{HasIpFamily, IpFamily};
 
 use super::endpoints::CategorizedEndpoints;
@@ -30,6 +30,8 @@ pub struct NodeTopology {
     pub service_cidr: IpNet,
     /// Whether the node announces load balancer addresses with BGP.
     pub uses_bgp: bool,
+    /// Whether a label excludes the node from external load balancers.
+    pub is_excluded: bool,
 }
 
 /// The health check for load balancers of a Service with `externalTrafficPolicy: Local`.
@@ -104,15 +106,17 @@ pub fn service(
         routes.internal(&others, false, &mut out.routes);
         routes.external(&in_range, &mut out.routes);
     }
-    // Only Services whose address is from Kontiki's load balancer address pool have the annotation. In layer 2 mode it names the one node
-    // that announces the address; with BGP, every node that can serve the Service announces it.
+    // The controller sets the annotation for addresses of the pool. Users can set it too, on Services of other load balancers.
+    let class = spec.load_balancer_class.as_deref();
+    let is_built_in = class.is_none_or(|class| class == LOAD_BALANCER_CLASS);
     let is_announced = match service.metadata.annotations.get(ANNOUNCED_BY) {
         Some(_) if node.uses_bgp => {
-            spec.external_traffic_policy != "Local" || local_ready_count > 0
+            // With BGP, every node that can serve an address announces it.
+            !node.is_excluded && (spec.external_traffic_policy != "Local" || local_ready_count > 0)
         }
         announcer => announcer == Some(&node.node_name),
     };
-    if is_announced {
+    if is_built_in && is_announced {
         out.announced_ips = balancer_ips(family, service);
     }
     let has_health_check = spec.type_ == "LoadBalancer" && spec.external_traffic_policy == "Local";

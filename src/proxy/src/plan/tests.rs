@@ -17,6 +17,7 @@ fn node() -> NodeTopology {
         node_name: "n1".into(),
         zone: Some("z1".into()),
         uses_bgp: false,
+        is_excluded: false,
         service_cidr: "10.96.0.0/12".parse().expect("valid"),
     }
 }
@@ -364,4 +365,25 @@ proptest! {
         let rebuilt: BTreeMap<Frontend, Arc<ServiceRoute>> = rebuilt.routes().map(|(f, r)| (*f, r.clone())).collect();
         prop_assert_eq!(applied, rebuilt);
     }
+}
+
+#[test]
+fn excluded_nodes_and_services_of_other_load_balancers_are_not_announced() {
+    let is_announced = |class: Option<&str>, is_excluded: bool| {
+        let balancer = json!({
+            "metadata": {"name": "s", "namespace": "default", "annotations": {kontiki_api::annotations::ANNOUNCED_BY: "n2"}},
+            "spec": {"type": "LoadBalancer", "clusterIP": "10.96.0.20", "loadBalancerClass": class, "ports": [{"port": 80}]},
+            "status": {"loadBalancer": {"ingress": [{"ip": "198.51.100.1"}]}},
+        });
+        let balancer = serde_json::from_value(balancer).expect("a service");
+        let node = NodeTopology {
+            uses_bgp: true,
+            is_excluded,
+            ..node()
+        };
+        !service(&balancer, &[], &node).announced_ips.is_empty()
+    };
+    assert!(is_announced(None, false));
+    assert!(!is_announced(None, true));
+    assert!(!is_announced(Some("example.com/other"), false));
 }
