@@ -14,8 +14,6 @@ use crate::views::NGINX_PREFIX as PREFIX;
 
 /// How long a backend may take to send its response headers, as with nginx.
 const BACKEND_TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
-/// The maximum number of ranges or names in one annotation. Further items are ignored.
-const LIST_ITEMS_MAX: usize = 1000;
 
 /// Annotations that tune nginx' buffers, connections and cookies. The proxy needs none of them.
 const IGNORED_TUNING_ANNOTATIONS: [&str; 18] = [
@@ -191,10 +189,10 @@ impl Settings {
     }
 }
 
-/// The items of a comma-separated list.
+/// The items of a comma-separated list. The size limit of annotations, 256 KiB, bounds their number.
 fn comma_separated(text: &str) -> Vec<String> {
     let all = text.split([',', ' ', '\n']).map(str::trim);
-    let all = all.filter(|w| !w.is_empty()).take(LIST_ITEMS_MAX);
+    let all = all.filter(|w| !w.is_empty());
     all.map(str::to_owned).collect()
 }
 

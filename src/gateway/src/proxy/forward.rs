@@ -68,7 +68,11 @@ pub(crate) async fn respond(
         protocol,
         connection: hyper::upgrade::on(&mut request),
     });
-    let (head, body) = request.into_parts();
+    let (mut head, body) = request.into_parts();
+    if !client.is_trusted_proxy && !shared.trusted_proxies.ranges.is_empty() {
+        // Routes match this header to skip the redirect to HTTPS.
+        head.headers.remove(super::headers::FORWARDED_PROTO);
+    }
     let address = if client.is_trusted_proxy {
         shared
             .trusted_proxies

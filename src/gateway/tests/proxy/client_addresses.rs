@@ -1,6 +1,6 @@
 //! The addresses of clients behind a load balancer. All connections of these tests come from 127.0.0.1.
 
-use kontiki_gateway::config::{Filter, HttpRoute, ListenerProtocol};
+use kontiki_gateway::config::{Filter, HttpRoute, ListenerProtocol, ValueMatch};
 use kontiki_gateway::proxy::TrustedProxies;
 
 use crate::{Gateway, echo_server, endpoints, status, to_web};
@@ -79,4 +79,23 @@ async fn only_trusted_proxies_set_the_client_by_the_proxy_protocol() {
         status(&direct.exchange(&request("203.0.113.9")).await),
         "403"
     );
+}
+
+#[tokio::test]
+async fn routes_see_the_forwarded_scheme_of_trusted_proxies_only() {
+    for (trusted, expected) in [("127.0.0.0/8", "200"), ("10.0.0.0/8", "404")] {
+        let gateway = gateway(trusted, false).await;
+        let mut route = HttpRoute {
+            backends: to_web(),
+            ..HttpRoute::default()
+        };
+        let https = ValueMatch::Exact("https".into());
+        route
+            .matches
+            .headers
+            .push(("x-forwarded-proto".into(), https));
+        gateway.serve(vec![route], endpoints(&[echo_server().await.0]));
+        let response = gateway.exchange(&request("203.0.113.9")).await;
+        assert_eq!(status(&response), expected, "{trusted} is trusted");
+    }
 }
