@@ -111,7 +111,8 @@ impl AnswerCache {
             return 0;
         };
         let mut state = self.0.lock();
-        if is_failure(message) && state.entries.contains_key(&question) {
+        let is_answer = |entry: &Entry| !is_failure(&entry.message);
+        if is_failure(message) && state.entries.get(&question).is_some_and(is_answer) {
             return 0;
         }
         state.serial += 1;
@@ -309,6 +310,11 @@ mod tests {
         ));
         pass(5).await;
         assert!(cache.get(&question("b.")).is_none());
+        cache.put(question("b."), &failure);
+        assert!(
+            cache.get(&question("b.")).is_some(),
+            "a new failure replaces an expired one"
+        );
     }
 
     #[tokio::test(start_paused = true)]
