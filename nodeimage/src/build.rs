@@ -179,8 +179,8 @@ fn build_files(
     Ok(image)
 }
 
-/// The files of the EFI system partition (ESP): the boot loader, whose menu is hidden unless a key
-/// is held, and the initial version's kernel.
+/// The files of the EFI system partition (ESP): the boot loader, whose menu is hidden unless a key is held, and the kernel of slot A, the
+/// first of the two A/B slots that upgrades alternate between.
 fn esp_files(boot_loader: &[u8], image: &Image) -> Result<BTreeMap<String, Vec<u8>>> {
     let entry = BootEntry::new(Slot::A, &[]).text(DEFAULT_ENTRY);
     Ok(BTreeMap::from([

@@ -68,7 +68,8 @@ pub(crate) struct ImageContents {
     pub(crate) efi: FileTree,
 }
 
-/// Composes the contents. `packages` are the kernel and all packages of the recipe, in order.
+/// Composes the contents. `packages` are the kernel and all packages of the recipe (`PACKAGES`, which lists the files to take from each),
+/// in order. `stage1` is process 1 of the initramfs.
 ///
 /// # Errors
 /// A package lacks a file of the recipe, or a program lacks a library.

@@ -14,8 +14,8 @@ const PAGE_BYTES: u64 = 4096;
 /// The address of the first added section, after the stub's own sections.
 const FIRST_SECTION_ADDRESS: u64 = 0x10_0000;
 
-/// Writes the unified kernel image. It has no command line: the boot loader entry provides it, because it differs between the
-/// slots.
+/// Writes the unified kernel image. It has no command line: the boot loader entry provides it, because it differs between the two slots
+/// (A/B root partitions).
 ///
 /// # Errors
 /// `objcopy` is not installed, or cannot read the stub.

@@ -31,7 +31,7 @@ pub(crate) struct Bucket {
 }
 
 impl Bucket {
-    /// Opens a bucket. `rest` is the destination without `s3://`.
+    /// Opens a bucket. `shown` is the destination as messages print it; `rest` is the destination without `s3://`.
     pub(crate) fn open(shown: &str, rest: &str, options: &BucketOptions) -> Result<Bucket, Error> {
         let invalid = |reason: String| Error::Invalid {
             destination: shown.to_owned(),

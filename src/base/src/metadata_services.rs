@@ -3,14 +3,14 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Most clouds; the agent service of Azure; Alibaba Cloud.
+/// The IPv4 addresses, in this order: most clouds, the agent service of Azure, Alibaba Cloud.
 pub const IPV4: [Ipv4Addr; 3] = [
     Ipv4Addr::new(169, 254, 169, 254),
     Ipv4Addr::new(168, 63, 129, 16),
     Ipv4Addr::new(100, 100, 100, 200),
 ];
 
-/// AWS; Google Cloud.
+/// The IPv6 addresses, in this order: AWS, Google Cloud.
 pub const IPV6: [Ipv6Addr; 2] = [
     Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254),
     Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254),

@@ -22,7 +22,7 @@ use crate::duration;
 /// The role that a machine joins with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// A master.
+    /// A master, which the command line calls a server (`--role server`, `join --server`).
     Server,
     /// A worker.
     Worker,
@@ -74,7 +74,7 @@ pub async fn create(remote: &RestClient, spec: &TokenSpec, out: &mut dyn Write) 
     Ok(())
 }
 
-/// Creates a token and prints the command with which a machine joins.
+/// Creates a token and prints the command with which a machine joins. It includes the pin of the CA: the hash of its public key.
 ///
 /// # Errors
 /// The server refuses.

@@ -55,8 +55,8 @@ const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
 const CALL_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The HTTP/2 flow-control window of one response.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-/// The HTTP/2 flow-control window of a connection. The library `h2` closes a connection that has more than one small unread frame for
-/// every 512 bytes of this window. An adaptive window, which starts at 64 KiB, allows only about 150.
+/// The HTTP/2 flow-control window of a connection. The library `h2` closes a connection that has more than one small unread frame for every
+/// 512 bytes of this window. An adaptive window, which starts at 64 KiB, allows only about 150 such frames.
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// The longest page of a list in bytes.
 const LIST_BYTES_MAX: usize = 1024 * 1024 * 1024;
@@ -116,7 +116,7 @@ pub struct RestClient {
 struct ClientState {
     masters: MasterList,
     http: RwLock<HttpClient>,
-    /// The TLS configuration for upgraded connections, which need HTTP/1.1.
+    /// The TLS configuration for the tunnels to masters, which start as HTTP upgrades and so need HTTP/1.1.
     http1_tls: RwLock<Arc<rustls::ClientConfig>>,
     authorization: Option<HeaderValue>,
     cluster: OnceLock<HeaderValue>,
@@ -397,6 +397,7 @@ impl RestClient {
             };
             let reason = format!("{master}: {reason}");
             tracing::debug!(reason, "a request to a master failed");
+            // A write that may have taken effect is not sent to another master.
             let maybe_done = !is_read && !certainly_not_done;
             failure = Some(CallError::Unavailable { reason, maybe_done });
             state.masters.mark_failed(master);

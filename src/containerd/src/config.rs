@@ -171,7 +171,7 @@ pub fn containerd_toml(config: &ContainerdConfig, host: HostRestrictions) -> Str
     line("disable_hugetlb_controller = false".into());
     // CDI provides the devices of DRA drivers. containerd 1.6 has no CDI and ignores the setting.
     line("enable_cdi = true".into());
-    // Network namespaces are mounted below the state directory, where the teardown finds them.
+    // Network namespaces are mounted below the state directory, where `teardown::remove_all` finds and unmounts them.
     line("netns_mounts_under_state_dir = true".into());
     line("stream_server_address = \"127.0.0.1\"\nstream_server_port = \"0\"".into());
     line(format!(

@@ -36,8 +36,8 @@ pub struct BootstrapObject {
     pub mode: ApplyMode,
 }
 
-/// Applies the objects once in the background, with retries until the task group stops. `marker` is one of the objects: it is created after
-/// all [`ApplyMode::CreateOnce`] objects, and its existence marks the cluster as initialized.
+/// Applies the objects once in the background, with retries until the task group stops. `marker` is the name of one of the objects: it is
+/// created after all [`ApplyMode::CreateOnce`] objects, and its existence marks the cluster as initialized.
 pub fn apply(
     objects: Vec<BootstrapObject>,
     marker: &'static str,

@@ -39,7 +39,8 @@ impl NodeIdentity {
         Profile::client(&self.user(), NODES_GROUP)
     }
 
-    /// The serving certificate of the kubelet. On the node image the machine API uses it as well.
+    /// The serving certificate of the kubelet. On the node image (Kontiki's operating system) the machine's administration API uses it as
+    /// well, under the name `MACHINE_NAME`.
     pub fn serving_profile(&self) -> Profile {
         let dns_names = &[self.name.clone(), MACHINE_NAME.to_owned()];
         Profile {

@@ -25,7 +25,7 @@ pub fn objects() -> Vec<BootstrapObject> {
         // Policies select the pods of all nodes by their labels.
         rule("networking.k8s.io", "networkpolicies", &read),
         rule("", "pods", &["list", "watch"]),
-        // The gateway serves routes on every node.
+        // The built-in gateway, which implements Ingresses and the Gateway API, serves routes on every node.
         rule("networking.k8s.io", "ingresses", &read),
         rule("networking.k8s.io", "ingressclasses", &read),
         rule("gateway.networking.k8s.io", "*", &read),

@@ -41,8 +41,8 @@ impl ClusterAccess {
     }
 }
 
-/// A client for the server of a kubeconfig. On a master with a virtual IP, the client falls back to the local master, because the virtual
-/// IP is briefly unassigned after a failure.
+/// A client for the server of a kubeconfig. If the masters share a virtual IP, a client on a master falls back to that master's own
+/// address, because the virtual IP is briefly unassigned after a failure.
 fn client(path: &Path) -> Result<RestClient, SetupError> {
     let mut remote = RemoteConfig::from(Kubeconfig::read(path)?);
     let local = path.with_file_name(LOCAL_KUBECONFIG);

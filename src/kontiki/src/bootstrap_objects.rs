@@ -54,7 +54,8 @@ pub(crate) fn objects(config: &Config, ca_pem: &str) -> Vec<BootstrapObject> {
         object: local_storage_class(),
         mode: ApplyMode::EnsureExists,
     });
-    // After the virtual IP is removed, no master serves that address.
+    // `cluster-info` names the virtual IP that moves between the masters, if there is one. After the options remove it, no master serves
+    // that address, so this master's own address replaces it.
     let own_url = || {
         let is_removed = config.removes_api_virtual_ip;
         is_removed.then(|| certificates::local_url(config))

@@ -18,7 +18,8 @@ use crate::config::Config;
 
 /// The kubeconfig of administrators.
 pub(crate) const ADMIN_KUBECONFIG: &str = "admin.kubeconfig";
-/// The kubeconfig with the address of this master. It exists only if the admin kubeconfig uses the virtual IP.
+/// The kubeconfig with the address of this master. It exists only if the admin kubeconfig uses the virtual IP, the address that moves
+/// between the masters.
 pub(crate) const LOCAL_KUBECONFIG: &str = "local.kubeconfig";
 const MASTERS_GROUP: &str = "system:masters";
 /// Certificates are valid for a year and due for renewal months before.

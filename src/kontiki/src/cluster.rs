@@ -32,7 +32,7 @@ pub(crate) struct DiskState {
     pub(crate) store: Option<DirectoryOwner>,
     /// The cluster's keys, if they are complete.
     pub(crate) pki: Option<Pki>,
-    /// The membership record.
+    /// The file `cluster.json`, which records how far this node has joined its cluster.
     pub(crate) record: Option<MembershipRecord>,
 }
 

@@ -153,8 +153,8 @@ async fn node_config(node: args::NodeArgs) -> Result<Config> {
     Config::resolve(options, &host)
 }
 
-/// Like [`node_config`], with the address ranges of the node's cluster, which identify the routes to remove. An unusable membership record
-/// is ignored.
+/// Like [`node_config`], with the address ranges of the node's cluster, which identify the routes to remove. The ranges come from the
+/// membership record (`cluster.json`), which is ignored if it is unusable.
 async fn teardown_config(node: args::NodeArgs) -> Result<Config> {
     let options = read_options(node)?;
     let host = HostFacts::read(options.pod_bridge.as_deref()).await;

@@ -1,4 +1,5 @@
-//! `kontiki lab fake-nodes`: many kubelets in one process, each over a container runtime in memory.
+//! `kontiki lab fake-nodes`: many kubelets in one process, each over a container runtime in memory. They test the masters of a lab (a local
+//! test cluster) at scale.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;

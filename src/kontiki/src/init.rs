@@ -1,4 +1,5 @@
-//! `kontiki init`: process 1 of the node image, and its worker process, which configures the machine and runs the node.
+//! `kontiki init`: process 1 of the node image, and its worker process (a child process, unrelated to the worker role of a node), which
+//! configures the machine and runs the node.
 
 mod health;
 mod machine_api;
@@ -80,6 +81,7 @@ async fn run_worker() -> Result<()> {
     let action = tokio::select! {
         () = power_button::pressed() => MachineAction::Shutdown,
         action = actions.recv() => action.unwrap_or(MachineAction::Reboot),
+        // Returns only if the node is not ready in time after an upgrade. The reboot then starts the previous version.
         () = bootloader::supervise_trial(&console) => MachineAction::Reboot,
         never = run_node(&api, &console, &tasks) => match never {},
     };
@@ -100,7 +102,7 @@ async fn run_worker() -> Result<()> {
     end.exit()
 }
 
-/// Applies the machine config and runs the node, with retries. A new config restarts it.
+/// Applies the machine config and runs the node, with retries. A new config restarts the node.
 async fn run_node(api: &Arc<MachineApi>, console: &Console, tasks: &Tasks) -> Infallible {
     let mut retry = Backoff::new(RETRY_INITIAL, RETRY_MAX);
     loop {

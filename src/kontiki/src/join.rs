@@ -1,4 +1,5 @@
-//! `kontiki join`: validates the command line, then [`server`] joins as a master, or [`worker`] as a worker.
+//! `kontiki join`: validates the command line, then [`server`] joins as a master (`--server` and `--role server` mean master), or
+//! [`worker`] as a worker.
 
 pub(crate) mod server;
 mod waiting;
@@ -16,7 +17,7 @@ use crate::cluster::ClusterSettings;
 use crate::config::{Config, Options};
 use crate::host_facts::HostFacts;
 
-/// The hex digits of a SHA-256 pin.
+/// The number of hex digits of a pin: the SHA-256 hash of the CA's public key, as in `--discovery-token-ca-cert-hash`.
 const PIN_DIGITS: usize = 64;
 
 /// The cluster to join, and the credentials for it.
@@ -98,7 +99,7 @@ impl JoinTarget {
         })
     }
 
-    /// The error message for a token that the cluster refuses.
+    /// The error message for a token that the cluster refuses. `role` is the `--role` option for the suggested command, or empty.
     fn unknown_token(&self, role: &str) -> String {
         let id = self.token.as_ref().map_or("", BootstrapToken::id);
         format!(

@@ -36,7 +36,7 @@ pub(crate) async fn run_up(config: &Config, _lock: RunDirLock) -> Result<()> {
     let tls = worker::KubeletTls::for_master(&master.certificates);
     let worker = worker::start(config, &master.api, tls, &metrics, &tasks).await?;
     running.kubelet.set(worker.kubelet).ok();
-    // Other masters may not have a route to this node and its pods.
+    // Other masters may not have a route to this node and its pods, so the node opens reverse tunnels to them.
     let masters = &master.certificates.node;
     masters.maintain_tunnels(&master.api, worker.tunnel_destinations, &tasks);
     wait(&tasks, Some(master)).await
@@ -68,8 +68,8 @@ fn metrics() -> Metrics {
     metrics
 }
 
-/// A task group that SIGTERM and SIGINT cancel: after the graceful shutdown of the components, or at once on a second signal. SIGPWR only
-/// terminates the node's pods.
+/// A task group that SIGTERM and SIGINT cancel: after the graceful shutdown of the components, or at once on a second signal. SIGPWR, which
+/// the node image sends before the machine shuts down, only terminates the node's pods.
 fn tasks_until_signal(config: &Config) -> (Tasks, RunningComponents) {
     let tasks = Tasks::new(CancellationToken::new());
     let (token, running) = (tasks.token().clone(), RunningComponents::default());

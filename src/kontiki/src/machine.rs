@@ -105,7 +105,7 @@ pub(crate) fn check(text: &str) -> Result<MachineConfig> {
     Ok(config)
 }
 
-/// Checks that a key pair is a CA with this pin.
+/// Checks that a key pair is a CA with this pin (the hash of the CA's public key).
 ///
 /// # Errors
 /// The key pair is not usable, or has another pin.

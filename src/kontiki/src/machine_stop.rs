@@ -1,8 +1,8 @@
 //! Terminates the node's pods before the machine shuts down. Stopping only the node process leaves them running.
 //!
-//! On the node image, process 1 sends SIGPWR to the node process and waits ([`request_pod_termination`]). The node process replies in a file in
-//! the run directory: first with the maximum number of seconds that it needs, then with 0. On other hosts, the node process queries systemd
-//! to learn whether the machine is shutting down ([`is_system_shutting_down`]).
+//! On the node image, `kontiki init` sends SIGPWR to the node process and waits ([`request_pod_termination`]). The node process replies in
+//! a file in the run directory: first with the maximum number of seconds that it needs, then with 0. On other hosts, the node process
+//! queries systemd to learn whether the machine is shutting down ([`is_system_shutting_down`]).
 
 use std::path::Path;
 use std::time::Duration;

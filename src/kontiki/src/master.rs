@@ -124,6 +124,7 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
         ClusterSettings::of(config).for_snapshot(),
     );
     let newest = encrypted.clone();
+    // The section of a snapshot that holds the cluster's keys and settings.
     let section = move || ClusterSection::encode(&keys, &settings, newest.newest_key().as_ref());
     let snapshots = Arc::new(SnapshotSource::new(store.clone(), section));
     let endpoints = KontikiEndpoints {
@@ -200,6 +201,7 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
         member: Some(store.node_id()),
         address: SocketAddr::new(config.advertise_address, port),
     };
+    // Registers this master as an endpoint of the Service `kubernetes`.
     let registration = Registration::start(&own, &api, Arc::new(SystemClock), tasks);
     let shutdown = Arc::new(GracefulShutdown {
         apiserver,
@@ -214,7 +216,8 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
     })
 }
 
-/// Stops the process when the store fails. The supervisor restarts it, which helps for instance after a full disk was cleaned up.
+/// Stops the process when the store fails. The service manager restarts the process, which helps for instance after a full disk was cleaned
+/// up.
 fn stop_on_failure(store: &Arc<RaftStore>, tasks: &Tasks) {
     let (store, token) = (store.clone(), tasks.token().clone());
     tasks.spawn("store", async move {

@@ -98,7 +98,7 @@ pub(crate) async fn save(
 async fn verified(chunks: Chunks) -> Result<(BackupSummary, Option<KeyId>)> {
     let (sender, key) = oneshot::channel();
     let summary = transfer::verify(chunks, move |section| {
-        // The receiver waits for the summary.
+        // Sending cannot fail: the receiver lives until the verification has ended.
         let _ = sender.send(section.and_then(ClusterSection::key_id));
         Ok(())
     })

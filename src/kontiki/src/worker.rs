@@ -116,7 +116,7 @@ fn protect_from_oom_killer() {
 
 /// A running worker.
 pub(crate) struct Worker {
-    /// The addresses that masters may reach through a tunnel: the node's and its pods'.
+    /// The addresses that masters may reach through the reverse tunnels that this node opens to them: the node's and its pods'.
     pub(crate) tunnel_destinations: AddressFilter,
     /// The node's kubelet.
     pub(crate) kubelet: Kubelet,
@@ -151,8 +151,10 @@ pub(crate) async fn start(
         cluster_cidr: Some(pods),
     });
     let proxy = ProxyConfig {
+        // The cluster IP of the DNS Service, which every node serves itself.
         local_vips: vec![vip(Protocol::Udp), vip(Protocol::Tcp)],
         host_ports: config.host_ports(),
+        // Whether pods may connect to the cloud's metadata service.
         metadata_access: config.metadata_access,
         mode: config.proxy_mode,
         bgp: config.bgp.clone(),

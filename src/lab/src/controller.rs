@@ -209,7 +209,7 @@ impl LabController {
         Ok(())
     }
 
-    /// The probes for a node, or for all nodes.
+    /// The readiness probes for a node, or for all nodes.
     pub(crate) fn probes(&mut self, node: Option<&str>) -> Result<Vec<ReadinessProbe>, Error> {
         if let Some(name) = node {
             self.node(name)?;

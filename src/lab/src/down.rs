@@ -46,7 +46,8 @@ pub fn down(path: &Path) -> Result<(), Error> {
 
 /// Kills a supervisor that does not respond. The kernel kills all nodes with it.
 fn kill(supervisor: &Process) {
-    // The supervisor is stopped first, or it could freeze disks again.
+    // The supervisor simulates a slow disk by repeatedly freezing its file system. It gets SIGSTOP first, so that it cannot freeze a disk
+    // after the thaw below.
     supervisor.signal(Signal::STOP);
     let disks: Vec<MountedFilesystem> = process_tree(supervisor.pid)
         .into_iter()

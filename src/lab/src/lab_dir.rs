@@ -115,7 +115,7 @@ impl LabDir {
         self.0.join("supervisor.json")
     }
 
-    /// The socket of the supervisor.
+    /// The Unix socket of the supervisor, the process that runs the lab's nodes.
     pub(crate) fn socket(&self) -> PathBuf {
         self.0.join("control.sock")
     }

@@ -216,7 +216,8 @@ impl LabNode {
     /// Kills all processes. [`LabNode::wait_killed`] completes the power failure; separate calls allow simultaneous failures.
     pub(crate) fn kill(&mut self) {
         if let Some(r) = &mut self.running {
-            // A process that waits for a frozen disk cannot be killed.
+            // The slow-disk fault freezes the file system, and a process that waits for a frozen one cannot be killed. Dropping the fault
+            // thaws it.
             r.slow = None;
             let _ended = r.init.start_kill();
         }
@@ -297,7 +298,8 @@ impl LabNode {
         let name = self.config.name.clone();
         let running = self.running_mut()?;
         running.slow = None;
-        // A trial freeze runs first, so that its error can be returned to the client.
+        // A slow disk is simulated by freezing its file system repeatedly. One freeze runs here first, so that its error can be returned to
+        // the client.
         let tried = running.disk.freeze().and_then(|()| running.disk.thaw());
         tried.map_err(Error::system(format!("slow the disk of {name} down")))?;
         running.slow = Some(SlowDisk::start(running.disk.clone(), latency));

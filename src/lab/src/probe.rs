@@ -8,7 +8,7 @@ use kontiki_client::RestClient;
 use crate::cluster::{self, MasterView};
 use crate::topology::{NodeConfig, NodeRole};
 
-/// Probes one node. It runs without the lock of the controller.
+/// Probes one node. It holds copies of what it needs, so that a slow query does not hold the lock of the `LabController`.
 pub(crate) struct ReadinessProbe {
     pub(crate) node: NodeConfig,
     /// An API client for the node itself if it is a master, or else for any running master; `None` if none is available.

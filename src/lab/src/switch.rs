@@ -13,7 +13,7 @@ use crate::topology::{NodeConfig, SUPERVISOR_HOST_NUMBER, link_address, mac_addr
 const BRIDGE: &str = "lab";
 const TABLE: &str = "bridge kontiki_lab";
 
-/// Dropped frames, as pairs of source and destination link at the bridge.
+/// The Ethernet frames that the bridge drops, as pairs of source and destination link (bridge port).
 pub(crate) type DroppedFrames = BTreeSet<(String, String)>;
 
 /// The frames that are dropped to cut a node off from others. Clients outside of the lab still reach it, because frames of the

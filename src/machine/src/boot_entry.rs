@@ -12,7 +12,8 @@ use crate::launch::KERNEL_ARGUMENTS;
 pub const ENTRIES_DIR: &str = "loader/entries";
 /// The file of the default entry.
 pub const DEFAULT_ENTRY: &str = "kontiki.conf";
-/// The file of the entry on trial, with one attempt left. The boot loader renames it; [`TRIAL_PREFIX`] stays.
+/// The file of the entry on trial: it boots a new version once after an upgrade, until that version is committed as the default. `+1` is
+/// the one attempt left; the boot loader renames the file to count it, and [`TRIAL_PREFIX`] stays.
 pub const TRIAL_ENTRY: &str = "next+1.conf";
 /// The prefix of the trial entry's file name, which does not depend on its boot counters.
 pub const TRIAL_PREFIX: &str = "next+";

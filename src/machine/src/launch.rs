@@ -69,7 +69,7 @@ impl MachineConfig {
     pub fn bootstrap_launch_spec(&self, init: &InitConfig) -> LaunchSpec {
         let mut config = self.clone();
         config.cluster.init = Some(init.clone());
-        // Without a CA pin the machine cannot join, and bootstraps a cluster instead.
+        // Without a CA pin (the hash that identifies an existing cluster's CA) the machine cannot join, and bootstraps a cluster instead.
         config.cluster.ca_pin = None;
         config.launch_spec()
     }
@@ -111,7 +111,7 @@ impl MachineConfig {
         }
     }
 
-    /// The arguments of the program, and the token with which it joins.
+    /// The arguments of the program, and the token with which it joins. `up` runs a master and a worker, `server` only a master.
     fn command(&self) -> (Vec<String>, Option<Secret>) {
         let cluster = &self.cluster;
         let token = match &cluster.init {

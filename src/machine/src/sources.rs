@@ -38,7 +38,7 @@ pub const ARGUMENTS: [(&str, &[&str]); 4] = [
 const ENDPOINTS_ARGUMENT: &str = "kontiki.endpoints";
 const CONFIG_ARGUMENT: &str = "kontiki.config";
 pub(crate) const ARGUMENT_PREFIX: &str = "kontiki.";
-/// The file on the ESP.
+/// The file on the EFI system partition (ESP).
 const ESP_FILE: &str = "kontiki.yaml";
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &base64::alphabet::URL_SAFE,

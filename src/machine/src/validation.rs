@@ -17,7 +17,7 @@ use crate::sources;
 
 /// The lengths of a token's ID and of its secret.
 const TOKEN_CHARS: (usize, usize) = (6, 16);
-/// The number of hex digits in a CA pin.
+/// The number of hex digits in a CA pin, which is the SHA-256 hash of the CA's public key.
 const PIN_DIGITS: usize = 64;
 /// The longest name of a link (IFNAMSIZ without the NUL byte).
 const LINK_NAME_BYTES_MAX: usize = 15;

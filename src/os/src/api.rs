@@ -122,7 +122,7 @@ pub async fn serve(
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .tls_config(tls)
         .map_err(std::io::Error::other)?;
-    // An IPv6 socket accepts both families. The kernel has none after `ipv6.disable=1`.
+    // An IPv6 socket accepts both families. The kernel has no IPv6 sockets after `ipv6.disable=1`.
     let listener = match TcpListener::bind((Ipv6Addr::UNSPECIFIED, port())).await {
         Ok(listener) => listener,
         Err(_) => TcpListener::bind((Ipv4Addr::UNSPECIFIED, port())).await?,

@@ -87,7 +87,7 @@ fn correct(offset: Offset, server: &str) {
 
 /// Queries a server. `server` is a name or an address, with port 123 by default.
 async fn query(server: &str) -> Result<Offset, Box<dyn std::error::Error + Send + Sync>> {
-    // An IPv6 socket reaches servers of both families. The kernel has none after `ipv6.disable=1`.
+    // An IPv6 socket reaches servers of both families. The kernel has no IPv6 sockets after `ipv6.disable=1`.
     let mut config = Config::default();
     if UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0)).is_ok() {
         config = config.bind_address((Ipv6Addr::UNSPECIFIED, 0).into());

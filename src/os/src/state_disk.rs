@@ -184,7 +184,7 @@ async fn mount_disk(wanted: Option<&str>, root: &Path) -> Result<(), StateDiskEr
         DiskContent::Foreign => return Err(StateDiskError::Foreign(device)),
     }
     let flags = MountFlags::NOATIME | MountFlags::NOSUID | MountFlags::NODEV;
-    // Project quotas limit local volumes. A disk that an earlier version has formatted has none.
+    // Project quotas limit the sizes of local PersistentVolumes. A disk that an earlier version has formatted has no quotas.
     let mounted = mount(&device, root, "ext4", flags, c"prjquota").or_else(|error| {
         tracing::warn!(disk = %path, %error, "no project quotas: the sizes of local volumes are not enforced");
         mount(&device, root, "ext4", flags, None)

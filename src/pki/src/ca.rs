@@ -23,7 +23,7 @@ pub const PEER_NAME: &str = "peer.kontiki";
 /// The common name of the API server's client certificate for extension servers, which trust its headers about the user of a request. No
 /// other client gets a certificate with this name.
 pub const FRONT_PROXY: &str = "front-proxy-client";
-/// The DNS name in the certificates of the machine API.
+/// The DNS name in the certificates of the machine API, through which administrators manage a machine that runs the node image.
 pub const MACHINE_NAME: &str = "machine.kontiki";
 
 /// A certificate authority: its certificate and its key.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use crate::ca::{Ca, Identity, Profile, not_after_seconds};
 use crate::{ClusterKeys, Error, files};
 
-/// At startup, a certificate is renewed if it expires within this time.
+/// A certificate is reissued when it is loaded and expires within this time.
 const RENEW_BEFORE_SECONDS: i64 = 90 * 24 * 3600;
 
 /// The files of a master under `<config>/pki`.

@@ -24,7 +24,7 @@ pub(crate) struct ClusterSettings {
     /// A default that nodes can override, so that a cluster can change its pod network node by node.
     #[serde(default)]
     pod_network: PodNetworkOptions,
-    /// Also only a default; it is stored so that joining masters inherit it.
+    /// The address of the API server that moves between the masters. Also only a default; it is stored so that joining masters inherit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     api_virtual_ip: Option<IpAddr>,
 }

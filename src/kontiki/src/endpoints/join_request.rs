@@ -88,7 +88,7 @@ pub(crate) struct JoinResponse {
     pub(crate) cluster_id: String,
     /// The keys that all masters share, as [`kontiki_pki::ClusterKeys`] writes them.
     pub(crate) keys: Value,
-    /// The peer addresses of the masters, in the order in which the machine contacts them.
+    /// The Raft peer addresses of the masters, in the order in which the machine contacts them to become a member.
     pub(crate) seeds: Vec<String>,
     /// The settings of the cluster.
     pub(crate) settings: ClusterSettings,

@@ -25,8 +25,8 @@ pub(super) struct MachineApi {
     config: Mutex<Option<MachineConfig>>,
     actions: mpsc::UnboundedSender<MachineAction>,
     config_changed: Notify,
-    /// The CA and tokens of a new cluster that `kontiki machine bootstrap` has created on this machine. From the next boot on they are in
-    /// the store.
+    /// The CA and tokens of a new cluster that `kontiki machine bootstrap` has sent to this machine. They are kept only in memory, because
+    /// the node process stores them when it creates the cluster.
     bootstrap: Mutex<Option<InitConfig>>,
     /// The TLS configuration of the running server, and its tasks.
     server: Mutex<Option<(ServerTls, Tasks)>>,
@@ -66,7 +66,8 @@ impl MachineApi {
         self.config_changed.notified().await;
     }
 
-    /// The arguments and environment of the node process.
+    /// The arguments and environment of the node process: normally `kontiki join`, but after a bootstrap request `kontiki server` (a
+    /// master) or `kontiki up` (a master that runs pods), which create the cluster.
     pub(super) fn launch(&self, config: &MachineConfig) -> LaunchSpec {
         match &*self.bootstrap.lock() {
             Some(init) => config.bootstrap_launch_spec(init),
@@ -111,7 +112,8 @@ impl MachineApi {
 impl api::MachineControl for MachineApi {
     fn status(&self) -> MachineStatus {
         let mut status = self.console.status();
-        // The boot menu has not made the new version the default yet: a reboot now would start the old one.
+        // After an upgrade the new version runs on trial: a reboot would start the old version until the new one is committed as the boot
+        // loader's default. Clients must not see `ready` before that.
         if status.is_trial && status.health == console::READY {
             status.health = "keeps its new version".to_owned();
         }
@@ -234,6 +236,8 @@ mod tests {
         let master = document(Role::Master);
         api.set_config(&master, &tasks).await;
         assert!(refused(&other).contains("is not the pin"));
+        // The master waits to join until it is bootstrapped. Then it runs `kontiki server`, the command of a master, which creates the
+        // cluster.
         assert_eq!(api.launch(&master).arguments[0], "join");
         api.bootstrap(init(&ca)).expect("it begins here");
         api.config_changed().await;

@@ -1,6 +1,6 @@
 //! Selects the serving certificate of the machine API.
 //!
-//! Until the machine has joined, it uses the certificate in the machine config, which is short-lived on clouds. After that it reads the
+//! Until the machine has joined, the API uses the certificate in the machine config, which is short-lived on clouds. After that it uses the
 //! kubelet's serving certificate, which the cluster issues and renews.
 
 use std::path::Path;

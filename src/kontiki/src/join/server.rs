@@ -1,4 +1,5 @@
-//! Joins a cluster as a master: gets its keys and settings, and writes them to the disk. Opening the store completes the join.
+//! Joins a cluster as a master (called a server on the command line: `join --server`, `--role server`): gets its keys and settings, and
+//! writes them to the disk. Opening the store completes the join.
 //!
 //! Nothing is written before the cluster has accepted the request. After that, an interrupted join is continued by the next start.
 
@@ -19,7 +20,8 @@ use crate::config::{Config, Options};
 use crate::endpoints::{Feature, JoinRequest, JoinResponse};
 use crate::version::VERSION;
 
-/// How long the cluster may take to detect that the replaced master has stopped.
+/// How long a join is retried. A machine can replace a stopped master that had the same name and address, but the cluster refuses it until
+/// it has detected that the old master is unhealthy.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Joins the cluster, and returns the configuration with the cluster's settings. A master that has already joined is not changed.
@@ -33,7 +35,8 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
             "this machine is worker {node} of a cluster; run `kontiki leave` before it joins as a master"
         );
     }
-    // With --wait, `kontiki machine bootstrap` may have created the cluster here, and been interrupted.
+    // Masters of the node image join with `--wait`. `kontiki machine bootstrap` may have begun to create the cluster on this one, and been
+    // interrupted.
     let is_new_cluster = disk.stage() == Some(&Stage::New);
     if disk.is_member() || target.wait && is_new_cluster {
         return already_joined(target, &disk, config);
@@ -142,6 +145,7 @@ async fn request_keys(
                 let wait = u64::from(e.0.retry_after_seconds);
                 tokio::time::sleep(Duration::from_secs(wait)).await;
             }
+            // A 401 without a specific message means that the cluster does not know the token.
             Err(CallError::Refused(e))
                 if e.reason() == Reason::Unauthorized && e.to_string() == "Unauthorized" =>
             {

@@ -1,6 +1,7 @@
 //! Joins a cluster as a worker: gets its configuration and a client certificate.
 //!
-//! The membership record is written last, and makes the next start independent of the token. An interrupted join starts over.
+//! The membership record (`cluster.json`) is written last, and makes the next start independent of the token. An interrupted join starts
+//! over.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -79,7 +80,7 @@ pub(crate) async fn join(target: &JoinTarget, options: Options, config: Config) 
     Ok(config)
 }
 
-/// Refuses if this machine is a worker of another cluster.
+/// Refuses if this machine is a worker of another cluster: its CA does not match the pins (hashes of the CA's public key) of the target.
 fn check_cluster(target: &JoinTarget, ca_pem: &str, config: &Config) -> Result<()> {
     if !target.matches_ca(ca_pem)? {
         bail!(

@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::init::TERRAFORM;
 use crate::access::ClusterAccess;
 
-/// The variables with the tokens, and their roles.
+/// The variables with the tokens, and their roles. `Role::Server` is the role of masters.
 const TOKENS: [(&str, Role); 2] = [
     ("master_token", Role::Server),
     ("worker_token", Role::Worker),

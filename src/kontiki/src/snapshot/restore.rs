@@ -64,7 +64,8 @@ pub(crate) async fn restore(
         ),
         _ => section.keys.install(&dir)?,
     }
-    // If the restore is interrupted, the next start reports a lost store.
+    // The membership record is written before the store, so that after an interrupted restore the next start reports a lost store instead
+    // of creating a new cluster.
     MembershipRecord::new(Stage::Member, section.settings).write(&config.data_dir)?;
     let member = Member {
         name: config.node_name.clone(),

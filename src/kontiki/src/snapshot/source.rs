@@ -37,7 +37,7 @@ pub(super) struct SnapshotStream {
 }
 
 impl SnapshotSource {
-    /// `section` returns an encoded [`super::ClusterSection`].
+    /// `section` returns the part of a snapshot with the cluster's keys and settings: an encoded [`super::ClusterSection`].
     pub(crate) fn new(
         store: Arc<RaftStore>,
         section: impl Fn() -> Result<Bytes> + Send + Sync + 'static,

@@ -1,4 +1,5 @@
-//! Writes a new version of the node image (kernel and root file system) to the inactive A/B slot, and schedules a trial boot of it.
+//! Writes a new version of the node image (kernel and root file system) to the inactive A/B slot, and schedules a trial boot of it: the
+//! machine returns to the previous version unless its node becomes ready.
 
 use std::io;
 
