@@ -18,7 +18,7 @@ use crate::workload::Workload;
 
 /// How long a fault lasts at least.
 const HOLD_MS_MIN: u64 = 1500;
-/// How much longer a full disk lasts: preallocated files have to be used up first.
+/// The factor by which a full disk lasts longer than other faults: the store's preallocated files have to be used up first.
 const FULL_HOLD_FACTOR: u32 = 3;
 /// The time without faults between two faults, at least.
 const PAUSE_MS_MIN: u64 = 500;

@@ -107,7 +107,7 @@ struct WorkloadState {
     stop: watch::Sender<StopLevel>,
 }
 
-/// The stage of shutdown, which says which clients have to stop.
+/// The stage of shutdown, which says which clients have to stop. `Callers` are the writers and readers; `All` includes the watchers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum StopLevel {
     None,

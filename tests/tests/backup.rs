@@ -152,8 +152,7 @@ fn a_lost_cluster_is_restored_from_a_snapshot_on_another_machine() -> Result<()>
     let _host = TestHost::enter()?;
     let mut old = TestMaster::new(&program, 1)?;
     old.start(&["server"])?;
-    // Each restart raises the term, so the restored cluster starts with a lower term than the one
-    // recorded in its data.
+    // Each restart raises the Raft term, so the restored cluster starts with a lower term than the one recorded in its data.
     for _ in 0..3 {
         old.stop()?;
         old.start(&["server"])?;

@@ -174,7 +174,7 @@ impl BucketUpload {
             let begun = self.store.put_multipart(&self.path).await;
             self.parts = Some(begun.map_err(|source| self.error(source))?);
         }
-        let parts = self.parts.as_mut().expect("they were just begun");
+        let parts = self.parts.as_mut().expect("the upload has begun");
         let sent = parts.put_part(PutPayload::from_bytes(part)).await;
         sent.map_err(|source| self.error(source))
     }

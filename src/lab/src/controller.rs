@@ -176,7 +176,7 @@ impl LabController {
                 node.name
             )));
         };
-        let (master, pid) = (master.config.clone(), master.pid().expect("it is running"));
+        let (master, pid) = (master.config.clone(), master.pid().expect("the node runs"));
         let token = node_args::create_token(pid, node.role).await?;
         let Some(access) = &self.access else {
             return Err(Error::Supervisor(format!(

@@ -125,7 +125,7 @@ pub(crate) fn serve(
         loop {
             let permit = permits.clone().acquire_owned();
             let next = async {
-                let permit = permit.await.expect("it is never closed");
+                let permit = permit.await.expect("the semaphore is never closed");
                 (listener.accept().await, permit)
             };
             let (accepted, permit) = tokio::select! {

@@ -178,7 +178,7 @@ impl LabNode {
         })
         .and_then(std::convert::identity)
         .map_err(Error::system(format!("start {name}")))?;
-        let pid = child.id().expect("it has not been waited for");
+        let pid = child.id().expect("the child has not been waited for");
         Ok((child, pid))
     }
 

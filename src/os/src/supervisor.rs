@@ -124,7 +124,7 @@ async fn run(
         .stderr(Stdio::piped())
         .kill_on_drop(true)
         .spawn()?;
-    let output = child.stderr.take().expect("it is piped");
+    let output = child.stderr.take().expect("standard error is piped");
     let recording = log.record(output);
     let kill_timer = sleep(STOP_TIMEOUT);
     tokio::pin!(recording, kill_timer);

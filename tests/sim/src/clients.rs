@@ -48,7 +48,8 @@ impl ClientHistory {
         self.operations.lock().clone()
     }
 
-    /// Adds a completed operation.
+    /// Adds a completed operation. `revision_min` is the newest revision known before the call; `answered` is the revision in the response,
+    /// if there was one.
     pub(crate) fn add(
         &self,
         description: String,
@@ -121,6 +122,7 @@ impl Client {
         }
     }
 
+    /// Writes or deletes a key by compare-and-swap on its last known revision.
     async fn swap(&mut self, master: &RunningMaster, key: usize) -> bool {
         let expected = self.revisions[key];
         let key = key_name(key);

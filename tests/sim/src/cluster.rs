@@ -228,7 +228,8 @@ impl SimulatedCluster {
 
     async fn open(&self, master: &SimulatedMaster, bootstrap: bool) -> Option<Arc<RaftStore>> {
         loop {
-            // Some of these addresses may be retired or may not exist.
+            // The seeds are the addresses through which a master joins (not random seeds). Some of them may belong to removed masters, or
+            // may not exist.
             let seeds = (1..=MASTERS_MAX)
                 .map(master_name)
                 .filter(|seed| seed != master.name());

@@ -161,8 +161,8 @@ fn crash(
     }
 }
 
-/// Kills the leader, then kills the first master that votes for a candidate, and isolates that
-/// candidate. The remaining masters have to elect again.
+/// Kills the leader, then kills the first master that votes for a candidate, and isolates that candidate. The remaining masters have to
+/// elect again. The voter crashes `after` its vote, and restarts `back` later.
 async fn crash_voter(cluster: &Arc<SimulatedCluster>, after: Duration, back: Duration) {
     let Some(leader) = cluster.choose(Target::Leader) else {
         return;

@@ -21,7 +21,8 @@ const MASTERS: usize = 3;
 const WRITERS_PER_MASTER: usize = 4;
 const KILLS: usize = 20;
 const TERMINATIONS: usize = 10;
-/// Trials without a failover, for comparison. A trial is a new Deployment with one pod.
+/// The number of trials without a failover, for comparison. A trial creates a Deployment with one pod, and measures the time until the pod
+/// is bound.
 const BASELINE_ROUNDS: usize = 3;
 /// Undisturbed load before each round.
 const UNDISTURBED_TIME: Duration = Duration::from_secs(2);

@@ -153,7 +153,7 @@ impl Masters {
         Ok(n)
     }
 
-    /// Creates a join token for a master.
+    /// Creates a join token for a master, which the command line calls a server.
     ///
     /// # Errors
     /// The first master fails to create it.

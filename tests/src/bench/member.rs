@@ -24,7 +24,8 @@ pub const KIND: &str = "member";
 const FILL_OPS: u64 = 128;
 /// Transactions of [`MemberRequest::Fill`] in flight.
 const FILL_TXNS_AT_ONCE: u64 = 4;
-/// Time for which a replacement may be refused, until the cluster considers the old member lost.
+/// How long a member with a wiped disk retries its join. It replaces the old member of the same name, and is refused until the cluster
+/// considers that one lost.
 const REPLACE_WAIT: Duration = Duration::from_secs(30);
 const REPLACE_RETRY: Duration = Duration::from_millis(50);
 /// Deadline for an opened store to find a leader.
@@ -155,7 +156,7 @@ impl StoreChild {
     }
 }
 
-/// Opens the store; a replacement tries until the cluster considers the old member lost.
+/// Opens the store. A member with a wiped disk retries until the cluster considers its predecessor lost (see [`REPLACE_WAIT`]).
 async fn open_store(settings: &StoreSettings) -> Result<RaftStore> {
     let mut config = StoreConfig::new(&settings.data_dir, "");
     config.cluster.clone_from(&settings.cluster);
@@ -199,7 +200,7 @@ async fn read_index(store: &RaftStore) -> Result<Revision> {
     }
 }
 
-/// Whether the cluster still considers the old member healthy.
+/// Whether the join was refused because the member with the same name and address is still considered healthy.
 fn is_refused_for_now(e: &OpenError) -> bool {
     e.to_string().contains("belongs to master")
 }

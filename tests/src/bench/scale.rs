@@ -26,12 +26,12 @@ const JOB_PARALLELISM: u64 = 1000;
 /// The pods of each Deployment of a large cluster.
 const REPLICAS: u64 = 1000;
 const PODS_PER_NODE: u64 = 30;
-/// The time limit for each 5,000 objects, in multiples of `--seconds`.
+/// The time limit for each 5,000 objects, in multiples of the span (the benchmark's `--seconds`).
 const SPANS_MAX: u32 = 6;
 /// The step `limit` ends when the machine has less free memory.
 const AVAILABLE_KIB_MIN: u64 = 2 << 20;
-/// Paused nodes count as lost after 50 seconds minus the age of their Leases, so the pause must be
-/// shorter.
+/// The longest time for which the fake nodes are paused with SIGSTOP. They count as lost after 50 seconds minus the age of their Leases, so
+/// the pause must be shorter.
 const PAUSE_MAX: Duration = Duration::from_secs(20);
 
 type Print<'a> = &'a mut dyn FnMut(&str);

@@ -112,7 +112,7 @@ async fn measure(servers: &[ServerUnderTest], print: Print<'_>) -> Result<()> {
     Ok(())
 }
 
-/// Prints a line for each operation, and returns the figures of the first server.
+/// Prints a line for each operation, and returns the figures of the first server, which is Kontiki's.
 async fn compare(
     servers: &[ServerUnderTest],
     clients: &[Access],

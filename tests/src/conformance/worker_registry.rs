@@ -1,4 +1,4 @@
-//! Runs an image registry on the loopback address of each lab worker, and configures containerd to
+//! Runs an image registry on the loopback address of each worker of a lab (a local cluster of `kontiki lab`), and configures containerd to
 //! pull the conformance specs' images from it.
 
 use std::io::{BufRead, BufReader};

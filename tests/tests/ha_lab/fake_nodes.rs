@@ -1,4 +1,5 @@
-//! A lab with fake nodes: they run the pods of a Deployment and a Job, and the master treats them like real kubelets.
+//! A lab (a local cluster of `kontiki lab`) with fake nodes, which are kubelets with an in-memory container runtime: they run the pods of a
+//! Deployment and a Job, and the master treats them like real kubelets.
 
 use std::time::Duration;
 

@@ -271,7 +271,7 @@ fn a_lab_whose_supervisor_was_killed_starts_again_from_its_files() -> Result<()>
         "{running}"
     );
 
-    // `lab down` also removes a node that is blocked on a frozen disk.
+    // `lab down` also removes a node that is blocked on a slow disk, which the lab simulates by freezing the file system.
     lab.run("slow-disk", &["master-1", "--latency", "60s"])?;
     lab.run("down", &[])?;
     ensure!(

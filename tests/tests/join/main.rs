@@ -20,7 +20,7 @@ fn master(n: u8, more: &[&str]) -> Result<TestMaster> {
     Ok(server)
 }
 
-/// The arguments of the join command that a master prints for this role.
+/// The arguments of the join command that a master prints for this role: `server` (a master) or `worker`.
 fn join_line(master: &TestMaster, role: &str) -> Result<Vec<String>> {
     let create = ["token", "create", "--role", role, "--print-join-command"];
     let line = master.kontiki(&create)?;

@@ -1,5 +1,5 @@
-//! Cluster test of the gateway: after one `kubectl apply` on a new lab, the sample answers through an Ingress and through a Gateway with a
-//! certificate, on ports 80 and 443 of the worker. The primary family is IPv6.
+//! Cluster test of the built-in gateway: after one `kubectl apply` on a new lab (a local cluster of `kontiki lab`), the nginx sample
+//! answers through an Ingress and through a Gateway with a certificate, on ports 80 and 443 of the worker. The primary family is IPv6.
 
 use std::time::Duration;
 

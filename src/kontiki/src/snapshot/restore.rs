@@ -64,8 +64,7 @@ pub(crate) async fn restore(
         ),
         _ => section.keys.install(&dir)?,
     }
-    // The membership record is written before the store, so that after an interrupted restore the next start reports a lost store instead
-    // of creating a new cluster.
+    // The membership record is written before the store, so that the next start after an interrupted restore reports a lost store.
     MembershipRecord::new(Stage::Member, section.settings).write(&config.data_dir)?;
     let member = Member {
         name: config.node_name.clone(),

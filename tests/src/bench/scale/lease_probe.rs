@@ -12,7 +12,7 @@ use super::cluster::FakeNodeCluster;
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
 const MERGE_PATCH: &str = "application/merge-patch+json";
-/// The renewal interval that equals the rate of 100 nodes.
+/// The interval between renewals. One probe then renews as often as 100 kubelets together.
 const INTERVAL: Duration = Duration::from_millis(100);
 
 /// Renewals in the background.

@@ -1,5 +1,5 @@
-//! Calls every type of Service from pods, from nodes and from outside: the same checks as in the lab, with the image's kernel and
-//! IPVS.
+//! Calls every type of Service from pods, from nodes and from outside: the same checks as in the lab (the local cluster of `kontiki lab`),
+//! with the image's kernel and IPVS.
 
 use std::collections::BTreeSet;
 use std::path::Path;
