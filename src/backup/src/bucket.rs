@@ -31,7 +31,7 @@ pub(crate) struct Bucket {
 }
 
 impl Bucket {
-    /// Opens a bucket. `rest` is the destination without `s3://`.
+    /// Opens a bucket. `shown` is the destination as messages print it; `rest` is the destination without `s3://`.
     pub(crate) fn open(shown: &str, rest: &str, options: &BucketOptions) -> Result<Bucket, Error> {
         let invalid = |reason: String| Error::Invalid {
             destination: shown.to_owned(),
@@ -174,7 +174,7 @@ impl BucketUpload {
             let begun = self.store.put_multipart(&self.path).await;
             self.parts = Some(begun.map_err(|source| self.error(source))?);
         }
-        let parts = self.parts.as_mut().expect("they were just begun");
+        let parts = self.parts.as_mut().expect("the upload has begun");
         let sent = parts.put_part(PutPayload::from_bytes(part)).await;
         sent.map_err(|source| self.error(source))
     }

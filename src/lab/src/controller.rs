@@ -176,7 +176,7 @@ impl LabController {
                 node.name
             )));
         };
-        let (master, pid) = (master.config.clone(), master.pid().expect("it is running"));
+        let (master, pid) = (master.config.clone(), master.pid().expect("the node runs"));
         let token = node_args::create_token(pid, node.role).await?;
         let Some(access) = &self.access else {
             return Err(Error::Supervisor(format!(
@@ -209,7 +209,7 @@ impl LabController {
         Ok(())
     }
 
-    /// The probes for a node, or for all nodes.
+    /// The readiness probes for a node, or for all nodes.
     pub(crate) fn probes(&mut self, node: Option<&str>) -> Result<Vec<ReadinessProbe>, Error> {
         if let Some(name) = node {
             self.node(name)?;
