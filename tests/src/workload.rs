@@ -51,7 +51,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// The longest time that a watcher stays at one master.
 const WATCH_MS_MAX: u64 = 8000;
 /// The name of an object that is written repeatedly to fill disks.
-const BALLAST: &str = "fill_disks";
+const BALLAST: &str = "ballast";
 /// The size of that object; the limit is one mebibyte.
 const BALLAST_BYTES: usize = 700 * 1024;
 /// How long an operation may take after all faults are healed.
@@ -180,9 +180,8 @@ impl Workload {
     pub async fn fill_disks(&self, time: Duration) {
         let end = Instant::now() + time;
         let data = "x".repeat(BALLAST_BYTES);
-        let object =
-            serde_json::json!({"metadata": {"name": BALLAST}, "data": {"fill_disks": data}})
-                .to_string();
+        let object = serde_json::json!({"metadata": {"name": BALLAST}, "data": {"ballast": data}})
+            .to_string();
         let collection = format!("/api/v1/namespaces/{NAMESPACE}/configmaps");
         let one = WorkloadState::path(BALLAST);
         let mut masters = (0..self.state.masters.len()).cycle();
@@ -194,10 +193,15 @@ impl Workload {
                 .await;
             if put.is_err_and(|e| e.is_not_found()) {
                 // The object may not exist yet. Creating it may fail, as the disks fill.
-                let _made = self
+                let created = self
                     .state
                     .call(master, Method::POST, &collection, object.clone())
                     .await;
+                let is_invalid = |e: &CallError| e.refusal().is_some_and(|e| e.code() == 422);
+                assert!(
+                    !created.is_err_and(|e| is_invalid(&e)),
+                    "the ballast is not a valid object, so no disk fills"
+                );
             }
         }
     }
