@@ -272,7 +272,8 @@ impl LinkManager {
     }
 
     async fn apply_lease(&self, lease: &Lease, previous: Option<&Lease>) -> Result<(), LinkError> {
-        if previous.is_some_and(|p| p.address == lease.address && p.routes == lease.routes) {
+        // A renewal can also change the MTU, or the servers for DNS and time.
+        if previous == Some(lease) {
             return Ok(());
         }
         let address = IpNet::V4(lease.address);

@@ -208,9 +208,10 @@ impl MachineClient {
             Ok(())
         };
         let call = self.0.upgrade(ReceiverStream::new(chunks));
-        // A machine that refuses the upgrade stops reading, which also ends the upload. Its error is the more useful message.
+        // A machine that refuses the upgrade stops reading, which also ends the upload. If a file cannot be read, the machine only sees
+        // an incomplete upload, so the error of the file comes first.
         let (read, response) = tokio::join!(read, call);
-        response.map_err(ClientError::from).and(read)
+        read.and(response.map_err(ClientError::from))
     }
 
     /// Starts an action on the machine. The call returns before the action takes effect.
