@@ -12,6 +12,8 @@ const ERRORS_MAX: usize = 50;
 /// Fields whose values never appear in messages.
 pub(crate) const SECRET_FIELDS: [&str; 5] =
     ["token", "masterToken", "workerToken", "key", "password"];
+/// The path of the node's taints, whose field `key` is no secret.
+pub(crate) const TAINTS: &str = "node.taints";
 
 /// Parses YAML.
 ///
@@ -31,6 +33,9 @@ pub(crate) fn secret_paths(value: &Value) -> Vec<String> {
             Value::Object(fields) => {
                 for (name, value) in fields {
                     let path = field(path, name);
+                    if path == TAINTS {
+                        continue;
+                    }
                     if SECRET_FIELDS.contains(&name.as_str()) && !value.is_object() {
                         found.push(path);
                     } else {

@@ -151,6 +151,13 @@ fn secrets_on_the_command_line_are_refused() {
 }
 
 #[test]
+fn the_key_of_a_taint_is_no_secret() {
+    let text = format!("{DOCUMENT}node: {{taints: [{{key: gpu, effect: NoSchedule}}]}}\n");
+    let line = format!("kontiki.config={}", URL_SAFE_NO_PAD.encode(&text));
+    resolve(&line, Vec::new()).expect("no secrets");
+}
+
+#[test]
 fn two_documents_have_to_be_equal() {
     let both = |one: &str, other: &str| {
         let mut all = candidates(ConfigSource::Esp, &[("kontiki.yaml", one)]);
