@@ -42,7 +42,8 @@ pub const SNAPSHOT_GROUP: &str = "snapshot.storage.k8s.io";
 pub struct CopyRequest {
     /// The name of the directory that is copied.
     pub source: String,
-    /// The namespace and name of the claim of the source, if it has one. Its pods are frozen during the copy.
+    /// The namespace and name of the PersistentVolumeClaim of the source, if it has one. The pods that use this claim are paused (cgroup
+    /// freezer) during the copy.
     pub claim: Option<(String, String)>,
 }
 

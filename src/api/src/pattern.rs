@@ -211,7 +211,7 @@ impl<'a> Translation<'a> {
         Ok(())
     }
 
-    /// Repeats the last operand up to `most` times. `previous` is set if that operand is itself a repetition.
+    /// Repeats the last operand up to `count_max` times. `previous` is set if that operand is itself a repetition.
     fn repeat(
         &mut self,
         before: &'a str,

@@ -15,7 +15,7 @@ pub enum Format {
     DecimalSi,
 }
 
-/// A number in units of 10⁻⁹ with its format. The range is ±(2⁶³-1) units; larger values are capped.
+/// A number with its format, stored in multiples of 10⁻⁹. The range is ±(2⁶³-1); larger values are capped.
 #[derive(Clone, Copy, Debug)]
 pub struct Quantity {
     nano: i128,

@@ -54,7 +54,7 @@ pub trait ObjectReader: Send + Sync {
         });
         n
     }
-    /// Whether `fits` returns true for any pod that is bound to this node.
+    /// Whether `predicate` returns true for any pod that is bound to this node.
     fn any_pod_on_node(
         &self,
         node: &str,

@@ -11,7 +11,7 @@ pub(crate) const MESSAGE_BASE: u64 = 40;
 pub(crate) const STRING_FACTOR: f64 = 0.1;
 pub(crate) const PATTERN_FACTOR: f64 = 0.25;
 
-/// The cost of an authorization check. The cost limit allows two checks in one expression.
+/// The cost of an authorization check. The callers' usual cost limit of 1,000,000 allows two checks in one expression.
 pub(crate) const AUTHORIZATION: u64 = 350_000;
 
 /// The size of a value; 1 for values without a size.

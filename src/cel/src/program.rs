@@ -98,7 +98,7 @@ impl Program {
         false
     }
 
-    /// The worst-case cost, by the bounds that the declaration of `self` sets.
+    /// The worst-case cost, by the size bounds that the declaration of `self` (or of `device`) sets.
     pub fn cost_max(&self) -> u64 {
         self.cost_max
     }

@@ -95,7 +95,8 @@ impl Reconciler<()> for ClusterRoleAggregationController {
 
     async fn reconcile(&self, (): &()) -> Result<Action, CallError> {
         self.roles.wait_for_sync().await;
-        // The informer shows each write at once, so nested aggregations get the new rules in the same pass.
+        // `patch_if_unchanged` puts each write into the informer's cache at once, so nested aggregations get the new rules in the same
+        // pass.
         for role in self.roles.list() {
             let Some(rules) = plan(&role, &self.roles.list()) else {
                 continue;

@@ -39,7 +39,8 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(15);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct CsrKey {
     name: String,
-    /// The resourceVersion of the node's Lease when the liveness of the node was first checked, [`NODE_TIMEOUT`] ago.
+    /// Set when the request is queued again, [`NODE_TIMEOUT`] after the first check whether its node is alive: the resourceVersion that the
+    /// node's Lease had at that check.
     lease: Option<String>,
 }
 
@@ -64,7 +65,7 @@ struct CsrApprovingController {
     reserved_names: SubjectAltNames,
 }
 
-/// Starts the controller. Nodes get no serving certificates for the reserved names and addresses.
+/// Starts the controller. `reserved_names` are the names and addresses of the API server; nodes get no serving certificates for them.
 pub fn start(context: &ControllerContext, reserved_names: SubjectAltNames) {
     let requests =
         context.informer::<CertificateSigningRequest>(known::certificatesigningrequests());

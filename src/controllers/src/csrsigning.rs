@@ -103,8 +103,8 @@ fn requested_duration(requested_seconds: Option<i64>, longest: Duration) -> Dura
 }
 
 fn validity(life: Duration, now: Timestamp) -> (Timestamp, Timestamp) {
-    // Short validities only occur if the cluster is configured with one. Then the backdated part stays below half of
-    // it.
+    // A validity below `CERTIFICATE_DURATION_MIN` only occurs if the cluster is configured with one. Then the backdating is limited to half
+    // of that validity.
     let backdate = BACKDATE.min(life / 2);
     let end = if life < BACKDATED_DURATION_MIN {
         life

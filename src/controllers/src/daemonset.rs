@@ -38,7 +38,7 @@ const WORKERS: usize = 2;
 const BURST_REPLICAS: usize = 250;
 /// The annotation of DaemonSets that counts the changes of the template.
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
-/// The label of pods with the value of this annotation.
+/// The label of pods with the value of the annotation [`TEMPLATE_GENERATION`].
 const POD_TEMPLATE_GENERATION: &str = "pod-template-generation";
 /// The delay before a failed pod is replaced. It doubles with each failure on the same node.
 const FAILED_POD_BACKOFF_INITIAL: Duration = Duration::from_secs(1);
@@ -176,7 +176,7 @@ impl Reconciler<Key> for DaemonSetController {
             Err(e) if !is_namespace_terminating(&e) => return Err(e),
             _ => {}
         }
-        // The next burst follows at once.
+        // If the plan reached `BURST_REPLICAS`, more pods remain, so the next reconciliation follows at once instead of after an interval.
         if plan.create.len().max(plan.delete.len()) < BURST_REPLICAS {
             self.intervals.begin(key, self.nodes.len());
         }

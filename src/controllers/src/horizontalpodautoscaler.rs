@@ -39,7 +39,7 @@ const WORKERS: usize = 5;
 /// How often each autoscaler is evaluated (upstream's `--horizontal-pod-autoscaler-sync-period`).
 const SYNC_PERIOD: Duration = Duration::from_secs(15);
 
-/// The observed state of an autoscaler's scale target.
+/// The controller's in-memory state for the scale target of one autoscaler.
 struct Target {
     /// Selects the target's pods.
     selector: Selector,

@@ -123,7 +123,8 @@ impl Reconciler<Key> for JobController {
             Err(e) if !is_namespace_terminating(&e) => return Err(e),
             result => result.is_err(),
         };
-        // The next burst follows at once.
+        // If the command reached the limit of pods per reconciliation, more pods remain, so the next reconciliation follows at once instead
+        // of after an interval.
         if !reaches_burst_limit || is_ending {
             self.intervals.begin(key, pods);
         }
@@ -173,7 +174,7 @@ impl JobController {
             }
             Command::Discard(pods) => {
                 let deletions = pods.iter().map(|p| async move {
-                    // Without its finalizer the pod does not count.
+                    // Without the tracking finalizer, the deleted pod is not counted as failed.
                     remove_finalizer(&self.client, &self.pods, p).await?;
                     self.pod_control.delete(owner, p).await
                 });

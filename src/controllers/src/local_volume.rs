@@ -63,7 +63,7 @@ pub fn start(context: &ControllerContext) {
 enum VolumeStep<'a> {
     /// Request a copy of this directory. The second field is the error of the last attempt.
     Copy(&'a str, Option<&'a str>),
-    /// The volume has its data and can be bound.
+    /// The volume has its data: remove the annotation `COPY_OF`, so that the volume can be bound.
     Publish,
     Discard,
     /// Remove the finalizer of the deleted volume.

@@ -56,7 +56,8 @@ enum SnapshotKey {
     Snapshot(Key),
     /// A claim whose finalizer may have to be removed.
     Claim(Key),
-    /// The VolumeSnapshotContents of a node. The empty name stands for contents without a valid handle.
+    /// The VolumeSnapshotContents of a node. The empty name stands for contents without a valid volume or snapshot handle
+    /// (`NODE/DIRECTORY`).
     Node(String),
 }
 
@@ -90,7 +91,8 @@ pub fn start(context: &ControllerContext) {
         (VolumeSnapshotClass::resource(), class),
         tasks,
     );
-    // These informers are not shared, because a new leader waits for all shared informers and the definitions may not exist yet.
+    // The informers of the snapshot resources are not shared: a master waits for all shared informers before it starts the controllers, and
+    // the definitions may not exist yet.
     let informers = SnapshotInformers {
         snapshots: Informer::start(tasks, api, VolumeSnapshot::resource(), all()),
         contents: Informer::start(tasks, api, VolumeSnapshotContent::resource(), all()),

@@ -243,7 +243,8 @@ impl VolumeBinder {
         Ok(())
     }
 
-    /// Completes a binding. Finished steps are skipped, so that an interrupted binding is resumed.
+    /// Completes a binding. Finished steps are skipped, so that an interrupted binding is resumed. A local volume with the annotation
+    /// `COPY_OF` is not bound yet, because its data source is still being copied into it.
     async fn bind(
         &self,
         claim: &PersistentVolumeClaim,

@@ -15,7 +15,7 @@ pub(super) struct ResolvedField<'a> {
     pub(super) schema: SchemaNode<'a>,
 }
 
-/// Finds the field. `in_brackets` allows names in brackets.
+/// Finds the field that `path` names in `schema`. `in_brackets` allows the notation `['name']`.
 pub(super) fn find<'a>(
     path: &str,
     schema: SchemaNode<'a>,

@@ -133,8 +133,8 @@ fn validate_type(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>
     }
 }
 
-/// Validates `kind`, `apiVersion` and `metadata`. Kubernetes defines their types; a CRD can only
-/// restrict the names.
+/// Validates `kind`, `apiVersion` and `metadata`. Kubernetes defines their types; in the root's `metadata`, a CRD can only restrict `name`
+/// and `generateName`.
 fn validate_meta_fields(
     errors: &mut Errors,
     at: &FieldPath<'_>,
@@ -287,8 +287,8 @@ fn validate_nested(
     }
 }
 
-/// Validates that `structure` has the fields that its own `allOf`, `anyOf`, `oneOf` and `not` restrict. `restricted_at` is the
-/// path of `restriction`, which has them.
+/// Validates that `structure` declares the fields that the `allOf`, `anyOf`, `oneOf` and `not` of `restriction` restrict. `at` is the path
+/// of `structure`, and `restricted_at` is the path of `restriction`.
 fn validate_completeness(
     errors: &mut Errors,
     restriction: SchemaNode<'_>,

@@ -29,7 +29,7 @@ const ERROR_BYTES_MAX: usize = 256 * 1024;
 #[derive(Clone, Copy)]
 struct SchemaContext<'a> {
     value_path: &'a ValuePath<'a>,
-    /// The declaration of the values, if a schema above has rules.
+    /// The CEL type of the values, if this schema or one above it has rules.
     declaration: Option<&'a Declaration>,
     is_resource: bool,
     /// How many such values an object can have; `None` if nothing limits them.

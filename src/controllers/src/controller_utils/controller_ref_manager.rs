@@ -165,7 +165,8 @@ impl<'a, V: View> ControllerRefManager<'a, V> {
         Ok(current.metadata.uid == m.uid && !current.metadata.is_deleting())
     }
 
-    /// Returns whether the object still exists.
+    /// Patches the owner references of an object, and adds or (with `None`) removes the owner's finalizer. Returns whether the object still
+    /// exists.
     async fn write(
         &self,
         object: &V,

@@ -23,7 +23,8 @@ pub enum ServingDecision {
     LeavePending(String),
 }
 
-/// Decides on a node's request for a serving certificate. The reserved names and addresses belong to the API server.
+/// Decides on a node's request for a serving certificate. `masters` is the EndpointSlice of the `kubernetes` Service, with the addresses of
+/// all API servers. The `reserved` names and addresses also belong to the API server.
 pub fn decide(
     csr: &CertificateSigningRequest,
     request: &Pkcs10Request,

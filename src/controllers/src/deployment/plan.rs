@@ -70,7 +70,7 @@ struct Rollout<'a> {
     commands: Vec<Command>,
 }
 
-/// Plans the next step. `has_old_pods` returns whether any ReplicaSet except its argument has pods.
+/// Plans the next step. `has_old_pods` gets the new ReplicaSet, and returns whether any other ReplicaSet has pods.
 pub fn plan(
     d: &Deployment,
     sets: &[Arc<ReplicaSet>],

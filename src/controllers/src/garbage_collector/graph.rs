@@ -39,8 +39,8 @@ impl ObjectNode {
         self.is_deleting && self.finalizers.iter().any(|f| f == ORPHAN)
     }
 
-    /// Whether the object is cluster-scoped or in the namespace of the dependent. Otherwise the API is searched for the
-    /// owner: the reference may mean another object with the same name in the dependent's namespace.
+    /// Whether the object is cluster-scoped or in the namespace of the dependent. Otherwise the collector looks the owner up in the API, by
+    /// name in the dependent's namespace.
     fn can_own(&self, dependent: &ObjectNode) -> bool {
         self.namespace.is_empty() || self.namespace == dependent.namespace
     }
@@ -104,7 +104,8 @@ impl OwnerGraph {
         // References may still name a version that is no longer served. The other versions have the same objects.
         let known = self.custom.values_mut();
         known.filter(|r| is_gone(r)).for_each(|r| *r = *preferred);
-        // The informer of another version adds the objects that still exist again.
+        // Objects that were observed in a version that is gone are removed. The informer of another version adds those that still exist
+        // again.
         let nodes = self.nodes.values().filter(|n| is_gone(n.resource));
         let outdated: Vec<String> = nodes.map(|n| n.uid.clone()).collect();
         let mut affected: Vec<String> = outdated.iter().flat_map(|uid| self.remove(uid)).collect();

@@ -16,7 +16,8 @@ const SCALE_UP_REPLICAS_MIN: i32 = 4;
 /// A number of replicas and when it was proposed, added or removed.
 type Entry = (Timestamp, i32);
 
-/// The recent proposals and scale events of an autoscaler. They are kept in memory, and lost when the leader changes, as upstream.
+/// The recent proposals and scale events of an autoscaler. They are kept in memory, and lost when the controllers move to another master,
+/// as upstream.
 #[derive(Debug, Default)]
 pub(super) struct History {
     proposed: Vec<Entry>,

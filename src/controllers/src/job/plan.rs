@@ -71,9 +71,9 @@ pub(super) struct NewPod {
 #[derive(Clone, Debug)]
 pub(super) enum Command {
     Create(Vec<NewPod>),
-    /// Delete pods that count as failed.
+    /// Delete pods and keep their tracking finalizers, so that they count as failed.
     Delete(Vec<Arc<Pod>>),
-    /// Delete pods that do not count.
+    /// Remove the tracking finalizers of pods and delete them, so that they do not count as failed.
     Discard(Vec<Arc<Pod>>),
 }
 

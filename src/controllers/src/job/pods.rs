@@ -39,8 +39,8 @@ pub(super) struct JobPods<'a> {
     pub(super) succeeded_indexes: Indexes,
     /// Indexes that have failed, if there is a limit for each index.
     pub(super) failed_indexes: Option<Indexes>,
-    /// The last failed pod of each index that needs a replacement. It keeps its finalizer until the replacement has its
-    /// failure count.
+    /// The last failed pod of each index that needs a replacement. The failed pod keeps its finalizer until the replacement exists, which
+    /// carries on the failure count in an annotation.
     pub(super) failed_pods_to_replace: HashMap<i32, Arc<Pod>>,
 }
 

@@ -57,13 +57,13 @@ fn location(content: &VolumeSnapshotContent) -> Option<Location<'_>> {
     })
 }
 
-/// The node of a VolumeSnapshotContent; empty if its handle names no node.
+/// The node of a VolumeSnapshotContent, from its volume or snapshot handle (`NODE/DIRECTORY`); empty if the handle is not valid.
 pub(super) fn node_of(content: &VolumeSnapshotContent) -> &str {
     location(content).map_or("", |l| l.node)
 }
 
-/// Plans the next steps. `is_used` is true if the content's snapshot exists and is not being deleted. `answers` is `None` if the node has
-/// left the cluster. `size_bytes` returns the capacity of a volume.
+/// Plans the next steps. `is_used` is true if the content's snapshot exists and is not being deleted. `answers` are the results that the
+/// kubelet has reported, or `None` if the node has left the cluster. `size_bytes` returns the capacity of a volume.
 pub(super) fn plan(
     content: &VolumeSnapshotContent,
     is_used: bool,

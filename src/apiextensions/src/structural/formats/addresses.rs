@@ -84,7 +84,7 @@ pub(super) fn is_email(s: &str) -> bool {
 
 /// A host name of RFC 1034 that may have letters and symbols beyond ASCII.
 pub(super) fn is_hostname(text: &str) -> bool {
-    /// The length of a label, and of all of them with their dots.
+    /// The maximum length of a label. The next constant is that of the whole name, with its dots.
     const LABEL_BYTES_MAX: usize = 63;
     const HOSTNAME_BYTES_MAX: usize = 255;
     let is_letter = |c: char| {
