@@ -94,7 +94,8 @@ impl Reconciler<Key> for HorizontalController {
             return Ok(Action::AwaitChange);
         };
         if self.begin(key) {
-            // The first request starts the measurement, so that a result exists when the autoscaler is evaluated.
+            // The built-in metrics API scrapes the kubelets only while clients request metrics. This request starts the scraping, so that a
+            // result exists when the autoscaler is first evaluated, one period later.
             let reader = MetricsReader {
                 api: self.client.api(),
                 namespace: &key.0,

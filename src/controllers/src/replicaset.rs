@@ -120,7 +120,8 @@ impl Reconciler<Key> for ReplicaSetController {
             Some(e) if !is_namespace_terminating(&e) => return Err(e),
             failure => failure.is_some(),
         };
-        // The next burst follows at once.
+        // If a command reached the limit of pods per reconciliation, more pods remain, so the next reconciliation follows at once instead
+        // of after an interval.
         if !reaches_burst_limit || is_ending {
             self.intervals.begin(key, owned.len());
         }

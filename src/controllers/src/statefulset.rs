@@ -194,7 +194,7 @@ impl StatefulSetController {
                         .map(drop),
                     Err(e) => Err(e),
                 };
-                // The informer does not show the pod yet.
+                // `AlreadyExists` gets no event: the pod was created earlier, and the informer does not show it yet.
                 if !created.as_ref().is_err_and(CallError::is_already_exists) {
                     self.record(owner, "Create", name, created.as_ref().err());
                 }

@@ -105,7 +105,7 @@ impl<V: View> Reconciler<Key> for ProtectionController<V> {
         if !is_protected(m, self.finalizer) || (self.is_used)(&object, &self.pods) {
             return Ok(Action::AwaitChange);
         }
-        // Waits for current informers to prevent data loss: a pod that uses the object may have been scheduled a moment ago.
+        // Waits until the pod informer is current, to prevent data loss: a pod that uses the object may have been scheduled a moment ago.
         let revision = self.client.api().progress().await?;
         self.pods.wait_for_revision(revision).await;
         if !(self.is_used)(&object, &self.pods) {

@@ -60,8 +60,8 @@ pub fn run<K>(
                         key: &key,
                         is_finished: false,
                     };
-                    // Reconciliation can be interrupted at any point. Waiting for a call to an unreachable API would
-                    // delay the next leader.
+                    // Reconciliation can be interrupted at any point. Waiting for a call to an unreachable API would delay stopping the
+                    // controllers, as when another master takes them over.
                     let result = tokio::select! {
                         () = token.cancelled() => return,
                         result = reconciler.reconcile(&key) => result,

@@ -1,7 +1,7 @@
 //! [`SharedInformerFactory`]: one informer for each view (the Rust type of the cached objects) and selection, shared by all controllers.
 //!
-//! Informers run on every master, while controllers run on the leader only. A new leader therefore starts with complete informers. The
-//! handlers of its controllers are removed when it loses the leadership; the informers keep running.
+//! Informers run on every master, while controllers run on one master only, the leader. A new leader therefore starts with complete
+//! informers. The handlers of its controllers are removed when it loses the leadership; the informers keep running.
 
 use std::any::{Any, TypeId};
 use std::collections::HashMap;

@@ -49,7 +49,7 @@ pub fn claim_from_template(pod: &ObjectMeta, entry: &str, template: &Value) -> V
 pub enum ClaimStep {
     /// Keep only these consumers in `status.reservedFor`.
     KeepConsumers(Vec<ClaimConsumer>),
-    /// Remove the allocation with the consumers, and then the finalizer.
+    /// Remove the allocation with the consumers, and then the finalizer that the scheduler added when it allocated the claim.
     Deallocate,
     /// Remove the finalizer.
     RemoveFinalizer,
@@ -59,7 +59,7 @@ pub enum ClaimStep {
 
 /// The next write to a claim. `remaining` are the consumers that may still use it, `owner` is the pod that it was created for.
 ///
-/// An allocation without the finalizer was not made by the scheduler, and is kept.
+/// An allocation without the scheduler's finalizer was not made by the scheduler, and is kept.
 pub fn next_claim_write(
     claim: &ResourceClaim,
     remaining: Vec<ClaimConsumer>,

@@ -29,7 +29,7 @@ pub struct LoadBalancerCluster {
     pub services: Vec<Arc<Service>>,
     /// The nodes that can accept external traffic.
     pub nodes: Vec<IngressNode>,
-    /// The pools of addresses. Without them, Services have the addresses of the nodes.
+    /// The pools of virtual addresses (`--load-balancer-pool`), one per IP family. Without them, Services have the addresses of the nodes.
     pub pool: Option<DualStack<IpNet>>,
     /// TCP ports that processes of the nodes listen on.
     pub host_ports: Vec<u16>,

@@ -1,5 +1,5 @@
-//! Tests that workload controllers neither miss nor duplicate pods when the leader changes between any two writes, while pods make progress
-//! in any order. Runs against the in-memory `FakeApi`.
+//! Tests that workload controllers neither miss nor duplicate pods when the leader (the master that runs the controllers) changes between
+//! any two writes, while pods make progress in any order. Runs against the in-memory `FakeApi`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -151,7 +151,7 @@ pub(crate) fn validate_match_conditions(
         if expression.is_empty() {
             errors.push(Error::required(&path, ""));
         } else if i < MATCH_CONDITIONS_MAX {
-            // Longer lists are refused as a whole.
+            // Conditions beyond the limit are not compiled, because such a list is refused as a whole.
             errors.extend(check(&path, expression));
         }
         let name = text(c, &["name"]);

@@ -216,7 +216,7 @@ fn validate_metric(errors: &mut Errors, at: &Path, m: &Value) {
         let why = "must specify a metric source type";
         errors.push(Error::required(&at.child("type"), why));
     } else if !SOURCES.contains(&kind) {
-        // Upstream reports the type and its missing source with the same error.
+        // Upstream reports an unknown type twice: for the type, and for its missing source.
         errors.push(not_supported(&at.child("type"), kind, &SOURCES));
         errors.push(not_supported(&at.child("type"), kind, &SOURCES));
         return;

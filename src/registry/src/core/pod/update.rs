@@ -102,7 +102,8 @@ fn without_mutable_fields(spec: &Value, old_spec: &Value) -> Value {
         remove_fields(&mut v, &["terminationGracePeriodSeconds"]);
     }
     if !list(old_spec, &["schedulingGates"]).is_empty() {
-        // While a pod has scheduling gates, its node selector and affinity can be narrowed.
+        // While a pod has scheduling gates, its node selector and affinity can change. Upstream only allows narrowing them; that is not
+        // checked here.
         remove_fields(&mut v, &["nodeSelector", "affinity"]);
     }
     v

@@ -1,8 +1,8 @@
 //! Allocation of the cluster IPs and node ports of Services.
 //!
 //! An address or port counts as free if no Service in this master's cache has it. The API server stores a Service together with its
-//! [`claims`] (one unique key per address and port), and the store accepts each claim once. If two masters allocate the same value, one of
-//! them is refused and allocates again.
+//! [`allocation_keys`] (one key per address and port), and the store lets only one object hold each key. If two masters allocate the same
+//! value, the write of one of them is refused, and that master allocates again.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -20,7 +20,8 @@ use crate::fields::{items_mut, object_mut, remove, restore, semantically_equal};
 use crate::strategy::Context;
 use crate::validation::Errors;
 
-/// The first node port of dry runs. It is outside the range, so that it cannot be mistaken for an allocated port.
+/// Dry runs allocate no node ports, and return the numbers after this one instead. These are above the default range (30000-32767), so that
+/// they cannot be mistaken for allocated ports.
 const DRY_RUN_PORT: i64 = 32768;
 
 /// The addresses and ports of other Services.
@@ -320,10 +321,11 @@ fn find_free_port(
     }
     let range = cx.objects.node_ports();
     let (low, high) = (*range.start(), *range.end());
-    // The first addresses are allocated last, so that clients can choose them.
+    // The lowest ports of the range are allocated last, so that they stay free for clients that request a specific port.
     let dynamic = (low + ((high - low + 1) / 32).clamp(16, 128)).min(high);
     let from = rand::rng().random_range(dynamic..=high);
-    // A node port belongs to one Service, whatever the protocol.
+    // An automatically chosen port must be unused in every protocol. A port that a client requests only has to be unused in its own
+    // protocol (`claim_port`).
     let used: HashSet<i64> = taken.ports.iter().map(|(n, _)| *n).collect();
     let mut all = (from..=high).chain(dynamic..from).chain(low..dynamic);
     let port = all.find(|n| !used.contains(n))?;

@@ -343,7 +343,7 @@ pub(super) fn validate_update(new: &Value, old: &Value) -> Errors {
     let (spec, old_spec) = (&new["spec"], &old["spec"]);
     if needs_cluster_ip(old_spec) && needs_cluster_ip(spec) {
         let (ips, old_ips) = (list(spec, &["clusterIPs"]), list(old_spec, &["clusterIPs"]));
-        // The second address can be added and released.
+        // The second cluster IP of a dual-stack Service can be added and released.
         let is_changed = |i: &usize| ips.get(*i) != old_ips.get(*i) && (*i == 0 || *i < ips.len());
         for i in (0..old_ips.len()).filter(is_changed) {
             errors.push(Error::invalid(
