@@ -164,8 +164,8 @@ pub trait Strategy: Send + Sync + 'static {
         false
     }
 
-    /// The unique keys of the object's allocations, which no other object of the kind may have. The store accepts each claim once,
-    /// whichever master writes.
+    /// The unique keys of the object's allocations, which no other object of the kind may have. The API server stores each key with the
+    /// object (as a *claim*), and the store lets only one object hold it, whichever master writes.
     fn allocation_keys(&self, _object: &Value) -> Vec<String> {
         Vec::new()
     }

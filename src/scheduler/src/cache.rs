@@ -49,9 +49,9 @@ pub struct NodeInfo {
     pub pods: Vec<Arc<Pod>>,
     /// The sum of the pods' requests.
     pub requested: Resources,
-    /// The sum of the pods' CPU for scoring, in thousandths.
+    /// The sum of the pods' CPU requests for scoring, in thousandths. A container without a request counts with a default.
     pub score_milli_cpu: i64,
-    /// The sum of the pods' memory for scoring, in bytes.
+    /// The sum of the pods' memory requests for scoring, in bytes. A container without a request counts with a default.
     pub score_memory_bytes: i64,
     /// The host ports that the pods use.
     pub host_ports: Vec<HostPort>,
@@ -93,7 +93,7 @@ impl NodeInfo {
 /// The nodes with their pods.
 #[derive(Debug, Default)]
 pub struct SchedulerCache {
-    /// The claims of pods, and their volumes.
+    /// The PersistentVolumeClaims of pods, and their volumes.
     pub storage: StorageObjects,
     /// The ResourceClaims of pods, and the devices.
     pub devices: DeviceObjects,

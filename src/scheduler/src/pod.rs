@@ -17,7 +17,7 @@ use crate::resources::{
 };
 use crate::volumes::{Disk, PodPvc, RawVolume, image_hash};
 
-/// The reason in the condition `DisruptionTarget` of victims.
+/// The reason in the condition `DisruptionTarget` of pods that are preempted.
 pub const PREEMPTION_REASON: &str = "PreemptionByScheduler";
 
 /// A Pod.

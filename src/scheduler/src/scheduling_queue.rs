@@ -34,7 +34,8 @@ enum QueuePosition {
     ErrorBackoff(Instant),
     /// The pod waits for an event since this time. These plugins have rejected it.
     Unschedulable(Instant, BTreeSet<Plugin>),
-    /// The pod is being scheduled or bound, since the event with this number.
+    /// The pod is being scheduled or bound. Cluster events are numbered, and this is the number of the first one after the attempt began.
+    /// If the attempt fails, the events from there on decide whether the pod is retried.
     InFlight(u64),
 }
 

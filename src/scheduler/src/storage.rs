@@ -18,7 +18,8 @@ pub struct StorageObjects {
     claims: HashMap<(String, String), Arc<PersistentVolumeClaim>>,
     volumes: HashMap<String, Arc<PersistentVolume>>,
     classes: HashMap<String, Arc<StorageClass>>,
-    /// The unmodified state of volumes whose reservation is not written yet, by the namespace and name of the claim.
+    /// The volumes that the scheduler has chosen for a claim without having written their `claimRef` yet, by the namespace and name of the
+    /// claim. Each is kept as it was before, so that the reservation can be cancelled.
     reserved: HashMap<(String, String), Arc<PersistentVolume>>,
 }
 

@@ -13,7 +13,7 @@ pub(crate) struct ListFact {
     pub(crate) merge_key: String,
 }
 
-/// A row of `go-fields.tsv`: a property whose Go encoding differs from the predicted one.
+/// A row of `go-fields.tsv`: a property whose Go encoding differs from the one that `table.rs` predicts from its schema.
 #[derive(Clone, Default)]
 pub(crate) struct GoFact {
     pub(crate) go: String,

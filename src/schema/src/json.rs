@@ -35,7 +35,7 @@ pub enum SyntaxError {
     /// The document exceeds the limits of depth or memory.
     #[error(transparent)]
     Exceeded(#[from] Exceeded),
-    /// A number out of the range of 64 bits.
+    /// A number that is too large for a 64-bit float.
     #[error("json: cannot unmarshal number {0} into Go value of type float64")]
     Number(String),
 }

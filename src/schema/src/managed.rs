@@ -217,8 +217,8 @@ fn conflicts_message(conflicts: &[Conflict]) -> String {
 
 /// Updates the managed fields of `new` for a create (`old` is `None`), an update or a patch.
 ///
-/// Clients can change managed fields as in upstream: an empty list resets them; a missing or
-/// malformed list keeps the list of `old`. An object without managed fields does not get any.
+/// Clients can change managed fields as in upstream: an empty list resets them; a missing or malformed list keeps the list of `old`. An
+/// existing object without managed fields does not get any.
 pub fn on_write(schema: &Schema, old: Option<&Value>, new: &mut Value, ctx: &WriteContext<'_>) {
     let cursor = SchemaCursor::root(schema);
     let given = managers::take(new);

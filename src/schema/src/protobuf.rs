@@ -175,7 +175,7 @@ fn decode_within(body: &[u8], budget: &mut Budget) -> Result<Decoded, ProtobufEr
     })
 }
 
-/// The message of a kind. Options and lists of metadata are the same in every group.
+/// The message of a kind. The kinds of `meta.k8s.io`, such as `DeleteOptions`, are found under every group.
 fn message(api_version: &str, kind: &str) -> Result<&'static Message, ProtobufError> {
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
     let name = crate::definition_name(group, version, kind);

@@ -83,12 +83,12 @@ impl Strategy for ServiceCidr {
         &COLUMNS
     }
 
-    fn row(&self, object: &Value, new_cidrs: Timestamp) -> Vec<Value> {
+    fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let all: Vec<&str> = list(object, &["spec", "cidrs"])
             .iter()
             .filter_map(Value::as_str)
             .collect();
-        row_with_name_and_age(object, new_cidrs, [all.join(",").into()])
+        row_with_name_and_age(object, now, [all.join(",").into()])
     }
 }
 

@@ -22,7 +22,7 @@ const FIELDS: [&str; 9] = [
     "status.podIP",
     "status.podIPs",
 ];
-/// The field paths that exist.
+/// The field paths that exist besides [`FIELDS`].
 const KNOWN: [&str; 5] = [
     "metadata.annotations",
     "metadata.labels",
@@ -30,7 +30,7 @@ const KNOWN: [&str; 5] = [
     "spec.schedulerName",
     "status.phase",
 ];
-/// The container resources that variables and files can refer to, with the units of the divisor.
+/// The container resources that variables and files can refer to.
 const RESOURCES: [&str; 6] = [
     "limits.cpu",
     "limits.ephemeral-storage",

@@ -92,12 +92,14 @@ struct Search<'a> {
     unusable_pool: Option<(&'a PoolId, PoolState)>,
     alternatives: Vec<Alternative<'a>>,
     picks: Vec<Pick>,
-    /// The cached amount of each counter that other claims leave, by pool, counter set and name.
+    /// The cached amount of each counter that other claims leave, by pool, counter set and name. A counter is a resource that several
+    /// devices of a pool draw on (`sharedCounters`), such as the memory of a partitioned GPU.
     counters_left: HashMap<(&'a PoolId, &'a str, &'a str), Quantity>,
     work_left: u64,
 }
 
-/// Allocates all of the claims on a node; the results are in the order of the claims. A share of a device has an empty `shareID`.
+/// Allocates all of the claims on a node; the results are in the order of the claims. A share of a device has an empty `shareID`, which the
+/// caller fills in.
 ///
 /// `work_left` is reduced by the work done: about one for each device that is tried, and the cost of selectors.
 ///

@@ -51,7 +51,7 @@ pub fn claims_of(pod: &Pod, objects: &DeviceObjects) -> Result<Vec<Arc<ResourceC
     Ok(claims)
 }
 
-/// The written or assumed allocation of a claim.
+/// The allocation in a claim's status, or else the one that the scheduler has chosen and not written yet.
 fn allocation_of<'a>(
     claim: &'a ResourceClaim,
     objects: &'a DeviceObjects,
@@ -60,7 +60,7 @@ fn allocation_of<'a>(
     claim.status.allocation.as_ref().or_else(assumed)
 }
 
-/// The claims of a pod, and the results of nodes.
+/// The ResourceClaims of a pod, and the filter's result for each node so far.
 #[derive(Debug)]
 pub struct PreFilterState {
     claims: Vec<Arc<ResourceClaim>>,

@@ -8,7 +8,7 @@ use crate::cluster_event::ClusterEvent;
 use crate::node::SchedulerNode;
 use crate::pod::Pod;
 
-/// Rejects a pod whose terms all name different nodes at the same time.
+/// Rejects a pod if each term of its required node affinity selects nodes by name, and no name can satisfy any term.
 pub fn pre_filter(pod: &Pod) -> Result<(), Rejection> {
     if node_names(pod).is_some_and(|names| names.is_empty()) {
         let text = "pod affinity terms conflict".to_owned();

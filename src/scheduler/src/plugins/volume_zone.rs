@@ -35,7 +35,7 @@ impl PreFilterState {
     /// Looks up the bound volumes of a pod.
     ///
     /// # Errors
-    /// The volume or the class of a claim does not exist.
+    /// A claim, or the volume that it is bound to, does not exist.
     pub fn new(pod: &Pod, storage: &StorageObjects) -> Result<PreFilterState, Rejection> {
         let reject = |text| Err(Rejection::for_pod(Plugin::VolumeZone, text));
         let mut zones = Vec::new();

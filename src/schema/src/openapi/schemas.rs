@@ -169,7 +169,7 @@ fn follow(schema: &SchemaRef, all: &mut BTreeMap<&'static str, &'static Definiti
     }
 }
 
-/// The groups, versions and kinds of a definition, if it is a kind.
+/// The groups, versions and kinds of each definition that is a kind, by the name of the definition.
 pub(super) fn kinds(api: &ServedApi<'_>) -> BTreeMap<String, Vec<GroupVersionKind>> {
     let mut all: BTreeMap<String, Vec<GroupVersionKind>> = BTreeMap::new();
     let mut add = |group: &str, version: &str, kind: &str| {

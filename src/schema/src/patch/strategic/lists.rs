@@ -39,7 +39,7 @@ pub(super) fn merge(
     )
 }
 
-/// Lists with the strategy `replace` are replaced by the patch.
+/// The new value of a list without the strategy `merge`: the items of the patch, without directives and null fields.
 fn replacement(mut patch: Vec<Value>) -> Vec<Value> {
     patch.iter_mut().for_each(discard_nulls);
     match without_directives(Value::Array(patch)) {
