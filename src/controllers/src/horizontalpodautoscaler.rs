@@ -39,7 +39,7 @@ const WORKERS: usize = 5;
 /// How often each autoscaler is evaluated (upstream's `--horizontal-pod-autoscaler-sync-period`).
 const SYNC_PERIOD: Duration = Duration::from_secs(15);
 
-/// The observed state of an autoscaler's scale target.
+/// The controller's in-memory state for the scale target of one autoscaler.
 struct Target {
     /// Selects the target's pods.
     selector: Selector,
@@ -94,7 +94,8 @@ impl Reconciler<Key> for HorizontalController {
             return Ok(Action::AwaitChange);
         };
         if self.begin(key) {
-            // The first request starts the measurement, so that a result exists when the autoscaler is evaluated.
+            // The built-in metrics API scrapes the kubelets only while clients request metrics. This request starts the scraping, so that a
+            // result exists when the autoscaler is first evaluated, one period later.
             let reader = MetricsReader {
                 api: self.client.api(),
                 namespace: &key.0,
