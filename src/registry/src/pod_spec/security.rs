@@ -5,7 +5,7 @@ use kontiki_api::object::{get, is_true, list, text};
 use serde_json::Value;
 
 use crate::fields::get_field;
-use crate::validation::{Errors, invalid_formatted, not_supported};
+use crate::validation::{Errors, invalid_formatted, not_supported, validate_local_descending_path};
 
 const ID_RANGE: &str = "must be between 0 and 2147483647, inclusive";
 const SECCOMP: [&str; 3] = ["Localhost", "RuntimeDefault", "Unconfined"];
@@ -106,6 +106,11 @@ fn validate_profiles(errors: &mut Errors, at: &Path, sc: &Value) {
             "Localhost" if local.is_none_or(str::is_empty) => {
                 let why = "must be set when seccomp type is Localhost";
                 errors.push(Error::required(&at.child("localhostProfile"), why));
+            }
+            // Otherwise a pod could name a profile that it has written to one of its volumes.
+            "Localhost" if key == "seccompProfile" => {
+                let at = at.child("localhostProfile");
+                validate_local_descending_path(errors, &at, local.unwrap_or_default());
             }
             "RuntimeDefault" | "Unconfined" if local.is_some() => {
                 let why = "can only be set when seccomp type is Localhost";

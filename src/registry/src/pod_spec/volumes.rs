@@ -14,7 +14,7 @@ use crate::validation::{
 };
 
 /// The volume sources in upstream's order of validation.
-const SOURCES: [&str; 29] = [
+const SOURCES: [&str; 30] = [
     "emptyDir",
     "hostPath",
     "gitRepo",
@@ -44,6 +44,7 @@ const SOURCES: [&str; 29] = [
     "scaleIO",
     "csi",
     "ephemeral",
+    "image",
 ];
 const HOST_PATH_TYPES: [&str; 8] = [
     "",
@@ -111,7 +112,7 @@ fn validate_volume(errors: &mut Errors, at: &Path, v: &Value) {
         }
         validate_volume_source(errors, &at, key, s);
     }
-    if found == 0 && get_field(v, "image").is_none() {
+    if found == 0 {
         errors.push(Error::required(at, "must specify a volume type"));
     }
 }

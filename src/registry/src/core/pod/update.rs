@@ -52,6 +52,9 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
             errors.push(Error::forbidden(&at, why));
         }
     }
+    if !gates.is_empty() {
+        validate_narrowing(&mut errors, &at, spec, old_spec);
+    }
     let (a, b) = (
         without_mutable_fields(old_spec, old_spec),
         without_mutable_fields(spec, old_spec),
@@ -102,11 +105,53 @@ fn without_mutable_fields(spec: &Value, old_spec: &Value) -> Value {
         remove_fields(&mut v, &["terminationGracePeriodSeconds"]);
     }
     if !list(old_spec, &["schedulingGates"]).is_empty() {
-        // While a pod has scheduling gates, its node selector and affinity can change. Upstream only allows narrowing them; that is not
-        // checked here.
-        remove_fields(&mut v, &["nodeSelector", "affinity"]);
+        // `validate_narrowing` checks these.
+        remove_fields(&mut v, &["nodeSelector"]);
+        if let Some(affinity) = v.get_mut("affinity") {
+            remove_fields(affinity, &["nodeAffinity"]);
+            if affinity.as_object().is_none_or(serde_json::Map::is_empty) {
+                remove_fields(&mut v, &["affinity"]);
+            }
+        }
     }
     v
+}
+
+/// While a pod has scheduling gates, its node selector and required node affinity can change, but only so that fewer nodes match.
+fn validate_narrowing(errors: &mut Errors, at: &Path, spec: &Value, old_spec: &Value) {
+    let selector = &spec["nodeSelector"];
+    let mut old_labels = old_spec["nodeSelector"].as_object().into_iter().flatten();
+    if old_labels.any(|(key, value)| selector.get(key) != Some(value)) {
+        let why = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
+        errors.push(Error::invalid(
+            &at.child("nodeSelector"),
+            selector.clone(),
+            why,
+        ));
+    }
+    let keys = [
+        "affinity",
+        "nodeAffinity",
+        "requiredDuringSchedulingIgnoredDuringExecution",
+        "nodeSelectorTerms",
+    ];
+    let at = keys.iter().fold(at.clone(), |at, key| at.child(key));
+    let (terms, old_terms) = (list(spec, &keys), list(old_spec, &keys));
+    if !old_terms.is_empty() && terms.len() != old_terms.len() {
+        let why = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
+        errors.push(Error::invalid(&at, terms.to_vec(), why));
+        return;
+    }
+    let parts = ["matchExpressions", "matchFields"];
+    // An empty term matches no node, so a first requirement would widen it.
+    let is_empty = |term: &Value| parts.iter().all(|part| list(term, &[part]).is_empty());
+    for (i, (term, old_term)) in terms.iter().zip(old_terms).enumerate() {
+        let is_extended = |part: &&str| list(term, &[part]).starts_with(list(old_term, &[part]));
+        if !parts.iter().all(is_extended) || is_empty(term) != is_empty(old_term) {
+            let why = "only additions are allowed (no mutations or deletions)";
+            errors.push(Error::invalid(&at.index(i), term.clone(), why));
+        }
+    }
 }
 
 fn validate_active_deadline(errors: &mut Errors, at: &Path, spec: &Value, old_spec: &Value) {
@@ -314,6 +359,54 @@ mod tests {
         let (parent, key) = path.rsplit_once('/').expect("a path");
         new.pointer_mut(parent).expect("a parent")[key] = value;
         fields(&validate(&new, &old))
+    }
+
+    #[test]
+    fn gated_pods_can_only_narrow_their_nodes() {
+        let gated = |selector: Value, keys: &[&str]| {
+            let expressions: Vec<Value> = keys
+                .iter()
+                .map(|key| json!({"key": key, "operator": "Exists"}))
+                .collect();
+            let required = json!({"nodeSelectorTerms": [{"matchExpressions": expressions}]});
+            let mut pod = pod();
+            pod["spec"]["schedulingGates"] = json!([{"name": "gate"}]);
+            pod["spec"]["nodeSelector"] = selector;
+            pod["spec"]["affinity"] = json!({"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": required}});
+            pod
+        };
+        let old = gated(json!({"a": "1"}), &["x"]);
+        let errors = |new: Value| validate(&new, &old).len();
+        assert_eq!(errors(gated(json!({"a": "1", "b": "2"}), &["x", "y"])), 0);
+        assert_eq!(errors(gated(json!({"a": "2"}), &["x"])), 1);
+        assert_eq!(errors(gated(json!({"a": "1"}), &["y"])), 1);
+    }
+
+    #[test]
+    fn seccomp_profiles_stay_in_their_directory_and_volumes_have_one_source() {
+        let errors = |key: &str, value: Value| {
+            let mut pod = pod();
+            pod["spec"][key] = value;
+            validate(&pod, &pod).len()
+        };
+        for (file, expected) in [
+            ("audit/web.json", 0),
+            ("/var/lib/web.json", 1),
+            ("../pods/web.json", 1),
+        ] {
+            let context =
+                json!({"seccompProfile": {"type": "Localhost", "localhostProfile": file}});
+            assert_eq!(errors("securityContext", context), expected, "{file}");
+        }
+        let image = json!({"reference": "data", "pullPolicy": "Always"});
+        assert_eq!(errors("volumes", json!([{"name": "v", "image": image}])), 0);
+        assert_eq!(
+            errors(
+                "volumes",
+                json!([{"name": "v", "image": image, "emptyDir": {}}])
+            ),
+            1
+        );
     }
 
     #[test]
