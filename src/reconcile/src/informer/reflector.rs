@@ -144,6 +144,14 @@ impl<V: View> Informer<V> {
             .cloned()
             .collect();
         let at = revision.parse().unwrap_or(0);
+        // While the resource was not served, every revision counted as delivered.
+        self.0.delivered.send_if_modified(|delivered| {
+            let was_absent = *delivered == u64::MAX;
+            if was_absent {
+                *delivered = 0;
+            }
+            was_absent
+        });
         for key in removed {
             self.apply_watched_deletion(&key, at);
         }
