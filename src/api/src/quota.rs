@@ -220,7 +220,9 @@ pub fn occupies_resources(pod: &Value, now: Timestamp) -> bool {
     let deleted = text(pod, &["metadata", "deletionTimestamp"]).parse::<Timestamp>();
     let grace = int(pod, &["metadata", "deletionGracePeriodSeconds"]);
     match (deleted, grace) {
-        (Ok(deleted), Some(grace)) => now <= deleted + SignedDuration::from_secs(grace),
+        (Ok(deleted), Some(grace)) => {
+            now.duration_since(deleted) <= SignedDuration::from_secs(grace)
+        }
         _ => true,
     }
 }
@@ -355,6 +357,15 @@ mod tests {
 
     use super::*;
     use crate::catalogue::{by_name, known};
+
+    #[test]
+    fn a_pod_with_an_endless_grace_period_keeps_its_resources() {
+        let metadata = json!({"deletionTimestamp": "2020-01-01T00:00:00Z", "deletionGracePeriodSeconds": i64::MAX});
+        assert!(occupies_resources(
+            &json!({"metadata": metadata}),
+            Timestamp::MAX
+        ));
+    }
 
     fn shown(amounts: &ResourceList) -> String {
         let all = amounts.iter().map(|(name, q)| format!("{name}={q}"));

@@ -139,7 +139,9 @@ impl Step {
 fn item(value: &Value, index: i64) -> Option<&Value> {
     let items = value.as_array()?;
     let index = if index < 0 {
-        items.len().checked_sub(usize::try_from(-index).ok()?)?
+        items
+            .len()
+            .checked_sub(usize::try_from(index.unsigned_abs()).ok()?)?
     } else {
         usize::try_from(index).ok()?
     };

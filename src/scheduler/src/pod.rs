@@ -353,7 +353,8 @@ impl From<RawPod> for Pod {
                 MEMORY_BYTES_DEFAULT
             };
             r
-        });
+        })
+        .capped();
         let all = |t: &str, fallback: &str| {
             if t.is_empty() {
                 fallback.to_owned()
@@ -382,7 +383,7 @@ impl From<RawPod> for Pod {
             priority: s.priority.unwrap_or(0),
             can_preempt: s.preemption_policy.as_deref() != Some("Never"),
             scheduling_gates: s.scheduling_gates.iter().map(|g| g.name.clone()).collect(),
-            request: request(&s, &t.status, Resources::read),
+            request: request(&s, &t.status, Resources::read).capped(),
             score_milli_cpu: scored.milli_cpu,
             score_memory_bytes: scored.memory_bytes,
             host_ports,

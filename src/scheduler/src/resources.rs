@@ -97,6 +97,20 @@ impl Resources {
             || self.extended.keys().any(|k| free.extended.contains_key(k))
     }
 
+    /// Limits each amount to what no node has (a pebibyte), so that the sums for a node cannot overflow.
+    #[must_use]
+    pub fn capped(mut self) -> Resources {
+        let standard = [
+            &mut self.milli_cpu,
+            &mut self.memory_bytes,
+            &mut self.ephemeral_storage_bytes,
+        ];
+        for amount in standard.into_iter().chain(self.extended.values_mut()) {
+            *amount = (*amount).min(1 << 50);
+        }
+        self
+    }
+
     /// Raises each amount to at least the amount in `other`.
     pub fn raise_to(&mut self, other: &Resources) {
         self.milli_cpu = self.milli_cpu.max(other.milli_cpu);
@@ -151,6 +165,18 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    #[test]
+    fn the_largest_request_can_be_added_to_a_node_and_subtracted_again() {
+        let (small, huge) = (
+            cpu(100, false).requests,
+            cpu(i64::MAX, false).requests.capped(),
+        );
+        let mut requested = small.clone();
+        requested.add(&huge);
+        requested.subtract(&huge);
+        assert_eq!(requested, small);
+    }
 
     fn cpu(milli: i64, restartable: bool) -> ContainerRequest {
         let requests = Resources {

@@ -17,9 +17,9 @@ pub(crate) fn scaled_value(value: Option<&Value>, total: i32, round_up: bool) ->
         }
         _ => PERCENT_DEFAULT,
     };
-    let product = i64::from(total) * percent;
+    let product = i64::from(total).saturating_mul(percent);
     let scaled = if round_up {
-        (product + 99).div_euclid(100)
+        product.saturating_add(99).div_euclid(100)
     } else {
         product.div_euclid(100)
     };

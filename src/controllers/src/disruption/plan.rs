@@ -63,7 +63,7 @@ pub(super) fn plan(
         let name = pod.metadata.name.as_str();
         let since = get(&budget.status, &["disruptedPods", name]).and_then(Value::as_str);
         let time = since.and_then(|s| s.parse::<Timestamp>().ok());
-        match since.zip(time.map(|t| t + DELETION_TIMEOUT)) {
+        match since.zip(time.and_then(|t| t.checked_add(DELETION_TIMEOUT).ok())) {
             Some((since, due)) if due >= now => {
                 disrupted.insert(name, since);
                 let remaining = due.duration_since(now).unsigned_abs();

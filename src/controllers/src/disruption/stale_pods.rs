@@ -42,7 +42,7 @@ pub(super) fn start(context: &ControllerContext, pods: &Informer<Pod>) {
 /// When the condition of a pod becomes stale, if the pod has it.
 fn stale_at(pod: &Pod) -> Option<Timestamp> {
     let since = pod.disrupted_since.filter(|_| pod.is_active())?;
-    Some(since + STALE_POD_DISRUPTION_TIMEOUT)
+    since.checked_add(STALE_POD_DISRUPTION_TIMEOUT).ok()
 }
 
 #[async_trait]
