@@ -211,7 +211,7 @@ impl MachineClient {
         // A machine that refuses the upgrade stops reading, which also ends the upload. If a file cannot be read, the machine only sees
         // an incomplete upload, so the error of the file comes first.
         let (read, response) = tokio::join!(read, call);
-        read.and(response.map_err(ClientError::from))
+        read.and(response.map(drop).map_err(ClientError::from))
     }
 
     /// Starts an action on the machine. The call returns before the action takes effect.
