@@ -242,7 +242,7 @@ mod tests {
         assert_eq!(status.expect("it runs"), "on m1_7");
         let expired = lease("2029-12-31T23:59:59.000000Z");
         let e = leader_component_status(expired, now).expect_err("expired");
-        assert!(e.to_string().contains("m1_7 did until 2029"), "{e}");
+        assert!(e.to_string().contains("last ran on m1_7 until 2029"), "{e}");
         let refused = |reason| Err(CallError::Refused(ApiError::new(reason, "")));
         for (reason, want) in [
             (Reason::NotFound, "on no master yet"),

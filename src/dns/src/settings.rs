@@ -171,7 +171,7 @@ mod tests {
     #[test]
     fn errors_say_what_is_valid() {
         for (key, text, said) in [
-            ("stubDomain", "{}", "known are stubDomains"),
+            ("stubDomain", "{}", "valid keys are stubDomains"),
             (
                 "stubDomains",
                 "{“acme.local”: [“1.2.3.4”]}",

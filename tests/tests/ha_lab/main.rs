@@ -92,7 +92,7 @@ fn three_masters_start_survive_every_kind_of_kill_and_are_removed() -> Result<()
     ensure!(
         unknown
             .to_string()
-            .contains("it has master-1, master-2, master-3"),
+            .contains("its nodes are master-1, master-2, master-3"),
         "{unknown}"
     );
 

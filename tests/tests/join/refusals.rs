@@ -86,7 +86,7 @@ fn refused_joins_say_why_and_leave_nothing_behind() -> Result<()> {
         ),
         (
             &["--bind-address", &address, "--kubelet-port", "10250"],
-            "port 10250 cannot be listened on",
+            "cannot listen on port 10250",
         ),
     ];
     let other_role = (

@@ -411,7 +411,7 @@ mod tests {
             unreachable(5),
         ];
         let reason = voters_without(&members, 2).unwrap_err();
-        assert!(reason.contains("only 1 answer"), "{reason}");
+        assert!(reason.contains("only 1 respond"), "{reason}");
         assert_eq!(
             voters_without(&members, 4).unwrap(),
             BTreeSet::from([1, 2, 3])

@@ -190,19 +190,19 @@ mod tests {
             ("n1", "n1", "10.0.0.2", "is also an address of node n2"),
             ("n1", "n1", "192.0.2.1", "an API server"),
             ("n1", "n1", "192.0.2.9", "an API server"),
-            ("n1", "n1", "127.0.0.1", "no node"),
-            ("n1", "n2", "10.0.0.1", "n2 is not the name"),
+            ("n1", "n1", "127.0.0.1", "does not belong to any node"),
+            ("n1", "n2", "10.0.0.1", "n2 does not belong exclusively"),
             (
                 "api.example.com",
                 "api.example.com",
                 "10.0.0.3",
-                "is not the name",
+                "does not belong exclusively",
             ),
             (
                 "hook.kube-system.svc",
                 "hook.kube-system.svc",
                 "10.0.0.4",
-                "is not the name",
+                "does not belong exclusively",
             ),
         ] {
             let ServingDecision::LeavePending(why) = decision_for(name, &[dns], &[ip], &nodes)

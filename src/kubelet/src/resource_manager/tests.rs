@@ -238,5 +238,5 @@ async fn a_configuration_that_does_not_fit_the_machine_or_a_newer_checkpoint_is_
     fs::write(&file, "{damaged").expect("written");
     assert_eq!((error(&node).len(), node.open().pod_uids().len()), (0, 0));
     fs::write(&file, r#"{"version": 2}"#).expect("written");
-    assert!(error(&node).contains("has format 2"));
+    assert!(error(&node).contains("has format version 2"));
 }
