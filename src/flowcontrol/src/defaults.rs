@@ -61,7 +61,7 @@ type Schema = (
     Matches,
 );
 
-const EVERYBODY: &[&str] = &["group system:unauthenticated", "group system:authenticated"];
+const ALL_USERS: &[&str] = &["group system:unauthenticated", "group system:authenticated"];
 const SCHEMAS: [Schema; 11] = [
     (
         "exempt",
@@ -71,7 +71,7 @@ const SCHEMAS: [Schema; 11] = [
         &["group system:masters"],
         Matches::Everything,
     ),
-    ("probes", 2, "exempt", "", EVERYBODY, Matches::Probes),
+    ("probes", 2, "exempt", "", ALL_USERS, Matches::Probes),
     (
         "system-leader-election",
         100,
@@ -137,7 +137,7 @@ const SCHEMAS: [Schema; 11] = [
         9900,
         "global-default",
         "ByUser",
-        EVERYBODY,
+        ALL_USERS,
         Matches::Everything,
     ),
     (
@@ -145,7 +145,7 @@ const SCHEMAS: [Schema; 11] = [
         10000,
         "catch-all",
         "ByUser",
-        EVERYBODY,
+        ALL_USERS,
         Matches::Everything,
     ),
 ];

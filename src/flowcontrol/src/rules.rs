@@ -74,7 +74,7 @@ fn strings(value: &Value, key: &str) -> Vec<String> {
 
 #[derive(Clone, Debug)]
 enum Subject {
-    Everybody,
+    Any,
     User(String),
     /// The service accounts of a namespace.
     UserPrefix(String),
@@ -86,11 +86,11 @@ impl Subject {
     fn new(value: &Value) -> Option<Subject> {
         Some(match text(value, &["kind"]) {
             "User" => match text(get(value, &["user"])?, &["name"]) {
-                "*" => Subject::Everybody,
+                "*" => Subject::Any,
                 name => Subject::User(name.to_owned()),
             },
             "Group" => match text(get(value, &["group"])?, &["name"]) {
-                "*" => Subject::Everybody,
+                "*" => Subject::Any,
                 name => Subject::Group(name.to_owned()),
             },
             "ServiceAccount" => {
@@ -107,7 +107,7 @@ impl Subject {
 
     fn matches(&self, user: &UserInfo) -> bool {
         match self {
-            Subject::Everybody => true,
+            Subject::Any => true,
             Subject::User(name) => user.name == *name,
             Subject::UserPrefix(prefix) => user.name.starts_with(prefix),
             Subject::Group(group) => user.is_in(group),

@@ -117,7 +117,7 @@ fn external_addresses_are_forwarded_and_source_ranges_are_enforced() {
     });
     assert!(tcp(&test_node.external, "198.51.100.1:80", TIMEOUT).is_ok());
     limited(json!([]));
-    eventually("everybody is let in", || {
+    eventually("all sources are allowed", || {
         tcp(&test_node.pods[0], "198.51.100.2:80", SHORT_TIMEOUT).is_ok()
     });
 }

@@ -97,7 +97,7 @@ impl Fixture {
 #[tokio::test]
 async fn tokens_have_the_rights_of_their_user() {
     let fixture = Fixture::new();
-    let nobody = Peer::default();
+    let no_certificate = Peer::default();
     for (token, path, want) in [
         ("robot", "/metrics/resource", 200),
         ("robot", "/metrics", 200),
@@ -110,7 +110,7 @@ async fn tokens_have_the_rights_of_their_user() {
         ("", "/healthz", 401),
     ] {
         assert_eq!(
-            fixture.get(&nobody, token, path).await,
+            fixture.get(&no_certificate, token, path).await,
             want,
             "{token} {path}"
         );
@@ -142,27 +142,27 @@ async fn certificates_have_the_rights_of_their_user() {
 #[tokio::test]
 async fn results_are_used_for_upstreams_times() {
     let fixture = Fixture::new();
-    let nobody = Peer::default();
-    assert_eq!(fixture.get(&nobody, "robot", "/metrics").await, 200);
+    let no_certificate = Peer::default();
+    assert_eq!(fixture.get(&no_certificate, "robot", "/metrics").await, 200);
     assert_eq!(fixture.reviews(), 2);
     *fixture.api.is_down.lock() = true;
     fixture.clock.advance(Duration::from_secs(119));
-    assert_eq!(fixture.get(&nobody, "robot", "/metrics").await, 200);
+    assert_eq!(fixture.get(&no_certificate, "robot", "/metrics").await, 200);
     assert_eq!(
-        fixture.get(&nobody, "robot", "/stats").await,
+        fixture.get(&no_certificate, "robot", "/stats").await,
         500,
         "no decision"
     );
     fixture.clock.advance(Duration::from_secs(1));
-    assert_eq!(fixture.get(&nobody, "robot", "/metrics").await, 401);
+    assert_eq!(fixture.get(&no_certificate, "robot", "/metrics").await, 401);
     *fixture.api.is_down.lock() = false;
-    assert_eq!(fixture.get(&nobody, "robot", "/metrics").await, 200);
+    assert_eq!(fixture.get(&no_certificate, "robot", "/metrics").await, 200);
     assert_eq!(fixture.reviews(), 1, "the permission is still known");
-    assert_eq!(fixture.get(&nobody, "robot", "/stats").await, 403);
+    assert_eq!(fixture.get(&no_certificate, "robot", "/stats").await, 403);
     fixture.clock.advance(Duration::from_secs(29));
-    assert_eq!(fixture.get(&nobody, "robot", "/stats").await, 403);
+    assert_eq!(fixture.get(&no_certificate, "robot", "/stats").await, 403);
     assert_eq!(fixture.reviews(), 1);
     fixture.clock.advance(Duration::from_secs(1));
-    assert_eq!(fixture.get(&nobody, "robot", "/stats").await, 403);
+    assert_eq!(fixture.get(&no_certificate, "robot", "/stats").await, 403);
     assert_eq!(fixture.reviews(), 1);
 }
