@@ -122,6 +122,11 @@ impl IscsiDisk {
         let failed = |what: &str, e: &CommandError| {
             let output = match e {
                 CommandError::Failed { stderr, .. } => stderr,
+                CommandError::Missing { .. } => {
+                    return VolumeError::Invalid(format!(
+                        "iscsi: {e}. The node image has no iSCSI initiator: use a CSI driver there that brings its own"
+                    ));
+                }
                 _ => "",
             };
             VolumeError::Invalid(format!(
@@ -190,6 +195,8 @@ impl IscsiDisk {
                 Err(CommandError::Failed { stderr, .. })
                     if stderr.contains("No matching sessions") || stderr.contains("No records") => {
                 }
+                // A host without the program has never logged in.
+                Err(CommandError::Missing { .. }) => break,
                 Err(e) => {
                     let message = format!("iscsi: failed to detach disk: {e}");
                     return Err(VolumeError::Invalid(message));

@@ -153,3 +153,28 @@ async fn a_disk_with_unknown_data_is_not_formatted() {
     assert!(message.contains("refusing to format it"), "{message}");
     assert_eq!(host.calls.lock().len(), 1, "it was only probed");
 }
+
+/// A host without any of the programs.
+struct NoTools;
+
+#[async_trait]
+impl HostTools for NoTools {
+    async fn run(&self, program: Program, _: &[&str]) -> Result<String, CommandError> {
+        let (program, package) = (program.name, program.package);
+        Err(CommandError::Missing { program, package })
+    }
+}
+
+#[tokio::test]
+async fn a_host_without_an_initiator_says_so_and_lets_the_pod_terminate() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (source, secret) = (IscsiSource::default(), HashMap::new());
+    let disk = IscsiDisk::new(&source).expect("a disk");
+    let refused = disk.attach(&NoTools, dir.path(), &source, &secret).await;
+    let message = refused.expect_err("there is no initiator").to_string();
+    assert!(
+        message.starts_with("iscsi: iscsiadm is not installed"),
+        "{message}"
+    );
+    disk.detach(&NoTools).await.expect("there is no session");
+}
