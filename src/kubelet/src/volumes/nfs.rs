@@ -1,25 +1,37 @@
-//! `nfs` volumes: mounts an export of an NFS server with the host's `mount`.
+//! `nfs` volumes: mounts an export of an NFS server with the host's `mount`, or with the kernel alone if the host has no `mount.nfs`.
 
 use std::fs;
-use std::net::Ipv6Addr;
+use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use kontiki_host::command::{CommandError, Program};
-use kontiki_host::mounts::Mounts;
+use kontiki_host::mounts::{BindOptions, Mounts};
+use tokio::task::spawn_blocking;
 
+use super::locks::PathLocks;
 use super::{VolumeError, file_error};
 use crate::pod::volume::NfsSource;
 
-/// The `mount` program. For NFS it runs a helper program, and its error names the helper if that is missing.
+mod kernel;
+
+use kernel::MountPlan;
+
 const MOUNT: Program = Program {
     name: "mount",
     package: "mount",
 };
+/// The program that `mount` runs for NFS. It reads the host's NFS configuration, and starts the daemon for locks.
+const HELPER: &str = "/sbin/mount.nfs";
+/// The time for a mount without the helper. After it the attempt counts as failed, and its result is discarded.
+const KERNEL_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The plugin.
 pub(super) struct NfsPlugin {
     mounts: Arc<dyn Mounts>,
+    /// Limits the threads that wait for servers to one for each volume.
+    attempts: PathLocks,
 }
 
 impl NfsPlugin {
@@ -27,7 +39,8 @@ impl NfsPlugin {
     pub(super) const DIR_NAME: &'static str = "kubernetes.io~nfs";
 
     pub(super) fn new(mounts: Arc<dyn Mounts>) -> NfsPlugin {
-        NfsPlugin { mounts }
+        let attempts = PathLocks::default();
+        NfsPlugin { mounts, attempts }
     }
 
     /// Mounts a volume on a directory, unless it is mounted. It is unmounted with all other mounts of its pod.
@@ -41,38 +54,98 @@ impl NfsPlugin {
             return Ok(dir);
         }
         fs::create_dir_all(&dir).map_err(file_error("create", &dir))?;
-        let args = arguments(source, options, &dir);
-        let args: Vec<&str> = args.iter().map(String::as_str).collect();
-        match MOUNT.run(&args, &[]).await {
-            Ok(_) => Ok(dir),
-            Err(e) => {
-                // The mount point is removed so that containers cannot write to it in place of the share.
-                let _kept = fs::remove_dir(&dir);
-                Err(VolumeError::Invalid(failure(&e, &args)))
-            }
+        let mounted = if Path::new(HELPER).exists() {
+            let args = arguments(source, options, &dir);
+            let args: Vec<&str> = args.iter().map(String::as_str).collect();
+            let output = MOUNT.run(&args, &[]).await;
+            output.map(drop).map_err(|e| failure(&e, &args))
+        } else {
+            let mounted = self.mount_without_helper(&dir, source, options).await;
+            mounted.map_err(|why| format!("mount failed: {}: {why}", export(source)))
+        };
+        if let Err(message) = mounted {
+            // The mount point is removed so that containers cannot write to it in place of the share.
+            let _kept = fs::remove_dir(&dir);
+            return Err(VolumeError::Invalid(message));
         }
+        Ok(dir)
+    }
+
+    async fn mount_without_helper(
+        &self,
+        dir: &Path,
+        source: &NfsSource,
+        options: &[String],
+    ) -> Result<(), String> {
+        let options = with_read_only(source, options);
+        let (flags, mut nfs_options) = BindOptions::parse(&options);
+        let mut all = options.iter().flat_map(|o| o.split(','));
+        // A read-only file system stays read-only in every bind mount of the container runtime.
+        nfs_options.extend(all.rfind(|o| matches!(*o, "ro" | "rw")));
+        let plan = MountPlan::new(&nfs_options)?;
+        let (server, export) = (source.server.clone(), export(source));
+        let create = async {
+            let attempt = self.attempts.lock(dir).await;
+            spawn_blocking(move || {
+                let _attempt = attempt;
+                plan.create(&export, &resolve(&server)?)
+            })
+            .await
+        };
+        let mount = tokio::time::timeout(KERNEL_TIMEOUT, create)
+            .await
+            .map_err(|_| format!("no response within {} s", KERNEL_TIMEOUT.as_secs()))?
+            .map_err(|e| e.to_string())??;
+        kernel::attach(&mount, dir).map_err(|e| format!("cannot attach the mount: {e}"))?;
+        if flags.is_empty() {
+            return Ok(());
+        }
+        // A remount reads the current flags with statvfs, which waits for the server.
+        let (mounts, dir) = (self.mounts.clone(), dir.to_owned());
+        let remount = move || {
+            let result = mounts.remount(&dir, flags);
+            result.or_else(|e| mounts.unmount(&dir).and(Err(e)))
+        };
+        let remounted = spawn_blocking(remount).await.map_err(|e| e.to_string())?;
+        remounted.map_err(|e| kontiki_base::chain(&e))
+    }
+}
+
+/// Looks up the addresses of a server with the host's resolver. Blocks.
+fn resolve(server: &str) -> Result<Vec<IpAddr>, String> {
+    let found = (server.trim_matches(['[', ']']), 0).to_socket_addrs();
+    let found = found.map_err(|e| format!("cannot resolve the server: {e}"))?;
+    Ok(found.map(|address| address.ip()).collect())
+}
+
+fn with_read_only(source: &NfsSource, options: &[String]) -> Vec<String> {
+    let mut options = options.to_vec();
+    if source.read_only && options.last().is_none_or(|o| o != "ro") {
+        options.push("ro".into());
+    }
+    options
+}
+
+/// The export as `SERVER:PATH`.
+fn export(source: &NfsSource) -> String {
+    let (server, path) = (&source.server, &source.path);
+    if server.parse::<Ipv6Addr>().is_ok() {
+        format!("[{server}]:{path}")
+    } else {
+        format!("{server}:{path}")
     }
 }
 
 fn arguments(source: &NfsSource, options: &[String], dir: &Path) -> Vec<String> {
-    let mut options = options.to_vec();
-    if source.read_only && !options.iter().any(|o| o == "ro") {
-        options.push("ro".into());
-    }
+    let options = with_read_only(source, options);
     let mut args = vec!["-t".to_owned(), "nfs".to_owned()];
     if !options.is_empty() {
         args.extend(["-o".to_owned(), options.join(",")]);
     }
-    let (server, path) = (&source.server, &source.path);
-    let exported = if server.parse::<Ipv6Addr>().is_ok() {
-        format!("[{server}]:{path}")
-    } else {
-        format!("{server}:{path}")
-    };
     // Neither the export nor the directory can be mistaken for an option.
     args.extend([
         "--".to_owned(),
-        exported,
+        export(source),
         dir.to_string_lossy().into_owned(),
     ]);
     args
@@ -117,13 +190,14 @@ mod tests {
         let target = dir.path().join("volume");
         let plugin = NfsPlugin::new(Arc::new(FakeMounts::default()));
         let source = NfsSource {
-            server: "no-server.invalid".into(),
+            // The resolver refuses this name without a query.
+            server: "no..server".into(),
             path: "/".into(),
             read_only: false,
         };
         let refused = plugin.set_up(target.clone(), &source, &[]).await;
         let message = refused.expect_err("there is no such server").to_string();
-        assert!(message.contains("Output: mount"), "{message}");
+        assert!(message.contains("resolve"), "{message}");
         assert!(!target.exists());
     }
 }

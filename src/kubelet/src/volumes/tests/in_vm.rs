@@ -8,16 +8,21 @@ use super::*;
 
 const TARGET: &str = "iqn.2026-01.dev.kontiki:disks";
 
-/// The kernel's NFS server with the export `/`, for version 4 alone, which needs no portmapper.
+/// The kernel's NFS server with the export `/`, which version 3 knows as `/tmp/export`.
 const START_NFS: &str = r"
-mkdir -p /tmp/export /var/lib/nfs/v4recovery
+mkdir -p /run/rpcbind /tmp/export /var/lib/nfs/v4recovery
 mount -t tmpfs tmpfs /tmp/export
 touch /var/lib/nfs/etab /var/lib/nfs/rmtab
 modprobe nfsd
 mount -t nfsd nfsd /proc/fs/nfsd
-exportfs -i -o rw,fsid=0,no_root_squash,no_subtree_check 127.0.0.1:/tmp/export
-rpc.mountd -N 2 -N 3
-rpc.nfsd -N 3 2
+exportfs -i -o rw,fsid=0,no_root_squash,no_subtree_check 127.0.0.1:/tmp/export '[::1]:/tmp/export'
+echo 127.0.0.1 localhost >>/etc/hosts
+echo _rpc:x:101:101::/run/rpcbind:/bin/false >>/etc/passwd
+printf 'sunrpc 111/%s portmapper\n' tcp udp >>/etc/services
+printf 'tcp 6 TCP\nudp 17 UDP\n' >>/etc/protocols
+rpcbind
+rpc.mountd -N 2
+rpc.nfsd 2
 echo Y >/proc/fs/nfsd/v4_end_grace
 ";
 
@@ -66,8 +71,47 @@ async fn unmount(volumes: &Volumes, uid: &str) {
 }
 
 #[tokio::test]
-async fn an_nfs_export_is_shared_and_keeps_its_files() {
+async fn an_nfs_export_is_shared_and_keeps_its_files_with_and_without_the_helper() {
     shell(START_NFS);
+    share_an_nfs_export().await;
+    shell("rm /sbin/mount.nfs /tmp/export/file");
+    share_an_nfs_export().await;
+    mount_nfs_with_options_and_without_the_helper().await;
+}
+
+async fn mount_nfs_with_options_and_without_the_helper() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let plugin = NfsPlugin::new(Arc::new(KernelMounts));
+    let mounted_with = async |server: &str, path: &str, options: &str| {
+        let source = serde_json::from_value(json!({"server": server, "path": path}));
+        let (source, options) = (source.expect("a source"), [options.to_owned()]);
+        let target = plugin.set_up(dir.path().join("v"), &source, &options).await;
+        let target = target.map_err(|e| e.to_string())?;
+        assert_eq!(fs::read(target.join("file")).expect("read"), b"shared");
+        let mounts = fs::read_to_string("/proc/self/mounts").expect("read");
+        KernelMounts.unmount(&target).expect("unmounted");
+        Ok::<_, String>(mounts.lines().last().expect("a mount").to_owned())
+    };
+    for (server, path, options, expected) in [
+        (
+            "localhost",
+            "/",
+            "noexec,_netdev",
+            "noexec,relatime,vers=4.2",
+        ),
+        ("::1", "/", "nfsvers=4.1,soft", "soft,proto=tcp6"),
+        ("127.0.0.1", "/", "vers=4.0", "vers=4.0"),
+        ("127.0.0.1", "/tmp/export", "nfsvers=3,nolock", "vers=3"),
+    ] {
+        let line = mounted_with(server, path, options).await.expect(options);
+        assert!(line.contains(expected), "{line}");
+    }
+    let refused = mounted_with("127.0.0.1", "/", "hardd").await;
+    let message = refused.expect_err("the option is unknown");
+    assert!(message.contains("Unknown parameter 'hardd'"), "{message}");
+}
+
+async fn share_an_nfs_export() {
     let dir = tempfile::tempdir().expect("a directory");
     let pod_volumes = volumes(dir.path(), Arc::new(KernelMounts));
     let nfs = |path: &str, read_only: bool| json!({"nfs": {"server": "127.0.0.1", "path": path, "readOnly": read_only}});
