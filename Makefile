@@ -115,6 +115,11 @@ go-operator: build ## An operator on client-go through the loss of leaders: make
 	@tests/scripts/setup test
 	tests/scripts/go-operator $(BIN) "$(OPERATOR)"
 
+.PHONY: csi-sidecars
+csi-sidecars: build ## Kubernetes' CSI sidecars with its hostpath driver: make csi-sidecars SIDECARS=DIRECTORY (docs/storage.md lists its files)
+	@tests/scripts/setup test
+	tests/scripts/csi-sidecars $(BIN) "$(SIDECARS)"
+
 .PHONY: setup-build
 setup-build:
 	@tests/scripts/setup build
