@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kontiki_host::command::{CommandError, Program};
 use kontiki_host::mounts::{BindOptions, Mounts};
+use tokio::sync::oneshot;
 use tokio::task::spawn_blocking;
 
 use super::locks::PathLocks;
@@ -86,16 +87,19 @@ impl NfsPlugin {
         let (server, export) = (source.server.clone(), export(source));
         let create = async {
             let attempt = self.attempts.lock(dir).await;
-            spawn_blocking(move || {
+            let (sender, receiver) = oneshot::channel();
+            // The runtime would wait for one of its own threads when the process exits.
+            let thread = std::thread::Builder::new().spawn(move || {
                 let _attempt = attempt;
-                plan.create(&export, &resolve(&server)?)
-            })
-            .await
+                let created = resolve(&server).and_then(|all| plan.create(&export, &all));
+                let _abandoned = sender.send(created);
+            });
+            thread.map_err(|e| format!("cannot start a thread: {e}"))?;
+            receiver.await.map_err(|e| e.to_string())?
         };
         let mount = tokio::time::timeout(KERNEL_TIMEOUT, create)
             .await
-            .map_err(|_| format!("no response within {} s", KERNEL_TIMEOUT.as_secs()))?
-            .map_err(|e| e.to_string())??;
+            .map_err(|_| format!("no response within {} s", KERNEL_TIMEOUT.as_secs()))??;
         kernel::attach(&mount, dir).map_err(|e| format!("cannot attach the mount: {e}"))?;
         if flags.is_empty() {
             return Ok(());
