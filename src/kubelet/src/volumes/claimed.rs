@@ -3,6 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
+use jiff::Timestamp;
 use kontiki_api::catalogue::known;
 use kontiki_api::object::text;
 use kontiki_base::chain;
@@ -19,6 +20,8 @@ use super::{VolumeContext, VolumeError, VolumePlugin, Volumes};
 use crate::events;
 use crate::pod::Pod;
 use crate::pod::volume::{ClaimSource, NfsSource, Volume, VolumeSource};
+
+mod expansion_error;
 
 /// The types of conditions that report an expansion.
 const RESIZE_CONDITIONS: [&str; 4] = [
@@ -277,7 +280,16 @@ impl Volumes {
             self.report_resize(pod, bound, true, "FileSystemResizeFailed", &text);
             return Ok(());
         }
-        self.grow(pod, volume, size.units()).await?;
+        if let Err(e) = self.grow(pod, volume, size.units()).await {
+            let VolumeError::Driver(cause) = &e else {
+                return Err(e);
+            };
+            if let Some(status) = expansion_error::status_patch(bound, cause, Timestamp::now()) {
+                self.patch_claim_status(bound, status).await?;
+            }
+            let is_in_use = expansion_error::is_in_use(cause);
+            return if is_in_use { Ok(()) } else { Err(e) };
+        }
         let text = format!(
             "MountVolume.NodeExpandVolume succeeded for volume {name:?} {}",
             self.node_name
@@ -287,15 +299,22 @@ impl Volumes {
         let others: Vec<&Value> = others
             .filter(|c| !RESIZE_CONDITIONS.contains(&text_of(c, "type")))
             .collect();
-        let patch = json!({
-            "metadata": {"resourceVersion": claim.metadata.resource_version},
-            "status": {
-                "capacity": {"storage": new.get("storage")},
-                "allocatedResourceStatuses": {"storage": null},
-                "conditions": others,
-            },
+        let status = json!({
+            "capacity": {"storage": new.get("storage")},
+            "allocatedResourceStatuses": {"storage": null},
+            "conditions": others,
         });
-        let (r, m) = (known::persistentvolumeclaims(), &claim.metadata);
+        self.patch_claim_status(bound, status).await
+    }
+
+    async fn patch_claim_status(
+        &self,
+        bound: &BoundClaim,
+        status: Value,
+    ) -> Result<(), VolumeError> {
+        let (r, m) = (known::persistentvolumeclaims(), &bound.claim.metadata);
+        let mut patch = json!({"metadata": {"resourceVersion": m.resource_version}});
+        patch["status"] = status;
         let at = (&*m.namespace, &*m.name);
         let patched = self.client.patch(r, at, "status", PatchKind::Merge, &patch);
         let patched = patched.await.map(drop);

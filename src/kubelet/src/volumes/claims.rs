@@ -21,14 +21,23 @@ use crate::pod::volume::{CsiSource, HostPathSource, IscsiSource, NfsSource};
 #[serde(default)]
 pub(super) struct Claim {
     pub(super) metadata: ObjectMeta,
-    spec: ClaimSpec,
+    pub(super) spec: ClaimSpec,
     pub(super) status: ClaimStatus,
 }
 
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
-struct ClaimSpec {
+pub(super) struct ClaimSpec {
     volume_name: String,
+    #[serde(deserialize_with = "null_is_default")]
+    pub(super) resources: ClaimResources,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+pub(super) struct ClaimResources {
+    #[serde(deserialize_with = "null_is_default")]
+    pub(super) requests: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Default, Deserialize)]

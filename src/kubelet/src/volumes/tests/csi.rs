@@ -68,6 +68,24 @@ impl Fixture {
         pod
     }
 
+    /// Does what the resizer does after it has expanded the volume `pv`.
+    fn expand(&self) {
+        let (volumes, claims) = (known::persistentvolumes(), known::persistentvolumeclaims());
+        let mut volume = self.api.object(volumes, "", "pv").expect("there");
+        volume["spec"]["capacity"]["storage"] = "2Gi".into();
+        self.api.put(volumes, volume);
+        let mut claim = self.api.object(claims, "n", "data").expect("there");
+        claim["status"]["allocatedResourceStatuses"] = json!({"storage": "NodeResizePending"});
+        self.api.put(claims, claim);
+    }
+
+    fn claim_status(&self) -> Value {
+        let claim = self
+            .api
+            .object(known::persistentvolumeclaims(), "n", "data");
+        claim.expect("there")["status"].clone()
+    }
+
     async fn set_up(&self, pod: &Pod) -> Result<VolumePaths, String> {
         set_up(&self.volumes, pod, &ConfigObjects::default()).await
     }
@@ -243,17 +261,49 @@ async fn the_driver_grows_the_file_system_of_an_expanded_volume() {
     let pod = fixture.claim("u1");
     fixture.set_up(&pod).await.expect("set up");
     assert!(!fixture.driver.has_call("expand"));
-    let (volumes, claims) = (known::persistentvolumes(), known::persistentvolumeclaims());
-    let mut volume = fixture.api.object(volumes, "", "pv").expect("there");
-    volume["spec"]["capacity"]["storage"] = "2Gi".into();
-    fixture.api.put(volumes, volume);
-    let mut claim = fixture.api.object(claims, "n", "data").expect("there");
-    claim["status"]["allocatedResourceStatuses"] = json!({"storage": "NodeResizePending"});
-    fixture.api.put(claims, claim);
+    fixture.expand();
     fixture.set_up(&pod).await.expect("set up again");
     assert!(fixture.driver.has_call("expand h"));
-    let status = &fixture.api.object(claims, "n", "data").expect("there")["status"];
-    assert_eq!(status["capacity"]["storage"], "2Gi");
+    assert_eq!(fixture.claim_status()["capacity"]["storage"], "2Gi");
+    fixture.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_refused_expansion_shows_in_the_claim_and_does_not_block_pods_for_ever() {
+    let fixture = Fixture::start().await;
+    let pod = fixture.claim("u1");
+    fixture.expand();
+    for (error, is_mounted, state, conditions) in [
+        (Status::aborted("busy"), false, "NodeResizePending", 0),
+        (Status::internal("broken"), false, "NodeResizePending", 1),
+        (
+            Status::failed_precondition("in use"),
+            true,
+            "NodeResizePending",
+            1,
+        ),
+        (
+            Status::out_of_range("too large"),
+            false,
+            "NodeResizeInfeasible",
+            1,
+        ),
+        // The driver is not called again, so the condition keeps its message.
+        (Status::out_of_range(""), true, "NodeResizeInfeasible", 1),
+    ] {
+        let message = error.message().to_owned();
+        fixture.driver.set_fault("expand", Some(Fault::Fail(error)));
+        assert_eq!(fixture.set_up(&pod).await.is_ok(), is_mounted, "{message}");
+        let status = fixture.claim_status();
+        assert_eq!(status["allocatedResourceStatuses"]["storage"], state);
+        assert_eq!(status["capacity"]["storage"], "1Gi");
+        let all = kontiki_api::object::list(&status, &["conditions"]);
+        assert_eq!(all.len(), conditions, "{status}");
+        assert!(
+            all.iter().all(|c| c.to_string().contains(&message)),
+            "{status}"
+        );
+    }
     fixture.tasks.stop().await;
 }
 
