@@ -56,6 +56,8 @@ struct AttachDetachController {
     recorder: EventRecorder,
     clock: Arc<dyn Clock>,
     memory: Mutex<BTreeMap<String, NodeMemory>>,
+    /// Held while a volume that only one node can use is attached, because the workers plan for several nodes at the same time.
+    exclusive_attach: tokio::sync::Mutex<()>,
 }
 
 fn storage_resource(plural: &str) -> &'static Resource {
@@ -87,6 +89,7 @@ pub fn start(context: &ControllerContext) {
         recorder: context.recorder(NAME),
         clock: context.clock.clone(),
         memory: Mutex::default(),
+        exclusive_attach: tokio::sync::Mutex::default(),
     });
     let q = queue.clone();
     pods.add_event_handler(move |e| {
@@ -119,10 +122,14 @@ pub fn start(context: &ControllerContext) {
     attachments.add_event_handler(move |e| {
         let attachment = e.object();
         q.add(attachment.spec.node_name.clone());
-        if let (Event::Deleted(_), Some(name)) = (e, &attachment.spec.source.persistent_volume_name)
+        if let (Event::Added(_) | Event::Deleted(_), Some(name)) =
+            (e, &attachment.spec.source.persistent_volume_name)
         {
             // Another node may wait for the volume.
-            let volume = c.volumes.get("", name);
+            let volume = c
+                .volumes
+                .get("", name)
+                .filter(|v| !v.is_multi_attach_allowed());
             add_nodes(&q, &volume.map(|v| c.pods_of(&v)).unwrap_or_default());
         }
     });
@@ -220,8 +227,7 @@ impl AttachDetachController {
                     continue;
                 };
                 let name = &volume.metadata.name;
-                let mut attached = self.attachments.by_index(BY_VOLUME, name).into_iter();
-                let is_attached_elsewhere = attached.any(|a| a.spec.node_name != node);
+                let is_attached_elsewhere = self.is_attached_elsewhere(name, node);
                 let new = || WantedVolume {
                     volume: volume.clone(),
                     pods: Vec::new(),
@@ -232,6 +238,11 @@ impl AttachDetachController {
             }
         }
         wanted.into_values().collect()
+    }
+
+    fn is_attached_elsewhere(&self, volume: &str, node: &str) -> bool {
+        let attachments = self.attachments.by_index(BY_VOLUME, volume);
+        attachments.iter().any(|a| a.spec.node_name != node)
     }
 
     fn is_attachable(&self, volume: &PersistentVolume) -> bool {
@@ -293,6 +304,15 @@ impl AttachDetachController {
             delete_if_unchanged(&self.client, storage_resource("volumeattachments"), m).await?;
         }
         for w in &plan.attach {
+            let is_exclusive = !w.volume.is_multi_attach_allowed();
+            let _turn = if is_exclusive {
+                Some(self.exclusive_attach.lock().await)
+            } else {
+                None
+            };
+            if is_exclusive && self.is_attached_elsewhere(&w.volume.metadata.name, node_name) {
+                continue;
+            }
             let r = storage_resource("volumeattachments");
             let csi = w.volume.spec.csi.clone().unwrap_or_default();
             let object = json!({

@@ -23,7 +23,7 @@ use serde_json::{Value, json};
 use crate::context::{ControllerContext, Key, key_of};
 use crate::views::{Meta, NodeView, PersistentVolume, PersistentVolumeClaim, StorageClass};
 use crate::writes::patch_if_unchanged;
-use matching::{default_class, find_volume, mismatch};
+use matching::{default_class, find_volume, named_volume_refusal};
 
 /// One worker, so that no volume is chosen for two claims.
 const WORKERS: usize = 1;
@@ -154,22 +154,18 @@ impl VolumeBinder {
             let node = claim.selected_node().and_then(|n| self.nodes.get("", n));
             if delayed && node.is_none() {
                 // Only a volume that was reserved for the claim can be bound before its pod has a node.
-                let volumes = self.volumes.list();
-                volumes.into_iter().find(|v| v.is_reserved_for(claim))
+                find_volume(claim, None, &self.volumes.list()).filter(|v| v.is_reserved_for(claim))
             } else {
                 let node = node.as_ref().map(|n| &n.metadata);
                 find_volume(claim, node, &self.volumes.list())
             }
         } else {
             let named = self.volumes.get("", &claim.spec.volume_name);
-            let free = named.filter(|v| v.spec.claim_ref.is_none() || v.is_reserved_for(claim));
-            let why = free.as_ref().and_then(|v| mismatch(v, claim));
-            if let Some(why) = why {
-                let name = &claim.spec.volume_name;
-                let text = format!("Cannot bind to requested volume {name:?}: {why}");
-                self.event(claim, true, "VolumeMismatch", &text);
+            let refusal = named.as_ref().and_then(|v| named_volume_refusal(v, claim));
+            if let Some((reason, text)) = &refusal {
+                self.event(claim, true, reason, text);
             }
-            free.filter(|_| why.is_none())
+            named.filter(|_| refusal.is_none())
         };
         if let Some(volume) = volume {
             return self.bind(claim, &volume).await;
@@ -289,7 +285,12 @@ impl VolumeBinder {
             current.filter(|c| c.metadata.uid == m.uid && c.status.phase != "Bound")
         {
             let (capacity, modes) = (&volume.spec.capacity, &volume.spec.access_modes);
-            let status = json!({"phase": "Bound", "accessModes": modes, "capacity": capacity});
+            let mut status = json!({"phase": "Bound", "accessModes": modes, "capacity": capacity});
+            let attributes_class = &volume.spec.volume_attributes_class_name;
+            // After the first binding, the resizer of the CSI driver writes this field.
+            if claim.status.phase != "Lost" && !attributes_class.is_empty() {
+                status["currentVolumeAttributesClassName"] = json!(attributes_class);
+            }
             self.set_claim_status(&claim, &status).await?;
         }
         Ok(())
@@ -305,6 +306,14 @@ impl VolumeBinder {
             let bound = &claim.spec.volume_name;
             if *bound == volume.metadata.name {
                 return self.set_volume_phase(volume, "Bound").await;
+            }
+            let is_provisioned = volume.metadata.annotations.contains_key(PROVISIONED_BY);
+            if !bound.is_empty()
+                && is_provisioned
+                && volume.spec.persistent_volume_reclaim_policy == "Delete"
+            {
+                // The volume was provisioned for a claim that has been bound to another volume in the meantime.
+                return self.reclaim(volume).await;
             }
             if !bound.is_empty() {
                 // The claim is bound to another volume, so this volume becomes available again.

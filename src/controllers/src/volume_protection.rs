@@ -52,8 +52,7 @@ pub fn start_for_claims(context: &ControllerContext) {
         is_used: |claim, pods| {
             let m = &claim.metadata;
             let users = pods_using_pvc(pods, &m.namespace, &m.name);
-            // Unscheduled pods do not count, because the kubelet does not start a pod whose claim is being deleted.
-            users.iter().any(|p| !p.node_name.is_empty())
+            users.iter().any(|pod| blocks_deletion(pod, m))
         },
     };
     controller.start(context, &queue);
@@ -71,6 +70,18 @@ pub fn start_for_volumes(context: &ControllerContext) {
         is_used: |volume, _| volume.status.phase == "Bound",
     };
     controller.start(context, &WorkQueue::default());
+}
+
+/// Whether a pod that names a claim keeps it from being deleted (upstream's `podUsesPVCForDeletion`).
+fn blocks_deletion(pod: &Pod, claim: &ObjectMeta) -> bool {
+    let m = &pod.metadata;
+    // The kubelet sets the grace period to 0 when it has stopped the pod. In a foreground deletion the pod then waits for the claims of
+    // its ephemeral volumes, so these claims must not wait for the pod.
+    let is_shut_down = m.is_deleting() && m.deletion_grace_period_seconds == Some(0);
+    let is_owner = claim.controller().is_some_and(|o| o.uid == m.uid);
+    let has_released_claim = is_shut_down && is_owner;
+    // Unscheduled pods do not count, because the kubelet does not start a pod whose claim is being deleted.
+    !pod.node_name.is_empty() && !has_released_claim
 }
 
 fn is_protected(meta: &ObjectMeta, finalizer: &str) -> bool {

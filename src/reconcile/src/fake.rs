@@ -8,6 +8,7 @@ mod object;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -46,6 +47,8 @@ struct FakeState {
     reactor: Option<Reactor>,
     /// Versions that are no longer served.
     unserved: Vec<&'static Resource>,
+    /// The delay before each call takes effect.
+    latency: Duration,
 }
 
 /// An API in memory. Clones share the same objects.
@@ -84,6 +87,7 @@ impl FakeApi {
             requests: Vec::new(),
             reactor: None,
             unserved: Vec::new(),
+            latency: Duration::ZERO,
         };
         FakeApi {
             state: Arc::new(Mutex::new(state)),
@@ -101,6 +105,11 @@ impl FakeApi {
     /// Calls `reactor` before each call. If it returns an error, the call fails with it.
     pub fn fail_when(&self, reactor: impl Fn(&Request) -> Option<CallError> + Send + 'static) {
         self.state.lock().reactor = Some(Box::new(reactor));
+    }
+
+    /// Delays each call, so that the calls of concurrent workers overlap.
+    pub fn set_latency(&self, latency: Duration) {
+        self.state.lock().latency = latency;
     }
 
     /// All calls so far, in order.
@@ -177,7 +186,7 @@ impl FakeApi {
         done: impl Fn(&[Value]) -> bool,
     ) {
         let mut changes = self.revision.subscribe();
-        let waited = tokio::time::timeout(std::time::Duration::from_secs(10), async {
+        let waited = tokio::time::timeout(Duration::from_secs(10), async {
             while !done(&self.objects(r)) {
                 changes.changed().await.expect("the sender lives in self");
             }
@@ -420,6 +429,10 @@ impl Filter {
 #[async_trait]
 impl Api for FakeApi {
     async fn call(&self, request: Request) -> Result<Bytes, CallError> {
+        let latency = self.state.lock().latency;
+        if !latency.is_zero() {
+            tokio::time::sleep(latency).await;
+        }
         self.execute(&request).map(|v| Bytes::from(v.to_string()))
     }
 

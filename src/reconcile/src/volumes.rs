@@ -255,13 +255,14 @@ impl PersistentVolume {
         })
     }
 
-    /// Whether the volume's size, volume mode and access modes satisfy a claim.
+    /// Whether the volume's size, VolumeAttributesClass, volume mode and access modes satisfy a claim.
     pub fn satisfies_claim(&self, claim: &PersistentVolumeClaim) -> bool {
         const FILESYSTEM: &str = "Filesystem";
         let mode = |mode: &Option<String>| mode.as_deref().unwrap_or(FILESYSTEM) == FILESYSTEM;
         let (have, want) = (&self.spec, &claim.spec);
         let mut access_modes = want.access_modes.iter();
         self.capacity() >= claim.request()
+            && have.volume_attributes_class_name == want.volume_attributes_class_name
             && mode(&have.volume_mode) == mode(&want.volume_mode)
             && access_modes.all(|m| have.access_modes.contains(m))
     }
@@ -286,14 +287,13 @@ pub fn volumes_for<'a>(
             && v.class() == class
             && is_selected(v)
     };
-    let fulfilling = volumes
+    // Most volumes are bound to other claims. They are skipped before any size is parsed.
+    let unbound = volumes
         .into_iter()
-        .filter(|v| v.satisfies_claim(claim) && !v.metadata.is_deleting());
-    let (reserved, others): (Vec<_>, Vec<_>) = fulfilling.partition(|v| v.is_reserved_for(claim));
-    let mut found = reserved;
-    if found.is_empty() {
-        found = others.into_iter().filter(|v| is_free(v)).collect();
-    }
+        .filter(|v| v.is_reserved_for(claim) || is_free(v));
+    let fulfilling = unbound.filter(|v| v.satisfies_claim(claim) && !v.metadata.is_deleting());
+    let (reserved, free): (Vec<_>, Vec<_>) = fulfilling.partition(|v| v.is_reserved_for(claim));
+    let mut found = if reserved.is_empty() { free } else { reserved };
     found.sort_by_cached_key(|v| (v.capacity(), v.metadata.name.clone()));
     found.into_iter().cloned().collect()
 }
@@ -373,5 +373,17 @@ mod tests {
             volumes_for(&serde_json::from_value(claim).expect("a claim"), &volumes).len()
         };
         assert_eq!((found("fast"), found("slow"), found("")), (1, 0, 0));
+    }
+
+    #[test]
+    fn a_volume_needs_the_volumeattributesclass_of_the_claim() {
+        let volume = json!({"metadata": {"name": "v"}, "spec": {"volumeAttributesClassName": "gold"}, "status": {"phase": "Available"}});
+        let volumes = [Arc::new(serde_json::from_value(volume).expect("a volume"))];
+        let found = |class: &str| {
+            let claim =
+                json!({"metadata": {"name": "c"}, "spec": {"volumeAttributesClassName": class}});
+            volumes_for(&serde_json::from_value(claim).expect("a claim"), &volumes).len()
+        };
+        assert_eq!((found("gold"), found("silver"), found("")), (1, 0, 0));
     }
 }

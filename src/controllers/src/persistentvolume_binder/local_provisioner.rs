@@ -49,6 +49,10 @@ impl VolumeBinder {
             );
             return Ok(());
         }
+        if !spec.volume_attributes_class_name.is_empty() {
+            failed("local volumes have no attributes; volumeAttributesClassName must be empty");
+            return Ok(());
+        }
         let source = match (claim.copied_source(), &spec.data_source) {
             (Some(source), _) => match self.locate_source(claim, source).await? {
                 None if claim.selected_node().is_some() => return Ok(()),

@@ -36,20 +36,43 @@ pub(super) fn default_class(
     newest.map(|m| m.name.clone())
 }
 
-/// Why a claim cannot have the volume that it names (upstream's `checkVolumeSatisfyClaim`).
-pub(super) fn mismatch(
+/// The reason and message of the event for a claim that cannot have the volume that it names.
+pub(super) fn named_volume_refusal(
     volume: &PersistentVolume,
     claim: &PersistentVolumeClaim,
-) -> Option<&'static str> {
-    if volume.capacity() < claim.request() {
-        Some("requested PV is too small")
-    } else if volume.class() != claim.class() {
-        Some("storageClassName does not match")
-    } else if !volume.satisfies_claim(claim) {
-        Some("incompatible volumeMode or accessMode")
-    } else {
-        None
+) -> Option<(&'static str, String)> {
+    // A volume and a claim that name each other are bound even if their classes or sizes differ.
+    if volume.is_reserved_for(claim) {
+        return None;
     }
+    let name = &volume.metadata.name;
+    if volume.spec.claim_ref.is_some() {
+        let text = format!("volume {name:?} already bound to a different claim.");
+        return Some(("FailedBinding", text));
+    }
+    let why = mismatch(volume, claim)?;
+    let text = format!("Cannot bind to requested volume {name:?}: {why}");
+    Some(("VolumeMismatch", text))
+}
+
+/// Why a claim cannot have the free volume that it names (upstream's `checkVolumeSatisfyClaim`).
+fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
+    let m = &volume.metadata;
+    if m.is_deleting() {
+        return Some(format!("the volume is marked for deletion {:?}", m.name));
+    }
+    let why = if volume.capacity() < claim.request() {
+        "requested PV is too small"
+    } else if volume.class() != claim.class() {
+        "storageClassName does not match"
+    } else if volume.spec.volume_attributes_class_name != claim.spec.volume_attributes_class_name {
+        "volumeAttributesClassName does not match"
+    } else if !volume.satisfies_claim(claim) {
+        "incompatible volumeMode or accessMode"
+    } else {
+        return None;
+    };
+    Some(why.to_owned())
 }
 
 #[cfg(test)]
@@ -123,8 +146,19 @@ mod tests {
         ];
         assert_eq!(mismatch(&volumes[0], &claim(json!({}))), None);
         let other = mismatch(&volumes[1], &claim(json!({})));
-        assert_eq!(other, Some("storageClassName does not match"));
+        assert_eq!(other.as_deref(), Some("storageClassName does not match"));
         let found = find_volume(&claim(json!({})), None, &volumes).expect("there are two");
         assert_eq!(found.metadata.name, "reserved");
+    }
+
+    #[test]
+    fn a_volume_that_is_being_deleted_is_refused() {
+        let mut deleted = PersistentVolume::clone(&volume("v", "2Gi", json!({})));
+        deleted.metadata.deletion_timestamp = Some("2026-12-21T00:00:00Z".into());
+        let why = mismatch(&deleted, &claim(json!({})));
+        assert_eq!(
+            why.as_deref(),
+            Some("the volume is marked for deletion \"v\"")
+        );
     }
 }

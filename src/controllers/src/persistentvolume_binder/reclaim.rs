@@ -2,12 +2,11 @@
 
 use kontiki_api::catalogue::known;
 use kontiki_api::local_volumes;
-use kontiki_reconcile::{CallError, ObjectRef};
+use kontiki_reconcile::{CallError, DeleteOptions, ObjectRef};
 use serde_json::json;
 
 use super::{PROVISIONED_BY, VolumeBinder};
 use crate::views::PersistentVolume;
-use crate::writes::delete_if_unchanged;
 
 #[derive(Debug, PartialEq, Eq)]
 enum Reclaim {
@@ -44,15 +43,20 @@ impl VolumeBinder {
                 self.patch_volume(volume, "status", patch).await?;
                 self.recorder.warning(ObjectRef::new(r, m), reason, message);
             }
-            reclaim => {
-                // An external provisioner reports with this phase that it cannot delete the volume.
-                if volume.status.phase != "Failed" {
-                    self.set_volume_phase(volume, "Released").await?;
-                }
-                if reclaim == Reclaim::Delete && !m.is_deleting() {
-                    delete_if_unchanged(&self.client, r, m).await?;
+            // An external provisioner reports with the phase `Failed` that it cannot delete the volume. The event of this write
+            // triggers the deletion.
+            _ if !matches!(&*volume.status.phase, "Released" | "Failed") => {
+                self.set_volume_phase(volume, "Released").await?;
+            }
+            Reclaim::Delete if !m.is_deleting() => {
+                // The resourceVersion protects a volume that was retained or given to another claim in the meantime.
+                let options = DeleteOptions::for_uid(&m.uid).at_revision(&m.resource_version);
+                match self.client.delete(r, "", &m.name, &options).await {
+                    Err(e) if !e.is_not_found() => return Err(e),
+                    _ => {}
                 }
             }
+            Reclaim::Delete | Reclaim::Release => {}
         }
         Ok(())
     }

@@ -1,6 +1,7 @@
 //! Tests of the controllers of claims and volumes against the in-memory `FakeApi`. The tests make the writes of the scheduler and the
 //! kubelet.
 
+mod binding;
 #[path = "../support/fixture.rs"]
 mod fixture;
 mod resource_claims;
