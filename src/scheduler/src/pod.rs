@@ -326,10 +326,17 @@ fn request(
     };
     let amount = |name: &str| whole.get(name).and_then(|q| q.parse::<Quantity>().ok());
     if let Some(q) = amount("cpu") {
-        total.milli_cpu = q.millis() + overhead.milli_cpu;
+        total.milli_cpu = q.millis().saturating_add(overhead.milli_cpu);
     }
     if let Some(q) = amount("memory") {
-        total.memory_bytes = q.units() + overhead.memory_bytes;
+        total.memory_bytes = q.units().saturating_add(overhead.memory_bytes);
+    }
+    for name in whole.keys().filter(|name| name.starts_with("hugepages-")) {
+        let bytes = amount(name).map_or(0, Quantity::units);
+        let overhead_bytes = overhead.extended.get(name).copied().unwrap_or(0);
+        total
+            .extended
+            .insert(name.clone(), bytes.saturating_add(overhead_bytes));
     }
     total
 }
@@ -530,5 +537,15 @@ mod tests {
             (pod.spec.request.milli_cpu, pod.spec.request.memory_bytes),
             (2000, 1 << 20)
         );
+    }
+
+    #[test]
+    fn pod_level_requests_include_huge_pages_and_do_not_overflow() {
+        let requests = json!({"memory": "8Ei", "hugepages-2Mi": "4Mi"});
+        let spec = json!({"resources": {"requests": requests}, "overhead": {"memory": "1Mi"}});
+        let pod: Pod =
+            serde_json::from_value(json!({"metadata": {}, "spec": spec})).expect("a pod");
+        assert_eq!(pod.spec.request.memory_bytes, 1 << 50);
+        assert_eq!(pod.spec.request.extended["hugepages-2Mi"], 4 << 20);
     }
 }

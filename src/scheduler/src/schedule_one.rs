@@ -348,9 +348,11 @@ impl SchedulingLoop {
             // Without nodes no plugin has rejected the pod. `NodeName` makes it wait for a new node.
             plugins.insert(Plugin::NodeName);
         }
+        // The status is written first, so that it cannot replace the status of a later attempt.
+        let written = self.patch_unschedulable(pod, &message, nominated).await;
         self.requeue(pod, plugins);
-        if let Err(e) = self.patch_unschedulable(pod, &message, nominated).await {
-            // The pod has changed in the meantime. The next attempt writes the condition.
+        if let Err(e) = written {
+            // The next attempt writes the condition.
             let error = chain(&e);
             tracing::debug!(
                 pod = pod.metadata.key(),

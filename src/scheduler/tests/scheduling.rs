@@ -11,6 +11,8 @@ use serde_json::{Value, json};
 
 #[path = "scheduling/devices.rs"]
 mod devices;
+#[path = "scheduling/races.rs"]
+mod races;
 
 fn start(fake: &FakeApi) -> Tasks {
     let tasks = Tasks::default();

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::SchedulingLoop;
 use crate::cache::SchedulerCache;
+use crate::plugins::Plugin;
 use crate::plugins::volume_binding::volumes_to_bind;
 use crate::pod::Pod;
 use crate::volumes::PodPvc;
@@ -31,6 +32,8 @@ pub(super) enum BindVolumesError {
     Gone,
     #[error("no volume can be provisioned on the node")]
     NodeRejected,
+    #[error("the node cannot access the volume of a claim")]
+    VolumeUnreachable,
     #[error("the claims were not bound in time")]
     Timeout,
 }
@@ -67,7 +70,9 @@ impl SchedulingLoop {
             if let Some(volume) = volume {
                 let name = volume.metadata.name.clone();
                 reserved.insert(claim.metadata.uid.clone(), name);
-            } else if claim.selected_node() != Some(node) {
+            } else if claim.selected_node().is_none() {
+                // A node that was selected for another pod of the claim is not replaced: its volume may exist already.
+
                 self.write_selected_node(&claim, node).await?;
             }
         }
@@ -162,15 +167,15 @@ impl SchedulingLoop {
         Ok(())
     }
 
-    /// The claims that have no volume, or whose status is not `Bound` yet. The kubelet does not mount such claims.
+    /// The claims that have no volume, or whose status is not `Bound` yet. The kubelet does not mount such claims. Fails if
+    /// the node affinity of a bound volume excludes the node of the pod.
     fn unbound_claims(
         &self,
         pod: &Pod,
     ) -> Result<Vec<Arc<PersistentVolumeClaim>>, BindVolumesError> {
         let s = self.state.lock();
-        if s.cache.node_of(&pod.metadata.uid).is_none() {
-            return Err(BindVolumesError::Gone);
-        }
+        let info = s.cache.node_of(&pod.metadata.uid);
+        let node = info.ok_or(BindVolumesError::Gone)?.node.as_ref();
         let claim = |c: &PodPvc| {
             let found = s.cache.storage.claim(&pod.metadata.namespace, &c.name);
             found.cloned()
@@ -178,7 +183,17 @@ impl SchedulingLoop {
         let claims: Option<Vec<Arc<PersistentVolumeClaim>>> =
             pod.spec.pvcs.iter().map(claim).collect();
         let mut claims = claims.ok_or(BindVolumesError::Gone)?;
-        claims.retain(|c| c.bound_volume().is_none() || c.status.phase == "Pending");
+        let volume_of = |c: &PersistentVolumeClaim| s.cache.storage.volume(c.bound_volume()?);
+        let is_checked = self
+            .profile(pod)
+            .is_some_and(|p| p.filters.contains(&Plugin::VolumeBinding));
+        if let Some(node) = node.filter(|_| is_checked) {
+            let mut volumes = claims.iter().filter_map(|c| volume_of(c));
+            if volumes.any(|v| !v.is_usable_on(&node.metadata)) {
+                return Err(BindVolumesError::VolumeUnreachable);
+            }
+        }
+        claims.retain(|c| volume_of(c).is_none() || c.status.phase == "Pending");
         Ok(claims)
     }
 }

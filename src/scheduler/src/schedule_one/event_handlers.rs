@@ -159,8 +159,15 @@ impl SchedulingLoop {
                 s.queue.update(pod.clone(), now);
             }
         } else {
-            s.cache.remove_pod(uid);
             s.queue.remove(uid);
+            if s.cache.remove_pod(uid).is_some() {
+                s.queue
+                    .retry_on_event(ClusterEvent::PodRemoved(pod.clone()), now);
+            }
+        }
+        if let Some(nominated) = ended_nomination(event) {
+            s.queue
+                .retry_on_event(ClusterEvent::PodRemoved(nominated.clone()), now);
         }
         drop(guard);
         self.changed.notify_one();
@@ -189,4 +196,22 @@ impl SchedulingLoop {
             self.changed.notify_one();
         }
     }
+}
+
+/// The previous state of a pod that no longer claims its nominated node. Other pods may wait for the resources that were kept for it.
+fn ended_nomination(event: &Event<Pod>) -> Option<&Arc<Pod>> {
+    let (old, new) = match event {
+        Event::Added(_) => return None,
+        Event::Updated { old, new } => (old, Some(new)),
+        Event::Deleted(old) => (old, None),
+    };
+    let node = &old.nominated_node_name;
+    if node.is_empty() || !old.node_name.is_empty() {
+        return None;
+    }
+    let is_kept = new.is_some_and(|new| match &*new.node_name {
+        "" => new.nominated_node_name == *node && !new.metadata.is_deleting(),
+        assigned => assigned == node,
+    });
+    (!is_kept).then_some(old)
 }

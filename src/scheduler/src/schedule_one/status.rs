@@ -8,9 +8,39 @@ use serde_json::{Value, json};
 use super::SchedulingLoop;
 use crate::pod::Pod;
 
+/// The maximum number of conflicts when the status of an unschedulable pod is written. After that its next attempt writes the status.
+const CONFLICTS_MAX: usize = 4;
+
 impl SchedulingLoop {
-    /// Patches the condition `PodScheduled` and the nominated node of a pod.
+    /// Patches the condition `PodScheduled` and the nominated node of a pod. After a conflict the pod is read again, because its next
+    /// attempt can be minutes away.
     pub(super) async fn patch_unschedulable(
+        &self,
+        pod: &Pod,
+        message: &str,
+        nominated: &str,
+    ) -> Result<(), CallError> {
+        let m = &pod.metadata;
+        let mut result = self.try_patch_unschedulable(pod, message, nominated).await;
+        for _ in 0..CONFLICTS_MAX {
+            if !result.as_ref().is_err_and(CallError::is_conflict) {
+                break;
+            }
+            let current: Box<Pod> = self
+                .client
+                .get(known::pods(), &m.namespace, &m.name)
+                .await?;
+            if current.metadata.uid != m.uid || !current.node_name.is_empty() {
+                return Ok(());
+            }
+            result = self
+                .try_patch_unschedulable(&current, message, nominated)
+                .await;
+        }
+        result
+    }
+
+    async fn try_patch_unschedulable(
         &self,
         pod: &Pod,
         message: &str,

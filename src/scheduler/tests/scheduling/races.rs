@@ -1,0 +1,95 @@
+//! Tests of the scheduler with objects that change while a pod is scheduled or waits.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kontiki_api::ApiError;
+
+use super::*;
+
+fn is_unschedulable(pod: &Value) -> bool {
+    pod["status"]["conditions"][0]["reason"] == "Unschedulable"
+}
+
+#[tokio::test]
+async fn the_condition_of_an_unschedulable_pod_is_written_after_a_conflict() {
+    let fake = FakeApi::default();
+    let has_failed = AtomicBool::new(false);
+    fake.fail_when(move |q| {
+        let is_first = q.subresource == "status" && !has_failed.swap(true, Ordering::SeqCst);
+        is_first.then(|| CallError::Refused(ApiError::conflict(q.resource, &q.name, "on purpose")))
+    });
+    fake.put(known::nodes(), node("a", "1"));
+    fake.put(known::pods(), pod("large", "2"));
+    let tasks = start(&fake);
+    fake.wait_for(known::pods(), "be unschedulable", |p| {
+        is_unschedulable(&p[0])
+    })
+    .await;
+    tasks.stop().await;
+}
+
+#[tokio::test]
+async fn the_deletion_of_a_nominated_pod_frees_its_node() {
+    let fake = FakeApi::default();
+    fake.put(known::nodes(), node("a", "2"));
+    let mut victim = pod("victim", "1");
+    victim["spec"]["nodeName"] = "a".into();
+    fake.put(known::pods(), victim);
+    let mut important = pod("important", "2");
+    important["spec"]["priority"] = 9.into();
+    fake.put(known::pods(), important);
+    let tasks = start(&fake);
+    // The pods are listed by name.
+    fake.wait_for(known::pods(), "nominate the node", |p| {
+        p[0]["status"]["nominatedNodeName"] == "a"
+    })
+    .await;
+    fake.put(known::pods(), pod("small", "1"));
+    fake.wait_for(known::pods(), "keep the node free", |p| {
+        is_unschedulable(&p[1])
+    })
+    .await;
+    fake.remove(known::pods(), "ns", "important");
+    fake.wait_for(known::pods(), "bind the small pod", |p| bound(p).len() == 2)
+        .await;
+    tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_pod_follows_a_volume_that_was_provisioned_on_another_node() {
+    let fake = FakeApi::default();
+    let claims = known::persistentvolumeclaims();
+    let class = json!({"metadata": {"name": "c"}, "provisioner": "example.com/disk", "volumeBindingMode": "WaitForFirstConsumer"});
+    fake.put(known::storageclasses(), class);
+    fake.put(known::nodes(), node("a", "2"));
+    fake.put(
+        claims,
+        json!({"metadata": {"namespace": "ns", "name": "data"}, "spec": {"storageClassName": "c"}}),
+    );
+    let mut user = pod("p", "1");
+    user["spec"]["volumes"] =
+        json!([{"name": "data", "persistentVolumeClaim": {"claimName": "data"}}]);
+    fake.put(known::pods(), user);
+    let tasks = start(&fake);
+    fake.wait_for(claims, "have a selected node", |c| {
+        c[0]["metadata"]["annotations"]["volume.kubernetes.io/selected-node"] == "a"
+    })
+    .await;
+
+    fake.put(known::nodes(), node("b", "2"));
+    let field = json!({"key": "metadata.name", "operator": "In", "values": ["b"]});
+    let affinity = json!({"required": {"nodeSelectorTerms": [{"matchFields": [field]}]}});
+    fake.put(
+        known::persistentvolumes(),
+        json!({"metadata": {"name": "v"}, "spec": {"nodeAffinity": affinity}}),
+    );
+    let mut claim = fake.objects(claims).remove(0);
+    claim["metadata"]["annotations"]["pv.kubernetes.io/bind-completed"] = "yes".into();
+    claim["spec"]["volumeName"] = "v".into();
+    claim["status"] = json!({"phase": "Bound"});
+    fake.put(claims, claim);
+    fake.wait_for(known::pods(), "be bound", |p| !bound(p).is_empty())
+        .await;
+    assert_eq!(bound(&fake.objects(known::pods())), ["b"]);
+    tasks.stop().await;
+}
