@@ -29,7 +29,7 @@ use crate::writes::{is_namespace_terminating, patch_if_unchanged};
 
 use annotations::REVISION;
 pub use plan::{Command, DeploymentPlan, plan};
-use revision::{POD_TEMPLATE_HASH, find_new_replica_set};
+use revision::{POD_TEMPLATE_HASH, find_new_replica_set, replica_set_name};
 
 const WORKERS: usize = 5;
 
@@ -303,7 +303,7 @@ fn new_replica_set(
     json!({
         "apiVersion": known::replicasets().api_version(), "kind": known::replicasets().kind,
         "metadata": {
-            "namespace": deployment.metadata.namespace, "name": format!("{}-{hash}", deployment.metadata.name),
+            "namespace": deployment.metadata.namespace, "name": replica_set_name(&deployment.metadata.name, hash),
             "labels": template["metadata"]["labels"], "annotations": annotations,
             "ownerReferences": [owner.controller_ref()],
         },

@@ -102,8 +102,11 @@ pub fn plan(device: &AllocatedDevice, slices: &[Arc<ResourceSlice>], now: Timest
     let Some(published) = devices.find(|d| d.name == device.device) else {
         return Eviction::Never;
     };
+    // For devices, a toleration without a limit decides, or else the shortest toleration.
+    let mut tolerations = device.tolerations.clone();
+    tolerations.sort_by_key(|t| t.toleration_seconds);
     let tolerant = Pod {
-        tolerations: device.tolerations.clone(),
+        tolerations,
         ..Pod::default()
     };
     // The API server sets `timeAdded` of each taint.
@@ -203,6 +206,9 @@ mod tests {
             decide(briefly, &tainted),
             Eviction::After(Duration::from_secs(20))
         );
+        let also_unlimited =
+            json!([{"operator": "Exists", "tolerationSeconds": 1}, {"operator": "Exists"}]);
+        assert_eq!(decide(also_unlimited, &tainted), Eviction::Never);
         let replaced = [slice(1, NO_EXECUTE), slice(2, "NoSchedule")];
         assert_eq!(decide(json!([]), &replaced), Eviction::Never);
     }

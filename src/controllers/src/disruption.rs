@@ -18,6 +18,8 @@ use serde::Deserialize;
 
 use crate::context::{ControllerContext, Key, key_of};
 use crate::controller_utils::ReconcileIntervals;
+use crate::custom_resources::{self, CustomResourceDefinition};
+use crate::horizontalpodautoscaler::scale_target::{self, Scale};
 use crate::views::{Pod, PodDisruptionBudget};
 use crate::writes::patch_if_unchanged;
 
@@ -29,6 +31,7 @@ struct DisruptionController {
     resource: &'static Resource,
     budgets: Informer<PodDisruptionBudget>,
     pods: Informer<Pod>,
+    definitions: Informer<CustomResourceDefinition>,
     client: Client,
     recorder: EventRecorder,
     intervals: ReconcileIntervals<Key>,
@@ -87,6 +90,7 @@ pub fn start(context: &ControllerContext) {
         resource,
         budgets,
         pods,
+        definitions: custom_resources::definitions(context),
         client: context.client("disruption-controller"),
         recorder: context.recorder("controllermanager"),
         intervals: ReconcileIntervals::default(),
@@ -102,7 +106,11 @@ impl Reconciler<Key> for DisruptionController {
     }
 
     async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
-        tokio::join!(self.budgets.wait_for_sync(), self.pods.wait_for_sync());
+        tokio::join!(
+            self.budgets.wait_for_sync(),
+            self.pods.wait_for_sync(),
+            self.definitions.wait_for_sync()
+        );
         if let Some(delay) = self.intervals.remaining(key) {
             return Ok(Action::RequeueAfter(delay));
         }
@@ -184,7 +192,7 @@ impl DisruptionController {
         }
         // ReplicaSets of one Deployment share its scale, which counts once.
         let scales: HashMap<String, i32> = by_owner.into_values().collect();
-        Ok(Ok(scales.into_values().sum()))
+        Ok(Ok(scales.into_values().fold(0, i32::saturating_add)))
     }
 
     /// The object that scales the pods of this owner: for a ReplicaSet of a Deployment, that is the Deployment.
@@ -193,6 +201,9 @@ impl DisruptionController {
         namespace: &str,
         owner: &OwnerReference,
     ) -> Result<Option<ControllerAndScale>, CallError> {
+        if catalogue::by_api_version(&owner.api_version, &owner.kind).is_none() {
+            return self.custom_scale(namespace, owner).await;
+        }
         let Some(controller) = self.scalable_object(namespace, owner).await? else {
             return Ok(None);
         };
@@ -205,6 +216,23 @@ impl DisruptionController {
         let scaled = deployment.unwrap_or(controller);
         let replicas = scaled.spec.replicas.unwrap_or(1);
         Ok(Some((scaled.metadata.uid, replicas)))
+    }
+
+    /// The scale of an owner that is a custom resource. `None` if the owner does not exist or has no subresource `scale`.
+    async fn custom_scale(
+        &self,
+        namespace: &str,
+        owner: &OwnerReference,
+    ) -> Result<Option<ControllerAndScale>, CallError> {
+        let Ok(r) = scale_target::resource(&self.definitions, &owner.api_version, &owner.kind)
+        else {
+            return Ok(None);
+        };
+        match Scale::read(&self.client, r, namespace, &owner.name).await {
+            Ok(scale) => Ok(Some(scale.uid_and_replicas()).filter(|(uid, _)| *uid == owner.uid)),
+            Err(e) if e.is_not_found() => Ok(None),
+            Err(e) => Err(e),
+        }
     }
 
     async fn scalable_object(

@@ -6,7 +6,7 @@ mod measurements;
 mod plan;
 mod pods;
 mod proposal;
-mod scale_target;
+pub(crate) mod scale_target;
 
 use std::collections::HashMap;
 use std::sync::Arc;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use async_trait::async_trait;
 use jiff::Timestamp;
 use kontiki_api::catalogue::known;
-use kontiki_api::taints::{NO_EXECUTE, Taint, tolerated};
+use kontiki_api::taints::{NO_EXECUTE, Taint};
 use kontiki_reconcile::{
     Action, CallError, Client, Event, EventRecorder, Informer, ObjectRef, Reconciler, WorkQueue,
     run,
@@ -110,11 +110,11 @@ pub fn plan(
 ) -> Eviction {
     let mut seconds_left: Option<i64> = None;
     for taint in taints.iter().filter(|t| t.effect == NO_EXECUTE) {
-        if !tolerated(&pod.tolerations, taint) {
+        // The first toleration of a taint decides, as in upstream's `GetMatchingTolerations`.
+        let Some(toleration) = pod.tolerations.iter().find(|t| t.tolerates(taint)) else {
             return Eviction::Now;
-        }
-        let tolerations = pod.tolerations.iter().filter(|t| t.tolerates(taint));
-        let Some(seconds) = tolerations.filter_map(|t| t.toleration_seconds).min() else {
+        };
+        let Some(seconds) = toleration.toleration_seconds else {
             continue;
         };
         let added = taint
@@ -271,8 +271,9 @@ mod tests {
             plan(&later, &taints, at(130)),
             Eviction::After(Duration::from_secs(25))
         );
+        let unlimited_first = json!([{"operator": "Exists"}, {"key": "a", "operator": "Exists", "tolerationSeconds": 30}]);
         assert_eq!(
-            plan(&pod(json!([{"operator": "Exists"}])), &taints, at(999)),
+            plan(&pod(unlimited_first), &taints, at(999)),
             Eviction::Never
         );
     }

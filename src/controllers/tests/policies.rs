@@ -31,6 +31,21 @@ fn resource(group: &str, plural: &str) -> &'static Resource {
     by_name(group, "v1", plural).expect("the resource is in the catalogue")
 }
 
+/// A custom resource.
+fn things() -> &'static Resource {
+    let verbs = ["create", "delete", "get", "list", "patch", "watch"];
+    interned::resource(Resource {
+        group: "example.com",
+        version: "v1",
+        plural: "things",
+        singular: "Thing",
+        kind: "Thing",
+        namespaced: true,
+        verbs: verbs.to_vec(),
+        subresources: Vec::new(),
+    })
+}
+
 fn meta(name: &str) -> Value {
     json!({"namespace": "ns", "name": name, "labels": {"app": "x"}})
 }
@@ -79,17 +94,7 @@ async fn a_quota_shows_its_usage() {
 async fn a_quota_counts_custom_resources_once_they_are_served() {
     let fake = FakeApi::default();
     let quotas = resource("", "resourcequotas");
-    let verbs = ["create", "delete", "get", "list", "patch", "watch"];
-    let things = interned::resource(Resource {
-        group: "example.com",
-        version: "v1",
-        plural: "things",
-        singular: "Thing",
-        kind: "Thing",
-        namespaced: true,
-        verbs: verbs.to_vec(),
-        subresources: Vec::new(),
-    });
+    let things = things();
     fake.put(things, json!({"metadata": meta("a")}));
     fake.put(things, json!({"metadata": meta("b")}));
     let hard = json!({"count/things.example.com": "5"});
@@ -216,5 +221,40 @@ async fn a_secret_gets_a_token_and_is_deleted_with_its_account() {
     fake.remove(known::serviceaccounts(), "ns", "bot");
     fake.wait_for(known::secrets(), "gone", <[Value]>::is_empty)
         .await;
+    tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_budget_reads_the_scale_of_a_custom_resource() {
+    let fake = FakeApi::default();
+    let spec = json!({
+            "group": "example.com", "scope": "Namespaced", "names": {"plural": "things", "kind": "Thing"},
+            "versions": [{"name": "v1", "served": true}],
+    });
+    let status = json!({"conditions": [{"type": "Established", "status": "True"}]});
+    let definition =
+        json!({"metadata": {"name": "things.example.com"}, "spec": spec, "status": status});
+    fake.put(
+        resource("apiextensions.k8s.io", "customresourcedefinitions"),
+        definition,
+    );
+    let thing = fake.put(
+        things(),
+        json!({"metadata": meta("t"), "spec": {"replicas": 2}}),
+    );
+    let owner = json!({"apiVersion": "example.com/v1", "kind": "Thing", "name": "t", "uid": thing["metadata"]["uid"], "controller": true});
+    for name in ["a", "b"] {
+        let mut pod = json!({"metadata": meta(name), "status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+        pod["metadata"]["ownerReferences"] = json!([owner]);
+        fake.put(known::pods(), pod);
+    }
+    let budgets = resource("policy", "poddisruptionbudgets");
+    let spec = json!({"maxUnavailable": 1, "selector": {"matchLabels": {"app": "x"}}});
+    fake.put(budgets, json!({"metadata": meta("b"), "spec": spec}));
+    let tasks = start(&fake, "disruption");
+    fake.wait_for(budgets, "allow a disruption", |b| {
+        b[0]["status"]["disruptionsAllowed"] == 1
+    })
+    .await;
     tasks.stop().await;
 }

@@ -9,7 +9,9 @@ use jiff::Timestamp;
 
 use super::annotations::{DESIRED_REPLICAS, MAX_REPLICAS, REVISION, int_annotation};
 use super::limits::{max_replicas, new_replica_set_size, proportion, rolling_limits};
-use super::revision::{age, find_new_replica_set, hash, missing_replica_set_annotations, revision};
+use super::revision::{
+    age, find_new_replica_set, hash, missing_replica_set_annotations, replica_set_name, revision,
+};
 use super::status::{self, PROGRESSING, condition};
 use crate::conditions;
 use crate::views::{Deployment, DeploymentStatus, ReplicaSet};
@@ -113,7 +115,8 @@ pub fn plan(
 
 impl Rollout<'_> {
     fn total(&self) -> i32 {
-        self.all.iter().map(|s| s.replicas()).sum()
+        let sizes = self.all.iter().map(|s| s.replicas());
+        sizes.fold(0, i32::saturating_add)
     }
 
     fn finish(
@@ -220,7 +223,7 @@ impl Rollout<'_> {
         annotations.insert(DESIRED_REPLICAS.into(), self.d.replicas().to_string());
         annotations.insert(MAX_REPLICAS.into(), max.to_string());
         let hash = hash(&self.d.template(), self.d.status.collision_count);
-        let name = format!("{}-{hash}", self.d.metadata.name);
+        let name = replica_set_name(&self.d.metadata.name, &hash);
         self.commands.push(Command::CreateReplicaSet {
             hash,
             replicas,
@@ -294,7 +297,9 @@ impl Rollout<'_> {
             *size -= unhealthy;
             remaining -= unhealthy;
         }
-        let available: i32 = self.all.iter().map(|s| s.status.available_replicas).sum();
+        // The status of a ReplicaSet that was just scaled down still counts the pods that are about to be deleted.
+        let staying = |s: &Arc<ReplicaSet>| s.status.available_replicas.min(s.replicas());
+        let available = self.all.iter().map(staying).fold(0, i32::saturating_add);
         let mut remaining = (available - min_available).max(0);
         for (_, size) in &mut sizes {
             let removed = (*size).min(remaining);
@@ -394,7 +399,7 @@ impl Rollout<'_> {
         } else {
             0
         };
-        let to_add = allowed - active.iter().map(|s| s.replicas()).sum::<i32>();
+        let to_add = allowed - self.total();
         let mut sorted = active;
         if to_add > 0 {
             sorted.sort_by_key(|s| (std::cmp::Reverse(s.replicas()), std::cmp::Reverse(age(s))));
@@ -453,5 +458,7 @@ impl Rollout<'_> {
     }
 }
 
+#[cfg(test)]
+mod single_step_tests;
 #[cfg(test)]
 mod tests;

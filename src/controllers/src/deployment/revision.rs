@@ -13,6 +13,8 @@ use crate::views::{Deployment, ReplicaSet};
 
 /// The longest revision history that is kept, in bytes.
 const REVISION_HISTORY_BYTES_MAX: usize = 2000;
+/// The longest name of a ReplicaSet.
+const NAME_BYTES_MAX: usize = 253;
 /// The label that distinguishes the pods of a Deployment's ReplicaSets.
 pub(super) const POD_TEMPLATE_HASH: &str = "pod-template-hash";
 /// Annotations of a Deployment that are not copied to its ReplicaSets.
@@ -79,6 +81,12 @@ fn strip(v: &mut Value) {
 /// The hash in the name of a template's ReplicaSet.
 pub(super) fn hash(template: &Value, collision_count: Option<i32>) -> String {
     safe_hash(&comparable(template.clone()).to_string(), collision_count)
+}
+
+/// The name of the ReplicaSet with this hash. A long name of the Deployment is shortened (upstream's `generateReplicaSetName`).
+pub(super) fn replica_set_name(deployment: &str, hash: &str) -> String {
+    let end = deployment.floor_char_boundary(NAME_BYTES_MAX - hash.len() - 1);
+    format!("{}-{hash}", deployment[..end].trim_end_matches('.'))
 }
 
 /// The annotations that the new ReplicaSet lacks at this revision of the Deployment.

@@ -50,7 +50,9 @@ pub(super) fn calculate_status(
     new: Option<&ReplicaSet>,
     now: Timestamp,
 ) -> DeploymentStatus {
-    let sum = |count_in: &dyn Fn(&ReplicaSet) -> i32| all.iter().map(|s| count_in(s)).sum::<i32>();
+    let sum = |count_in: &dyn Fn(&ReplicaSet) -> i32| {
+        all.iter().map(|s| count_in(s)).fold(0, i32::saturating_add)
+    };
     let available = sum(&|s| s.status.available_replicas);
     let mut conditions = deployment.status.conditions.clone();
     let is_available = available >= deployment.replicas() - rolling_limits(deployment).unavailable;

@@ -16,7 +16,7 @@ const CONFLICT_RETRIES_MAX: usize = 5;
 ///
 /// # Errors
 /// Upstream's message for an unknown kind, or for an invalid `apiVersion`.
-pub(super) fn resource(
+pub(crate) fn resource(
     definitions: &Informer<CustomResourceDefinition>,
     api_version: &str,
     kind: &str,
@@ -38,14 +38,14 @@ pub(super) fn resource(
 }
 
 /// The scale of an object.
-pub(super) struct Scale {
+pub(crate) struct Scale {
     pub(super) resource: &'static Resource,
     object: Value,
 }
 
 impl Scale {
     /// Reads the scale of an object.
-    pub(super) async fn read(
+    pub(crate) async fn read(
         client: &Client,
         resource: &'static Resource,
         namespace: &str,
@@ -69,6 +69,14 @@ impl Scale {
     /// The selector of the object's pods, as text.
     pub(super) fn selector(&self) -> &str {
         text(&self.object, &["status", "selector"])
+    }
+
+    /// The uid of the object and its `spec.replicas`.
+    pub(crate) fn uid_and_replicas(&self) -> (String, i32) {
+        (
+            text(&self.object, &["metadata", "uid"]).to_owned(),
+            self.replicas().spec,
+        )
     }
 
     pub(super) fn replicas(&self) -> Replicas {

@@ -201,7 +201,12 @@ impl<'a> JobPods<'a> {
             .filter_map(finished)
             .filter(|t| last_success.is_none_or(|success| *t > success))
             .collect();
-        remaining_backoff(to_i32(failures.len()), failures.into_iter().max(), now)
+        let mut count = to_i32(failures.len());
+        if self.job.spec.pod_failure_policy.is_none() {
+            // Pods that were deleted for a suspension or a lower parallelism look like failed pods, but were not counted as failed.
+            count = count.min(self.failed);
+        }
+        remaining_backoff(count, failures.into_iter().max(), now)
     }
 
     /// How long the replacement of the last failed pod of an index has to wait.

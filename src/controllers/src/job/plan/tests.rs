@@ -301,3 +301,15 @@ fn a_job_with_a_deadline_of_zero_fails_without_a_pod() {
     assert_eq!(reconcile(&mut job, &mut pods), 0);
     assert_eq!(job.finished().map(|c| &*c.reason), Some("DeadlineExceeded"));
 }
+
+#[test]
+fn pods_that_were_deleted_for_a_suspension_do_not_delay_the_resumption() {
+    let terminating = |i: i32| {
+        let mut pod = pod(&format!("old-{i}"), "Running", None);
+        pod.metadata.finalizers.clear();
+        pod.metadata.deletion_timestamp = Some(time_text(now()));
+        Arc::new(pod)
+    };
+    let mut pods: Vec<Arc<Pod>> = (0..8).map(terminating).collect();
+    assert_eq!(reconcile(&mut job(json!({"parallelism": 8})), &mut pods), 8);
+}
