@@ -79,7 +79,13 @@ pub(crate) fn find_program(name: &str, path: &OsStr) -> Option<PathBuf> {
 
 /// Restrictions of the host that containerd's configuration depends on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[allow(
+    clippy::struct_excessive_bools,
+    reason = "the restrictions are independent"
+)]
 pub struct HostRestrictions {
+    /// SELinux is enabled, so containers need labels.
+    pub selinux_enabled: bool,
     /// AppArmor profiles cannot be loaded.
     pub apparmor_unavailable: bool,
     /// The process lacks the capability to lower `oom_score_adj`.
@@ -104,6 +110,7 @@ impl HostRestrictions {
         let root_is_overlay = rustix::fs::statfs(existing)
             .is_ok_and(|s| u64::try_from(s.f_type) == Ok(OVERLAYFS_MAGIC));
         HostRestrictions {
+            selinux_enabled: kontiki_host::selinux::is_enabled(),
             apparmor_unavailable: !apparmor,
             oom_score_restricted: !has_cap_sys_resource(&status),
             root_is_overlay,
@@ -167,6 +174,9 @@ pub fn containerd_toml(config: &ContainerdConfig, host: HostRestrictions) -> Str
         "restrict_oom_score_adj = {}",
         host.oom_score_restricted
     ));
+    if host.selinux_enabled {
+        line("enable_selinux = true".into());
+    }
     // By default containerd drops the limits of huge pages.
     line("disable_hugetlb_controller = false".into());
     // CDI provides the devices of DRA drivers. containerd 1.6 has no CDI and ignores the setting.
@@ -204,12 +214,14 @@ mod tests {
             unrestricted.contains("snapshotter = \"overlayfs\"")
                 && unrestricted.contains("disable_apparmor = false")
         );
+        assert!(!unrestricted.contains("selinux"), "{unrestricted}");
         assert!(!unrestricted.contains("[cgroup]"), "{unrestricted}");
         assert!(
             unrestricted.contains("config_path = \"/etc/kontiki/registries\""),
             "{unrestricted}"
         );
         let restrictions = HostRestrictions {
+            selinux_enabled: true,
             apparmor_unavailable: true,
             oom_score_restricted: true,
             root_is_overlay: true,
@@ -222,6 +234,7 @@ mod tests {
             restrictions,
         );
         for want in [
+            "enable_selinux = true",
             "disable_apparmor = true",
             "restrict_oom_score_adj = true",
             "snapshotter = \"native\"",

@@ -24,6 +24,7 @@ pub mod project_quotas;
 mod protocol;
 pub mod reflink;
 mod remove_tree;
+pub mod selinux;
 pub mod sysctl;
 #[cfg(any(test, feature = "testing"))]
 pub mod testing;

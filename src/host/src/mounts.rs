@@ -214,7 +214,7 @@ fn mount_points(mountinfo: &[u8], dir: &Path) -> Vec<PathBuf> {
 }
 
 /// Decodes the octal escapes (`\040`) of `mountinfo`.
-fn unescape(field: &[u8]) -> Vec<u8> {
+pub(crate) fn unescape(field: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(field.len());
     let mut rest = field;
     while let Some((&first, tail)) = rest.split_first() {

@@ -133,6 +133,18 @@ pub enum Error {
     },
 }
 
+/// Sets the SELinux label that lets plugins in unprivileged containers create their sockets.
+fn share_plugin_dirs(root_dir: &std::path::Path) {
+    for name in ["plugins", "plugins_registry", device_manager::DIR] {
+        let dir = root_dir.join(name);
+        let shared = std::fs::create_dir_all(&dir)
+            .and_then(|()| kontiki_host::selinux::share_with_containers(&dir));
+        if let Err(error) = shared {
+            tracing::warn!(dir = %dir.display(), %error, "cannot set the SELinux label; only privileged plugins will work");
+        }
+    }
+}
+
 /// Starts image garbage collection and the eviction manager.
 fn protect_node(workers: &PodWorkers, host: Arc<dyn HostStats>, tasks: &Tasks) {
     let inner = &workers.0;
@@ -202,6 +214,9 @@ impl Kubelet {
             })?;
         }
         let machine = machine_info::MachineInfo::detect(&config.root_dir);
+        if machine.has_selinux {
+            share_plugin_dirs(&config.root_dir);
+        }
         resource_manager::check(&config, &machine).map_err(Error::Assignments)?;
         let workers = PodWorkers::new(config, &api, host.mounts, host.cgroups, metrics, tasks);
         workers.enforce_node_allocatable();

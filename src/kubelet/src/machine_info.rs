@@ -23,6 +23,8 @@ pub struct MachineInfo {
     pub huge_pages: HugePagePools,
     /// Whether the kernel enforces AppArmor profiles.
     pub has_apparmor: bool,
+    /// Whether SELinux is enabled.
+    pub has_selinux: bool,
     /// Bytes of the file system with the pods' files.
     pub disk_bytes: i64,
     /// The maximum number of processes and threads.
@@ -72,6 +74,7 @@ impl MachineInfo {
             swap_bytes: memory_bytes(&meminfo, "SwapTotal:"),
             huge_pages: HugePagePools::detect(Path::new("/sys/kernel/mm/hugepages")),
             has_apparmor: line("/sys/module/apparmor/parameters/enabled") == "Y",
+            has_selinux: kontiki_host::selinux::is_enabled(),
             disk_bytes: i64::try_from(disk).unwrap_or(i64::MAX),
             pids_max: KernelStats.processes().max,
             architecture: architecture(),

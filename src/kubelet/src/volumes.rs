@@ -40,6 +40,7 @@ mod locks;
 mod nfs;
 mod ownership;
 pub mod projected;
+mod selinux;
 pub(crate) mod size_limits;
 pub mod subpath;
 pub mod token;
@@ -210,6 +211,7 @@ pub struct Volumes {
     local: LocalVolumes,
     csi: Arc<CsiPlugin>,
     used_claims: Arc<UsedClaims>,
+    claim_relabelling: selinux::ClaimRelabelling,
 }
 
 /// The data that a pod's volumes project, and the token that cancels their set-up.
@@ -258,6 +260,7 @@ impl Volumes {
             ),
             csi: Arc::new(csi),
             used_claims: Arc::default(),
+            claim_relabelling: selinux::ClaimRelabelling::default(),
             mounts,
             client,
             recorder,
@@ -503,6 +506,7 @@ impl Volumes {
     /// Drops cached tokens of a finished pod.
     pub fn forget(&self, uid: &str) {
         self.projected.forget(uid);
+        self.claim_relabelling.forget(uid);
     }
 }
 

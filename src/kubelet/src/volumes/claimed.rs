@@ -103,6 +103,8 @@ impl Volumes {
         let expanded = self.expand(context.pod, &bound, source.read_only).await;
         expanded.map_err(|e| e.in_step("MountVolume.Setup failed while expanding volume", name))?;
         self.track_usage(context.pod, pod_volume, &bound, &path, source.read_only);
+        self.claim_relabelling
+            .insert(context.pod, &pod_volume.name, volume);
         Ok(path)
     }
 

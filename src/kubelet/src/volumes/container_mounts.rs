@@ -48,7 +48,6 @@ pub(super) fn mounts(
             container_path: absolute(&m.mount_path),
             host_path: host_path.to_string_lossy().into_owned(),
             readonly: m.read_only || source.is_some_and(VolumeSource::is_read_only),
-            selinux_relabel: false,
             propagation: propagation(m).into(),
             ..cri::Mount::default()
         });

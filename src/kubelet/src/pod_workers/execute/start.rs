@@ -337,6 +337,11 @@ impl PodWorkers {
             container_config::message_path(container),
             &message,
         ));
+        if inner.machine.has_selinux {
+            inner
+                .volumes
+                .mark_for_relabelling(pod, container, &mut mounts);
+        }
         Ok(ContainerInputs {
             env,
             mounts,

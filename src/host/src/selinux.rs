@@ -1,0 +1,70 @@
+//! Detects SELinux, and sets the labels of files.
+
+use std::ffi::OsStr;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use rustix::fs::{StatVfsMountFlags, XattrFlags};
+
+use crate::mounts::unescape;
+
+const SELINUXFS: &str = "/sys/fs/selinux";
+/// The label of files that all containers may use.
+const SHARED_LABEL: &str = "system_u:object_r:container_file_t:s0";
+
+/// Whether SELinux is enabled with a policy, enforcing or permissive. The conditions are those of containerd and runc.
+pub fn is_enabled() -> bool {
+    let is_writable = rustix::fs::statvfs(Path::new(SELINUXFS).join("enforce"))
+        .is_ok_and(|mount| !mount.f_flag.contains(StatVfsMountFlags::RDONLY));
+    // Until a policy is loaded, every process has the label `kernel`.
+    is_writable
+        && fs::read_to_string("/proc/self/attr/current")
+            .is_ok_and(|label| label.trim_end_matches(['\0', '\n']) != "kernel")
+}
+
+/// Gives one file or directory the label that all containers may use. New files in a directory inherit it.
+///
+/// # Errors
+/// The file does not exist, its file system has no labels, or the policy does not have the label.
+pub fn share_with_containers(path: &Path) -> io::Result<()> {
+    let label = SHARED_LABEL.as_bytes();
+    rustix::fs::setxattr(path, "security.selinux", label, XattrFlags::empty())?;
+    Ok(())
+}
+
+/// Whether the file system of a path stores a label for each file.
+///
+/// # Errors
+/// The path does not exist, or the list of mounts cannot be read.
+pub fn supports_labels(path: &Path) -> io::Result<bool> {
+    let mountinfo = fs::read("/proc/self/mountinfo")?;
+    Ok(has_seclabel(&mountinfo, &path.canonicalize()?))
+}
+
+/// Whether the latest mount that contains `path` has the option `seclabel`.
+fn has_seclabel(mountinfo: &[u8], path: &Path) -> bool {
+    let mounts = mountinfo.split(|b| *b == b'\n').filter_map(|line| {
+        let mut fields = line.split(|b| *b == b' ');
+        let point = PathBuf::from(OsStr::from_bytes(&unescape(fields.nth(4)?)));
+        Some((point, fields.next_back()?))
+    });
+    let mount = mounts.rev().find(|(point, _)| path.starts_with(point));
+    mount.is_some_and(|(_, options)| options.split(|b| *b == b',').any(|o| o == b"seclabel"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_latest_mount_of_a_path_decides_whether_it_has_labels() {
+        let mountinfo = b"1 0 8:1 / / rw - xfs /dev/vda rw,seclabel,noquota\n\
+            2 1 0:5 / /a rw shared:2 - nfs4 server:/a rw,vers=4.1\n\
+            3 1 8:2 / /b\\040c rw - ext4 /dev/vdb rw,seclabel\n\
+            4 3 0:6 / /b\\040c rw - fuse bucket rw\n";
+        for (path, expected) in [("/ab", true), ("/a/file", false), ("/b c", false)] {
+            assert_eq!(has_seclabel(mountinfo, Path::new(path)), expected, "{path}");
+        }
+    }
+}
