@@ -248,7 +248,8 @@ impl Router {
         if req.uri().path() == kontiki_tunnel::PATH {
             // A node opens a tunnel here, through which this master can connect to its kubelet and pods. The node's certificate is
             // sufficient authorization.
-            return self.streams.tunnels.accept(user, req, &self.tasks);
+            let expiry = crate::tunnels::expiry(client.connection.not_after, self.clock.clone());
+            return self.streams.tunnels.accept(user, expiry, req, &self.tasks);
         }
         let admission = self.admission(user, path, query, &req);
         let guards = RequestGuards {

@@ -7,15 +7,18 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use http::header::{CONNECTION, HeaderValue, UPGRADE};
 use http::{Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
+use jiff::Timestamp;
 use kontiki_api::{ApiError, Reason};
-use kontiki_base::{Tasks, chain};
+use kontiki_base::{Clock, Tasks, chain};
 use kontiki_tunnel::{DialError, Dialer, PROTOCOL, Stream};
 use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::body::Body;
 use crate::respond;
@@ -23,6 +26,8 @@ use kontiki_api::user::UserInfo;
 
 /// The maximum number of tunnels per node. A node opens one to each master, but may reach the same master through a load balancer as well.
 const TUNNELS_PER_NODE_MAX: usize = 4;
+/// The longest time between two readings of the clock while a tunnel waits for its expiry. Timers do not follow a clock that is set.
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(60);
 /// The prefix of the user names of nodes.
 const NODE_PREFIX: &str = "system:node:";
 const NODES: &str = "system:nodes";
@@ -87,10 +92,12 @@ impl Tunnels {
         }
     }
 
-    /// Upgrades a connection to a tunnel of the node that opened it.
+    /// Upgrades a connection to a tunnel of the node that opened it. The tunnel is closed when `expiry` completes; the node then opens
+    /// another one with its renewed certificate.
     pub(crate) fn accept(
         &self,
         user: &UserInfo,
+        expiry: impl Future<Output = ()> + Send + 'static,
         mut req: Request<Incoming>,
         tasks: &Tasks,
     ) -> Response<Body> {
@@ -109,7 +116,7 @@ impl Tunnels {
             let group = own.token().clone();
             let run = async {
                 match connection.await {
-                    Ok(io) => tunnels.run(&node, io, &own).await,
+                    Ok(io) => tunnels.run(&node, TokioIo::new(io), expiry, &own).await,
                     Err(e) => {
                         tracing::debug!(node, error = chain(&e), "a tunnel could not be opened");
                     }
@@ -129,8 +136,15 @@ impl Tunnels {
     }
 
     /// Registers the tunnel of a node until it is closed.
-    async fn run(&self, node: &str, io: hyper::upgrade::Upgraded, tasks: &Tasks) {
-        let (dialer, life) = match Dialer::start(TokioIo::new(io), tasks).await {
+    async fn run(
+        &self,
+        node: &str,
+        io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+        expiry: impl Future<Output = ()>,
+        tasks: &Tasks,
+    ) {
+        let tasks = tasks.child();
+        let (dialer, life) = match Dialer::start(io, &tasks).await {
             Ok(started) => started,
             Err(e) => {
                 tracing::debug!(node, error = chain(&e), "a tunnel could not be opened");
@@ -146,9 +160,23 @@ impl Tunnels {
             return;
         }
         tracing::debug!(node, "a tunnel is open");
-        life.await;
+        tokio::select! {
+            () = life => {}
+            // The cancellation also ends the open connections, which would keep the node from opening a new tunnel.
+            () = expiry => tasks.token().cancel(),
+        }
         self.remove(node, &tunnel);
         tracing::debug!(node, "a tunnel is closed");
+    }
+}
+
+/// Completes when a certificate has expired, and never for a client without a certificate.
+pub(crate) async fn expiry(not_after: Option<Timestamp>, clock: Arc<dyn Clock>) {
+    let Some(not_after) = not_after else {
+        return std::future::pending().await;
+    };
+    while let Ok(left) = Duration::try_from(not_after.duration_since(clock.now())) {
+        tokio::time::sleep(left.min(EXPIRY_CHECK_INTERVAL)).await;
     }
 }
 
@@ -182,5 +210,42 @@ mod tests {
             node_name(&user("kubernetes-admin", "system:masters")),
             Err(403)
         );
+    }
+
+    #[tokio::test]
+    async fn a_tunnel_is_closed_when_its_certificate_expires() {
+        let clock = kontiki_base::FakeClock::at(Timestamp::UNIX_EPOCH);
+        let not_after = Timestamp::UNIX_EPOCH + Duration::from_millis(5);
+        let expired = expiry(Some(not_after), Arc::new(clock.clone()));
+        let (tunnels, tasks) = (Tunnels::default(), Tasks::default());
+        let (at_master, at_node) = tokio::io::duplex(4096);
+        let pod = tokio::net::TcpListener::bind("127.0.0.1:0")
+            .await
+            .expect("a port");
+        let port = pod.local_addr().expect("bound").port();
+        let use_and_expire = async {
+            let tunnel = loop {
+                match tunnels.newest_for_node("n1") {
+                    Some(tunnel) => break tunnel,
+                    None => tokio::task::yield_now().await,
+                }
+            };
+            let stream = tunnel.dial("127.0.0.1", port).await.expect("connected");
+            clock.advance(Duration::from_secs(1));
+            stream
+        };
+        let all = async {
+            tokio::join!(
+                tunnels.run("n1", at_master, expired, &tasks),
+                kontiki_tunnel::serve(at_node, Arc::new(|_| true), &tasks),
+                use_and_expire,
+            )
+        };
+        let ended = tokio::time::timeout(Duration::from_secs(30), all).await;
+        assert!(
+            ended.is_ok(),
+            "both ends stop although a connection is open"
+        );
+        assert!(tunnels.newest_for_node("n1").is_none());
     }
 }

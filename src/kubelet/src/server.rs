@@ -199,7 +199,9 @@ impl Server {
         let (_, session) = stream.get_ref();
         let peer = Peer::of(session.peer_certificates());
         let h2 = session.alpn_protocol() == Some(b"h2");
-        let has_access = Arc::new(AtomicBool::new(peer.user().is_some()));
+        let has_access = Arc::new(AtomicBool::new(
+            peer.user_at(jiff::Timestamp::now()).is_some(),
+        ));
         let (state, access) = (self.state.clone(), has_access.clone());
         let service = service_fn(move |req: Request<Incoming>| {
             let (state, peer, access) = (state.clone(), peer.clone(), access.clone());

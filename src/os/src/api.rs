@@ -12,15 +12,16 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::{Stream, StreamExt};
-use kontiki_base::{Tasks, chain};
+use kontiki_base::{Clock, SystemClock, Tasks, chain};
 use kontiki_machine::config::{InitConfig, KeyPair};
 use kontiki_pki::Identity;
 use kontiki_pki::Subject;
+use kontiki_pki::rotation::Validity;
 use tokio::net::TcpListener;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 use tokio_stream::wrappers::{ReceiverStream, TcpListenerStream};
-use tonic::transport::{Certificate, Server, ServerTlsConfig};
+use tonic::transport::{Certificate, CertificateDer, Server, ServerTlsConfig};
 use tonic::{Request, Response, Status, Streaming};
 
 mod client;
@@ -155,12 +156,28 @@ const fn port() -> u16 {
 #[allow(clippy::result_large_err, reason = "tonic's own error type")]
 fn authorize(request: Request<()>) -> Result<Request<()>, Status> {
     let chain = request.peer_certs().unwrap_or_default();
-    let subject = chain
+    check_certificate(&chain, &SystemClock)?;
+    Ok(request)
+}
+
+#[allow(clippy::result_large_err, reason = "tonic's own error type")]
+fn check_certificate(chain: &[CertificateDer<'_>], clock: &dyn Clock) -> Result<(), Status> {
+    let (subject, validity) = chain
         .first()
-        .and_then(|c| Subject::from_certificate(c).ok())
+        .and_then(|c| {
+            Subject::from_certificate(c)
+                .ok()
+                .zip(Validity::from_der(c).ok())
+        })
         .ok_or_else(|| Status::unauthenticated("a client certificate is required"))?;
+    // A connection can outlive the certificate that its handshake verified.
+    if clock.now() > validity.not_after {
+        return Err(Status::unauthenticated(
+            "the client certificate has expired",
+        ));
+    }
     if subject.groups.iter().any(|g| g == MASTERS) {
-        return Ok(request);
+        return Ok(());
     }
     Err(Status::permission_denied(format!(
         "{} is not in the group {MASTERS}",

@@ -19,7 +19,7 @@ use kontiki_reconcile::{Api, CallError, Client};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
-use super::peer::Peer;
+use super::peer::{Peer, is_privileged};
 
 /// How long the result of a `TokenReview` is used (upstream's `authentication.webhook.cacheTTL`).
 const USER_TTL: Duration = Duration::from_secs(120);
@@ -70,10 +70,8 @@ impl AccessControl {
         headers: &HeaderMap,
         is_stream: bool,
     ) -> Result<(), ApiError> {
-        if peer.is_privileged() {
-            return Ok(());
-        }
-        let user = match peer.user() {
+        let user = match peer.user_at(self.clock.now()) {
+            Some(user) if is_privileged(user) => return Ok(()),
             Some(user) => Arc::new(user.clone()),
             None => self.authenticate(headers).await?,
         };

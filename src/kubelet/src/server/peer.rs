@@ -1,33 +1,41 @@
 //! Identifies the client of a TLS connection by its certificate. No I/O.
 
+use jiff::Timestamp;
 use kontiki_api::user::{AUTHENTICATED, MASTERS, UserInfo};
 use kontiki_pki::Subject;
+use kontiki_pki::rotation::Validity;
 use rustls_pki_types::CertificateDer;
 
 /// The user of the API server's client certificate.
 const API_SERVER_USER: &str = "kube-apiserver-kubelet-client";
 
-/// The client of a connection, with the user of its certificate, which the TLS handshake has verified against the cluster's CA.
+/// The client of a connection, with the user and the expiry of its certificate, which the TLS handshake has verified against the cluster's CA.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Peer(Option<UserInfo>);
+pub(super) struct Peer(Option<(UserInfo, Timestamp)>);
 
 impl Peer {
     pub(super) fn of(certificates: Option<&[CertificateDer<'_>]>) -> Peer {
         let first = certificates.and_then(<[_]>::first);
-        Peer(first.and_then(|c| Subject::from_certificate(c).ok().map(user)))
+        Peer(first.and_then(|certificate| {
+            let subject = Subject::from_certificate(certificate).ok()?;
+            Some((
+                user(subject),
+                Validity::from_der(certificate).ok()?.not_after,
+            ))
+        }))
     }
 
-    /// The user of the certificate, if the client has one.
-    pub(super) fn user(&self) -> Option<&UserInfo> {
-        self.0.as_ref()
+    /// The user of the certificate, if the client has one that has not expired. A connection can outlive its certificate.
+    pub(super) fn user_at(&self, now: Timestamp) -> Option<&UserInfo> {
+        let (user, not_after) = self.0.as_ref()?;
+        (now <= *not_after).then_some(user)
     }
+}
 
-    /// Whether the client is the API server or in the group `system:masters`. Both have full access without a SubjectAccessReview, so even
-    /// while no API server is available.
-    pub(super) fn is_privileged(&self) -> bool {
-        let is_privileged = |u: &UserInfo| u.name == API_SERVER_USER || u.is_in(MASTERS);
-        self.0.as_ref().is_some_and(is_privileged)
-    }
+/// Whether the user of a certificate is the API server or in the group `system:masters`. Both have full access without a
+/// SubjectAccessReview, so even while no API server is available.
+pub(super) fn is_privileged(user: &UserInfo) -> bool {
+    user.name == API_SERVER_USER || user.is_in(MASTERS)
 }
 
 fn user(subject: Subject) -> UserInfo {
@@ -44,9 +52,10 @@ fn user(subject: Subject) -> UserInfo {
 impl Peer {
     /// A client with a certificate of this user and group.
     pub(super) fn fake(name: &str, group: &str) -> Peer {
-        Peer(Some(user(Subject {
+        let subject = Subject {
             user: name.into(),
             groups: vec![group.into()],
-        })))
+        };
+        Peer(Some((user(subject), Timestamp::MAX)))
     }
 }

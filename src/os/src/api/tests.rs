@@ -167,3 +167,16 @@ async fn the_connection_of_a_vanished_client_is_closed() {
     closed.expect("the machine closes it").expect("no panic");
     tasks.stop().await;
 }
+
+#[test]
+fn a_certificate_expires_while_its_connection_is_open() {
+    let ca = Ca::create("a").expect("made");
+    let admin = ca.issue(&Profile::client("me", MASTERS)).expect("issued");
+    let chain = kontiki_pki::tls::certificates(&admin.cert_pem).expect("PEM");
+    let validity = Validity::of(&admin.cert_pem).expect("a validity");
+    let clock = kontiki_base::FakeClock::at(validity.not_after);
+    let check = || check_certificate(&chain, &clock).map_err(|e| e.code());
+    assert_eq!(check(), Ok(()));
+    clock.advance(Duration::from_secs(1));
+    assert_eq!(check(), Err(tonic::Code::Unauthenticated));
+}

@@ -166,3 +166,20 @@ async fn results_are_used_for_upstreams_times() {
     assert_eq!(fixture.get(&no_certificate, "robot", "/stats").await, 403);
     assert_eq!(fixture.reviews(), 1);
 }
+
+#[tokio::test]
+async fn a_certificate_expires_while_its_connection_is_open() {
+    use kontiki_pki::rotation::Validity;
+    use kontiki_pki::{Ca, Profile, tls};
+
+    let ca = Ca::create("test").expect("a CA");
+    let admin = ca.issue(&Profile::client("admin", "system:masters"));
+    let pem = admin.expect("a certificate").cert_pem;
+    let peer = Peer::of(Some(&tls::certificates(&pem).expect("PEM")));
+    let mut fixture = Fixture::new();
+    fixture.clock = FakeClock::at(Validity::of(&pem).expect("a validity").not_after);
+    fixture.access.clock = Arc::new(fixture.clock.clone());
+    assert_eq!(fixture.get(&peer, "", "/exec/n/p/c").await, 200);
+    fixture.clock.advance(Duration::from_secs(1));
+    assert_eq!(fixture.get(&peer, "", "/exec/n/p/c").await, 401);
+}
