@@ -9,16 +9,19 @@ use futures::{SinkExt, Stream, StreamExt};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::mpsc;
 use tokio_tungstenite::tungstenite::{self, Message};
 
 use super::channel_protocol::{ChannelMessage, ChannelProtocol};
-use super::remote_command::{ClientSocket, RuntimeStreams, close};
+use super::remote_command::{
+    ClientSocket, PINGS_MAX, RuntimeStreams, close, next_message, queue_ping,
+};
 use super::spdy::Frame;
 
 /// The read buffer of a tunnel.
 const BLOCK_BYTES: usize = 32 << 10;
 
-/// Forwards an SPDY connection whose bytes are in the client's WebSocket messages.
+/// Forwards an SPDY connection whose bytes are in the client's WebSocket messages. The client and the runtime answer each other's pings.
 pub(super) async fn tunnel(client: ClientSocket, runtime: TokioIo<Upgraded>) {
     let (mut to_client, mut from_client) = client.split();
     let (mut from_runtime, mut to_runtime) = tokio::io::split(runtime);
@@ -97,9 +100,10 @@ pub(super) async fn channels(
         }
     }
     let count = ports.len();
+    let (pings, pinged) = mpsc::channel(PINGS_MAX);
     tokio::select! {
-        () = forward_input(&mut from_client, protocol, &mut to_runtime, count) => {}
-        () = forward_output(&mut from_runtime, protocol, &mut to_client, count) => {}
+        () = forward_input(&mut from_client, protocol, &mut to_runtime, count, pinged) => {}
+        () = forward_output(&mut from_runtime, protocol, &mut to_client, count, &pings) => {}
     }
     close(to_client, from_client).await;
 }
@@ -109,8 +113,9 @@ async fn forward_input(
     protocol: ChannelProtocol,
     to: &mut (impl SinkExt<Frame> + Unpin),
     port_count: usize,
+    mut pinged: mpsc::Receiver<u32>,
 ) {
-    while let Some(Ok(message)) = from.next().await {
+    while let Some(message) = next_message(from, to, &mut pinged).await {
         let (channel, data, last) = match protocol.read(message) {
             Some(ChannelMessage::Data(channel, data)) => (channel, data, false),
             Some(ChannelMessage::CloseChannel(channel)) => (channel, Bytes::new(), true),
@@ -141,6 +146,7 @@ async fn forward_output(
     protocol: ChannelProtocol,
     to: &mut (impl SinkExt<Message> + Unpin),
     port_count: usize,
+    pings: &mpsc::Sender<u32>,
 ) {
     let mut open: HashSet<u32> = (0..port_count)
         .flat_map(|index| <[u32; 2]>::from(streams(index)))
@@ -149,6 +155,10 @@ async fn forward_output(
         let (stream, last, data) = match from.next().await {
             Some(Ok(Frame::Data { stream, last, data })) => (stream, last, data),
             Some(Ok(Frame::Reset { stream })) => (stream, true, Bytes::new()),
+            Some(Ok(Frame::Ping { id })) => {
+                queue_ping(pings, id);
+                continue;
+            }
             None | Some(Err(_) | Ok(Frame::GoAway)) => return,
             Some(Ok(_)) => continue,
         };
@@ -192,7 +202,7 @@ mod tests {
             b"\x04to none",
         ];
         let mut from = stream::iter(sent.map(|m| Ok(Message::binary(m))));
-        forward_input(&mut from, v4, &mut to, 2).await;
+        forward_input(&mut from, v4, &mut to, 2, mpsc::channel(1).1).await;
         drop(to);
         assert_eq!(
             frames,
@@ -226,7 +236,7 @@ mod tests {
             Ok(Frame::Reset { stream: 5 }),
             data(3, false, b"late"),
         ];
-        forward_output(&mut stream::iter(got), v4, &mut to, 2).await;
+        forward_output(&mut stream::iter(got), v4, &mut to, 2, &mpsc::channel(1).0).await;
         drop(to);
         assert_eq!(
             messages,
@@ -236,5 +246,16 @@ mod tests {
                 Message::binary(&b"\x02b"[..])
             ]
         );
+    }
+
+    #[tokio::test]
+    async fn pings_of_the_runtime_are_answered() {
+        let v4 = choose(std::iter::once("v4.channel.k8s.io")).expect("known");
+        let (pings, pinged) = mpsc::channel(PINGS_MAX);
+        let mut from_runtime = stream::iter([2, 3, 4].map(|id| Ok(Frame::Ping { id })));
+        forward_output(&mut from_runtime, v4, &mut sink::drain(), 1, &pings).await;
+        let mut answers: Vec<Frame> = Vec::new();
+        forward_input(&mut stream::empty(), v4, &mut answers, 1, pinged).await;
+        assert_eq!(answers, [2, 4].map(|id| Frame::Ping { id }));
     }
 }

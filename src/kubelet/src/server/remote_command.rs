@@ -21,7 +21,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum size of the status that ends a stream.
 const STATUS_BYTES_MAX: usize = 64 << 10;
 /// The maximum number of runtime pings that wait for a reply. Further pings are not answered.
-const PINGS_MAX: usize = 4;
+pub(super) const PINGS_MAX: usize = 4;
 
 /// The client's connection.
 pub(super) type ClientSocket = WebSocketStream<TokioIo<Upgraded>>;
@@ -125,6 +125,29 @@ pub(super) async fn run(
     }
 }
 
+/// Queues a ping from the runtime, which [`next_message`] answers.
+pub(super) fn queue_ping(pings: &mpsc::Sender<u32>, id: u32) {
+    // The runtime's pings have even IDs. Odd IDs would be replies to the kubelet's pings.
+    if id.is_multiple_of(2) && pings.try_send(id).is_err() {
+        tracing::debug!("too many pending pings from the runtime, dropping one");
+    }
+}
+
+/// Waits for the client's next message, and answers the runtime's pings meanwhile. Returns `None` if either side has disconnected.
+pub(super) async fn next_message(
+    from: &mut (impl Stream<Item = Result<Message, tungstenite::Error>> + Unpin),
+    to: &mut (impl SinkExt<Frame> + Unpin),
+    pinged: &mut mpsc::Receiver<u32>,
+) -> Option<Message> {
+    loop {
+        tokio::select! {
+            biased;
+            Some(id) = pinged.recv() => to.send(Frame::Ping { id }).await.ok()?,
+            message = from.next() => return message?.ok(),
+        }
+    }
+}
+
 /// Forwards data from the client to the runtime until either disconnects.
 async fn forward_input(
     from: &mut (impl Stream<Item = Result<Message, tungstenite::Error>> + Unpin),
@@ -134,17 +157,7 @@ async fn forward_input(
     mut pinged: mpsc::Receiver<u32>,
 ) {
     let mut stdin_closed = false;
-    loop {
-        let message = tokio::select! {
-            Some(id) = pinged.recv() => {
-                if to.send(Frame::Ping { id }).await.is_err() {
-                    return;
-                }
-                continue;
-            }
-            message = from.next() => message,
-        };
-        let Some(Ok(message)) = message else { return };
+    while let Some(message) = next_message(from, to, &mut pinged).await {
         let (channel, data, last) = match protocol.read(message) {
             Some(ChannelMessage::Data(channel, data)) => (channel, data, false),
             Some(ChannelMessage::CloseChannel(channel)) => (channel, Bytes::new(), true),
@@ -190,12 +203,7 @@ async fn forward_output(
                     return false;
                 }
             }
-            // The runtime's pings have even IDs. Odd IDs would be replies to the kubelet's pings.
-            Some(Ok(Frame::Ping { id })) if id % 2 == 0 => {
-                if pings.try_send(id).is_err() {
-                    tracing::debug!("too many pending pings from the runtime, dropping one");
-                }
-            }
+            Some(Ok(Frame::Ping { id })) => queue_ping(pings, id),
             // The runtime has sent everything before it closes the connection.
             None | Some(Err(_) | Ok(Frame::GoAway)) => break,
             Some(Ok(_)) => {}
