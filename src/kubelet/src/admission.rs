@@ -10,6 +10,8 @@ use crate::pod::{ContainerPort, Pod, resources};
 use crate::pod_state::StatusReason;
 use crate::preemption::{self, Requirement};
 
+pub(crate) mod placement;
+
 /// The host address of a port that is open on all addresses of the node.
 const ALL_ADDRESSES: &str = "0.0.0.0";
 
@@ -84,6 +86,19 @@ fn huge_pages_rejection(pod: &Pod, active: &[&Pod], machine: &MachineInfo) -> Op
     })
 }
 
+/// The rejection of a pod for which too little ephemeral storage is left. No pod is preempted for it.
+fn storage_rejection(pod: &Pod, active: &[&Pod], capacity: i64) -> Option<StatusReason> {
+    let requested = Some(resources::storage_request_bytes(pod)).filter(|bytes| *bytes > 0)?;
+    let requests = active.iter().map(|p| resources::storage_request_bytes(p));
+    let shortage = Shortage {
+        resource: "ephemeral-storage",
+        requested,
+        used: requests.fold(0, i64::saturating_add),
+        capacity,
+    };
+    (requested > capacity - shortage.used).then(|| shortage.rejection())
+}
+
 impl Shortage<'_> {
     fn rejection(&self) -> StatusReason {
         StatusReason {
@@ -133,6 +148,14 @@ pub fn rejection(
     config: &Config,
     machine: &MachineInfo,
 ) -> Option<StatusReason> {
+    let os_label = pod.metadata.labels.get("kubernetes.io/os");
+    if os_label.is_some_and(|os| os != "linux") {
+        return Some(StatusReason {
+            reason: "PodOSSelectorNodeLabelDoesNotMatch".into(),
+            message: "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label"
+                .into(),
+        });
+    }
     // Pod Security admission skips its Linux checks for pods of another OS, so they must not run here.
     if !matches!(&*pod.spec.os.name, "" | "linux") {
         return Some(StatusReason {
@@ -146,7 +169,8 @@ pub fn rejection(
         return Some(s.rejection());
     }
     let active = active_beside(pod, others);
-    if let Some(rejection) = huge_pages_rejection(pod, &active, machine) {
+    let storage = storage_rejection(pod, &active, machine.allocatable_storage_bytes(config));
+    if let Some(rejection) = storage.or_else(|| huge_pages_rejection(pod, &active, machine)) {
         return Some(rejection);
     }
     let mut used = active.into_iter().flat_map(host_ports);
@@ -323,5 +347,31 @@ mod tests {
             |others| rejection(&all[0], others, &testing::config(), &machine).map(|r| r.reason);
         assert_eq!(reason(&all[..1]), None);
         assert_eq!(reason(&all).as_deref(), Some("OutOfhugepages-2Mi"));
+    }
+
+    #[test]
+    fn the_os_label_and_requests_for_ephemeral_storage_are_checked() {
+        let machine = MachineInfo {
+            disk_bytes: 10 << 30,
+            ..MachineInfo::default()
+        };
+        let pod = |uid: &str, os: &str| -> Arc<Pod> {
+            let spec =
+                json!({"containers": [{"resources": {"requests": {"ephemeral-storage": "6Gi"}}}]});
+            let metadata = json!({"uid": uid, "labels": {"kubernetes.io/os": os}});
+            Arc::new(
+                serde_json::from_value(json!({"metadata": metadata, "spec": spec})).expect("a pod"),
+            )
+        };
+        let reason = |os, others: &[Arc<Pod>]| {
+            let rejected = rejection(&pod("new", os), others, &testing::config(), &machine);
+            rejected.map(|r| r.reason).unwrap_or_default()
+        };
+        assert_eq!(reason("linux", &[]), "");
+        assert_eq!(reason("windows", &[]), "PodOSSelectorNodeLabelDoesNotMatch");
+        assert_eq!(
+            reason("linux", &[pod("old", "linux")]),
+            "OutOfephemeral-storage"
+        );
     }
 }

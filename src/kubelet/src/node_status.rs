@@ -95,7 +95,8 @@ pub(crate) fn start(node: NodeContext, kubelet_port: u16, tasks: &Tasks) {
     });
 }
 
-fn labels(config: &Config, machine: &MachineInfo) -> BTreeMap<String, String> {
+/// The labels that the node registers with.
+pub(crate) fn labels(config: &Config, machine: &MachineInfo) -> BTreeMap<String, String> {
     let arch = machine.architecture;
     let mut out: BTreeMap<String, String> = [
         ("kubernetes.io/hostname", config.node_name.as_str()),

@@ -9,6 +9,7 @@ use kontiki_reconcile::View;
 use kontiki_reconcile::devices::{ExtendedResourceClaimStatus, PodResourceClaim};
 use serde::{Deserialize, Serialize};
 
+mod affinity;
 mod container;
 mod handler;
 mod lister;
@@ -16,6 +17,7 @@ pub mod resources;
 mod security_context;
 pub mod volume;
 
+pub use affinity::Affinity;
 pub use container::{
     Container, ContainerPort, EnvFrom, EnvVar, EnvVarSource, ExitCodes, FieldRef, FileKeyRef,
     KeyRef, OptionalReference, ResizePolicy, ResourceFieldRef, RestartRule,
@@ -78,6 +80,8 @@ pub struct PodSpec {
     pub node_name: Option<String>,
     #[serde(deserialize_with = "null_is_default")]
     pub node_selector: BTreeMap<String, String>,
+    #[serde(deserialize_with = "null_is_default")]
+    pub affinity: Affinity,
     #[serde(deserialize_with = "null_is_default", rename = "hostNetwork")]
     pub host_network: bool,
     #[serde(deserialize_with = "null_is_default", rename = "hostPID")]

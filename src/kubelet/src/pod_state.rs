@@ -212,6 +212,8 @@ pub struct PodState {
     pub worker: PodWorkerState,
     /// Whether the node has admitted or rejected the pod.
     pub is_admission_decided: bool,
+    /// Why a new pod does not match the Node's labels or taints, until its admission is decided.
+    pub misplacement: Option<StatusReason>,
     /// The reason if the kubelet itself fails the pod, for example because it was rejected or its deadline has passed.
     pub failure: Option<StatusReason>,
     /// Set if the pod is evicted, or terminated because the node shuts down.

@@ -22,6 +22,7 @@ use kontiki_reconcile::{
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use crate::admission::placement::NodePlacement;
 use crate::allocation::{Allocations, ResizeDiff};
 use crate::config::Config;
 use crate::config_cache::ConfigCache;
@@ -83,6 +84,8 @@ pub(crate) struct PodWorkersInner {
     pub(crate) client: Client,
     pub(crate) runtime: Runtime,
     pub(crate) pods: NodePods,
+    /// The Node of this kubelet.
+    node: Informer<NodePlacement>,
     services: Informer<Service>,
     runtime_classes: Informer<RuntimeClass>,
     queue: WorkQueue<String>,
@@ -149,6 +152,7 @@ impl PodWorkers {
             pods: NodePods::default(),
             static_pods: StaticPods::default(),
             mirrors: WorkQueue::default(),
+            node: Informer::default(),
             services: Informer::default(),
             runtime_classes: Informer::default(),
             queue,
@@ -181,6 +185,11 @@ impl PodWorkers {
             field_selector: format!("spec.nodeName={}", inner.config.node_name),
             ..Selection::default()
         };
+        let own_node = Selection {
+            field_selector: format!("metadata.name={}", inner.config.node_name),
+            ..Selection::default()
+        };
+        inner.node.run(&inner.tasks, api, known::nodes(), own_node);
         inner
             .services
             .run(&inner.tasks, api, known::services(), Selection::default());
@@ -417,7 +426,10 @@ impl PodWorkers {
             return Action::AwaitChange;
         };
         let pod = state.lock().pod.clone();
-        if !self.observe(&pod, &state).await || !self.observe_runtime_features(&pod, &state).await {
+        if !self.observe(&pod, &state).await
+            || !self.observe_runtime_features(&pod, &state).await
+            || !self.observe_placement(&pod, &state).await
+        {
             return Action::RequeueAfter(RUNTIME_RETRY_DELAY);
         }
         let probes = {

@@ -1,13 +1,71 @@
 //! Admits or rejects a new pod, and preempts other pods for a critical pod.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use kontiki_api::catalogue::known;
+use kontiki_base::chain;
+use parking_lot::Mutex;
 
 use super::PodWorkers;
+use crate::admission::placement::NodePlacement;
 use crate::pod::Pod;
 use crate::pod_state::{PodState, StatusReason};
 use crate::{admission, events, preemption, security};
 
+/// How long a sync waits for the Node. Other pods wait for the same workers.
+const NODE_READ_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Whether a pod is past admission: it has a sandbox from before the kubelet's start, or will never get one.
+fn is_past_admission(state: &PodState, pod: &Pod) -> bool {
+    !state.runtime.observed.sandboxes.is_empty() || pod.is_terminal() || pod.metadata.is_deleting()
+}
+
 impl PodWorkers {
+    /// Checks a new pod against the Node's labels and taints, and records a mismatch for [`Self::admit`]. Returns false if the Node cannot
+    /// be read.
+    pub(super) async fn observe_placement(&self, pod: &Pod, state: &Mutex<PodState>) -> bool {
+        let inner = &self.0;
+        let is_new = {
+            let state = state.lock();
+            !state.is_admission_decided && !state.is_deleted && !is_past_admission(&state, pod)
+        };
+        // A pod with a start time was admitted before a reboot, and later changes of labels do not affect it.
+        if !is_new || pod.status.start_time.is_some() {
+            return true;
+        }
+        let name = &inner.config.node_name;
+        let initial = || NodePlacement::initial(&inner.config, &inner.machine);
+        let fits = match inner.node.get("", name) {
+            Some(node) => node.rejection(pod).is_none(),
+            // Static pods start without an API server.
+            None => {
+                (pod.is_static || inner.node.has_synced()) && initial().rejection(pod).is_none()
+            }
+        };
+        if fits {
+            state.lock().misplacement = None;
+            return true;
+        }
+        // A rejection is final, and the cache can be older than the Node that the scheduler has seen.
+        let read = inner.client.get::<NodePlacement>(known::nodes(), "", name);
+        let node = match tokio::time::timeout(NODE_READ_TIMEOUT, read).await {
+            Ok(Ok(node)) => node,
+            Ok(Err(e)) if e.is_not_found() => initial(),
+            Ok(Err(e)) => {
+                tracing::debug!(
+                    pod = pod.key(),
+                    error = chain(&e),
+                    "cannot read the Node to admit a pod"
+                );
+                return false;
+            }
+            Err(_) => return false,
+        };
+        state.lock().misplacement = node.rejection(pod);
+        true
+    }
+
     /// Admits or rejects a new pod.
     pub(super) fn admit(&self, state: &mut PodState, pod: &Pod) {
         let inner = &self.0;
@@ -15,8 +73,8 @@ impl PodWorkers {
             return;
         }
         state.is_admission_decided = true;
-        let is_known = !state.runtime.observed.sandboxes.is_empty();
-        if is_known || pod.is_terminal() || pod.metadata.is_deleting() {
+        let misplacement = state.misplacement.take();
+        if is_past_admission(state, pod) {
             // The pod was admitted before the kubelet restarted, and its eviction, preemption or termination for a shutdown may have begun.
             let reason = pod.status.reason.as_deref();
             if let Some(reason @ ("Evicted" | "Terminated" | preemption::REASON)) = reason {
@@ -41,6 +99,7 @@ impl PodWorkers {
         let reject = |others: &[Arc<Pod>]| {
             unhealthy
                 .or_else(|| admission::rejection(pod, others, &inner.config, &inner.machine))
+                .or(misplacement)
                 .or_else(|| {
                     match admission::pods_to_preempt(pod, others, &inner.config, &inner.machine) {
                         Ok(pods) => victims = pods,
@@ -64,5 +123,33 @@ impl PodWorkers {
             reason,
             message: status_message,
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_reconcile::fake::FakeApi;
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::kubelet::TestKubelet;
+
+    #[tokio::test]
+    async fn a_pod_is_rejected_only_if_the_newest_node_does_not_match() {
+        let node = |zone: &str| json!({"metadata": {"name": "node1", "labels": {"zone": zone}}});
+        let api = FakeApi::default();
+        api.put(known::nodes(), node("a"));
+        let kubelet = TestKubelet::start_on(api, |_| {});
+        let cache = &kubelet.workers.0.node;
+        cache.wait_for_sync().await;
+        cache.insert(serde_json::from_value(node("stale")).expect("a node"));
+        for zone in ["a", "b"] {
+            kubelet.put_pod(zone, json!({"nodeSelector": {"zone": zone}}), &json!({}));
+        }
+        kubelet.wait("a", "ran", |s| s["phase"] == "Running").await;
+        let is_rejected =
+            |s: &serde_json::Value| s["phase"] == "Failed" && s["reason"] == "NodeAffinity";
+        kubelet.wait("b", "was rejected", is_rejected).await;
+        assert_eq!(kubelet.runtime.configs().len(), 1);
     }
 }
