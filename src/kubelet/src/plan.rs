@@ -15,6 +15,7 @@ use crate::runtime_status::{ContainerState, ContainerStatus, PodRuntimeStatus, R
 mod sync;
 mod terminate;
 
+pub(crate) use sync::is_volume_refresh_due;
 pub use sync::next_attempt;
 
 /// One step for a pod.

@@ -359,7 +359,13 @@ impl PodWorkers {
         let uid = &pod.metadata.uid;
         let (node_ips, host_network) = (self.0.config.node_ips(), pod.spec.host_network);
         let mut cache = {
-            let runtime = &mut state.lock().runtime;
+            let mut locked_state = state.lock();
+            let is_periodic = plan::is_volume_refresh_due(&locked_state, self.0.clock.now());
+            let runtime = &mut locked_state.runtime;
+            // The periodic update of volumes needs nothing from the runtime, and a relist discards the observation of a changed pod.
+            if is_periodic && let Some(at) = &mut runtime.observed_at {
+                *at = tokio::time::Instant::now();
+            }
             if runtime
                 .observed_at
                 .is_some_and(|at| at.elapsed() < OBSERVATION_AGE_MAX)
@@ -599,7 +605,9 @@ impl Drop for OperationGuard {
     fn drop(&mut self) {
         let mut state = self.state.lock();
         state.operations.remove(&self.operation);
-        state.runtime.observed_at = None;
+        if self.operation != Operation::RefreshVolumes {
+            state.runtime.observed_at = None;
+        }
         drop(state);
         self.queue.add(self.uid.clone());
     }

@@ -17,8 +17,10 @@ use super::format::{Formatter, LogOptions};
 use super::tail;
 use crate::dir_changes::DirWatcher;
 
-/// The maximum size of one read.
-const BLOCK_BYTES: usize = 64 << 10;
+/// The size of the first read. Each read that fills its block doubles the size, so only readers of long logs hold a large block.
+const BLOCK_BYTES_INITIAL: usize = 32 << 10;
+/// The maximum size of one read. Each read costs a switch to another thread and back.
+const BLOCK_BYTES_MAX: usize = 512 << 10;
 /// How often the reader checks at the end of the file whether the container still runs.
 const RUNNING_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The polling interval where inotify is not available.
@@ -81,7 +83,7 @@ impl Reader {
             file,
             formatter,
             follow,
-            block: vec![0; BLOCK_BYTES],
+            block: vec![0; BLOCK_BYTES_INITIAL],
             ended: false,
         })
     }
@@ -100,6 +102,9 @@ impl Reader {
             let n = self.file.read(&mut self.block).await?;
             if n > 0 {
                 self.formatter.feed(&self.block[..n], &mut out);
+                if n == self.block.len() {
+                    self.block.resize((2 * n).min(BLOCK_BYTES_MAX), 0);
+                }
                 continue;
             }
             let Some(follow) = &mut self.follow else {
@@ -269,5 +274,24 @@ mod tests {
             assert_eq!(next(&mut reader).await.as_deref(), Some("last\n"));
             assert_eq!(next(&mut reader).await, None);
         }
+    }
+
+    #[tokio::test]
+    async fn a_long_log_is_read_completely_in_growing_blocks() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("0.log");
+        let texts: Vec<String> = (0..20_000).map(|n| format!("{n:099}")).collect();
+        fs::write(&path, texts.iter().map(|t| line(t)).collect::<String>()).expect("written");
+        let mut reader = open(&path, LogOptions::default(), &Arc::default()).await;
+        let mut blocks = Vec::new();
+        while let Some(block) = next(&mut reader).await {
+            blocks.push(block);
+        }
+        assert!(blocks.concat().lines().eq(&texts));
+        let largest = blocks.iter().map(String::len).max().expect("a block");
+        assert!(
+            (BLOCK_BYTES_MAX / 2..=BLOCK_BYTES_MAX).contains(&largest),
+            "{largest}"
+        );
     }
 }

@@ -18,9 +18,13 @@ use crate::pod::PodLister;
 
 mod plan;
 
-use plan::{LogCommand, LogLimits, PodLogDir, RuntimeContainer, RuntimeContainers, plan};
+use plan::{
+    LogCommand, LogLimits, PodLogDir, RuntimeContainer, RuntimeContainers, may_have_commands, plan,
+};
 
 const INTERVAL: Duration = Duration::from_secs(10);
+/// The interval after a rotation, which keeps the files of a fast writer small. The names of rotated files have whole seconds.
+const INTERVAL_AFTER_ROTATION: Duration = Duration::from_secs(1);
 
 /// Scans the root directory of all logs. Entries that disappear during the scan are skipped.
 fn scan(root: &Path, now: SystemTime) -> io::Result<Vec<PodLogDir>> {
@@ -149,7 +153,8 @@ async fn rotate(runtime: &Runtime, path: &Path, container_id: String) -> io::Res
     Ok(())
 }
 
-async fn execute(runtime: &Runtime, root: &Path, command: LogCommand) {
+/// Executes a command. Returns whether it has succeeded.
+async fn execute(runtime: &Runtime, root: &Path, command: LogCommand) -> bool {
     let (path, result) = match command {
         LogCommand::Rotate { path, container_id } => {
             let path = root.join(path);
@@ -167,37 +172,44 @@ async fn execute(runtime: &Runtime, root: &Path, command: LogCommand) {
             (path, result)
         }
     };
-    match result {
-        Err(e) if e.kind() != io::ErrorKind::NotFound => {
-            tracing::warn!(path = %path.display(), error = chain(&e), "cannot rotate or remove a log");
-        }
-        _ => {}
+    if let Err(e) = &result
+        && e.kind() != io::ErrorKind::NotFound
+    {
+        tracing::warn!(path = %path.display(), error = chain(e), "cannot rotate or remove a log");
     }
+    result.is_ok()
 }
 
+/// Runs one pass. Returns the time until the next one.
 async fn rotate_all(
     root: &Path,
     limits: LogLimits,
     runtime: &Runtime,
     pods: &dyn PodLister,
-) -> Result<(), RuntimeError> {
+) -> Result<Duration, RuntimeError> {
     let scanned = root.to_owned();
     let dirs = match tokio::task::spawn_blocking(move || scan(&scanned, SystemTime::now())).await {
-        Ok(Ok(dirs)) if dirs.is_empty() => return Ok(()),
         Ok(Ok(dirs)) => dirs,
         Ok(Err(e)) => {
             tracing::warn!(dir = %root.display(), error = %e, "cannot list the logs");
-            return Ok(());
+            return Ok(INTERVAL);
         }
-        Err(_) => return Ok(()),
+        Err(_) => return Ok(INTERVAL),
     };
     // The pods are listed after the directories, so that the directories of new pods are not mistaken for orphans.
     let uids = uids(pods);
-    let (known, sandboxes) = list_runtime(runtime).await?;
-    for command in plan(&dirs, &known, &sandboxes, uids.as_ref(), limits) {
-        execute(runtime, root, command).await;
+    if !may_have_commands(&dirs, uids.as_ref(), limits) {
+        return Ok(INTERVAL);
     }
-    Ok(())
+    let (known, sandboxes) = list_runtime(runtime).await?;
+    let mut interval = INTERVAL;
+    for command in plan(&dirs, &known, &sandboxes, uids.as_ref(), limits) {
+        let is_rotation = matches!(command, LogCommand::Rotate { .. });
+        if execute(runtime, root, command).await && is_rotation {
+            interval = INTERVAL_AFTER_ROTATION;
+        }
+    }
+    Ok(interval)
 }
 
 /// Rotates and removes logs periodically until the tasks are stopped.
@@ -215,14 +227,17 @@ pub fn start_rotation(config: &Config, runtime: &Runtime, pods: Arc<dyn PodListe
         let (root, runtime, pods, token) =
             (root.clone(), runtime.clone(), pods.clone(), token.clone());
         async move {
+            let mut interval = INTERVAL;
             loop {
                 tokio::select! {
                     () = token.cancelled() => return,
-                    () = tokio::time::sleep(INTERVAL) => {}
+                    () = tokio::time::sleep(interval) => {}
                 }
-                if let Err(e) = rotate_all(&root, limits, &runtime, &*pods).await {
+                let rotated = rotate_all(&root, limits, &runtime, &*pods).await;
+                interval = rotated.unwrap_or_else(|e| {
                     tracing::debug!(error = chain(&e), "cannot rotate logs, will retry");
-                }
+                    INTERVAL
+                });
             }
         }
     });

@@ -12,7 +12,7 @@ use crate::container_config::hash;
 use crate::crash_backoff::{CrashBackoff, after};
 use crate::pod::resources::{max_limits, pod_limits};
 use crate::pod::{Container, ContainerStatusView, Pod, RestartPolicy};
-use crate::pod_state::{Operation, PodSetupState};
+use crate::pod_state::{Operation, PodSetupState, PodState, PodWorkerState};
 use crate::restart_rounds;
 use crate::runtime_status::{
     ContainerState, ContainerStatus, PodRuntimeStatus, RestartReason, SandboxStatus,
@@ -102,6 +102,17 @@ fn is_initialized(input: &PlanInput<'_>, index: usize) -> bool {
     latest(&spec.init_containers[index].name)
         .is_some_and(|c| c.state == ContainerState::Exited && c.exit_code == 0)
         || later.any(|c| latest(&c.name).is_some())
+}
+
+/// Whether a running pod has reached the time for the periodic update of its volumes.
+pub(crate) fn is_volume_refresh_due(state: &PodState, now: Timestamp) -> bool {
+    let PodSetupState::Ready { refreshed_at, .. } = state.resources else {
+        return false;
+    };
+    state.worker == PodWorkerState::Sync
+        && state.operations.is_empty()
+        && !state.pod.spec.volumes.is_empty()
+        && after(refreshed_at, VOLUME_REFRESH_INTERVAL) <= now
 }
 
 fn refresh_volumes(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, refreshed_at: Timestamp) {

@@ -341,3 +341,35 @@ async fn a_pod_is_deleted_without_the_backoff_of_its_set_up() {
         .wait_for(known::pods(), "was removed", <[_]>::is_empty)
         .await;
 }
+
+#[tokio::test]
+async fn the_periodic_update_of_volumes_does_not_read_the_runtime() {
+    let kubelet = TestKubelet::start();
+    let pod =
+        json!({"metadata": {"uid": "u"}, "spec": {"volumes": [{"name": "v", "downwardAPI": {}}]}});
+    let pod: Arc<Pod> = Arc::new(serde_json::from_value(pod).expect("a pod"));
+    let state = Arc::new(Mutex::new(PodState::new(pod.clone())));
+    // The runtime has no sandbox, so this one disappears with the next read.
+    let is_observation_kept = async |refreshed_at| {
+        {
+            let mut locked_state = state.lock();
+            locked_state.resources = crate::pod_state::PodSetupState::Ready {
+                volume_paths: HashMap::new(),
+                refreshed_at,
+            };
+            let runtime = &mut locked_state.runtime;
+            runtime.observed.sandboxes = vec![runtime_status::SandboxStatus::default()];
+            runtime.observed_at = Some(tokio::time::Instant::now() - 2 * OBSERVATION_AGE_MAX);
+        }
+        drop(OperationGuard {
+            state: state.clone(),
+            operation: Operation::RefreshVolumes,
+            uid: "u".into(),
+            queue: WorkQueue::default(),
+        });
+        assert!(kubelet.workers.observe(&pod, &state).await);
+        !state.lock().runtime.observed.sandboxes.is_empty()
+    };
+    assert!(is_observation_kept(Timestamp::UNIX_EPOCH).await);
+    assert!(!is_observation_kept(Timestamp::now()).await);
+}

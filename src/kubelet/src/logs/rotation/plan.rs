@@ -59,6 +59,38 @@ pub(super) fn parse_file_name(file: &str) -> Option<(u32, bool)> {
     Some((attempt.parse().ok()?, rest.starts_with('.')))
 }
 
+/// Whether [`plan`] can have commands, judged without the runtime's lists, which are costly on a full node.
+pub(super) fn may_have_commands(
+    dirs: &[PodLogDir],
+    pods: Option<&HashSet<String>>,
+    limits: LogLimits,
+) -> bool {
+    dirs.iter().any(|dir| {
+        let uid = dir.name.rsplit_once('_').map(|(_, uid)| uid);
+        let is_orphan = uid.zip(pods).is_some_and(|(uid, pods)| !pods.contains(uid));
+        is_orphan
+            || dir
+                .containers
+                .values()
+                .any(|files| exceeds_limits_or_has_restarted(files, limits))
+    })
+}
+
+fn exceeds_limits_or_has_restarted(files: &ContainerFiles, limits: LogLimits) -> bool {
+    let current = files
+        .iter()
+        .filter(|(name, _)| matches!(parse_file_name(name), Some((_, false))));
+    let mut attempts = files
+        .keys()
+        .filter_map(|name| Some(parse_file_name(name)?.0));
+    let first = attempts.next();
+    files.len() > limits.files_max
+        || current
+            .map(|(_, bytes)| *bytes)
+            .any(|bytes| bytes >= limits.bytes_max)
+        || attempts.any(|attempt| Some(attempt) != first)
+}
+
 /// Plans rotations and removals. `pods` are the uids of the pods that the API has assigned to the node; `None` if they are not
 /// known yet, so that no pod counts as deleted.
 pub(super) fn plan(
@@ -287,5 +319,24 @@ mod tests {
             [],
             "the pods of the API are not known yet"
         );
+    }
+
+    #[test]
+    fn the_runtime_is_needed_only_for_large_logs_restarts_and_orphans() {
+        let pods = uids(&["u"]);
+        let is_needed = |name, files: &[(&str, u64)]| {
+            may_have_commands(&[dir(name, 90, files)], Some(&pods), LIMITS)
+        };
+        let rotated = [
+            ("0.log", 99),
+            ("0.log.1", 100),
+            ("0.log.2", 100),
+            ("0.log.3", 100),
+        ];
+        assert!(!is_needed("n_p_u", &rotated[..3]));
+        assert!(is_needed("n_p_u", &rotated));
+        assert!(is_needed("n_p_u", &[("0.log", 100)]));
+        assert!(is_needed("n_p_u", &[("0.log", 1), ("1.log", 1)]));
+        assert!(is_needed("n_p_gone", &[]));
     }
 }
