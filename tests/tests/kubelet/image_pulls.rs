@@ -13,7 +13,13 @@ use serde_json::{Value, json};
 use super::{IMAGE, TestNode, busybox_image, is_ready};
 
 /// Creates a pod whose image comes from the registry.
-fn put_pod(node: &TestNode, image: &str, name: &str, policy: &str, secret: Option<&str>) {
+pub(super) fn put_pod(
+    node: &TestNode,
+    image: &str,
+    name: &str,
+    policy: &str,
+    secret: Option<&str>,
+) {
     let container = json!({
         "name": "c", "image": image, "imagePullPolicy": policy, "command": ["sleep", "1000"],
     });

@@ -10,6 +10,8 @@ use kontiki_tests::wait::until;
 use super::{IMAGE, busybox_image};
 
 mod bad_input;
+mod floods;
+mod parallel_pulls;
 
 const DEADLINE: Duration = Duration::from_secs(120);
 
@@ -17,6 +19,20 @@ fn in_worker(lab: &TestLab, script: &str) -> Result<()> {
     let out = lab.exec("worker-1").args(["sh", "-ec", script]).output()?;
     ensure!(out.status.success(), "{script}: {out:?}");
     Ok(())
+}
+
+fn import_image(lab: &TestLab) -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let archive = busybox_image(dir.path())?;
+    until("the image is imported", DEADLINE, || {
+        let mut import = lab.exec("worker-1");
+        let out = import
+            .args(["kontiki", "image", "import"])
+            .arg(&archive)
+            .output()?;
+        ensure!(out.status.success(), "{out:?}");
+        Ok(())
+    })
 }
 
 fn run(lab: &TestLab, name: &str, script: &str) -> Result<()> {
@@ -42,17 +58,7 @@ fn a_node_whose_disk_fills_evicts_the_right_pod_cleans_up_and_goes_on() -> Resul
     in_worker(&lab, &format!("echo {setting} > /etc/kontiki/config.yaml"))?;
     lab.run("restart", &["worker-1"])?;
     lab.wait_ready()?;
-    let dir = tempfile::tempdir()?;
-    let archive = busybox_image(dir.path())?;
-    until("the image is imported", DEADLINE, || {
-        let mut import = lab.exec("worker-1");
-        let out = import
-            .args(["kontiki", "image", "import"])
-            .arg(&archive)
-            .output()?;
-        ensure!(out.status.success(), "{out:?}");
-        Ok(())
-    })?;
+    import_image(&lab)?;
     let state = "{.status.phase} {.status.containerStatuses[0].restartCount}";
     run(&lab, "modest", "cat /bin/busybox > /copy; exec sleep 1000")?;
     wait(&lab, "pod/modest", state, "Running 0")?;

@@ -1,0 +1,109 @@
+//! A flood of logs, a storm of execs and a volume that vanishes, in a lab: the node goes on, and another pod does not notice.
+
+use anyhow::{Result, ensure};
+use kontiki_tests::lab::TestLab;
+use kontiki_tests::wait::until;
+use serde_json::json;
+
+use super::{DEADLINE, import_image, in_worker, run, wait};
+use crate::IMAGE;
+
+const STATE: &str = "{.status.phase} {.status.containerStatuses[0].restartCount}";
+const EXECS_AT_ONCE: usize = 40;
+
+/// Writes a gigabyte in bursts of 50 MB, at up to 100 MB/s.
+fn logs_are_rotated(lab: &TestLab) -> Result<()> {
+    let burst = "busybox yes $(busybox seq -s '' 370) | busybox head -c 50000000";
+    let script = format!(
+        "for i in $(busybox seq 20); do {burst} & sleep 0.5; wait; done; echo; echo end; exec sleep 1000"
+    );
+    run(lab, "flood", &script)?;
+    wait(lab, "pod/flood", STATE, "Running 0")?;
+    until(
+        "the flood has ended, and its log is rotated",
+        DEADLINE,
+        || {
+            lab.kubectl("lab", &["logs", "flood", "--tail=1"])?;
+            in_worker(
+                lab,
+                "cd /var/log/pods/default_flood_*/flood; test $(ls | wc -l) -ge 2; test $(ls | wc -l) -le 5; \
+             test $(stat -c %s 0.log) -lt 10485760; tail -qn1 * | grep -q ' end$'",
+            )
+        },
+    )?;
+    lab.kubectl("lab", &["delete", "pod", "flood", "--grace-period=1"])?;
+    until("the logs are removed", DEADLINE, || {
+        in_worker(lab, "! ls /var/log/pods | grep flood")
+    })
+}
+
+fn each_exec_gets_its_own_output(lab: &TestLab) -> Result<()> {
+    std::thread::scope(|scope| {
+        let exec = |n: usize| {
+            scope.spawn(move || {
+                let text = n.to_string();
+                let output = lab.kubectl("lab", &["exec", "neighbour", "--", "echo", &text])?;
+                ensure!(output.trim() == text, "exec {n} printed {output:?}");
+                Ok(())
+            })
+        };
+        let execs: Vec<_> = (0..EXECS_AT_ONCE).map(exec).collect();
+        execs
+            .into_iter()
+            .try_for_each(|e| e.join().expect("no panic"))
+    })
+}
+
+fn a_pod_whose_volumes_vanish_can_be_deleted(lab: &TestLab) -> Result<()> {
+    let spec = json!({"spec": {
+        "containers": [{
+            "name": "c", "image": IMAGE, "imagePullPolicy": "Never", "command": ["sleep", "1000"],
+            "volumeMounts": [{"name": "host", "mountPath": "/host"}, {"name": "lost", "mountPath": "/lost", "subPath": "part"}],
+        }],
+        "volumes": [
+            {"name": "host", "hostPath": {"path": "/run/vanishing", "type": "DirectoryOrCreate"}},
+            {"name": "lost", "emptyDir": {}},
+        ],
+    }});
+    let overrides = format!("--overrides={spec}");
+    lab.kubectl("lab", &["run", "bereft", "--image=none", &overrides])?;
+    wait(lab, "pod/bereft", STATE, "Running 0")?;
+    let uid = lab.kubectl(
+        "lab",
+        &["get", "pod/bereft", "--output=jsonpath={.metadata.uid}"],
+    )?;
+    let dir = format!("/var/lib/kontiki/kubelet/pods/{uid}");
+    in_worker(
+        lab,
+        &format!("rm -r /run/vanishing {dir}/volumes/*empty-dir/lost"),
+    )?;
+    lab.kubectl(
+        "lab",
+        &[
+            "delete",
+            "pod",
+            "bereft",
+            "--grace-period=1",
+            "--timeout=100s",
+        ],
+    )?;
+    until("no directory or mount is left", DEADLINE, || {
+        in_worker(
+            lab,
+            &format!("test ! -e {dir}; ! grep {uid} /proc/self/mountinfo"),
+        )
+    })
+}
+
+#[test]
+fn floods_and_vanished_volumes_do_not_affect_another_pod() -> Result<()> {
+    let lab = TestLab::up(1, &["--workers", "1"])?;
+    lab.wait_ready()?;
+    import_image(&lab)?;
+    run(&lab, "neighbour", "exec sleep 1000")?;
+    wait(&lab, "pod/neighbour", STATE, "Running 0")?;
+    logs_are_rotated(&lab)?;
+    each_exec_gets_its_own_output(&lab)?;
+    a_pod_whose_volumes_vanish_can_be_deleted(&lab)?;
+    wait(&lab, "pod/neighbour", STATE, "Running 0")
+}
