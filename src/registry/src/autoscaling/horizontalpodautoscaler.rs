@@ -2,13 +2,14 @@
 //! and the strategy's methods receive them in that version. No I/O.
 
 mod conversion;
+mod targets;
 
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
 use kontiki_api::GroupVersion;
 use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, int, list, text};
+use kontiki_api::object::{get, int, list, map_mut, text};
 use serde_json::{Map, Value, json};
 
 use crate::fields::{default_int, default_text, default_value, get_field, object_mut, restore};
@@ -17,6 +18,7 @@ use crate::printers::{
 };
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
 use crate::validation::{Errors, not_supported};
+use targets::targets;
 
 pub(crate) struct HorizontalPodAutoscaler;
 
@@ -53,8 +55,6 @@ const SOURCES: [&str; 5] = [
     "Pods",
     "Resource",
 ];
-/// The number of metrics in a table row.
-const METRICS_SHOWN: usize = 2;
 
 impl Strategy for HorizontalPodAutoscaler {
     fn options(&self) -> KindOptions {
@@ -73,13 +73,20 @@ impl Strategy for HorizontalPodAutoscaler {
     }
 
     fn convert(&self, object: &mut Map<String, Value>, _from: GroupVersion, to: GroupVersion) {
+        let mut whole = Value::Object(std::mem::take(object));
         match to.version {
-            "v2" => conversion::to_v2(object),
-            _ => conversion::to_v1(object),
+            "v2" => conversion::to_v2(&mut whole),
+            _ => conversion::to_v1(&mut whole),
         }
+        *object = std::mem::take(map_mut(&mut whole, &[]));
+    }
+
+    fn encoded_annotations(&self) -> &'static [&'static str] {
+        &conversion::ANNOTATIONS
     }
 
     fn default(&self, object: &mut Value) {
+        conversion::take_annotations(object);
         let Some(spec) = object_mut(object, "spec") else {
             return;
         };
@@ -295,58 +302,6 @@ fn validate_behavior(errors: &mut Errors, at: &Path, rules: &Value) {
             }
         }
     }
-}
-
-/// The metrics with their current and target values.
-fn targets(object: &Value) -> String {
-    let all = list(object, &["spec", "metrics"]);
-    if all.is_empty() {
-        // Tables of `autoscaling/v1` are made from objects of that version.
-        let percent = int(object, &["spec", "targetCPUUtilizationPercentage"]);
-        return percent.map_or("<none>".into(), |p| format!("cpu: <unknown>/{p}%"));
-    }
-    let now = list(object, &["status", "currentMetrics"]);
-    let shown: Vec<String> = all
-        .iter()
-        .enumerate()
-        .take(METRICS_SHOWN)
-        .map(|(i, m)| target(m, now.get(i)))
-        .collect();
-    let more = match all.len().saturating_sub(METRICS_SHOWN) {
-        0 => String::new(),
-        n => format!(" + {n} more..."),
-    };
-    shown.join(", ") + &more
-}
-
-fn target(metric: &Value, now: Option<&Value>) -> String {
-    let key = source_field(text(metric, &["type"]));
-    let target = get(metric, &[key, "target"]).unwrap_or(&Value::Null);
-    let current = now
-        .and_then(|n| get(n, &[key, "current"]))
-        .unwrap_or(&Value::Null);
-    let name = if key.to_lowercase().ends_with("resource") {
-        format!("{}: ", text(metric, &[key, "name"]))
-    } else {
-        String::new()
-    };
-    if let Some(percent) = int(target, &["averageUtilization"]) {
-        let current_text =
-            int(current, &["averageUtilization"]).map_or("<unknown>".into(), |n| format!("{n}%"));
-        return format!("{name}{current_text}/{percent}%");
-    }
-    let average = !text(target, &["averageValue"]).is_empty();
-    let value = if average { "averageValue" } else { "value" };
-    let current_text = match text(current, &[value]) {
-        "" => "<unknown>",
-        v => v,
-    };
-    let per_pod = if average && matches!(key, "object" | "external") {
-        " (avg)"
-    } else {
-        ""
-    };
-    format!("{name}{current_text}/{}{per_pod}", text(target, &[value]))
 }
 
 #[cfg(test)]

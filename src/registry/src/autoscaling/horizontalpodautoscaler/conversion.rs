@@ -1,42 +1,256 @@
 //! Conversion of autoscalers between `autoscaling/v1` and `autoscaling/v2`.
+//!
+//! Version 1 has fields only for the utilization of the CPU. It carries the other fields of version 2 as JSON in annotations, in upstream's
+//! format, so that a client of version 1 keeps them when it writes an object back. Malformed annotations are dropped, as in upstream.
 
+use kontiki_api::object::{get, list, map_mut, text};
+use kontiki_schema::{Schemas, Strictness};
 use serde_json::{Map, Value, json};
 
-/// `targetCPUUtilizationPercentage` is the only metric of `v1`.
-pub(super) fn to_v2(map: &mut Map<String, Value>) {
-    if let Some(status) = map.get_mut("status").and_then(Value::as_object_mut) {
-        status.entry("currentMetrics").or_insert(Value::Null);
+use super::SOURCES;
+
+const METRICS: &str = "autoscaling.alpha.kubernetes.io/metrics";
+const BEHAVIOR: &str = "autoscaling.alpha.kubernetes.io/behavior";
+const CURRENT_METRICS: &str = "autoscaling.alpha.kubernetes.io/current-metrics";
+const CONDITIONS: &str = "autoscaling.alpha.kubernetes.io/conditions";
+
+/// The annotations that exist only in version 1. They are never stored.
+pub(super) const ANNOTATIONS: [&str; 4] = [METRICS, BEHAVIOR, CURRENT_METRICS, CONDITIONS];
+
+/// A field of a metric source: its name in version 1, and its path in version 2.
+type SourceField = (&'static str, &'static [&'static str]);
+
+/// The fields of the metric source under this key. A source has the fields for its target in the spec, and the fields for its current value
+/// in the status.
+fn source_fields(key: &str, is_status: bool) -> impl Iterator<Item = &'static SourceField> {
+    let identity: &[SourceField] = match key {
+        "object" => &[
+            ("target", &["describedObject"]),
+            ("metricName", &["metric", "name"]),
+            ("selector", &["metric", "selector"]),
+        ],
+        "pods" => &[
+            ("metricName", &["metric", "name"]),
+            ("selector", &["metric", "selector"]),
+        ],
+        "external" => &[
+            ("metricName", &["metric", "name"]),
+            ("metricSelector", &["metric", "selector"]),
+        ],
+        _ => &[("name", &["name"]), ("container", &["container"])],
+    };
+    let values: &[SourceField] = match (key, is_status) {
+        ("object", false) => &[
+            ("targetValue", &["target", "value"]),
+            ("averageValue", &["target", "averageValue"]),
+        ],
+        ("object", true) => &[
+            ("currentValue", &["current", "value"]),
+            ("averageValue", &["current", "averageValue"]),
+        ],
+        (_, false) => &[
+            ("targetValue", &["target", "value"]),
+            ("targetAverageValue", &["target", "averageValue"]),
+            (
+                "targetAverageUtilization",
+                &["target", "averageUtilization"],
+            ),
+        ],
+        (_, true) => &[
+            ("currentValue", &["current", "value"]),
+            ("currentAverageValue", &["current", "averageValue"]),
+            (
+                "currentAverageUtilization",
+                &["current", "averageUtilization"],
+            ),
+        ],
+    };
+    identity.iter().chain(values)
+}
+
+pub(super) fn to_v2(object: &mut Value) {
+    let [metrics, behavior, current, conditions] = take_annotations(object);
+    if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
+        let metrics = metrics.and_then(|m| metrics_to_v2(&m, false));
+        let mut metrics = metrics.unwrap_or_default();
+        if let Some(percent) = spec.remove("targetCPUUtilizationPercentage") {
+            let target = json!({"type": "Utilization", "averageUtilization": percent});
+            metrics
+                .push(json!({"type": "Resource", "resource": {"name": "cpu", "target": target}}));
+        }
+        if !metrics.is_empty() {
+            spec.insert("metrics".into(), metrics.into());
+        }
+        let behavior = behavior.map(|b| with_initials(b, char::to_ascii_lowercase));
+        let behavior = behavior.and_then(|b| checked("spec", "behavior", b));
+        if let Some(behavior) = behavior.filter(|b| *b != json!({})) {
+            spec.insert("behavior".into(), behavior);
+        }
+    }
+    if let Some(status) = object.get_mut("status").and_then(Value::as_object_mut) {
+        let cpu = status
+            .remove("currentCPUUtilizationPercentage")
+            .map(|percent| {
+                let current = json!({"averageUtilization": percent});
+                vec![json!({"type": "Resource", "resource": {"name": "cpu", "current": current}})]
+            });
+        // The annotation includes the CPU.
+        let current = current.and_then(|m| metrics_to_v2(&m, true)).or(cpu);
+        status.insert("currentMetrics".into(), current.into());
+        if let Some(conditions) = conditions.and_then(|c| checked("status", "conditions", c)) {
+            status.insert("conditions".into(), conditions);
+        }
         if status.get("currentReplicas").and_then(Value::as_i64) == Some(0) {
             status.remove("currentReplicas");
         }
     }
-    let Some(spec) = map.get_mut("spec").and_then(Value::as_object_mut) else {
-        return;
-    };
-    if let Some(percent) = spec.remove("targetCPUUtilizationPercentage") {
-        let target = json!({"type": "Utilization", "averageUtilization": percent});
-        let metric = json!({"type": "Resource", "resource": {"name": "cpu", "target": target}});
-        spec.insert("metrics".into(), Value::Array(vec![metric]));
-    }
 }
 
-pub(super) fn to_v1(map: &mut Map<String, Value>) {
-    if let Some(status) = map.get_mut("status").and_then(Value::as_object_mut) {
+pub(super) fn to_v1(object: &mut Value) {
+    take_annotations(object);
+    let metrics = list(object, &["spec", "metrics"]).iter();
+    let current = list(object, &["status", "currentMetrics"]).iter();
+    let target_percent = metrics.clone().find_map(|m| cpu_percent(m, "target"));
+    let current_percent = current.clone().find_map(|m| cpu_percent(m, "current"));
+    let other_metrics = metrics.filter(|m| cpu_percent(m, "target").is_none());
+    let behavior = get(object, &["spec", "behavior"]).cloned();
+    let carried: [Value; 4] = [
+        other_metrics.map(|m| metric_to_v1(m, false)).collect(),
+        with_initials(behavior.into(), char::to_ascii_uppercase),
+        current.map(|m| metric_to_v1(m, true)).collect(),
+        list(object, &["status", "conditions"]).into(),
+    ];
+    for (key, value) in ANNOTATIONS.into_iter().zip(carried) {
+        if !value.is_null() && value != json!([]) {
+            let annotations = map_mut(object, &["metadata", "annotations"]);
+            annotations.insert(key.into(), value.to_string().into());
+        }
+    }
+    if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
+        spec.remove("metrics");
+        spec.remove("behavior");
+        spec.extend(target_percent.map(|p| ("targetCPUUtilizationPercentage".into(), p)));
+    }
+    if let Some(status) = object.get_mut("status").and_then(Value::as_object_mut) {
         status.remove("currentMetrics");
         status.remove("conditions");
         status.entry("currentReplicas").or_insert_with(|| 0.into());
+        status.extend(current_percent.map(|p| ("currentCPUUtilizationPercentage".into(), p)));
     }
-    let Some(spec) = map.get_mut("spec").and_then(Value::as_object_mut) else {
-        return;
-    };
-    let metrics = spec.remove("metrics");
-    let percent = metrics.as_ref().and_then(Value::as_array).and_then(|all| {
-        all.iter()
-            .filter(|m| m.pointer("/resource/name").and_then(Value::as_str) == Some("cpu"))
-            .find_map(|m| m.pointer("/resource/target/averageUtilization").cloned())
-    });
-    if let Some(p) = percent {
-        spec.insert("targetCPUUtilizationPercentage".into(), p);
-    }
-    spec.remove("behavior");
 }
+
+/// Removes the [`ANNOTATIONS`], and returns the JSON value of each.
+pub(super) fn take_annotations(object: &mut Value) -> [Option<Value>; 4] {
+    let annotations = object.pointer_mut("/metadata/annotations");
+    let Some(annotations) = annotations.and_then(Value::as_object_mut) else {
+        return Default::default();
+    };
+    let taken = ANNOTATIONS.map(|key| annotations.remove(key));
+    if annotations.is_empty() {
+        map_mut(object, &["metadata"]).remove("annotations");
+    }
+    taken.map(|value| serde_json::from_str(value?.as_str()?).ok())
+}
+
+/// The utilization in the `target` or `current` value of a metric of the CPU.
+fn cpu_percent(metric: &Value, side: &str) -> Option<Value> {
+    let is_cpu =
+        text(metric, &["type"]) == "Resource" && text(metric, &["resource", "name"]) == "cpu";
+    let percent = get(metric, &["resource", side, "averageUtilization"]);
+    percent.filter(|_| is_cpu).cloned()
+}
+
+/// The sources that a metric has, each with its key.
+fn sources(metric: &Value) -> impl Iterator<Item = (&'static str, &Value)> {
+    let keys = SOURCES.into_iter().map(super::source_field);
+    keys.filter_map(|key| Some((key, metric.get(key).filter(|s| s.is_object())?)))
+}
+
+fn metric_to_v1(metric: &Value, is_status: bool) -> Value {
+    let mut converted = json!({"type": metric["type"]});
+    for (key, source) in sources(metric) {
+        converted[key] = source_fields(key, is_status)
+            .filter_map(|(name, path)| Some((*name, get(source, path)?.clone())))
+            .collect();
+    }
+    converted
+}
+
+/// Converts the list of an annotation; `None` if it is empty or malformed.
+fn metrics_to_v2(metrics: &Value, is_status: bool) -> Option<Vec<Value>> {
+    let metrics = metrics.as_array()?.iter();
+    let converted = metrics.map(|m| metric_to_v2(m, is_status)).collect();
+    let checked = if is_status {
+        checked("status", "currentMetrics", converted)
+    } else {
+        checked("spec", "metrics", converted)
+    };
+    checked?.as_array().cloned()
+}
+
+fn metric_to_v2(metric: &Value, is_status: bool) -> Value {
+    let mut converted = json!({"type": metric["type"]});
+    for (key, source) in sources(metric) {
+        let mut fields = json!({});
+        for (name, path) in source_fields(key, is_status) {
+            if let (Some(value), Some((last, parent))) = (source.get(name), path.split_last())
+                && !value.is_null()
+            {
+                map_mut(&mut fields, parent).insert((*last).into(), value.clone());
+            }
+        }
+        if !is_status {
+            set_target_type(key, map_mut(&mut fields, &["target"]));
+        }
+        converted[key] = fields;
+    }
+    converted
+}
+
+/// Version 1 has no type of a target; the type follows from the values that are set.
+fn set_target_type(key: &str, target: &mut Map<String, Value>) {
+    let target_type = match key {
+        "object" if !target.contains_key("averageValue") => "Value",
+        "external" if target.contains_key("value") => "Value",
+        "resource" | "containerResource" if target.contains_key("averageUtilization") => {
+            "Utilization"
+        }
+        _ => "AverageValue",
+    };
+    // Go clients cannot omit the `targetValue` of an object metric.
+    if target_type == "AverageValue" && target.get("value").is_some_and(|value| value == "0") {
+        target.remove("value");
+    }
+    target.insert("type".into(), target_type.into());
+}
+
+/// Changes the case of the first letter of all keys, and drops nulls. The annotation for `behavior` has the names of Go's struct fields.
+fn with_initials(value: Value, case: fn(&char) -> char) -> Value {
+    match value {
+        Value::Object(fields) => {
+            let fields = fields.into_iter().filter(|(_, value)| !value.is_null());
+            let renamed = fields.map(|(key, value)| {
+                let mut letters = key.chars();
+                let initial = letters.next().as_ref().map(case);
+                let key: String = initial.into_iter().chain(letters).collect();
+                (key, with_initials(value, case))
+            });
+            renamed.collect()
+        }
+        Value::Array(items) => items.into_iter().map(|i| with_initials(i, case)).collect(),
+        scalar => scalar,
+    }
+}
+
+/// The canonical form of a field of `spec` or `status` in version 2; `None` if the value is empty or does not match the schema.
+fn checked(section: &str, field: &str, value: Value) -> Option<Value> {
+    let schema = Schemas::builtin().get("autoscaling", "v2", "HorizontalPodAutoscaler")?;
+    let mut object = json!({});
+    object[section][field] = value;
+    kontiki_schema::check(schema, &mut object, Strictness::Ignore).ok()?;
+    let value = object[section][field].take();
+    (!value.is_null() && value != json!([])).then_some(value)
+}
+
+#[cfg(test)]
+mod tests;
