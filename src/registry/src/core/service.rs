@@ -3,6 +3,7 @@
 
 mod allocation;
 mod ip_families;
+mod node_ports;
 mod validation;
 
 use std::borrow::Cow;
@@ -250,6 +251,10 @@ fn needs_cluster_ip(spec: &Value) -> bool {
         text(spec, &["type"]),
         "ClusterIP" | "NodePort" | "LoadBalancer"
     )
+}
+
+fn is_load_balancer(spec: &Value) -> bool {
+    text(spec, &["type"]) == "LoadBalancer"
 }
 
 fn is_headless(spec: &Value) -> bool {

@@ -9,25 +9,22 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{int, is_true, list, map_mut, name, namespace, text};
+use kontiki_api::object::{int, list, map_mut, name, namespace, text};
 use kontiki_base::{HasIpFamily, ip};
 use rand::Rng;
 use serde_json::{Value, json};
 
 use super::ip_families::{self, ServiceRanges};
-use super::{is_externally_accessible, is_headless, needs_cluster_ip};
-use crate::fields::{items_mut, object_mut, remove, restore, semantically_equal};
+use super::node_ports::{self, needs_health_check_port, needs_node_ports};
+use super::{is_externally_accessible, is_headless, is_load_balancer, needs_cluster_ip};
+use crate::fields::{object_mut, remove, restore, semantically_equal};
 use crate::strategy::Context;
 use crate::validation::Errors;
-
-/// Dry runs allocate no node ports, and return the numbers after this one instead. These are above the default range (30000-32767), so that
-/// they cannot be mistaken for allocated ports.
-const DRY_RUN_PORT: i64 = 32768;
 
 /// The addresses and ports of other Services.
 struct Allocated {
     ips: HashSet<IpAddr>,
-    ports: HashSet<(i64, String)>,
+    ports: HashSet<i64>,
 }
 
 /// Allocates missing addresses and ports. Returns errors for requested values that are not available.
@@ -62,7 +59,8 @@ pub(super) fn allocate(cx: &Context<'_>, object: &mut Value, old: Option<&Value>
     let old_ips = old.map_or(&[][..], |o| list(o, &["spec", "clusterIPs"]));
     allocate_cluster_ips(cx, &mut errors, spec, &ranges, &taken, old_ips);
     if errors.is_empty() {
-        allocate_node_ports(cx, &mut errors, spec, &mut taken);
+        let old_spec = old.and_then(|o| o.get("spec"));
+        errors = node_ports::allocate(cx, spec, old_spec, taken.ports);
     }
     errors
 }
@@ -77,7 +75,7 @@ fn namespace_of<'a>(cx: &'a Context<'_>, object: &'a Value) -> &'a str {
 impl Allocated {
     fn add(&mut self, service: &Value) {
         self.ips.extend(ips_of(service));
-        self.ports.extend(ports_of(service));
+        self.ports.extend(node_ports::held(&service["spec"]));
     }
 }
 
@@ -86,74 +84,20 @@ fn ips_of(service: &Value) -> impl Iterator<Item = IpAddr> {
     ips.filter_map(|ip| ip.as_str()?.parse().ok())
 }
 
-fn ports_of(service: &Value) -> Vec<(i64, String)> {
-    let ports = list(service, &["spec", "ports"]).iter();
-    let with_protocol = |p: &Value| {
-        let n = int(p, &["nodePort"]).filter(|n| *n != 0)?;
-        Some((n, text(p, &["protocol"]).to_owned()))
-    };
-    let mut all: Vec<(i64, String)> = ports.filter_map(with_protocol).collect();
-    let health = int(service, &["spec", "healthCheckNodePort"]).filter(|n| *n != 0);
-    all.extend(health.map(|n| (n, "TCP".into())));
-    all
-}
-
 /// The cluster IPs and node ports, which no other Service may have.
 pub(super) fn allocation_keys(service: &Value) -> Vec<String> {
     let ips = ips_of(service).map(|ip| format!("ip/{ip}"));
-    let ports = ports_of(service)
-        .into_iter()
-        .map(|(n, protocol)| format!("port/{protocol}/{n}"));
+    // One key covers a port in all protocols. It has `TCP` in its name so that the keys in existing stores stay valid.
+    let ports = node_ports::held(&service["spec"]).map(|n| format!("port/TCP/{n}"));
     ips.chain(ports).collect()
 }
 
 /// Whether the old Service already has all addresses and ports that the new spec needs.
 fn needs_no_allocation(spec: &Value, old: &Value) -> bool {
-    let ports = |v: &Value| -> Vec<i64> {
-        let mut all: Vec<i64> = list(v, &["ports"])
-            .iter()
-            .map(|p| int(p, &["nodePort"]).unwrap_or_default())
-            .collect();
-        all.push(int(v, &["healthCheckNodePort"]).unwrap_or_default());
-        all
-    };
-    let old_ports = ports(old);
-    let mut ports_settled = ports(spec).into_iter();
-    let health = needs_health_check_port(spec);
-    let count = list(spec, &["ports"]).len();
     semantically_equal(spec.get("clusterIPs"), old.get("clusterIPs"))
         && (is_headless(spec)
             || list(spec, &["clusterIPs"]).len() == list(spec, &["ipFamilies"]).len())
-        && ports_settled.by_ref().take(count).all(|n| {
-            if n == 0 {
-                !needs_node_ports(spec)
-            } else {
-                old_ports.contains(&n)
-            }
-        })
-        && ports_settled.all(|n| {
-            if n == 0 {
-                !health
-            } else {
-                old_ports.contains(&n)
-            }
-        })
-}
-
-fn needs_node_ports(spec: &Value) -> bool {
-    match text(spec, &["type"]) {
-        "NodePort" => true,
-        "LoadBalancer" => is_true(spec, &["allocateLoadBalancerNodePorts"]),
-        _ => false,
-    }
-}
-
-fn is_load_balancer(spec: &Value) -> bool {
-    text(spec, &["type"]) == "LoadBalancer"
-}
-
-fn needs_health_check_port(spec: &Value) -> bool {
-    is_load_balancer(spec) && text(spec, &["externalTrafficPolicy"]) == "Local"
+        && node_ports::are_allocated(spec, old)
 }
 
 /// Whether an IPAddress object reserves its address. The objects for cluster IPs do not: they only show which Service has the address.
@@ -243,96 +187,6 @@ fn find_free_ip(range: &IpNet, is_free: &dyn Fn(IpAddr) -> bool) -> Option<IpAdd
         .find(|ip| is_free(*ip))
 }
 
-fn allocate_node_ports(
-    cx: &Context<'_>,
-    errors: &mut Errors,
-    spec: &mut Value,
-    taken: &mut Allocated,
-) {
-    let (ports, health) = (needs_node_ports(spec), needs_health_check_port(spec));
-    let mut dry = DRY_RUN_PORT;
-    for (i, p) in items_mut(spec, "ports").iter_mut().enumerate() {
-        let protocol = text(p, &["protocol"]).to_owned();
-        let requested = int(p, &["nodePort"]).unwrap_or_default();
-        let path = Path::new("spec").child("ports").index(i).child("nodePort");
-        if requested != 0 {
-            claim_port(cx, errors, &path, requested, &protocol, taken);
-        } else if ports {
-            match find_free_port(cx, &mut dry, &protocol, taken) {
-                Some(n) => drop(map_mut(p, &[]).insert("nodePort".into(), n.into())),
-                None => errors.push(Error::invalid(
-                    &path,
-                    0,
-                    "failed to allocate a nodePort: range is full",
-                )),
-            }
-        }
-    }
-    if !health {
-        return;
-    }
-    let path = Path::new("spec").child("healthCheckNodePort");
-    match int(spec, &["healthCheckNodePort"]).unwrap_or_default() {
-        0 => match find_free_port(cx, &mut dry, "TCP", taken) {
-            Some(n) => drop(map_mut(spec, &[]).insert("healthCheckNodePort".into(), n.into())),
-            None => errors.push(Error::invalid(
-                &path,
-                0,
-                "failed to allocate a nodePort: range is full",
-            )),
-        },
-        n => claim_port(cx, errors, &path, n, "TCP", taken),
-    }
-}
-
-fn claim_port(
-    cx: &Context<'_>,
-    errors: &mut Errors,
-    path: &Path,
-    port: i64,
-    protocol: &str,
-    taken: &mut Allocated,
-) {
-    let range = cx.objects.node_ports();
-    if !range.contains(&port) {
-        let (from, to) = (range.start(), range.end());
-        let why = format!(
-            "provided port is not in the valid range. The range of valid ports is {from}-{to}"
-        );
-        errors.push(Error::invalid(path, port, why));
-    } else if !taken.ports.insert((port, protocol.to_owned())) {
-        errors.push(Error::invalid(
-            path,
-            port,
-            "provided port is already allocated",
-        ));
-    }
-}
-
-fn find_free_port(
-    cx: &Context<'_>,
-    dry: &mut i64,
-    protocol: &str,
-    taken: &mut Allocated,
-) -> Option<i64> {
-    if cx.dry_run {
-        *dry += 1;
-        return Some(*dry);
-    }
-    let range = cx.objects.node_ports();
-    let (low, high) = (*range.start(), *range.end());
-    // The lowest ports of the range are allocated last, so that they stay free for clients that request a specific port.
-    let dynamic = (low + ((high - low + 1) / 32).clamp(16, 128)).min(high);
-    let from = rand::rng().random_range(dynamic..=high);
-    // An automatically chosen port must be unused in every protocol. A port that a client requests only has to be unused in its own
-    // protocol (`claim_port`).
-    let used: HashSet<i64> = taken.ports.iter().map(|(n, _)| *n).collect();
-    let mut all = (from..=high).chain(dynamic..from).chain(low..dynamic);
-    let port = all.find(|n| !used.contains(n))?;
-    taken.ports.insert((port, protocol.to_owned()));
-    Some(port)
-}
-
 /// Whether a Service with this spec has a field.
 type HasField = fn(&Value) -> bool;
 
@@ -363,9 +217,9 @@ pub(super) fn restore_allocations(new: &mut Value, old: &Value) {
         restore_address(spec, old_spec);
     }
     if needs_node_ports(spec) && needs_node_ports(old_spec) {
-        restore_node_ports(spec, old_spec);
+        node_ports::restore(spec, old_spec);
     } else if !matches!(text(spec, &["type"]), "NodePort" | "LoadBalancer") {
-        release_node_ports(spec, old_spec);
+        node_ports::release(spec, old_spec);
     }
     if needs_health_check_port(spec) && int(spec, &["healthCheckNodePort"]).unwrap_or_default() == 0
     {
@@ -404,44 +258,6 @@ fn restore_address(spec: &mut Value, old_spec: &Value) {
     for key in ["ipFamilies", "ipFamilyPolicy"] {
         if semantically_equal(spec.get(key), None) {
             restore(spec, old_spec, key);
-        }
-    }
-}
-
-/// Keeps the old node port of each port that has none in the request.
-fn restore_node_ports(spec: &mut Value, old_spec: &Value) {
-    let old_ports = list(old_spec, &["ports"]);
-    let used: Vec<i64> = list(spec, &["ports"])
-        .iter()
-        .filter_map(|p| int(p, &["nodePort"]))
-        .collect();
-    for p in items_mut(spec, "ports") {
-        if int(p, &["nodePort"]).unwrap_or_default() != 0 {
-            continue;
-        }
-        let alike = |q: &&Value| {
-            semantically_equal(p.get("port"), q.get("port"))
-                && semantically_equal(p.get("protocol"), q.get("protocol"))
-        };
-        let old = old_ports
-            .iter()
-            .find(alike)
-            .and_then(|q| int(q, &["nodePort"]))
-            .filter(|n| !used.contains(n));
-        if let Some(n) = old {
-            map_mut(p, &[]).insert("nodePort".into(), n.into());
-        }
-    }
-}
-
-fn release_node_ports(spec: &mut Value, old_spec: &Value) {
-    let old_node_ports: Vec<i64> = list(old_spec, &["ports"])
-        .iter()
-        .filter_map(|p| int(p, &["nodePort"]))
-        .collect();
-    for p in items_mut(spec, "ports") {
-        if int(p, &["nodePort"]).is_some_and(|n| old_node_ports.contains(&n)) {
-            remove(p, "nodePort");
         }
     }
 }
