@@ -28,7 +28,7 @@ static COLUMNS: [Column; 4] = [
     AGE,
 ];
 
-/// Resources whose number a quota can limit.
+/// Resources whose number a quota limits without the prefix `count/`. Names with the prefix are validated like extended resources.
 const COUNTED: [&str; 9] = [
     "pods",
     "services",
@@ -139,8 +139,7 @@ fn validate_resource_list(errors: &mut Errors, at: &Path, all: Option<&Value>) {
             ));
         }
         let q = validate_quantity(errors, &path, key, value);
-        let counted = COUNTED.contains(&key.as_str()) || key.starts_with("count/");
-        if counted && q.is_some_and(|q| !q.is_integer()) && !key.contains('/') {
+        if COUNTED.contains(&key.as_str()) && q.is_some_and(|q| !q.is_integer()) {
             errors.push(Error::invalid(&path, value.clone(), "must be an integer"));
         }
     }
@@ -158,6 +157,10 @@ mod tests {
         assert_eq!(
             error_fields(json!({"hard": {"pods": "1500m"}})),
             ["spec.hard[pods]"]
+        );
+        assert_eq!(
+            error_fields(json!({"hard": {"count/pods": "1500m"}})),
+            ["spec.hard[count/pods]"]
         );
         assert_eq!(
             error_fields(json!({"hard": {"nope": "1"}})),
