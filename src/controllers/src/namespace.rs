@@ -245,16 +245,18 @@ impl Reconciler<String> for NamespaceController {
             .iter()
             .filter(|f| *f != FINALIZER)
             .collect();
-        let body = json!({
-            "apiVersion": "v1", "kind": "Namespace",
-            "metadata": {"name": key, "uid": metadata.uid, "resourceVersion": metadata.resource_version},
-            "spec": {"finalizers": finalizers},
-        });
-        match self
-            .client
-            .update(known::namespaces(), ("", key), "finalize", &body)
-            .await
-        {
+        let finalize = async {
+            // The update replaces labels, annotations and `metadata.finalizers` too, so it needs the whole object.
+            let mut body: Value = self.client.get(known::namespaces(), "", key).await?;
+            body["metadata"]["uid"] = json!(metadata.uid);
+            body["metadata"]["resourceVersion"] = json!(metadata.resource_version);
+            body["spec"] = json!({"finalizers": finalizers});
+            let place = ("", key.as_str());
+            self.client
+                .update(known::namespaces(), place, "finalize", &body)
+                .await
+        };
+        match finalize.await {
             Ok(_) => Ok(Action::AwaitChange),
             Err(e) if e.is_not_found() => Ok(Action::AwaitChange),
             Err(e) => Err(e),

@@ -188,7 +188,7 @@ pub trait Strategy: Send + Sync + 'static {
         self.validate(cx, new)
     }
 
-    /// The metadata fields that an update of the status may change.
+    /// The metadata fields that an update through `status`, `approval` or `finalize` may change.
     fn metadata_writable_via_status(&self) -> &'static [&'static str] {
         &[]
     }

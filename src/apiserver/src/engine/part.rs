@@ -4,9 +4,10 @@
 use std::collections::HashMap;
 
 use kontiki_api::object;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use crate::kind::Kind;
+use Writable::{All, Fields, Items};
 
 /// The part of an object that a write may change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,7 +16,7 @@ pub(crate) enum Part {
     Object,
     /// The status.
     Status,
-    /// A namespace's spec.finalizers.
+    /// A namespace's `spec.finalizers`.
     Finalize,
     /// A pod's ephemeral containers.
     EphemeralContainers,
@@ -25,8 +26,23 @@ pub(crate) enum Part {
     Approval,
 }
 
-/// The path segment that matches every item of a list; items are paired by name.
-const ITEMS: &str = "*";
+/// The portion of a value that a write may change.
+#[derive(Clone, Copy)]
+enum Writable {
+    /// The whole value.
+    All,
+    /// Some fields of an object.
+    Fields(&'static [(&'static str, Writable)]),
+    /// A portion of each item of a list. Items are paired by name, and cannot be added, removed or moved.
+    Items(&'static Writable),
+}
+
+const CONTAINER_RESOURCES: Writable = Items(&Fields(&[("resources", All), ("resizePolicy", All)]));
+const POD_RESOURCES: Writable = Fields(&[
+    ("containers", CONTAINER_RESOURCES),
+    ("initContainers", CONTAINER_RESOURCES),
+    ("resources", All),
+]);
 
 impl Part {
     /// The part that a subresource writes; `None` for subresources with a kind of their own.
@@ -54,91 +70,68 @@ impl Part {
         }
     }
 
-    /// The paths of the fields that the subresource may change. For the object itself the strategy decides.
-    fn own_fields(self) -> Option<&'static [&'static [&'static str]]> {
-        Some(match self {
-            Part::Object => return None,
-            Part::Status => &[&["status"]],
-            Part::Finalize => &[&["spec", "finalizers"]],
-            Part::EphemeralContainers => &[&["spec", "ephemeralContainers"]],
-            Part::Resize => &[
-                &["spec", "containers", ITEMS, "resources"],
-                &["spec", "containers", ITEMS, "resizePolicy"],
-                &["spec", "initContainers", ITEMS, "resources"],
-                &["spec", "initContainers", ITEMS, "resizePolicy"],
-                &["spec", "resources"],
-            ],
-            Part::Approval => &[&["status", "conditions"]],
-        })
-    }
-
-    /// Restores all fields that a write to this part may not change.
+    /// Restores all fields that a write to this part may not change. For the object itself the strategy decides.
     pub(super) fn restrict(self, kind: &Kind, new: &mut Value, old: &Value) {
-        let Some(own) = self.own_fields() else {
-            return;
+        let with_metadata = kind.strategy.metadata_writable_via_status();
+        let (section, writable, metadata): (&str, Writable, &[&str]) = match self {
+            Part::Object => return,
+            Part::Status => ("status", All, with_metadata),
+            Part::Approval => ("status", Fields(&[("conditions", All)]), with_metadata),
+            Part::Finalize => ("spec", Fields(&[("finalizers", All)]), with_metadata),
+            Part::EphemeralContainers => ("spec", Fields(&[("ephemeralContainers", All)]), &[]),
+            Part::Resize => ("spec", POD_RESOURCES, &[]),
         };
-        if self == Part::Status {
-            // The most frequent write: the large `status` and `managedFields` stay in place, and the rest rarely differs.
-            reset_fields(new, old, &|name| matches!(name, "metadata" | "status"));
-            let kept = kind.strategy.metadata_writable_via_status();
-            let is_kept = |name: &str| name == "managedFields" || kept.contains(&name);
-            return reset_fields(&mut new["metadata"], &old["metadata"], &is_kept);
-        }
-        let sent = std::mem::replace(new, old.clone());
-        own.iter().for_each(|path| copy_path(new, &sent, path));
-        if self == Part::Approval {
-            for key in kind.strategy.metadata_writable_via_status() {
-                copy_path(new, &sent, &["metadata", key]);
-            }
-        }
-        copy_path(new, &sent, &["metadata", "managedFields"]);
+        reset_fields(new, old, &|name| match name {
+            "metadata" => Some(All),
+            _ => (name == section).then_some(writable),
+        });
+        reset_fields(&mut new["metadata"], &old["metadata"], &|name| {
+            (name == "managedFields" || metadata.contains(&name)).then_some(All)
+        });
     }
 }
 
-/// Makes the fields of the map `new` equal to the fields of the map `old`, except for the kept fields.
-fn reset_fields(new: &mut Value, old: &Value, is_kept: &dyn Fn(&str) -> bool) {
+/// Makes `new` equal to `old`, except for the writable portion.
+fn reset(new: &mut Value, old: &Value, writable: Writable) {
+    match writable {
+        All => {}
+        Fields(fields) => reset_fields(new, old, &|name| {
+            let found = fields.iter().find(|(field, _)| *field == name);
+            found.map(|(_, writable)| *writable)
+        }),
+        Items(writable) => {
+            let sent = new.as_array_mut().map(std::mem::take).unwrap_or_default();
+            let named = |item: Value| (object::text(&item, &["name"]).to_owned(), item);
+            let mut sent: HashMap<String, Value> = sent.into_iter().map(named).collect();
+            let items = old.as_array().into_iter().flatten().map(|old| {
+                let item = sent.remove(object::text(old, &["name"]));
+                let mut item = item.unwrap_or_else(|| old.clone());
+                reset(&mut item, old, *writable);
+                item
+            });
+            *new = items.collect();
+        }
+    }
+}
+
+/// Resets the fields of an object in place. Only fields that differ are copied, because updates of the status are the most frequent writes.
+fn reset_fields(new: &mut Value, old: &Value, writable: &dyn Fn(&str) -> Option<Writable>) {
     let fields = object::map_mut(new, &[]);
-    fields.retain(|name, _| is_kept(name) || old.get(name).is_some());
+    fields.retain(|name, value| match writable(name) {
+        Some(All) => true,
+        _ if old.get(name).is_some() => true,
+        Some(inner @ Fields(_)) => {
+            reset(value, &Value::Null, inner);
+            true
+        }
+        Some(Items(_)) | None => false,
+    });
     for (name, value) in old.as_object().into_iter().flatten() {
-        if !is_kept(name) && fields.get(name) != Some(value) {
-            fields.insert(name.clone(), value.clone());
-        }
-    }
-}
-
-/// Copies the value at a path, or removes it if `from` has none.
-fn copy_path(into: &mut Value, from: &Value, path: &[&str]) {
-    match path {
-        [] => into.clone_from(from),
-        [ITEMS, rest @ ..] => {
-            let sent = from.as_array().into_iter().flatten();
-            let sent: HashMap<&str, &Value> = sent
-                .map(|item| (object::text(item, &["name"]), item))
-                .collect();
-            for item in into.as_array_mut().into_iter().flatten() {
-                if let Some(from) = sent.get(object::text(item, &["name"])) {
-                    copy_path(item, from, rest);
-                }
-            }
-        }
-        [name, rest @ ..] => {
-            let Some(fields) = into.as_object_mut() else {
-                return;
-            };
-            match from.get(name) {
-                None if rest.is_empty() => drop(fields.remove(*name)),
-                None => {
-                    let missing = Value::Object(Map::new());
-                    if let Some(field) = fields.get_mut(*name) {
-                        copy_path(field, &missing, rest);
-                    }
-                }
-                Some(from) => {
-                    let missing = || Value::Object(Map::new());
-                    let field = fields.entry(*name).or_insert_with(missing);
-                    copy_path(field, from, rest);
-                }
-            }
+        match writable(name) {
+            Some(All) => {}
+            Some(inner) => reset(fields.entry(name).or_insert(Value::Null), value, inner),
+            None if fields.get(name) == Some(value) => {}
+            None => drop(fields.insert(name.clone(), value.clone())),
         }
     }
 }
@@ -176,7 +169,14 @@ mod tests {
                 Part::Status,
                 &["/status", "/metadata/annotations", "/metadata/finalizers"][..],
             ),
-            (Part::Finalize, &["/spec/finalizers"]),
+            (
+                Part::Finalize,
+                &[
+                    "/spec/finalizers",
+                    "/metadata/annotations",
+                    "/metadata/finalizers",
+                ],
+            ),
             (Part::EphemeralContainers, &["/spec/ephemeralContainers"]),
             (Part::Resize, &["/spec/containers/0/resources"]),
             (
@@ -201,11 +201,28 @@ mod tests {
 
     #[test]
     fn missing_values_are_removed_and_new_ones_added() {
-        let mut v = json!({"status": {"a": 1, "conditions": [1]}});
-        copy_path(&mut v, &json!({}), &["status", "conditions"]);
-        assert_eq!(v, json!({"status": {"a": 1}}));
-        let spec = json!({"spec": {"finalizers": ["x"], "other": 1}});
-        copy_path(&mut v, &spec, &["spec", "finalizers"]);
-        assert_eq!(v["spec"], json!({"finalizers": ["x"]}));
+        const CONDITIONS: Writable = Fields(&[("status", Fields(&[("conditions", All)]))]);
+        let mut new = json!({});
+        reset(
+            &mut new,
+            &json!({"status": {"a": 1, "conditions": [1]}}),
+            CONDITIONS,
+        );
+        assert_eq!(new, json!({"status": {"a": 1}}));
+        let mut new = json!({"status": {"conditions": [1], "other": 1}, "spec": {}});
+        reset(&mut new, &json!({}), CONDITIONS);
+        assert_eq!(new, json!({"status": {"conditions": [1]}}));
+    }
+
+    #[test]
+    fn a_resize_neither_adds_nor_removes_containers() {
+        let container = |name: &str, resources: i64| json!({"name": name, "resources": resources});
+        let old = json!({"containers": [container("a", 1), container("b", 1)]});
+        let mut new = json!({"containers": [container("b", 2), container("c", 2)], "initContainers": [container("d", 2)]});
+        reset(&mut new, &old, POD_RESOURCES);
+        assert_eq!(
+            new,
+            json!({"containers": [container("a", 1), container("b", 2)]})
+        );
     }
 }

@@ -75,7 +75,14 @@ pub(super) fn merge_subresource_update(subresource: &str, old: &Value, mut new: 
     let mut out = old.clone();
     match subresource {
         "status" | "approval" => out["status"] = new["status"].take(),
-        "finalize" => out["spec"]["finalizers"] = new["spec"]["finalizers"].take(),
+        "finalize" => {
+            out["spec"]["finalizers"] = new["spec"]["finalizers"].take();
+            let metadata = read::map_mut(&mut out, &["metadata"]);
+            for key in ["labels", "annotations", "finalizers", "ownerReferences"] {
+                metadata.remove(key);
+                metadata.extend(new["metadata"].get(key).map(|v| (key.into(), v.clone())));
+            }
+        }
         "scale" => out["spec"]["replicas"] = new["spec"]["replicas"].take(),
         _ => {
             out = new;
