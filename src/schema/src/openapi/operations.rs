@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use super::parameters::Parameter;
 use super::{GroupVersionKind, ServedApi};
+use crate::builtin::is_built_in_group;
 
 mod resource;
 
@@ -51,6 +52,34 @@ pub(super) struct Operation {
     pub(super) answer: Response,
     /// The status codes of successful responses.
     pub(super) codes: &'static [u16],
+    /// Whether the operation belongs to a custom resource.
+    pub(super) is_custom: bool,
+}
+
+impl Operation {
+    /// The media types of a response with an object or a list. Custom resources have no protobuf form.
+    pub(super) fn response_types(&self) -> Vec<&'static str> {
+        let mut types = vec!["application/json", "application/yaml"];
+        types.extend((!self.is_custom).then_some("application/vnd.kubernetes.protobuf"));
+        if matches!(self.answer, Response::List(_)) {
+            types.push("application/json;stream=watch");
+            types.extend(
+                (!self.is_custom).then_some("application/vnd.kubernetes.protobuf;stream=watch"),
+            );
+        }
+        types
+    }
+
+    /// The media types of patches. Custom resources have no strategic merge patches; kubectl reads here which patches it may send.
+    pub(super) fn patch_types(&self) -> Vec<&'static str> {
+        let mut types = vec![
+            "application/apply-patch+yaml",
+            "application/json-patch+json",
+            "application/merge-patch+json",
+        ];
+        types.extend((!self.is_custom).then_some("application/strategic-merge-patch+json"));
+        types
+    }
 }
 
 /// The operations on one path.
@@ -77,7 +106,7 @@ pub(super) fn group_version_paths(api: &ServedApi<'_>, group: &str, version: &st
     {
         resource::operations(api, r, &mut paths);
     }
-    if !paths.is_empty() {
+    if !paths.is_empty() && is_built_in_group(group) {
         let base = if group.is_empty() {
             format!("/api/{version}/")
         } else {
@@ -168,6 +197,7 @@ fn discovery(id: String, tag: String, description: &str, answer: Response) -> Pa
         body: None,
         answer,
         codes: OK,
+        is_custom: false,
     };
     PathItem {
         parameters: Vec::new(),

@@ -201,7 +201,7 @@ fn the_protobuf_form_has_the_same_content() {
 }
 
 #[test]
-fn custom_resources_have_no_strategic_merge_patches() {
+fn custom_resources_have_no_strategic_merge_patches_protobuf_or_watch_paths() {
     let widgets = kontiki_api::interned::resource(Resource {
         group: "example.com",
         plural: "widgets",
@@ -229,6 +229,14 @@ fn custom_resources_have_no_strategic_merge_patches() {
             Some(types),
             "{path}"
         );
+        let paths = v["paths"].to_string();
+        for built_in_only in ["vnd.kubernetes.protobuf", "/watch/"] {
+            assert_eq!(
+                paths.contains(built_in_only),
+                name == "api/v1",
+                "{built_in_only}"
+            );
+        }
     }
 }
 

@@ -8,18 +8,9 @@ use serde_json::{Map, Value, json};
 use super::operations::{self, Body, Operation, PathItem, Paths, Response};
 use super::parameters::Parameter;
 use super::schemas::{self, Version};
-use super::v3::{extensions, patch_types, roots, status_description};
+use super::v3::{extensions, roots, status_description};
 use super::{AggregatedApiDocument, JsonObjectWriter, ServedApi, bearer_token, gnostic, info};
 
-const OBJECTS: &[&str] = &[
-    "application/json",
-    "application/yaml",
-    "application/vnd.kubernetes.protobuf",
-];
-const STREAMS: &[&str] = &[
-    "application/json;stream=watch",
-    "application/vnd.kubernetes.protobuf;stream=watch",
-];
 const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
 
 fn paths(api: &ServedApi<'_>) -> Paths {
@@ -196,11 +187,9 @@ fn path_item(item: &PathItem) -> Value {
 
 fn operation(op: &Operation) -> Value {
     let (schema, produces): (Value, Vec<&str>) = match &op.answer {
-        Response::Object(name) => (Version::V2.reference(name), OBJECTS.to_vec()),
-        Response::List(name) => (
-            Version::V2.reference(name),
-            OBJECTS.iter().chain(STREAMS).copied().collect(),
-        ),
+        Response::Object(name) | Response::List(name) => {
+            (Version::V2.reference(name), op.response_types())
+        }
         Response::Text => (json!({"type": "string"}), vec!["text/plain"]),
         Response::Stream => (json!({"type": "string"}), vec!["*/*"]),
         Response::Plain => (json!({"type": "string"}), vec!["application/json"]),
@@ -227,13 +216,13 @@ fn operation(op: &Operation) -> Value {
         v
     };
     let mut parameters = Vec::new();
-    let mut consumes: &[&str] = &["*/*"];
+    let mut consumes = vec!["*/*"];
     match &op.body {
         Some(Body::Required(name)) => parameters.push(body(name, true)),
         Some(Body::Optional(name)) => parameters.push(body(name, false)),
         Some(Body::Patch) => {
             parameters.push(body(PATCH, true));
-            consumes = patch_types(op);
+            consumes = op.patch_types();
         }
         None => {}
     }

@@ -8,38 +8,8 @@ use super::operations::{Body, Operation, PathItem, Paths, Response};
 use super::parameters::Parameter;
 use super::schemas::{self, Version};
 use super::{JsonObjectWriter, ServedApi, bearer_token, info};
-use crate::builtin::is_built_in_group;
 
-const OBJECTS: &[&str] = &[
-    "application/json",
-    "application/vnd.kubernetes.protobuf",
-    "application/yaml",
-];
-const STREAMS: &[&str] = &[
-    "application/json;stream=watch",
-    "application/vnd.kubernetes.protobuf;stream=watch",
-];
-const PATCHES: &[&str] = &[
-    "application/apply-patch+yaml",
-    "application/json-patch+json",
-    "application/merge-patch+json",
-    "application/strategic-merge-patch+json",
-];
-/// Custom resources have no strategic merge patches; kubectl reads here which patches it may send.
-const CUSTOM_PATCHES: &[&str] = &[
-    "application/apply-patch+yaml",
-    "application/json-patch+json",
-    "application/merge-patch+json",
-];
 const PATCH: &str = "io.k8s.apimachinery.pkg.apis.meta.v1.Patch";
-
-/// The types of patches that the operation takes.
-pub(super) fn patch_types(operation: &Operation) -> &'static [&'static str] {
-    match &operation.gvk {
-        Some(gvk) if !is_built_in_group(&gvk.group) => CUSTOM_PATCHES,
-        _ => PATCHES,
-    }
-}
 
 /// The document of these operations.
 pub(super) fn document(api: &ServedApi<'_>, paths: &Paths) -> Vec<u8> {
@@ -122,10 +92,8 @@ fn content(types: &[&str], schema: &Value) -> Value {
 
 fn operation(op: &Operation) -> Value {
     let answer = match &op.answer {
-        Response::Object(name) => content(OBJECTS, &Version::V3.reference(name)),
-        Response::List(name) => {
-            let all: Vec<&str> = OBJECTS.iter().chain(STREAMS).copied().collect();
-            content(&all, &Version::V3.reference(name))
+        Response::Object(name) | Response::List(name) => {
+            content(&op.response_types(), &Version::V3.reference(name))
         }
         Response::Text => content(&["text/plain"], &json!({"type": "string"})),
         Response::Stream => content(&["*/*"], &json!({"type": "string"})),
@@ -160,7 +128,7 @@ fn operation(op: &Operation) -> Value {
             v["requestBody"] = json!({"content": content(&["*/*"], &Version::V3.reference(name))});
         }
         Some(Body::Patch) => {
-            let content = content(patch_types(op), &Version::V3.reference(PATCH));
+            let content = content(&op.patch_types(), &Version::V3.reference(PATCH));
             v["requestBody"] = json!({"required": true, "content": content});
         }
         None => {}

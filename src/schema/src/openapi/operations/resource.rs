@@ -7,7 +7,7 @@ use kontiki_api::catalogue::Subresource;
 use super::super::parameters::{self as p, Parameter};
 use super::super::{GroupVersionKind, ServedApi};
 use super::{Body, META, OK, Operation, PathItem, Paths, Response, camel_case, object, tag, title};
-use crate::builtin::definition_name;
+use crate::builtin::{definition_name, is_built_in_group};
 
 /// Builds the operations of one resource.
 struct OperationBuilder<'a> {
@@ -105,6 +105,7 @@ impl OperationBuilder<'_> {
             body,
             answer,
             codes,
+            is_custom: !is_built_in_group(self.resource.group),
         }
     }
 
@@ -289,9 +290,9 @@ impl OperationBuilder<'_> {
         }
     }
 
-    /// The deprecated paths under `watch/`.
+    /// The deprecated paths under `watch/`, which upstream documents only for built-in resources.
     fn watches(&self, paths: &mut Paths) {
-        if !self.resource.has_verb("watch") {
+        if !self.resource.has_verb("watch") || !is_built_in_group(self.resource.group) {
             return;
         }
         let (camel_case, scope, kind) = (&self.camel_case, self.scope(), self.resource.kind);
