@@ -129,44 +129,21 @@ def controllers_check(step):
 
 def debug_pages(step):
     if step.title == "GET /":
-        remove_items(step.recorded, lambda path: path in ("/flagz", "/statusz"))
+        remove_items(step.recorded, lambda path: path == "/flagz")
     if step.title.endswith(" /debug/pprof") and step.ours["status"] == 404:
         skip(step)
 
 
-def proxy_without_endpoints(step):
-    if step.title.endswith("/services/s/proxy/x") and (step.recorded["status"], step.ours["status"]) == (404, 503):
-        skip(step)
-
-
-def refusals_in_json(step):
-    if step.recorded.get("format") == "protobuf" and step.recorded["status"] == step.ours["status"] == 406:
-        skip(step)
-
-
-def time_of_scale_manager(step):
-    if step.case == "crd/status and scale":
-        for answer in (step.recorded, step.ours):
-            entries = at(answer, "body", "metadata", "managedFields") or []
-            entries.sort(key=lambda entry: entry.get("subresource") != "scale")
-        for entry in entries:
-            if entry.get("subresource") == "scale":
-                entry.pop("time", None)
-
-
-def custom_openapi_paths(step):
+def custom_openapi_details(step):
     if step.case == "crd/openapi" and "/openapi/v3/apis/" in step.title:
         for answer in (step.recorded, step.ours):
             schemas = at(answer, "body", "components", "schemas") or {}
-            answer["body"] = {name: schema for name, schema in schemas.items() if name.endswith(".X")}
-
-
-def metadata_of_finalize(step):
-    if step.case == "delete/namespace" and step.title.endswith("/finalize"):
-        for value in nested(at(step.ours, "body", "metadata")):
-            if isinstance(value, dict):
-                value.pop("a", None)
-                value.pop("f:a", None)
+            paths = at(answer, "body", "paths") or {}
+            answer["body"] = {
+                "schemas": {name: schema for name, schema in schemas.items() if name.endswith(".X")},
+                "operations": {path: {method: at(item, method, "operationId") for method in item.keys() - {"parameters"}}
+                               for path, item in paths.items()},
+            }
 
 
 def unused_patch_directive(step):
@@ -189,11 +166,7 @@ CAUSES = {
     kubelet_client_binding: KONTIKI,
     controllers_check: KONTIKI,
     debug_pages: KONTIKI,
-    proxy_without_endpoints: KONTIKI,
-    refusals_in_json: KONTIKI,
-    time_of_scale_manager: KONTIKI,
-    custom_openapi_paths: KONTIKI,
-    metadata_of_finalize: KONTIKI,
+    custom_openapi_details: KONTIKI,
     unused_patch_directive: KONTIKI,
 }
 

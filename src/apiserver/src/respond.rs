@@ -2,16 +2,17 @@
 
 use bytes::Bytes;
 use http::header::{
-    CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, VARY, WARNING,
+    ACCEPT, CONTENT_ENCODING, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER, VARY, WARNING,
 };
-use http::{Response, StatusCode};
+use http::{HeaderMap, Response, StatusCode};
 use kontiki_api::ApiError;
 use serde_json::{Value, json};
 
 use crate::body::{Body, ListBody};
 use crate::engine::List;
 use crate::kind::Kind;
-use crate::negotiate::{AcceptedMediaType, Format, Transform};
+use crate::negotiate::{AcceptedMediaType, Format, Transform, negotiate};
+use crate::request::Query;
 use crate::schemas;
 use crate::table;
 
@@ -68,10 +69,23 @@ pub(crate) fn page_not_found() -> Response<Body> {
     text(StatusCode::NOT_FOUND, "404 page not found\n")
 }
 
-/// The response for an API error.
+/// The response for an API error, in JSON.
 pub(crate) fn api_error(e: &ApiError) -> Response<Body> {
-    let status = StatusCode::from_u16(e.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut r = json_value(status, &e.0.to_value());
+    negotiated_error(e, &HeaderMap::new())
+}
+
+/// The response for an API error, in the format that the request's `Accept` header prefers. JSON is the fallback.
+pub(crate) fn negotiated_error(e: &ApiError, request: &HeaderMap) -> Response<Body> {
+    let code = StatusCode::from_u16(e.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let accept = request.get(ACCEPT).and_then(|a| a.to_str().ok());
+    let accepted = negotiate(accept.unwrap_or_default(), &Query::default(), false, true);
+    let format = accepted.map_or(Format::Json, |a| a.format);
+    let status = e.0.to_value();
+    let body = (format != Format::Json).then(|| encode(&status, format));
+    let mut r = match body {
+        Some(Ok(body)) => with_content_type(code, format.content_type(), body),
+        _ => json_value(code, &status),
+    };
     if e.0.retry_after_seconds > 0 {
         r.headers_mut()
             .insert(RETRY_AFTER, HeaderValue::from(e.0.retry_after_seconds));
@@ -111,20 +125,23 @@ pub(crate) fn encoded(
     format: &ResponseFormat,
 ) -> Response<Body> {
     let media = format.accepted.format;
-    let body: Bytes = match media {
+    match encode(value, media) {
+        Ok(body) => finish(
+            with_content_type(status, media.content_type(), body),
+            format,
+        ),
+        Err(e) => api_error(&e),
+    }
+}
+
+fn encode(value: &Value, format: Format) -> Result<Bytes, ApiError> {
+    Ok(match format {
         Format::Json => value.to_string().into(),
         Format::Yaml => serde_yaml_ng::to_string(value)
             .expect("a JSON value can be written as YAML")
             .into(),
-        Format::Protobuf => match schemas::protobuf(value) {
-            Ok(b) => b.into(),
-            Err(e) => return api_error(&e),
-        },
-    };
-    finish(
-        with_content_type(status, media.content_type(), body),
-        format,
-    )
+        Format::Protobuf => schemas::protobuf(value)?.into(),
+    })
 }
 
 /// Compresses large bodies for clients that accept it.

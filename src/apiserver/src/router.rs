@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use http::header::{
     ACCEPT, ACCEPT_ENCODING, CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, USER_AGENT,
 };
-use http::{Method, Request, Response, StatusCode};
+use http::{HeaderMap, Method, Request, Response, StatusCode};
 use http_body::Body as _;
 use hyper::body::Incoming;
 use jiff::Timestamp;
@@ -44,6 +44,7 @@ mod audit;
 mod custom_endpoints;
 mod extensions;
 mod non_resource;
+mod statusz;
 
 /// The timeout of requests other than watches and streams.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(60);
@@ -97,6 +98,8 @@ pub(crate) struct Router {
     pub(crate) flow_control: Arc<FlowControl>,
     pub(crate) tasks: Tasks,
     pub(crate) clock: Arc<dyn Clock>,
+    /// When the server started.
+    pub(crate) started: Timestamp,
     /// The address that discovery shows to clients.
     pub(crate) address: String,
 }
@@ -215,7 +218,7 @@ impl Router {
                 if let Some(audit) = audit {
                     audit.record_error(&e);
                 }
-                return respond::api_error(&e);
+                return respond::negotiated_error(&e, req.headers());
             }
         };
         let Some(audit) = audit else {
@@ -365,7 +368,7 @@ impl Router {
             if let Some(audit) = audit {
                 audit.record_error(&e);
             }
-            return forbidden(&e);
+            return forbidden(&e, req.headers());
         }
         if let (Some(rest), Some(e)) = (
             path.strip_prefix(endpoints::ENDPOINTS_PATH),
@@ -486,8 +489,8 @@ impl Router {
                 let content_type = accepted.format.stream_type();
                 respond::with_content_type(StatusCode::OK, content_type, error_event(&e))
             }
-            Err(DispatchError::Other(e)) => respond::api_error(&e),
-            Err(DispatchError::Forbidden(e)) => forbidden(&e),
+            Err(DispatchError::Other(e)) => respond::negotiated_error(&e, &head.headers),
+            Err(DispatchError::Forbidden(e)) => forbidden(&e, &head.headers),
             Err(DispatchError::UnknownGroup) => respond::page_not_found(),
         };
         respond::warn(&mut response, &warnings);
@@ -506,8 +509,8 @@ fn add_wait_time(response: &mut Response<Body>, time: Duration) {
 }
 
 /// The response to a denied request.
-fn forbidden(e: &ApiError) -> Response<Body> {
-    let mut response = respond::api_error(e);
+fn forbidden(e: &ApiError, request: &HeaderMap) -> Response<Body> {
+    let mut response = respond::negotiated_error(e, request);
     response.headers_mut().insert(
         HeaderName::from_static("x-content-type-options"),
         HeaderValue::from_static("nosniff"),

@@ -3,6 +3,7 @@
 
 use async_trait::async_trait;
 use hyper::rt::Executor;
+use kontiki_api::catalogue::known;
 use kontiki_api::{ApiError, ObjectReader, Reason, object};
 use kontiki_base::Tasks;
 use serde_json::Value;
@@ -57,8 +58,41 @@ pub(crate) fn find(
     service: &Value,
     port: &str,
 ) -> Result<ServiceEndpoint, ApiError> {
+    ready_endpoint(objects, service, port)?.ok_or_else(|| no_endpoints(service))
+}
+
+/// Like [`find`], for the subresource `proxy`.
+///
+/// # Errors
+/// Also 404: the Service has neither a ready endpoint nor an Endpoints object.
+pub(crate) fn find_for_proxy(
+    objects: &dyn ObjectReader,
+    service: &Value,
+    port: &str,
+) -> Result<ServiceEndpoint, ApiError> {
     let (namespace, name) = (object::namespace(service), object::name(service));
-    let unavailable = |why: String| ApiError::new(Reason::ServiceUnavailable, why);
+    ready_endpoint(objects, service, port)?.ok_or_else(|| {
+        match objects.get_metadata("", "endpoints", namespace, name) {
+            Some(_) => no_endpoints(service),
+            None => ApiError::not_found(known::endpoints(), name),
+        }
+    })
+}
+
+fn no_endpoints(service: &Value) -> ApiError {
+    let why = format!(
+        "no endpoints available for service {:?}",
+        object::name(service)
+    );
+    ApiError::new(Reason::ServiceUnavailable, why)
+}
+
+fn ready_endpoint(
+    objects: &dyn ObjectReader,
+    service: &Value,
+    port: &str,
+) -> Result<Option<ServiceEndpoint>, ApiError> {
+    let (namespace, name) = (object::namespace(service), object::name(service));
     let ports = object::list(service, &["spec", "ports"]);
     let wanted = ports.iter().find(|p| {
         port.is_empty()
@@ -67,7 +101,7 @@ pub(crate) fn find(
     });
     if wanted.is_none() && port.parse::<u16>().is_ok() {
         let why = format!("no service port {port} found for service {name:?}");
-        return Err(unavailable(why));
+        return Err(ApiError::new(Reason::ServiceUnavailable, why));
     }
     let port_name = wanted.map_or("", |p| object::text(p, &["name"]));
     let (mut found, mut ready) = (None, 0_usize);
@@ -95,7 +129,7 @@ pub(crate) fn find(
             }
         }
     });
-    found.ok_or_else(|| unavailable(format!("no endpoints available for service {name:?}")))
+    Ok(found)
 }
 
 #[cfg(test)]

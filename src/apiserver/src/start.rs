@@ -301,6 +301,7 @@ impl ApiServer {
             endpoints: config.endpoints.clone(),
             flow_control: flow_control.clone(),
             tasks: tasks.clone(),
+            started: clock.now(),
             clock,
             address: SocketAddr::new(config.advertise, port).to_string(),
         });

@@ -12,6 +12,8 @@ mod addresses;
 mod audit;
 #[path = "serve/authorization.rs"]
 mod authorization;
+#[path = "serve/compatibility.rs"]
+mod compatibility;
 #[path = "serve/conversion.rs"]
 mod conversion;
 #[path = "serve/custom_resources.rs"]

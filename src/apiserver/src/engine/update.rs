@@ -169,14 +169,15 @@ impl Engine {
             part.restrict(kind, &mut new, old);
         }
         if source != UpdateSource::Apply {
-            let subresource = match source {
-                UpdateSource::Scale => "scale",
-                _ => part.subresource(),
+            // Upstream records no time for the manager of a scale.
+            let (subresource, time) = match source {
+                UpdateSource::Scale => ("scale", ""),
+                _ => (part.subresource(), now.as_str()),
             };
             let versions = self.changes_in_versions(kind, old, &new, subresource);
             // If the conversion webhook fails, managers keep their fields in other versions and the write proceeds, as in upstream.
             let versions = versions.await.unwrap_or_default();
-            let manager = (call.options.field_manager.as_str(), subresource, &*now);
+            let manager = (call.options.field_manager.as_str(), subresource, time);
             managed_fields::on_write(kind, Some(old), &mut new, manager, &versions);
             if source == UpdateSource::Scale {
                 scale::drop_manager_of_zero_replicas(kind, &mut new);

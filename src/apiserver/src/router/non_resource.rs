@@ -8,7 +8,7 @@ use hyper::body::Incoming;
 use kontiki_api::{ApiError, Reason};
 use serde_json::{Value, json};
 
-use super::Router;
+use super::{Router, statusz};
 use crate::body::Body;
 use crate::dispatch::{method_not_allowed, resource_not_found};
 use crate::request::Query;
@@ -63,6 +63,10 @@ impl Router {
             ["openid", "v1", "jwks"] => return self.jwks(req.headers()),
             [".well-known", "openid-configuration"] => return self.openid_configuration(),
             ["version"] => return respond::json_value(StatusCode::OK, &version::info()),
+            ["statusz"] => {
+                let accept = req.headers().get(ACCEPT).and_then(|a| a.to_str().ok());
+                return statusz::page(accept.unwrap_or_default(), self.started, self.clock.now());
+            }
             [""] => {
                 let mut paths = vec![
                     "/healthz".to_owned(),
@@ -70,6 +74,7 @@ impl Router {
                     "/readyz".into(),
                     "/metrics".into(),
                     "/metrics/slis".into(),
+                    "/statusz".into(),
                 ];
                 paths.extend(
                     [

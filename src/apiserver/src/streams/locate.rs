@@ -92,7 +92,7 @@ pub(crate) async fn locate(
             })
         }
         ("services", _) => {
-            let endpoint = service_endpoints::find(engine, &v, port_asked)?;
+            let endpoint = service_endpoints::find_for_proxy(engine, &v, port_asked)?;
             Ok(Upstream {
                 node: endpoint.node,
                 backend: Backend::Pod,

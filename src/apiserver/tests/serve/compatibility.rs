@@ -1,0 +1,181 @@
+//! Tests of details in which clients rely on the behaviour of kube-apiserver.
+
+use http::header::{ACCEPT, CONTENT_TYPE, HeaderName};
+use kontiki_schema::protobuf;
+
+use super::*;
+
+/// Sends a request of the administrator with one header.
+async fn send_with(
+    c: &Cluster,
+    (method, path): (Method, &str),
+    (header, value): (HeaderName, &str),
+    body: Value,
+) -> Answer {
+    let request = Request::builder().method(method).uri(path);
+    let request = request.header("host", "localhost").header(header, value);
+    let request = request.body(Full::new(body.to_string().into()));
+    let mut sender = c.connect(Some(&c.admin())).await;
+    let answer = sender.send_request(request.expect("a request")).await;
+    let (head, body) = answer.expect("an answer").into_parts();
+    Answer {
+        status: head.status.as_u16(),
+        headers: head.headers,
+        body: body.collect().await.expect("a body").to_bytes(),
+    }
+}
+
+#[tokio::test]
+async fn an_autoscaler_keeps_its_fields_when_it_is_written_in_version_1() {
+    let c = start().await;
+    let all = |version| {
+        format!("/apis/autoscaling/{version}/namespaces/default/horizontalpodautoscalers")
+    };
+    let (v1, v2) = (all("v1") + "/a", all("v2") + "/a");
+    let memory =
+        json!({"name": "memory", "target": {"type": "AverageValue", "averageValue": "1Gi"}});
+    let autoscaler = json!({"metadata": {"name": "a"}, "spec": {
+        "scaleTargetRef": {"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"}, "maxReplicas": 3,
+        "metrics": [{"type": "Resource", "resource": memory}], "behavior": {"scaleDown": {"selectPolicy": "Disabled"}},
+    }});
+    assert_eq!(
+        c.request(Method::POST, &all("v2"), autoscaler).await.status,
+        201
+    );
+    let status = json!({"status": {"conditions": [{"type": "AbleToScale", "status": "True"}]}});
+    let before = c
+        .request(Method::PATCH, &format!("{v2}/status"), status)
+        .await
+        .json();
+
+    let mut object = c.request(Method::GET, &v1, Value::Null).await.json();
+    object["spec"]["maxReplicas"] = 4.into();
+    assert_eq!(c.request(Method::PUT, &v1, object).await.status, 200);
+    let status = json!({"status": {"desiredReplicas": 2}});
+    assert_eq!(
+        c.request(Method::PATCH, &format!("{v1}/status"), status)
+            .await
+            .status,
+        200
+    );
+
+    let after = c.request(Method::GET, &v2, Value::Null).await.json();
+    let mut expected = before;
+    expected["spec"]["maxReplicas"] = 4.into();
+    expected["status"]["desiredReplicas"] = 2.into();
+    assert_eq!(after["spec"], expected["spec"]);
+    assert_eq!(after["status"], expected["status"]);
+    assert_eq!(after["metadata"].get("annotations"), None);
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn an_applied_status_that_does_not_match_the_schema_is_refused_with_its_field() {
+    let c = start().await;
+    let path = "/api/v1/namespaces/default/status?fieldManager=m";
+    for (status, why) in [
+        (
+            json!({"nope": 1}),
+            ".status.nope: field not declared in schema",
+        ),
+        (json!({"phase": 1}), ".status.phase: expected string"),
+    ] {
+        let config = json!({"apiVersion": "v1", "kind": "Namespace", "status": status});
+        let header = (CONTENT_TYPE, "application/apply-patch+yaml");
+        let answer = send_with(&c, (Method::PATCH, path), header, config).await;
+        // The field manager of kube-apiserver returns an error without a status code.
+        assert_eq!(answer.status, 500);
+        let message = answer.json()["message"].to_string();
+        assert!(message.contains(why), "{message}");
+    }
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn errors_have_the_media_type_that_the_client_prefers() {
+    let c = start().await;
+    let create = async |accept: &str| {
+        send_with(
+            &c,
+            (Method::POST, CONFIGMAPS),
+            (ACCEPT, accept),
+            configmap("?"),
+        )
+        .await
+    };
+    let expected = create("application/json").await.json();
+    assert_eq!(expected["details"]["causes"][0]["field"], "metadata.name");
+    let answer = create("application/vnd.kubernetes.protobuf, application/json").await;
+    assert_eq!(answer.status, 422);
+    assert_eq!(answer.headers[CONTENT_TYPE], protobuf::MEDIA_TYPE);
+    let status = protobuf::decode(&answer.body).expect("protobuf").object;
+    for field in ["kind", "status", "code", "reason", "message"] {
+        assert_eq!(status[field], expected[field]);
+    }
+    assert_eq!(status["details"]["causes"], expected["details"]["causes"]);
+    let yaml = create("application/yaml").await;
+    assert_eq!(yaml.headers[CONTENT_TYPE], "application/yaml");
+    assert_eq!(create("text/html").await.json()["code"], 406);
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn the_proxy_tells_missing_endpoints_from_empty_ones() {
+    let c = start().await;
+    let base = "/api/v1/namespaces/default";
+    let service = json!({"metadata": {"name": "s"}, "spec": {"ports": [{"port": 80}]}});
+    c.request(Method::POST, &format!("{base}/services"), service)
+        .await;
+    let proxy = async |name: &str| {
+        let path = format!("{base}/services/{name}/proxy/");
+        c.request(Method::GET, &path, Value::Null).await.json()["message"].clone()
+    };
+    assert_eq!(proxy("s").await, "endpoints \"s\" not found");
+    assert_eq!(
+        proxy("s:81").await,
+        "no service port 81 found for service \"s\""
+    );
+    let endpoints = json!({"metadata": {"name": "s"}});
+    c.request(Method::POST, &format!("{base}/endpoints"), endpoints)
+        .await;
+    assert_eq!(proxy("s").await, "no endpoints available for service \"s\"");
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn the_manager_of_a_scale_has_no_time() {
+    let c = start().await;
+    let all = "/api/v1/namespaces/default/replicationcontrollers";
+    let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let controller = json!({"metadata": {"name": "r"}, "spec": {"template": template}});
+    c.request(Method::POST, all, controller).await;
+    let scale = json!({"spec": {"replicas": 2}});
+    c.request(Method::PATCH, &format!("{all}/r/scale"), scale)
+        .await;
+    let scaled = c
+        .request(Method::GET, &format!("{all}/r"), Value::Null)
+        .await
+        .json();
+    let managers = &scaled["metadata"]["managedFields"];
+    assert_eq!(managers[0]["subresource"], "scale");
+    assert_eq!(managers[0].get("time"), None);
+    assert!(managers[1]["time"].is_string());
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn statusz_shows_the_version() {
+    let c = start().await;
+    let version = c.request(Method::GET, "/version", Value::Null).await.json();
+    let version = version["gitVersion"].as_str().expect("a version");
+    let page = c.request(Method::GET, "/statusz", Value::Null).await;
+    assert!(String::from_utf8_lossy(&page.body).contains(version));
+    let accept = (
+        ACCEPT,
+        "application/json;v=v1beta1;g=config.k8s.io;as=Statusz",
+    );
+    let status = send_with(&c, (Method::GET, "/statusz"), accept, Value::Null).await;
+    assert_eq!(status.json()["binaryVersion"], version);
+    assert_eq!(c.send(None, Method::GET, "/statusz", "").await.status, 403);
+    c.tasks.stop().await;
+}
