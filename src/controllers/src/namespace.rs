@@ -15,7 +15,7 @@ use kontiki_reconcile::{
     run,
 };
 use parking_lot::Mutex;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::context::ControllerContext;
 use crate::controller_utils::ReconcileIntervals;
