@@ -42,7 +42,17 @@ fn each_exec_gets_its_own_output(lab: &TestLab) -> Result<()> {
         let exec = |n: usize| {
             scope.spawn(move || {
                 let text = n.to_string();
-                let output = lab.kubectl("lab", &["exec", "neighbour", "--", "echo", &text])?;
+                let output = lab.kubectl(
+                    "lab",
+                    &[
+                        "exec",
+                        "--request-timeout=100s",
+                        "neighbour",
+                        "--",
+                        "echo",
+                        &text,
+                    ],
+                )?;
                 ensure!(output.trim() == text, "exec {n} printed {output:?}");
                 Ok(())
             })
@@ -97,7 +107,7 @@ fn a_pod_whose_volumes_vanish_can_be_deleted(lab: &TestLab) -> Result<()> {
 
 #[test]
 fn floods_and_vanished_volumes_do_not_affect_another_pod() -> Result<()> {
-    let lab = TestLab::up(1, &["--workers", "1"])?;
+    let lab = TestLab::up(1, &["--workers", "1", "--disk-size", "4096"])?;
     lab.wait_ready()?;
     import_image(&lab)?;
     run(&lab, "neighbour", "exec sleep 1000")?;
