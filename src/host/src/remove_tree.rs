@@ -1,53 +1,65 @@
 //! [`remove_tree`]: removes a directory tree of any depth, such as a volume that a pod has written to.
 
-use std::fs;
-use std::io::{self, ErrorKind};
-use std::path::{Path, PathBuf};
+use std::ffi::{OsStr, OsString};
+use std::os::fd::OwnedFd;
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::{fs, io};
+
+use rustix::fs::{AtFlags, CWD, Dir, Mode, OFlags, openat, renameat, statat, unlinkat};
+use rustix::io::Errno;
 
 /// Removes a directory tree of any depth. `std::fs::remove_dir_all` needs stack space and an open file for each level, and a pod can nest
 /// directories until both run out.
 ///
-/// Non-empty directories are moved up to the root before they are emptied, so that paths stay short. Symlinks are not followed.
+/// Non-empty directories are moved up to the root before they are emptied, so that few files are open. Symlinks are not
+/// followed, even if a process replaces a directory by one during the removal.
 ///
 /// # Errors
 /// The directory does not exist, or an entry cannot be removed. The remaining entries are then left in place.
 pub fn remove_tree(root: &Path) -> io::Result<()> {
+    let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+    let top = openat(CWD, root, flags, Mode::empty())?;
     let mut serial = 0_u64;
-    let mut pending: Vec<PathBuf> = Vec::new();
-    empty(root, |dir| {
-        pending.push(dir);
+    let mut pending: Vec<OsString> = Vec::new();
+    empty(&top, |name| {
+        pending.push(name.to_owned());
         Ok(())
     })?;
-    while let Some(dir) = pending.pop() {
+    while let Some(name) = pending.pop() {
+        let dir = openat(&top, &name, flags | OFlags::NOFOLLOW, Mode::empty())?;
         empty(&dir, |nested| {
             let up = loop {
                 serial += 1;
-                let up = root.join(format!("..removed-{serial}"));
+                let up = format!("..removed-{serial}");
                 // An earlier removal may have been interrupted.
-                if fs::symlink_metadata(&up).is_err() {
+                if statat(&top, &up, AtFlags::SYMLINK_NOFOLLOW).is_err() {
                     break up;
                 }
             };
-            fs::rename(&nested, &up)?;
-            pending.push(up);
+            renameat(&dir, nested, &top, &up)?;
+            pending.push(up.into());
             Ok(())
         })?;
-        fs::remove_dir(&dir)?;
+        unlinkat(&top, &name, AtFlags::REMOVEDIR)?;
     }
     fs::remove_dir(root)
 }
 
-/// Removes the files and the empty subdirectories of a directory. Non-empty subdirectories are passed to `keep`.
-fn empty(dir: &Path, mut keep: impl FnMut(PathBuf) -> io::Result<()>) -> io::Result<()> {
-    for entry in fs::read_dir(dir)? {
+/// Removes the files and the empty subdirectories of a directory. The names of non-empty subdirectories are passed to `keep`.
+fn empty(dir: &OwnedFd, mut keep: impl FnMut(&OsStr) -> io::Result<()>) -> io::Result<()> {
+    for entry in Dir::read_from(dir)? {
         let entry = entry?;
-        let path = entry.path();
-        if !entry.file_type()?.is_dir() {
-            fs::remove_file(&path)?;
+        let name = OsStr::from_bytes(entry.file_name().to_bytes());
+        if name == "." || name == ".." {
             continue;
         }
-        match fs::remove_dir(&path) {
-            Err(e) if e.kind() == ErrorKind::DirectoryNotEmpty => keep(path)?,
+        let removed = match unlinkat(dir, name, AtFlags::empty()) {
+            Err(Errno::ISDIR) => unlinkat(dir, name, AtFlags::REMOVEDIR),
+            result => result,
+        };
+        match removed {
+            Err(Errno::NOTEMPTY) => keep(name)?,
             result => result?,
         }
     }
@@ -81,6 +93,32 @@ mod tests {
         remove_tree(&root).expect("removed");
         assert!(!root.exists() && outside.join("kept").exists());
         let missing = remove_tree(&root).expect_err("it is gone");
-        assert_eq!(missing.kind(), ErrorKind::NotFound);
+        assert_eq!(missing.kind(), io::ErrorKind::NotFound);
+    }
+
+    #[test]
+    fn a_directory_that_is_replaced_by_a_link_meanwhile_is_not_followed() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let outside = dir.path().join("outside");
+        fs::create_dir(&outside).expect("created");
+        fs::write(outside.join("kept"), []).expect("written");
+        for round in 0..20 {
+            let [root, link] =
+                ["root", "link"].map(|name| dir.path().join(format!("{name}{round}")));
+            for number in 0..50 {
+                fs::create_dir_all(root.join(format!("{number}/inner"))).expect("created");
+            }
+            symlink(&outside, &link).expect("linked");
+            let swapped = root.join("25");
+            std::thread::scope(|scope| {
+                let removal = scope.spawn(|| remove_tree(&root));
+                while !removal.is_finished() {
+                    let exchange = rustix::fs::RenameFlags::EXCHANGE;
+                    // The exchange fails once the entry is removed.
+                    let _ = rustix::fs::renameat_with(CWD, &swapped, CWD, &link, exchange);
+                }
+            });
+            assert!(outside.join("kept").exists(), "round {round}");
+        }
     }
 }
