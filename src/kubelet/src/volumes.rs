@@ -461,6 +461,14 @@ impl Volumes {
     /// # Errors
     /// A plugin fails, or a path cannot be unmounted or removed.
     pub async fn tear_down(&self, uid: &str, dirs: Vec<PathBuf>) -> Result<(), VolumeError> {
+        // The mount of a sub-path keeps the file system of its volume active, so that a disk would be detached with unwritten data.
+        let subpath_dir = self.pod_dir(uid).join(SUBPATH_DIR_NAME);
+        if subpath_dir.exists() {
+            let mounts = self.mounts.clone();
+            let unmounted =
+                tokio::task::spawn_blocking(move || unmount_all(&*mounts, &subpath_dir));
+            unmounted.await.expect("unmounting does not panic")?;
+        }
         self.tear_down_kind(&self.empty_dir, uid).await?;
         self.tear_down_kind(&self.host_path, uid).await?;
         self.tear_down_kind(&self.projected, uid).await?;
@@ -471,9 +479,7 @@ impl Volumes {
         let (mounts, pod_dir) = (self.mounts.clone(), self.pod_dir(uid));
         // A volume can have millions of files, so this must not run on a thread of the async runtime.
         let removal = tokio::task::spawn_blocking(move || {
-            for mount in mounts.mount_points_under(&pod_dir)? {
-                mounts.unmount(&mount)?;
-            }
+            unmount_all(&*mounts, &pod_dir)?;
             // Files of a volume that was mounted meanwhile must not be removed.
             if let Some(mount) = mounts.mount_points_under(&pod_dir)?.first() {
                 let mount = mount.display();
@@ -512,6 +518,11 @@ impl Volumes {
 
 /// The directory below a pod's own in which sub-paths of volumes are mounted.
 const SUBPATH_DIR_NAME: &str = "volume-subpaths";
+
+fn unmount_all(mounts: &dyn Mounts, dir: &Path) -> Result<(), MountError> {
+    let found = mounts.mount_points_under(dir)?;
+    found.iter().try_for_each(|mount| mounts.unmount(mount))
+}
 
 /// The names in a directory; none if it does not exist.
 fn entries(dir: &Path) -> Vec<String> {

@@ -320,3 +320,24 @@ async fn a_volume_is_staged_again_after_a_failed_call_to_unstage_it() {
     assert!(driver.has_call("stage"));
     fixture.tasks.stop().await;
 }
+
+#[tokio::test]
+async fn sub_paths_are_unmounted_before_the_driver_is_called() {
+    let fixture = Fixture::start().await;
+    let pod = fixture.claim("u1");
+    fixture.set_up(&pod).await.expect("set up");
+    let (mounts, target) = (
+        &*fixture.volumes.mounts,
+        fixture
+            .volumes
+            .pod_dir("u1")
+            .join(SUBPATH_DIR_NAME)
+            .join("0"),
+    );
+    subpath::bind(fixture.dir.path(), "sub", &target, true, mounts).expect("bound");
+    let busy = Fault::Fail(Status::internal("busy"));
+    fixture.driver.set_fault("unpublish", Some(busy));
+    fixture.tear_down(&pod).await.expect_err("the driver fails");
+    assert!(!mounts.is_mounted(&target).expect("listed"));
+    fixture.tasks.stop().await;
+}
