@@ -189,13 +189,21 @@ impl Layout {
 
     /// Whether a pod of the node uses a staged volume.
     pub(super) fn is_used(&self, staged: &VolumeData) -> bool {
+        self.has_pod_volume(|data| data.is_same_volume(staged))
+    }
+
+    /// Whether a staged volume is published to a pod of the node, or may be.
+    pub(super) fn is_published(&self, staged: &VolumeData) -> bool {
+        self.has_pod_volume(|data| data.is_same_volume(staged) && data.is_published())
+    }
+
+    fn has_pod_volume(&self, matches: impl Fn(&VolumeData) -> bool) -> bool {
         entries(&self.0.join("pods")).iter().any(|uid| {
             [false, true].into_iter().any(|is_block| {
                 self.names(uid, is_block).iter().any(|name| {
                     let dir = self.published(uid, name, is_block).data_dir;
                     // Unreadable data counts as a use, because it may belong to this volume.
-                    VolumeData::read(&dir)
-                        .map_or(true, |d| d.is_some_and(|d| d.is_same_volume(staged)))
+                    VolumeData::read(&dir).map_or(true, |d| d.is_some_and(|d| matches(&d)))
                 })
             })
         })

@@ -109,7 +109,11 @@ impl CsiPlugin {
             volume_context: volume.source.volume_attributes.clone(),
         };
         if let Err(e) = driver.node_stage_volume(request).await {
-            if e.is_final() && !self.mounts.is_mounted(&paths.staging)? {
+            // After a restart of the kubelet, pods can be using a volume whose staging path is no mount point, such as a block device.
+            if e.is_final()
+                && !self.mounts.is_mounted(&paths.staging)?
+                && !self.layout.is_published(&data)
+            {
                 // There is nothing to unstage.
                 remove_staged(&paths)?;
             }

@@ -341,3 +341,32 @@ async fn sub_paths_are_unmounted_before_the_driver_is_called() {
     assert!(!mounts.is_mounted(&target).expect("listed"));
     fixture.tasks.stop().await;
 }
+
+#[tokio::test]
+async fn a_published_volume_stays_staged_when_the_driver_fails_after_a_kubelet_restart() {
+    let mut fixture = Fixture::start().await;
+    let pod = fixture.claim("u1");
+    fixture.set_up(&pod).await.expect("set up");
+    fixture.tasks.stop().await;
+    fixture.volumes = volumes_of(
+        &fixture.api,
+        fixture.dir.path(),
+        Arc::new(FakeMounts::default()),
+    );
+    fixture.tasks = Tasks::default();
+    fixture
+        .driver
+        .set_fault("stage", Some(Fault::Fail(Status::internal("busy"))));
+    fixture.start_volumes().await;
+    while !fixture
+        .set_up(&pod)
+        .await
+        .expect_err("it fails")
+        .contains("busy")
+    {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    fixture.tear_down(&pod).await.expect("torn down");
+    until("it is unstaged", || fixture.driver.has_call("unstage")).await;
+    fixture.tasks.stop().await;
+}
