@@ -49,12 +49,22 @@ pub fn is_safe(path: &str) -> bool {
         && p.components().all(|c| matches!(c, Component::Normal(_)))
 }
 
+/// Removes the components `.` and repeated slashes, which the API allows in the paths of files.
+fn clean(path: &str) -> String {
+    let components = Path::new(path).components();
+    let cleaned: PathBuf = components.filter(|c| *c != Component::CurDir).collect();
+    cleaned.to_string_lossy().into_owned()
+}
+
 /// Replaces the contents of `dir` by these files, which the group can read. Owners and modes are set before the files become
 /// visible.
 ///
 /// # Errors
 /// A path is not safe, or a file cannot be written.
 pub fn write(dir: &Path, files: &VolumeFiles, group: Option<u32>) -> Result<(), VolumeError> {
+    let cleaned = files.iter().map(|(path, file)| (clean(path), file.clone()));
+    let is_clean = files.keys().all(|path| *path == clean(path));
+    let files = if is_clean { files } else { &cleaned.collect() };
     if let Some(bad) = files.keys().find(|p| !is_safe(p)) {
         return Err(VolumeError::Invalid(format!(
             "the path {bad:?} escapes the volume"
@@ -80,7 +90,11 @@ pub fn write(dir: &Path, files: &VolumeFiles, group: Option<u32>) -> Result<(), 
     // The first component of each path is a link into `..data`.
     for name in &names {
         let link = dir.join(name);
-        if fs::symlink_metadata(&link).is_err() {
+        if !link.is_symlink() {
+            // A sub-path for a key that was missing has left a directory.
+            if link.is_dir() {
+                fs::remove_dir_all(&link).map_err(file_error("remove", &link))?;
+            }
             symlink(Path::new(DATA).join(name), &link).map_err(file_error("link", &link))?;
         }
     }
@@ -224,9 +238,17 @@ mod tests {
     #[test]
     fn paths_outside_of_the_volume_are_rejected() {
         let dir = tempfile::tempdir().expect("a directory");
-        for bad in ["../x", "/x", "a/../../x", "..data", ""] {
+        for bad in ["../x", "/x", "a/../../x", "..data", "./..data", ".", ""] {
             let result = write(dir.path(), &files(&[(bad, "")]), None);
             assert!(result.is_err(), "{bad:?}");
         }
+    }
+
+    #[test]
+    fn paths_are_cleaned() {
+        let dir = tempfile::tempdir().expect("a directory");
+        write(dir.path(), &files(&[("./a", "1"), ("b//c/", "2")]), None).expect("written");
+        let read = |path: &str| fs::read_to_string(dir.path().join(path)).expect("there");
+        assert_eq!(["a", "b/c"].map(read), ["1", "2"]);
     }
 }

@@ -34,7 +34,8 @@ pub(super) fn mounts(
                     .join(&m.name)
                     .join(&container.name)
                     .join(index.to_string());
-                let create = !m.read_only && !matches!(source, Some(VolumeSource::Image(_)));
+                // A read-only mount gets its directory too, unless the volume itself must not be written to.
+                let create = source.is_none_or(|s| s.projects_api_objects() || !s.is_read_only());
                 let bound = subpath::bind(base, &sub_path, &target, create, host_mounts);
                 bound.map_err(|e| {
                     let (volume, container, cause) = (&m.name, &container.name, kontiki_base::chain(&e));
@@ -94,7 +95,7 @@ fn sub_path(mount: &VolumeMount, env: &[(String, String)]) -> Result<Option<Stri
     let is_missing = Cell::new(false);
     let expanded = expand(expr, |name| {
         let value = env.iter().find(|(k, _)| k == name).map(|(_, v)| v.clone());
-        is_missing.set(is_missing.get() || value.is_none());
+        is_missing.set(is_missing.get() || value.as_ref().is_none_or(String::is_empty));
         value
     });
     if is_missing.get() {

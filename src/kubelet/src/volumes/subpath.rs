@@ -57,6 +57,15 @@ pub fn bind(
     let kind = rustix::fs::fstat(&fd)
         .map_err(|e| file_error("read the attributes of", &path)(e.into()))?;
     let is_dir = rustix::fs::FileType::from_raw_mode(kind.st_mode).is_dir();
+    if target.exists() && target.is_dir() != is_dir {
+        // The path had the other type when an earlier container started.
+        let removed = if is_dir {
+            fs::remove_file(target)
+        } else {
+            fs::remove_dir(target)
+        };
+        removed.map_err(file_error("remove", target))?;
+    }
     let parent = if is_dir {
         target
     } else {

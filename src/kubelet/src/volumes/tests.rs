@@ -16,6 +16,7 @@ use crate::pod::volume::ClaimSource;
 
 mod csi;
 mod in_vm;
+mod sub_paths;
 
 const UID: &str = "u";
 
