@@ -159,7 +159,10 @@ impl Volumes {
         if let Some(local) = &spec.local {
             let dir = self.volumes_dir(&context.pod.metadata.uid);
             let dir = dir.join(super::local::DIR_NAME).join(name);
-            let prepared = self.local.set_up(context, volume, local, dir).await?;
+            let prepared = self
+                .local
+                .set_up(context, volume, local, dir, read_only)
+                .await?;
             if prepared.limit == Some(SizeLimit::Unsupported) {
                 self.report_unlimited(bound, &local.path);
             }

@@ -124,7 +124,7 @@ impl IscsiPlugin {
             self.mounts.bind(&global, &dir)?;
         }
         if !volume.read_only {
-            ownership::apply_fs_group(context.pod, &dir).await?;
+            ownership::apply_fs_group_once(context.pod, &dir, &dir).await?;
         }
         Ok(dir)
     }

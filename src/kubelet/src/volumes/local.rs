@@ -86,6 +86,7 @@ impl LocalVolumes {
         volume: &'a PersistentVolume,
         source: &LocalSource,
         mount_point: PathBuf,
+        read_only: bool,
     ) -> Result<PreparedVolume<'a>, VolumeError> {
         let path = source.path.clone();
         let _locked = self.locks.lock(&source.path).await;
@@ -106,14 +107,19 @@ impl LocalVolumes {
                 (true, false) => {
                     self.mount_disk(source, &mount_point, &volume.spec.mount_options)
                         .await?;
-                    ownership::apply_fs_group(context.pod, &mount_point).await?;
+                    if !read_only {
+                        ownership::apply_fs_group_once(context.pod, &mount_point, &mount_point)
+                            .await?;
+                    }
                     return Ok(PreparedVolume::at(mount_point));
                 }
                 (false, false) if found.is_dir() => {}
                 (false, is_block) => return Err(wrong_type(&path, is_block)),
             }
         }
-        ownership::apply_fs_group(context.pod, &path).await?;
+        if !read_only {
+            ownership::apply_fs_group_once(context.pod, &path, &mount_point).await?;
+        }
         let (options, unsupported_mount_options) = BindOptions::parse(&volume.spec.mount_options);
         let path = if options.is_empty() {
             path

@@ -53,6 +53,22 @@ pub(super) async fn apply_fs_group(pod: &Pod, dir: &Path) -> Result<(), VolumeEr
     changed.map_err(file_error("change the group of", dir))
 }
 
+/// Like [`apply_fs_group`], but only once for a pod: the set-up is repeated after each restart of the kubelet, and must not change the
+/// modes that running containers have set since. A marker beside `mount_point`, which is in the pod's directory, records the change.
+pub(super) async fn apply_fs_group_once(
+    pod: &Pod,
+    dir: &Path,
+    mount_point: &Path,
+) -> Result<(), VolumeError> {
+    let name = mount_point.file_name().unwrap_or_default();
+    let marker = mount_point.with_file_name("..fs-group").join(name);
+    if fs_group(pod)?.is_none() || marker.exists() {
+        return Ok(());
+    }
+    apply_fs_group(pod, dir).await?;
+    std::fs::create_dir_all(&marker).map_err(file_error("create", &marker))
+}
+
 /// Changes the group recursively. Running pods can modify the volume meanwhile, so no symlink is followed and no path leaves the volume.
 fn change_group(root: &Path, group: Gid, is_root_enough: bool) -> io::Result<()> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;

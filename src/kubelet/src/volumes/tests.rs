@@ -15,6 +15,7 @@ use super::*;
 use crate::pod::volume::ClaimSource;
 
 mod csi;
+mod fs_group;
 mod in_vm;
 mod sub_paths;
 
