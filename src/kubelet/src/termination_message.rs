@@ -57,6 +57,10 @@ pub fn read(
 
 fn tail(path: &Path, bytes_max: u64) -> Vec<u8> {
     let read = || -> std::io::Result<Vec<u8>> {
+        // A pod can mount a FIFO or a device of one of its volumes at the path of the message. Opening it could block for good.
+        if !path.is_file() {
+            return Ok(Vec::new());
+        }
         let mut f = std::fs::File::open(path)?;
         let len = f.metadata()?.len();
         f.seek(SeekFrom::Start(len.saturating_sub(bytes_max)))?;
@@ -123,5 +127,10 @@ mod tests {
             (known["a"].as_str(), known["b"].as_str()),
             ("bye", "one\ntwo words")
         );
+    }
+
+    #[test]
+    fn a_device_is_not_read() {
+        assert!(tail(Path::new("/dev/zero"), MESSAGE_BYTES_MAX).is_empty());
     }
 }
