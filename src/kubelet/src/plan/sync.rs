@@ -288,8 +288,16 @@ fn start_ephemeral(
             status.is_some_and(ContainerStatusView::was_created)
         }
     };
-    if !was_started && !input.is_starting(&container.name) {
+    if was_started || input.is_starting(&container.name) {
+        return;
+    }
+    // A volume that no container has used before is not set up yet.
+    let is_set_up = |name: &str| matches!(&input.state.resources, PodSetupState::Ready { volume_paths, .. } if volume_paths.contains_key(name));
+    let mut volumes = input.pod.spec.volumes.iter();
+    if volumes.all(|v| !container.uses_volume(&v.name) || is_set_up(&v.name)) {
         start(input, plan, sandbox, container);
+    } else if !plan.commands.contains(&Command::SetUp) {
+        plan.push_pod_step(input, Command::SetUp);
     }
 }
 

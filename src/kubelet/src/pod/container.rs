@@ -56,6 +56,22 @@ pub struct Container {
 }
 
 impl Container {
+    /// Whether the container mounts a volume, has it as a device, or reads variables from it.
+    pub fn uses_volume(&self, name: &str) -> bool {
+        let sources = self.env.iter().filter_map(|e| e.value_from.as_ref());
+        let mut files = sources.filter_map(|s| s.file_key_ref.as_ref());
+        self.volume_mounts.iter().any(|m| m.name == name)
+            || self.volume_devices.iter().any(|d| d.name == name)
+            || files.any(|f| f.volume_name == name)
+    }
+
+    /// Whether the container has a postStart hook.
+    pub fn has_post_start_hook(&self) -> bool {
+        self.lifecycle
+            .as_ref()
+            .is_some_and(|l| l.post_start.is_some())
+    }
+
     /// Whether this init container is a sidecar, which keeps running alongside the main containers.
     pub fn is_sidecar(&self) -> bool {
         self.restart_policy == Some(RestartPolicy::Always)

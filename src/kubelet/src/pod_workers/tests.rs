@@ -5,6 +5,8 @@ use serde_json::{Value, json};
 use super::*;
 use crate::testing::kubelet::TestKubelet;
 
+mod lifecycle;
+
 #[tokio::test]
 async fn an_exit_is_reported_although_its_event_precedes_the_list() {
     let kubelet = TestKubelet::start();
@@ -321,7 +323,8 @@ async fn a_rule_restarts_all_containers_and_its_container_backs_off() {
 async fn a_pod_is_deleted_without_the_backoff_of_its_set_up() {
     let kubelet = TestKubelet::start();
     let volumes = json!([{"name": "v", "emptyDir": {"medium": "Tape"}}]);
-    let uid = kubelet.put_pod("p", json!({"volumes": volumes}), &json!({}));
+    let mounts = json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+    let uid = kubelet.put_pod("p", json!({"volumes": volumes}), &mounts);
     let inner = &kubelet.workers.0;
     let postpone_retry = || {
         let state = inner.states.get(&uid);

@@ -74,6 +74,16 @@ impl TestKubelet {
             .to_owned()
     }
 
+    /// Changes a pod in the API.
+    pub(crate) fn update_pod(&self, name: &str, change: impl FnOnce(&mut Value)) {
+        let mut pod = self
+            .api
+            .object(known::pods(), "default", name)
+            .expect("the pod exists");
+        change(&mut pod);
+        self.api.put(known::pods(), pod);
+    }
+
     /// Waits until the status of a pod matches.
     pub(crate) async fn wait(&self, name: &str, what: &str, good: impl Fn(&Value) -> bool) {
         let wanted = |pods: &[Value]| {

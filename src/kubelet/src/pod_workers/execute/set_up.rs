@@ -1,5 +1,6 @@
 //! Creates a pod's cgroup, directories and volumes before its sandbox, and refreshes the volumes.
 
+use std::borrow::Cow;
 use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +12,7 @@ use parking_lot::Mutex;
 use crate::config_cache::{self, ConfigReferences};
 use crate::events;
 use crate::logs;
+use crate::pod::volume::Volume;
 use crate::pod::{Pod, Qos, resources};
 use crate::pod_state::{PodSetupState, PodState, RetryDelay};
 use crate::pod_workers::PodWorkers;
@@ -65,7 +67,8 @@ impl PodWorkers {
         }
         self.create_cgroup(state, pod)?;
         inner.allocations.save(&metadata.uid, &pod_dir);
-        let references = ConfigReferences::from_volumes(pod);
+        let used = without_unused_volumes(pod);
+        let references = ConfigReferences::from_volumes(&used);
         let objects = inner
             .config_cache
             .get(&metadata.namespace, &references, CONFIG_AGE_MAX)
@@ -81,7 +84,7 @@ impl PodWorkers {
             downward: &downward,
             terminating: &terminating,
         };
-        let set_up = inner.volumes.set_up(pod, inputs).await;
+        let set_up = inner.volumes.set_up(&used, inputs).await;
         set_up.map_err(|e| chain(&e))
     }
 
@@ -141,6 +144,7 @@ impl PodWorkers {
         terminating: &CancellationToken,
     ) -> Result<(), String> {
         let inner = &self.0;
+        let pod = &*without_unused_volumes(pod);
         let references = ConfigReferences::from_volumes(pod);
         let objects = inner
             .config_cache
@@ -160,4 +164,17 @@ impl PodWorkers {
         let refreshed = inner.volumes.refresh(pod, inputs).await;
         refreshed.map_err(|e| chain(&e))
     }
+}
+
+/// Drops the volumes that no container uses. As upstream, they are not set up, so that their sources need not exist.
+fn without_unused_volumes(pod: &Pod) -> Cow<'_, Pod> {
+    let is_used = |volume: &Volume| {
+        let mut containers = pod.container_lists().into_iter().flat_map(|(_, list)| list);
+        containers.any(|c| c.uses_volume(&volume.name))
+    };
+    let mut out = Cow::Borrowed(pod);
+    if !pod.spec.volumes.iter().all(is_used) {
+        out.to_mut().spec.volumes.retain(is_used);
+    }
+    out
 }

@@ -1,0 +1,21 @@
+//! Tests of unused volumes, hooks, the last phase and the cgroups of QoS classes.
+
+use super::*;
+use crate::testing::plugin::until;
+
+#[tokio::test]
+async fn a_volume_is_set_up_only_when_a_container_uses_it() {
+    let kubelet = TestKubelet::start();
+    let volumes = json!([{"name": "unused", "secret": {"secretName": "missing"}}, {"name": "later", "emptyDir": {}}]);
+    kubelet.put_pod("p", json!({"volumes": volumes}), &json!({}));
+    kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
+    let debug = json!({"name": "debug", "image": "example/i:1", "volumeMounts": [{"name": "later", "mountPath": "/v"}]});
+    kubelet.update_pod("p", |pod| {
+        pod["spec"]["ephemeralContainers"] = json!([debug])
+    });
+    kubelet
+        .wait("p", "ran the ephemeral container", |s| {
+            s["ephemeralContainerStatuses"][0]["state"]["running"].is_object()
+        })
+        .await;
+}
