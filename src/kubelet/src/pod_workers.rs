@@ -440,11 +440,7 @@ impl PodWorkers {
         }
         let probes = {
             let locked_state = state.lock();
-            self.0.prober.sync(
-                &pod,
-                &locked_state.runtime.observed,
-                &locked_state.terminating,
-            );
+            self.0.prober.sync(&pod, &locked_state);
             self.0.prober.results(&locked_state.runtime.observed)
         };
         let now = self.0.clock.now();

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 
 use crate::cri::Runtime;
 use crate::pod::{Container, Pod};
+use crate::pod_state::{Operation, PodState};
 use crate::runtime_status::{ContainerState, PodRuntimeStatus};
 
 mod metrics;
@@ -67,12 +68,8 @@ impl Prober {
 
     /// Starts workers for a pod's newly running containers, and stops the workers of containers that no longer run. Once the pod is
     /// terminating, only readiness is probed.
-    pub fn sync(
-        self: &Arc<Self>,
-        pod: &Arc<Pod>,
-        observed: &PodRuntimeStatus,
-        terminating: &CancellationToken,
-    ) {
+    pub fn sync(self: &Arc<Self>, pod: &Arc<Pod>, state: &PodState) {
+        let (observed, terminating) = (&state.runtime.observed, &state.terminating);
         let running = || {
             let all = observed.containers.iter();
             all.filter(|c| c.state == ContainerState::Running)
@@ -88,6 +85,14 @@ impl Prober {
             let Some(spec) = spec.filter(|_| !containers.contains_key(&status.id)) else {
                 continue;
             };
+            // Without results, the container is neither started nor ready until its postStart hook has ended.
+            if spec.has_post_start_hook()
+                && state
+                    .operations
+                    .contains(&Operation::StartContainer(spec.name.clone()))
+            {
+                continue;
+            }
             let token = self.tasks.token().child_token();
             let container = ProbedContainer {
                 pod_uid: uid.clone(),

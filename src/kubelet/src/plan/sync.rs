@@ -51,7 +51,12 @@ pub(super) fn sync_pod(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
             return;
         }
     }
+    // Containers start concurrently, but not before the postStart hook of an earlier container has ended: service meshes rely on that.
+    let mut awaits_hook = false;
     for c in &input.pod.spec.containers {
+        if awaits_hook && !input.observed().running().any(|s| s.name == c.name) {
+            continue;
+        }
         // A container that has exited and is not to be restarted does not run again in a new sandbox either.
         let exited = input
             .observed()
@@ -60,6 +65,9 @@ pub(super) fn sync_pod(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
         if exited.is_none_or(|s| s.should_be_restarted(input.pod, c)) {
             sync_container(input, plan, sandbox, c);
         }
+        let is_its_start = |command: &Command| matches!(command, Command::StartContainer { name, .. } if *name == c.name);
+        awaits_hook |= c.has_post_start_hook()
+            && (input.is_starting(&c.name) || plan.commands.iter().any(is_its_start));
     }
 }
 

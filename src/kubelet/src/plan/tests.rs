@@ -11,6 +11,7 @@ use crate::runtime_status::SandboxStatus;
 use crate::volumes::VolumePaths;
 
 mod clock;
+mod order;
 mod restart_all;
 
 fn at(second: i64) -> Timestamp {

@@ -19,3 +19,18 @@ async fn a_volume_is_set_up_only_when_a_container_uses_it() {
         })
         .await;
 }
+
+#[tokio::test]
+async fn a_container_is_not_ready_during_its_post_start_hook() {
+    let kubelet = TestKubelet::start();
+    let hook = |seconds: u64| json!({"lifecycle": {"postStart": {"sleep": {"seconds": seconds}}}});
+    kubelet.put_pod("slow", json!({}), &hook(600));
+    kubelet.put_pod("fast", json!({}), &hook(0));
+    for (name, is_ready) in [("fast", true), ("slow", false)] {
+        kubelet
+            .wait(name, "ran", |s| {
+                s["phase"] == "Running" && s["containerStatuses"][0]["ready"] == is_ready
+            })
+            .await;
+    }
+}
