@@ -10,7 +10,7 @@ use crate::allocation::PodResources;
 
 use crate::pod::volume::VolumeMount;
 use crate::pod::{Container, ContainerStatusView, Pod, Qos, Resources};
-use crate::pod_state::PodState;
+use crate::pod_state::{PodState, PodWorkerState};
 use crate::prober::ProbeResults;
 use crate::runtime_features::PodRuntimeFeatures;
 use crate::runtime_status::{ContainerState, ContainerStatus, PodRuntimeStatus};
@@ -152,7 +152,13 @@ fn has_created_containers(input: &StatusInput<'_>) -> bool {
 }
 
 fn phase(input: &StatusInput<'_>) -> &'static str {
-    match phase_of_containers(input) {
+    let is_terminated = matches!(input.state.worker, PodWorkerState::Terminated { .. });
+    let phase = match phase_of_containers(input) {
+        // A pod that is deleted before all its containers have run has failed. Jobs wait for a terminal phase to replace it.
+        "Pending" | "Running" if is_terminated && input.pod.metadata.is_deleting() => "Failed",
+        phase => phase,
+    };
+    match phase {
         // The phase is not terminal until DRA drivers have unprepared the pod's ResourceClaims, because a terminal pod's devices are
         // allocated to other pods.
         "Succeeded" | "Failed" if input.state.has_prepared_claims && !input.pod.is_terminal() => {

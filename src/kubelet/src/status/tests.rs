@@ -338,3 +338,21 @@ fn foreign_conditions_and_unchanged_transition_times_are_kept() {
         "1970-01-01T00:00:05Z"
     );
 }
+
+#[test]
+fn a_pod_that_is_deleted_before_its_containers_have_run_fails() {
+    let mut deleted = pod(json!({"containers": [{"name": "c"}]}));
+    deleted.metadata.deletion_timestamp = Some("now".into());
+    let since = Timestamp::UNIX_EPOCH;
+    for (worker, phase) in [
+        (PodWorkerState::Terminating { since }, "Pending"),
+        (PodWorkerState::Terminated { since }, "Failed"),
+    ] {
+        let mut case = Case::default();
+        case.state.worker = worker;
+        assert_eq!(
+            status(&deleted, PodRuntimeStatus::default(), case)["phase"],
+            phase
+        );
+    }
+}
