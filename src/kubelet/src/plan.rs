@@ -35,7 +35,7 @@ pub enum Command {
         /// The sandbox ID.
         id: String,
     },
-    /// Release the network of a replaced sandbox. The sandbox keeps its exited containers.
+    /// Release the network of a sandbox that is not ready. The sandbox keeps its exited containers.
     ReleaseSandbox {
         /// The sandbox ID.
         id: String,

@@ -180,7 +180,7 @@ pub struct RuntimeState {
     pub cache: RuntimeStatusCache,
     /// The runtime features available to the pod; read only if the pod needs one of them.
     pub features: crate::runtime_features::PodRuntimeFeatures,
-    /// Replaced sandboxes whose network is released, by id.
+    /// Sandboxes whose network is released, by id.
     pub released_sandboxes: HashSet<String>,
     /// Containers that the kubelet stops in order to restart them, by id.
     pub restarts: HashMap<String, RestartReason>,

@@ -51,6 +51,11 @@ pub(super) fn sync_terminated_pod(
         if !is_released {
             plan.push_pod_step(input, Command::CleanUp);
         }
+        // A sandbox that has died, or whose stop has failed, still has its address and host ports.
+        let sandboxes = input.observed().sandboxes.iter();
+        for s in sandboxes.filter(|s| !input.state.runtime.released_sandboxes.contains(&s.id)) {
+            plan.push(input, Command::ReleaseSandbox { id: s.id.clone() });
+        }
         return remove_evicted_containers(input, plan, since);
     }
     // Exit codes are read from the containers, so the containers stay until the API has the final status.
@@ -123,7 +128,9 @@ fn stop_containers(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, since: Times
         .max(SIDECAR_GRACE_SECONDS_MIN)
         .min(grace.max(0));
     if let Some(c) = running_sidecars.iter().max_by_key(|c| position(c))
-        && input.stopping_grace_seconds(&c.name).is_none()
+        && input
+            .stopping_grace_seconds(&c.name)
+            .is_none_or(|seconds| seconds > grace.max(0))
     {
         plan.push_stop(input, c, left, message(c), None);
     }

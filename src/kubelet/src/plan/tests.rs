@@ -335,7 +335,13 @@ fn a_completed_pod_releases_its_network_and_volumes() {
         Case::of(pod(spec))
             .sandbox("s", 0, false)
             .container("web", 0, ContainerState::Exited, 0);
-    assert_eq!(case.commands(), [Command::CleanUp]);
+    let release = Command::ReleaseSandbox { id: "s".into() };
+    assert_eq!(
+        case.commands(),
+        [Command::CleanUp, release],
+        "the sandbox has died"
+    );
+    case.state.runtime.released_sandboxes.insert("s".into());
     case.state.resources = PodSetupState::Released;
     assert_eq!(case.commands(), []);
 }

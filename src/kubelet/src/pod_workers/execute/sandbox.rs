@@ -85,13 +85,18 @@ impl PodWorkers {
     }
 
     pub(super) async fn stop_sandbox(&self, state: &Mutex<PodState>, pod: &Pod, id: String) {
-        let request = cri::StopPodSandboxRequest { pod_sandbox_id: id };
+        let request = cri::StopPodSandboxRequest {
+            pod_sandbox_id: id.clone(),
+        };
         let result = self.0.runtime.stop_pod_sandbox(request).await.map(drop);
         log_retry(pod, "stop a sandbox", &result);
+        if result.is_ok() {
+            state.lock().runtime.released_sandboxes.insert(id);
+        }
         self.finish_pod_step(state, &result, TERMINATION_RETRY);
     }
 
-    /// Releases the network of a replaced sandbox: a broken sandbox can still hold its address.
+    /// Releases the network of a sandbox that is not ready: it can still hold its address.
     pub(super) async fn release_sandbox(&self, state: &Mutex<PodState>, pod: &Pod, id: String) {
         let request = cri::StopPodSandboxRequest {
             pod_sandbox_id: id.clone(),
