@@ -1,5 +1,6 @@
 //! Tests of the eviction manager with a test kubelet, a fake runtime and fake node statistics.
 
+use kontiki_api::catalogue::known;
 use serde_json::json;
 
 use super::*;
@@ -114,5 +115,28 @@ async fn a_pod_is_evicted_when_its_volume_exceeds_its_limit() {
         .wait("p", "was evicted", |s| {
             s["message"] == "Usage of EmptyDir volume \"v\" exceeds the limit \"1Gi\". "
         })
+        .await;
+}
+
+#[tokio::test]
+async fn a_deleted_pod_is_evicted_during_its_grace_period() {
+    let kubelet = TestKubelet::start();
+    let hook = json!({"lifecycle": {"preStop": {"sleep": {"seconds": 3600}}}});
+    let uid = kubelet.put_pod("p", json!({"terminationGracePeriodSeconds": 3600}), &hook);
+    kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
+    kubelet.update_pod("p", |pod| {
+        pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into()
+    });
+    let is_killing = |events: &[serde_json::Value]| events.iter().any(|e| e["reason"] == "Killing");
+    kubelet
+        .api
+        .wait_for(known::events(), "began to stop", is_killing)
+        .await;
+    let (mut manager, host) = manager(&kubelet);
+    host.0.lock().memory.available_bytes = 0;
+    assert_eq!(manager.synchronize().await, [uid]);
+    kubelet
+        .api
+        .wait_for(known::pods(), "was removed", <[_]>::is_empty)
         .await;
 }

@@ -34,17 +34,19 @@ impl PodWorkers {
         }
     }
 
-    /// Returns the pods that the node runs, except terminating pods.
+    /// Returns the pods that the node runs, including deleted pods whose containers still use their grace period.
     pub(crate) fn active_pods(&self) -> Vec<ActivePod> {
         let inner = &self.0;
         let pods = inner.pods.list().into_iter();
         pods.filter_map(|pod| {
             let state = inner.states.get(&pod.metadata.uid)?;
             let locked_state = state.lock();
-            let runs = locked_state.is_admission_decided
-                && locked_state.worker == PodWorkerState::Sync
-                && locked_state.failure.is_none()
-                && !pod.is_terminal();
+            let is_synced =
+                locked_state.is_admission_decided && locked_state.worker == PodWorkerState::Sync;
+            let is_stopping = pod.metadata.is_deleting()
+                && locked_state.runtime.observed.running().next().is_some();
+            let runs =
+                (is_synced || is_stopping) && locked_state.failure.is_none() && !pod.is_terminal();
             runs.then(|| ActivePod {
                 pod: pod.clone(),
                 observed: locked_state.runtime.observed.clone(),

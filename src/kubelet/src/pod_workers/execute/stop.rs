@@ -18,6 +18,16 @@ const STOP_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The minimum time between SIGTERM and SIGKILL, even if the hook has used the whole grace period.
 const SIGTERM_GRACE_SECONDS_MIN: i64 = 2;
 
+/// How often a preStop hook that sleeps checks that its container still runs.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+async fn wait_for_exit(state: &Mutex<PodState>, id: &str) {
+    let is_running = || state.lock().runtime.observed.running().any(|c| c.id == id);
+    while is_running() {
+        tokio::time::sleep(EXIT_POLL_INTERVAL).await;
+    }
+}
+
 impl PodWorkers {
     pub(super) async fn stop(
         &self,
@@ -43,7 +53,12 @@ impl PodWorkers {
                 id,
                 ip: &ip.unwrap_or_default(),
             };
-            if let Err(e) = run_hook(&target, hook, grace).await {
+            // A sleep would outlast a container that has exited, or that a stop with a shorter grace period has killed.
+            let result = tokio::select! {
+                result = run_hook(&target, hook, grace) => result,
+                () = wait_for_exit(state, id), if hook.sleep.is_some() => Ok(()),
+            };
+            if let Err(e) = result {
                 let message = format!("PreStopHook failed: {e}");
                 inner
                     .recorder
