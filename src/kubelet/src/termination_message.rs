@@ -9,6 +9,8 @@ use crate::logs;
 use crate::pod::Pod;
 use crate::runtime_status::{ContainerState, PodRuntimeStatus};
 
+/// The directory of the message files in the pod's directory.
+pub const DIR_NAME: &str = "containers";
 /// The maximum number of bytes read from a message file.
 const MESSAGE_BYTES_MAX: u64 = 4096;
 /// The maximum bytes and lines of a log that are used instead of a message.

@@ -18,13 +18,16 @@ pub struct StorageUsage {
     pub logs: HashMap<String, DiskUsage>,
     /// The usage of the writable layers, by container name.
     pub layers: HashMap<String, DiskUsage>,
+    /// The usage of `/etc/hosts` and the termination messages, which containers can write to.
+    pub managed_files: DiskUsage,
 }
 
 impl StorageUsage {
-    /// The total usage of volumes, logs and layers.
+    /// The total usage of volumes, logs, layers and managed files.
     pub fn total(&self) -> DiskUsage {
         let parts = [&self.volumes, &self.logs, &self.layers];
-        parts.into_iter().flat_map(HashMap::values).copied().sum()
+        let parts = parts.into_iter().flat_map(HashMap::values);
+        parts.chain([&self.managed_files]).copied().sum()
     }
 }
 
@@ -137,6 +140,7 @@ mod tests {
             volumes: [("v".to_owned(), mib(volume))].into(),
             logs: [("a".to_owned(), mib(log))].into(),
             layers: [("a".to_owned(), mib(layer))].into(),
+            managed_files: DiskUsage::default(),
         };
         let check = |u: &StorageUsage| {
             let found = violation(&pod, u, false);

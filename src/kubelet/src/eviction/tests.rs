@@ -140,3 +140,24 @@ async fn a_deleted_pod_is_evicted_during_its_grace_period() {
         .wait_for(known::pods(), "was removed", <[_]>::is_empty)
         .await;
 }
+
+#[tokio::test]
+async fn the_hosts_file_and_the_termination_message_count_as_local_storage() {
+    let kubelet = TestKubelet::start();
+    let resources =
+        json!({"requests": {"ephemeral-storage": "0"}, "limits": {"ephemeral-storage": "96Ki"}});
+    let uid = kubelet.put_pod("p", json!({}), &json!({"resources": resources}));
+    kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
+    let hosts = kubelet.workers.0.volumes.pod_dir(&uid).join("etc-hosts");
+    std::fs::write(hosts, vec![b'x'; 64 << 10]).expect("written");
+    let (mut manager, host) = manager(&kubelet);
+    let messages = kontiki_host::DiskUsage {
+        bytes: 64 << 10,
+        inodes: 1,
+    };
+    host.0
+        .lock()
+        .directories
+        .insert("containers".into(), messages);
+    assert_eq!(manager.synchronize().await, [uid]);
+}

@@ -1,6 +1,7 @@
 //! Measures the resource usage of pods from cgroups, the runtime and the disk. This can be slow, because it walks whole directories.
 
 use std::collections::HashMap;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -19,6 +20,10 @@ use crate::pod::resources::{EPHEMERAL_STORAGE, pod_cgroup};
 use crate::pod_workers::forced::ActivePod;
 use crate::volumes::VolumePlugin as _;
 use crate::volumes::empty_dir::EmptyDirPlugin;
+use crate::{hosts_file, termination_message};
+
+/// The unit of `st_blocks`.
+const BLOCK_BYTES: u64 = 512;
 
 /// The disk usage of the writable layers of containers, by container ID.
 #[derive(Clone, Debug, Default)]
@@ -98,7 +103,7 @@ impl PodUsageReader {
                 (true, true) => layers,
                 (true, false) => {
                     let parts = usage.volumes.values().chain(usage.logs.values());
-                    parts.copied().sum()
+                    parts.chain([&usage.managed_files]).copied().sum()
                 }
             }
         };
@@ -115,12 +120,15 @@ impl PodUsageReader {
     /// Returns a pod's usage of the node's disks.
     pub(super) fn storage(&self, active_pod: &ActivePod) -> StorageUsage {
         let metadata = &active_pod.pod.metadata;
-        let volumes = self
-            .root_dir
-            .join("pods")
-            .join(&metadata.uid)
-            .join("volumes")
-            .join(EmptyDirPlugin::DIR_NAME);
+        let pod_dir = self.root_dir.join("pods").join(&metadata.uid);
+        let hosts = std::fs::metadata(pod_dir.join(hosts_file::FILE_NAME)).map(|found| DiskUsage {
+            bytes: found.blocks() * BLOCK_BYTES,
+            inodes: 1,
+        });
+        let messages = self
+            .host
+            .disk_usage(&pod_dir.join(termination_message::DIR_NAME));
+        let volumes = pod_dir.join("volumes").join(EmptyDirPlugin::DIR_NAME);
         let logs = pod_log_dir(
             &self.pod_logs_dir,
             &metadata.namespace,
@@ -145,6 +153,7 @@ impl PodUsageReader {
                 .map(|c| measured(&c.name, logs.join(&c.name)))
                 .collect(),
             layers,
+            managed_files: hosts.unwrap_or_default() + messages,
         }
     }
 

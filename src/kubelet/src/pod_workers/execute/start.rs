@@ -26,7 +26,7 @@ use crate::pod_state::{
 use crate::pod_workers::PodWorkers;
 use crate::probe::ProbeTarget;
 use crate::runtime_status::ContainerState;
-use crate::{events, hosts_file, sandbox_config, volumes};
+use crate::{events, hosts_file, sandbox_config, termination_message, volumes};
 
 const PULL_RETRY: RetryDelay = RetryDelay {
     initial: Duration::from_secs(10),
@@ -360,7 +360,9 @@ impl PodWorkers {
         attempt: u32,
     ) -> Result<PathBuf, StartError> {
         let pod_dir = self.0.volumes.pod_dir(&pod.metadata.uid);
-        let dir = pod_dir.join("containers").join(&container.name);
+        let dir = pod_dir
+            .join(termination_message::DIR_NAME)
+            .join(&container.name);
         let path = dir.join(format!("{attempt}.message"));
         let create = || -> io::Result<()> {
             fs::create_dir_all(&dir)?;
@@ -381,7 +383,10 @@ impl PodWorkers {
         let inner = &self.0;
         let node_hosts = fs::read_to_string("/etc/hosts").unwrap_or_default();
         let text = hosts_file::hosts_file(pod, ips, &inner.config.cluster_domain, &node_hosts);
-        let path = inner.volumes.pod_dir(&pod.metadata.uid).join("etc-hosts");
+        let path = inner
+            .volumes
+            .pod_dir(&pod.metadata.uid)
+            .join(hosts_file::FILE_NAME);
         match fs::write(&path, text) {
             Ok(()) => Ok(path),
             Err(e) => Err(config_error(format!(
