@@ -41,15 +41,26 @@ pub enum ProbeAction<'a> {
     Grpc(&'a GrpcAction),
 }
 
-/// Runs an action once. The error is the message of an event.
+/// An action that has not succeeded. The text is the message of an event.
+#[derive(Debug, thiserror::Error)]
+pub enum ActionError {
+    /// The action has failed or timed out.
+    #[error("{0}")]
+    Failed(String),
+    /// The runtime has not executed the command, so the state of the container is unknown.
+    #[error("{0}")]
+    NotExecuted(String),
+}
+
+/// Runs an action once.
 ///
 /// # Errors
-/// The action failed or timed out.
+/// See [`ActionError`].
 pub async fn run_action(
     target: &ProbeTarget<'_>,
     action: ProbeAction<'_>,
     timeout: Duration,
-) -> Result<(), String> {
+) -> Result<(), ActionError> {
     if let ProbeAction::Exec(e) = action {
         return exec(target, e, timeout).await;
     }
@@ -76,15 +87,19 @@ pub async fn run_action(
         }
     };
     match tokio::time::timeout(timeout, result).await {
-        Ok(result) => result,
-        Err(_) => Err(format!(
+        Ok(result) => result.map_err(ActionError::Failed),
+        Err(_) => Err(ActionError::Failed(format!(
             "no response within {} s (context deadline exceeded)",
             timeout.as_secs()
-        )),
+        ))),
     }
 }
 
-async fn exec(target: &ProbeTarget<'_>, e: &ExecAction, timeout: Duration) -> Result<(), String> {
+async fn exec(
+    target: &ProbeTarget<'_>,
+    e: &ExecAction,
+    timeout: Duration,
+) -> Result<(), ActionError> {
     let response = target
         .runtime
         .exec_sync(target.id, &e.command, timeout)
@@ -95,10 +110,15 @@ async fn exec(target: &ProbeTarget<'_>, e: &ExecAction, timeout: Duration) -> Re
             let mut out = a.stdout;
             out.extend(a.stderr);
             out.truncate(RESPONSE_BYTES_MAX);
-            Err(String::from_utf8_lossy(&out).into_owned())
+            Err(ActionError::Failed(
+                String::from_utf8_lossy(&out).into_owned(),
+            ))
         }
-        Err(e) if e.is_timeout() => Err(format!("command timed out after {} s", timeout.as_secs())),
-        Err(e) => Err(e.to_string()),
+        Err(e) if e.is_timeout() => Err(ActionError::Failed(format!(
+            "command timed out after {} s",
+            timeout.as_secs()
+        ))),
+        Err(e) => Err(ActionError::NotExecuted(e.to_string())),
     }
 }
 
@@ -263,7 +283,7 @@ mod tests {
         (port, served)
     }
 
-    async fn probe(action: ProbeAction<'_>) -> Result<(), String> {
+    async fn probe(action: ProbeAction<'_>) -> Result<(), ActionError> {
         let runtime = Runtime::new(std::path::Path::new("/nonexistent.sock"));
         let container = Container::default();
         let target = ProbeTarget {
@@ -318,5 +338,14 @@ mod tests {
             host: None,
         };
         assert!(probe(ProbeAction::TcpSocket(&s)).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_command_has_not_failed_while_the_runtime_is_down() {
+        let result = probe(ProbeAction::Exec(&ExecAction::default())).await;
+        assert!(
+            matches!(result, Err(ActionError::NotExecuted(_))),
+            "{result:?}"
+        );
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::{ProbeResults, Prober};
 use crate::events;
 use crate::pod::{Container, Pod, Probe};
-use crate::probe::{ProbeAction, ProbeTarget, run_action};
+use crate::probe::{ActionError, ProbeAction, ProbeTarget, run_action};
 
 const PERIOD_SECONDS_DEFAULT: u32 = 10;
 const TIMEOUT_SECONDS_DEFAULT: u32 = 1;
@@ -161,6 +161,13 @@ impl ProbeWorker {
             };
             let started = Instant::now();
             let result = run_action(&target, action, timeout).await;
+            let about = || events::container(&self.pod, &self.container.name);
+            // As upstream, the result is discarded: an outage of the runtime must not restart healthy containers.
+            if let Err(ActionError::NotExecuted(e)) = &result {
+                let message = format!("{kind} probe errored and resulted in unknown state: {e}");
+                self.prober.recorder.warning(about(), "Unhealthy", message);
+                continue;
+            }
             self.prober.metrics.record(
                 &self.pod,
                 &self.container.name,
@@ -169,9 +176,8 @@ impl ProbeWorker {
                 started.elapsed(),
             );
             if let Err(e) = &result {
-                let about = events::container(&self.pod, &self.container.name);
                 let message = format!("{kind} probe failed: {e}");
-                self.prober.recorder.warning(about, "Unhealthy", message);
+                self.prober.recorder.warning(about(), "Unhealthy", message);
             }
             if let Some(success) = counter.add(result.is_ok()) {
                 self.prober.update(&self.id, |r| update(r, success));

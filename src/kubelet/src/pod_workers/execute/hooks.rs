@@ -26,5 +26,6 @@ pub(super) async fn run_hook(
         }
         _ => return Ok(()),
     };
-    run_action(target, action, timeout).await
+    let result = run_action(target, action, timeout).await;
+    result.map_err(|e| e.to_string())
 }
