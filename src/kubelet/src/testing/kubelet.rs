@@ -18,6 +18,7 @@ pub(crate) struct TestKubelet {
     pub(crate) api: FakeApi,
     pub(crate) runtime: FakeRuntime,
     pub(crate) workers: PodWorkers,
+    pub(crate) cgroups: Arc<FakeCgroups>,
     _dir: tempfile::TempDir,
 }
 
@@ -41,11 +42,12 @@ impl TestKubelet {
         configure(&mut config);
         let runtime =
             FakeRuntime::serve(&config.cri_socket, [10, 244, 0, 0].into()).expect("a free socket");
+        let cgroups = Arc::new(FakeCgroups::default());
         let workers = PodWorkers::new(
             config,
             &api.api(),
             Arc::new(FakeMounts::default()),
-            Arc::new(FakeCgroups::default()),
+            cgroups.clone(),
             &Metrics::default(),
             &Tasks::default(),
         );
@@ -54,6 +56,7 @@ impl TestKubelet {
             api,
             runtime,
             workers,
+            cgroups,
             _dir: dir,
         }
     }

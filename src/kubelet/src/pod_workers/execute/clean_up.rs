@@ -20,6 +20,7 @@ impl PodWorkers {
         match result {
             Ok(()) => {
                 self.0.assignments.release(&metadata.uid);
+                self.update_burstable_cgroup(pod);
                 state.lock().resources = if is_deleted {
                     PodSetupState::Removed
                 } else {

@@ -80,6 +80,7 @@ impl PodWorkers {
         if !ResizeDiff::new(pod, &observed, &applied, None).restart {
             self.set_cgroup_limits(state, pod, new)?;
             inner.allocations.set_pod_applied(pod);
+            self.update_burstable_cgroup(pod);
         }
         Ok(())
     }

@@ -115,8 +115,35 @@ impl PodWorkers {
             ..limits.clone()
         };
         apply(&group, &all)?;
+        self.update_burstable_cgroup(pod);
         state.lock().cgroup_limits = Some(limits);
         Ok(())
+    }
+
+    /// Sets the CPU weight of the class Burstable to the sum of its pods' requests, after one of them has started, changed or ended. The
+    /// class competes with each Guaranteed pod as a whole.
+    pub(super) fn update_burstable_cgroup(&self, changed: &Pod) {
+        if Qos::of(changed) != Qos::Burstable {
+            return;
+        }
+        let inner = &self.0;
+        let pods = inner.pods.list();
+        let burstable = pods
+            .iter()
+            .filter(|p| !p.is_terminal() && Qos::of(p) == Qos::Burstable);
+        let shares = burstable.filter_map(|p| resources::pod_limits(p).cpu_shares);
+        let limits = CgroupLimits {
+            cpu_shares: Some(shares.sum::<u64>().max(CPU_SHARES_BEST_EFFORT)),
+            ..CgroupLimits::default()
+        };
+        let group = resources::pod_cgroup(&inner.config.cgroup_root, changed);
+        let qos_group = group.rsplit_once('/').map_or("", |(parent, _)| parent);
+        if let Err(e) = inner.cgroups.apply(qos_group, &limits) {
+            tracing::warn!(
+                error = chain(&e),
+                "cannot set the CPU weight of Burstable pods"
+            );
+        }
     }
 
     /// Updates the volumes that project API objects. The update is cancelled if the pod terminates.

@@ -34,3 +34,28 @@ async fn a_container_is_not_ready_during_its_post_start_hook() {
             .await;
     }
 }
+
+#[tokio::test]
+async fn the_burstable_class_has_the_cpu_weight_of_its_pods() {
+    let kubelet = TestKubelet::start();
+    let has_shares = |shares: u64| {
+        let limits = kubelet.cgroups.limits("/kubepods/burstable");
+        limits.is_some_and(|l| l.cpu_shares == Some(shares))
+    };
+    for (name, shares) in [("a", 128), ("b", 256)] {
+        kubelet.put_pod(
+            name,
+            json!({}),
+            &json!({"resources": {"requests": {"cpu": "125m"}}}),
+        );
+        until("the weight has risen", || has_shares(shares)).await;
+    }
+    let options = kontiki_reconcile::client::DeleteOptions::default();
+    let deletion = kubelet
+        .workers
+        .0
+        .client
+        .delete(known::pods(), "default", "a", &options);
+    deletion.await.expect("deleted");
+    until("the weight has fallen", || has_shares(128)).await;
+}
