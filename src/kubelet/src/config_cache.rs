@@ -20,6 +20,8 @@ use crate::pod::volume::{ConfigMapSource, SecretSource, VolumeSource};
 pub const CACHE_AGE_MAX: Duration = Duration::from_secs(50);
 /// When the cache holds this many objects, the objects that were not fetched recently are dropped.
 const CACHED_MAX: usize = 4096;
+/// The same happens when the cached data has this size.
+const CACHED_BYTES_MAX: usize = 16 << 20;
 
 /// The data of a ConfigMap or Secret.
 pub type ConfigData = BTreeMap<String, Vec<u8>>;
@@ -150,7 +152,16 @@ type ObjectKey = (ObjectKind, String, String);
 
 struct CachedObject {
     fetched_at: Instant,
+    size_bytes: usize,
     data: Option<Arc<ConfigData>>,
+}
+
+/// Drops the objects that were not fetched recently, if the cache is full.
+fn prune(objects: &mut HashMap<ObjectKey, CachedObject>, now: Instant) {
+    let size_bytes: usize = objects.values().map(|o| o.size_bytes).sum();
+    if objects.len() >= CACHED_MAX || size_bytes >= CACHED_BYTES_MAX {
+        objects.retain(|_, o| now.duration_since(o.fetched_at) < CACHE_AGE_MAX * 2);
+    }
 }
 
 /// The cache for all pods.
@@ -237,16 +248,40 @@ impl ConfigCache {
             (Err(e), _) => return Err(e),
         };
         let mut objects = self.objects.lock();
-        if objects.len() >= CACHED_MAX {
-            objects.retain(|_, o| o.fetched_at.elapsed() < CACHE_AGE_MAX * 2);
-        }
+        prune(&mut objects, Instant::now());
         objects.insert(
             key,
             CachedObject {
                 fetched_at: Instant::now(),
+                size_bytes: data.iter().flat_map(|d| d.values()).map(Vec::len).sum(),
                 data: data.clone(),
             },
         );
         Ok(data)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_objects_are_kept_until_the_cache_is_large() {
+        let start = Instant::now();
+        let now = start + CACHE_AGE_MAX * 3;
+        let mut objects = HashMap::new();
+        for (name, fetched_at) in [("old", start), ("new", now)] {
+            let key = (ObjectKind::ConfigMap, String::new(), name.to_owned());
+            objects.insert(
+                key.clone(),
+                CachedObject {
+                    fetched_at,
+                    size_bytes: CACHED_BYTES_MAX / 2,
+                    data: None,
+                },
+            );
+            prune(&mut objects, now);
+            assert_eq!(objects.keys().collect::<Vec<_>>(), [&key]);
+        }
     }
 }
