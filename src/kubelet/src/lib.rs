@@ -181,12 +181,19 @@ impl Kubelet {
     /// # Errors
     /// A directory cannot be created, the server's address cannot be bound, or the machine has swap that the configuration forbids.
     pub async fn start(
-        config: Config,
+        mut config: Config,
         api: Arc<dyn Api>,
         host: Host,
         metrics: &Metrics,
         tasks: &Tasks,
     ) -> Result<Kubelet, Error> {
+        // The kernel lists mount points without symlinks. Under another name, the mounts of pods would never be found and removed.
+        let resolved =
+            std::fs::create_dir_all(&config.root_dir).and_then(|()| config.root_dir.canonicalize());
+        config.root_dir = resolved.map_err(|source| Error::Directory {
+            path: config.root_dir.clone(),
+            source,
+        })?;
         let pods_dir = config.root_dir.join("pods");
         let local_volumes_dir = config.root_dir.join(LOCAL_VOLUMES_DIR);
         // CSI and DRA drivers create their sockets in these directories.
@@ -294,5 +301,30 @@ impl Kubelet {
     /// The address of the kubelet's server.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kontiki_reconcile::fake::FakeApi;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn symlinks_in_the_root_directory_are_resolved() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let disk = dir.path().canonicalize().expect("there");
+        std::os::unix::fs::symlink(&disk, disk.join("link")).expect("linked");
+        let mut config = testing::config();
+        config.root_dir = disk.join("link/kubelet");
+        config.pod_logs_dir = disk.join("logs");
+        config.cri_socket = disk.join("cri.sock");
+        let (api, metrics, tasks) = (FakeApi::default(), Metrics::default(), Tasks::default());
+        let start = Kubelet::start(config, api.api(), Host::fake(), &metrics, &tasks);
+        let kubelet = Box::pin(start).await.expect("started");
+        assert_eq!(
+            kubelet.workers.0.volumes.pod_dir("u"),
+            disk.join("kubelet/pods/u")
+        );
     }
 }
