@@ -190,7 +190,8 @@ fn node_objects() -> String {
             object.as_object_mut().expect("it is one").extend(fields);
             object
         };
-        let container = json!({"name": "c", "image": pause::IMAGE, "imagePullPolicy": "Never"});
+        let mounts = json!([{"name": "secret", "mountPath": "/secret"}, {"name": "config", "mountPath": "/config"}]);
+        let container = json!({"name": "c", "image": pause::IMAGE, "imagePullPolicy": "Never", "volumeMounts": mounts});
         let volumes = json!([
             {"name": "secret", "secret": {"secretName": node}}, {"name": "config", "configMap": {"name": node}},
         ]);
