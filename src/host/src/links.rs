@@ -9,7 +9,6 @@ use ipnet::IpNet;
 use kontiki_base::IpFamily;
 
 mod fake;
-mod generic_netlink;
 mod rt;
 mod vxlan;
 mod wireguard;

@@ -11,6 +11,7 @@ use tokio::sync::Mutex;
 
 use crate::batch::{Batch, write_service_key};
 use crate::connection::{Connection, ExchangeError};
+use crate::generic::to_io_error;
 use crate::socket::Socket;
 use crate::wire::ids::{FAMILY_NAME, FAMILY_VERSION, command as ids, command_attr};
 use crate::wire::{Malformed, Value, Writer, observed};
@@ -25,14 +26,6 @@ const BATCH_COMMANDS_MAX: usize = 64;
 
 /// The maximum number of reads of a long list, until two consecutive results agree.
 const LIST_ATTEMPTS_MAX: usize = 10;
-
-/// The generic netlink controller, which maps names of families to their IDs.
-mod control {
-    pub(super) const FAMILY: (u16, u8) = (0x10, 2);
-    pub(super) const GET_FAMILY: u8 = 3;
-    pub(super) const ATTR_FAMILY_ID: u16 = 1;
-    pub(super) const ATTR_FAMILY_NAME: u16 = 2;
-}
 
 /// A connection to the IPVS of one network namespace. Clones share a socket and use it one at a time.
 ///
@@ -74,15 +67,7 @@ impl Ipvs {
     pub(crate) async fn from_socket(socket: Socket) -> Result<Ipvs, Error> {
         let mut connection = Connection::new(socket);
         let id = connection
-            .request(
-                control::FAMILY,
-                control::GET_FAMILY,
-                |w| w.text(control::ATTR_FAMILY_NAME, FAMILY_NAME),
-                |answer| match answer.find(control::ATTR_FAMILY_ID)? {
-                    Some(id) => id.u16("a family's ID"),
-                    None => Err(Malformed("a family has no ID")),
-                },
-            )
+            .family_id(FAMILY_NAME)
             .await
             .map_err(|error| match error {
                 ExchangeError::Refused(e) if Errno::from_raw_os_error(e) == Errno::NOENT => {
@@ -115,11 +100,7 @@ impl Ipvs {
         for (i, batch) in commands.chunks(BATCH_COMMANDS_MAX).enumerate() {
             let offset = i * BATCH_COMMANDS_MAX;
             if let Err(error) = self.run_batch(batch, offset, &mut failures).await {
-                let source = Arc::new(match error {
-                    ExchangeError::Io(e) => e,
-                    ExchangeError::Refused(e) => std::io::Error::from_raw_os_error(e),
-                    ExchangeError::Malformed(what) => std::io::Error::other(what),
-                });
+                let source = Arc::new(to_io_error(error));
                 // Failures of this batch are replaced, because the result of every one of its commands is unknown.
                 failures.retain(|f: &Failure| f.index < offset);
                 failures.extend(commands.iter().enumerate().skip(offset).map(|(index, c)| {

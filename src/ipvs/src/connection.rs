@@ -12,6 +12,14 @@ use rustix::io::Errno;
 use crate::socket::Socket;
 use crate::wire::{Body, Malformed, Value, Writer, frames};
 
+/// The generic netlink controller, which maps names of families to their IDs.
+pub(crate) mod control {
+    pub(super) const FAMILY: (u16, u8) = (0x10, 2);
+    pub(crate) const GET_FAMILY: u8 = 3;
+    pub(super) const ATTR_FAMILY_ID: u16 = 1;
+    pub(crate) const ATTR_FAMILY_NAME: u16 = 2;
+}
+
 /// An exchange failed.
 #[derive(Debug)]
 pub(crate) enum ExchangeError {
@@ -98,6 +106,20 @@ impl Connection {
             pending: PendingReply::Nothing,
             buffer: Vec::new(),
         }
+    }
+
+    /// Looks up the ID of a family. The kernel refuses an unknown name with `ENOENT`.
+    pub(crate) async fn family_id(&mut self, name: &str) -> Result<u16, ExchangeError> {
+        self.request(
+            control::FAMILY,
+            control::GET_FAMILY,
+            |w| w.text(control::ATTR_FAMILY_NAME, name),
+            |answer| match answer.find(control::ATTR_FAMILY_ID)? {
+                Some(id) => id.u16("a family's ID"),
+                None => Err(Malformed("a family has no ID")),
+            },
+        )
+        .await
     }
 
     /// An empty batch for a family.

@@ -1,7 +1,7 @@
 //! Linux's IP Virtual Server (IPVS), the kernel's layer-4 load balancer, over generic netlink.
 //!
 //! [`Ipvs`] is a connection to the kernel. [`Ipvs::services`], [`Ipvs::destinations`] and [`Ipvs::table`] read the current state;
-//! [`Command`]s change it, one at a time or thousands at once.
+//! [`Command`]s change it, one at a time or thousands at once. [`generic`] sends requests to other generic netlink families.
 //!
 //! ```no_run
 //! use ipvs_rs::{Command, Destination, Ipvs, Protocol, Scheduler, Service};
@@ -39,6 +39,7 @@ mod connection;
 mod destination;
 mod error;
 pub mod fake;
+pub mod generic;
 mod observed;
 mod service;
 mod socket;

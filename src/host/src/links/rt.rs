@@ -45,8 +45,10 @@ impl RtLinks {
     pub fn open(tasks: &Tasks) -> Result<RtLinks, LinkError> {
         let (connection, handle, _messages) =
             rtnetlink::new_connection().map_err(LinkError::Socket)?;
-        let token = tasks.token().clone();
+        let (token, kept) = (tasks.token().clone(), handle.clone());
         tasks.spawn("rtnetlink", async move {
+            // The connection ends with its last handle, which would count as a failure of the task.
+            let _kept = kept;
             tokio::select! {
                 () = token.cancelled() => {}
                 () = connection => {}
@@ -370,6 +372,18 @@ mod tests {
             let addresses = addresses.expect("the addresses of this machine");
             assert!(addresses.iter().any(|(name, _)| name == "lo"));
         }
+        tasks.stop().await;
+    }
+
+    #[tokio::test]
+    async fn dropping_the_links_is_no_failure() {
+        let tasks = Tasks::default();
+        let (dropped, other) = (RtLinks::open(&tasks), RtLinks::open(&tasks));
+        drop(dropped.expect("a netlink socket"));
+        // The task of the dropped connection runs during this request.
+        let addresses = other.as_ref().expect("a netlink socket").addresses().await;
+        assert_eq!(tasks.failed(), None);
+        addresses.expect("the addresses of this machine");
         tasks.stop().await;
     }
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use async_trait::async_trait;
+use ipvs_rs::generic::{self, nested, string};
 use kontiki_base::{HasIpFamily, IpFamily};
 use rtnetlink::packet_route::AddressFamily;
 use rtnetlink::packet_route::link::{
@@ -15,7 +16,6 @@ use rtnetlink::packet_route::neighbour::{
 use rtnetlink::{LinkUnspec, LinkVxlan};
 
 use super::{ENODEV, ENOENT, RtLinks, address_family, failed, ignore_errors, is_a, mtu_of};
-use crate::links::generic_netlink::{nested, request, string};
 use crate::links::{LinkError, Links, Mac, Vxlan, Vxlans};
 
 fn local_attribute(vxlan: &Vxlan) -> InfoVxlan {
@@ -95,8 +95,7 @@ async fn disable_gro(link: &str) -> std::io::Result<()> {
         nested(FEATURES_HEADER, &[string(HEADER_DEV_NAME, link)]),
         nested(FEATURES_WANTED, &[bits]),
     ];
-    request("ethtool", MSG_FEATURES_SET, 0, attributes.concat()).await?;
-    Ok(())
+    generic::run("ethtool", MSG_FEATURES_SET, &attributes.concat()).await
 }
 
 impl RtLinks {

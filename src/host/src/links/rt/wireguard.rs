@@ -6,12 +6,11 @@ use std::net::{IpAddr, SocketAddr};
 
 use async_trait::async_trait;
 use ipnet::IpNet;
-use netlink_packet_core::NLM_F_DUMP;
+use ipvs_rs::generic::{self, attribute, attributes, find, nested, string};
 use rtnetlink::LinkWireguard;
 use rtnetlink::packet_route::link::InfoKind;
 
 use super::{ENODEV, RtLinks, failed, is_a};
-use crate::links::generic_netlink::{attribute, attributes, find, nested, request, string};
 use crate::links::{LinkError, Links, WireGuard, WireGuardPeer, WireGuardPublicKey, WireGuards};
 
 const FAMILY: &str = "wireguard";
@@ -122,13 +121,12 @@ fn parse_peers(replies: &[Vec<u8>]) -> BTreeMap<WireGuardPublicKey, WireGuardPee
 
 async fn get_device(link: &str) -> io::Result<Vec<Vec<u8>>> {
     let name = string(WGDEVICE_A_IFNAME, link);
-    request(FAMILY, WG_CMD_GET_DEVICE, NLM_F_DUMP, name).await
+    generic::dump(FAMILY, WG_CMD_GET_DEVICE, &name).await
 }
 
 async fn set_device(link: &str, changes: &[Vec<u8>]) -> io::Result<()> {
     let attributes = [string(WGDEVICE_A_IFNAME, link), changes.concat()].concat();
-    request(FAMILY, WG_CMD_SET_DEVICE, 0, attributes).await?;
-    Ok(())
+    generic::run(FAMILY, WG_CMD_SET_DEVICE, &attributes).await
 }
 
 fn refused(action: &'static str, link: &str) -> impl FnOnce(io::Error) -> LinkError {
