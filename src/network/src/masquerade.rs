@@ -1,5 +1,5 @@
 //! Generates the commands for the masquerading nftables table of one address family: pod packets that leave the cluster get the node's
-//! address. Tunnel packets are excluded from connection tracking, because the connections inside them are tracked.
+//! address. Tunnel packets are excluded from connection tracking, because the connections inside them are tracked, and pods cannot send any.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -44,10 +44,20 @@ pub(crate) fn commands(
         family.multicast()
     );
     text += &format!("add rule {table} {CHAIN} {rule}\n");
-    for hook in ["prerouting", "output"] {
+    // The socket of the tunnel listens on all addresses and accepts any sender. A pod could send it encapsulated packets with any source
+    // address, and so bypass network policies.
+    let (pods, node_ip) = (network_family.cluster_cidr, network_family.node_ip);
+    text += &format!("add chain {table} tunnel-port\n");
+    for rule in [
+        format!("iifname \"{bridge}\" {ip} daddr != {pods} drop"),
+        format!("{ip} daddr {pods} {ip} daddr != {node_ip} fib daddr type != unicast drop"),
+    ] {
+        text += &format!("add rule {table} tunnel-port {rule}\n");
+    }
+    for (hook, check) in [("prerouting", " jump tunnel-port"), ("output", "")] {
         text += &format!(
             "add chain {table} tunnel-{hook} {{ type filter hook {hook} priority raw; policy accept; }}\n\
-             add rule {table} tunnel-{hook} udp dport {TUNNEL_PORT} notrack\n"
+             add rule {table} tunnel-{hook} udp dport {TUNNEL_PORT} notrack{check}\n"
         );
     }
     text

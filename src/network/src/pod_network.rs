@@ -189,14 +189,7 @@ impl Reconciler {
             }
             NetworkStatus::NotReady(reason) => {
                 tracing::warn!(reason, "the pod network is not ready");
-                let node = ObjectRef {
-                    api_version: "v1".into(),
-                    kind: "Node",
-                    name: self.config.node_name.clone(),
-                    // `kubectl describe node` finds only Events that have the node's name as their UID.
-                    uid: self.config.node_name.clone(),
-                    ..ObjectRef::default()
-                };
+                let node = ObjectRef::node(&self.config.node_name);
                 self.recorder.warning(node, "NetworkNotReady", reason);
             }
         }
@@ -365,17 +358,19 @@ impl Reconciler {
 /// Files, links, routes or the nftables table cannot be removed; all removals are tried.
 pub async fn cleanup(config: &NetworkConfig, host: &HostNetwork) -> Result<(), NetworkError> {
     let files = cni::remove(&config.cni_conf_dir, &config.ipam_dir);
-    let families = config.families.families();
-    let entries = routing_state::reconcile(host, families, &RoutingState::default()).await;
+    let mut entries = Ok(());
+    let mut tables = Ok(());
+    for family in config.families.families() {
+        let nothing = RoutingState::default();
+        entries = entries.and(routing_state::reconcile(host, family.into(), &nothing).await);
+        let table = nft::table(family, masquerade::TABLE);
+        tables = tables.and(host.nft.delete_tables(&[&table]).await);
+    }
     let vxlan = host.links.remove_link(VXLAN_LINK).await;
     let wireguard = host.links.remove_link(WIREGUARD_LINK).await;
     let key = wireguard_key::remove(&config.wireguard_key_file);
     let bridge = host.links.remove_link(&config.bridge).await;
-    for family in families {
-        host.nft
-            .delete_tables(&[&nft::table(family, masquerade::TABLE)])
-            .await?;
-    }
+    tables?;
     entries.and(vxlan).and(wireguard).and(bridge)?;
     key.map_err(|e| NetworkError::WireGuardKey(config.wireguard_key_file.clone(), e))?;
     Ok(files?)

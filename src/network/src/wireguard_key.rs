@@ -1,8 +1,7 @@
 //! The WireGuard key of this node in a file, and the text form of keys: base64, as `wg` prints them.
 
 use std::fs::{self, File};
-use std::io::{self, Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::io::{self, Read};
 use std::path::Path;
 
 use base64::Engine;
@@ -41,17 +40,8 @@ fn create(path: &Path) -> io::Result<WireGuardPrivateKey> {
     let mut random = [0; 32];
     File::open("/dev/urandom")?.read_exact(&mut random)?;
     let key = WireGuardPrivateKey::new(random);
-    if let Some(directory) = path.parent() {
-        fs::create_dir_all(directory)?;
-    }
-    // A power cut must not leave an incomplete key.
-    let partial = path.with_extension("partial");
-    let mut options = File::options();
-    options.write(true).create(true).truncate(true).mode(0o600);
-    let mut file = options.open(&partial)?;
-    writeln!(file, "{}", STANDARD.encode(key.bytes()))?;
-    file.sync_all()?;
-    fs::rename(partial, path)?;
+    let text = STANDARD.encode(key.bytes()) + "\n";
+    kontiki_pki::files::write(path, &text, true).map_err(io::Error::other)?;
     Ok(key)
 }
 

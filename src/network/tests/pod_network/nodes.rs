@@ -1,5 +1,6 @@
 //! Tests the pod network of three nodes in network namespaces: two share a link, and the third is behind a router without routes to pods.
 
+mod injection;
 mod wireguard;
 
 use std::io::{Read, Write};

@@ -3,12 +3,12 @@
 use std::net::TcpStream;
 
 use kontiki_api::catalogue::known;
-use kontiki_base::Tasks;
+use kontiki_base::{DualStack, Tasks};
 use kontiki_host::testing::NetworkNamespace;
 use kontiki_host::{FakeHostNetwork, HostNetwork, Links, Sysctls};
 use kontiki_network::cni::FILE_NAME;
 use kontiki_network::{
-    NetworkConfig, NetworkError, NetworkStatus, PodNetwork, VXLAN_LINK, cleanup,
+    NetworkConfig, NetworkError, NetworkFamily, NetworkStatus, PodNetwork, VXLAN_LINK, cleanup,
 };
 use kontiki_reconcile::fake::FakeApi;
 use serde_json::{Value, json};
@@ -92,6 +92,25 @@ async fn the_network_waits_for_a_pod_range_and_is_removed_completely() {
             .count(),
         0
     );
+}
+
+#[tokio::test]
+async fn cleanup_continues_after_a_family_fails() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut config = config("n1", ADDRESS.into(), dir.path());
+    let ipv6 = NetworkFamily {
+        node_ip: "2001:db8::1".parse().expect("valid"),
+        cluster_cidr: "fd00:10:244::/56".parse().expect("valid"),
+        service_cidr: "fd00:10:96::/112".parse().expect("valid"),
+    };
+    config.families = DualStack::new(config.families.primary(), Some(ipv6));
+    let (host, parts) = fake_host().await;
+    let added = host.nft.run("add table ip6 kontiki-network").await;
+    added.expect("works");
+    parts.nft.fail_next(1);
+    let result = cleanup(&config, &host).await;
+    assert!(matches!(result, Err(NetworkError::Nft(_))), "{result:?}");
+    assert_eq!(parts.nft.table("ip6", "kontiki-network"), None);
 }
 
 #[tokio::test]

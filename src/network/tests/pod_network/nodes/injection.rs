@@ -1,0 +1,33 @@
+//! Tests that pods cannot send encapsulated packets to the tunnel of a node, which would let them choose any source address.
+
+use std::net::{Ipv4Addr, UdpSocket};
+
+use kontiki_network::{NetworkMode, TUNNEL_PORT};
+
+use super::{TestCluster, send_packet};
+
+#[test]
+fn pods_cannot_reach_the_port_of_the_tunnel() {
+    let cluster = TestCluster::new(NetworkMode::VxlanCrossSubnet, 2);
+    let (first, second) = (&cluster.nodes[0], &cluster.nodes[1]);
+    for node in &cluster.nodes {
+        node.ns.nft(&format!(
+            "add table ip seen; add chain ip seen input {{ type filter hook input priority 0; }}; \
+             add rule ip seen input udp dport {TUNNEL_PORT} counter"
+        ));
+    }
+    let other_pod = TestCluster::pod_ip(1);
+    // The first packet waits for the resolution of the neighbours, which could reorder it.
+    send_packet(&first.pod, &second.pod, other_pod, 100);
+    let socket = first
+        .pod
+        .inside(|| UdpSocket::bind("0.0.0.0:0").expect("a free port"));
+    let bridges = [1, 2].map(|node| Ipv4Addr::new(10, 244, node, 1));
+    for to in [first.address, second.address].into_iter().chain(bridges) {
+        socket.send_to(b"x", (to, TUNNEL_PORT)).expect("sent");
+    }
+    send_packet(&first.pod, &second.pod, other_pod, 100);
+    for node in &cluster.nodes {
+        assert_eq!(node.ns.packet_count("ip seen input"), 0);
+    }
+}
