@@ -210,16 +210,23 @@ struct KubeletConfigurationText {
     cluster_domain: String,
 }
 
+/// Reads the options of the pod network from the ConfigMap [`KUBEADM_CONFIG`].
+///
+/// # Errors
+/// A message that names the invalid field.
+pub fn pod_network(cluster: &Value) -> Result<PodNetworkOptions, String> {
+    if cluster["data"][POD_NETWORK_KEY].is_null() {
+        return Ok(PodNetworkOptions::default());
+    }
+    parse(cluster, KUBEADM_CONFIG, POD_NETWORK_KEY)
+}
+
 /// Reads the two ConfigMaps.
 ///
 /// # Errors
 /// A message that names the missing or invalid field.
 pub fn read(cluster: &Value, kubelet: &Value) -> Result<ClusterConfiguration, String> {
-    let pod_network = if cluster["data"][POD_NETWORK_KEY].is_null() {
-        PodNetworkOptions::default()
-    } else {
-        parse(cluster, KUBEADM_CONFIG, POD_NETWORK_KEY)?
-    };
+    let pod_network = pod_network(cluster)?;
     let cluster: ClusterConfigurationText = parse(cluster, KUBEADM_CONFIG, CLUSTER_KEY)?;
     let kubelet: KubeletConfigurationText = parse(kubelet, KUBELET_CONFIG, KUBELET_KEY)?;
     let range = |what: &str, list: &str| -> Result<DualStack<IpNet>, String> {

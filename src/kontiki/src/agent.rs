@@ -18,7 +18,7 @@ use kontiki_reconcile::{Api, Client};
 use crate::certificates::{node_identity, pki_dir};
 use crate::cluster::{MembershipRecord, Stage};
 use crate::config::Config;
-use crate::worker;
+use crate::{encryption_check, worker};
 
 /// The membership of a worker.
 pub(crate) struct JoinedWorker {
@@ -151,6 +151,9 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
     let api: Arc<dyn Api> = Arc::new(remote.clone());
     let worker = worker::start(config, &api, tls, metrics, tasks).await?;
     remote.maintain_tunnels(&api, worker.tunnel_destinations, tasks);
+    if let Some(network) = config.pod_network {
+        encryption_check::start(&config.node_name, network.mode, &api, tasks);
+    }
     Ok(worker.kubelet)
 }
 

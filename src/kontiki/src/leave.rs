@@ -1,6 +1,7 @@
 //! `kontiki leave`: removes a worker from its cluster, and its files from the machine.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use kontiki_base::chain;
@@ -19,8 +20,7 @@ use crate::run_dir_lock::RunDirLock;
 /// # Errors
 /// This machine is not a worker, the cluster does not respond, or the drain fails. The worker then keeps running, and stays cordoned.
 pub(crate) async fn leave(args: &args::LeaveArgs, config: &Config) -> Result<()> {
-    let timeout =
-        kontiki_cli::token::ttl(&args.timeout).map_err(|e| anyhow::anyhow!("--timeout {e}"))?;
+    let timeout = drain_timeout(&args.timeout)?;
     let Some(joined) = JoinedWorker::read(config)? else {
         if DiskState::read(config)?.is_member() {
             bail!(
@@ -35,7 +35,7 @@ pub(crate) async fn leave(args: &args::LeaveArgs, config: &Config) -> Result<()>
     };
     let client = Client::new(Arc::new(joined.rest_client()?), "kontiki");
     let options = DrainOptions {
-        timeout: timeout.unwrap_or_default(),
+        timeout,
         force: args.force,
     };
     drain::drain(&client, &config.node_name, options)
@@ -51,4 +51,25 @@ pub(crate) async fn leave(args: &args::LeaveArgs, config: &Config) -> Result<()>
         );
     }
     down::remove(config, Keep::Nothing, lock).await
+}
+
+/// Parses `--timeout`.
+fn drain_timeout(text: &str) -> Result<Duration> {
+    kontiki_cli::duration::parse(text)
+        .with_context(|| format!("--timeout {text:?} is not a duration; write it as 90s, 2m or 1h"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invalid_timeout_is_explained_without_tokens() {
+        assert_eq!(drain_timeout("2m").ok(), Some(Duration::from_secs(120)));
+        let error = drain_timeout("soon").expect_err("invalid").to_string();
+        assert!(
+            error.contains("--timeout") && !error.contains("token"),
+            "{error}"
+        );
+    }
 }

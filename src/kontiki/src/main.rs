@@ -13,6 +13,7 @@ mod config;
 mod control_plane;
 mod controller_runtime;
 mod down;
+mod encryption_check;
 mod endpoints;
 mod fake_nodes;
 mod file_limit;

@@ -23,7 +23,8 @@ pub(super) struct MachineApi {
     console: Console,
     /// The current machine config, when it is known.
     config: Mutex<Option<MachineConfig>>,
-    actions: mpsc::UnboundedSender<MachineAction>,
+    /// Holds one action, because the first action stops the machine.
+    actions: mpsc::Sender<MachineAction>,
     config_changed: Notify,
     /// The CA and tokens of a new cluster that `kontiki machine bootstrap` has sent to this machine. They are kept only in memory, because
     /// the node process stores them when it creates the cluster.
@@ -46,10 +47,8 @@ impl PartialEq for ServerTls {
 
 impl MachineApi {
     /// Returns the API and the receiver of requested actions.
-    pub(super) fn new(
-        console: Console,
-    ) -> (Arc<MachineApi>, mpsc::UnboundedReceiver<MachineAction>) {
-        let (actions, received) = mpsc::unbounded_channel();
+    pub(super) fn new(console: Console) -> (Arc<MachineApi>, mpsc::Receiver<MachineAction>) {
+        let (actions, received) = mpsc::channel(1);
         let api = MachineApi {
             console,
             config: Mutex::default(),
@@ -194,8 +193,8 @@ impl api::MachineControl for MachineApi {
     }
 
     fn start_action(&self, action: MachineAction) {
-        // Without a receiver the machine is stopping already.
-        let _result = self.actions.send(action);
+        // If the channel is full or closed, the machine is stopping already.
+        let _result = self.actions.try_send(action);
     }
 }
 
@@ -244,6 +243,17 @@ mod tests {
         assert_eq!(api.launch(&master).arguments, ["server"]);
         api.console.update(|s| s.health = console::READY.into());
         assert!(refused(&ca).contains("already belongs to a cluster"));
+        tasks.stop().await;
+    }
+
+    #[tokio::test]
+    async fn only_the_first_action_is_kept() {
+        let tasks = Tasks::default();
+        let (api, mut actions) = MachineApi::new(Console::start(MachineStatus::default(), &tasks));
+        api.start_action(MachineAction::Shutdown);
+        api.start_action(MachineAction::Reset);
+        assert_eq!(actions.try_recv(), Ok(MachineAction::Shutdown));
+        assert!(actions.is_empty());
         tasks.stop().await;
     }
 }
