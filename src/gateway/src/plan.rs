@@ -2,6 +2,8 @@
 //! the dependent parts. No I/O.
 
 #[cfg(test)]
+mod bad_input_tests;
+#[cfg(test)]
 pub(crate) mod fake;
 #[cfg(test)]
 mod gateway_tests;

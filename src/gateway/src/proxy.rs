@@ -5,6 +5,7 @@
 //! Invariants: every resource that a client, a backend or a configuration can grow has a limit in `limits`. An error in one part of the
 //! configuration affects only that part.
 
+mod activity;
 mod backends;
 mod basic_auth;
 mod body;

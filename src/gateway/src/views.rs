@@ -221,6 +221,7 @@ pub struct ServicePort {
 pub struct EndpointSliceView {
     #[serde(deserialize_with = "lean_metadata")]
     pub metadata: ObjectMeta,
+    pub address_type: String,
     #[serde(deserialize_with = "null_is_default")]
     pub endpoints: Vec<EndpointView>,
     #[serde(deserialize_with = "null_is_default")]

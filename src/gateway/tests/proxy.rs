@@ -13,6 +13,8 @@ mod process;
 mod protocols;
 #[path = "proxy/routes.rs"]
 mod routes;
+#[path = "proxy/slow_clients.rs"]
+mod slow_clients;
 #[path = "proxy/tls.rs"]
 mod tls;
 

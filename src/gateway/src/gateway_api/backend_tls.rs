@@ -100,6 +100,16 @@ pub fn read(policy: &BackendTlsPolicyView, objects: &dyn Objects) -> Result<Back
         let message = "caCertificateRefs is empty, and well-known CAs are not supported".to_owned();
         return Err(Condition::new_false("Accepted", "Invalid", message));
     }
+    let names = &validation.subject_alt_names;
+    if !names.is_empty()
+        && !names
+            .iter()
+            .any(|name| name["hostname"] == validation.hostname)
+    {
+        let message =
+            "subjectAltNames must include the hostname, because only that name is verified";
+        return Err(Condition::new_false("Accepted", "Invalid", message));
+    }
     Ok(BackendTls {
         hostname: validation.hostname.clone(),
         ca_pem,

@@ -177,6 +177,11 @@ impl Listeners {
                 );
                 Condition::new_false("Accepted", "UnsupportedProtocol", message)
             }
+            // Serving such a listener would admit every client.
+            Some(ListenerMode::Https) if requires_client_certificates(gateway, view.port) => {
+                let message = "client certificates (spec.tls.frontend) are not supported";
+                Condition::new_false("Accepted", "UnsupportedValue", message)
+            }
             Some(mode) if *ports.entry(view.port).or_insert(mode.protocol()) != mode.protocol() => {
                 is_conflicted = true;
                 let message = format!("port {} is used with another protocol", view.port);
@@ -283,6 +288,15 @@ impl Listeners {
         }
         result
     }
+}
+
+/// Whether `spec.tls.frontend` admits only clients with a valid certificate on this port.
+fn requires_client_certificates(gateway: &GatewayView, port: u16) -> bool {
+    let frontend = &gateway.spec.tls["frontend"];
+    let mut ports = frontend["perPort"].as_array().into_iter().flatten();
+    let entry = ports.find(|entry| entry["port"] == port);
+    let validation = &entry.map_or(&frontend["default"], |entry| &entry["tls"])["validation"];
+    !validation.is_null() && validation["mode"] != "AllowInsecureFallback"
 }
 
 /// Returns the route kinds that a listener accepts, and a kind that it lists but cannot support, if any.

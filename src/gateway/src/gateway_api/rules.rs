@@ -1,26 +1,26 @@
 //! Translates the rules of Gateway API routes (matches, filters and backends) into the proxy's configuration. No I/O.
 
+mod filters;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::condition::Condition;
 use super::may_refer;
 use crate::backends::{BackendRef, PortRef, ProtocolChoice};
-use crate::config::{
-    Filter, HeaderChanges, HttpRoute, PathMatch, PathRewrite, Redirect, RequestMatch, ValueMatch,
-    WeightedBackend,
-};
+use crate::config::{Filter, HttpRoute, PathMatch, RequestMatch, ValueMatch, WeightedBackend};
 use crate::ingress::is_valid_regex;
 use crate::objects::Objects;
 use crate::precedence::{Precedence, RankedRoute};
 use crate::views::ObjectName;
 use crate::views::gateway_api::{
-    FilterView, HeaderModifier, MatchView, MethodView, PathModifier, Reference, RouteKind,
-    RouteView, RuleView, ValueView,
+    MatchView, MethodView, Reference, RouteKind, RouteView, RuleView, ValueView,
 };
 
 /// The default cookie name for session persistence.
 const SESSION_COOKIE: &str = "session";
+/// Stands for a timeout of zero, which disables the timeout.
+const NO_TIMEOUT: Duration = Duration::from_hours(365 * 24);
 
 /// Translates the rules of one route, and collects their errors as conditions.
 pub(super) struct Rules<'a> {
@@ -85,15 +85,17 @@ impl<'a> Rules<'a> {
         let references = rules.flat_map(|rule| &rule.backend_refs);
         let mut out = Vec::new();
         for reference in references {
-            let weight = reference.weight.unwrap_or(1);
-            match self.backend(&reference.reference, None) {
-                Ok(name) => out.push(WeightedBackend {
-                    name,
-                    weight,
-                    filters: Vec::new(),
-                }),
-                Err(condition) => self.unresolved(condition),
-            }
+            let name = self.backend(&reference.reference, None);
+            let name = name.unwrap_or_else(|condition| {
+                self.unresolved(condition);
+                // The empty name has no endpoints, so the connections for this backend are closed.
+                String::new()
+            });
+            out.push(WeightedBackend {
+                name,
+                weight: reference.weight.unwrap_or(1),
+                filters: Vec::new(),
+            });
         }
         out
     }
@@ -126,7 +128,7 @@ impl<'a> Rules<'a> {
             if parsed.is_none() {
                 self.refuse(format!("{text:?} is no duration"));
             }
-            parsed.filter(|d| !d.is_zero())
+            parsed.map(|d| if d.is_zero() { NO_TIMEOUT } else { d })
         };
         let timeouts = rule.timeouts.clone().unwrap_or_default();
         let (request_timeout, backend_timeout) = (
@@ -139,8 +141,9 @@ impl<'a> Rules<'a> {
             matches: RequestMatch::default(),
             filters: self.filters(&rule.filters),
             backends,
-            request_timeout,
-            backend_timeout,
+            request_timeout: request_timeout.filter(|timeout| *timeout != NO_TIMEOUT),
+            // Without a value the proxy would apply its default, which can be shorter than the timeout of the request.
+            backend_timeout: backend_timeout.or(request_timeout),
             retries: retry.attempts.unwrap_or_default(),
             retry_on: retry.codes,
         }
@@ -297,91 +300,6 @@ impl<'a> Rules<'a> {
             (None, None) => PathMatch::default(),
         })
     }
-
-    fn filters(&mut self, views: &[FilterView]) -> Vec<Filter> {
-        let mut out = Vec::new();
-        for view in views {
-            match self.filter(view) {
-                Some(filter) => out.push(filter),
-                // Skipping an invalid filter could expose what it protects, so requests fail instead.
-                None => out.push(Filter::Respond(500)),
-            }
-        }
-        out
-    }
-
-    fn filter(&mut self, view: &FilterView) -> Option<Filter> {
-        let changes = |m: &Option<HeaderModifier>| m.as_ref().map(header_changes);
-        match view.type_.as_str() {
-            "RequestHeaderModifier" => {
-                changes(&view.request_header_modifier).map(Filter::RequestHeaders)
-            }
-            "ResponseHeaderModifier" => {
-                changes(&view.response_header_modifier).map(Filter::ResponseHeaders)
-            }
-            "RequestRedirect" => {
-                let redirect = view.request_redirect.as_ref()?;
-                Some(Filter::Redirect(Redirect {
-                    scheme: redirect.scheme.clone(),
-                    hostname: redirect.hostname.clone(),
-                    port: redirect.port,
-                    path: redirect.path.as_ref().and_then(new_path),
-                    status: redirect.status_code.unwrap_or(302),
-                }))
-            }
-            "URLRewrite" => {
-                let rewrite = view.url_rewrite.as_ref()?;
-                Some(Filter::Rewrite {
-                    hostname: rewrite.hostname.clone(),
-                    path: rewrite.path.as_ref().and_then(new_path),
-                })
-            }
-            "RequestMirror" => {
-                let mirror = view.request_mirror.as_ref()?;
-                let per_million = match (&mirror.percent, &mirror.fraction) {
-                    (Some(percent), _) => u64::from(*percent) * 10_000,
-                    (None, Some(fraction)) => {
-                        let whole = u64::from(fraction.denominator.unwrap_or(100).max(1));
-                        u64::from(fraction.numerator) * 1_000_000 / whole
-                    }
-                    (None, None) => 1_000_000,
-                };
-                match self.backend(&mirror.backend_ref, None) {
-                    Ok(backend) => Some(Filter::Mirror {
-                        backend,
-                        per_million: u32::try_from(per_million.min(1_000_000)).unwrap_or_default(),
-                    }),
-                    // Requests are still served, without mirroring.
-                    Err(condition) => {
-                        self.unresolved(condition);
-                        Some(Filter::RequestHeaders(HeaderChanges::default()))
-                    }
-                }
-            }
-            other => {
-                self.refuse(format!("filters of type {other} are not supported"));
-                None
-            }
-        }
-    }
-}
-
-fn header_changes(modifier: &HeaderModifier) -> HeaderChanges {
-    let pairs = |views: &[ValueView]| {
-        let pairs = views.iter();
-        let pairs = pairs.map(|v| (v.name.clone(), v.value.clone().unwrap_or_default()));
-        pairs.collect()
-    };
-    HeaderChanges {
-        set: pairs(&modifier.set),
-        add: pairs(&modifier.add),
-        remove: modifier.remove.clone(),
-    }
-}
-
-fn new_path(path: &PathModifier) -> Option<PathRewrite> {
-    let full = path.replace_full_path.clone().map(PathRewrite::Full);
-    full.or_else(|| path.replace_prefix_match.clone().map(PathRewrite::Prefix))
 }
 
 /// Parses a duration such as `1h30m` or `500ms` (GEP-2257).

@@ -10,7 +10,7 @@ use crate::gateway_api::routes::RoutePlan;
 const OTHER: &str = "other";
 
 /// A GatewayClass that this gateway serves, and a Gateway with these listeners.
-fn gateway(listeners: &Value) -> [(&'static str, Value); 2] {
+pub(super) fn gateway(listeners: &Value) -> [(&'static str, Value); 2] {
     let class = json!({"metadata": {"name": "kontiki"}, "spec": {"controllerName": ingress::class::CONTROLLER}});
     let spec = json!({"gatewayClassName": "kontiki", "listeners": listeners});
     let metadata = json!({"name": "gw", "creationTimestamp": "2026-01-01T00:00:00Z"});
@@ -20,23 +20,23 @@ fn gateway(listeners: &Value) -> [(&'static str, Value); 2] {
     ]
 }
 
-fn http_listener() -> Value {
+pub(super) fn http_listener() -> Value {
     json!([{"name": "http", "port": 80, "protocol": "HTTP"}])
 }
 
 /// A route to the Gateway.
-fn route(name: &str, hostnames: &[&str], rules: &Value) -> Value {
+pub(super) fn route(name: &str, hostnames: &[&str], rules: &Value) -> Value {
     json!({
         "metadata": {"name": name, "creationTimestamp": "2026-01-01T00:00:00Z"},
         "spec": {"parentRefs": [{"name": "gw"}], "hostnames": hostnames, "rules": rules},
     })
 }
 
-fn to(service: &str) -> Value {
+pub(super) fn to(service: &str) -> Value {
     json!([{"name": service, "port": 80}])
 }
 
-fn objects(all: impl IntoIterator<Item = (&'static str, Value)>) -> FakeObjects {
+pub(super) fn objects(all: impl IntoIterator<Item = (&'static str, Value)>) -> FakeObjects {
     let services = ["a", "b"]
         .into_iter()
         .flat_map(|s| service(s, "10.244.0.5"));
@@ -52,7 +52,12 @@ fn check(objects: &FakeObjects, requests: &[(&str, &str)]) {
 }
 
 /// The reasons of a route's conditions, such as `Accepted ResolvedRefs`.
-fn reasons(plan: &GatewayPlan, objects: &FakeObjects, kind: RouteKind, name: &str) -> String {
+pub(super) fn reasons(
+    plan: &GatewayPlan,
+    objects: &FakeObjects,
+    kind: RouteKind,
+    name: &str,
+) -> String {
     let name = ObjectName::new("shop", name);
     let view = objects.route(kind, &name).expect("it exists");
     let none = RoutePlan::default();

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 use ring::rand::SystemRandom;
 
-use super::limits::KNOWN_PASSWORDS_MAX;
+use super::limits::{BCRYPT_COST_MAX, KNOWN_PASSWORDS_MAX, PASSWORD_BYTES_MAX};
 
 /// The rounds of `$apr1$`.
 const MD5_ROUNDS: usize = 1000;
@@ -87,8 +87,11 @@ impl BasicAuth {
     }
 }
 
-/// Whether a password has this hash. Unknown kinds of hashes match no password.
+/// Whether a password has this hash. Unknown kinds of hashes match no password, and neither do hashes that take too long.
 fn verify(password: &str, hash: &str) -> bool {
+    if password.len() > PASSWORD_BYTES_MAX {
+        return false;
+    }
     if let Some(salted) = hash.strip_prefix("$apr1$") {
         let salt = salted.split('$').next().unwrap_or_default();
         return apr1(password.as_bytes(), salt.as_bytes()) == salted;
@@ -96,7 +99,9 @@ fn verify(password: &str, hash: &str) -> bool {
     if let Some(sha) = hash.strip_prefix("{SHA}") {
         return STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, password.as_bytes())) == sha;
     }
-    bcrypt::verify(password, hash).unwrap_or_default()
+    let parts = hash.parse::<bcrypt::HashParts>();
+    parts.is_ok_and(|parts| parts.get_cost() <= BCRYPT_COST_MAX)
+        && bcrypt::verify(password, hash).unwrap_or_default()
 }
 
 /// `SALT$HASH` of Apache's variant of MD5-crypt.
@@ -186,5 +191,16 @@ mod tests {
         assert!(!allows("ann:admin2"));
         assert!(!allows("bob:admin"));
         assert!(!auth.allows(None));
+    }
+
+    #[test]
+    fn expensive_hashes_are_not_computed() {
+        let days = "$2y$31$c4WoMPo3SXsafkva.HHa6uXQZWr7oboPiC2bT/r7q1BB8I2s0BRqC";
+        assert!(!verify("myPassword", days));
+        let long = "x".repeat(PASSWORD_BYTES_MAX + 1);
+        assert!(!verify(
+            &long,
+            &format!("$apr1${}", apr1(long.as_bytes(), b"salt"))
+        ));
     }
 }

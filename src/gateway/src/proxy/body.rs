@@ -9,6 +9,7 @@ use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use tokio::time::Sleep;
 
+use super::activity::ActiveRequest;
 use super::backends::InFlightGuard;
 use super::connections::Http1Connection;
 use super::limits::BODY_IDLE_TIMEOUT;
@@ -50,7 +51,7 @@ pub(crate) struct RequestStream {
     incoming: Incoming,
     /// How many more bytes the client may send.
     allowed_bytes: u64,
-    /// HTTP/1.1 clients must keep sending. HTTP/2 allows long-lived streams, and uses pings instead.
+    /// Clients must keep sending, except in HTTP/2 bodies of unknown length, which can be long-lived streams.
     has_idle_timeout: bool,
     idle: Option<Pin<Box<Sleep>>>,
     /// The process uptime when the last chunk arrived.
@@ -156,6 +157,8 @@ fn take(bytes: &mut Bytes) -> Option<Frame<Bytes>> {
 pub(crate) struct ResponseBody {
     content: Content,
     record: RequestRecord,
+    /// Keeps an HTTP/2 connection from counting as idle.
+    active: Option<ActiveRequest>,
 }
 
 #[derive(Debug)]
@@ -220,10 +223,16 @@ impl Forwarded {
 }
 
 impl ResponseBody {
+    /// Counts the request as active until the body is dropped.
+    pub(crate) fn keep_active(&mut self, request: Option<ActiveRequest>) {
+        self.active = request;
+    }
+
     pub(crate) fn bytes(bytes: impl Into<Bytes>, record: RequestRecord) -> ResponseBody {
         ResponseBody {
             content: Content::Bytes(bytes.into()),
             record,
+            active: None,
         }
     }
 
@@ -232,6 +241,7 @@ impl ResponseBody {
         ResponseBody {
             content: Content::Forwarded(forwarded),
             record,
+            active: None,
         }
     }
 }

@@ -28,7 +28,7 @@ use super::headers::{
 };
 use super::hosts::Route;
 use super::limits::{HALF_CLOSED_TIMEOUT, REPLAY_BYTES_MAX, RESPONSE_TIMEOUT};
-use super::path::{normalize, normalize_for_match};
+use super::path::{normalize_for_match, normalize_for_rewrite};
 use super::send::{BackendResponse, RetryPolicy, send};
 use super::server_tls::HostTls;
 use super::stats::RequestRecord;
@@ -204,11 +204,7 @@ impl RoutedRequest<'_> {
         }
         record.set_request_id(ensure_request_id(&mut head.headers));
         let pattern = &self.route.pattern.path;
-        let mut path = normalize(uri.path());
-        if path.contains("%2F") && !pattern.matches(&path) {
-            // The part of the path that the route matched contains an escaped slash.
-            path = normalize_for_match(uri.path());
-        }
+        let path = normalize_for_rewrite(uri.path(), |path| pattern.matches(path));
         let mut request = FilteredRequest {
             head,
             client: self.client,
@@ -366,11 +362,9 @@ async fn read_body(
     if body.is_end_stream() {
         return Ok(RequestBody::Buffered(Bytes::new()));
     }
-    let is_short = body
-        .size_hint()
-        .exact()
-        .is_some_and(|length| length <= REPLAY_BYTES_MAX);
-    let stream = RequestStream::new(body, bytes_max, !is_http2);
+    let length = body.size_hint().exact();
+    let is_short = length.is_some_and(|length| length <= REPLAY_BYTES_MAX);
+    let stream = RequestStream::new(body, bytes_max, !is_http2 || length.is_some());
     if !is_short || !is_sent_again {
         return Ok(RequestBody::Stream(stream));
     }

@@ -19,6 +19,8 @@ const SCHEME: HeaderName = HeaderName::from_static("x-scheme");
 const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
 const KEEP_ALIVE: HeaderName = HeaderName::from_static("keep-alive");
+/// No standard has this header, but CGI turns it into the variable `HTTP_PROXY`, which redirects the requests of a backend (httpoxy).
+const PROXY: HeaderName = HeaderName::from_static("proxy");
 const PROXY_CONNECTION: HeaderName = HeaderName::from_static("proxy-connection");
 
 /// The header values that describe a client's connection to backends.
@@ -88,6 +90,7 @@ fn is_hop_by_hop(name: &HeaderName) -> bool {
     let names = [
         "connection",
         "keep-alive",
+        "proxy",
         "proxy-connection",
         "te",
         "transfer-encoding",
@@ -101,6 +104,10 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     // Most messages have none, and one pass over their few names is cheaper than a lookup for each header.
     if !headers.keys().any(is_hop_by_hop) {
         return;
+    }
+    if headers.remove(header::TRANSFER_ENCODING).is_some() {
+        // The encoding has determined the length of the body (RFC 9112, section 6.3).
+        headers.remove(header::CONTENT_LENGTH);
     }
     if headers.contains_key(header::CONNECTION) {
         let named: Vec<HeaderName> = headers
@@ -121,12 +128,7 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
         }
         headers.remove(header::CONNECTION);
     }
-    for name in [
-        KEEP_ALIVE,
-        PROXY_CONNECTION,
-        header::TRANSFER_ENCODING,
-        header::UPGRADE,
-    ] {
+    for name in [KEEP_ALIVE, PROXY, PROXY_CONNECTION, header::UPGRADE] {
         headers.remove(name);
     }
     // Other `TE` values concern only the transfer encoding of this connection.
@@ -135,11 +137,21 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// The protocol that an HTTP/1.1 message upgrades to. Upgrades to HTTP/2 are ignored, because the proxy supports it without an upgrade.
+/// Whether a value of `Upgrade` lists a version of HTTP.
+fn offers_http(protocols: &HeaderValue) -> bool {
+    protocols
+        .as_bytes()
+        .split(|byte| *byte == b',')
+        .any(|protocol| {
+            let protocol = protocol.trim_ascii().to_ascii_lowercase();
+            protocol.starts_with(b"h2") || protocol.starts_with(b"http/")
+        })
+}
+
+/// The protocol that an HTTP/1.1 message upgrades to. Upgrades to HTTP/2 are ignored: requests in such a tunnel would bypass the routes
+/// and their filters.
 pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
-    let protocol = headers
-        .get(header::UPGRADE)
-        .filter(|v| !v.as_bytes().eq_ignore_ascii_case(b"h2c"))?;
+    let protocol = headers.get(header::UPGRADE).filter(|v| !offers_http(v))?;
     let connection = headers
         .get_all(header::CONNECTION)
         .iter()
@@ -288,5 +300,19 @@ mod tests {
         let mut names: Vec<&str> = headers.keys().map(HeaderName::as_str).collect();
         names.sort_unstable();
         assert_eq!(names, ["te", "x-forwarded-for"]);
+    }
+
+    #[test]
+    fn no_spelling_upgrades_to_http2() {
+        for (protocols, is_upgraded) in [
+            ("websocket", true),
+            ("H2C", false),
+            ("websocket, h2c", false),
+            ("HTTP/2.0", false),
+        ] {
+            let mut headers = HeaderMap::new();
+            set_upgrade(&mut headers, HeaderValue::from_static(protocols));
+            assert_eq!(upgrade(&headers).is_some(), is_upgraded, "{protocols}");
+        }
     }
 }

@@ -16,9 +16,9 @@ pub(crate) const STREAM_BYTES_MAX: u32 = 256 << 10;
 /// frame for every 512 bytes of this window, as when one client reads a stream of short gRPC messages slowly.
 pub(crate) const BACKEND_WINDOW_BYTES: u32 = 32 << 20;
 /// The timeout for the first bytes of a connection including its TLS handshake, and for the headers of a request. An idle connection is
-/// closed after the same time.
+/// closed after the same time; with HTTP/2, after up to twice that time.
 pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// The timeout between two chunks of an HTTP/1.1 request body.
+/// The timeout between two chunks of a request body, except in HTTP/2 streams of unknown length.
 pub(crate) const BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long HTTP/2 connections may be idle before they are pinged, and the timeout for the reply.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(60);
@@ -56,6 +56,10 @@ pub(crate) const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) const REGEX_BYTES_MAX: usize = 1 << 20;
 /// The size of each filter's cache of verified passwords, which exists because bcrypt takes milliseconds.
 pub(crate) const KNOWN_PASSWORDS_MAX: usize = 1024;
+/// The longest password of basic authentication, as in `htpasswd`. The time to verify an MD5 hash grows with the length.
+pub(crate) const PASSWORD_BYTES_MAX: usize = 255;
+/// The highest cost of a bcrypt hash, which takes about a second. Each further step doubles the time for which a request blocks a thread.
+pub(crate) const BCRYPT_COST_MAX: u32 = 14;
 /// The maximum number of queued access log lines. Further lines are dropped.
 pub(crate) const ACCESS_LOG_LINES_MAX: usize = 4096;
 /// How long a proxy process may take to finish its requests after SIGTERM, which it gets when a new process replaces it.

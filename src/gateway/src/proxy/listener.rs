@@ -1,7 +1,7 @@
 //! Accepts TCP connections, detects their protocol (HTTP/1.1, HTTP/2 or TLS), and serves or tunnels them.
 
 use std::convert::Infallible;
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -24,6 +24,7 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use super::Shared;
+use super::activity::Activity;
 use super::backends::SharedBackend;
 use super::client::Client;
 use super::connections::connect_tcp;
@@ -196,10 +197,14 @@ async fn serve_http(
     is_http2: bool,
 ) {
     let (all, connected) = (shared.clone(), client.clone());
+    let activity = is_http2.then(Arc::<Activity>::default);
+    let counted = activity.clone();
     let service = service_fn(move |request| {
         let (all, connected) = (all.clone(), connected.clone());
+        let active = counted.as_ref().map(Activity::begin);
         async move {
             let mut response = respond(&all, &connected, request).await;
+            response.body_mut().keep_active(active);
             let is_last = !is_http2 && all.is_draining.load(Ordering::Relaxed);
             if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                 let close = HeaderValue::from_static("close");
@@ -209,7 +214,7 @@ async fn serve_http(
         }
     });
     let io = TokioIo::new(transport);
-    if is_http2 {
+    if let Some(activity) = activity {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())
@@ -220,13 +225,13 @@ async fn serve_http(
             .max_send_buf_size(STREAM_BYTES_MAX as usize)
             .max_header_list_size(u32::try_from(HEAD_BYTES_MAX).unwrap_or(u32::MAX));
         let connection = pin!(builder.serve_connection(io, service));
-        run(
-            connection,
-            &shared,
-            &client,
-            http2::Connection::graceful_shutdown,
-        )
-        .await;
+        let idle = activity.idle_for(HEAD_TIMEOUT);
+        let shut_down = http2::Connection::graceful_shutdown;
+        tokio::select! {
+            () = run(connection, &shared, &client, idle, shut_down) => {}
+            // A graceful shutdown waits for the client, which may not even have sent its preface.
+            () = activity.idle_for(2 * HEAD_TIMEOUT) => {}
+        }
     } else {
         let mut builder = http1::Builder::new();
         builder
@@ -239,19 +244,24 @@ async fn serve_http(
             connection,
             &shared,
             &client,
+            // The timeout for the headers of the next request closes an idle connection.
+            pending(),
             http1::UpgradeableConnection::graceful_shutdown,
         )
         .await;
     }
 }
 
-/// Runs a connection until it closes. While the process drains, the connection closes after its next request.
+/// Runs a connection until it closes. While the process drains, the connection closes after its next request. It also
+/// closes when `idle` completes.
 async fn run<C: Future>(
     mut connection: Pin<&mut C>,
     shared: &Shared,
     client: &Client,
+    idle: impl Future<Output = ()>,
     shut_down: impl FnOnce(Pin<&mut C>),
 ) {
+    let mut idle = pin!(idle);
     let mut is_drained = pin!(async {
         shared.draining.cancelled().await;
         // Clears the notification of earlier requests. The response to the next request announces that the connection closes.
@@ -263,6 +273,9 @@ async fn run<C: Future>(
     let has_ended = poll_fn(|cx| {
         if connection.as_mut().poll(cx).is_ready() {
             return Poll::Ready(true);
+        }
+        if idle.as_mut().poll(cx).is_ready() {
+            return Poll::Ready(false);
         }
         if is_registered && !shared.is_draining.load(Ordering::Relaxed) {
             return Poll::Pending;

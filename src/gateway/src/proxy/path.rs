@@ -9,7 +9,7 @@ use crate::config::PathRewrite;
 
 /// Normalizes a path: resolves `.` and `..`, merges slashes, and decodes unnecessary escapes (`%61`). Otherwise `/public/../admin` would
 /// bypass the filters of `/admin`. An escaped slash is kept, because rewritten paths need it.
-pub(crate) fn normalize(path: &str) -> Cow<'_, str> {
+fn normalize(path: &str) -> Cow<'_, str> {
     let bytes = path.as_bytes();
     let is_plain = bytes.iter().enumerate().all(|(i, b)| match b {
         b'/' => !matches!(bytes.get(i + 1), Some(b'/' | b'.')),
@@ -48,6 +48,23 @@ pub(crate) fn normalize_for_match(path: &str) -> Cow<'_, str> {
     }
     let decoded = path.replace("%2F", "/").replace("%2f", "/");
     Cow::Owned(normalize(&decoded).into_owned())
+}
+
+/// The normalized path that rewrites start from; `matches_route` tests the path condition of the selected route. Escaped slashes are
+/// kept, unless the route has matched one, or they hide a `..` that would lead a backend out of the rewritten prefix.
+pub(crate) fn normalize_for_rewrite(
+    path: &str,
+    matches_route: impl Fn(&str) -> bool,
+) -> Cow<'_, str> {
+    let escaped = normalize(path);
+    if !path.contains("%2") {
+        return escaped;
+    }
+    let mut elements = escaped.split('/').flat_map(|element| element.split("%2F"));
+    if elements.any(|element| element == "..") || !matches_route(&escaped) {
+        return normalize_for_match(path);
+    }
+    escaped
 }
 
 /// Whether this byte may appear unescaped in a path.
@@ -161,6 +178,20 @@ mod tests {
             ("/a%252Fb", "/a%252Fb"),
         ] {
             assert_eq!(normalize_for_match(path), expected, "{path}");
+        }
+    }
+
+    #[test]
+    fn escaped_slashes_do_not_lead_out_of_a_rewritten_prefix() {
+        for (path, expected) in [
+            ("/app/a%2fb", "/app/a%2Fb"),
+            ("/app%2Fa", "/app/a"),
+            ("/app/..%2F..%2Fapp/x", "/app/x"),
+            ("/app/%2e%2e%2fapp/x", "/app/x"),
+            ("/app%2Fb/../xxxadmin", "/app/xxxadmin"),
+        ] {
+            let normalized = normalize_for_rewrite(path, |path| path.starts_with("/app/"));
+            assert_eq!(normalized, expected, "{path}");
         }
     }
 

@@ -7,11 +7,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, HOST};
+use http::header::{CONTENT_TYPE, HOST, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::uri::{Authority, PathAndQuery, Scheme};
 use http::{HeaderValue, Request, Response, StatusCode, Uri, Version};
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use kontiki_base::Tasks;
 
 use super::backends::{EndpointSet, InFlightGuard};
@@ -110,6 +110,11 @@ impl OutgoingRequest {
         } else {
             if head.version == Version::HTTP_2 {
                 join_cookies(&mut head.headers);
+            }
+            if body.size_hint().exact().is_none() {
+                // Without this header the HTTP library drops the body of a GET request.
+                head.headers
+                    .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
             }
             head.headers.insert(HOST, host);
             head.uri = Uri::from(path);

@@ -78,3 +78,20 @@ fn bind_address(address: SocketAddr, is_udp: bool) -> std::result::Result<OwnedF
     }
     Ok(socket)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn connections_inherit_the_timeout_for_slow_readers() {
+        let socket = bind_address((Ipv4Addr::LOCALHOST, 0).into(), false).expect("bound");
+        let listener = tokio::net::TcpListener::from_std(socket.into()).expect("a listener");
+        let address = listener.local_addr().expect("an address");
+        let _client = tokio::net::TcpStream::connect(address)
+            .await
+            .expect("connected");
+        let (accepted, _) = listener.accept().await.expect("accepted");
+        assert_eq!(sockopt::tcp_user_timeout(&accepted), Ok(USER_TIMEOUT_MS));
+    }
+}

@@ -77,6 +77,8 @@ pub struct GatewaySpec {
     pub gateway_class_name: String,
     #[serde(deserialize_with = "null_is_default")]
     pub listeners: Vec<ListenerView>,
+    /// `GatewayTLSConfig`, which only definitions that a user has installed have.
+    pub tls: Value,
 }
 
 /// `Listener`.
@@ -405,6 +407,8 @@ pub struct TlsValidation {
     pub hostname: String,
     #[serde(rename = "caCertificateRefs", deserialize_with = "null_is_default")]
     pub ca_certificate_refs: Vec<Reference>,
+    #[serde(rename = "subjectAltNames", deserialize_with = "null_is_default")]
+    pub subject_alt_names: Vec<Value>,
 }
 
 macro_rules! views {

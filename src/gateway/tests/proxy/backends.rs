@@ -128,6 +128,18 @@ async fn failures_of_backends_have_the_status_that_users_know() {
 }
 
 #[tokio::test]
+async fn the_length_of_a_chunked_response_is_not_passed_on() {
+    let gateway = Gateway::start(ListenerProtocol::Http);
+    let answer = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\ntransfer-encoding: chunked\r\n\r\n5\r\nwhole\r\n0\r\n\r\n";
+    gateway.serve(vec![route()], endpoints(&[server(Some(answer)).await]));
+    let response = gateway.exchange(GET).await;
+    assert!(
+        response.contains("whole") && !response.contains("content-length"),
+        "{response}"
+    );
+}
+
+#[tokio::test]
 async fn a_cookie_keeps_a_client_at_its_endpoint() {
     let gateway = Gateway::start(ListenerProtocol::Http);
     let (first, second) = (echo_server().await, echo_server().await);

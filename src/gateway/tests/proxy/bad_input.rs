@@ -93,3 +93,19 @@ async fn no_request_is_smuggled_in_another_one() {
         );
     }
 }
+
+#[tokio::test]
+async fn a_chunked_get_keeps_its_body_and_loses_the_header_proxy() {
+    let gateway = Gateway::start(ListenerProtocol::Http);
+    let route = HttpRoute {
+        backends: to_web(),
+        ..HttpRoute::default()
+    };
+    gateway.serve(vec![route], endpoints(&[echo_server().await.0]));
+    let request = "GET / HTTP/1.1\r\nhost: a\r\nproxy: elsewhere\r\nconnection: close\r\ntransfer-encoding: chunked\r\n\r\n5\r\nquery\r\n0\r\n\r\n";
+    let response = gateway.exchange(request).await;
+    assert!(
+        response.ends_with("\nquery") && !response.contains("elsewhere"),
+        "{response}"
+    );
+}

@@ -11,6 +11,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
+use crate::slow_clients::eventually;
 use crate::{Gateway, echo_server, endpoints, status, to_web};
 
 const GET: &[u8] = b"GET / HTTP/1.1\r\nhost: shop.example.com\r\n\r\n";
@@ -48,6 +49,15 @@ async fn connect(
     hostname: &str,
     trusted: &[&Certificate],
 ) -> std::io::Result<TlsStream<TcpStream>> {
+    connect_with_alpn(port, hostname, trusted, Vec::new()).await
+}
+
+async fn connect_with_alpn(
+    port: u16,
+    hostname: &str,
+    trusted: &[&Certificate],
+    protocols: Vec<Vec<u8>>,
+) -> std::io::Result<TlsStream<TcpStream>> {
     let mut roots = RootCertStore::empty();
     for certificate in trusted {
         roots.add(certificate.der.clone()).expect("a certificate");
@@ -56,7 +66,8 @@ async fn connect(
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .expect("versions");
-    let config = builder.with_root_certificates(roots).with_no_client_auth();
+    let mut config = builder.with_root_certificates(roots).with_no_client_auth();
+    config.alpn_protocols = protocols;
     let stream = TcpStream::connect(("127.0.0.1", port)).await?;
     let name = ServerName::try_from(hostname.to_owned()).expect("a name");
     TlsConnector::from(Arc::new(config))
@@ -175,4 +186,19 @@ async fn hosts_have_their_own_tls() {
             "{hostname}: {error:?}"
         );
     }
+}
+
+#[tokio::test]
+async fn a_client_that_negotiates_http2_and_stays_silent_is_disconnected() {
+    let gateway = Gateway::start(ListenerProtocol::Tls);
+    let certificate = certificate("shop");
+    let tls = TlsMode::Terminate(certificate.served.clone());
+    gateway.update(|config| drop(config.hosts.insert(gateway.key("shop"), host(tls))));
+    let connected =
+        connect_with_alpn(gateway.port, "shop", &[&certificate], vec![b"h2".into()]).await;
+    let mut stream = connected.expect("connected");
+    // The proxy sends its settings after the handshake.
+    stream.read_u8().await.expect("the first frame");
+    // The proxy closes the connection without a TLS alert.
+    let _ = eventually(stream.read_to_end(&mut Vec::new())).await;
 }

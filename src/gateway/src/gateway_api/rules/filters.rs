@@ -1,0 +1,105 @@
+//! Translates the filters of Gateway API routes. No I/O.
+
+use super::Rules;
+use crate::config::{Filter, HeaderChanges, PathRewrite, Redirect};
+use crate::views::gateway_api::{FilterView, HeaderModifier, PathModifier, ValueView};
+
+impl Rules<'_> {
+    pub(super) fn filters(&mut self, views: &[FilterView]) -> Vec<Filter> {
+        let mut out = Vec::new();
+        for view in views {
+            match self.filter(view) {
+                Some(filter) => out.push(filter),
+                // Skipping an invalid filter could expose what it protects, so requests fail instead.
+                None => out.push(Filter::Respond(500)),
+            }
+        }
+        out
+    }
+
+    fn filter(&mut self, view: &FilterView) -> Option<Filter> {
+        match view.type_.as_str() {
+            "RequestHeaderModifier" => {
+                let changes = self.header_changes(view.request_header_modifier.as_ref()?);
+                changes.map(Filter::RequestHeaders)
+            }
+            "ResponseHeaderModifier" => {
+                let changes = self.header_changes(view.response_header_modifier.as_ref()?);
+                changes.map(Filter::ResponseHeaders)
+            }
+            "RequestRedirect" => {
+                let redirect = view.request_redirect.as_ref()?;
+                Some(Filter::Redirect(Redirect {
+                    scheme: redirect.scheme.clone(),
+                    hostname: redirect.hostname.clone(),
+                    port: redirect.port,
+                    path: redirect.path.as_ref().and_then(new_path),
+                    status: redirect.status_code.unwrap_or(302),
+                }))
+            }
+            "URLRewrite" => {
+                let rewrite = view.url_rewrite.as_ref()?;
+                Some(Filter::Rewrite {
+                    hostname: rewrite.hostname.clone(),
+                    path: rewrite.path.as_ref().and_then(new_path),
+                })
+            }
+            "RequestMirror" => {
+                let mirror = view.request_mirror.as_ref()?;
+                let per_million = match (&mirror.percent, &mirror.fraction) {
+                    (Some(percent), _) => u64::from(*percent) * 10_000,
+                    (None, Some(fraction)) => {
+                        let whole = u64::from(fraction.denominator.unwrap_or(100).max(1));
+                        u64::from(fraction.numerator) * 1_000_000 / whole
+                    }
+                    (None, None) => 1_000_000,
+                };
+                match self.backend(&mirror.backend_ref, None) {
+                    Ok(backend) => Some(Filter::Mirror {
+                        backend,
+                        per_million: u32::try_from(per_million.min(1_000_000)).unwrap_or_default(),
+                    }),
+                    // Requests are still served, without mirroring.
+                    Err(condition) => {
+                        self.unresolved(condition);
+                        Some(Filter::RequestHeaders(HeaderChanges::default()))
+                    }
+                }
+            }
+            other => {
+                self.refuse(format!("filters of type {other} are not supported"));
+                None
+            }
+        }
+    }
+
+    /// Translates a header modifier; `None` if it sets the length of a message, which would let one message end inside another.
+    fn header_changes(&mut self, modifier: &HeaderModifier) -> Option<HeaderChanges> {
+        let mut names = modifier
+            .set
+            .iter()
+            .chain(&modifier.add)
+            .map(|v| v.name.to_lowercase());
+        if let Some(name) =
+            names.find(|name| matches!(&**name, "content-length" | "transfer-encoding"))
+        {
+            self.refuse(format!("a filter cannot set the header {name}"));
+            return None;
+        }
+        let pairs = |views: &[ValueView]| {
+            let pairs = views.iter();
+            let pairs = pairs.map(|v| (v.name.clone(), v.value.clone().unwrap_or_default()));
+            pairs.collect()
+        };
+        Some(HeaderChanges {
+            set: pairs(&modifier.set),
+            add: pairs(&modifier.add),
+            remove: modifier.remove.clone(),
+        })
+    }
+}
+
+fn new_path(path: &PathModifier) -> Option<PathRewrite> {
+    let full = path.replace_full_path.clone().map(PathRewrite::Full);
+    full.or_else(|| path.replace_prefix_match.clone().map(PathRewrite::Prefix))
+}

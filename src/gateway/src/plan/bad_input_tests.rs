@@ -1,0 +1,170 @@
+//! Unit tests of the plan for unusable certificates, and for settings that would be unsafe to ignore.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+
+use super::fake::{certificate, now, outcome, service};
+use super::gateway_tests::{gateway, http_listener, objects, reasons, route, to};
+use super::*;
+
+fn https_listener(port: u16) -> Value {
+    let tls = json!({"certificateRefs": [{"name": "tls"}]});
+    json!({"name": format!("https-{port}"), "port": port, "protocol": "HTTPS", "tls": tls})
+}
+
+#[test]
+fn expired_and_mismatched_certificates_are_reported_and_not_served() {
+    let (_, valid) = certificate("tls", "a.example.com");
+    let mut mismatched = valid.clone();
+    mismatched["data"]["tls.key"] = certificate("tls", "a.example.com").1["data"]["tls.key"].take();
+    let tls = json!([{"hosts": ["a.example.com"], "secretName": "tls"}]);
+    let spec = json!({"tls": tls, "rules": [{"host": "a.example.com"}]});
+    let ingress = json!({"metadata": {"name": "web"}, "spec": spec});
+    for (secret, time, expected) in [
+        (valid, Timestamp::MAX, "has an expired certificate"),
+        (mismatched, now(), "does not match its certificate"),
+    ] {
+        let all = gateway(&json!([https_listener(8443)])).into_iter();
+        let objects = objects(all.chain([("Secret", secret), ("Ingress", ingress.clone())]));
+        let mut plan = objects.plan();
+        plan.update(&[Change::Time].into(), &objects, time);
+        let problems = plan.problems(&ObjectName::new("shop", "web"), &objects);
+        assert!(
+            problems.iter().any(|p| p.message.contains(expected)),
+            "{problems:?}"
+        );
+        let hostname = "a.example.com".to_owned();
+        assert_eq!(
+            plan.config().hosts[&HostKey {
+                port: 443,
+                hostname
+            }]
+                .tls,
+            None
+        );
+        let listener = &plan.gateways().listeners().all[0];
+        assert!(listener.conditions[2].message.contains(expected));
+        assert!(!plan.config().listeners.contains_key(&8443));
+    }
+}
+
+#[test]
+fn listeners_that_require_client_certificates_are_not_served() {
+    let [class, (kind, mut object)] = gateway(&json!([443, 8443, 9443].map(https_listener)));
+    let required = json!({"validation": {"caCertificateRefs": [{"name": "ca"}]}});
+    let optional = json!({"validation": {"mode": "AllowInsecureFallback"}});
+    let ports = json!([{"port": 8443, "tls": {}}, {"port": 9443, "tls": optional}]);
+    object["spec"]["tls"] = json!({"frontend": {"default": required, "perPort": ports}});
+    let plan = objects([class, (kind, object), certificate("tls", "a.example.com")]).plan();
+    let ports: Vec<u16> = plan.config().listeners.keys().copied().collect();
+    assert_eq!(ports, [8443, 9443]);
+}
+
+#[test]
+fn names_in_endpoint_slices_are_no_addresses() {
+    let [service, (kind, mut slice)] = service("local", "127.0.0.1");
+    // The API refuses loopback and link-local addresses only in slices of addresses.
+    slice["addressType"] = "FQDN".into();
+    let web = route("r", &[], &json!([{"backendRefs": to("local")}]));
+    let all = gateway(&http_listener()).into_iter();
+    let plan = objects(all.chain([service, (kind, slice), ("HTTPRoute", web)])).plan();
+    assert_eq!(plan.config().backends["shop/local:80"].endpoints, []);
+}
+
+#[test]
+fn routes_cannot_set_the_length_of_messages() {
+    for (kind, field, name) in [
+        (
+            "RequestHeaderModifier",
+            "requestHeaderModifier",
+            "Content-Length",
+        ),
+        (
+            "ResponseHeaderModifier",
+            "responseHeaderModifier",
+            "transfer-encoding",
+        ),
+    ] {
+        let filters = json!([{"type": kind, field: {"set": [{"name": name, "value": "9"}]}}]);
+        let web = route(
+            "r",
+            &[],
+            &json!([{"filters": filters, "backendRefs": to("a")}]),
+        );
+        let objects = objects(
+            gateway(&http_listener())
+                .into_iter()
+                .chain([("HTTPRoute", web)]),
+        );
+        let plan = objects.plan();
+        let reasons = reasons(&plan, &objects, RouteKind::Http, "r");
+        assert_eq!(reasons, "UnsupportedValue ResolvedRefs");
+        assert_eq!(outcome(plan.config(), "GET http://x/"), "404");
+    }
+}
+
+#[test]
+fn the_timeouts_of_a_rule_replace_the_default_for_backends() {
+    let backend_timeout = |timeouts: Value| {
+        let web = route(
+            "r",
+            &[],
+            &json!([{"timeouts": timeouts, "backendRefs": to("a")}]),
+        );
+        let plan = objects(
+            gateway(&http_listener())
+                .into_iter()
+                .chain([("HTTPRoute", web)]),
+        )
+        .plan();
+        let host = plan.config().hosts.values().next().expect("a host");
+        host.routes[0].backend_timeout
+    };
+    assert_eq!(backend_timeout(json!({})), None);
+    assert_eq!(
+        backend_timeout(json!({"request": "5m"})),
+        Some(Duration::from_mins(5))
+    );
+    let both = json!({"request": "5m", "backendRequest": "1s"});
+    assert_eq!(backend_timeout(both), Some(Duration::from_secs(1)));
+    for field in ["request", "backendRequest"] {
+        assert!(backend_timeout(json!({field: "0s"})) > Some(Duration::from_hours(24)));
+    }
+}
+
+#[test]
+fn an_invalid_backend_keeps_its_share_of_connections() {
+    let backends = json!([{"name": "a", "port": 80}, {"name": "none", "port": 80, "weight": 4}]);
+    let tcp = route("r", &[], &json!([{"backendRefs": backends}]));
+    let all = gateway(&json!([{"name": "tcp", "port": 5432, "protocol": "TCP"}])).into_iter();
+    let plan = objects(all.chain([("TCPRoute", tcp)])).plan();
+    let backends = plan.config().streams[&5432].iter();
+    let backends: Vec<_> = backends.map(|b| (b.name.as_str(), b.weight)).collect();
+    assert_eq!(backends, [("shop/a:80", 1), ("", 4)]);
+}
+
+#[test]
+fn a_policy_with_other_subject_alternative_names_is_refused() {
+    let (_, secret) = certificate("ca", "a.internal");
+    let secret = serde_json::from_value(secret).expect("a Secret");
+    let data = json!({"ca.crt": crate::certificates::secret_text(&secret, "tls.crt")});
+    let objects = objects([(
+        "ConfigMap",
+        json!({"metadata": {"name": "ca"}, "data": data}),
+    )]);
+    for (name, is_accepted) in [
+        (json!({"type": "Hostname", "hostname": "a.internal"}), true),
+        (json!({"type": "URI", "uri": "spiffe://cluster/a"}), false),
+    ] {
+        let references = json!([{"kind": "ConfigMap", "name": "ca"}]);
+        let validation = json!({"hostname": "a.internal", "caCertificateRefs": references, "subjectAltNames": [name]});
+        let policy = json!({"metadata": {"namespace": "shop"}, "spec": {"validation": validation}});
+        let policy = serde_json::from_value(policy).expect("a policy");
+        assert_eq!(
+            backend_tls::read(&policy, &objects).is_ok(),
+            is_accepted,
+            "{name}"
+        );
+    }
+}

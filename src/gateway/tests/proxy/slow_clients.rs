@@ -1,0 +1,151 @@
+//! Tests that slow and idle clients cannot hold the proxy's connections or memory. The tests advance the clock instead of waiting.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::Request;
+use http_body_util::combinators::BoxBody;
+use http_body_util::{BodyExt, Empty, StreamBody};
+use hyper::body::Frame;
+use hyper::client::conn::http2::{SendRequest, handshake};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use kontiki_gateway::config::{HttpRoute, ListenerProtocol};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinHandle;
+use tokio::time::timeout;
+
+use crate::{Gateway, echo_server, endpoints, status, to_web};
+
+/// How far the clock is advanced at a time, and how often at most.
+const STEP: Duration = Duration::from_secs(20);
+const STEPS_MAX: usize = 600;
+/// The real time in which the sockets make progress after each step.
+const PAUSE: Duration = Duration::from_millis(50);
+/// More than the buffers of the kernel and of the proxy hold together.
+const BUFFERED_BYTES_MAX: usize = 64 << 20;
+
+/// Advances the clock until the future completes.
+pub(crate) async fn eventually<T>(future: impl Future<Output = T>) -> T {
+    let mut future = pin!(future);
+    for _ in 0..STEPS_MAX {
+        if let Ok(output) = timeout(PAUSE, future.as_mut()).await {
+            return output;
+        }
+        tokio::time::pause();
+        tokio::time::advance(STEP).await;
+        tokio::time::resume();
+    }
+    panic!("the proxy has no timeout for this client");
+}
+
+/// A gateway with one route. As the routes of Ingresses do, it retries, and so buffers short bodies.
+fn gateway(endpoint: std::net::SocketAddr) -> Gateway {
+    let gateway = Gateway::start(ListenerProtocol::Http);
+    let route = HttpRoute {
+        backends: to_web(),
+        retries: 1,
+        ..HttpRoute::default()
+    };
+    gateway.serve(vec![route], endpoints(&[endpoint]));
+    gateway
+}
+
+async fn connect(gateway: &Gateway, bytes: &str) -> TcpStream {
+    let connected = TcpStream::connect(("127.0.0.1", gateway.port)).await;
+    let mut stream = connected.expect("connected");
+    stream.write_all(bytes.as_bytes()).await.expect("sent");
+    stream
+}
+
+async fn until_closed(mut stream: TcpStream) -> String {
+    let mut response = Vec::new();
+    // The proxy may reset the connection.
+    let _ = eventually(stream.read_to_end(&mut response)).await;
+    String::from_utf8_lossy(&response).into_owned()
+}
+
+type Http2Sender = SendRequest<BoxBody<Bytes, Infallible>>;
+
+/// Opens an HTTP/2 connection that answers pings. The task ends with the connection.
+async fn connect_http2(gateway: &Gateway) -> (Http2Sender, JoinHandle<hyper::Result<()>>) {
+    let stream = TokioIo::new(connect(gateway, "").await);
+    let (sender, connection) = handshake(TokioExecutor::new(), stream)
+        .await
+        .expect("HTTP/2");
+    (sender, tokio::spawn(connection))
+}
+
+async fn get(sender: &mut Http2Sender) {
+    let request = Request::get("http://shop/").body(Empty::new().boxed());
+    let response = sender.send_request(request.expect("valid")).await;
+    let body = response.expect("a response").into_body().collect().await;
+    body.expect("a body");
+}
+
+#[tokio::test]
+async fn slow_headers_end_the_connection() {
+    let (echo, requests) = echo_server().await;
+    let gateway = gateway(echo);
+    for sent in ["", "PRI * HT", "GET / HTTP/1.1\r\nhost: a\r\nx: "] {
+        until_closed(connect(&gateway, sent).await).await;
+    }
+    assert_eq!(requests.load(Ordering::SeqCst), 0);
+}
+
+#[tokio::test]
+async fn a_slow_body_gets_a_timeout() {
+    let (echo, requests) = echo_server().await;
+    let gateway = gateway(echo);
+    let request = "POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 1000000\r\n\r\npart";
+    let stream = connect(&gateway, request).await;
+    while requests.load(Ordering::SeqCst) == 0 {
+        tokio::time::sleep(PAUSE).await;
+    }
+    assert_eq!(status(&until_closed(stream).await), "408");
+}
+
+#[tokio::test]
+async fn a_slow_body_over_http2_gets_a_timeout() {
+    let gateway = gateway(echo_server().await.0);
+    let (mut sender, _connection) = connect_http2(&gateway).await;
+    let never = StreamBody::new(futures::stream::pending::<Result<Frame<Bytes>, Infallible>>());
+    let request = Request::post("http://shop/").header("content-length", "10");
+    let slow = sender.send_request(request.body(BoxBody::new(never)).expect("valid"));
+    // The proxy has received the slow request when it answers a later one.
+    get(&mut sender).await;
+    assert_eq!(eventually(slow).await.expect("a response").status(), 408);
+}
+
+#[tokio::test]
+async fn an_idle_http2_connection_is_closed() {
+    let gateway = gateway(echo_server().await.0);
+    let (mut sender, connection) = connect_http2(&gateway).await;
+    get(&mut sender).await;
+    let _closed = eventually(connection).await.expect("no panic");
+}
+
+#[tokio::test]
+async fn a_slow_reader_slows_its_backend_down() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
+    let gateway = gateway(listener.local_addr().expect("an address"));
+    let client = connect(&gateway, "GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+    let (mut backend, _) = listener.accept().await.expect("accepted");
+    assert!(backend.read(&mut [0; 1024]).await.expect("a request") > 0);
+    let head = backend.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await;
+    head.expect("sent");
+    let (chunk, mut sent_bytes) = (vec![0; 64 << 10], 0);
+    while let Ok(written) = timeout(PAUSE * 4, backend.write(&chunk)).await {
+        sent_bytes += written.expect("sent");
+        assert!(
+            sent_bytes < BUFFERED_BYTES_MAX,
+            "the proxy buffers the response"
+        );
+    }
+    // The kernel ends such a connection after its user timeout, and the proxy then releases the backend.
+    drop(client);
+    eventually(async { while backend.write(&chunk).await.is_ok() {} }).await;
+}
