@@ -129,6 +129,16 @@ pub(super) fn base_table_commands(family: IpFamily, options: &TableOptions) -> S
                 &format!("{check} {ip} {own} {range} fib {own} type != local goto {drop}"),
             );
         }
+        if (family, direction) == (IpFamily::V4, Direction::Ingress) {
+            // The bridge floods these packets to all pods, whatever their policies allow. IPv6 has its own rules in `hooks`.
+            let flooded = format!("ip daddr {{ {}, 255.255.255.255 }}", family.multicast());
+            let bridge = &options.bridge;
+            command(
+                "add",
+                "rule",
+                &format!("{check} {flooded} oifname \"{bridge}\" goto {drop}"),
+            );
+        }
     }
     out
 }

@@ -87,6 +87,31 @@ fn a_pod_cannot_send_as_the_node() {
     assert!(reaches(&test_node.node, "10.244.0.7:80"));
 }
 
+#[test]
+fn broadcasts_and_multicasts_do_not_reach_an_isolated_pod() {
+    let test_node = TestNode::new();
+    let _enforcement = Enforcement::start(&test_node);
+    let (b, c) = (&test_node.pods[1], &test_node.pods[2]);
+    let server = c.inside(|| UdpSocket::bind(("0.0.0.0", 9000)).expect("a free port"));
+    server
+        .set_read_timeout(Some(SHORT_TIMEOUT))
+        .expect("a setting");
+    let client = b.inside(|| UdpSocket::bind(("10.244.0.6", 0)).expect("a port"));
+    client.set_broadcast(true).expect("a setting");
+    let arrives = |to: &str| {
+        client.send_to(b"x", (to, 9000)).expect("it is sent");
+        server.recv(&mut [0]).is_ok()
+    };
+    let destinations = ["255.255.255.255", "224.0.0.1"];
+    for to in destinations {
+        eventually(to, || arrives(to));
+    }
+    test_node.policy("c", "c", &json!({}));
+    for to in destinations {
+        eventually(to, || !arrives(to));
+    }
+}
+
 /// Policies apply to pod addresses: the destination is translated before the check, and the source after it.
 #[test]
 fn services_are_checked_by_their_endpoints() {
