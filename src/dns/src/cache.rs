@@ -13,6 +13,8 @@ use tokio::time::Instant;
 const RECORDS_MAX: usize = 50_000;
 /// Answers with more records than this are not cached.
 const ANSWER_RECORDS_MAX: usize = 100;
+/// A long answer counts as one record for each this many bytes, because a single record can have 64 KiB.
+const RECORD_BYTES: usize = 128;
 /// The maximum lifetime of an answer, regardless of the TTL of its records, as in kubeadm's CoreDNS configuration.
 const TTL_SECONDS_MAX: u32 = 30;
 /// How long a failure is cached.
@@ -60,6 +62,8 @@ struct Entry {
     stored: Instant,
     expiry: Expiry,
     uses: u32,
+    /// The number of records that the answer counts as.
+    weight: usize,
 }
 
 /// When an answer expires, and a serial number that makes the key unique.
@@ -107,7 +111,9 @@ impl AnswerCache {
 
     /// Stores an answer for its lifetime. A failure does not replace an earlier answer. Returns the number of evicted answers.
     pub(crate) fn put(&self, question: Question, message: &Arc<Message>) -> usize {
-        let Some(ttl_seconds) = lifetime_seconds(message) else {
+        let weight = weight(message);
+        let lifetime = lifetime_seconds(message).filter(|_| weight <= ANSWER_RECORDS_MAX);
+        let Some(ttl_seconds) = lifetime else {
             return 0;
         };
         let mut state = self.0.lock();
@@ -126,9 +132,10 @@ impl AnswerCache {
             stored,
             expiry,
             uses: 0,
+            weight,
         };
         state.remove(&question);
-        state.records += weight(message);
+        state.records += weight;
         state.denials += usize::from(is_negative_answer(message));
         state.by_expiry.insert(expiry, question.clone());
         state.entries.insert(question, entry);
@@ -159,7 +166,7 @@ impl CacheState {
     fn remove(&mut self, question: &Question) {
         if let Some(old) = self.entries.remove(question) {
             self.by_expiry.remove(&old.expiry);
-            self.records -= weight(&old.message);
+            self.records -= old.weight;
             self.denials -= usize::from(is_negative_answer(&old.message));
         }
     }
@@ -184,12 +191,17 @@ pub(crate) fn is_negative_answer(message: &Message) -> bool {
 }
 
 fn weight(message: &Message) -> usize {
-    message.all_sections().count().max(1)
+    let bytes = message.to_vec().map_or(usize::MAX, |encoded| encoded.len());
+    message
+        .all_sections()
+        .count()
+        .max(bytes / RECORD_BYTES)
+        .max(1)
 }
 
 /// The lifetime of an answer; `None` if it is not to be cached.
 fn lifetime_seconds(message: &Message) -> Option<u32> {
-    if message.metadata.truncation || weight(message) > ANSWER_RECORDS_MAX {
+    if message.metadata.truncation {
         return None;
     }
     let ttl = match message.metadata.response_code {
@@ -328,5 +340,21 @@ mod tests {
             (state.entries.len(), state.by_expiry.len(), state.records),
             (RECORDS_MAX, RECORDS_MAX, RECORDS_MAX)
         );
+    }
+
+    #[test]
+    fn a_huge_record_is_not_cached() {
+        let cache = AnswerCache::default();
+        for (name, strings, is_cached) in [("short.", 2, true), ("huge.", 200, false)] {
+            let text = hickory_proto::rr::rdata::TXT::new(vec!["x".repeat(255); strings]);
+            let mut message = Message::response(1, OpCode::Query);
+            message.add_answer(Record::from_rdata(
+                question(name).name,
+                30,
+                RData::TXT(text),
+            ));
+            cache.put(question(name), &message.into());
+            assert_eq!(cache.get(&question(name)).is_some(), is_cached, "{name}");
+        }
     }
 }

@@ -254,7 +254,8 @@ pub(crate) fn fully_qualified(mut name: Name) -> Name {
 
 /// The labels of the name before the domain; `None` if one of them is not UTF-8.
 fn labels_below<'a>(name: &'a Name, domain: &Name) -> Option<Vec<&'a str>> {
-    let count = usize::from(name.num_labels()).checked_sub(usize::from(domain.num_labels()))?;
+    // `num_labels` would not count a leading `*`.
+    let count = name.iter().count().checked_sub(domain.iter().count())?;
     let labels = name.iter().take(count);
     labels.map(|l| std::str::from_utf8(l).ok()).collect()
 }
@@ -263,4 +264,16 @@ fn labels_below<'a>(name: &'a Name, domain: &Name) -> Option<Vec<&'a str>> {
 pub(crate) fn reverse(name: &Name) -> Option<IpAddr> {
     let net = name.parse_arpa_name().ok()?;
     (net.prefix_len() == net.max_prefix_len()).then(|| net.addr())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_asterisk_is_a_label() {
+        let [name, domain] = ["*.svc.cluster.local.", "cluster.local."]
+            .map(|text| Name::from_ascii(text).expect("valid"));
+        assert_eq!(labels_below(&name, &domain), Some(vec!["*", "svc"]));
+    }
 }
