@@ -140,7 +140,7 @@ fn candidate(e: &EndpointView, port: u16, node: &NodeTopology) -> Option<Candida
         return None;
     }
     let ready = e.conditions.ready.unwrap_or(true);
-    let serving = e.conditions.serving.unwrap_or(ready);
+    let serving = e.conditions.serving.unwrap_or(true);
     let (nodes, zones) = (&e.hints.for_nodes, &e.hints.for_zones);
     let zone = node.zone.as_deref();
     Some(Candidate {

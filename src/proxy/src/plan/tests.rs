@@ -80,6 +80,10 @@ fn terminating_endpoints_are_used_only_if_none_is_ready() {
         ["10.0.0.2:8080"]
     );
     assert_eq!(target(json!([terminated, unready])), Target::Reject);
+    // A missing condition `serving` is true.
+    let unstated =
+        json!({"addresses": ["10.0.0.5"], "conditions": {"ready": false, "terminating": true}});
+    assert_eq!(ips(&target(json!([unstated]))), ["10.0.0.5:8080"]);
     // With `publishNotReadyAddresses` the slices mark terminating endpoints as ready.
     let published = json!({"addresses": ["10.0.0.2"], "conditions": {"ready": true, "serving": false, "terminating": true}});
     assert_eq!(ips(&target(json!([published]))), ["10.0.0.2:8080"]);
