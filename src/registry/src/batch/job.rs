@@ -1,5 +1,6 @@
 //! The API server's strategy for Jobs: defaults, validation, warnings, field selectors and table columns. No I/O.
 
+mod policies;
 mod validation;
 
 use std::borrow::Cow;
@@ -240,85 +241,4 @@ fn duration(object: &Value, now: Timestamp) -> String {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::{cx, defaulted, fields};
-
-    fn job(spec: Value) -> Value {
-        let mut o = json!({"metadata": {"name": "j", "uid": "u"}, "spec": {"template": {"metadata": {"labels": {"app": "x"}},
-            "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i:1"}]}}}});
-        o["spec"]
-            .as_object_mut()
-            .expect("an object")
-            .extend(spec.as_object().expect("an object").clone());
-        let mut o = defaulted(&Job, o);
-        Job.prepare_for_create(&cx(), &mut o);
-        o
-    }
-
-    #[test]
-    fn minimal_jobs_run_one_pod_once() {
-        let o = job(json!({}));
-        assert_eq!(
-            (&o["spec"]["completions"], &o["spec"]["backoffLimit"]),
-            (&json!(1), &json!(6))
-        );
-        assert_eq!(
-            o["spec"]["selector"],
-            json!({"matchLabels": {CONTROLLER_UID: "u"}})
-        );
-        assert_eq!(o["spec"]["template"]["metadata"]["labels"]["job-name"], "j");
-        assert!(Job.validate(&cx(), &o).is_empty());
-        assert_eq!(
-            job(json!({"parallelism": 2}))["spec"].get("completions"),
-            None
-        );
-        assert_eq!(
-            job(json!({"backoffLimitPerIndex": 1}))["spec"]["backoffLimit"],
-            i32::MAX
-        );
-    }
-
-    #[test]
-    fn invalid_fields_are_reported() {
-        let error_fields = |spec: Value| fields(&Job.validate(&cx(), &job(spec)));
-        assert_eq!(
-            error_fields(json!({"parallelism": -1})),
-            ["spec.parallelism"]
-        );
-        assert_eq!(
-            error_fields(json!({"completionMode": "x"})),
-            ["spec.completionMode"]
-        );
-        assert_eq!(
-            error_fields(json!({"completionMode": "Indexed", "parallelism": 1})),
-            ["spec.completions"]
-        );
-        assert_eq!(
-            error_fields(json!({"selector": {"matchLabels": {"app": "x"}}})),
-            ["spec.selector"]
-        );
-        let rule = json!({"action": "x", "onExitCodes": {"operator": "In", "values": [1]}});
-        assert_eq!(
-            error_fields(json!({"podFailurePolicy": {"rules": [rule]}})),
-            ["spec.podFailurePolicy.rules[0].action"]
-        );
-        let mut always = job(json!({}));
-        always["spec"]["template"]["spec"]["restartPolicy"] = "Always".into();
-        assert_eq!(
-            fields(&Job.validate(&cx(), &always)),
-            ["spec.template.spec.restartPolicy"]
-        );
-    }
-
-    #[test]
-    fn the_row_shows_status_and_completions() {
-        let now = "2020-01-01T00:01:00Z".parse().expect("a time");
-        let o = json!({"metadata": {"name": "j"}, "spec": {"completions": 3, "parallelism": 1},
-            "status": {"succeeded": 1, "startTime": "2020-01-01T00:00:00Z"}});
-        let row = Job.row(&o, now);
-        assert_eq!(row[1..4], ["Running", "1/3", "60s"].map(Value::from));
-        let done = json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}});
-        assert_eq!(Job.row(&done, now)[1], "Complete");
-    }
-}
+mod tests;

@@ -8,8 +8,8 @@ use kontiki_api::object::{get, int, is_true, list, text};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::{CONTROLLER_UID, JOB_NAME};
-use crate::fields::{get_field, object_mut, remove, semantically_equal};
+use super::{CONTROLLER_UID, JOB_NAME, condition, policies};
+use crate::fields::{get_field, items_mut, remove, semantically_equal};
 use crate::pod_spec::{PodTemplateRules, validate_pod_template};
 use crate::validation::{
     Errors, not_supported, validate_immutable, validate_label_selector, validate_non_negative,
@@ -18,7 +18,6 @@ use crate::workload::validate_template_labels;
 
 const MODES: [&str; 2] = ["NonIndexed", "Indexed"];
 const ACTIONS: [&str; 4] = ["Count", "FailIndex", "FailJob", "Ignore"];
-const REPLACEMENTS: [&str; 2] = ["Failed", "TerminatingOrFailed"];
 /// The limit for the parallelism of indexed Jobs.
 const INDEXED_PARALLELISM_MAX: i64 = 100_000;
 
@@ -122,19 +121,21 @@ pub(crate) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
             );
             errors.push(Error::invalid(&at.child("parallelism"), n, why));
         }
-    } else if mode == "NonIndexed"
-        && let Some(n) = int(spec, &["backoffLimitPerIndex"])
-    {
-        let why = "requires indexed completion mode";
-        errors.push(Error::invalid(&at.child("backoffLimitPerIndex"), n, why));
     }
+    policies::validate_index_limits(errors, at, spec);
     validate_failure_policy(errors, &at.child("podFailurePolicy"), spec);
+    policies::validate_success_policy(errors, &at.child("successPolicy"), spec);
     let replacement = text(spec, &["podReplacementPolicy"]);
-    if !replacement.is_empty() && !REPLACEMENTS.contains(&replacement) {
+    // A failure policy needs the exit codes of a pod before the pod is replaced.
+    let replacements: &[&str] = match get_field(spec, "podFailurePolicy") {
+        Some(_) => &["Failed"],
+        None => &["Failed", "TerminatingOrFailed"],
+    };
+    if !replacement.is_empty() && !replacements.contains(&replacement) {
         errors.push(not_supported(
             &at.child("podReplacementPolicy"),
             replacement,
-            &REPLACEMENTS,
+            replacements,
         ));
     }
     let path = at.child("template");
@@ -167,7 +168,10 @@ fn validate_failure_policy(errors: &mut Errors, at: &Path, spec: &Value) {
     let Some(policy) = get_field(spec, "podFailurePolicy") else {
         return;
     };
-    for (i, rule) in list(policy, &["rules"]).iter().enumerate() {
+    for (i, rule) in policies::limited(errors, at, policy, "rules")
+        .iter()
+        .enumerate()
+    {
         let at = at.child("rules").index(i);
         let action = text(rule, &["action"]);
         if action.is_empty() {
@@ -198,19 +202,31 @@ fn validate_failure_policy(errors: &mut Errors, at: &Path, spec: &Value) {
                     "specifying both OnExitCodes and OnPodConditions is not supported",
                 ));
             }
-            (Some(c), true) => validate_exit_codes(errors, &at.child("onExitCodes"), c),
-            (None, false) => {}
+            (Some(c), true) => validate_exit_codes(errors, &at.child("onExitCodes"), c, spec),
+            (None, false) => policies::validate_pod_conditions(errors, &at, rule),
         }
     }
 }
 
-fn validate_exit_codes(errors: &mut Errors, at: &Path, codes: &Value) {
+fn validate_exit_codes(errors: &mut Errors, at: &Path, codes: &Value, spec: &Value) {
     let operator = text(codes, &["operator"]);
     if !["In", "NotIn"].contains(&operator) {
         errors.push(Error::not_supported(
             &at.child("operator"),
             operator,
             &["In", "NotIn"],
+        ));
+    }
+    let lists = ["containers", "initContainers"].into_iter();
+    let mut containers = lists.flat_map(|key| list(spec, &["template", "spec", key]));
+    if let Some(name) = get_field(codes, "containerName")
+        && !containers.any(|c| c["name"] == *name)
+    {
+        let why = "must be one of the container or initContainer names in the pod template";
+        errors.push(Error::invalid(
+            &at.child("containerName"),
+            name.clone(),
+            why,
         ));
     }
     let values = list(codes, &["values"]);
@@ -248,30 +264,7 @@ pub(super) fn validate_update(new: &Value, old: &Value) -> Errors {
         spec.get("selector"),
         old_spec.get("selector"),
     );
-    let fixed = |v: &Value| {
-        let mut t = v.get("template").cloned().unwrap_or_default();
-        if is_true(old, &["spec", "suspend"]) && get(old, &["status", "startTime"]).is_none() {
-            // The scheduling directives of a suspended Job may change before it starts.
-            if let Some(m) = object_mut(&mut t, "metadata") {
-                remove(m, "labels");
-                remove(m, "annotations");
-            }
-            if let Some(s) = object_mut(&mut t, "spec") {
-                ["nodeSelector", "affinity", "tolerations", "schedulingGates"]
-                    .iter()
-                    .for_each(|k| remove(s, k));
-            }
-        }
-        t
-    };
-    if !semantically_equal(Some(&fixed(spec)), Some(&fixed(old_spec))) {
-        let shown = spec.get("template").cloned().unwrap_or_default();
-        errors.push(Error::invalid(
-            &at.child("template"),
-            shown,
-            "field is immutable",
-        ));
-    }
+    validate_template_update(&mut errors, &at.child("template"), new, old);
     for key in [
         "completionMode",
         "podFailurePolicy",
@@ -287,6 +280,35 @@ pub(super) fn validate_update(new: &Value, old: &Value) -> Errors {
         );
     }
     errors
+}
+
+/// The template is immutable, except for the metadata, scheduling directives and resources of a suspended Job without pods.
+fn validate_template_update(errors: &mut Errors, at: &Path, new: &Value, old: &Value) {
+    let is_idle = is_true(old, &["spec", "suspend"])
+        && (get(old, &["status", "startTime"]).is_none() || condition(old, "Suspended").is_some())
+        && int(old, &["status", "active"]).unwrap_or_default() == 0;
+    if !is_idle {
+        let template_of = |job| get(job, &["spec", "template"]);
+        return validate_immutable(errors, at, template_of(new), template_of(old));
+    }
+    let fixed = |job: &Value| {
+        let mut pod = job["spec"]["template"]["spec"].clone();
+        for key in ["nodeSelector", "affinity", "tolerations", "schedulingGates"] {
+            remove(&mut pod, key);
+        }
+        for key in ["containers", "initContainers"] {
+            for container in items_mut(&mut pod, key) {
+                remove(container, "resources");
+            }
+        }
+        pod
+    };
+    validate_immutable(
+        errors,
+        &at.child("spec"),
+        Some(&fixed(new)),
+        Some(&fixed(old)),
+    );
 }
 
 /// `completions` is immutable, except that an indexed Job can be scaled together with its parallelism.

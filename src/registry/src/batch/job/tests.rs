@@ -1,0 +1,150 @@
+//! Tests of the strategy for Jobs.
+
+use super::*;
+use crate::testing::{cx, defaulted, fields};
+
+fn job(spec: Value) -> Value {
+    let mut o = json!({"metadata": {"name": "j", "uid": "u"}, "spec": {"template": {"metadata": {"labels": {"app": "x"}},
+            "spec": {"restartPolicy": "Never", "containers": [{"name": "c", "image": "i:1"}]}}}});
+    o["spec"]
+        .as_object_mut()
+        .expect("an object")
+        .extend(spec.as_object().expect("an object").clone());
+    let mut o = defaulted(&Job, o);
+    Job.prepare_for_create(&cx(), &mut o);
+    o
+}
+
+#[test]
+fn minimal_jobs_run_one_pod_once() {
+    let o = job(json!({}));
+    assert_eq!(
+        (&o["spec"]["completions"], &o["spec"]["backoffLimit"]),
+        (&json!(1), &json!(6))
+    );
+    assert_eq!(
+        o["spec"]["selector"],
+        json!({"matchLabels": {CONTROLLER_UID: "u"}})
+    );
+    assert_eq!(o["spec"]["template"]["metadata"]["labels"]["job-name"], "j");
+    assert!(Job.validate(&cx(), &o).is_empty());
+    assert_eq!(
+        job(json!({"parallelism": 2}))["spec"].get("completions"),
+        None
+    );
+    assert_eq!(
+        job(json!({"backoffLimitPerIndex": 1}))["spec"]["backoffLimit"],
+        i32::MAX
+    );
+}
+
+#[test]
+fn invalid_fields_are_reported() {
+    let error_fields = |spec: Value| fields(&Job.validate(&cx(), &job(spec)));
+    assert_eq!(
+        error_fields(json!({"parallelism": -1})),
+        ["spec.parallelism"]
+    );
+    assert_eq!(
+        error_fields(json!({"completionMode": "x"})),
+        ["spec.completionMode"]
+    );
+    assert_eq!(
+        error_fields(json!({"completionMode": "Indexed", "parallelism": 1})),
+        ["spec.completions"]
+    );
+    assert_eq!(
+        error_fields(json!({"selector": {"matchLabels": {"app": "x"}}})),
+        ["spec.selector"]
+    );
+    let rule = json!({"action": "x", "onExitCodes": {"operator": "In", "values": [1]}});
+    assert_eq!(
+        error_fields(json!({"podFailurePolicy": {"rules": [rule]}})),
+        ["spec.podFailurePolicy.rules[0].action"]
+    );
+    let mut always = job(json!({}));
+    always["spec"]["template"]["spec"]["restartPolicy"] = "Always".into();
+    assert_eq!(
+        fields(&Job.validate(&cx(), &always)),
+        ["spec.template.spec.restartPolicy"]
+    );
+}
+
+#[test]
+fn the_row_shows_status_and_completions() {
+    let now = "2020-01-01T00:01:00Z".parse().expect("a time");
+    let o = json!({"metadata": {"name": "j"}, "spec": {"completions": 3, "parallelism": 1},
+            "status": {"succeeded": 1, "startTime": "2020-01-01T00:00:00Z"}});
+    let row = Job.row(&o, now);
+    assert_eq!(row[1..4], ["Running", "1/3", "60s"].map(Value::from));
+    let done = json!({"status": {"conditions": [{"type": "Complete", "status": "True"}]}});
+    assert_eq!(Job.row(&done, now)[1], "Complete");
+}
+
+#[test]
+fn policies_that_cannot_take_effect_are_refused() {
+    let indexed = |key: &str, value: Value| json!({"completionMode": "Indexed", "completions": 5, "backoffLimitPerIndex": 1, key: value});
+    let success = |rule: Value| indexed("successPolicy", json!({"rules": [rule]}));
+    let failure = |key: &str, value: Value| json!({"podFailurePolicy": {"rules": [{"action": "Ignore", key: value}]}});
+    let mut replaced_early = failure("onPodConditions", json!([{"type": "DisruptionTarget"}]));
+    replaced_early["podReplacementPolicy"] = "TerminatingOrFailed".into();
+    for (spec, field) in [
+        (
+            json!({"successPolicy": {"rules": [{"succeededCount": 1}]}}),
+            "successPolicy",
+        ),
+        (success(json!({})), "successPolicy.rules[0]"),
+        (
+            success(json!({"succeededIndexes": "5"})),
+            "successPolicy.rules[0].succeededIndexes",
+        ),
+        (
+            success(json!({"succeededCount": 6})),
+            "successPolicy.rules[0].succeededCount",
+        ),
+        (
+            success(json!({"succeededIndexes": "0-1", "succeededCount": 3})),
+            "successPolicy.rules[0].succeededCount",
+        ),
+        (indexed("maxFailedIndexes", 6.into()), "maxFailedIndexes"),
+        (indexed("completions", 100_001.into()), "maxFailedIndexes"),
+        (
+            failure(
+                "onExitCodes",
+                json!({"containerName": "x", "operator": "In", "values": [1]}),
+            ),
+            "podFailurePolicy.rules[0].onExitCodes.containerName",
+        ),
+        (
+            failure("onPodConditions", json!([{"type": "A", "status": "x"}])),
+            "podFailurePolicy.rules[0].onPodConditions[0].status",
+        ),
+        (replaced_early, "podReplacementPolicy"),
+    ] {
+        assert_eq!(
+            fields(&Job.validate(&cx(), &job(spec))),
+            [format!("spec.{field}")]
+        );
+    }
+    let valid = success(json!({"succeededIndexes": "0,2-4", "succeededCount": 4}));
+    assert_eq!(Job.validate(&cx(), &job(valid)), []);
+}
+
+#[test]
+fn a_suspended_job_without_pods_can_get_other_nodes_and_resources() {
+    let error_fields = |status: Value, image: &str| {
+        let mut old = job(json!({"suspend": true}));
+        old["status"] = status;
+        let mut new = old.clone();
+        let pod = &mut new["spec"]["template"]["spec"];
+        pod["nodeSelector"] = json!({"a": "b"});
+        pod["containers"][0]["resources"] = json!({"requests": {"cpu": "1"}});
+        pod["containers"][0]["image"] = image.into();
+        fields(&Job.validate_update(&cx(), &new, &old))
+    };
+    let suspended = |active: i64| json!({"startTime": crate::testing::NOW, "active": active, "conditions": [{"type": "Suspended", "status": "True"}]});
+    assert_eq!(error_fields(json!({}), "i:1"), [""; 0]);
+    assert_eq!(error_fields(suspended(0), "i:1"), [""; 0]);
+    assert_eq!(error_fields(suspended(0), "i:2"), ["spec.template.spec"]);
+    assert_eq!(error_fields(suspended(1), "i:1"), ["spec.template"]);
+}
