@@ -7,9 +7,9 @@ mod targets;
 use std::sync::LazyLock;
 
 use jiff::Timestamp;
-use kontiki_api::GroupVersion;
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, int, list, map_mut, text};
+use kontiki_api::{GroupVersion, Quantity, names};
 use serde_json::{Map, Value, json};
 
 use crate::fields::{default_int, default_text, default_value, get_field, object_mut, restore};
@@ -17,7 +17,7 @@ use crate::printers::{
     AGE, Column, NAME, field_description_in_version, number, row_with_name_and_age, string,
 };
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
-use crate::validation::{Errors, not_supported};
+use crate::validation::{Errors, add_invalid, not_supported};
 use targets::targets;
 
 pub(crate) struct HorizontalPodAutoscaler;
@@ -193,16 +193,70 @@ fn default_rules(behavior: &mut Value, key: &str, policies: Value) {
 }
 
 fn validate_scale_target(errors: &mut Errors, at: &Path, spec: &Value) {
-    let target_field = |key| text(spec, &["scaleTargetRef", key]);
+    let target = &spec["scaleTargetRef"];
     for key in ["kind", "name"] {
-        if target_field(key).is_empty() {
-            errors.push(Error::required(&at.child(key), ""));
-        }
+        validate_path_segment(errors, at, target, key);
     }
-    let version = target_field("apiVersion");
-    if !version.contains('/') && target_field("kind") != "ReplicationController" {
+    let version = text(target, &["apiVersion"]);
+    if !version.contains('/') && target["kind"] != "ReplicationController" {
         let why = "apiVersion must specify API group";
         errors.push(Error::invalid(&at.child("apiVersion"), version, why));
+    }
+}
+
+/// Validates a required name that the controller puts into the path of a request.
+fn validate_path_segment(errors: &mut Errors, at: &Path, parent: &Value, key: &str) {
+    match text(parent, &[key]) {
+        "" => errors.push(Error::required(&at.child(key), "")),
+        name => add_invalid(errors, &at.child(key), name, names::path_segment(name)),
+    }
+}
+
+/// Validates the names that identify the metric of a source.
+fn validate_metric_names(errors: &mut Errors, at: &Path, key: &str, source: &Value) {
+    let required: &[&str] = match key {
+        "resource" => &["name"],
+        "containerResource" => &["name", "container"],
+        _ => &[],
+    };
+    for field in required
+        .iter()
+        .filter(|field| text(source, &[field]).is_empty())
+    {
+        errors.push(Error::required(&at.child(field), ""));
+    }
+    if key == "object" {
+        for field in ["kind", "name"] {
+            validate_path_segment(
+                errors,
+                &at.child("describedObject"),
+                &source["describedObject"],
+                field,
+            );
+        }
+    }
+    if required.is_empty() {
+        validate_path_segment(errors, &at.child("metric"), &source["metric"], "name");
+    }
+}
+
+/// The controller divides by the values of a target.
+fn validate_target_values(errors: &mut Errors, at: &Path, target: &Value) {
+    for key in ["value", "averageValue"] {
+        let value = text(target, &[key]);
+        if value
+            .parse::<Quantity>()
+            .is_ok_and(|q| q.is_zero() || q.is_negative())
+        {
+            errors.push(Error::invalid(&at.child(key), value, "must be positive"));
+        }
+    }
+    if let Some(percent) = int(target, &["averageUtilization"]).filter(|n| *n < 1) {
+        errors.push(Error::invalid(
+            &at.child("averageUtilization"),
+            percent,
+            "must be greater than 0",
+        ));
     }
 }
 
@@ -234,6 +288,7 @@ fn validate_metric(errors: &mut Errors, at: &Path, m: &Value) {
         errors.push(Error::required(&at.child(key), why));
         return;
     };
+    validate_metric_names(errors, &at.child(key), key, s);
     let at = at.child(key).child("target");
     let target = s.get("target").unwrap_or(&Value::Null);
     let target_type = text(target, &["type"]);
@@ -245,6 +300,7 @@ fn validate_metric(errors: &mut Errors, at: &Path, m: &Value) {
         let why = "must be either Utilization, Value, or AverageValue";
         errors.push(Error::invalid(&at.child("type"), target_type, why));
     }
+    validate_target_values(errors, &at, target);
     let is_set = |key| get_field(target, key).is_some();
     if key.to_lowercase().ends_with("resource")
         && !is_set("averageUtilization")
@@ -305,48 +361,4 @@ fn validate_behavior(errors: &mut Errors, at: &Path, rules: &Value) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::{cx, defaulted, fields};
-
-    const HPA: HorizontalPodAutoscaler = HorizontalPodAutoscaler;
-
-    #[test]
-    fn metrics_and_behavior_have_defaults() {
-        let o = defaulted(
-            &HPA,
-            json!({"spec": {"maxReplicas": 3, "behavior": {"scaleDown": {"stabilizationWindowSeconds": 4000}},
-                "scaleTargetRef": {"kind": "Deployment", "name": "d", "apiVersion": "apps/v1"}}}),
-        );
-        assert_eq!(o["spec"]["minReplicas"], 1);
-        assert_eq!(o["spec"]["behavior"]["scaleUp"]["policies"][0]["value"], 4);
-        assert_eq!(targets(&o), "cpu: <unknown>/80%");
-        assert_eq!(
-            fields(&HPA.validate(&cx(), &o)),
-            ["spec.behavior.scaleDown.stabilizationWindowSeconds"]
-        );
-    }
-
-    #[test]
-    fn metrics_need_a_target() {
-        let error_fields = |metric: Value| {
-            fields(&HPA.validate(
-                &cx(),
-                &json!({"spec": {"maxReplicas": 1, "metrics": [metric],
-                "scaleTargetRef": {"kind": "Deployment", "name": "d", "apiVersion": "apps/v1"}}}),
-            ))
-        };
-        assert_eq!(
-            error_fields(json!({"type": "x"})),
-            ["spec.metrics[0].type", "spec.metrics[0].type"]
-        );
-        assert_eq!(
-            error_fields(json!({"type": "Resource", "resource": {"name": "cpu"}})),
-            [
-                "spec.metrics[0].resource.target.type",
-                "spec.metrics[0].resource.target.type",
-                "spec.metrics[0].resource.target.averageUtilization"
-            ]
-        );
-    }
-}
+mod tests;

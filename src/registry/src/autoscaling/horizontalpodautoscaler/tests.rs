@@ -1,0 +1,65 @@
+//! Tests of the strategy for autoscalers.
+
+use super::*;
+use crate::testing::{cx, defaulted, fields};
+
+const HPA: HorizontalPodAutoscaler = HorizontalPodAutoscaler;
+
+#[test]
+fn metrics_and_behavior_have_defaults() {
+    let o = defaulted(
+        &HPA,
+        json!({"spec": {"maxReplicas": 3, "behavior": {"scaleDown": {"stabilizationWindowSeconds": 4000}},
+                "scaleTargetRef": {"kind": "Deployment", "name": "d", "apiVersion": "apps/v1"}}}),
+    );
+    assert_eq!(o["spec"]["minReplicas"], 1);
+    assert_eq!(o["spec"]["behavior"]["scaleUp"]["policies"][0]["value"], 4);
+    assert_eq!(targets(&o), "cpu: <unknown>/80%");
+    assert_eq!(
+        fields(&HPA.validate(&cx(), &o)),
+        ["spec.behavior.scaleDown.stabilizationWindowSeconds"]
+    );
+}
+
+#[test]
+fn metrics_need_a_target() {
+    let error_fields = |metric: Value| {
+        fields(&HPA.validate(
+            &cx(),
+            &json!({"spec": {"maxReplicas": 1, "metrics": [metric],
+                "scaleTargetRef": {"kind": "Deployment", "name": "d", "apiVersion": "apps/v1"}}}),
+        ))
+    };
+    assert_eq!(
+        error_fields(json!({"type": "x"})),
+        ["spec.metrics[0].type", "spec.metrics[0].type"]
+    );
+    assert_eq!(
+        error_fields(json!({"type": "Resource", "resource": {"name": "cpu"}})),
+        [
+            "spec.metrics[0].resource.target.type",
+            "spec.metrics[0].resource.target.type",
+            "spec.metrics[0].resource.target.averageUtilization"
+        ]
+    );
+}
+
+#[test]
+fn names_are_path_segments_and_targets_are_positive() {
+    let autoscaler = json!({"spec": {"maxReplicas": 1,
+    "scaleTargetRef": {"kind": "Deployment", "name": "..", "apiVersion": "apps/v1"},
+    "metrics": [
+        {"type": "Pods", "pods": {"metric": {"name": "a/b"}, "target": {"type": "AverageValue", "averageValue": "0"}}},
+        {"type": "Resource", "resource": {"target": {"type": "Utilization", "averageUtilization": 0}}},
+    ]}});
+    assert_eq!(
+        fields(&HPA.validate(&cx(), &autoscaler)),
+        [
+            "spec.scaleTargetRef.name",
+            "spec.metrics[0].pods.metric.name",
+            "spec.metrics[0].pods.target.averageValue",
+            "spec.metrics[1].resource.name",
+            "spec.metrics[1].resource.target.averageUtilization"
+        ]
+    );
+}
