@@ -121,6 +121,8 @@ pub(crate) fn validate_cidr(errors: &mut Errors, path: &Path, value: &str) -> Op
 /// Endpoints may not have loopback, link-local and unspecified addresses.
 pub(crate) fn validate_endpoint_ip(errors: &mut Errors, path: &Path, ip: IpAddr) {
     let shown = ip.to_string();
+    // A connection to an IPv4-mapped address reaches the IPv4 address.
+    let ip = ip.to_canonical();
     let mut bad = |why: &str| errors.push(Error::invalid(path, shown.as_str(), why));
     let link_local_multicast = match ip {
         IpAddr::V4(v4) => v4.octets()[..3] == [224, 0, 0],
@@ -344,5 +346,18 @@ mod tests {
                 "s.matchExpressions[2].values"
             ]
         );
+    }
+
+    #[test]
+    fn forbidden_endpoints_cannot_be_written_as_ipv6() {
+        for address in ["::ffff:127.0.0.1", "::ffff:169.254.169.254"] {
+            let mut errors = Errors::new();
+            validate_endpoint_ip(
+                &mut errors,
+                &Path::new("ip"),
+                address.parse().expect("an address"),
+            );
+            assert_eq!(errors.len(), 1, "{address}");
+        }
     }
 }

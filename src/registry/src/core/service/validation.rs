@@ -7,6 +7,7 @@ use kontiki_api::names;
 use kontiki_api::object::{int, list, text};
 use serde_json::Value;
 
+use super::node_ports::needs_health_check_port;
 use super::{HEADLESS, ip_families, is_externally_accessible, is_headless, needs_cluster_ip};
 use crate::fields::{get_field, semantically_equal};
 use crate::validation::{
@@ -76,6 +77,17 @@ fn validate_type_fields(errors: &mut Errors, at: &Path, spec: &Value, kind: &str
                 HEADLESS,
                 why,
             ));
+        }
+        "ClusterIP" => {
+            for (i, port) in list(spec, &["ports"]).iter().enumerate() {
+                if int(port, &["nodePort"]).is_some_and(|n| n != 0) {
+                    let at = at.child("ports").index(i).child("nodePort");
+                    errors.push(Error::forbidden(
+                        &at,
+                        "may not be used when `type` is 'ClusterIP'",
+                    ));
+                }
+            }
         }
         "ExternalName" => {
             for key in ["clusterIPs", "ipFamilies", "ipFamilyPolicy"] {
@@ -328,6 +340,16 @@ fn validate_traffic_policies(errors: &mut Errors, at: &Path, spec: &Value) {
             "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
         errors.push(Error::invalid(&at.child("healthCheckNodePort"), n, why));
     }
+    let distributions = ["PreferClose", "PreferSameNode", "PreferSameZone"];
+    if let Some(distribution) = get_field(spec, "trafficDistribution").and_then(Value::as_str)
+        && !distributions.contains(&distribution)
+    {
+        errors.push(Error::not_supported(
+            &at.child("trafficDistribution"),
+            distribution,
+            &distributions,
+        ));
+    }
     let path = at.child("internalTrafficPolicy");
     match get_field(spec, "internalTrafficPolicy").and_then(Value::as_str) {
         None if needs_cluster_ip(spec) => errors.push(Error::required(&path, "")),
@@ -365,6 +387,16 @@ pub(super) fn validate_update(new: &Value, old: &Value) -> Errors {
                 "may not change once set",
             ));
         }
+    }
+    let health_port = |v| int(v, &["healthCheckNodePort"]);
+    if needs_health_check_port(old_spec)
+        && needs_health_check_port(spec)
+        && health_port(old_spec) != health_port(spec)
+    {
+        errors.push(Error::forbidden(
+            &at.child("healthCheckNodePort"),
+            "field is immutable",
+        ));
     }
     let class = |v: &Value| get_field(v, "loadBalancerClass").cloned();
     if text(old_spec, &["type"]) == "LoadBalancer"
@@ -405,59 +437,4 @@ pub(crate) fn validate_load_balancer_ingress(errors: &mut Errors, at: &Path, ing
 }
 
 #[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-    use crate::testing::fields;
-
-    fn error_fields(change: Value) -> Vec<String> {
-        let mut o = json!({"spec": {"type": "NodePort", "sessionAffinity": "None", "internalTrafficPolicy": "Cluster",
-            "externalTrafficPolicy": "Local", "ports": [{"name": "a", "port": 80, "protocol": "TCP"}]}});
-        o["spec"]
-            .as_object_mut()
-            .expect("an object")
-            .extend(change.as_object().expect("an object").clone());
-        fields(&validate(&o))
-    }
-
-    #[test]
-    fn invalid_fields_are_reported() {
-        assert!(error_fields(json!({})).is_empty());
-        assert_eq!(error_fields(json!({"ports": []})), ["spec.ports"]);
-        assert_eq!(
-            error_fields(json!({"type": "Nope", "internalTrafficPolicy": null})),
-            ["spec.type", "spec.externalTrafficPolicy"]
-        );
-        assert_eq!(
-            error_fields(json!({"clusterIP": "None", "clusterIPs": ["None"]})),
-            ["spec.clusterIPs[0]"]
-        );
-        assert_eq!(
-            error_fields(json!({"clusterIP": "x", "clusterIPs": ["x"]})),
-            ["spec.clusterIPs[0]"]
-        );
-        assert_eq!(
-            error_fields(json!({"sessionAffinity": "x"})),
-            ["spec.sessionAffinity"]
-        );
-        let two = |b: Value| json!({"ports": [{"name": "a", "port": 80, "protocol": "TCP"}, b]});
-        assert_eq!(
-            error_fields(two(json!({"port": 81, "protocol": "TCP"}))),
-            ["spec.ports[1].name"]
-        );
-        assert_eq!(
-            error_fields(two(json!({"name": "b", "port": 80, "protocol": "TCP"}))),
-            ["spec.ports[1]"]
-        );
-        assert!(error_fields(two(json!({"name": "b", "port": 80, "protocol": "UDP"}))).is_empty());
-        assert_eq!(
-            error_fields(json!({"ports": [{"port": 70000, "targetPort": 70000, "protocol": "x"}]})),
-            [
-                "spec.ports[0].port",
-                "spec.ports[0].protocol",
-                "spec.ports[0].targetPort"
-            ]
-        );
-    }
-}
+mod tests;
