@@ -6,6 +6,7 @@ use kontiki_api::names;
 use kontiki_api::object::{get, int, list, map_mut, name, text};
 use serde_json::{Value, json};
 
+use crate::core::persistentvolumeclaim::{default_claim, validate_claim_spec};
 use crate::fields::{
     default_text, default_value, get_field, items_mut, object_mut, remove, restore,
     semantically_equal,
@@ -13,7 +14,7 @@ use crate::fields::{
 use crate::pod_spec::{default_template, template_warnings};
 use crate::printers::{AGE, Column, NAME, age, containers, string, wide};
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
-use crate::validation::{Errors, invalid_formatted, validate_non_negative};
+use crate::validation::{Errors, add_invalid, invalid_formatted, validate_non_negative};
 use crate::workload::{WorkloadNames, validate_selector_and_template, validate_status_counts};
 
 pub(crate) struct StatefulSet;
@@ -84,7 +85,7 @@ impl Strategy for StatefulSet {
         for claim in items_mut(spec, "volumeClaimTemplates") {
             default_text(claim, "apiVersion", "v1");
             default_text(claim, "kind", "PersistentVolumeClaim");
-            crate::core::persistentvolumeclaim::default_claim(claim);
+            default_claim(claim);
         }
         default_template(spec);
     }
@@ -97,46 +98,25 @@ impl Strategy for StatefulSet {
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
-        let mut errors = Errors::new();
+        let mut errors = validate_spec(object);
         let at = Path::new("spec");
-        let Some(spec) = object.get("spec") else {
-            return errors;
-        };
-        match text(spec, &["podManagementPolicy"]) {
-            "" => errors.push(Error::required(&at.child("podManagementPolicy"), "")),
-            "OrderedReady" | "Parallel" => {}
-            other => {
-                let why = "must be 'OrderedReady' or 'Parallel'";
-                errors.push(Error::invalid(&at.child("podManagementPolicy"), other, why));
-            }
+        for (i, claim) in list(object, &["spec", "volumeClaimTemplates"])
+            .iter()
+            .enumerate()
+        {
+            let at = at.child("volumeClaimTemplates").index(i).child("spec");
+            validate_claim_spec(&mut errors, &at, &claim["spec"]);
         }
-        validate_update_strategy(
-            &mut errors,
-            &at.child("updateStrategy"),
-            spec.get("updateStrategy").unwrap_or(&Value::Null),
-        );
-        for key in ["whenDeleted", "whenScaled"] {
-            let policy = text(spec, &["persistentVolumeClaimRetentionPolicy", key]);
-            if !["Delete", "Retain"].contains(&policy) {
-                let path = at.child("persistentVolumeClaimRetentionPolicy").child(key);
-                errors.push(Error::not_supported(&path, policy, &["Delete", "Retain"]));
-            }
+        // The name becomes the subdomain of the pods.
+        let service = text(object, &["spec", "serviceName"]);
+        if !service.is_empty() {
+            add_invalid(
+                &mut errors,
+                &at.child("serviceName"),
+                service,
+                names::dns1123_label(service),
+            );
         }
-        for key in ["replicas", "minReadySeconds", "revisionHistoryLimit"] {
-            validate_non_negative(&mut errors, &at, spec, key);
-        }
-        if let Some(o) = get_field(spec, "ordinals") {
-            validate_non_negative(&mut errors, &at.child("ordinals"), o, "start");
-        }
-        validate_selector_and_template(
-            &mut errors,
-            &at,
-            &with_claim_volumes(spec),
-            WorkloadNames {
-                selector: "statefulset",
-                template: "StatefulSet",
-            },
-        );
         errors
     }
 
@@ -144,8 +124,8 @@ impl Strategy for StatefulSet {
         restore(new, old, "status");
     }
 
-    fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
-        let mut errors = self.validate(cx, new);
+    fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
+        let mut errors = validate_spec(new);
         let fixed = |v: &Value| {
             let mut spec = v.get("spec").cloned().unwrap_or_default();
             MUTABLE.iter().for_each(|key| remove(&mut spec, key));
@@ -215,6 +195,51 @@ impl Strategy for StatefulSet {
     }
 }
 
+/// Validates the spec without `serviceName` and the claim templates, which an update could not correct.
+fn validate_spec(object: &Value) -> Errors {
+    let mut errors = Errors::new();
+    let at = Path::new("spec");
+    let Some(spec) = object.get("spec") else {
+        return errors;
+    };
+    match text(spec, &["podManagementPolicy"]) {
+        "" => errors.push(Error::required(&at.child("podManagementPolicy"), "")),
+        "OrderedReady" | "Parallel" => {}
+        other => {
+            let why = "must be 'OrderedReady' or 'Parallel'";
+            errors.push(Error::invalid(&at.child("podManagementPolicy"), other, why));
+        }
+    }
+    validate_update_strategy(
+        &mut errors,
+        &at.child("updateStrategy"),
+        spec.get("updateStrategy").unwrap_or(&Value::Null),
+    );
+    for key in ["whenDeleted", "whenScaled"] {
+        let policy = text(spec, &["persistentVolumeClaimRetentionPolicy", key]);
+        if !["Delete", "Retain"].contains(&policy) {
+            let path = at.child("persistentVolumeClaimRetentionPolicy").child(key);
+            errors.push(Error::not_supported(&path, policy, &["Delete", "Retain"]));
+        }
+    }
+    for key in ["replicas", "minReadySeconds", "revisionHistoryLimit"] {
+        validate_non_negative(&mut errors, &at, spec, key);
+    }
+    if let Some(o) = get_field(spec, "ordinals") {
+        validate_non_negative(&mut errors, &at.child("ordinals"), o, "start");
+    }
+    validate_selector_and_template(
+        &mut errors,
+        &at,
+        &with_claim_volumes(spec),
+        WorkloadNames {
+            selector: "statefulset",
+            template: "StatefulSet",
+        },
+    );
+    errors
+}
+
 /// The spec with the pod template as the controller uses it: volumes for the claims replace volumes of the same name, and
 /// hostname and subdomain are set.
 fn with_claim_volumes(spec: &Value) -> Value {
@@ -276,7 +301,7 @@ mod tests {
             &StatefulSet,
             json!({"spec": {"serviceName": "s", "selector": {"matchLabels": {"app": "x"}}, "template": {"metadata":
                 {"labels": {"app": "x"}}, "spec": {"containers": [{"name": "c", "image": "i:1"}]}},
-                "volumeClaimTemplates": [{"metadata": {"name": "v"}, "spec": {"accessModes": ["ReadWriteOnce"]}}]}}),
+                "volumeClaimTemplates": [{"metadata": {"name": "v"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}}]}}),
         )
     }
 
@@ -326,5 +351,20 @@ mod tests {
             fields(&StatefulSet.validate_update(&cx(), &new, &old)),
             ["spec"]
         );
+    }
+
+    #[test]
+    fn claim_templates_and_the_service_name_are_validated_on_creation() {
+        let mut set = full();
+        set["spec"]["serviceName"] = "a.b".into();
+        set["spec"]["volumeClaimTemplates"][0]["spec"]["accessModes"] = json!([]);
+        assert_eq!(
+            fields(&StatefulSet.validate(&cx(), &set)),
+            [
+                "spec.volumeClaimTemplates[0].spec.accessModes",
+                "spec.serviceName"
+            ]
+        );
+        assert_eq!(StatefulSet.validate_update(&cx(), &set, &set), []);
     }
 }

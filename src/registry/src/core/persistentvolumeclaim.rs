@@ -99,32 +99,7 @@ impl Strategy for PersistentVolumeClaim {
         let Some(spec) = object.get("spec") else {
             return errors;
         };
-        validate_access_modes(&mut errors, &at, spec);
-        if let Some(s) = get_field(spec, "selector") {
-            validate_label_selector(&mut errors, &at.child("selector"), s);
-        }
-        let path = at.child("resources").key("storage");
-        match get(spec, &["resources", "requests", "storage"]).and_then(Value::as_str) {
-            None => errors.push(Error::required(&path, "")),
-            Some(s)
-                if s.parse::<Quantity>()
-                    .is_ok_and(|q| q.is_zero() || q.is_negative()) =>
-            {
-                errors.push(Error::invalid(&path, s, "must be greater than zero"));
-            }
-            Some(_) => {}
-        }
-        let class = text(spec, &["storageClassName"]);
-        if !class.is_empty() {
-            add_invalid(
-                &mut errors,
-                &at.child("storageClassName"),
-                class,
-                names::dns1123_subdomain(class),
-            );
-        }
-        validate_volume_mode(&mut errors, &at, spec);
-        data_source::validate(&mut errors, &at, spec);
+        validate_claim_spec(&mut errors, &at, spec);
         errors
     }
 
@@ -232,6 +207,36 @@ impl Strategy for PersistentVolumeClaim {
                 .into(),
         ]
     }
+}
+
+/// Validates the spec of a claim, or of a claim template.
+pub(crate) fn validate_claim_spec(errors: &mut Errors, at: &Path, spec: &Value) {
+    validate_access_modes(errors, at, spec);
+    if let Some(s) = get_field(spec, "selector") {
+        validate_label_selector(errors, &at.child("selector"), s);
+    }
+    let path = at.child("resources").key("storage");
+    match get(spec, &["resources", "requests", "storage"]).and_then(Value::as_str) {
+        None => errors.push(Error::required(&path, "")),
+        Some(s)
+            if s.parse::<Quantity>()
+                .is_ok_and(|q| q.is_zero() || q.is_negative()) =>
+        {
+            errors.push(Error::invalid(&path, s, "must be greater than zero"));
+        }
+        Some(_) => {}
+    }
+    let class = text(spec, &["storageClassName"]);
+    if !class.is_empty() {
+        add_invalid(
+            errors,
+            &at.child("storageClassName"),
+            class,
+            names::dns1123_subdomain(class),
+        );
+    }
+    validate_volume_mode(errors, at, spec);
+    data_source::validate(errors, at, spec);
 }
 
 fn validate_access_modes(errors: &mut Errors, at: &Path, spec: &Value) {
