@@ -2,11 +2,15 @@
 //! upstream stores. No I/O.
 
 use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use base64::engine::general_purpose::{GeneralPurpose, PAD, STANDARD};
 use jiff::Timestamp;
 use kontiki_api::Quantity;
 use serde_json::Value;
 
+const WITH_TRAILING_BITS: GeneralPurpose = GeneralPurpose::new(
+    &base64::alphabet::STANDARD,
+    PAD.with_decode_allow_trailing_bits(true),
+);
 const SECONDS: &str = "2006-01-02T15:04:05Z07:00";
 const MICROS: &str = "2006-01-02T15:04:05.000000Z07:00";
 
@@ -126,7 +130,7 @@ pub(crate) fn quantity(value: &mut Value) -> Result<(), String> {
     Ok(())
 }
 
-/// Normalizes base64 text: padded, without line breaks.
+/// Normalizes base64 text: padded, without line breaks and unused bits.
 pub(crate) fn bytes(text: &mut String) -> Result<(), String> {
     if text.contains(['\n', '\r']) {
         text.retain(|c| c != '\n' && c != '\r');
@@ -134,6 +138,11 @@ pub(crate) fn bytes(text: &mut String) -> Result<(), String> {
     match STANDARD.decode(text.as_bytes()) {
         Ok(_) => Ok(()),
         Err(e) => {
+            // Go ignores the unused bits of the last symbol.
+            if let Ok(decoded) = WITH_TRAILING_BITS.decode(text.as_bytes()) {
+                *text = STANDARD.encode(decoded);
+                return Ok(());
+            }
             let at = match e {
                 base64::DecodeError::InvalidByte(at, _)
                 | base64::DecodeError::InvalidLastSymbol(at, _) => at,
@@ -215,5 +224,12 @@ mod tests {
             bytes(&mut "aGVsbG8".to_owned()).unwrap_err(),
             "illegal base64 data at input byte 4"
         );
+    }
+
+    #[test]
+    fn unused_bits_of_base64_are_cleared() {
+        let mut text = "YWJ=".to_owned();
+        assert_eq!(bytes(&mut text), Ok(()));
+        assert_eq!(text, "YWI=");
     }
 }

@@ -255,7 +255,6 @@ fn validate_resource_lists(errors: &mut Errors, object: &Value) {
             .and_then(|s| s.get(part))
             .and_then(Value::as_object);
         for (key, value) in all.into_iter().flatten() {
-            resources::validate_resource_name(errors, &at.key(key), key);
             resources::validate_quantity(errors, &at.key(key), key, value);
         }
     }
@@ -355,5 +354,11 @@ mod tests {
             row[5..9],
             ["10.0.0.1", "<none>", "<unknown>", "k (a)"].map(Value::from)
         );
+    }
+
+    #[test]
+    fn a_node_can_report_resources_of_any_name() {
+        let node = json!({"status": {"capacity": {"attachable-volumes-aws-ebs": "39"}}});
+        assert_eq!(Node.validate(&crate::testing::cx(), &node), []);
     }
 }

@@ -156,9 +156,10 @@ pub(super) fn validate_security_context(
         let why = "cannot set `allowPrivilegeEscalation` to false and `privileged` to true";
         errors.push(invalid_formatted(at, go_struct_text(sc), why));
     }
+    // Upstream accepts the usual spelling `SYS_ADMIN`, and manifests rely on that.
     if list(sc, &["capabilities", "add"])
         .iter()
-        .any(|c| c == "CAP_SYS_ADMIN" || c == "SYS_ADMIN")
+        .any(|c| c == "CAP_SYS_ADMIN")
     {
         let why =
             "cannot set `allowPrivilegeEscalation` to false and `capabilities.Add` CAP_SYS_ADMIN";
@@ -237,5 +238,15 @@ mod tests {
                 "sc.seccompProfile.localhostProfile"
             ]
         );
+    }
+
+    #[test]
+    fn sys_admin_can_be_added_without_privilege_escalation() {
+        for (capability, refusals) in [("SYS_ADMIN", 0), ("CAP_SYS_ADMIN", 1)] {
+            let context = serde_json::json!({"allowPrivilegeEscalation": false, "capabilities": {"add": [capability]}});
+            let mut errors = Errors::new();
+            validate_security_context(&mut errors, &Path::new("c"), &context, None);
+            assert_eq!(errors.len(), refusals, "{capability}");
+        }
     }
 }
