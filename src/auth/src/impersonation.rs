@@ -73,8 +73,9 @@ fn parse(headers: &HeaderMap) -> Result<Option<UserInfo>, ApiError> {
     }
     let all = |name: &str| -> Vec<String> {
         let values = headers.get_all(name).iter();
+        // No value may be dropped: without its user name, the request would run with the permissions of the impersonating user.
         values
-            .filter_map(|v| v.to_str().ok().map(str::to_owned))
+            .map(|v| String::from_utf8_lossy(v.as_bytes()).into_owned())
             .collect()
     };
     let one = |name: &str| all(name).into_iter().next().unwrap_or_default();
@@ -253,5 +254,13 @@ mod tests {
                 "requested &user.DefaultInfo{Name:\"\", UID:\"\", Groups:[]string{\"x\"}, Extra:map[string][]string(nil)} without impersonating a user name"
             )
         );
+    }
+
+    #[test]
+    fn names_need_not_be_ascii() {
+        let h = headers(&[("impersonate-user", "josé")]);
+        assert_eq!(parse(&h).expect("valid").expect("a user").name, "josé");
+        let h = headers(&[("impersonate-user", "jane"), ("impersonate-group", "büro")]);
+        assert_eq!(parse(&h).expect("valid").expect("a user").groups, ["büro"]);
     }
 }
