@@ -3,6 +3,7 @@
 //!
 //! Follows upstream's "Privilege escalation prevention and bootstrapping".
 
+use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use kontiki_api::object::{get, map_mut, name};
@@ -13,6 +14,15 @@ use serde_json::{Value, json};
 use super::policy_rule::{describe, quoted, uncovered};
 use super::{GROUP, PolicyRule, RbacAuthorizer, RoleRef};
 use crate::authorizer::Attributes;
+
+/// The memory for the single permissions of a role. Their number is the product of the lengths of a rule's lists, so a role of a few
+/// kilobytes can have billions. A write beyond this limit is refused.
+const SPLIT_BYTES_MAX: usize = 32 << 20;
+/// The limit on the single permissions of a role times the texts in the user's rules, which bounds the time of their comparison. A write
+/// beyond this limit is refused.
+const COMPARISONS_MAX: usize = 500_000_000;
+/// The maximum number of missing permissions that a refusal lists.
+const DESCRIBED_MAX: usize = 2000;
 
 /// The rules of `cluster-admin`.
 static CLUSTER_ADMIN: LazyLock<[PolicyRule; 2]> = LazyLock::new(|| {
@@ -92,10 +102,18 @@ fn check_covered(
     requested: &[PolicyRule],
 ) -> Result<(), ApiError> {
     let (owned, missing_roles) = rbac.rules_for(write.user, write.namespace);
-    let uncovered = uncovered(&owned, requested);
+    let held: BTreeSet<&PolicyRule> = owned.iter().collect();
+    let requested = requested.iter().filter(|rule| !held.contains(rule));
+    let requested: Vec<PolicyRule> = requested.cloned().collect();
+    if is_too_large(&owned, &requested) {
+        let why = "the role grants too many permissions to compare them with those of the user: it needs the verb \"escalate\" or \"bind\"";
+        return Err(ApiError::forbidden(write.resource, write.name, why));
+    }
+    let mut uncovered = kontiki_base::compute(|| uncovered(&owned, &requested));
     if uncovered.is_empty() {
         return Ok(());
     }
+    uncovered.truncate(DESCRIBED_MAX);
     let mut why = format!(
         "user {:?} (groups={}) is attempting to grant RBAC permissions not currently held:\n{}",
         write.user.name,
@@ -106,6 +124,16 @@ fn check_covered(
         why += &format!("; resolution errors: [{missing_roles}]");
     }
     Err(ApiError::forbidden(write.resource, write.name, why))
+}
+
+/// Whether the comparison of these rules would exceed [`SPLIT_BYTES_MAX`] or [`COMPARISONS_MAX`].
+fn is_too_large(owned: &[PolicyRule], requested: &[PolicyRule]) -> bool {
+    let total = |rules: &[PolicyRule], size: fn(&PolicyRule) -> usize| {
+        rules.iter().map(size).fold(0, usize::saturating_add)
+    };
+    let parts = total(requested, PolicyRule::part_count);
+    total(requested, PolicyRule::split_bytes) > SPLIT_BYTES_MAX
+        || parts.saturating_mul(total(owned, PolicyRule::text_count)) > COMPARISONS_MAX
 }
 
 /// Whether only fields differ that the garbage collector writes.
@@ -223,5 +251,16 @@ mod tests {
             check_write("clusterrolebindings", &binding("none"), None, ""),
             Err("clusterroles.rbac.authorization.k8s.io \"none\" not found".into())
         );
+    }
+
+    #[test]
+    fn roles_with_billions_of_permissions_are_not_expanded() {
+        let many: Vec<String> = (0..1000).map(|i| format!("x{i}")).collect();
+        let rule =
+            json!({"apiGroups": many, "resources": many, "resourceNames": many, "verbs": many});
+        let role = json!({"metadata": {"name": "x"}, "rules": [rule]});
+        let why = check_write("clusterroles", &role, None, "").expect_err("too large");
+        assert!(why.contains("grants too many permissions"), "{why}");
+        assert_eq!(check_write("clusterroles", &role, None, "escalate"), Ok(()));
     }
 }

@@ -112,6 +112,27 @@ impl PolicyRule {
                         .all(|n| self.resource_names.contains(n))))
     }
 
+    /// The number of texts in the rule.
+    pub(super) fn text_count(&self) -> usize {
+        self.fields().map(|(_, list)| list.len()).sum()
+    }
+
+    /// The number of rules that [`PolicyRule::split`] returns.
+    pub(super) fn part_count(&self) -> usize {
+        let targets = self.api_groups.len().saturating_mul(self.resources.len());
+        let targets = targets.saturating_mul(self.resource_names.len().max(1));
+        let targets = targets.saturating_add(self.non_resource_urls.len());
+        targets.saturating_mul(self.verbs.len())
+    }
+
+    /// An upper bound for the memory of the rules that [`PolicyRule::split`] returns, in bytes.
+    pub(super) fn split_bytes(&self) -> usize {
+        let longest = |list: &Vec<String>| list.iter().map(String::len).max().unwrap_or(0);
+        let texts: usize = self.fields().map(|(_, list)| longest(list)).sum();
+        let part = size_of::<PolicyRule>() + texts;
+        self.part_count().saturating_mul(part)
+    }
+
     /// Splits the rule into rules with one verb and one resource and name, or one URL.
     fn split(&self) -> Vec<PolicyRule> {
         let one = |s: &String| vec![s.clone()];
