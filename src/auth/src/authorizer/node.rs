@@ -157,10 +157,17 @@ fn is_volume_secret(node: &str, namespace: &str, name: &str, objects: &dyn Objec
     let core = |plural, namespace: &str, name: &str| objects.get("", plural, namespace, name);
     objects.any_pod_on_node(node, &mut |p| {
         p.referenced_names("persistentvolumeclaims").any(|claim| {
+            // A user can write the name of any volume into a claim. Only the volume's `claimRef` shows that the two are bound.
+            let is_bound = |volume: &Value| {
+                let bound = |key| text(volume, &["spec", "claimRef", key]);
+                bound("namespace") == p.namespace && bound("name") == claim
+            };
             let claim = core("persistentvolumeclaims", p.namespace, claim);
             let volume = claim
                 .and_then(|c| core("persistentvolumes", "", text(&c, &["spec", "volumeName"])));
-            volume.is_some_and(|v| references_secret(&v, p.namespace, namespace, name))
+            volume.is_some_and(|v| {
+                is_bound(&v) && references_secret(&v, p.namespace, namespace, name)
+            })
         })
     })
 }
@@ -433,5 +440,17 @@ mod tests {
         assert_eq!(node_identity(&user("n1", NODES_GROUP)), None);
         let objects = cluster();
         assert!(authorize("", &Attributes::default(), &objects).is_err());
+    }
+
+    #[test]
+    fn a_claim_that_names_a_foreign_volume_grants_none_of_its_secrets() {
+        let mut objects = cluster();
+        for (_, plural, claim) in &mut objects.0 {
+            if *plural == "persistentvolumeclaims" {
+                claim["spec"]["volumeName"] = "v2".into();
+            }
+        }
+        assert!(is_volume_secret("n2", "drivers", "v2-key", &objects));
+        assert!(!is_volume_secret("n1", "drivers", "v2-key", &objects));
     }
 }
