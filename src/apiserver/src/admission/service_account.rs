@@ -3,6 +3,7 @@
 use async_trait::async_trait;
 use kontiki_api::object::{get, list, map_mut, text};
 use kontiki_api::{ApiError, names};
+use kontiki_auth::serviceaccount::token_request::POD_TOKEN_SECONDS;
 use serde_json::{Value, json};
 
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, MIRROR_POD, append};
@@ -13,8 +14,6 @@ pub(super) struct ServiceAccount;
 const TOKEN_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// The name of the token's volume, before its random suffix.
 const TOKEN_VOLUME: &str = "kube-api-access-";
-/// The lifetime of a token: somewhat more than the hour after which kubelets replace it.
-const TOKEN_SECONDS: i64 = 3607;
 
 #[async_trait]
 impl AdmissionPlugin for ServiceAccount {
@@ -106,7 +105,7 @@ fn mount_token(pod: &mut Value) {
         return;
     }
     let source = json!({"defaultMode": 0o644, "sources": [
-        {"serviceAccountToken": {"expirationSeconds": TOKEN_SECONDS, "path": "token"}},
+        {"serviceAccountToken": {"expirationSeconds": POD_TOKEN_SECONDS, "path": "token"}},
         {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
         {"downwardAPI": {"items": [{"path": "namespace",
             "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}}]}},

@@ -252,3 +252,49 @@ async fn tokens_of_an_earlier_issuer_are_valid_while_its_url_is_listed() {
         c.tasks.stop().await;
     }
 }
+
+#[tokio::test]
+async fn only_the_default_token_of_a_pod_outlives_its_renewal() {
+    let c = start().await;
+    c.account("robot").await;
+    let spec = json!({"serviceAccountName": "robot", "containers": [{"name": "c", "image": "i"}]});
+    let pod = json!({"metadata": {"name": "p"}, "spec": spec});
+    let created = c
+        .request(Method::POST, "/api/v1/namespaces/default/pods", pod)
+        .await;
+    assert_eq!(created.status, 201, "{:?}", created.body);
+    let pod = json!({"apiVersion": "v1", "kind": "Pod", "name": "p"});
+    for (spec, life) in [
+        (
+            json!({"expirationSeconds": 3607, "boundObjectRef": pod}),
+            365 * 24 * 3600,
+        ),
+        (
+            json!({"expirationSeconds": 3607, "boundObjectRef": pod, "audiences": ["vault"]}),
+            3607,
+        ),
+        (
+            json!({"expirationSeconds": 3600, "boundObjectRef": pod}),
+            3600,
+        ),
+        (json!({"expirationSeconds": 3607}), 3607),
+    ] {
+        let path = format!("{ACCOUNTS}/robot/token");
+        let issued = c
+            .request(Method::POST, &path, json!({"spec": spec}))
+            .await
+            .json();
+        let claims = part(issued["status"]["token"].as_str().expect("a token"), 1);
+        let seconds = |key: &str| claims[key].as_i64().expect("a time");
+        assert_eq!(seconds("exp") - seconds("iat"), life, "{spec}");
+        let renewal = issued["status"]["expirationTimestamp"]
+            .as_str()
+            .expect("a time");
+        let renewal: jiff::Timestamp = renewal.parse().expect("a time");
+        assert_eq!(
+            spec["expirationSeconds"],
+            renewal.as_second() - seconds("iat")
+        );
+    }
+    c.tasks.stop().await;
+}

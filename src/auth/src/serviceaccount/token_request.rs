@@ -18,6 +18,9 @@ const EXPIRATION_SECONDS_MAX: i64 = 1 << 32;
 )]
 const LIFE_SECONDS_MAX: i64 = TOKEN_LIFE_MAX.as_secs() as i64;
 
+/// The lifetime that the default token volume of pods requests. The request is recognized by this value.
+pub const POD_TOKEN_SECONDS: i64 = 3607;
+
 /// An issued token.
 pub struct IssuedToken {
     /// The `TokenRequest` with its status.
@@ -70,8 +73,19 @@ impl ServiceAccountTokens {
                 private["node"] = json!({"name": b.node_name, "uid": object::uid(&node)});
             }
         }
+        // Many clients read the token of their pod only once. As with upstream's `--service-account-extend-token-expiration`, it stays valid
+        // while the pod exists, and the kubelet still replaces it at the requested time.
+        let is_own = |audience: &Value| audience.as_str().is_some_and(|a| self.issuer.accepts(a));
+        let mut valid_until = expires_at;
+        if requested_seconds == POD_TOKEN_SECONDS
+            && private.get("pod").is_some()
+            && audiences.iter().all(is_own)
+        {
+            private["warnafter"] = expires_at.into();
+            valid_until = issued_at + LIFE_SECONDS_MAX;
+        }
         let claims = json!({
-            "aud": audiences, "exp": expires_at, "iat": issued_at, "iss": self.issuer.url, "jti": uuid::Uuid::new_v4().to_string(),
+            "aud": audiences, "exp": valid_until, "iat": issued_at, "iss": self.issuer.url, "jti": uuid::Uuid::new_v4().to_string(),
             PRIVATE_CLAIMS: private, "nbf": issued_at, "sub": super::username(namespace, name),
         });
         let expiration = Timestamp::from_second(expires_at).map_err(ApiError::internal)?;
