@@ -1,4 +1,5 @@
-//! The `ServiceAccount` admission plugin: defaults the ServiceAccount of a new pod, and adds its token volume and image pull secrets.
+//! The `ServiceAccount` admission plugin: defaults the ServiceAccount of a new pod, and adds its token volume and image pull secrets. It
+//! also limits the Secrets that the pod may use.
 
 use async_trait::async_trait;
 use kontiki_api::object::{get, list, map_mut, text};
@@ -7,6 +8,8 @@ use kontiki_auth::serviceaccount::token_request::POD_TOKEN_SECONDS;
 use serde_json::{Value, json};
 
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, MIRROR_POD, append};
+
+mod secrets;
 
 pub(super) struct ServiceAccount;
 
@@ -23,6 +26,7 @@ impl AdmissionPlugin for ServiceAccount {
 
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
         request.creates("", "pods")
+            || (request.is_for("", "pods") && request.subresource == "ephemeralcontainers")
     }
 
     async fn admit(
@@ -30,6 +34,9 @@ impl AdmissionPlugin for ServiceAccount {
         request: &mut AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
+        if !request.subresource.is_empty() {
+            return Ok(());
+        }
         let namespace = request.namespace;
         let pod = request.object_mut();
         let stated = text(pod, &["spec", "serviceAccountName"]);
@@ -66,6 +73,24 @@ impl AdmissionPlugin for ServiceAccount {
             map_mut(pod, &["spec"]).insert("imagePullSecrets".into(), pull_secrets.into());
         }
         Ok(())
+    }
+
+    async fn validate(
+        &self,
+        request: &AdmissionRequest<'_>,
+        cx: &mut AdmissionContext<'_>,
+    ) -> Result<(), ApiError> {
+        let pod = request.object.as_ref().unwrap_or(&Value::Null);
+        let uses = secrets::uses(pod, request.subresource);
+        if uses.is_empty() {
+            return Ok(());
+        }
+        let name = text(pod, &["spec", "serviceAccountName"]);
+        let account = cx
+            .objects
+            .get("", "serviceaccounts", request.namespace, name);
+        let refusal = account.and_then(|account| secrets::refusal(&uses, &account));
+        refusal.map_or(Ok(()), |why| Err(request.forbidden(why)))
     }
 }
 
@@ -120,10 +145,12 @@ fn mount_token(pod: &mut Value) {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_api::UserInfo;
     use kontiki_api::catalogue::known;
 
     use super::*;
     use crate::admission::testing;
+    use crate::options::WriteOptions;
 
     fn admit(spec: Value) -> Result<Value, ApiError> {
         let account = |name: &str, mut account: Value| {
@@ -168,5 +195,43 @@ mod tests {
         assert_eq!(refusal.code(), 403);
         let why = "error looking up service account ns/nope";
         assert!(refusal.0.message.contains(why), "{refusal}");
+    }
+
+    #[test]
+    fn an_account_can_limit_the_secrets_of_its_pods() {
+        let validate = |enforces: &str, subresource: &'static str, spec: &Value| {
+            let annotations = json!({"kubernetes.io/enforce-mountable-secrets": enforces});
+            let account = json!({"metadata": {"name": "a", "annotations": annotations},
+                "secrets": [{"name": "own"}], "imagePullSecrets": [{"name": "pull"}]});
+            let objects = testing::objects(vec![("", "serviceaccounts", "ns", account)]);
+            let mut pod = testing::pod(spec.clone());
+            pod["spec"]["serviceAccountName"] = "a".into();
+            let (options, user) = (WriteOptions::default(), UserInfo::default());
+            let mut request = testing::create(known::pods(), pod, &options, &user);
+            request.subresource = subresource;
+            testing::validate(&ServiceAccount, &request, &mut testing::context(&objects))
+        };
+        let specs = |secret: &str, pull_secret: &str| {
+            let env = json!([{"name": "c", "env": [{"name": "E", "valueFrom": {"secretKeyRef": {"name": secret}}}]}]);
+            let env_from = json!([{"name": "c", "envFrom": [{"secretRef": {"name": secret}}]}]);
+            [
+                ("", json!({"volumes": [{"secret": {"secretName": secret}}]})),
+                ("", json!({"containers": env})),
+                ("", json!({"initContainers": env_from})),
+                ("", json!({"imagePullSecrets": [{"name": pull_secret}]})),
+                ("ephemeralcontainers", json!({"ephemeralContainers": env})),
+            ]
+        };
+        for (subresource, spec) in specs("own", "pull") {
+            assert_eq!(validate("true", subresource, &spec), Ok(()));
+        }
+        for (subresource, spec) in specs("pull", "own") {
+            let why = validate("true", subresource, &spec).expect_err("refused");
+            assert!(
+                why.contains("service account a does not reference"),
+                "{why}"
+            );
+            assert_eq!(validate("false", subresource, &spec), Ok(()));
+        }
     }
 }
