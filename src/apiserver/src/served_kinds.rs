@@ -31,6 +31,14 @@ fn is_served(resource: &Resource) -> bool {
     !resource.version.contains("alpha") && !resource.version.contains("beta")
 }
 
+/// Whether a CustomResourceDefinition of this name (`PLURAL.GROUP`) describes a resource that is built in. Such a definition is not served
+/// and has no objects, because they would have the storage keys of the built-in resource.
+pub(crate) fn is_built_in(definition: &str) -> bool {
+    let mut served = catalogue::all().iter().filter(|r| is_served(r));
+    let name = definition.split_once('.');
+    served.any(|r| name == Some((r.plural, r.group)))
+}
+
 impl ServedKinds {
     /// Creates the built-in kinds. `rbac`, `webhooks` and `policies` are kept up to date by the watch caches of their resources.
     pub(crate) fn new(

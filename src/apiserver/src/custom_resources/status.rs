@@ -23,6 +23,7 @@ use tokio::sync::Mutex;
 use super::objects::{CustomObjects, CustomResource, ServedObjects};
 use crate::dispatch::Dispatcher;
 use crate::engine::MANAGER;
+use crate::served_kinds::is_built_in;
 
 /// Several workers, so that deleting objects does not delay new definitions.
 const WORKERS: usize = 4;
@@ -232,7 +233,7 @@ impl StatusController {
     async fn clean_up(&self, definition: &DefinitionView) -> Result<Action, CallError> {
         let v = &definition.definition;
         let mut outcome = Cleanup::NeverEstablished;
-        if names::is_condition_true(v, "Established") {
+        if names::is_condition_true(v, "Established") && !is_built_in(&definition.metadata.name) {
             // The watch event of this write triggers the next step.
             if let Some(status) = names::cleanup_status(v, Cleanup::InProgress, &now()) {
                 self.patch(definition, status, None).await?;

@@ -158,3 +158,36 @@ async fn the_group_of_a_definition_has_an_apiservice() {
     wait_for(404).await;
     c.tasks.stop().await;
 }
+
+#[tokio::test]
+async fn a_definition_of_a_built_in_resource_never_touches_its_objects() {
+    let c = start().await;
+    let mut roles = definition("clusterroles", "ClusterRole");
+    let name = "clusterroles.rbac.authorization.k8s.io";
+    roles["metadata"] =
+        json!({"name": name, "annotations": {"api-approved.kubernetes.io": "unapproved"}});
+    roles["spec"]["group"] = "rbac.authorization.k8s.io".into();
+    let mut other = roles["spec"]["versions"][0].clone();
+    (other["name"], other["storage"]) = ("v9".into(), false.into());
+    roles["spec"]["versions"]
+        .as_array_mut()
+        .expect("a list")
+        .push(other);
+    let created = c.request(Method::POST, DEFINITIONS, roles).await;
+    assert_eq!(created.status, 201, "{:?}", created.body);
+    let path = format!("{DEFINITIONS}/{name}");
+    let get = || c.request(Method::GET, &path, Value::Null);
+    let established =
+        async { while reasons(&get().await.json())["Established"] != "InitialNamesAccepted" {} };
+    tokio::time::timeout(DEADLINE, established)
+        .await
+        .expect("the definition is established");
+    let other = "/apis/rbac.authorization.k8s.io/v9/clusterroles";
+    assert_eq!(c.request(Method::GET, other, Value::Null).await.status, 404);
+
+    c.request(Method::DELETE, &path, Value::Null).await;
+    super::custom_resources::wait_for(&c, &path, 404).await;
+    let admin = "/apis/rbac.authorization.k8s.io/v1/clusterroles/cluster-admin";
+    assert_eq!(c.request(Method::GET, admin, Value::Null).await.status, 200);
+    c.tasks.stop().await;
+}
