@@ -57,6 +57,14 @@ impl Engine {
         match self.current(target).await {
             Err(e) if e.is_not_found() && part == Part::Object => {
                 self.authorize_creation(target, call).await?;
+                if target
+                    .kind
+                    .custom()
+                    .is_some_and(|c| c.definition().is_terminating)
+                {
+                    let why = "create not allowed while custom resource definition is terminating";
+                    return Err(ApiError::forbidden(target.kind.resource, target.name, why));
+                }
                 let force = call.options.force;
                 let new = managed_fields::apply(target.kind, None, &config, manager, force, &[])?;
                 match self.create_applied(target, new, call).await {

@@ -84,6 +84,15 @@ async fn a_deleted_definition_waits_for_the_finalizers_of_its_objects() {
     let deleting = json!({"Established": "InitialNamesAccepted", "NamesAccepted": "NoConflicts",
         "Terminating": "InstanceDeletionInProgress"});
     wait_for(&c, "as", deleting).await;
+    let applied = json!({"apiVersion": "example.com/v1", "kind": "A"});
+    let apply = http::Request::patch(format!("{objects}/new?fieldManager=operator"))
+        .header("host", "localhost")
+        .header("content-type", "application/apply-patch+yaml")
+        .body(http_body_util::Full::new(applied.to_string().into()))
+        .expect("a request");
+    let mut sender = c.connect(Some(&c.admin())).await;
+    let refused = sender.send_request(apply).await.expect("an answer");
+    assert_eq!(refused.status(), 403, "an apply creates no more objects");
     let object = format!("{objects}/a");
     let release = json!({"metadata": {"finalizers": null}});
     let released = async {
