@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use http::header::UPGRADE;
+use http::header::{LOCATION, UPGRADE};
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Incoming;
@@ -60,6 +60,11 @@ impl Aggregator {
             let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
             head.uri = client.uri(path)?;
             let answer = client.send(Request::from_parts(head, body)).await?;
+            // A client that follows the redirect could send its credentials to any address (CVE-2022-3172).
+            if answer.status().is_redirection() && answer.headers().contains_key(LOCATION) {
+                let why = "the backend attempted to redirect this request, which is not permitted";
+                return Ok(respond::text(StatusCode::BAD_GATEWAY, why));
+            }
             Ok(streams::relay_response(&self.tasks, upgrade, held, answer))
         };
         let answer: Result<_, String> = exchange.await;

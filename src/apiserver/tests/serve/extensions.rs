@@ -138,6 +138,12 @@ impl Wardle {
                 *answer.status_mut() = http::StatusCode::CREATED;
                 answer
             }
+            (Method::GET, path) if path.ends_with("/moved") => {
+                let mut answer = answer(302, Value::Null);
+                let elsewhere = http::HeaderValue::from_static("https://elsewhere.example/");
+                answer.headers_mut().insert("location", elsewhere);
+                answer
+            }
             (Method::GET, path) if path.ends_with("/echo") => {
                 let connection = hyper::upgrade::on(&mut request);
                 self.tasks.spawn_transient("echo", async move {
@@ -306,6 +312,10 @@ async fn requests_reach_the_extension_server_with_the_identity_of_the_user() {
     let climbing = format!("{FLUNDERS}/f/status/..%2f../secrets");
     let refused = c.request(Method::GET, &climbing, Value::Null).await;
     assert_eq!(refused.status, 400);
+
+    let moved = format!("{FLUNDERS}/moved");
+    let moved = c.request(Method::GET, &moved, Value::Null).await;
+    assert_eq!((moved.status, moved.headers.get("location")), (502, None));
 
     // In-process components reach the extension server, too.
     let flunders = interned::resource(Resource {
