@@ -6,6 +6,7 @@ use hyper::rt::Executor;
 use kontiki_api::catalogue::known;
 use kontiki_api::{ApiError, ObjectReader, Reason, object};
 use kontiki_base::Tasks;
+use rand::seq::SliceRandom;
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
 
@@ -49,34 +50,61 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for ConnectionTasks {
     }
 }
 
-/// A random one of the ready endpoints behind a port of a Service. The port is a name or a number; an empty one is the first.
+/// The address of a webhook or an extension server: the external name of its Service, or a random one of the ready endpoints.
 ///
 /// # Errors
-/// 503: there is no such port, or no ready endpoint.
-pub(crate) fn find(
+/// There is no such Service or port, or no ready endpoint.
+pub(crate) fn resolve(
     objects: &dyn ObjectReader,
-    service: &Value,
-    port: &str,
-) -> Result<ServiceEndpoint, ApiError> {
-    ready_endpoint(objects, service, port)?.ok_or_else(|| no_endpoints(service))
+    (namespace, name): (&str, &str),
+    port: i64,
+) -> Result<ServiceEndpoint, String> {
+    let service = objects.get("", "services", namespace, name);
+    let service = service.ok_or_else(|| format!("service {name:?} not found"))?;
+    if object::text(&service, &["spec", "type"]) == "ExternalName" {
+        return Ok(ServiceEndpoint {
+            node: String::new(),
+            host: object::text(&service, &["spec", "externalName"]).to_owned(),
+            port: u16::try_from(port).map_err(|e| e.to_string())?,
+        });
+    }
+    find(objects, &service, &port.to_string()).map_err(|e| e.to_string())
 }
 
-/// Like [`find`], for the subresource `proxy`.
+/// A random one of the ready endpoints that are pods in the Service's namespace. Users reach no other address through the `proxy`
+/// subresource, because they may be able to write any address into an EndpointSlice.
 ///
 /// # Errors
-/// Also 404: the Service has neither a ready endpoint nor an Endpoints object.
+/// 503: there is no such port, or no such endpoint. 404: the Service has no Endpoints object either.
 pub(crate) fn find_for_proxy(
     objects: &dyn ObjectReader,
     service: &Value,
     port: &str,
 ) -> Result<ServiceEndpoint, ApiError> {
     let (namespace, name) = (object::namespace(service), object::name(service));
-    ready_endpoint(objects, service, port)?.ok_or_else(|| {
+    let is_pod = |target: &str, host: &str| {
+        objects
+            .get("", "pods", namespace, target)
+            .is_some_and(|pod| {
+                let mut addresses = object::list(&pod, &["status", "podIPs"]).iter();
+                addresses.any(|address| object::text(address, &["ip"]) == host)
+            })
+    };
+    ready_endpoint(objects, service, port, &is_pod)?.ok_or_else(|| {
         match objects.get_metadata("", "endpoints", namespace, name) {
             Some(_) => no_endpoints(service),
             None => ApiError::not_found(known::endpoints(), name),
         }
     })
+}
+
+/// A random one of the ready endpoints behind a port of a Service. The port is a name or a number; an empty one is the first.
+fn find(
+    objects: &dyn ObjectReader,
+    service: &Value,
+    port: &str,
+) -> Result<ServiceEndpoint, ApiError> {
+    ready_endpoint(objects, service, port, &|_, _| true)?.ok_or_else(|| no_endpoints(service))
 }
 
 fn no_endpoints(service: &Value) -> ApiError {
@@ -87,10 +115,12 @@ fn no_endpoints(service: &Value) -> ApiError {
     ApiError::new(Reason::ServiceUnavailable, why)
 }
 
+/// A random one of the ready endpoints that `is_allowed` accepts. It gets the name in an endpoint's `targetRef`, and its address.
 fn ready_endpoint(
     objects: &dyn ObjectReader,
     service: &Value,
     port: &str,
+    is_allowed: &dyn Fn(&str, &str) -> bool,
 ) -> Result<Option<ServiceEndpoint>, ApiError> {
     let (namespace, name) = (object::namespace(service), object::name(service));
     let ports = object::list(service, &["spec", "ports"]);
@@ -104,7 +134,7 @@ fn ready_endpoint(
         return Err(ApiError::new(Reason::ServiceUnavailable, why));
     }
     let port_name = wanted.map_or("", |p| object::text(p, &["name"]));
-    let (mut found, mut ready) = (None, 0_usize);
+    let mut ready = Vec::new();
     objects.each_in_namespace("discovery.k8s.io", "endpointslices", namespace, &mut |s| {
         if object::text(s, &["metadata", "labels", "kubernetes.io/service-name"]) != name {
             return;
@@ -119,17 +149,18 @@ fn ready_endpoint(
             let address = object::list(endpoint, &["addresses"]).first();
             if let (true, Some(host)) = (is_ready.unwrap_or(true), address.and_then(Value::as_str))
             {
-                ready += 1;
-                // Reservoir sampling: each ready endpoint is chosen with the same probability.
-                if rand::random_range(0..ready) == 0 {
-                    let node = object::text(endpoint, &["nodeName"]).to_owned();
-                    let host = host.to_owned();
-                    found = Some(ServiceEndpoint { node, host, port });
-                }
+                let target = object::text(endpoint, &["targetRef", "name"]).to_owned();
+                let node = object::text(endpoint, &["nodeName"]).to_owned();
+                let host = host.to_owned();
+                ready.push((target, ServiceEndpoint { node, host, port }));
             }
         }
     });
-    Ok(found)
+    ready.shuffle(&mut rand::rng());
+    let found = ready
+        .into_iter()
+        .find(|(target, e)| is_allowed(target, &e.host));
+    Ok(found.map(|(_, endpoint)| endpoint))
 }
 
 #[cfg(test)]
@@ -169,5 +200,37 @@ mod tests {
             found("other"),
             Err("no endpoints available for service \"s\"".into())
         );
+    }
+
+    #[test]
+    fn an_external_name_needs_no_endpoints() {
+        let spec = json!({"type": "ExternalName", "externalName": "hooks.example.com"});
+        let service = json!({"metadata": {"name": "s", "namespace": "a"}, "spec": spec});
+        let objects = FakeObjectReader(vec![("", "services", service)]);
+        let found = resolve(&objects, ("a", "s"), 8443).expect("an address");
+        assert_eq!((&*found.host, found.port), ("hooks.example.com", 8443));
+    }
+
+    #[test]
+    fn the_proxy_reaches_only_pods_of_the_namespace() {
+        let service =
+            json!({"metadata": {"name": "s", "namespace": "a"}, "spec": {"ports": [{"port": 80}]}});
+        let host = |pod_namespace: &str, address: &str| {
+            let metadata = json!({"name": "s", "namespace": "a", "labels": {"kubernetes.io/service-name": "s"}});
+            let endpoints = json!([{"addresses": ["192.0.2.1"]}, {"addresses": [address], "targetRef": {"name": "p"}}]);
+            let slice =
+                json!({"metadata": metadata, "ports": [{"port": 80}], "endpoints": endpoints});
+            let pod = json!({"metadata": {"name": "p", "namespace": pod_namespace}, "status": {"podIPs": [{"ip": "10.0.0.2"}]}});
+            let objects = FakeObjectReader(vec![
+                ("discovery.k8s.io", "endpointslices", slice),
+                ("", "pods", pod),
+            ]);
+            find_for_proxy(&objects, &service, "")
+                .ok()
+                .map(|found| found.host)
+        };
+        assert_eq!(host("a", "10.0.0.2").as_deref(), Some("10.0.0.2"));
+        assert_eq!(host("b", "10.0.0.2"), None);
+        assert_eq!(host("a", "10.0.0.3"), None);
     }
 }

@@ -352,10 +352,7 @@ impl Endpoint {
                 name,
                 port,
             } => {
-                let service = objects.get("", "services", namespace, name);
-                let service = service.ok_or_else(|| format!("service {name:?} not found"))?;
-                let endpoint = service_endpoints::find(objects, &service, &port.to_string());
-                let endpoint = endpoint.map_err(|e| e.to_string())?;
+                let endpoint = service_endpoints::resolve(objects, (namespace, name), *port)?;
                 let stream = client.pods.dial(&endpoint).await;
                 let stream = stream.map_err(|e| {
                     let (host, port) = (&endpoint.host, endpoint.port);

@@ -16,13 +16,10 @@ use hyper::body::Incoming;
 use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::legacy::{Client, Error as ClientError};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use kontiki_api::ObjectReader;
-use kontiki_api::object::text;
 use kontiki_pki::tls;
 use kontiki_pki::tls::ReloadableCertificate;
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
-use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -32,7 +29,7 @@ use super::Aggregator;
 use crate::api_services::ServerReference;
 use crate::body::BodyError;
 use crate::engine::Engine;
-use crate::service_endpoints::{self, ConnectionTasks, EndpointDialer, ServiceEndpoint, Stream};
+use crate::service_endpoints::{self, ConnectionTasks, EndpointDialer, Stream};
 
 /// The timeout for connecting, including the TLS handshake.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(10);
@@ -128,33 +125,6 @@ fn text_of(e: &ClientError) -> String {
     source.map_or_else(|| e.to_string(), kontiki_base::chain)
 }
 
-/// A ready endpoint of the Service of an extension server.
-///
-/// # Errors
-/// There is none.
-fn endpoint(
-    objects: &dyn ObjectReader,
-    server: &ServerReference,
-) -> Result<ServiceEndpoint, String> {
-    let service = objects.get("", "services", &server.namespace, &server.name);
-    let service = service.ok_or_else(|| format!("service {:?} not found", server.name))?;
-    if let Some(host) = external_name(&service) {
-        let port = u16::try_from(server.port).map_err(|e| e.to_string())?;
-        return Ok(ServiceEndpoint {
-            node: String::new(),
-            host: host.to_owned(),
-            port,
-        });
-    }
-    let endpoint = service_endpoints::find(objects, &service, &server.port.to_string());
-    endpoint.map_err(|e| e.to_string())
-}
-
-fn external_name(service: &Value) -> Option<&str> {
-    let is_external = text(service, &["spec", "type"]) == "ExternalName";
-    is_external.then(|| text(service, &["spec", "externalName"]))
-}
-
 /// Connects to the extension server.
 #[derive(Clone)]
 struct Connector(Arc<Route>);
@@ -168,7 +138,8 @@ struct Route {
 
 impl Route {
     async fn connect(&self) -> Result<TokioIo<TlsConnection>, String> {
-        let endpoint = endpoint(&*self.engine, &self.server)?;
+        let service = (&*self.server.namespace, &*self.server.name);
+        let endpoint = service_endpoints::resolve(&*self.engine, service, self.server.port)?;
         let (host, port) = (&endpoint.host, endpoint.port);
         let connect = async {
             let stream = self.pods.dial(&endpoint).await;
