@@ -129,7 +129,13 @@ impl Engine {
                 options.resource_version = Some(revision.to_string());
             }
         }
-        match self.delete(target, &options, call).await {
+        // Webhooks and policies have admitted the eviction. As in upstream, they do not see its deletion, which many of them forbid.
+        let admitted = WriteOptions {
+            skips_webhooks: true,
+            ..call.options.clone()
+        };
+        let own = &RequestContext::new(call.user, admitted).fenced(call.fence);
+        match self.delete(target, &options, own).await {
             Ok(_) => Ok(true),
             Err(e) if in_this_state && !stated && e.code() == 409 => Ok(false),
             Err(e) => Err(e),

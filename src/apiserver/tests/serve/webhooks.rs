@@ -459,3 +459,23 @@ async fn a_webhook_that_hangs_delays_no_other_request() {
     assert!(c_ < limit && d < limit, "{c_:?} {d:?}");
     c.tasks.stop().await;
 }
+
+#[tokio::test]
+async fn a_webhook_that_forbids_deletions_does_not_stop_evictions() {
+    let (c, hooks) = (start().await, Webhooks::start(&["h2"]).await);
+    c.put_pod(0).await;
+    c.configure_validating("v", vec![hooks.webhook("deny", "pods", json!({}))])
+        .await;
+    let pod = "/api/v1/namespaces/default/pods/web";
+    assert_eq!(
+        c.request(Method::DELETE, pod, Value::Null).await.status,
+        418
+    );
+    let eviction =
+        json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": "web"}});
+    let evicted = c
+        .request(Method::POST, &format!("{pod}/eviction"), eviction)
+        .await;
+    assert_eq!(evicted.status, 201, "{:?}", evicted.body);
+    c.tasks.stop().await;
+}
