@@ -162,7 +162,11 @@ impl<'a> AdmissionRequest<'a> {
     }
 
     fn forbidden(&self, reason: impl std::fmt::Display) -> ApiError {
-        ApiError::forbidden(self.resource, self.name, reason)
+        let name = match (self.name, &self.object) {
+            ("", Some(object)) => text(object, &["metadata", "generateName"]),
+            (name, _) => name,
+        };
+        ApiError::forbidden(self.resource, name, reason)
     }
 }
 

@@ -128,15 +128,11 @@ impl Engine {
         &self,
         kind: &Kind,
         namespace: &str,
-        mut v: Value,
+        v: Value,
         call: &RequestContext<'_>,
         now: &str,
     ) -> Result<Option<Written>, ApiError> {
         let cx = self.context(namespace, "", call, now);
-        let generate = object::text(&v, &["metadata", "generateName"]).to_owned();
-        if object::name(&v).is_empty() && !generate.is_empty() {
-            metadata::get_mut(&mut v).insert("name".into(), names::generate(&generate).into());
-        }
         let name = object::name(&v).to_owned();
         let mut request = AdmissionRequest {
             name: &name,
@@ -148,8 +144,13 @@ impl Engine {
         if admitted.is_mutated_by_admission {
             ensure_request_namespace(&mut v, kind, namespace)?;
         }
-        // A webhook may give the object another name.
+        // The name is generated only now, because a webhook may set the name or change `generateName`.
+        let generate = object::text(&v, &["metadata", "generateName"]).to_owned();
+        if object::name(&v).is_empty() && !generate.is_empty() {
+            metadata::get_mut(&mut v).insert("name".into(), names::generate(&generate).into());
+        }
         let name = object::name(&v).to_owned();
+        request.name = &name;
         metadata::set_system_fields(&mut v, kind, now);
         kind.strategy.prepare_for_create(&cx, &mut v);
         let mut errors = kind.strategy.begin_create(&cx, &mut v);

@@ -151,6 +151,10 @@ impl Webhooks {
                 &mut response,
                 json!([{"op": "add", "path": "/metadata/annotations", "value": {"zone": "a"}}]),
             ),
+            "/prefix" => patched(
+                &mut response,
+                json!([{"op": "add", "path": "/metadata/generateName", "value": "team-"}]),
+            ),
             "/hang" => std::future::pending().await,
             "/redirect" => return plain(307, String::new()),
             "/large" => return plain(200, " ".repeat(4 << 20)),
@@ -477,5 +481,35 @@ async fn a_webhook_that_forbids_deletions_does_not_stop_evictions() {
         .request(Method::POST, &format!("{pod}/eviction"), eviction)
         .await;
     assert_eq!(evicted.status, 201, "{:?}", evicted.body);
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn names_are_generated_between_mutating_and_validating_webhooks() {
+    let (c, hooks) = (start().await, Webhooks::start(&["h2"]).await);
+    let labelled = json!({"namespaceSelector": {"matchLabels": {"a": "b"}}});
+    let mutating = vec![
+        hooks.webhook("prefix", "configmaps", json!({})),
+        hooks.webhook("deny", "namespaces", labelled),
+    ];
+    c.configure_mutating("m", mutating).await;
+    c.configure_validating("v", vec![hooks.webhook("allow", "configmaps", json!({}))])
+        .await;
+    let unnamed = json!({"metadata": {"generateName": "x-"}});
+    let created = c
+        .request(Method::POST, CONFIGMAPS, unnamed.clone())
+        .await
+        .json();
+    let name = created["metadata"]["name"].as_str().expect("a name");
+    assert!(name.starts_with("team-"), "{name}");
+    let names: Vec<Value> = hooks
+        .requests
+        .lock()
+        .iter()
+        .map(|(_, r)| r["name"].clone())
+        .collect();
+    assert_eq!(names, [Value::Null, name.into()]);
+    let namespace = c.request(Method::POST, "/api/v1/namespaces", unnamed).await;
+    assert_eq!(namespace.status, 201, "the selector does not match it");
     c.tasks.stop().await;
 }

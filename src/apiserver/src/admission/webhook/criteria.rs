@@ -128,7 +128,7 @@ impl MatchCriteria {
         let name = request.namespace_for_webhooks();
         let selector = self.namespace_selector.as_ref();
         let selector = selector.map_err(ApiError::internal)?;
-        if name.is_empty() || selector.is_everything() {
+        if (name.is_empty() && !request.is_for("", "namespaces")) || selector.is_everything() {
             return Ok(true);
         }
         let is_written = request.is_for("", "namespaces")
