@@ -18,6 +18,8 @@ pub(crate) struct ResourcePath {
     pub(crate) rest: String,
     /// Whether the path has a namespace, or names one.
     pub(crate) in_namespace: bool,
+    /// Whether the path has the deprecated prefix `watch/`, which clients such as Ruby's kubeclient still use.
+    pub(crate) has_watch_prefix: bool,
 }
 
 /// The subresources of namespaces. Other names after `/namespaces/{name}` are resources in the namespace.
@@ -50,6 +52,11 @@ impl ResourcePath {
             return Ok(None);
         };
         let mut name = segments.next()?;
+        if let Some(watched) = name.take_if(|_| resource == "watch") {
+            out.has_watch_prefix = true;
+            resource = watched;
+            name = segments.next()?;
+        }
         let mut subresource = if name.is_some() {
             segments.next()?
         } else {
@@ -71,6 +78,9 @@ impl ResourcePath {
         out.resource = resource;
         out.name = name.unwrap_or_default();
         if let Some(subresource) = subresource {
+            if out.has_watch_prefix {
+                return Err(ApiError::bad_request("subresources cannot be watched"));
+            }
             out.subresource = subresource;
             out.rest = segments.left.to_owned();
         }
@@ -93,6 +103,7 @@ impl ResourcePath {
             name,
             subresource: subresource.to_owned(),
             rest: String::new(),
+            has_watch_prefix: false,
         }
     }
 
@@ -175,6 +186,8 @@ impl ResourcePath {
     pub(crate) fn verb(&self, method: &Method, query: &Query) -> &'static str {
         let named = !self.name.is_empty();
         match *method {
+            Method::GET if self.has_watch_prefix => "watch",
+            _ if self.has_watch_prefix => "",
             Method::POST => "create",
             Method::PUT => "update",
             Method::PATCH => "patch",
@@ -414,5 +427,19 @@ mod tests {
         assert!(q.flag("watch"));
         assert_eq!(q.get("x"), "%zz");
         assert!(!Query::parse(Some("watch=false")).flag("watch"));
+    }
+
+    #[test]
+    fn the_prefix_watch_allows_nothing_but_watches() {
+        let p = path("/api/v1/watch/namespaces/a/pods/p");
+        assert_eq!((&*p.namespace, &*p.resource, &*p.name), ("a", "pods", "p"));
+        let query = Query::default();
+        assert_eq!(p.verb(&Method::GET, &query), "watch");
+        assert_eq!(p.verb(&Method::DELETE, &query), "");
+        assert_eq!(
+            path("/apis/apps/v1/watch/deployments").resource,
+            "deployments"
+        );
+        assert!(ResourcePath::parse("/api/v1/watch/nodes/n/proxy").is_err());
     }
 }
