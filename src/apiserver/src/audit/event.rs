@@ -176,14 +176,18 @@ impl Event {
         both.into_iter().flatten().map(Payload::len).sum()
     }
 
-    /// Appends the event as a line of JSON.
-    pub(super) fn encode(mut self, out: &mut Vec<u8>) {
+    /// Omits the objects if they exceed [`OBJECT_BYTES_MAX`], and marks the event as truncated.
+    pub(super) fn omit_large_objects(&mut self) {
         if self.objects() > OBJECT_BYTES_MAX {
             self.outcome.request_object = None;
             self.outcome.response_object = None;
             let annotations = &mut self.outcome.annotations;
             annotations.insert(TRUNCATED.to_owned(), "true".to_owned());
         }
+    }
+
+    /// Appends the event as a line of JSON.
+    pub(super) fn encode(self, out: &mut Vec<u8>) {
         let (request, outcome) = (&*self.request, &self.outcome);
         let user = |u: &UserInfo| u.to_value();
         let omits_managed_fields = self.decision.omits_managed_fields;

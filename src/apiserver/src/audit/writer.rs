@@ -64,7 +64,9 @@ pub(super) fn queue(file: LogFile, metrics: AuditMetrics) -> (EventQueue, EventW
 
 impl EventQueue {
     /// Adds an event. It is dropped and counted if the queue is full.
-    pub(super) fn push(&self, event: Event) {
+    pub(super) fn push(&self, mut event: Event) {
+        // An event with a large list would never fit into the queue, and its request would leave no trace.
+        event.omit_large_objects();
         let log = &self.log;
         log.metrics.events.inc();
         let weight = event.weight();
