@@ -1,7 +1,7 @@
 //! Parses and evaluates the JSONPath of printer columns, selectable fields and the scale
 //! subresource, in kubectl's dialect. No I/O.
 //!
-//! It supports `.name`, `['name']`, `[1]`, `[-1]`, `[*]`, `.*` and `[?(@.type=="Ready")]` with the
+//! It supports `.name`, `['name']`, `[1]`, `[-1]`, `[-1:]`, `[0:2]`, `[*]`, `.*` and `[?(@.type=="Ready")]` with the
 //! operators `==`, `!=`, `<`, `<=`, `>` and `>=`.
 
 use std::cmp::Ordering;
@@ -21,6 +21,8 @@ enum Step {
     Field(String),
     /// The item at this index; negative ones count from the end.
     Index(i64),
+    /// The items from the first index up to the second one, which is excluded.
+    Slice(Option<i64>, Option<i64>),
     /// All fields or items.
     All,
     /// The items that match.
@@ -91,7 +93,7 @@ impl JsonPath {
             at = match step {
                 Step::Field(name) => at.get(name)?,
                 Step::Index(index) => item(at, *index)?,
-                Step::All | Step::Filter(_) => {
+                Step::Slice(..) | Step::All | Step::Filter(_) => {
                     let rest = JsonPath(self.0[i..].to_vec());
                     return rest.find(at).into_iter().next();
                 }
@@ -123,6 +125,7 @@ impl Step {
         match self {
             Step::Field(name) => value.get(name).into_iter().collect(),
             Step::Index(index) => item(value, *index).into_iter().collect(),
+            Step::Slice(start, end) => slice(value, *start, *end).into_iter().flatten().collect(),
             Step::All => match value {
                 Value::Array(items) => items.iter().collect(),
                 Value::Object(fields) => fields.values().collect(),
@@ -136,16 +139,26 @@ impl Step {
     }
 }
 
+/// The position of an index in a list; negative ones count from the end.
+fn position(items: &[Value], index: i64) -> Option<usize> {
+    let distance = usize::try_from(index.unsigned_abs()).ok()?;
+    if index < 0 {
+        items.len().checked_sub(distance)
+    } else {
+        Some(distance)
+    }
+}
+
 fn item(value: &Value, index: i64) -> Option<&Value> {
     let items = value.as_array()?;
-    let index = if index < 0 {
-        items
-            .len()
-            .checked_sub(usize::try_from(index.unsigned_abs()).ok()?)?
-    } else {
-        usize::try_from(index).ok()?
-    };
-    items.get(index)
+    items.get(position(items, index)?)
+}
+
+fn slice(value: &Value, start: Option<i64>, end: Option<i64>) -> Option<&[Value]> {
+    let items = value.as_array()?;
+    let start = position(items, start.unwrap_or(0))?;
+    let end = end.map_or(Some(items.len()), |end| position(items, end))?;
+    items.get(start..end)
 }
 
 impl Filter {
@@ -209,8 +222,15 @@ fn parse_bracket(text: &str) -> Result<(Step, &str), String> {
     } else if let Some(name) = unquoted(inner) {
         Step::Field(name)
     } else {
-        let index = inner.parse();
-        Step::Index(index.map_err(|_| format!("[{inner}] is not supported"))?)
+        let index = |text: &str| {
+            text.parse::<i64>()
+                .map_err(|_| format!("[{inner}] is not supported"))
+        };
+        let bound = |text: &str| (!text.is_empty()).then(|| index(text)).transpose();
+        match inner.split_once(':') {
+            Some((start, end)) => Step::Slice(bound(start)?, bound(end)?),
+            None => Step::Index(index(inner)?),
+        }
     };
     Ok((step, rest))
 }
@@ -247,6 +267,10 @@ fn unquoted(text: &str) -> Option<String> {
 }
 
 fn parse_filter(text: &str) -> Result<Filter, String> {
+    // kubectl's dialect has no nested filters either, and they would need unbounded recursion.
+    if text.contains("?(") {
+        return Err("filters cannot be nested".into());
+    }
     let text = text.trim();
     let path = text
         .strip_prefix('@')
@@ -297,6 +321,10 @@ mod tests {
             (".spec.l[-1]", json!(["q"])),
             (".spec.l[-3]", json!([])),
             (".spec.l[7]", json!([])),
+            (".status.conditions[-1:].type", json!(["Ready"])),
+            (".spec.l[:1]", json!(["p"])),
+            (".spec.l[0:2]", json!(["p", "q"])),
+            (".spec.l[2:1]", json!([])),
             (".spec['a.b/c']", json!(["x"])),
             (r".spec.a\.b/c", json!(["x"])),
             (
@@ -328,6 +356,7 @@ mod tests {
         for path in [".a[", ".a[b]", "..a", ".a[?(b)]", ".a[?(@.b==c)]", ".a."] {
             assert!(JsonPath::parse(path).is_err(), "{path}");
         }
+        assert!(JsonPath::parse(".a[?(@.b[?(@.c)])]").is_err());
         assert!(JsonPath::parse(&".a".repeat(PATH_BYTES_MAX)).is_err());
     }
 
