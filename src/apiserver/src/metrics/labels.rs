@@ -44,7 +44,9 @@ impl RequestLabels {
         };
         let verb = match method.as_str() {
             _ if path.is_some_and(ResourcePath::is_stream) => "CONNECT",
-            "GET" | "HEAD" if path.is_some() && query.flag("watch") => "WATCH",
+            "GET" | "HEAD" if path.is_some_and(|p| p.has_watch_prefix || query.flag("watch")) => {
+                "WATCH"
+            }
             "GET" | "HEAD" if matches!(scope, "namespace" | "cluster") => "LIST",
             "GET" | "HEAD" => "GET",
             "POST" => "POST",

@@ -261,3 +261,19 @@ async fn requests_are_counted_under_upstreams_names() {
     assert!(!text.contains("made.up"));
     c.tasks.stop().await;
 }
+
+#[tokio::test]
+async fn a_list_that_is_larger_than_the_queue_is_logged_without_its_objects() {
+    let policy = "{apiVersion: audit.k8s.io/v1, kind: Policy, rules: [{level: RequestResponse, verbs: [list]}]}";
+    let log = Log::start(policy).await;
+    let c = &log.cluster;
+    for i in 0..35 {
+        let mut large = configmap(&format!("c{i}"));
+        large["data"]["x"] = "x".repeat(1_000_000).into();
+        assert_eq!(c.request(Method::POST, CONFIGMAPS, large).await.status, 201);
+    }
+    c.request(Method::GET, CONFIGMAPS, Value::Null).await;
+    let event = log.end_of("list", CONFIGMAPS).await;
+    assert_eq!(event["annotations"]["audit.k8s.io/truncated"], "true");
+    c.tasks.stop().await;
+}
