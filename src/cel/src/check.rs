@@ -61,7 +61,12 @@ pub(crate) fn check(
         errors.add(0, "the types of the expression are too complex");
     }
     if errors.is_empty() {
-        found.patterns = check_constants(tree, &found.types, &mut errors);
+        found.patterns = check_constants(
+            tree,
+            &found.types,
+            environment.pattern_bytes_max,
+            &mut errors,
+        );
     }
     errors.result(source, found)
 }

@@ -11,16 +11,22 @@ use crate::pattern;
 use crate::time;
 use crate::types::Type;
 
-/// Checks the constants of an expression, and returns its compiled constant regular expressions.
+/// The default limit on the memory of all constant regular expressions of an expression.
+const PATTERNS_BYTES_MAX: usize = 64 << 20;
+
+/// Checks the constants of an expression, and returns its compiled constant regular expressions. Patterns beyond `pattern_bytes_max` are
+/// errors.
 pub(crate) fn check_constants(
     tree: &Expr,
     types: &[Type],
+    pattern_bytes_max: Option<usize>,
     errors: &mut Errors,
 ) -> HashMap<String, Regex> {
     let mut constants = Constants {
         types,
         errors,
         patterns: HashMap::new(),
+        pattern_bytes_left: pattern_bytes_max.unwrap_or(PATTERNS_BYTES_MAX),
     };
     constants.check(tree, false);
     constants.patterns
@@ -30,6 +36,7 @@ struct Constants<'a> {
     types: &'a [Type],
     errors: &'a mut Errors,
     patterns: HashMap<String, Regex>,
+    pattern_bytes_left: usize,
 }
 
 impl Constants<'_> {
@@ -74,6 +81,17 @@ impl Constants<'_> {
         }
     }
 
+    /// Compiles a pattern, and returns whether it is valid and within the limit.
+    fn add_pattern(&mut self, text: &str) -> bool {
+        if !self.patterns.contains_key(text) {
+            let Some(pattern) = pattern::compile_within(text, &mut self.pattern_bytes_left) else {
+                return false;
+            };
+            self.patterns.insert(text.to_owned(), pattern);
+        }
+        true
+    }
+
     fn check_argument(&mut self, call: &Call) {
         let function = call.function.as_str();
         let index = usize::from(function == "matches" && call.target.is_none());
@@ -88,13 +106,7 @@ impl Constants<'_> {
             _ => return,
         };
         let is_valid = match function {
-            "matches" | "find" | "findAll" => match pattern::compile(text) {
-                Ok(pattern) => {
-                    self.patterns.insert(text.clone(), pattern);
-                    true
-                }
-                Err(_) => false,
-            },
+            "matches" | "find" | "findAll" => self.add_pattern(text),
             "duration" => time::parse_duration(text).is_some(),
             "timestamp" => time::parse_timestamp(text).is_some(),
             _ => true,

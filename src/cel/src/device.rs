@@ -19,6 +19,9 @@ use crate::value::Value;
 const ENTRIES_MAX: u64 = 32;
 const DRIVER_BYTES_MAX: u64 = 63;
 const ATTRIBUTE_BYTES_MAX: u64 = 64;
+/// The memory of a selector's regular expressions. It is small because any user of a namespace can write selectors, and the scheduler
+/// keeps hundreds of them compiled.
+const PATTERNS_BYTES_MAX: usize = 512 << 10;
 
 static DEVICE: LazyLock<Arc<Declaration>> = LazyLock::new(|| {
     let bounded = |kind, elements_max, decoding| Declaration {
@@ -103,6 +106,7 @@ impl DeviceSelector {
     pub fn compile(expression: &str) -> Result<DeviceSelector, String> {
         let mut environment = Environment::new().with(DEVICE_VARIABLE, DEVICE.clone());
         environment.allows_bind_macro = true;
+        environment.pattern_bytes_max = Some(PATTERNS_BYTES_MAX);
         let program = Program::compile(&environment, expression);
         let program = program.map_err(|e| format!("compilation failed: {e}"))?;
         match program.kind() {
@@ -213,5 +217,16 @@ mod tests {
                 .is_too_complex()
         );
         assert!(Program::compile(&Environment::new(), "cel.bind(a, true, a)").is_err());
+    }
+
+    #[test]
+    fn the_patterns_of_a_selector_have_a_common_size_limit() {
+        let compiles = |pattern: &str, count: usize| {
+            let terms = (0..count).map(|i| format!("device.driver.matches(r'{pattern}{i}')"));
+            DeviceSelector::compile(&terms.collect::<Vec<_>>().join("||")).is_ok()
+        };
+        assert!(compiles("^[a-z]+-", 30));
+        assert!(compiles(r"\pL{3}", 1));
+        assert!(!compiles(r"\pL{3}", 100));
     }
 }

@@ -5,15 +5,33 @@ use regex::{Regex, RegexBuilder};
 
 /// The maximum memory of a compiled regular expression.
 const PATTERN_BYTES_MAX: usize = 1 << 20;
+/// The size limits that a constant pattern is compiled with, until one fits. The regex crate does not report the size of a pattern.
+const SIZE_STEPS: [usize; 4] = [16 << 10, 64 << 10, 256 << 10, PATTERN_BYTES_MAX];
 
 /// Compiles a pattern.
 ///
 /// # Errors
 /// Go's message for a pattern that is not valid.
 pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
-    RegexBuilder::new(&translate(pattern)?)
-        .size_limit(PATTERN_BYTES_MAX)
-        .dfa_size_limit(PATTERN_BYTES_MAX)
-        .build()
-        .map_err(|_| format!("error parsing regexp: expression is too large: `{pattern}`"))
+    build(&translate(pattern)?, PATTERN_BYTES_MAX)
+        .ok_or_else(|| format!("error parsing regexp: expression is too large: `{pattern}`"))
+}
+
+/// Compiles a pattern that its expression keeps, and subtracts its size from `bytes_left`. Returns `None` if the pattern is not valid or
+/// does not fit; after a pattern that does not fit, no bytes are left.
+pub(crate) fn compile_within(pattern: &str, bytes_left: &mut usize) -> Option<Regex> {
+    let translated = translate(pattern).ok()?;
+    let left = std::mem::take(bytes_left);
+    let mut sizes = SIZE_STEPS.into_iter().take_while(|bytes| *bytes <= left);
+    let (bytes, regex) = sizes.find_map(|bytes| Some((bytes, build(&translated, bytes)?)))?;
+    *bytes_left = left - bytes;
+    Some(regex)
+}
+
+fn build(translated: &str, bytes_max: usize) -> Option<Regex> {
+    let mut builder = RegexBuilder::new(translated);
+    builder
+        .size_limit(bytes_max)
+        .dfa_size_limit(PATTERN_BYTES_MAX);
+    builder.build().ok()
 }
