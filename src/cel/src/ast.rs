@@ -44,6 +44,19 @@ impl Kind {
         }
     }
 
+    /// Whether the value of this node contains the values of its children.
+    pub(crate) fn builds_container(&self) -> bool {
+        match self {
+            Kind::List(_) | Kind::Map(_) | Kind::Message(_) => true,
+            // The parser sees `optional.of(x)` as a call of `of` on `optional`; only macros use the qualified name.
+            Kind::Call(c) => matches!(
+                &*c.function,
+                "of" | "ofNonZeroValue" | "optional.of" | "cel.@mapInsert"
+            ),
+            _ => false,
+        }
+    }
+
     /// Whether this is a literal, a list or map of constants, or a type conversion of a constant.
     pub(crate) fn is_constant(&self) -> bool {
         const CONVERSIONS: [&str; 9] = [

@@ -11,6 +11,9 @@ const SOURCE_CHARS_MAX: usize = 100_000;
 /// The greatest height of a syntax tree, and the deepest nesting of brackets. It bounds the stack of everything that walks the tree.
 pub(crate) const DEPTH_MAX: u16 = 120;
 
+/// The maximum number of nodes that put a computed value into a container. Each can nest a value one level deeper, and dropping a value
+/// takes stack for every level.
+const CONTAINERS_MAX: u32 = 4096;
 /// The tokens that can start an expression, as cel-go lists them in syntax errors.
 const EXPRESSION_START: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, IDENTIFIER}";
 
@@ -37,6 +40,7 @@ pub(crate) fn parse(source: &str, allows_bind_macro: bool) -> Result<(Expr, u32)
         position: 0,
         nesting: 0,
         ids: 0,
+        containers: 0,
         errors,
         allows_bind_macro,
     };
@@ -65,6 +69,8 @@ pub(crate) struct Parser {
     position: usize,
     nesting: u16,
     ids: u32,
+    /// The number of nodes that count for [`CONTAINERS_MAX`].
+    containers: u32,
     errors: Errors,
     pub(crate) allows_bind_macro: bool,
 }
@@ -129,12 +135,20 @@ impl Parser {
             let message = format!("expression recursion limit exceeded: {DEPTH_MAX}");
             return Err(self.fail(at, message));
         }
+        let is_constant = kind.is_constant();
+        self.containers += u32::from(!is_constant && kind.builds_container());
+        if self.containers > CONTAINERS_MAX {
+            let message = format!(
+                "expression builds more than {CONTAINERS_MAX} lists, maps and optional values"
+            );
+            return Err(self.fail(at, message));
+        }
         self.ids += 1;
         Ok(Expr {
             id: self.ids - 1,
             at,
             height,
-            is_constant: kind.is_constant(),
+            is_constant,
             kind,
         })
     }

@@ -112,6 +112,8 @@ impl Program {
     ) -> Outcome<'a> {
         let mut evaluation = Evaluation::new(Budget::new(cost_max, &self.patterns), resolve);
         let value = evaluation.evaluate(&self.tree);
+        // The result can be a variable of further expressions, each of which could nest it deeper.
+        let value = value.and_then(|v| evaluation.budget.check_nesting(&v).map(|()| v));
         Outcome {
             value,
             cost: evaluation.budget.total(),

@@ -1,7 +1,7 @@
 //! Tests that the cost limit stops CEL expressions that would take very long or exhaust memory.
 
 use super::evaluate_within;
-use crate::EvaluationError;
+use crate::{Environment, EvaluationError, Program};
 
 /// An expression whose `levels` nested `map` calls build a value of `4^levels` shared parts, at a
 /// cost of about 60 per level.
@@ -85,10 +85,24 @@ fn functions_that_cost_little_pay_for_long_texts() {
 #[test]
 fn deep_values_are_refused() {
     let deeper = format!(".map(x, dyn({}x{}))", "[".repeat(50), "]".repeat(50));
-    let value = format!("[dyn(1)]{}", deeper.repeat(50));
-    for source in ["V == V", "'%s'.format([V]) == ''", "V.indexOf(V[0]) == 0"] {
+    let value = format!("[dyn(1)]{}", deeper.repeat(20));
+    for source in [
+        "V",
+        "V == V",
+        "'%s'.format([V]) == ''",
+        "V.indexOf(V[0]) == 0",
+    ] {
         let (result, _) = evaluate_within(&source.replace('V', &value), 1_000_000);
         let error = EvaluationError::new("the value is nested too deeply");
         assert_eq!(result, Err(error), "{source}");
     }
+}
+
+#[test]
+fn no_expression_nests_a_value_deep_enough_to_overflow_the_stack() {
+    let deeper = format!(".map(x, dyn({}x{}))", "[".repeat(50), "]".repeat(50));
+    let chain = format!(".map(y, [y]{})", deeper.repeat(20));
+    let source = format!("[dyn(1)]{}.size() == 1", chain.repeat(30));
+    let error = Program::compile(&Environment::new(), &source).expect_err("too many lists");
+    assert!(error.to_string().contains("expression builds more than"));
 }
