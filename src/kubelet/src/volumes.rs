@@ -440,7 +440,7 @@ impl Volumes {
     ///
     /// # Errors
     /// A volume does not exist, or a sub-path leads out of it.
-    pub fn mounts(
+    pub async fn mounts(
         &self,
         pod: &Pod,
         container: &Container,
@@ -448,7 +448,27 @@ impl Volumes {
         env: &[(String, String)],
     ) -> Result<Vec<cri::Mount>, VolumeError> {
         let subpath_dir = self.pod_dir(&pod.metadata.uid).join(SUBPATH_DIR_NAME);
-        container_mounts::mounts(pod, container, paths, env, &subpath_dir, &*self.mounts)
+        if container
+            .volume_mounts
+            .iter()
+            .all(|m| m.sub_path.is_none() && m.sub_path_expr.is_none())
+        {
+            return container_mounts::mounts(
+                pod,
+                container,
+                paths,
+                env,
+                &subpath_dir,
+                &*self.mounts,
+            );
+        }
+        // A sub-path is opened in its volume, which blocks for as long as the server of a network file system does not respond.
+        let (pod, container, paths) = (pod.clone(), container.clone(), paths.clone());
+        let (env, mounts) = (env.to_vec(), self.mounts.clone());
+        let bound = tokio::task::spawn_blocking(move || {
+            container_mounts::mounts(&pod, &container, &paths, &env, &subpath_dir, &*mounts)
+        });
+        bound.await.expect("mounting does not panic")
     }
 
     /// The directories of a pod that only its containers need.

@@ -213,6 +213,7 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
     assert_eq!((found.gid(), found.mode() & 0o7777), (group, 0o2777));
     let mounts = pod_volumes
         .mounts(&pod, &pod.spec.containers[0], &paths, &[])
+        .await
         .expect("mounts");
     assert!(mounts[0].readonly);
 

@@ -325,6 +325,7 @@ impl PodWorkers {
         let mut mounts = inner
             .volumes
             .mounts(pod, container, &volume_paths, &env)
+            .await
             .map_err(|e| config_error(chain(&e)))?;
         let devices = volumes::devices(pod, container, &volume_paths);
         let devices = devices.map_err(|e| config_error(chain(&e)))?;

@@ -13,7 +13,9 @@ async fn a_read_only_sub_path_is_an_empty_directory_until_its_key_exists() {
     }));
     for (objects, is_dir) in [(ConfigObjects::default(), true), (keys(), false)] {
         let paths = set_up(&pod_volumes, &pod, &objects).await.expect("set up");
-        let mounts = pod_volumes.mounts(&pod, &pod.spec.containers[0], &paths, &[]);
+        let mounts = pod_volumes
+            .mounts(&pod, &pod.spec.containers[0], &paths, &[])
+            .await;
         assert_eq!(
             Path::new(&mounts.expect("mounted")[0].host_path).is_dir(),
             is_dir
@@ -21,12 +23,12 @@ async fn a_read_only_sub_path_is_an_empty_directory_until_its_key_exists() {
     }
 }
 
-#[test]
-fn a_sub_path_needs_values_for_its_variables_and_is_not_created_in_a_read_only_claim() {
+#[tokio::test]
+async fn a_sub_path_needs_values_for_its_variables_and_is_not_created_in_a_read_only_claim() {
     let dir = tempfile::tempdir().expect("a directory");
     let pod_volumes = volumes(dir.path(), Arc::new(FakeMounts::default()));
     let paths = VolumePaths::from([("data".to_owned(), dir.path().to_owned())]);
-    let is_mounted = |read_only: bool, shard: &str| {
+    let is_mounted = async |read_only: bool, shard: &str| {
         let mount = json!({"name": "data", "mountPath": "/data", "subPathExpr": "shards/$(SHARD)"});
         let pod = pod(json!({
             "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "data", "readOnly": read_only}}],
@@ -35,9 +37,24 @@ fn a_sub_path_needs_values_for_its_variables_and_is_not_created_in_a_read_only_c
         let env = [("SHARD".to_owned(), shard.to_owned())];
         pod_volumes
             .mounts(&pod, &pod.spec.containers[0], &paths, &env)
+            .await
             .is_ok()
     };
-    assert!(!is_mounted(false, ""));
-    assert!(!is_mounted(true, "1"));
-    assert!(is_mounted(false, "1") && is_mounted(true, "1"));
+    assert!(!is_mounted(false, "").await);
+    assert!(!is_mounted(true, "1").await);
+    assert!(is_mounted(false, "1").await && is_mounted(true, "1").await);
+}
+
+#[tokio::test]
+async fn a_sub_path_does_not_block_the_async_runtime() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let (ran, runs) = mpsc::channel();
+    let pod_volumes = volumes(dir.path(), Arc::new(SlowMounts(runs.into())));
+    let paths = VolumePaths::from([("data".to_owned(), dir.path().to_owned())]);
+    let mount = json!({"name": "data", "mountPath": "/data", "subPath": "a"});
+    let pod = pod(json!({"containers": [{"name": "c", "volumeMounts": [mount]}]}));
+    let mounts = pod_volumes.mounts(&pod, &pod.spec.containers[0], &paths, &[]);
+    let (mounts, sent) = tokio::join!(mounts, async { ran.send(()) });
+    sent.expect("awaited");
+    mounts.expect("mounted");
 }
