@@ -161,6 +161,9 @@ impl PodWorkers {
         };
         if let Err(error) = result {
             tracing::warn!(pod = pod.key(), error, "cannot update a pod's volumes");
+            self.0
+                .recorder
+                .warning(events::pod(pod), "FailedMount", error);
         }
     }
 

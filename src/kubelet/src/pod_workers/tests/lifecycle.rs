@@ -59,3 +59,32 @@ async fn the_burstable_class_has_the_cpu_weight_of_its_pods() {
     deletion.await.expect("deleted");
     until("the weight has fallen", || has_shares(128)).await;
 }
+
+#[tokio::test]
+async fn an_event_names_a_volume_that_cannot_be_updated() {
+    let kubelet = TestKubelet::start();
+    let volumes = json!([{"name": "v", "downwardAPI": {}}]);
+    let mounts = json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+    let uid = kubelet.put_pod("p", json!({"volumes": volumes}), &mounts);
+    kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
+    let inner = &kubelet.workers.0;
+    let dir = inner
+        .volumes
+        .pod_dir(&uid)
+        .join("volumes/kubernetes.io~projected/v");
+    std::fs::remove_dir_all(&dir).expect("removed");
+    std::fs::write(&dir, []).expect("written");
+    let state = inner.states.get(&uid).expect("the pod runs");
+    let pod = state.lock().pod.clone();
+    Box::pin(
+        kubelet
+            .workers
+            .execute(&state, &pod, Command::RefreshVolumes),
+    )
+    .await;
+    let is_reported = |events: &[Value]| events.iter().any(|e| e["reason"] == "FailedMount");
+    kubelet
+        .api
+        .wait_for(known::events(), "reported", is_reported)
+        .await;
+}
