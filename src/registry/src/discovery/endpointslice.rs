@@ -37,7 +37,7 @@ static COLUMNS: [Column; 5] = [
 ];
 
 const ENDPOINTS_MAX: usize = 1000;
-const PORTS_MAX: usize = 100;
+const PORTS_MAX: usize = 20_000;
 const ADDRESSES_MAX: usize = 100;
 /// The number of ports and of addresses in a table row.
 const SHOWN_MAX: usize = 3;
@@ -267,5 +267,17 @@ mod tests {
             fields(&EndpointSlice.validate(&cx(), &o)),
             ["ports[2].name", "ports[2].port"]
         );
+    }
+
+    #[test]
+    fn a_slice_holds_the_ports_of_a_large_service() {
+        let ports: Value = (1..=1000)
+            .map(|n| json!({"name": format!("p{n}"), "port": n}))
+            .collect();
+        let slice = defaulted(
+            &EndpointSlice,
+            json!({"addressType": "IPv4", "ports": ports}),
+        );
+        assert_eq!(EndpointSlice.validate(&cx(), &slice), []);
     }
 }

@@ -52,55 +52,19 @@ impl Strategy for Ingress {
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
-        let mut errors = Errors::new();
-        let at = Path::new("spec");
-        let spec = object.get("spec").unwrap_or(&Value::Null);
-        let (rules, default) = (list(spec, &["rules"]), get_field(spec, "defaultBackend"));
-        if rules.is_empty() && default.is_none() {
-            errors.push(Error::invalid(
-                &at,
-                Value::Null,
-                "either `defaultBackend` or `rules` must be specified",
-            ));
-        }
-        if let Some(b) = default {
-            validate_backend(&mut errors, &at.child("defaultBackend"), b);
-        }
-        for (i, r) in rules.iter().enumerate() {
-            validate_rule(&mut errors, &at.child("rules").index(i), r);
-        }
-        for (i, t) in list(spec, &["tls"]).iter().enumerate() {
-            for (j, h) in list(t, &["hosts"])
-                .iter()
-                .filter_map(Value::as_str)
-                .enumerate()
-            {
-                validate_host(
-                    &mut errors,
-                    &at.child("tls").index(i).child("hosts").index(j),
-                    h,
-                    true,
-                );
-            }
-        }
-        let class = text(spec, &["ingressClassName"]);
-        if !class.is_empty() {
-            add_invalid(
-                &mut errors,
-                &at.child("ingressClassName"),
-                class,
-                names::dns1123_subdomain(class),
-            );
-            if !text(object, &["metadata", "annotations", CLASS_ANNOTATION]).is_empty() {
-                let path = Path::new("annotations").key(CLASS_ANNOTATION);
-                errors.push(Error::invalid(
-                    &path,
-                    class,
-                    "can not be set when the class field is also set",
-                ));
-            }
+        let mut errors = validate_spec(object);
+        if let Some(annotation) = get(object, &["metadata", "annotations", CLASS_ANNOTATION])
+            && get(object, &["spec", "ingressClassName"]).is_some_and(|class| class != annotation)
+        {
+            let at = Path::new("annotations").child(CLASS_ANNOTATION);
+            let why = "must match `ingressClassName` when both are specified";
+            errors.push(Error::invalid(&at, annotation.clone(), why));
         }
         errors
+    }
+
+    fn validate_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
+        validate_spec(new)
     }
 
     fn prepare_for_update(&self, _cx: &Context<'_>, new: &mut Value, old: &Value) {
@@ -183,6 +147,50 @@ fn hosts(object: &Value) -> String {
         }
         _ => all.join(","),
     }
+}
+
+fn validate_spec(object: &Value) -> Errors {
+    let mut errors = Errors::new();
+    let at = Path::new("spec");
+    let spec = object.get("spec").unwrap_or(&Value::Null);
+    let (rules, default) = (list(spec, &["rules"]), get_field(spec, "defaultBackend"));
+    if rules.is_empty() && default.is_none() {
+        errors.push(Error::invalid(
+            &at,
+            Value::Null,
+            "either `defaultBackend` or `rules` must be specified",
+        ));
+    }
+    if let Some(b) = default {
+        validate_backend(&mut errors, &at.child("defaultBackend"), b);
+    }
+    for (i, r) in rules.iter().enumerate() {
+        validate_rule(&mut errors, &at.child("rules").index(i), r);
+    }
+    for (i, t) in list(spec, &["tls"]).iter().enumerate() {
+        for (j, h) in list(t, &["hosts"])
+            .iter()
+            .filter_map(Value::as_str)
+            .enumerate()
+        {
+            validate_host(
+                &mut errors,
+                &at.child("tls").index(i).child("hosts").index(j),
+                h,
+                true,
+            );
+        }
+    }
+    let class = text(spec, &["ingressClassName"]);
+    if !class.is_empty() {
+        add_invalid(
+            &mut errors,
+            &at.child("ingressClassName"),
+            class,
+            names::dns1123_subdomain(class),
+        );
+    }
+    errors
 }
 
 fn validate_host(errors: &mut Errors, at: &Path, h: &str, wildcard: bool) {
@@ -328,50 +336,4 @@ fn validate_backend(errors: &mut Errors, at: &Path, b: &Value) {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::{cx, fields};
-
-    fn error_fields(rule: Value) -> Vec<String> {
-        fields(&Ingress.validate(&cx(), &json!({"spec": {"rules": [rule]}})))
-    }
-
-    #[test]
-    fn rules_are_validated() {
-        let path = |p: Value| {
-            let mut full = json!({"path": "/", "pathType": "Prefix", "backend": {"service": {"name": "s", "port": {"number": 80}}}});
-            full.as_object_mut()
-                .expect("an object")
-                .extend(p.as_object().expect("an object").clone());
-            error_fields(json!({"http": {"paths": [full]}}))
-        };
-        let at = |s: &str| vec![format!("spec.rules[0].http.paths[0].{s}")];
-        assert!(path(json!({})).is_empty());
-        assert_eq!(path(json!({"pathType": null})), at("pathType"));
-        assert_eq!(path(json!({"path": "x"})), at("path"));
-        assert_eq!(
-            path(json!({"backend": {"service": {"name": "s"}}})),
-            at("backend")
-        );
-        assert_eq!(path(json!({"backend": {}})), at("backend"));
-        assert_eq!(error_fields(json!({"host": "A_b"})), ["spec.rules[0].host"]);
-        assert!(error_fields(json!({"host": "*.example.com"})).is_empty());
-        assert_eq!(
-            fields(&Ingress.validate(&cx(), &json!({"spec": {}}))),
-            ["spec"]
-        );
-    }
-
-    #[test]
-    fn the_row_shows_hosts_and_ports() {
-        let rules: Vec<Value> = (1..=5).map(|i| json!({"host": format!("h{i}")})).collect();
-        let row = Ingress.row(
-            &json!({"spec": {"rules": rules, "tls": [{}]}}),
-            Timestamp::UNIX_EPOCH,
-        );
-        assert_eq!(
-            (&row[2], &row[4]),
-            (&json!("h1,h2,h3 + 2 more..."), &json!("80, 443"))
-        );
-    }
-}
+mod tests;

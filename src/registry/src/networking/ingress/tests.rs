@@ -1,0 +1,61 @@
+//! Tests of the strategy for Ingresses.
+
+use super::*;
+use crate::testing::{cx, fields};
+
+fn error_fields(rule: Value) -> Vec<String> {
+    fields(&Ingress.validate(&cx(), &json!({"spec": {"rules": [rule]}})))
+}
+
+#[test]
+fn rules_are_validated() {
+    let path = |p: Value| {
+        let mut full = json!({"path": "/", "pathType": "Prefix", "backend": {"service": {"name": "s", "port": {"number": 80}}}});
+        full.as_object_mut()
+            .expect("an object")
+            .extend(p.as_object().expect("an object").clone());
+        error_fields(json!({"http": {"paths": [full]}}))
+    };
+    let at = |s: &str| vec![format!("spec.rules[0].http.paths[0].{s}")];
+    assert!(path(json!({})).is_empty());
+    assert_eq!(path(json!({"pathType": null})), at("pathType"));
+    assert_eq!(path(json!({"path": "x"})), at("path"));
+    assert_eq!(
+        path(json!({"backend": {"service": {"name": "s"}}})),
+        at("backend")
+    );
+    assert_eq!(path(json!({"backend": {}})), at("backend"));
+    assert_eq!(error_fields(json!({"host": "A_b"})), ["spec.rules[0].host"]);
+    assert!(error_fields(json!({"host": "*.example.com"})).is_empty());
+    assert_eq!(
+        fields(&Ingress.validate(&cx(), &json!({"spec": {}}))),
+        ["spec"]
+    );
+}
+
+#[test]
+fn the_row_shows_hosts_and_ports() {
+    let rules: Vec<Value> = (1..=5).map(|i| json!({"host": format!("h{i}")})).collect();
+    let row = Ingress.row(
+        &json!({"spec": {"rules": rules, "tls": [{}]}}),
+        Timestamp::UNIX_EPOCH,
+    );
+    assert_eq!(
+        (&row[2], &row[4]),
+        (&json!("h1,h2,h3 + 2 more..."), &json!("80, 443"))
+    );
+}
+
+#[test]
+fn the_class_annotation_has_to_match_the_field_only_on_creation() {
+    let ingress = |class: &str| json!({"metadata": {"annotations": {CLASS_ANNOTATION: "a"}}, "spec": {"ingressClassName": class, "rules": [{}]}});
+    assert_eq!(Ingress.validate(&cx(), &ingress("a")), []);
+    assert_eq!(
+        fields(&Ingress.validate(&cx(), &ingress("b"))),
+        ["annotations.kubernetes.io/ingress.class"]
+    );
+    assert_eq!(
+        Ingress.validate_update(&cx(), &ingress("b"), &ingress("a")),
+        []
+    );
+}
