@@ -185,12 +185,14 @@ async fn a_definition_of_a_built_in_resource_never_touches_its_objects() {
     let created = c.request(Method::POST, DEFINITIONS, roles).await;
     assert_eq!(created.status, 201, "{:?}", created.body);
     let path = format!("{DEFINITIONS}/{name}");
-    let get = || c.request(Method::GET, &path, Value::Null);
-    let established =
-        async { while reasons(&get().await.json())["Established"] != "InitialNamesAccepted" {} };
-    tokio::time::timeout(DEADLINE, established)
-        .await
-        .expect("the definition is established");
+    // The controller refuses the names, but a client can write the status, too.
+    let names = json!({"plural": "clusterroles", "singular": "clusterrole", "kind": "ClusterRole", "listKind": "ClusterRoleList"});
+    let established = json!({"type": "Established", "status": "True", "reason": "Forged"});
+    let status = json!({"status": {"acceptedNames": names, "conditions": [established]}});
+    let forged = c
+        .request(Method::PATCH, &format!("{path}/status"), status)
+        .await;
+    assert_eq!(reasons(&forged.json())["Established"], "Forged");
     let other = "/apis/rbac.authorization.k8s.io/v9/clusterroles";
     assert_eq!(c.request(Method::GET, other, Value::Null).await.status, 404);
 
