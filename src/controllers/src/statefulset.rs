@@ -19,8 +19,9 @@ use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, Key, key_of};
 use crate::controller_utils::{
-    ControllerRefManager, DeletionExpectations, Owner, PodControl, RevisionHistory,
-    add_pod_indexers, enqueue_controllers_of, orphan_pods, pods_controlled_by, slow_start_batch,
+    ControllerRefManager, DeletionExpectations, Owner, PodControl, ReconcileIntervals,
+    RevisionHistory, add_pod_indexers, enqueue_controllers_of, orphan_pods, pods_controlled_by,
+    slow_start_batch,
 };
 use crate::views::{ControllerRevision, Meta, Pod, StatefulSet};
 use crate::writes::patch_if_unchanged;
@@ -42,6 +43,7 @@ struct StatefulSetController {
     recorder: EventRecorder,
     pod_control: PodControl,
     expectations: DeletionExpectations,
+    intervals: ReconcileIntervals<Key>,
     context: ControllerContext,
 }
 
@@ -91,6 +93,7 @@ pub fn start(context: &ControllerContext) {
         client,
         recorder,
         expectations,
+        intervals: ReconcileIntervals::default(),
         context: context.clone(),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
@@ -109,6 +112,9 @@ impl Reconciler<Key> for StatefulSetController {
             self.claims.wait_for_sync(),
             self.history.wait_for_sync()
         );
+        if let Some(delay) = self.intervals.remaining(key) {
+            return Ok(Action::RequeueAfter(delay));
+        }
         let Some(set) = self.sets.get(&key.0, &key.1) else {
             return Ok(Action::AwaitChange);
         };
@@ -142,6 +148,7 @@ impl Reconciler<Key> for StatefulSetController {
             patch_if_unchanged(&self.client, &self.sets, r, &*set, "status", patch).await?;
         }
         executed?;
+        self.intervals.begin(key, pods.len());
         let mut live: BTreeSet<&str> = pods.iter().map(|p| revision_of(p)).collect();
         live.extend([
             current.metadata.name.as_str(),

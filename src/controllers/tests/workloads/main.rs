@@ -3,6 +3,7 @@
 #[path = "../support/fixture.rs"]
 mod fixture;
 mod interrupted;
+mod large_sets;
 mod lost_nodes;
 
 use std::sync::atomic::{AtomicUsize, Ordering};
