@@ -14,6 +14,7 @@ use kontiki_base::Tasks;
 use kontiki_reconcile::ObjectRef;
 use tokio::time::Instant;
 
+use crate::blocking;
 use crate::config::threshold::{Pressure, Signal, StarvedResource, Threshold};
 use crate::events;
 use crate::host_stats::HostStats;
@@ -122,7 +123,7 @@ impl EvictionManager {
             pods_memory_bytes: self.workers.0.machine.memory_bytes - config.reserved.memory_bytes,
         };
         let read = tokio::task::spawn_blocking(move || reader.read());
-        read.await.expect("reading the signals does not panic")
+        blocking::join(read).await
     }
 
     /// Runs one pass that handles the current shortages. Returns the UIDs of evicted pods.
@@ -222,7 +223,7 @@ impl EvictionManager {
             let containers: Vec<ContainerResourceUsage> = meter.containers(&pod, resource);
             Some((pod.pod, containers))
         });
-        let Some((pod, containers)) = measured.await.expect("measuring pods does not panic") else {
+        let Some((pod, containers)) = blocking::join(measured).await else {
             tracing::warn!(%resource, "found no pod to evict");
             return Vec::new();
         };
@@ -282,7 +283,7 @@ impl EvictionManager {
                     has_dedicated_image_fs,
                 )
             });
-            let violation = measured.await.expect("measuring a pod does not panic");
+            let violation = blocking::join(measured).await;
             let pause = started.elapsed() * MEASUREMENT_PAUSE_FACTOR;
             self.next_measurements
                 .insert(uid.clone(), Instant::now() + pause);

@@ -19,6 +19,7 @@ use kontiki_reconcile::Api;
 
 pub mod admission;
 pub mod allocation;
+mod blocking;
 pub mod config;
 pub mod config_cache;
 pub mod container_config;

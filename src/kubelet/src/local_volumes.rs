@@ -31,6 +31,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::time::Instant;
 
+use crate::blocking;
 use crate::config::Config;
 use crate::pod::{Pod, resources};
 use crate::volumes::Volumes;
@@ -176,7 +177,7 @@ impl LocalVolumeRequests {
     ) -> T {
         let (directories, name) = (self.directories.clone(), name.to_owned());
         let done = tokio::task::spawn_blocking(move || work(&directories, &name));
-        done.await.expect("changing files does not panic")
+        blocking::join(done).await
     }
 
     /// Creates a copy unless it exists, or has failed recently.

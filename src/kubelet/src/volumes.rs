@@ -16,6 +16,7 @@ use kontiki_host::project_quotas::KernelProjectQuotas;
 use kontiki_reconcile::events::EventRecorder;
 use kontiki_reconcile::{CallError, Client};
 
+use crate::blocking;
 use crate::config::Config;
 use crate::config_cache::ConfigObjects;
 use crate::cri::{Runtime, RuntimeError, v1 as cri};
@@ -515,7 +516,7 @@ impl Volumes {
             }
             Ok(())
         });
-        removal.await.expect("removing files does not panic")
+        blocking::join(removal).await
     }
 
     async fn tear_down_kind<P: VolumePlugin>(

@@ -9,6 +9,7 @@ use kontiki_api::ApiError;
 use kontiki_host::cgroups::{CgroupUsage, Cgroups};
 
 use super::response::runtime_error;
+use crate::blocking;
 use crate::cri::{Runtime, v1 as cri};
 use crate::host_stats::HostStats;
 use crate::labels::{CONTAINER_NAME_LABEL, POD_NAME_LABEL, POD_NAMESPACE_LABEL, POD_UID_LABEL};
@@ -139,7 +140,7 @@ impl StatsSources {
         let read = tokio::task::spawn_blocking(move || {
             node.groups(sandboxes.items, containers.containers)
         });
-        Ok(read.await.expect("reading control groups does not panic"))
+        Ok(blocking::join(read).await)
     }
 
     fn groups(

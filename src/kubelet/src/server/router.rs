@@ -23,6 +23,7 @@ use super::streams::StreamKind;
 use super::{
     cadvisor, container_logs, node_logs, resource_metrics, stats, streams, summary_details,
 };
+use crate::blocking;
 use crate::cri::Runtime;
 use crate::pod::PodLister;
 
@@ -244,9 +245,7 @@ async fn summary(state: &ServerState, query: &Query) -> Result<Value, ApiError> 
         summary_details::add_filesystem_stats(&mut summary, &node, images_dir.as_deref());
         summary
     });
-    Ok(measured
-        .await
-        .expect("measuring directories does not panic"))
+    Ok(blocking::join(measured).await)
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use kontiki_host::command::{CommandError, Program};
 
 use super::host_tools::HostTools;
 use super::{VolumeError, file_error};
+use crate::blocking;
 
 const BLKID: Program = Program {
     name: "blkid",
@@ -108,8 +109,8 @@ async fn create_file_system(
         return Err(VolumeError::Invalid(message));
     };
     let probed = device.to_owned();
-    let has_data = tokio::task::spawn_blocking(move || has_data(&probed)).await;
-    let has_data = has_data.expect("reading does not panic");
+    let has_data = tokio::task::spawn_blocking(move || has_data(&probed));
+    let has_data = blocking::join(has_data).await;
     if has_data.map_err(file_error("read", device))? {
         let message = format!(
             "{} contains unrecognized data; refusing to format it",

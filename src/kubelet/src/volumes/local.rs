@@ -19,6 +19,7 @@ use super::locks::PathLocks;
 use super::ownership::{self, fs_group};
 use super::size_limits::{SizeLimit, SizeLimits};
 use super::{VolumeContext, VolumeError, disk_mount, empty_dir, file_error};
+use crate::blocking;
 
 /// The directory below `volumes` of a pod in which disks, and directories with mount options, are mounted.
 pub(super) const DIR_NAME: &str = "kubernetes.io~local-volume";
@@ -96,7 +97,7 @@ impl LocalVolumes {
                 let (limits, dir, group) =
                     (self.limits.clone(), path.clone(), fs_group(context.pod)?);
                 let created = tokio::task::spawn_blocking(move || create(&limits, &dir, group));
-                created.await.expect("changing files does not panic")?;
+                blocking::join(created).await?;
             }
             limit = Some(self.limit(volume, source).await?);
         } else {
@@ -168,8 +169,8 @@ impl LocalVolumes {
             source.path.clone(),
             volume.size_bytes(),
         );
-        let limited = tokio::task::spawn_blocking(move || limits.limit(&dir, size)).await;
-        limited.expect("changing files does not panic")
+        let limited = tokio::task::spawn_blocking(move || limits.limit(&dir, size));
+        blocking::join(limited).await
     }
 }
 

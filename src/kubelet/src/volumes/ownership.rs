@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, ResolveFlags};
 
 use super::{VolumeError, file_error};
+use crate::blocking;
 use crate::pod::Pod;
 
 /// The permission bits that are added to files, and additionally to directories.
@@ -48,8 +49,8 @@ pub(super) async fn apply_fs_group(pod: &Pod, dir: &Path) -> Result<(), VolumeEr
     let root = dir.to_owned();
     // A volume can have millions of files.
     let change = move || change_group(&root, Gid::from_raw(group), is_root_enough);
-    let changed = tokio::task::spawn_blocking(change).await;
-    let changed = changed.expect("changing files does not panic");
+    let changed = tokio::task::spawn_blocking(change);
+    let changed = blocking::join(changed).await;
     changed.map_err(file_error("change the group of", dir))
 }
 

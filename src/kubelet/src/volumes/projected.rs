@@ -13,6 +13,7 @@ use super::locks::PathLocks;
 use super::ownership::{common_run_as_user, fs_group};
 use super::token::TokenCache;
 use super::{VolumeContext, VolumeError, VolumePlugin, ensure_tmpfs};
+use crate::blocking;
 use crate::config_cache::ConfigData;
 use crate::downward_api::{field_value, resource_value};
 use crate::pod::volume::{
@@ -116,7 +117,7 @@ impl VolumePlugin for ProjectedPlugin {
             let _locked = locked;
             atomic_writer::write(&dir, &files, group).map(|()| dir)
         });
-        written.await.expect("writing files does not panic")
+        blocking::join(written).await
     }
 
     async fn tear_down(&self, pod_uid: &str, volume: &str) -> Result<(), VolumeError> {

@@ -17,6 +17,7 @@ use serde_json::json;
 
 use super::VolumeError;
 use super::csi::{CsiPlugin, CsiVolume, VolumeUsage};
+use crate::blocking;
 
 /// How often the usage is measured (upstream's `volumeStatsAggPeriod`).
 const INTERVAL: Duration = Duration::from_secs(60);
@@ -142,8 +143,8 @@ impl UsedClaims {
             reading.lock().remove(&path);
             usage
         });
-        let usage = match tokio::time::timeout(READ_TIMEOUT, read).await {
-            Ok(joined) => joined.expect("reading does not panic"),
+        let usage = match tokio::time::timeout(READ_TIMEOUT, blocking::join(read)).await {
+            Ok(usage) => usage,
             Err(elapsed) => Err(elapsed.into()),
         };
         let failed = super::file_error("read the usage of", &claim.path);
