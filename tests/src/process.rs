@@ -118,16 +118,19 @@ pub fn available_memory_kib() -> Result<u64> {
 
 /// The first process for which `is_wanted(parent id, command line)` is true.
 pub fn find(is_wanted: impl Fn(u32, &str) -> bool) -> Option<u32> {
-    std::fs::read_dir("/proc")
-        .ok()?
-        .flatten()
-        .find_map(|entry| {
-            let pid = entry.file_name().to_str()?.parse().ok()?;
-            let read = |file| std::fs::read_to_string(entry.path().join(file)).ok();
-            let stat = read("stat")?;
-            let parent = stat.rsplit_once(')')?.1.split_whitespace().nth(1)?;
-            is_wanted(parent.parse().ok()?, &read("cmdline")?.replace('\0', " ")).then_some(pid)
-        })
+    find_all(is_wanted).next()
+}
+
+/// Like [`find`], but returns all such processes.
+pub fn find_all(is_wanted: impl Fn(u32, &str) -> bool) -> impl Iterator<Item = u32> {
+    let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(move |entry| {
+        let pid = entry.file_name().to_str()?.parse().ok()?;
+        let read = |file| std::fs::read_to_string(entry.path().join(file)).ok();
+        let stat = read("stat")?;
+        let parent = stat.rsplit_once(')')?.1.split_whitespace().nth(1)?;
+        is_wanted(parent.parse().ok()?, &read("cmdline")?.replace('\0', " ")).then_some(pid)
+    })
 }
 
 /// Whether a process is running.

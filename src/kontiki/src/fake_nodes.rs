@@ -25,15 +25,18 @@ const POD_ADDRESSES: Ipv4Addr = Ipv4Addr::new(100, 64, 0, 0);
 /// The options of `lab fake-nodes`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct FakeNodesArgs {
-    /// The number of nodes
-    count: u32,
+    /// The number in the name of the first node
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    first: u32,
+    /// The number in the name of the last node
+    last: u32,
     /// The masters, as https://192.0.2.11:6443
     #[arg(long, value_delimiter = ',', required = true)]
     masters: Vec<String>,
     /// The administrator's credentials
     #[arg(long)]
     kubeconfig: PathBuf,
-    /// The directory of all nodes; the files are kept in memory
+    /// The directory of these nodes; the files are kept in memory
     #[arg(long)]
     data_dir: PathBuf,
 }
@@ -63,8 +66,8 @@ pub(crate) async fn run(args: &FakeNodesArgs) -> Result<()> {
         &["h2"],
     )?);
     let mut connection = RestClient::new(&config)?;
-    for index in 0..args.count {
-        if index > 0 && index.is_multiple_of(NODES_PER_CONNECTION) {
+    for index in args.first - 1..args.last {
+        if index >= args.first && index.is_multiple_of(NODES_PER_CONNECTION) {
             connection = RestClient::new(&config)?;
         }
         let name = format!("fake-{}", index + 1);

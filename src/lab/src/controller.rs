@@ -26,7 +26,7 @@ pub(crate) struct LabController {
     access: Option<ClusterAccess>,
     /// API clients by the name of their master.
     clients: HashMap<String, RestClient>,
-    fake_nodes: Option<Child>,
+    fake_node_processes: Vec<Child>,
 }
 
 impl LabController {
@@ -38,7 +38,7 @@ impl LabController {
             dropped: DroppedFrames::new(),
             access: None,
             clients: HashMap::new(),
-            fake_nodes: None,
+            fake_node_processes: Vec::new(),
         }
     }
 
@@ -54,8 +54,14 @@ impl LabController {
                 "there is no master for the fake nodes".into(),
             ));
         };
-        self.fake_nodes = Some(fake_nodes::start(&self.dir, &self.config)?);
+        self.fake_node_processes = fake_nodes::start(&self.dir, &self.config)?;
         Ok(Some((client, self.dir.clone(), self.config.fake_nodes)))
+    }
+
+    /// Whether a process of the fake nodes has exited.
+    pub(crate) fn has_fake_node_process_exited(&mut self) -> bool {
+        let mut processes = self.fake_node_processes.iter_mut();
+        processes.any(|process| matches!(process.try_wait(), Ok(Some(_))))
     }
 
     /// Executes a request that does not wait for readiness.
@@ -347,7 +353,7 @@ impl LabController {
     }
 
     async fn down(&mut self) -> Result<(), Error> {
-        if let Some(mut process) = self.fake_nodes.take() {
+        for mut process in self.fake_node_processes.drain(..) {
             let killed = process.kill().await;
             killed.map_err(Error::system("stop the fake nodes"))?;
         }

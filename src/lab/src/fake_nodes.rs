@@ -1,7 +1,8 @@
 //! Starts the fake nodes of a lab (a local test cluster) and waits for them. They test a control plane at scale: real kubelets with an
-//! in-memory container runtime, all in one child process.
+//! in-memory container runtime, in child processes of up to 1,000 nodes.
 
 use std::fs::File;
+use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
@@ -24,18 +25,39 @@ use crate::topology::NodeRole;
 pub const FAKE_NODE_LABEL: &str = "kontiki.dev/fake-node";
 /// The maximum number of fake nodes. More would exceed the memory of a typical test machine.
 pub(crate) const FAKE_NODES_MAX: u32 = 5000;
+/// The number of nodes in one process. Each node has six sockets, and the hard limit of open files can be low.
+const NODES_PER_PROCESS: u32 = 1000;
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The directory of the process, and the prefix of the names of its nodes.
+/// The directory of the processes, and the prefix of the names of its nodes.
 pub(crate) const NAME: &str = "fake";
 
 fn log(dir: &LabDir) -> PathBuf {
     dir.node_log(NAME)
 }
 
-/// Starts the fake nodes' process. It is killed when the returned handle is dropped.
-pub(crate) fn start(dir: &LabDir, config: &LabConfig) -> Result<Child, Error> {
-    let (own, log) = (dir.node_dir(NAME), log(dir));
+/// Starts the processes of the fake nodes. They are killed when the returned handles are dropped.
+pub(crate) fn start(dir: &LabDir, config: &LabConfig) -> Result<Vec<Child>, Error> {
+    numbers_by_process(config.fake_nodes)
+        .map(|numbers| start_process(dir, config, &numbers))
+        .collect()
+}
+
+/// Distributes the node numbers from 1 to `count` among processes.
+fn numbers_by_process(count: u32) -> impl Iterator<Item = RangeInclusive<u32>> {
+    (0..count.div_ceil(NODES_PER_PROCESS)).map(move |process| {
+        let before = process * NODES_PER_PROCESS;
+        before + 1..=count.min(before + NODES_PER_PROCESS)
+    })
+}
+
+fn start_process(
+    dir: &LabDir,
+    config: &LabConfig,
+    numbers: &RangeInclusive<u32>,
+) -> Result<Child, Error> {
+    let (first, last) = (numbers.start().to_string(), numbers.end().to_string());
+    let (own, log) = (dir.node_dir(NAME).join(&first), log(dir));
     std::fs::create_dir_all(&own).map_err(Error::file("make", &own))?;
     let out = File::options()
         .create(true)
@@ -50,7 +72,7 @@ pub(crate) fn start(dir: &LabDir, config: &LabConfig) -> Result<Child, Error> {
     let mut command = Command::new(current_exe());
     command
         .arg0("kontiki")
-        .args(["lab", "fake-nodes", &config.fake_nodes.to_string()])
+        .args(["lab", "fake-nodes", &first, &last])
         .args(["--masters", &masters.join(",")])
         .arg("--kubeconfig")
         .arg(dir.kubeconfig())
@@ -81,21 +103,29 @@ async fn count_ready(client: &RestClient) -> u32 {
     u32::try_from(ready).unwrap_or(u32::MAX)
 }
 
-/// Waits until all fake nodes are ready.
+/// Waits until all fake nodes are ready. `has_exited` reports whether one of their processes has exited.
 ///
 /// # Errors
-/// The timeout has expired.
-pub(crate) async fn wait_ready(
+/// A process has exited, or the time of `timeout_per_process` for each process has passed.
+pub(crate) async fn wait_ready<F: Future<Output = bool>>(
     client: &RestClient,
     dir: &LabDir,
     count: u32,
-    timeout: Duration,
+    timeout_per_process: Duration,
+    has_exited: impl Fn() -> F,
 ) -> Result<(), Error> {
+    let timeout = timeout_per_process * count.div_ceil(NODES_PER_PROCESS);
     let deadline = Instant::now() + timeout;
     loop {
         let ready = count_ready(client).await;
         if ready >= count {
             return Ok(());
+        }
+        if has_exited().await {
+            return Err(Error::Supervisor(format!(
+                "a process of the fake nodes has exited; its log is {}",
+                log(dir).display()
+            )));
         }
         if Instant::now() > deadline {
             return Err(Error::Supervisor(format!(
@@ -104,6 +134,20 @@ pub(crate) async fn wait_ready(
                 log(dir).display()
             )));
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        // A list of thousands of nodes takes CPU time from their start.
+        tokio::time::sleep(POLL_INTERVAL * count.div_ceil(NODES_PER_PROCESS)).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_node_is_in_exactly_one_process() {
+        let numbers = |count| numbers_by_process(count).collect::<Vec<_>>();
+        assert_eq!(numbers(5), [1..=5]);
+        assert_eq!(numbers(1000), [1..=1000]);
+        assert_eq!(numbers(2001), [1..=1000, 1001..=2000, 2001..=2001]);
     }
 }

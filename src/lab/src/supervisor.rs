@@ -206,5 +206,6 @@ async fn up(controller: &Mutex<LabController>, progress: &Sender<String>) -> Res
     };
     let _disconnected = progress.send(format!("{count} fake nodes started")).await;
     let timeout = Duration::from_secs(UP_TIMEOUT_SECONDS);
-    fake_nodes::wait_ready(&client, &dir, count, timeout).await
+    let has_exited = || async { controller.lock().await.has_fake_node_process_exited() };
+    fake_nodes::wait_ready(&client, &dir, count, timeout, has_exited).await
 }

@@ -1,11 +1,11 @@
 //! [`FakeNodeCluster`]: a lab (a local cluster of `kontiki lab`) with one master and fake nodes, an API
-//! client for it, and the CPU and memory usage of its two processes.
+//! client for it, and the CPU and memory usage of its processes.
 
 use std::fmt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt};
 use http::Method;
@@ -70,7 +70,7 @@ pub(super) struct FakeNodeCluster {
     pub(super) runtime: Runtime,
     api: RestClient,
     master_pid: u32,
-    nodes_pid: u32,
+    node_pids: Vec<u32>,
     lab: TestLab,
 }
 
@@ -83,15 +83,17 @@ impl FakeNodeCluster {
             lab.path().display().to_string(),
         );
         let master_pid = process::find(|parent, _| parent == init).context("the master runs")?;
-        let nodes_pid = process::find(|_, command| {
+        let node_pids = process::find_all(|_, command| {
             command.contains(" lab fake-nodes ") && command.contains(&dir)
         });
+        let node_pids: Vec<u32> = node_pids.collect();
+        ensure!(!node_pids.is_empty(), "the fake nodes do not run");
         let cluster = FakeNodeCluster {
             nodes,
             runtime: Runtime::new()?,
             api: RestClient::from_kubeconfig(&lab.lab().kubeconfig())?,
             master_pid,
-            nodes_pid: nodes_pid.context("the fake nodes run")?,
+            node_pids,
             lab,
         };
         cluster.get("/api/v1/namespaces/default/serviceaccounts/default")?;
@@ -159,17 +161,19 @@ impl FakeNodeCluster {
     }
 
     pub(super) fn usage(&self) -> Result<Usage> {
+        let nodes = self.node_pids.iter().map(|pid| process::cpu_time(*pid));
         Ok(Usage {
             at: Instant::now(),
             master: process::cpu_time(self.master_pid)?,
-            nodes: process::cpu_time(self.nodes_pid)?,
+            nodes: nodes.sum::<Result<_>>()?,
         })
     }
 
     /// The resident memory of the master and of the fake nodes.
     pub(super) fn memory_mb(&self) -> Result<(u64, u64)> {
         let mb = |pid| process::rss_kib(pid).map(|kib| kib * 1024 / 1_000_000);
-        Ok((mb(self.master_pid)?, mb(self.nodes_pid)?))
+        let nodes = self.node_pids.iter().map(|pid| mb(*pid));
+        Ok((mb(self.master_pid)?, nodes.sum::<Result<_>>()?))
     }
 
     /// Waits until `count` has reached `wanted`, or the time since `start` has reached `limit`.
@@ -195,11 +199,16 @@ impl FakeNodeCluster {
         }
     }
 
-    /// Measures something while the process of the fake nodes is stopped.
+    /// Measures something while the processes of the fake nodes are stopped.
     pub(super) fn with_paused_nodes<T>(&self, measure: impl FnOnce() -> Result<T>) -> Result<T> {
-        process::signal(self.nodes_pid, Signal::STOP)?;
+        let send = |signal| {
+            self.node_pids
+                .iter()
+                .try_for_each(|pid| process::signal(*pid, signal))
+        };
+        send(Signal::STOP)?;
         let measured = measure();
-        process::signal(self.nodes_pid, Signal::CONT)?;
+        send(Signal::CONT)?;
         measured
     }
 }
