@@ -86,11 +86,11 @@ fn requests_without_a_credential_of_the_cluster_are_refused() -> Result<()> {
         &std::fs::read_to_string(node.path("config/pki/ca.crt"))?,
         &std::fs::read_to_string(node.path("config/pki/ca.key"))?,
     )?;
-    let without_roles = ca.issue(&Profile::client("nobody", "nobodies"))?;
+    let without_roles = ca.issue(&Profile::client("no-roles", "no-roles"))?;
     let answer = request(&node, Some(&without_roles), GET_PODS)?;
     ensure!(
         answer.starts_with("HTTP/1.1 403")
-            && answer.contains(r#"User \"nobody\" cannot list resource"#),
+            && answer.contains(r#"User \"no-roles\" cannot list resource"#),
         "{answer}"
     );
     Ok(())

@@ -280,7 +280,7 @@ async fn requests_reach_the_extension_server_with_the_identity_of_the_user() {
     let path = format!("{FLUNDERS}?fieldManager=x");
     let request = Request::post(&path)
         .header("host", "localhost")
-        .header("x-remote-user", "somebody")
+        .header("x-remote-user", "forged")
         .header("x-remote-extra-scopes", "all")
         .header("authorization", "Basic c2VjcmV0")
         .body(Full::new(Bytes::from_static(b"{\"kind\":\"Flunder\"}")))

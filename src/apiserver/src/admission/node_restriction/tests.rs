@@ -342,5 +342,5 @@ fn a_kubelet_requests_certificates_for_itself() {
     );
     assert!(request_certificate("system:node:n2", NODE_SIGNERS[0]).is_err());
     assert!(request_certificate("system:node:n2", NODE_SIGNERS[1]).is_err());
-    assert_eq!(request_certificate("anybody", "a.b/c"), Ok(()));
+    assert_eq!(request_certificate("any-user", "a.b/c"), Ok(()));
 }
