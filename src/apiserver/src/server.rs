@@ -140,13 +140,14 @@ impl Server {
         let service = service_fn(move |req: Request<Incoming>| {
             let (router, client) = (router.clone(), client.clone());
             let (connection, request) = (connection.clone(), connection.begin_request());
-            async move {
+            // The future has many kilobytes, which hyper and tokio would copy each time that they move it.
+            Box::pin(async move {
                 let response = router.serve(&client, req).await;
                 if response.extensions().get::<Authenticated>().is_some() {
                     connection.set_authenticated();
                 }
                 Ok::<_, Infallible>(response.map(|body| request.respond(body)))
-            }
+            })
         });
         let io = TokioIo::new(HeaderDeadline::new(
             stream,
