@@ -69,7 +69,8 @@ impl RaftStore {
         RaftStore::open_with(config, Db::open, connector).await
     }
 
-    /// Opens the store with a custom database and transport, such as the simulation's.
+    /// Opens the store with a custom database and transport, such as the simulation's. The second argument of `open_database` is whether
+    /// to create a missing database.
     pub(crate) async fn open_with(
         config: StoreConfig,
         open_database: impl FnOnce(&Path, bool) -> Result<Db, DbError> + Send + 'static,
@@ -228,9 +229,18 @@ impl OpenedFiles {
             }
         };
         // Records that the database is complete. After a crash before this, the next start initializes the member again.
-        let data_dir = spawn_blocking(move || data_dir.set_ready().map(|()| data_dir)).await?;
+        let ready = spawn_blocking(move || data_dir.set_ready().map(|()| data_dir)).await;
+        let data_dir = match ready {
+            Ok(data_dir) => data_dir,
+            Err(error) => {
+                stop.cancel();
+                drop(node);
+                thread.ended().await;
+                return Err(error);
+            }
+        };
         // A sole voter leads when this returns. With others, the leadership may be lost before it is published.
-        while node.leader.raft.is_leader() && !leadership.borrow_and_update().leads {
+        while node.leader_client.raft.is_leader() && !leadership.borrow_and_update().leads {
             let changed = tokio::time::timeout(LEADER_RETRY_INTERVAL, leadership.changed()).await;
             if let Ok(Err(_)) = changed {
                 break;
@@ -268,12 +278,10 @@ fn start_error(error: &dyn std::fmt::Display) -> OpenError {
 /// Classifies a failure of RocksDB to open, by its message.
 fn database_error(path: &Path, reason: String) -> OpenError {
     let path = path.to_owned();
-    if reason.contains("lock") && reason.contains("LOCK") {
-        return OpenError::InUse { path };
-    }
     for (text, kind) in [
         ("No space left", io::ErrorKind::StorageFull),
         ("Permission denied", io::ErrorKind::PermissionDenied),
+        ("Read-only file system", io::ErrorKind::ReadOnlyFilesystem),
         ("Too many open files", io::ErrorKind::Other),
     ] {
         if reason.contains(text) {
@@ -283,6 +291,9 @@ fn database_error(path: &Path, reason: String) -> OpenError {
                 source: io::Error::new(kind, reason),
             };
         }
+    }
+    if reason.contains("lock") && reason.contains("LOCK") {
+        return OpenError::InUse { path };
     }
     OpenError::CorruptDatabase { path, reason }
 }
@@ -353,7 +364,7 @@ impl Store for RaftStore {
         }
         let result = self
             .on_raft_thread(move |node| async move {
-                propose::command_to_leader(&node.leader, Command::Compact { to }).await
+                propose::command_to_leader(&node.leader_client, Command::Compact { to }).await
             })
             .await??;
         debug_assert!(matches!(result, CommandResult::Compacted(compacted) if compacted >= to));
@@ -392,9 +403,26 @@ impl Store for RaftStore {
 impl Drop for RaftStore {
     fn drop(&mut self) {
         self.stop.cancel();
-        // An observer that owns the store may drop it on the Raft thread itself.
+        // An observer that owns the store may drop it on the Raft thread itself; `join` then returns at once.
         if let Some(thread) = self.thread.lock().take() {
             thread.join();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_file_that_cannot_be_opened_is_not_reported_as_in_use() {
+        let classify =
+            |reason: &str| database_error(Path::new("/d"), format!("IO error: {reason}"));
+        let held = classify("While lock file: /d/LOCK: Resource temporarily unavailable");
+        assert!(matches!(held, OpenError::InUse { .. }), "{held}");
+        for cause in ["Permission denied", "Read-only file system"] {
+            let error = classify(&format!("while open a file for lock: /d/LOCK: {cause}"));
+            assert!(matches!(error, OpenError::Io { .. }), "{error}");
         }
     }
 }

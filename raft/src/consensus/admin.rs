@@ -41,8 +41,8 @@ pub(crate) async fn remove_member(node: &NodeHandle, id: u64) -> Result<(), Clus
 
 /// Transfers the leadership if this member is the leader and another member is eligible.
 pub(crate) async fn transfer_leadership(node: &NodeHandle) {
-    let raft = &node.leader.raft;
-    let own = node.leader.core.identity.node_id;
+    let raft = &node.leader_client.raft;
+    let own = node.leader_client.core.identity.node_id;
     if !raft.is_leader() {
         return;
     }
@@ -85,13 +85,15 @@ async fn call_leader(
     node: &NodeHandle,
     request: impl Fn() -> PeerRequest + Send + Sync,
 ) -> Result<PeerResponse, ClusterError> {
-    let deadline = node.leader.deadline();
+    let deadline = node.leader_client.deadline();
     loop {
-        let reply = node.leader.call(&request, MEMBER_CHANGE_TIMEOUT, deadline);
+        let reply = node
+            .leader_client
+            .call(&request, MEMBER_CHANGE_TIMEOUT, deadline);
         let response = match reply.await? {
             LeaderReply::Remote(response) => response,
             LeaderReply::Local => {
-                let raft = &node.leader.raft;
+                let raft = &node.leader_client.raft;
                 match request() {
                     PeerRequest::Members => node.membership.report(raft),
                     PeerRequest::Remove(id) => node.membership.remove(raft, id).await,

@@ -49,7 +49,7 @@ const APPEND_ENTRIES_MAX: u64 = 256;
 /// A handle of the running member.
 #[derive(Clone)]
 pub(crate) struct NodeHandle {
-    pub(crate) leader: Arc<LeaderClient>,
+    pub(crate) leader_client: Arc<LeaderClient>,
     pub(super) membership: Arc<MembershipController>,
     /// The runtime of the Raft thread.
     pub(crate) runtime: Handle,
@@ -102,7 +102,10 @@ impl RaftNode {
                 return;
             }
         };
-        let (leader, membership) = (Arc::clone(&handle.leader), Arc::clone(&handle.membership));
+        let (leader, membership) = (
+            Arc::clone(&handle.leader_client),
+            Arc::clone(&handle.membership),
+        );
         let raft = &leader.raft;
         // If the receiver has stopped waiting, it has also cancelled `stop`.
         drop(started.send(Ok(handle)));
@@ -199,7 +202,7 @@ impl RaftNode {
             () = relocation::announce(&self.member, &leader, &membership) => {}
         }
         let handle = NodeHandle {
-            leader,
+            leader_client: leader,
             membership,
             runtime: Handle::current(),
         };
