@@ -112,10 +112,18 @@ async fn rotate(
             RotationStep::Wait(left) => left,
             RotationStep::Renew => match renew(certificate, client).await {
                 Ok(identity) => {
-                    backoff.reset();
                     is_saved = save(certificate, &identity);
+                    let step = plan(Some(&identity), clock.now());
                     current = Some(identity);
-                    continue;
+                    if step != RotationStep::Renew {
+                        backoff.reset();
+                        continue;
+                    }
+                    tracing::warn!(
+                        purpose = ?certificate.purpose,
+                        "the new certificate is already due for renewal; check the clocks of this node and the masters"
+                    );
+                    backoff.next_delay()
                 }
                 Err(e) => {
                     let end = current
