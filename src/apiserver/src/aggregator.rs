@@ -141,7 +141,13 @@ impl Aggregator {
         }
         identity::set(headers, call.user)?;
         let answer = tokio::time::timeout(call.time_max, client.send(request)).await;
-        answer.unwrap_or_else(|_| Err(TIMED_OUT.into()))
+        answer.unwrap_or_else(|_| Err(self.timed_out(service)))
+    }
+
+    /// Drops the client with its idle connections, because the server may be dead. Returns the error text.
+    fn timed_out(&self, service: &ApiService) -> String {
+        self.clients.lock().remove(&service.name);
+        TIMED_OUT.into()
     }
 
     /// Sends a request on behalf of a user, and reads the whole response.
@@ -162,10 +168,6 @@ impl Aggregator {
             Ok((head.status, body?.to_bytes()))
         };
         let answer = tokio::time::timeout(time_max, exchange).await;
-        answer.unwrap_or_else(|_| {
-            // The peer may be dead, so drop the client with its idle connections.
-            self.clients.lock().remove(&service.name);
-            Err(TIMED_OUT.into())
-        })
+        answer.unwrap_or_else(|_| Err(self.timed_out(service)))
     }
 }
