@@ -109,7 +109,7 @@ impl DeviceSelector {
         environment.pattern_bytes_max = Some(PATTERNS_BYTES_MAX);
         let program = Program::compile(&environment, expression);
         let program = program.map_err(|e| format!("compilation failed: {e}"))?;
-        match program.kind() {
+        match program.result_type() {
             Type::Bool | Type::Dyn => Ok(DeviceSelector(program)),
             other => Err(format!(
                 "must evaluate to bool or the unknown type, not {other}"

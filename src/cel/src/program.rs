@@ -17,14 +17,15 @@ use crate::value::{EvaluationResult, Value};
 
 /// The only variable of device selectors.
 pub(crate) const DEVICE_VARIABLE: &str = "device";
-/// The variables whose declarations bound the sizes in estimates. An environment has at most one of them.
+/// The variables that are declared with maximum sizes (`maxItems`, `maxLength`), from which the cost is estimated. An environment has at
+/// most one of them.
 const BOUNDING_VARIABLES: [&str; 2] = ["self", DEVICE_VARIABLE];
 
 /// A parsed and type-checked expression.
 #[derive(Clone, Debug)]
 pub struct Program {
     tree: Expr,
-    kind: Type,
+    result_type: Type,
     variables: BTreeSet<String>,
     patterns: HashMap<String, Regex>,
     cost_max: u64,
@@ -45,16 +46,16 @@ impl Program {
     /// # Errors
     /// The expression has wrong syntax or types, or it is too long or nested too deeply.
     pub fn compile(environment: &Environment, source: &str) -> Result<Program, CompileError> {
-        let (mut tree, nodes) = parse(source, environment.allows_bind_macro)?;
-        let checked = check(environment, source, &mut tree, nodes)?;
-        let root = BOUNDING_VARIABLES
+        let (mut tree, node_count) = parse(source, environment.allows_bind_macro)?;
+        let checked = check(environment, source, &mut tree, node_count)?;
+        let bounding_variable = BOUNDING_VARIABLES
             .iter()
             .find_map(|v| environment.variable(v));
-        let cost_max = cost_max(&tree, &checked, root);
-        let kind = checked.types[tree.id as usize].clone();
+        let cost_max = cost_max(&tree, &checked, bounding_variable);
+        let result_type = checked.types[tree.id as usize].clone();
         Ok(Program {
             tree,
-            kind,
+            result_type,
             variables: checked.variables,
             patterns: checked.patterns,
             cost_max,
@@ -62,8 +63,8 @@ impl Program {
     }
 
     /// The type of the result.
-    pub fn kind(&self) -> &Type {
-        &self.kind
+    pub fn result_type(&self) -> &Type {
+        &self.result_type
     }
 
     /// Whether the expression reads a variable.
@@ -104,13 +105,13 @@ impl Program {
     }
 
     /// Evaluates the expression. `resolve` returns the value of a declared variable, and is called
-    /// on every read. The evaluation stops when its cost exceeds `cost_max`.
+    /// on every read. The evaluation stops when its cost exceeds `cost_limit`.
     pub fn evaluate<'a>(
         &'a self,
         resolve: &dyn Fn(&str) -> Option<EvaluationResult<'a>>,
-        cost_max: u64,
+        cost_limit: u64,
     ) -> Outcome<'a> {
-        let mut evaluation = Evaluation::new(Budget::new(cost_max, &self.patterns), resolve);
+        let mut evaluation = Evaluation::new(Budget::new(cost_limit, &self.patterns), resolve);
         let value = evaluation.evaluate(&self.tree);
         // The result can be a variable of further expressions, each of which could nest it deeper.
         let value = value.and_then(|v| evaluation.budget.check_nesting(&v).map(|()| v));

@@ -52,7 +52,7 @@ struct KernelState {
 pub(crate) struct Faults {
     /// The number of answers that will not fit into the socket's buffer.
     pub(crate) lost_answers: u32,
-    /// Changes by another program, one before each further part of a list.
+    /// Changes by another program. One is applied between each two messages of a netlink dump.
     pub(crate) changes_between_parts: std::collections::VecDeque<crate::Command>,
 }
 
@@ -73,7 +73,8 @@ impl Kernel {
         Ipvs::from_socket(crate::socket::Socket::Fake(socket)).await
     }
 
-    /// Refuses the next `count` messages that would change something, with `ENOMEM`. `Set` commands consist of two messages.
+    /// Refuses the next `count` messages that would change something, with `ENOMEM`. `SetService` and `SetDestination` each send two
+    /// messages, a create and an update.
     pub fn refuse_next(&self, count: u32) {
         self.0.lock().pending_refusals = count;
     }

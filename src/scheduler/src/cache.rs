@@ -50,9 +50,9 @@ pub struct NodeInfo {
     /// The sum of the pods' requests.
     pub requested: Resources,
     /// The sum of the pods' CPU requests for scoring, in thousandths. A container without a request counts with a default.
-    pub score_milli_cpu: i64,
+    pub non_zero_milli_cpu: i64,
     /// The sum of the pods' memory requests for scoring, in bytes. A container without a request counts with a default.
-    pub score_memory_bytes: i64,
+    pub non_zero_memory_bytes: i64,
     /// The host ports that the pods use.
     pub host_ports: Vec<HostPort>,
     /// The lowest priority of the pods; `None` without pods.
@@ -63,8 +63,8 @@ impl NodeInfo {
     /// Adds a pod to the node.
     pub fn add(&mut self, pod: Arc<Pod>) {
         self.requested.add(&pod.spec.request);
-        self.score_milli_cpu += pod.spec.score_milli_cpu;
-        self.score_memory_bytes += pod.spec.score_memory_bytes;
+        self.non_zero_milli_cpu += pod.spec.non_zero_milli_cpu;
+        self.non_zero_memory_bytes += pod.spec.non_zero_memory_bytes;
         self.host_ports.extend_from_slice(&pod.spec.host_ports);
         let lowest = self.priority_min.unwrap_or(i32::MAX);
         self.priority_min = Some(lowest.min(pod.spec.priority));
@@ -76,8 +76,8 @@ impl NodeInfo {
         let at = self.pods.iter().position(|p| p.metadata.uid == uid)?;
         let pod = self.pods.swap_remove(at);
         self.requested.subtract(&pod.spec.request);
-        self.score_milli_cpu -= pod.spec.score_milli_cpu;
-        self.score_memory_bytes -= pod.spec.score_memory_bytes;
+        self.non_zero_milli_cpu -= pod.spec.non_zero_milli_cpu;
+        self.non_zero_memory_bytes -= pod.spec.non_zero_memory_bytes;
         for port in &pod.spec.host_ports {
             if let Some(at) = self.host_ports.iter().position(|p| p == port) {
                 self.host_ports.swap_remove(at);

@@ -62,9 +62,9 @@ pub struct PodSpec {
     /// The total requests of the pod.
     pub request: Resources,
     /// The CPU that scoring uses: a container without a request counts with a default.
-    pub score_milli_cpu: i64,
+    pub non_zero_milli_cpu: i64,
     /// The memory that scoring uses: a container without a request counts with a default.
-    pub score_memory_bytes: i64,
+    pub non_zero_memory_bytes: i64,
     /// The host ports that the pod needs.
     pub host_ports: Vec<HostPort>,
     /// `spec.nodeSelector`.
@@ -391,8 +391,8 @@ impl From<RawPod> for Pod {
             can_preempt: s.preemption_policy.as_deref() != Some("Never"),
             scheduling_gates: s.scheduling_gates.iter().map(|g| g.name.clone()).collect(),
             request: request(&s, &t.status, Resources::read).capped(),
-            score_milli_cpu: scored.milli_cpu,
-            score_memory_bytes: scored.memory_bytes,
+            non_zero_milli_cpu: scored.milli_cpu,
+            non_zero_memory_bytes: scored.memory_bytes,
             host_ports,
             scheduler_name: s.scheduler_name,
             node_selector: s.node_selector,
@@ -484,9 +484,9 @@ mod tests {
         }))
         .expect("a pod");
         assert_eq!(pod.spec.request.milli_cpu, 310);
-        assert_eq!(pod.spec.score_milli_cpu, 410);
+        assert_eq!(pod.spec.non_zero_milli_cpu, 410);
         assert_eq!(
-            pod.spec.score_memory_bytes,
+            pod.spec.non_zero_memory_bytes,
             (64 << 20) + 2 * MEMORY_BYTES_DEFAULT
         );
         assert_eq!(

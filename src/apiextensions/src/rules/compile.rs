@@ -268,7 +268,7 @@ impl Compiler {
     ) -> Result<Program, String> {
         let program = Program::compile(environment, source)
             .map_err(|errors| format!("compilation failed: {errors}"))?;
-        if program.kind() != kind {
+        if program.result_type() != kind {
             return Err(format!("cel expression must evaluate to a {kind}"));
         }
         Ok(program)

@@ -52,7 +52,7 @@ fn configurations_are_objects_of_named_types() {
     ] {
         assert_eq!(of(source), Ok(expected), "{source}");
         assert_eq!(
-            compile(source).map(|p| p.kind().clone()),
+            compile(source).map(|p| p.result_type().clone()),
             Ok(Type::configuration())
         );
     }
@@ -72,7 +72,7 @@ fn json_patches_are_lists_of_operations() {
         )
     );
     assert_eq!(
-        compile(source).map(|p| p.kind().clone()),
+        compile(source).map(|p| p.result_type().clone()),
         Ok(Type::json_patch())
     );
     assert_eq!(Type::json_patch().to_string(), "list(JSONPatch)");

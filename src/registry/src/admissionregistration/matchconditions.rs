@@ -32,8 +32,11 @@ static ENVIRONMENT: LazyLock<Environment> = LazyLock::new(|| {
 /// The expression is not valid; the message is upstream's.
 fn compile(expression: &str) -> Result<Program, String> {
     match Program::compile(&ENVIRONMENT, expression) {
-        Ok(program) if *program.kind() == Type::Bool => Ok(program),
-        Ok(program) => Err(format!("must evaluate to bool but got {}", program.kind())),
+        Ok(program) if *program.result_type() == Type::Bool => Ok(program),
+        Ok(program) => Err(format!(
+            "must evaluate to bool but got {}",
+            program.result_type()
+        )),
         Err(e) => Err(format!("compilation failed: {e}")),
     }
 }

@@ -78,8 +78,8 @@ impl Compiler {
         kinds: &[Type],
     ) -> Expression {
         let program = match Program::compile(environment, source) {
-            Ok(program) if kinds.is_empty() || kinds.contains(program.kind()) => Ok(program),
-            Ok(program) => Err(wrong_type(kinds, program.kind())),
+            Ok(program) if kinds.is_empty() || kinds.contains(program.result_type()) => Ok(program),
+            Ok(program) => Err(wrong_type(kinds, program.result_type())),
             Err(errors) => Err(format!("compilation failed: {errors}")),
         };
         if let Err(why) = &program {
@@ -109,7 +109,7 @@ fn wrong_type(kinds: &[Type], found: &Type) -> String {
 
 /// Declares a variable of a policy by the type of its expression.
 pub(super) fn declare(environment: &mut Environment, name: &str, program: Option<&Program>) {
-    let kind = program.map_or(Type::Dyn, |program| program.kind().clone());
+    let kind = program.map_or(Type::Dyn, |program| program.result_type().clone());
     environment.declare(name, Declaration::of(kind));
 }
 

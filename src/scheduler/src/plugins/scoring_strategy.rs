@@ -47,6 +47,33 @@ impl Default for ScoringStrategy {
     }
 }
 
+/// The score at a percentage of use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ShapePoint {
+    /// From 0 to 100.
+    pub percent_used: i64,
+    /// From 0 to 10.
+    pub score: i64,
+}
+
+/// How `NodeResourcesFit` scores nodes.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ScoringStrategy {
+    /// The scoring function.
+    pub kind: StrategyKind,
+    /// The resources that score, with their weights.
+    pub resources: Vec<(String, i64)>,
+}
+
+impl Default for ScoringStrategy {
+    fn default() -> Self {
+        ScoringStrategy {
+            kind: StrategyKind::default(),
+            resources: vec![("cpu".into(), 1), ("memory".into(), 1)],
+        }
+    }
+}
+
 impl ScoringStrategy {
     /// The score of a node with the pod on it. Resources that the node does not have are left out.
     pub fn score(&self, pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> i64 {
@@ -57,6 +84,7 @@ impl ScoringStrategy {
                 continue;
             }
             let score = self.kind.score(used, all);
+            // As in upstream, `RequestedToCapacityRatio` leaves resources with the score 0 out of the average.
             if score > 0 || !matches!(self.kind, StrategyKind::RequestedToCapacityRatio(_)) {
                 sum += score * weight;
                 weights += weight;
@@ -76,11 +104,11 @@ fn amounts(name: &str, pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> (i64
     match name {
         "cpu" => (
             all.milli_cpu,
-            info.score_milli_cpu + pod.spec.score_milli_cpu,
+            info.non_zero_milli_cpu + pod.spec.non_zero_milli_cpu,
         ),
         "memory" => (
             all.memory_bytes,
-            info.score_memory_bytes + pod.spec.score_memory_bytes,
+            info.non_zero_memory_bytes + pod.spec.non_zero_memory_bytes,
         ),
         "ephemeral-storage" => (
             all.ephemeral_storage_bytes,
@@ -178,7 +206,7 @@ mod tests {
         assert_eq!(
             score(shape([(50, 0), (100, 10)]), &both),
             50,
-            "no score does not count"
+            "a resource with the score 0 is left out of the average"
         );
         assert_eq!(score(shape([(60, 8), (70, 2)]), &[("cpu", 1)]), 80);
     }

@@ -51,7 +51,7 @@ impl Expression {
         let environment = Environment::new().with(variable, declaration(variable).clone());
         let program = Program::compile(&environment, source);
         let program = program.map_err(|e| format!("compilation failed: {e}"))?;
-        if is_rule && *program.kind() != Type::Bool {
+        if is_rule && *program.result_type() != Type::Bool {
             return Err("must evaluate to bool".into());
         }
         Ok(Expression {
