@@ -125,7 +125,7 @@ async fn a_deleted_pod_is_evicted_during_its_grace_period() {
     let uid = kubelet.put_pod("p", json!({"terminationGracePeriodSeconds": 3600}), &hook);
     kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
     kubelet.update_pod("p", |pod| {
-        pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into()
+        pod["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z".into();
     });
     let is_killing = |events: &[serde_json::Value]| events.iter().any(|e| e["reason"] == "Killing");
     kubelet

@@ -11,7 +11,7 @@ async fn a_volume_is_set_up_only_when_a_container_uses_it() {
     kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
     let debug = json!({"name": "debug", "image": "example/i:1", "volumeMounts": [{"name": "later", "mountPath": "/v"}]});
     kubelet.update_pod("p", |pod| {
-        pod["spec"]["ephemeralContainers"] = json!([debug])
+        pod["spec"]["ephemeralContainers"] = json!([debug]);
     });
     kubelet
         .wait("p", "ran the ephemeral container", |s| {
