@@ -359,6 +359,6 @@ mod tests {
     #[test]
     fn a_node_can_report_resources_of_any_name() {
         let node = json!({"status": {"capacity": {"attachable-volumes-aws-ebs": "39"}}});
-        assert_eq!(Node.validate(&crate::testing::cx(), &node), []);
+        assert_eq!(Node.validate(&cx(), &node), []);
     }
 }
