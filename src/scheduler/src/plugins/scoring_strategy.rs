@@ -47,33 +47,6 @@ impl Default for ScoringStrategy {
     }
 }
 
-/// The score at a percentage of use.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ShapePoint {
-    /// From 0 to 100.
-    pub percent_used: i64,
-    /// From 0 to 10.
-    pub score: i64,
-}
-
-/// How `NodeResourcesFit` scores nodes.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ScoringStrategy {
-    /// The scoring function.
-    pub kind: StrategyKind,
-    /// The resources that score, with their weights.
-    pub resources: Vec<(String, i64)>,
-}
-
-impl Default for ScoringStrategy {
-    fn default() -> Self {
-        ScoringStrategy {
-            kind: StrategyKind::default(),
-            resources: vec![("cpu".into(), 1), ("memory".into(), 1)],
-        }
-    }
-}
-
 impl ScoringStrategy {
     /// The score of a node with the pod on it. Resources that the node does not have are left out.
     pub fn score(&self, pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> i64 {
