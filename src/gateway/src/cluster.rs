@@ -258,10 +258,18 @@ impl PlanUpdater {
         track(&slices, changes, |e| {
             let is_same = |old: &EndpointSliceView, new: &EndpointSliceView| {
                 (&old.endpoints, &old.ports) == (&new.endpoints, &new.ports)
+                    && old.service() == new.service()
             };
             let is_unchanged = matches!(e, Event::Updated { old, new } if is_same(old, new));
             let service = e.object().service().filter(|_| !is_unchanged);
             service.map(Change::Endpoints)
+        });
+        // A slice whose label changes leaves its former Service.
+        track(&slices, changes, |e| match e {
+            Event::Updated { old, new } if old.service() != new.service() => {
+                old.service().map(Change::Endpoints)
+            }
+            _ => None,
         });
         let all = Selection::default;
         services.run(tasks, &self.api, known::services(), all());

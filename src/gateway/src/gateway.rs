@@ -192,7 +192,7 @@ mod tests {
 
         let [(_, web), (_, slice)] = service("web", "10.244.0.5");
         api.put(known::services(), named(web));
-        api.put(endpoint_slices(), named(slice));
+        api.put(endpoint_slices(), named(slice.clone()));
         let (_, secret) = certificate("tls", "a.example.com");
         api.put(known::secrets(), named(secret));
         let backend = json!({"service": {"name": "web", "port": {"number": 80}}});
@@ -226,6 +226,16 @@ mod tests {
         let is_reported =
             |events: &[Value]| events.iter().any(|e| e["reason"] == "GatewayPortInUse");
         api.wait_for(known::events(), "written", is_reported).await;
+
+        let mut relabelled = named(slice);
+        relabelled["metadata"]["labels"]["kubernetes.io/service-name"] = "other".into();
+        api.put(endpoint_slices(), relabelled);
+        let has_left = |config: &Option<GatewayConfig>| {
+            let config = config.as_ref();
+            config.is_some_and(|c| c.backends["shop/web:80"].endpoints.is_empty())
+        };
+        let left = tokio::time::timeout(limit, applied.wait_for(has_left)).await;
+        drop(left.expect("in time").expect("the sender lives"));
 
         api.remove(ingresses(), "shop", "web");
         let is_empty = |config: &Option<GatewayConfig>| *config == Some(GatewayConfig::default());

@@ -141,7 +141,7 @@ async fn invalid_configurations_are_refused_without_changes() {
     let e = refused(&too_large).await.to_string();
     assert!(e.contains("at most 1450"), "{e}");
     let elsewhere = NetworkConfig {
-        families: kontiki_network::NetworkFamily::ipv4([203, 0, 113, 1].into()).into(),
+        families: NetworkFamily::ipv4([203, 0, 113, 1].into()).into(),
         ..fine.clone()
     };
     let e = refused(&elsewhere).await.to_string();
