@@ -259,17 +259,16 @@ impl Router {
             admission: &admission,
             audit,
         };
-        let response = match path {
+        let mut response = match path {
             Some(path) => self.resource(user, path, query, req, guards).await,
             None => self.non_resource(user, query, req, guards).await,
         };
-        if path.is_some_and(ResourcePath::is_stream) {
-            return response;
-        }
-        let waited = admission.waited();
-        let mut response = admission.finish(response);
-        if !waited.is_zero() {
-            add_wait_time(&mut response, waited);
+        if !path.is_some_and(ResourcePath::is_stream) {
+            let waited = admission.waited();
+            response = admission.finish(response);
+            if !waited.is_zero() {
+                add_wait_time(&mut response, waited);
+            }
         }
         let certificate = &client.connection.certificate;
         if !matches!(certificate, ClientCertificate::Valid(_)) && user.name != ANONYMOUS {

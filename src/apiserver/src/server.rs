@@ -20,6 +20,7 @@ use kontiki_pki::rotation::Validity;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
 
@@ -149,10 +150,9 @@ impl Server {
                 Ok::<_, Infallible>(response.map(|body| request.respond(body)))
             })
         });
-        let io = TokioIo::new(HeaderDeadline::new(
-            stream,
-            (!h2).then(|| open.connection().clone()),
-        ));
+        let (alive, dropped) = oneshot::channel();
+        let http1 = (!h2).then(|| open.connection().clone());
+        let io = TokioIo::new(HeaderDeadline::new(stream, http1, alive));
         if h2 {
             let streams = StreamTasks::default();
             let conn = hyper::server::conn::http2::Builder::new(streams.clone())
@@ -188,6 +188,12 @@ impl Server {
                     drop(tokio::time::timeout(DRAIN_TIME_MAX, conn).await);
                 }
             }
+        }
+        // After an upgrade another task has the stream. It still counts for the limits, as a connection with a request.
+        let _upgraded = open.connection().begin_request();
+        tokio::select! {
+            () = token.cancelled() => {}
+            _ = dropped => {}
         }
     }
 }
@@ -227,15 +233,22 @@ struct HeaderDeadline<S> {
     http1: Option<Arc<Connection>>,
     missing: usize,
     deadline: Pin<Box<tokio::time::Sleep>>,
+    /// Its receiver learns when the stream is dropped.
+    _alive: oneshot::Sender<()>,
 }
 
 impl<S> HeaderDeadline<S> {
-    fn new(inner: S, http1: Option<Arc<Connection>>) -> HeaderDeadline<S> {
+    fn new(
+        inner: S,
+        http1: Option<Arc<Connection>>,
+        alive: oneshot::Sender<()>,
+    ) -> HeaderDeadline<S> {
         HeaderDeadline {
             inner,
             http1,
             missing: PREFACE_BYTES,
             deadline: Box::pin(tokio::time::sleep(HEADER_TIME_MAX)),
+            _alive: alive,
         }
     }
 }

@@ -372,6 +372,15 @@ async fn watches_and_upgrades_pass_through() {
     let read = tokio::time::timeout(DEADLINE, stream.read_exact(&mut echo)).await;
     read.expect("in time").expect("received");
     assert_eq!(&echo, b"hello");
+    let metrics = c.metrics.encode();
+    let open = metrics
+        .lines()
+        .find_map(|line| line.strip_prefix("apiserver_connections "));
+    let open: u32 = open.expect("a gauge").parse().expect("a number");
+    assert!(
+        open >= 3,
+        "the watch, the node's tunnel and the upgraded stream count: {open}"
+    );
     c.tasks.stop().await;
 }
 

@@ -298,3 +298,25 @@ async fn only_the_default_token_of_a_pod_outlives_its_renewal() {
     }
     c.tasks.stop().await;
 }
+
+#[tokio::test]
+async fn streams_with_a_token_do_not_count_as_unauthenticated_connections() {
+    let c = start().await;
+    c.account("robot").await;
+    let token = c.robot_token().await;
+    let mut open = Vec::new();
+    // One address may have 256 connections that have not authenticated.
+    for _ in 0..260 {
+        let log = Request::get("/api/v1/namespaces/default/pods/p/log")
+            .header("host", "localhost")
+            .header("authorization", format!("Bearer {token}"))
+            .body(Full::default());
+        let mut sender = c.connect(None).await;
+        let answer = sender.send_request(log.expect("a request")).await;
+        let body = answer.expect("an answer").into_body();
+        body.collect().await.expect("a body");
+        open.push(sender);
+    }
+    assert!(open.iter().all(|sender| !sender.is_closed()));
+    c.tasks.stop().await;
+}
