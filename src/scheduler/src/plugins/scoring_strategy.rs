@@ -52,11 +52,11 @@ impl ScoringStrategy {
     pub fn score(&self, pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> i64 {
         let (mut sum, mut weights) = (0, 0);
         for (name, weight) in &self.resources {
-            let (all, used) = amounts(name, pod, node, info);
-            if all <= 0 {
+            let (allocatable, used) = amounts(name, pod, node, info);
+            if allocatable <= 0 {
                 continue;
             }
-            let score = self.kind.score(used, all);
+            let score = self.kind.score(used, allocatable);
             // As in upstream, `RequestedToCapacityRatio` leaves resources with the score 0 out of the average.
             if score > 0 || !matches!(self.kind, StrategyKind::RequestedToCapacityRatio(_)) {
                 sum += score * weight;
@@ -73,37 +73,38 @@ impl ScoringStrategy {
 
 /// How much of a resource the node has, and how much is used with the pod on it.
 fn amounts(name: &str, pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> (i64, i64) {
-    let (all, used, want) = (&node.allocatable, &info.requested, &pod.spec.request);
+    let (allocatable, used, wanted) = (&node.allocatable, &info.requested, &pod.spec.request);
     match name {
         "cpu" => (
-            all.milli_cpu,
+            allocatable.milli_cpu,
             info.non_zero_milli_cpu + pod.spec.non_zero_milli_cpu,
         ),
         "memory" => (
-            all.memory_bytes,
+            allocatable.memory_bytes,
             info.non_zero_memory_bytes + pod.spec.non_zero_memory_bytes,
         ),
         "ephemeral-storage" => (
-            all.ephemeral_storage_bytes,
-            used.ephemeral_storage_bytes + want.ephemeral_storage_bytes,
+            allocatable.ephemeral_storage_bytes,
+            used.ephemeral_storage_bytes + wanted.ephemeral_storage_bytes,
         ),
         // Other resources only score for pods that request them.
-        _ => match (all.extended.get(name), want.extended.get(name)) {
-            (Some(all), Some(want)) if *want > 0 => {
-                (*all, used.extended.get(name).copied().unwrap_or(0) + want)
-            }
+        _ => match (allocatable.extended.get(name), wanted.extended.get(name)) {
+            (Some(allocatable), Some(wanted)) if *wanted > 0 => (
+                *allocatable,
+                used.extended.get(name).copied().unwrap_or(0) + wanted,
+            ),
             _ => (0, 0),
         },
     }
 }
 
 impl StrategyKind {
-    fn score(&self, used: i64, all: i64) -> i64 {
+    fn score(&self, used: i64, allocatable: i64) -> i64 {
         match self {
-            StrategyKind::LeastAllocated => (all - used).max(0) * SCORE_MAX / all,
-            StrategyKind::MostAllocated => used.min(all) * SCORE_MAX / all,
+            StrategyKind::LeastAllocated => (allocatable - used).max(0) * SCORE_MAX / allocatable,
+            StrategyKind::MostAllocated => used.min(allocatable) * SCORE_MAX / allocatable,
             StrategyKind::RequestedToCapacityRatio(shape) => {
-                interpolate(shape, used.min(all) * 100 / all)
+                interpolate(shape, used.min(allocatable) * 100 / allocatable)
             }
         }
     }
