@@ -469,7 +469,7 @@ impl Volumes {
         let bound = tokio::task::spawn_blocking(move || {
             container_mounts::mounts(&pod, &container, &paths, &env, &subpath_dir, &*mounts)
         });
-        bound.await.expect("mounting does not panic")
+        blocking::join(bound).await
     }
 
     /// The directories of a pod that only its containers need.
@@ -488,7 +488,7 @@ impl Volumes {
             let mounts = self.mounts.clone();
             let unmounted =
                 tokio::task::spawn_blocking(move || unmount_all(&*mounts, &subpath_dir));
-            unmounted.await.expect("unmounting does not panic")?;
+            blocking::join(unmounted).await?;
         }
         self.tear_down_kind(&self.empty_dir, uid).await?;
         self.tear_down_kind(&self.host_path, uid).await?;
