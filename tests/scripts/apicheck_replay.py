@@ -79,6 +79,9 @@ def order_of_managers(step):
         entries = at(value, "managedFields")
         if isinstance(entries, list) and len({(at(entry, "manager"), at(entry, "operation")) for entry in entries}) == 1:
             entries.sort(key=lambda entry: at(entry, "subresource") or "")
+        elif isinstance(entries, list) and step.case.startswith("kind.apiregistration/"):
+            # The server writes the status of an APIService while the case writes the rest.
+            entries.sort(key=lambda entry: at(entry, "subresource") or "")
 
 
 def order_of_rules(step):

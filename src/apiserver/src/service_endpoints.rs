@@ -93,7 +93,12 @@ pub(crate) fn find_for_proxy(
     ready_endpoint(objects, service, port, &is_pod)?.ok_or_else(|| {
         match objects.get_metadata("", "endpoints", namespace, name) {
             Some(_) => no_endpoints(service),
-            None => ApiError::not_found(known::endpoints(), name),
+            None => {
+                // Upstream's details name the resource of the request.
+                let mut missing = ApiError::not_found(known::services(), name);
+                missing.0.message = format!("endpoints {name:?} not found");
+                missing
+            }
         }
     })
 }

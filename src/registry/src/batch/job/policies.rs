@@ -43,7 +43,7 @@ pub(super) fn validate_index_limits(errors: &mut Errors, at: &Path, spec: &Value
         let why = "when maxFailedIndexes is specified";
         errors.push(Error::required(&at.child(per_index), why));
     }
-    if !is_indexed(spec) {
+    if matches!(text(spec, &["completionMode"]), "" | "NonIndexed") {
         for key in [per_index, failed] {
             errors.extend(number(key).map(|n| Error::invalid(&at.child(key), n, NEEDS_INDEXES)));
         }

@@ -46,7 +46,7 @@ fn invalid_fields_are_reported() {
         ["spec.parallelism"]
     );
     assert_eq!(
-        error_fields(json!({"completionMode": "x"})),
+        error_fields(json!({"completionMode": "x", "backoffLimitPerIndex": 1})),
         ["spec.completionMode"]
     );
     assert_eq!(
