@@ -124,6 +124,29 @@ async fn a_namespace_gets_its_defaults_and_is_deleted_with_its_content() {
     tasks.stop().await;
 }
 
+#[tokio::test]
+async fn finalizing_a_namespace_keeps_its_metadata() {
+    let fake = FakeApi::default();
+    let (tasks, client) = start(&fake, &["namespace"]);
+    let metadata = json!({"name": "x", "labels": {"a": "b"}});
+    let spec = json!({"finalizers": ["kubernetes", "example.com/f"]});
+    fake.put(
+        known::namespaces(),
+        json!({"metadata": metadata, "spec": spec}),
+    );
+    client
+        .delete(known::namespaces(), "", "x", &DeleteOptions::default())
+        .await
+        .expect("deleted");
+    fake.wait_for(known::namespaces(), "finalized", |n| {
+        n[0]["spec"]["finalizers"] == json!(["example.com/f"])
+    })
+    .await;
+    let namespaces = fake.objects(known::namespaces());
+    assert_eq!(namespaces[0]["metadata"]["labels"]["a"], "b");
+    tasks.stop().await;
+}
+
 fn owned(name: &str, owner: &Value, r: &str) -> Value {
     let reference = json!({"apiVersion": owner["apiVersion"], "kind": owner["kind"], "name": owner["metadata"]["name"],
         "uid": owner["metadata"]["uid"], "controller": true, "blockOwnerDeletion": true});
