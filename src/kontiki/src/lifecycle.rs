@@ -31,10 +31,13 @@ pub(crate) async fn run_up(config: &Config, _lock: RunDirLock) -> Result<()> {
     raise_file_limit();
     let (tasks, running) = tasks_until_signal(config);
     let metrics = metrics();
-    let master = master::start(config, &metrics, &tasks).await?;
+    let master = cancel_on_error(&tasks, master::start(config, &metrics, &tasks).await)?;
     running.master.set(master.shutdown.clone()).ok();
     let tls = worker::KubeletTls::for_master(&master.certificates);
-    let worker = worker::start(config, &master.api, tls, &metrics, &tasks).await?;
+    let worker = cancel_on_error(
+        &tasks,
+        worker::start(config, &master.api, tls, &metrics, &tasks).await,
+    )?;
     running.kubelet.set(worker.kubelet).ok();
     // Other masters may not have a route to this node and its pods, so the node opens reverse tunnels to them.
     let masters = &master.certificates.node;
@@ -46,7 +49,7 @@ pub(crate) async fn run_up(config: &Config, _lock: RunDirLock) -> Result<()> {
 pub(crate) async fn run_server(config: &Config, _lock: RunDirLock) -> Result<()> {
     raise_file_limit();
     let (tasks, running) = tasks_until_signal(config);
-    let master = master::start(config, &metrics(), &tasks).await?;
+    let master = cancel_on_error(&tasks, master::start(config, &metrics(), &tasks).await)?;
     running.master.set(master.shutdown.clone()).ok();
     wait(&tasks, Some(master)).await
 }
@@ -56,9 +59,15 @@ pub(crate) async fn run_agent(config: &Config, _lock: RunDirLock) -> Result<()> 
     crate::cluster::MembershipRecord::persist_added_ip_family(config)?;
     raise_file_limit();
     let (tasks, running) = tasks_until_signal(config);
-    let kubelet = agent::start(config, &metrics(), &tasks).await?;
+    let kubelet = cancel_on_error(&tasks, agent::start(config, &metrics(), &tasks).await)?;
     running.kubelet.set(kubelet).ok();
     wait(&tasks, None).await
+}
+
+/// Cancels the tasks if a component has not started. Otherwise the exit of the process would count as a failure of one of them, and
+/// their error would precede the real one in the log.
+fn cancel_on_error<T>(tasks: &Tasks, started: Result<T>) -> Result<T> {
+    started.inspect_err(|_| tasks.token().cancel())
 }
 
 fn metrics() -> Metrics {
@@ -140,5 +149,23 @@ async fn wait(tasks: &Tasks, master: Option<Master>) -> Result<()> {
     match failure {
         Some(failure) => bail!("{failure}; its log lines above say why"),
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_start_is_not_blamed_on_a_task() {
+        let tasks = Tasks::default();
+        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        runtime.expect("a runtime").block_on(async {
+            tasks.spawn("innocent", std::future::pending());
+            tokio::task::yield_now().await;
+            let started: Result<()> = Err(anyhow::anyhow!("no WireGuard"));
+            assert!(cancel_on_error(&tasks, started).is_err());
+        });
+        assert_eq!(tasks.failed(), None);
     }
 }
