@@ -20,9 +20,8 @@ use serde_json::Value;
 
 use crate::cache::{Cache, CacheFollower, Entry};
 use crate::keys;
-use crate::kind::Kind;
+use crate::kind::{Kind, is_built_in};
 use crate::object_form::ObjectForm;
-use crate::served_kinds;
 
 /// The verbs of custom resources, in upstream's order.
 const VERBS: [&str; 8] = [
@@ -203,7 +202,7 @@ impl CustomKinds {
 
     /// Computes the effect of a definition's new state on the kinds; `None` means that it was deleted.
     fn change(&self, name: &str, definition: Option<&Value>, revision: u64) -> Change {
-        let definition = definition.filter(|_| !served_kinds::is_built_in(name));
+        let definition = definition.filter(|_| !is_built_in(name));
         let source = definition.and_then(DefinitionSource::from_definition);
         let (before, form) = {
             let inner = self.inner.read();

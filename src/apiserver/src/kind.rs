@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kontiki_api::Resource;
+use kontiki_api::{Resource, catalogue};
 use kontiki_registry::{CustomResource, KindOptions, SharedStrategy, convert};
 use kontiki_schema::Schema;
 use serde_json::Value;
@@ -12,6 +12,19 @@ use serde_json::Value;
 use crate::cache::Cache;
 use crate::object_form::ObjectForm;
 use crate::schemas;
+
+/// The built-in resources that are served. Alpha and beta versions are disabled, as by default in Kubernetes.
+pub(crate) fn built_in_resources() -> impl Iterator<Item = &'static Resource> {
+    let all = catalogue::all().iter();
+    all.filter(|r| !r.version.contains("alpha") && !r.version.contains("beta"))
+}
+
+/// Whether a CustomResourceDefinition of this name (`PLURAL.GROUP`) describes a resource that is built in. Such a definition is not served
+/// and has no objects, because they would have the storage keys of the built-in resource.
+pub(crate) fn is_built_in(definition: &str) -> bool {
+    let name = definition.split_once('.');
+    built_in_resources().any(|r| name == Some((r.plural, r.group)))
+}
 
 /// A resource that is served.
 pub(crate) struct Kind {

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use kontiki_api::{Resource, catalogue};
+use kontiki_api::Resource;
 use kontiki_auth::authorizer::rbac::RbacAuthorizer;
 use kontiki_registry::{SharedStrategy, storage_resource, strategy};
 use serde_json::Value;
@@ -14,7 +14,7 @@ use crate::api_services::ApiServices;
 use crate::cache::{Cache, CacheFollower, Filter};
 use crate::custom_kinds::{CustomKinds, DefinitionFollower};
 use crate::keys;
-use crate::kind::Kind;
+use crate::kind::{Kind, built_in_resources};
 use crate::rbac_follower;
 
 /// All kinds that this server serves.
@@ -24,19 +24,6 @@ pub(crate) struct ServedKinds {
     by_plural: HashMap<&'static str, Vec<Arc<Kind>>>,
     custom: Arc<CustomKinds>,
     api_services: Arc<ApiServices>,
-}
-
-/// Alpha and beta versions are disabled, as by default in Kubernetes.
-fn is_served(resource: &Resource) -> bool {
-    !resource.version.contains("alpha") && !resource.version.contains("beta")
-}
-
-/// Whether a CustomResourceDefinition of this name (`PLURAL.GROUP`) describes a resource that is built in. Such a definition is not served
-/// and has no objects, because they would have the storage keys of the built-in resource.
-pub(crate) fn is_built_in(definition: &str) -> bool {
-    let mut served = catalogue::all().iter().filter(|r| is_served(r));
-    let name = definition.split_once('.');
-    served.any(|r| name == Some((r.plural, r.group)))
 }
 
 impl ServedKinds {
@@ -60,7 +47,7 @@ impl ServedKinds {
         let mut caches: HashMap<String, Arc<Cache>> = HashMap::new();
         let mut built_in = Vec::new();
         let mut by_plural: HashMap<&str, Vec<Arc<Kind>>> = HashMap::new();
-        for resource in catalogue::all().iter().filter(|r| is_served(r)) {
+        for resource in built_in_resources() {
             let storage = storage_resource(resource);
             let strategy_of = |r: &Resource| strategy(r.group, r.plural);
             let prefix = keys::resource(storage.group, storage.plural);

@@ -11,7 +11,6 @@ use serde_json::Value as Json;
 
 use crate::error::EvaluationError;
 use crate::pattern;
-use crate::value::Value;
 
 /// The maximum number of regular expressions that an evaluation caches. Further ones are compiled
 /// on each use.
@@ -133,23 +132,6 @@ impl<'a> Budget<'a> {
         let result = visit(self);
         self.nesting -= 1;
         result
-    }
-
-    /// Checks the nesting of the containers that an expression has built.
-    pub(crate) fn check_nesting(&mut self, value: &Value<'_>) -> Result<(), EvaluationError> {
-        match value {
-            Value::List(items) => {
-                self.nested(|b| items.iter().try_for_each(|v| b.check_nesting(v)))
-            }
-            Value::Map(entries) => {
-                self.nested(|b| entries.values().try_for_each(|v| b.check_nesting(v)))
-            }
-            Value::Message(message) => {
-                self.nested(|b| message.fields.values().try_for_each(|v| b.check_nesting(v)))
-            }
-            Value::Optional(Some(inner)) => self.nested(|b| b.check_nesting(inner)),
-            _ => self.visit(1),
-        }
     }
 
     /// Charges for all parts of a JSON value before they are read or copied.

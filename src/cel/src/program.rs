@@ -114,7 +114,7 @@ impl Program {
         let mut evaluation = Evaluation::new(Budget::new(cost_limit, &self.patterns), resolve);
         let value = evaluation.evaluate(&self.tree);
         // The result can be a variable of further expressions, each of which could nest it deeper.
-        let value = value.and_then(|v| evaluation.budget.check_nesting(&v).map(|()| v));
+        let value = value.and_then(|v| v.check_nesting(&mut evaluation.budget).map(|()| v));
         Outcome {
             value,
             cost: evaluation.budget.total(),

@@ -168,6 +168,23 @@ fn invalid<T>(expected: &str) -> Result<T, EvaluationError> {
 }
 
 impl<'a> Value<'a> {
+    /// Checks the nesting of the containers that an expression has built.
+    pub(crate) fn check_nesting(&self, budget: &mut Budget<'_>) -> Result<(), EvaluationError> {
+        match self {
+            Value::List(items) => {
+                budget.nested(|b| items.iter().try_for_each(|v| v.check_nesting(b)))
+            }
+            Value::Map(entries) => {
+                budget.nested(|b| entries.values().try_for_each(|v| v.check_nesting(b)))
+            }
+            Value::Message(message) => {
+                budget.nested(|b| message.fields.values().try_for_each(|v| v.check_nesting(b)))
+            }
+            Value::Optional(Some(inner)) => budget.nested(|b| inner.check_nesting(b)),
+            _ => budget.visit(1),
+        }
+    }
+
     /// The value of a variable. Nested JSON that does not match the declaration is an error when it
     /// is read.
     ///

@@ -23,7 +23,7 @@ use tokio::sync::Mutex;
 use super::objects::{CustomObjects, CustomResource, ServedObjects};
 use crate::dispatch::Dispatcher;
 use crate::engine::MANAGER;
-use crate::served_kinds::is_built_in;
+use crate::kind::is_built_in;
 
 /// Several workers, so that deleting objects does not delay new definitions.
 const WORKERS: usize = 4;
