@@ -514,6 +514,8 @@ impl Operation<'_> {
             let (user, mut object) = (self.call.user, object);
             self.engine
                 .set_unstored_metadata(self.kind, namespace, &mut object, &self.call)?;
+            let admitted = self.engine.admit_review(self.target(), object, &self.call);
+            let object = admitted.await?;
             let review = reviewer.review(resource, namespace, user, object, self.engine.now());
             let review = review.await?;
             return Ok(Reply::Value(StatusCode::CREATED, review));

@@ -35,7 +35,7 @@ impl AdmissionPlugin for MutatingAdmissionWebhook {
         let this = MutatorKind::Webhooks;
         cx.reinvocation.begin(this, request.object.as_ref());
         for (i, webhook) in self.configurations.mutating.all().iter().enumerate() {
-            let matched = matched_resource(webhook, request, cx)?;
+            let matched = matched_resource(webhook, request, cx).await?;
             let is_allowed = cx.reinvocation.allows(this, &webhook.id);
             let Some(resource) = matched.filter(|_| is_allowed) else {
                 continue;

@@ -4,6 +4,7 @@
 use async_trait::async_trait;
 use kontiki_api::object::text;
 use kontiki_api::{ApiError, Cause, catalogue};
+use kontiki_auth::reviews::is_review;
 
 use super::{AdmissionContext, AdmissionPlugin, AdmissionRequest, Operation};
 
@@ -20,7 +21,12 @@ impl AdmissionPlugin for NamespaceLifecycle {
 
     fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
         match request.operation {
-            Operation::Create => request.resource.namespaced && request.subresource.is_empty(),
+            // The response to an access review must not reveal whether its namespace exists.
+            Operation::Create => {
+                request.resource.namespaced
+                    && request.subresource.is_empty()
+                    && !is_review(request.resource.group, request.resource.plural)
+            }
             Operation::Update | Operation::Connect => false,
             Operation::Delete => request.is_for("", "namespaces"),
         }

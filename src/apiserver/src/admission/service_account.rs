@@ -3,6 +3,7 @@
 
 use async_trait::async_trait;
 use kontiki_api::object::{get, list, map_mut, text};
+use kontiki_api::pod_references::referenced_objects;
 use kontiki_api::{ApiError, names};
 use kontiki_auth::serviceaccount::token_request::POD_TOKEN_SECONDS;
 use serde_json::{Value, json};
@@ -39,15 +40,10 @@ impl AdmissionPlugin for ServiceAccount {
         }
         let namespace = request.namespace;
         let pod = request.object_mut();
-        let stated = text(pod, &["spec", "serviceAccountName"]);
-        if !text(pod, &["metadata", "annotations", MIRROR_POD]).is_empty() {
-            return if stated.is_empty() {
-                Ok(())
-            } else {
-                Err(request.forbidden("a mirror pod may not reference service accounts"))
-            };
+        if is_mirror_pod(pod) {
+            return check_mirror_pod(pod).map_err(|why| request.forbidden(why));
         }
-        let name = match stated {
+        let name = match text(pod, &["spec", "serviceAccountName"]) {
             "" => "default".to_owned(),
             name => name.to_owned(),
         };
@@ -81,6 +77,10 @@ impl AdmissionPlugin for ServiceAccount {
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
         let pod = request.object.as_ref().unwrap_or(&Value::Null);
+        // A webhook or a policy may have added references since the mutating phase.
+        if request.subresource.is_empty() && is_mirror_pod(pod) {
+            return check_mirror_pod(pod).map_err(|why| request.forbidden(why));
+        }
         let uses = secrets::uses(pod, request.subresource);
         if uses.is_empty() {
             return Ok(());
@@ -92,6 +92,28 @@ impl AdmissionPlugin for ServiceAccount {
         let refusal = account.and_then(|account| secrets::refusal(&uses, &account));
         refusal.map_or(Ok(()), |why| Err(request.forbidden(why)))
     }
+}
+
+/// Whether the pod has the annotation of mirror pods, with any value.
+fn is_mirror_pod(pod: &Value) -> bool {
+    get(pod, &["metadata", "annotations", MIRROR_POD]).is_some()
+}
+
+/// Checks that a mirror pod references no credentials, which would become readable for its node.
+fn check_mirror_pod(pod: &Value) -> Result<(), &'static str> {
+    if !text(pod, &["spec", "serviceAccountName"]).is_empty() {
+        return Err("a mirror pod may not reference service accounts");
+    }
+    let references = referenced_objects(pod);
+    if references.iter().any(|r| r.starts_with("secrets/")) {
+        return Err("a mirror pod may not reference secrets");
+    }
+    let volumes = list(pod, &["spec", "volumes"]).iter();
+    let mut sources = volumes.flat_map(|volume| list(volume, &["projected", "sources"]));
+    if sources.any(|source| source["serviceAccountToken"].is_object()) {
+        return Err("a mirror pod may not use ServiceAccountToken volume projections");
+    }
+    Ok(())
 }
 
 /// Mounts the token into each container that mounts nothing at its path.
@@ -195,6 +217,47 @@ mod tests {
         assert_eq!(refusal.code(), 403);
         let why = "error looking up service account ns/nope";
         assert!(refusal.0.message.contains(why), "{refusal}");
+    }
+
+    #[test]
+    fn mirror_pods_reference_no_credentials() {
+        let projected = |source: Value| json!({"volumes": [{"projected": {"sources": [source]}}]});
+        let cases = [
+            (
+                json!({"serviceAccountName": "a"}),
+                Some("reference service accounts"),
+            ),
+            (
+                json!({"imagePullSecrets": [{"name": "s"}]}),
+                Some("reference secrets"),
+            ),
+            (
+                projected(json!({"secret": {"name": "s"}})),
+                Some("reference secrets"),
+            ),
+            (
+                projected(json!({"serviceAccountToken": {"path": "t"}})),
+                Some("use ServiceAccountToken volume projections"),
+            ),
+            (projected(json!({"configMap": {"name": "c"}})), None),
+        ];
+        let objects = testing::objects(Vec::new());
+        let (options, user) = (WriteOptions::default(), UserInfo::default());
+        for (spec, refusal) in cases {
+            let expected =
+                refusal.map(|why| format!("pods \"x\" is forbidden: a mirror pod may not {why}"));
+            for hash in ["hash", ""] {
+                let mut pod = testing::pod(spec.clone());
+                pod["metadata"]["annotations"] = json!({MIRROR_POD: hash});
+                let admitted =
+                    testing::admit(&ServiceAccount, &objects, known::pods(), pod.clone());
+                assert_eq!(admitted.err().map(|e| e.to_string()), expected);
+                let request = testing::create(known::pods(), pod, &options, &user);
+                let validated =
+                    testing::validate(&ServiceAccount, &request, &mut testing::context(&objects));
+                assert_eq!(validated.err(), expected);
+            }
+        }
     }
 
     #[test]

@@ -37,7 +37,7 @@ impl AdmissionPlugin for ValidatingAdmissionWebhook {
         let webhooks = self.configurations.validating.all();
         let mut calls = Vec::new();
         for webhook in &*webhooks {
-            let matched = matched_resource(webhook, request, cx)?;
+            let matched = matched_resource(webhook, request, cx).await?;
             calls.extend(matched.map(|resource| WebhookCall {
                 webhook,
                 resource,

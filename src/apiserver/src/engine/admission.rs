@@ -101,6 +101,23 @@ impl Engine {
         self.admit_and_validate(request(), call).await
     }
 
+    /// Runs both phases for a review, such as a TokenReview. Returns the review, which webhooks may have changed.
+    ///
+    /// # Errors
+    /// The refusal.
+    pub(crate) async fn admit_review(
+        &self,
+        target: Target<'_>,
+        review: Value,
+        call: &RequestContext<'_>,
+    ) -> Result<Value, ApiError> {
+        // Webhooks are the only plugins that handle reviews.
+        if !self.webhooks.has_rule_for(target.kind.resource) {
+            return Ok(review);
+        }
+        self.admit_subresource(target, "", &review, call).await
+    }
+
     /// Runs both phases for a connection with these options.
     ///
     /// # Errors

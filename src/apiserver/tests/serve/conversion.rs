@@ -46,6 +46,8 @@ pub(super) async fn answer(path: &str, review: &Value) -> Value {
     match path {
         "/convert" => {}
         "/hang" => std::future::pending().await,
+        "/uid" => response["uid"] = "other".into(),
+        "/large" => response["padding"] = " ".repeat(17 << 20).into(),
         "/lose" => drop(converted.pop()),
         "/rename" => converted[0]["metadata"]["name"] = "other".into(),
         "/refuse" => response["result"] = json!({"status": "Failure", "message": "no way"}),
@@ -259,6 +261,24 @@ async fn a_bad_webhook_costs_only_its_requests() {
         .await;
         assert_eq!(observed[0]["type"], "ERROR");
     }
+    for (path, why) in [
+        ("/uid", "expected response.uid="),
+        ("/redirect", "a redirect (307), which is not followed"),
+        ("/large", "the response is longer than 16777216 bytes"),
+        ("/garbage", "json parse error"),
+        ("/broken", "out of order"),
+        ("/close", "EOF"),
+    ] {
+        let client = definition(&hooks, path, 0)["spec"]["conversion"].take();
+        redefine(&c, |spec| spec["conversion"] = client.clone()).await;
+        let refused = c.request(Method::GET, &a, Value::Null).await;
+        let message = refused.json()["message"].to_string();
+        assert_eq!(refused.status, 500, "{path}: {message}");
+        assert!(message.contains(why), "{path}: {message}");
+        let stored = c.request(Method::GET, V1, Value::Null).await.json();
+        assert_eq!(names(&stored), ["a"], "{path}");
+    }
+    assert_eq!(hooks.calls("/allow"), 0, "the target of the redirect");
     let client = definition(&hooks, "/hang", 0)["spec"]["conversion"].take();
     redefine(&c, |spec| spec["conversion"] = client.clone()).await;
     let hanging = c.request(Method::GET, &a, Value::Null);
@@ -449,5 +469,27 @@ async fn owners_and_policies_see_fields_under_the_names_of_their_version() {
     let refused = c.request(Method::POST, V1, host("b", "x:9")).await;
     assert_eq!(refused.status, 422, "{:?}", refused.body);
     create(&c, host("c", "x:8")).await;
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn match_conditions_see_objects_in_the_version_of_the_rule() {
+    let (c, hooks) = (start().await, Webhooks::start(&["http/1.1"]).await);
+    define(&c, definition(&hooks, "/convert", 0)).await;
+    let fields = json!({
+        "rules": [{"apiGroups": ["example.com"], "apiVersions": ["v2"], "operations": ["CREATE"], "resources": ["hosts"]}],
+        "matchConditions": [{"name": "port", "expression": "object.port == '9'"}], "failurePolicy": "Ignore",
+    });
+    c.configure_validating("v", vec![hooks.webhook("deny", "", fields)])
+        .await;
+    let refused = c.request(Method::POST, V1, host("a", "x:9")).await;
+    assert_eq!(refused.status, 418, "{:?}", refused.body);
+    create(&c, host("b", "x:8")).await;
+
+    // A failed conversion does not let the object bypass the webhook.
+    let client = definition(&hooks, "/refuse", 0)["spec"]["conversion"].take();
+    redefine(&c, |spec| spec["conversion"] = client.clone()).await;
+    let refused = c.request(Method::POST, V1, host("a", "x:9")).await;
+    assert_eq!(refused.status, 500, "{:?}", refused.body);
     c.tasks.stop().await;
 }

@@ -91,7 +91,9 @@ impl Webhooks {
         let review: Value = serde_json::from_slice(&body).expect("a review");
         let request = review["request"].clone();
         self.requests.lock().push((path.clone(), request.clone()));
-        if review["kind"] == "ConversionReview" {
+        // These faults are the same for both kinds of review.
+        let is_common_fault = matches!(&*path, "/redirect" | "/garbage" | "/broken" | "/close");
+        if review["kind"] == "ConversionReview" && !is_common_fault {
             let answer = super::conversion::answer(&path, &review).await;
             return Ok(Response::new(Full::new(answer.to_string().into())));
         }
@@ -511,5 +513,53 @@ async fn names_are_generated_between_mutating_and_validating_webhooks() {
     assert_eq!(names, [Value::Null, name.into()]);
     let namespace = c.request(Method::POST, "/api/v1/namespaces", unnamed).await;
     assert_eq!(namespace.status, 201, "the selector does not match it");
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn reviews_are_sent_to_webhooks_but_not_to_policies() {
+    let (c, hooks) = (start().await, Webhooks::start(&["h2"]).await);
+    let rule = json!({"apiGroups": ["authorization.k8s.io"], "apiVersions": ["*"], "operations": ["*"], "resources": ["*"]});
+    let policy = json!({"metadata": {"name": "p"}, "spec": {
+        "matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "false"}],
+    }});
+    let binding = json!({"metadata": {"name": "p"}, "spec": {"policyName": "p", "validationActions": ["Deny"]}});
+    for (plural, object) in [("policies", policy), ("policybindings", binding)] {
+        let path = format!("{REGISTRATION}/validatingadmission{plural}");
+        let created = c.request(Method::POST, &path, object).await;
+        assert_eq!(created.status, 201, "{:?}", created.body);
+    }
+    let validating = vec![
+        hooks.webhook("deny", "tokenreviews", json!({})),
+        hooks.webhook("allow", "localsubjectaccessreviews", json!({})),
+    ];
+    c.configure_validating("v", validating).await;
+    let annotate = hooks.webhook("annotate", "selfsubjectrulesreviews", json!({}));
+    c.configure_mutating("m", vec![annotate]).await;
+
+    let path = "/apis/authentication.k8s.io/v1/tokenreviews";
+    let refused = c
+        .request(Method::POST, path, json!({"spec": {"token": "t"}}))
+        .await;
+    assert_eq!(refused.status, 418, "{:?}", refused.body);
+
+    let path = "/apis/authorization.k8s.io/v1/selfsubjectrulesreviews";
+    let reviewed = c
+        .request(
+            Method::POST,
+            path,
+            json!({"spec": {"namespace": "default"}}),
+        )
+        .await;
+    assert_eq!(reviewed.status, 201, "{:?}", reviewed.body);
+    assert_eq!(hooks.calls("/annotate"), 1);
+
+    // The namespace of an access review need not exist.
+    let path = "/apis/authorization.k8s.io/v1/namespaces/missing/localsubjectaccessreviews";
+    let attributes = json!({"namespace": "missing", "verb": "get", "resource": "pods"});
+    let review = json!({"spec": {"user": "u", "resourceAttributes": attributes}});
+    let reviewed = c.request(Method::POST, path, review).await;
+    assert_eq!(reviewed.status, 201, "{:?}", reviewed.body);
+    assert_eq!(hooks.calls("/allow"), 1);
     c.tasks.stop().await;
 }

@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use kontiki_api::Resource;
 use kontiki_api::labels::Selector;
 use kontiki_api::object::{get, list, name, text};
+use kontiki_auth::reviews::is_review;
 use kontiki_registry::PolicyExpressions;
 use parking_lot::RwLock;
 use serde_json::Value;
@@ -167,6 +168,8 @@ impl PolicyList {
     /// Whether any policy may match the request. Policies never apply to policies and bindings, so that a broken one can be removed.
     pub(in crate::admission) fn handles(&self, request: &AdmissionRequest<'_>) -> bool {
         !is_policy(request.resource)
+            // As in upstream, policies cannot intercept authentication and authorization.
+            && !is_review(request.resource.group, request.resource.plural)
             // The server's own writes that skip webhooks, such as those of its bootstrap objects, skip policies too.
             && !request.options.skips_webhooks
             && !self.0.read().bound_policies.is_empty()

@@ -13,8 +13,8 @@ use crate::admission::{AdmissionContext, AdmissionRequest};
 /// Returns the resource to call the webhook with, whose version can differ from the request's, or `None` if the webhook does not match.
 ///
 /// # Errors
-/// A selector or condition cannot be evaluated.
-pub(in crate::admission) fn matched_resource(
+/// A selector or condition cannot be evaluated, or the objects cannot be converted for the conditions.
+pub(in crate::admission) async fn matched_resource(
     webhook: &Webhook,
     request: &AdmissionRequest<'_>,
     cx: &AdmissionContext<'_>,
@@ -22,12 +22,12 @@ pub(in crate::admission) fn matched_resource(
     let Some(resource) = webhook.criteria.matched_resource(request, cx)? else {
         return Ok(None);
     };
-    let matches = matches_conditions(webhook, request, resource, cx)?;
+    let matches = matches_conditions(webhook, request, resource, cx).await?;
     Ok(matches.then_some(resource))
 }
 
 /// Evaluates the `matchConditions` on the objects in the webhook's version. If that fails, the `failurePolicy` applies.
-fn matches_conditions(
+async fn matches_conditions(
     webhook: &Webhook,
     request: &AdmissionRequest<'_>,
     resource: &Resource,
@@ -37,7 +37,9 @@ fn matches_conditions(
     if conditions.is_empty() {
         return Ok(true);
     }
-    let review = ReviewRequest::new(request, resource, cx.kinds);
+    let mut review = ReviewRequest::new(request, resource, cx.kinds);
+    // As in upstream, a failed conversion is an error whatever the `failurePolicy` is.
+    review.convert(cx.kinds).await.map_err(ApiError::internal)?;
     let matches = conditions.matches(&ConditionVariables {
         object: review.object.as_deref(),
         old_object: review.old_object.as_deref(),
@@ -100,6 +102,7 @@ pub(in crate::admission) fn authorization_check(
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
     use kontiki_api::catalogue::known;
     use serde_json::{Value, json};
 
@@ -128,6 +131,8 @@ mod tests {
         };
         let objects = testing::objects(namespaces.iter().map(namespace).collect());
         matched_resource(webhook, request, &testing::context(&objects))
+            .now_or_never()
+            .expect("no conversion waits")
             .map(|r| r.map(Resource::api_version))
             .map_err(|e| e.code())
     }
