@@ -183,6 +183,7 @@ impl Volumes {
             return self.nfs.set_up(dir, &source, &spec.mount_options).await;
         }
         if let Some(iscsi) = &spec.iscsi {
+            self.report_ignored_iscsi_fields(context.pod, name, iscsi);
             let namespace = &context.pod.metadata.namespace;
             let secret = self.csi.secrets(iscsi.secret_ref.as_ref(), namespace);
             let volume = IscsiVolume {
@@ -292,8 +293,12 @@ impl Volumes {
             if let Some(status) = expansion_error::status_patch(bound, cause, Timestamp::now()) {
                 self.patch_claim_status(bound, status).await?;
             }
-            let is_in_use = expansion_error::is_in_use(cause);
-            return if is_in_use { Ok(()) } else { Err(e) };
+            if !expansion_error::is_refusal(cause) {
+                return Err(e);
+            }
+            let e = e.in_step("NodeExpandVolume.NodeExpandVolume", name);
+            self.report_resize(pod, bound, true, "VolumeResizeFailed", &chain(&e));
+            return Ok(());
         }
         let text = format!(
             "MountVolume.NodeExpandVolume succeeded for volume {name:?} {}",

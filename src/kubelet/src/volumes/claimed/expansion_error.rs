@@ -9,15 +9,19 @@ use crate::volumes::claims::{BoundClaim, storage};
 use crate::volumes::csi::DriverError;
 
 const CONDITION: &str = "NodeResizeError";
+/// The codes with which a driver refuses the new size.
+const INFEASIBLE: [Code; 3] = [Code::InvalidArgument, Code::OutOfRange, Code::NotFound];
 
-/// Whether the driver cannot expand the volume while it is in use. The volume can be mounted in its old size then.
-pub(super) fn is_in_use(error: &DriverError) -> bool {
-    matches!(error, DriverError::Failed { code, .. } if *code == Code::FailedPrecondition)
+/// Whether the driver refuses the new size, or any expansion of a volume in use. Pods get the volume in its old size then.
+///
+/// Upstream's kubelet fails the mount for a refused size. The resizer requests that size again at once, so the pod would never start.
+pub(super) fn is_refusal(error: &DriverError) -> bool {
+    matches!(error, DriverError::Failed { code, .. } if *code == Code::FailedPrecondition || INFEASIBLE.contains(code))
 }
 
 /// The merge patch for the claim's status; `None` if the driver may still succeed, or if the status has the error already.
 ///
-/// `NodeResizeInfeasible` hands the expansion back to the resizer, and lets pods start with the old size meanwhile.
+/// `NodeResizeInfeasible` hands the expansion back to the resizer.
 pub(super) fn status_patch(
     bound: &BoundClaim,
     error: &DriverError,
@@ -31,11 +35,7 @@ pub(super) fn status_patch(
     status.allocated_resource_statuses.get("storage")?;
     let has_new_request = storage(&claim.spec.resources.requests)
         .is_some_and(|request| Some(request) != storage(&bound.volume.spec.capacity));
-    let is_infeasible = has_new_request
-        || matches!(
-            code,
-            Code::InvalidArgument | Code::OutOfRange | Code::NotFound
-        );
+    let is_infeasible = has_new_request || INFEASIBLE.contains(code);
     let message = format!("failed to expand pvc with {error}");
     let (earlier, mut conditions): (Vec<&Value>, Vec<&Value>) = status
         .conditions

@@ -284,7 +284,7 @@ async fn a_refused_expansion_shows_in_the_claim_and_does_not_block_pods_for_ever
         ),
         (
             Status::out_of_range("too large"),
-            false,
+            true,
             "NodeResizeInfeasible",
             1,
         ),
