@@ -87,6 +87,7 @@ pub mod termination_message;
 mod testing;
 mod topology_manager;
 mod user_namespaces;
+mod vanished;
 pub mod volumes;
 
 pub use config::{Config, ReservedResources};

@@ -133,6 +133,11 @@ impl PlanInput<'_> {
         &self.state.runtime.observed
     }
 
+    /// Whether the runtime has lost a container that must not run again.
+    fn has_vanished(&self, container: &Container) -> bool {
+        crate::vanished::final_exit_code(self.pod, self.observed(), container).is_some()
+    }
+
     fn is_starting(&self, container: &str) -> bool {
         let mut operations = self.state.operations.iter();
         operations.any(|o| matches!(o, Operation::StartContainer(name) if name == container))
@@ -261,12 +266,13 @@ fn is_completed(input: &PlanInput<'_>) -> bool {
         latest.filter(|s| s.state == ContainerState::Exited)
     };
     let is_done = |c: &Container| {
-        exited(c).is_some_and(|s| !s.should_be_restarted(input.pod, c))
+        (exited(c).is_some_and(|s| !s.should_be_restarted(input.pod, c)) || input.has_vanished(c))
             && !input.is_starting(&c.name)
     };
     let mut init = spec.init_containers.iter().filter(|c| !c.is_sidecar());
     let init_failed = init.any(|c| {
         exited(c).is_some_and(|s| s.exit_code != 0 && !s.should_be_restarted(input.pod, c))
+            || input.has_vanished(c)
     });
     init_failed || (!spec.containers.is_empty() && spec.containers.iter().all(is_done))
 }

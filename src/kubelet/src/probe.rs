@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 
 use crate::cri::Runtime;
 use crate::pod::{Container, ExecAction, GrpcAction, HttpGetAction, TcpSocketAction};
+
+mod http_get;
 
 /// The maximum number of bytes read from a response or from a command's output.
 const RESPONSE_BYTES_MAX: usize = 10 << 10;
@@ -37,6 +36,8 @@ pub struct ProbeTarget<'a> {
 pub enum ProbeAction<'a> {
     Exec(&'a ExecAction),
     HttpGet(&'a HttpGetAction),
+    /// The request of a lifecycle hook, which succeeds with any status code.
+    HttpHook(&'a HttpGetAction),
     TcpSocket(&'a TcpSocketAction),
     Grpc(&'a GrpcAction),
 }
@@ -67,7 +68,11 @@ pub async fn run_action(
     let result = async {
         match action {
             ProbeAction::Exec(_) => Ok(()),
-            ProbeAction::HttpGet(h) => http_get(target, h).await,
+            ProbeAction::HttpGet(h) => match http_get::final_status(target, h).await? {
+                200..400 => Ok(()),
+                status => Err(format!("HTTP probe failed with statuscode: {status}")),
+            },
+            ProbeAction::HttpHook(h) => http_get::final_status(target, h).await.map(drop),
             ProbeAction::TcpSocket(s) => {
                 let port = s
                     .port
@@ -126,108 +131,6 @@ async fn tcp(host: &str, port: u16) -> Result<TcpStream, String> {
     TcpStream::connect((host, port))
         .await
         .map_err(|e| format!("dial tcp {host}:{port}: {e}"))
-}
-
-async fn http_get(target: &ProbeTarget<'_>, action: &HttpGetAction) -> Result<(), String> {
-    let port = action
-        .port
-        .resolve(target.container)
-        .ok_or("the container has no port with this name")?;
-    let host = action
-        .host
-        .as_deref()
-        .filter(|h| !h.is_empty())
-        .unwrap_or(target.ip);
-    let path = action
-        .path
-        .as_deref()
-        .filter(|p| !p.is_empty())
-        .unwrap_or("/");
-    let path = if path.starts_with('/') {
-        path.to_owned()
-    } else {
-        format!("/{path}")
-    };
-    let authority = if host.contains(':') {
-        format!("[{host}]:{port}")
-    } else {
-        format!("{host}:{port}")
-    };
-    let mut request = http::Request::get(&path).header(http::header::CONNECTION, "close");
-    let named = |n: &str| {
-        action
-            .http_headers
-            .iter()
-            .any(|x| x.name.eq_ignore_ascii_case(n))
-    };
-    for x in &action.http_headers {
-        request = request.header(&x.name, &x.value);
-    }
-    for (name, value) in [
-        ("host", authority.as_str()),
-        ("user-agent", "kube-probe/1.36"),
-        ("accept", "*/*"),
-    ] {
-        if !named(name) {
-            request = request.header(name, value);
-        }
-    }
-    let request = request
-        .body(Empty::<Bytes>::new())
-        .map_err(|e| e.to_string())?;
-    let stream = tcp(host, port).await?;
-    let status = if action
-        .scheme
-        .as_deref()
-        .is_some_and(|s| s.eq_ignore_ascii_case("https"))
-    {
-        let name =
-            rustls_pki_types::ServerName::try_from(host.to_owned()).map_err(|e| e.to_string())?;
-        // Pods can have self-signed certificates.
-        let tls = kontiki_pki::tls::client_without_verification(&[]).map_err(|e| e.to_string())?;
-        let tls = tokio_rustls::TlsConnector::from(std::sync::Arc::new(tls));
-        let stream = tls.connect(name, stream).await.map_err(|e| e.to_string())?;
-        send(TokioIo::new(stream), request).await?
-    } else {
-        send(TokioIo::new(stream), request).await?
-    };
-    // Redirects count as success, as they do upstream when they lead to another host.
-    if (200..400).contains(&status) {
-        Ok(())
-    } else {
-        Err(format!("HTTP probe failed with statuscode: {status}"))
-    }
-}
-
-async fn send<S>(io: S, request: http::Request<Empty<Bytes>>) -> Result<u16, String>
-where
-    S: hyper::rt::Read + hyper::rt::Write + Unpin + Send,
-{
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(io)
-        .await
-        .map_err(|e| e.to_string())?;
-    let exchange = async {
-        let response = sender
-            .send_request(request)
-            .await
-            .map_err(|e| e.to_string())?;
-        let status = response.status().as_u16();
-        // The body is read so that small responses are not cut off, which servers would log.
-        let _ = Limited::new(response.into_body(), RESPONSE_BYTES_MAX)
-            .collect()
-            .await;
-        Ok::<_, String>(status)
-    };
-    tokio::pin!(exchange, connection);
-    tokio::select! {
-        biased;
-        status = &mut exchange => status,
-        closed = &mut connection => match closed {
-            // The connection can end when the response is complete.
-            Ok(()) => exchange.await,
-            Err(e) => Err(e.to_string()),
-        }
-    }
 }
 
 async fn grpc(target: &ProbeTarget<'_>, action: &GrpcAction) -> Result<(), String> {
@@ -319,6 +222,32 @@ mod tests {
                     && request.contains("user-agent: kube-probe/"),
                 "{request}"
             );
+        }
+    }
+
+    #[tokio::test]
+    async fn redirects_are_followed_on_the_same_host_and_hooks_accept_any_status() {
+        for (host, is_hook, good) in [
+            ("127.0.0.1", false, false),
+            ("localhost", false, true),
+            ("127.0.0.1", true, true),
+        ] {
+            let (failing, _served) =
+                server("HTTP/1.1 500 Error\r\nContent-Length: 0\r\n\r\n").await;
+            let redirect = format!(
+                "HTTP/1.1 302 Found\r\nLocation: http://{host}:{failing}/x\r\nContent-Length: 0\r\n\r\n"
+            );
+            let (port, _served) = server(redirect.leak()).await;
+            let get = HttpGetAction {
+                port: PortRef::Number(port),
+                ..HttpGetAction::default()
+            };
+            let action = if is_hook {
+                ProbeAction::HttpHook(&get)
+            } else {
+                ProbeAction::HttpGet(&get)
+            };
+            assert_eq!(probe(action).await.is_ok(), good, "{host} {is_hook}");
         }
     }
 

@@ -55,6 +55,10 @@ impl StatusInput<'_> {
     fn observed(&self) -> &PodRuntimeStatus {
         &self.state.runtime.observed
     }
+
+    fn vanished_exit_code(&self, container: &Container) -> Option<i32> {
+        crate::vanished::final_exit_code(self.pod, self.observed(), container)
+    }
 }
 
 /// Computes the pod's new status.
@@ -195,11 +199,12 @@ fn phase_of_containers(input: &StatusInput<'_>) -> &'static str {
     let is_completed = |c: &Container| {
         exited(c).is_some_and(|s| {
             input.pod.metadata.is_deleting() || !s.should_be_restarted(input.pod, c)
-        })
+        }) || input.vanished_exit_code(c).is_some()
     };
     let mut init = spec.init_containers.iter().filter(|c| !c.is_sidecar());
     let init_failed = init.any(|c| {
         exited(c).is_some_and(|s| s.exit_code != 0 && !s.should_be_restarted(input.pod, c))
+            || input.vanished_exit_code(c).is_some()
     });
     if init_failed && is_stopped {
         return "Failed";
@@ -211,7 +216,11 @@ fn phase_of_containers(input: &StatusInput<'_>) -> &'static str {
         if !is_stopped {
             return "Running";
         }
-        return if all.iter().all(|c| c.exit_code == 0) {
+        let mut vanished = spec
+            .containers
+            .iter()
+            .filter_map(|c| input.vanished_exit_code(c));
+        return if all.iter().all(|c| c.exit_code == 0) && vanished.all(|code| code == 0) {
             "Succeeded"
         } else {
             "Failed"
@@ -311,8 +320,9 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
             && latest.is_none_or(|s| o.attempt < s.attempt)
     });
     let written = input.pod.container_status(&container.name);
+    let vanished = written.filter(|_| input.vanished_exit_code(container).is_some());
     if latest.is_none()
-        && input.pod.is_terminal()
+        && (input.pod.is_terminal() || vanished.is_some())
         && let Some(s) = written.and_then(lost::final_status)
     {
         return s;
@@ -327,7 +337,10 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
         .cloned()
         .unwrap_or_default();
     let mut state = match latest {
-        None => waiting(input, container),
+        None => vanished.map_or_else(
+            || waiting(input, container),
+            |w| lost(w.container_id.as_deref().unwrap_or_default()),
+        ),
         Some(s) if s.state == ContainerState::Running => running(s),
         Some(s) if s.state == ContainerState::Unknown => lost(&runtime_id(&s.id)),
         Some(s) => terminated(input, s),
@@ -355,6 +368,7 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
         }
     }
     if last.as_object().is_none_or(Map::is_empty)
+        && vanished.is_none()
         && let Some(w) = written
     {
         let known = lost::last_state(latest, w);

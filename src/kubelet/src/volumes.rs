@@ -46,6 +46,7 @@ pub(crate) mod size_limits;
 pub mod subpath;
 pub mod token;
 mod usage;
+pub(crate) mod use_record;
 
 pub(crate) use claimed::uses_claim;
 pub use container_mounts::devices;
@@ -389,6 +390,7 @@ impl Volumes {
                 return self.nfs.set_up(dir.join(&pod_volume.name), s, &[]).await;
             }
             VolumeSource::Iscsi(s) => {
+                self.report_ignored_iscsi_fields(pod, &pod_volume.name, s);
                 let namespace = &pod.metadata.namespace;
                 let volume = IscsiVolume {
                     name: &pod_volume.name,

@@ -13,7 +13,7 @@ use kontiki_host::reflink::ReflinkError;
 use kontiki_reconcile::CallError;
 
 use crate::volumes::size_limits::SizeLimits;
-use crate::volumes::{VolumeError, file_error};
+use crate::volumes::{VolumeError, file_error, use_record};
 
 /// The maximum time for which pods are frozen. It is shorter than the time in which default probes fail three times.
 const FREEZE_TIME_MAX: Duration = Duration::from_secs(10);
@@ -84,6 +84,7 @@ impl Directories {
         if dir.is_dir() {
             self.limits.rename(&dir, &unfinished)?;
         }
+        use_record::remove(&dir)?;
         Ok(remove_if_present(&unfinished)?)
     }
 
@@ -127,7 +128,11 @@ impl Directories {
     pub(super) fn finish(&self, name: &str) -> Result<(), CopyError> {
         let (dir, unfinished) = self.paths(name)?;
         self.sync()?;
-        Ok(self.limits.rename(&unfinished, &dir)?)
+        self.limits.rename(&unfinished, &dir)?;
+        if name.starts_with(NAME_PREFIX) {
+            use_record::write(&dir);
+        }
+        Ok(())
     }
 
     /// Removes the remains of a failed copy.

@@ -62,7 +62,7 @@ pub(super) fn sync_pod(input: &PlanInput<'_>, plan: &mut PodWorkerPlan) {
             .observed()
             .latest(&c.name)
             .filter(|s| s.state == ContainerState::Exited);
-        if exited.is_none_or(|s| s.should_be_restarted(input.pod, c)) {
+        if exited.is_none_or(|s| s.should_be_restarted(input.pod, c)) && !input.has_vanished(c) {
             sync_container(input, plan, sandbox, c);
         }
         let is_its_start = |command: &Command| matches!(command, Command::StartContainer { name, .. } if *name == c.name);

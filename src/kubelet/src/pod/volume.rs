@@ -311,6 +311,10 @@ pub struct IscsiSource {
     pub chap_auth_discovery: bool,
     #[serde(deserialize_with = "null_is_default")]
     pub chap_auth_session: bool,
+    #[serde(deserialize_with = "null_is_default")]
+    pub portals: Vec<String>,
+    #[serde(deserialize_with = "null_is_default")]
+    pub initiator_name: String,
     pub secret_ref: Option<SecretReference>,
 }
 

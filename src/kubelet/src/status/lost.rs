@@ -8,7 +8,7 @@ use crate::runtime_status::ContainerStatus;
 /// The state of a container that vanished while it ran.
 pub(super) fn lost(container_id: &str) -> Value {
     json!({"terminated": {
-        "exitCode": 137, "reason": "ContainerStatusUnknown", "containerID": container_id,
+        "exitCode": crate::vanished::EXIT_CODE, "reason": "ContainerStatusUnknown", "containerID": container_id,
         "message": "The container could not be located when the pod was terminated",
     }})
 }

@@ -13,7 +13,9 @@ use kontiki_host::mounts::Mounts;
 use super::disk_mount;
 use super::host_tools::HostTools;
 use super::locks::PathLocks;
-use super::{VolumeContext, VolumeError, entries, file_error, ownership};
+use super::{VolumeContext, VolumeError, Volumes, entries, file_error, ownership};
+use crate::events;
+use crate::pod::Pod;
 use crate::pod::volume::IscsiSource;
 use crate::root_dir::RootDir;
 
@@ -35,6 +37,32 @@ pub(super) struct IscsiVolume<'a> {
     pub(super) is_block: bool,
     /// The credentials for CHAP.
     pub(super) secret: HashMap<String, String>,
+}
+
+impl Volumes {
+    /// Warns of the fields of an iSCSI volume that have no effect.
+    pub(super) fn report_ignored_iscsi_fields(
+        &self,
+        pod: &Pod,
+        volume: &str,
+        source: &IscsiSource,
+    ) {
+        let warn = |text: &str| {
+            let text = format!("volume {volume:?}: {text}");
+            self.recorder
+                .warning(events::pod(pod), "ISCSIFieldIgnored", text);
+        };
+        if source
+            .portals
+            .iter()
+            .any(|portal| *portal != source.target_portal)
+        {
+            warn("portals has no effect, only targetPortal is used");
+        }
+        if !source.initiator_name.is_empty() {
+            warn("initiatorName has no effect, the node's own initiator name is used");
+        }
+    }
 }
 
 /// The plugin.

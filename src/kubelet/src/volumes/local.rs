@@ -18,7 +18,7 @@ use super::host_tools::HostTools;
 use super::locks::PathLocks;
 use super::ownership::{self, fs_group};
 use super::size_limits::{SizeLimit, SizeLimits};
-use super::{VolumeContext, VolumeError, disk_mount, empty_dir, file_error};
+use super::{VolumeContext, VolumeError, disk_mount, empty_dir, file_error, use_record};
 use crate::blocking;
 
 /// The directory below `volumes` of a pod in which disks, and directories with mount options, are mounted.
@@ -94,11 +94,14 @@ impl LocalVolumes {
         let mut limit = None;
         if volume.is_provisioned_here() {
             if !path.is_dir() {
+                use_record::check_is_new(&path)?;
                 let (limits, dir, group) =
                     (self.limits.clone(), path.clone(), fs_group(context.pod)?);
                 let created = tokio::task::spawn_blocking(move || create(&limits, &dir, group));
                 blocking::join(created).await?;
             }
+            let dir = path.clone();
+            blocking::join(tokio::task::spawn_blocking(move || use_record::write(&dir))).await;
             limit = Some(self.limit(volume, source).await?);
         } else {
             // The path must exist: the runtime would create a missing directory, on a different disk than intended.

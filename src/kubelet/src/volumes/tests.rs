@@ -260,6 +260,12 @@ async fn a_claim_is_mounted_when_it_is_bound_and_belongs_to_the_group_of_the_pod
         .await
         .expect("torn down");
     assert!(path.exists(), "the volume outlives the pod");
+
+    fs::remove_dir_all(dir.path().join("local-volumes")).expect("removed");
+    assert!(message(set_up().await).contains("has vanished"));
+    assert!(!path.exists());
+    fs::create_dir_all(&path).expect("restored");
+    set_up().await.expect("the directory is back");
 }
 
 #[tokio::test]

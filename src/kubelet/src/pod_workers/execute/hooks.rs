@@ -2,8 +2,24 @@
 
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use crate::pod::LifecycleHandler;
+use crate::pod_state::PodState;
 use crate::probe::{ProbeAction, ProbeTarget, run_action};
+
+/// How often a terminating pod is checked for the exit of a container whose postStart hook still runs.
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Waits until the pod terminates and the container no longer runs. An HTTP or sleep hook does not end with its container by itself.
+pub(super) async fn wait_for_termination(state: &Mutex<PodState>, id: &str) {
+    let terminating = state.lock().terminating.clone();
+    terminating.cancelled().await;
+    let is_running = || state.lock().runtime.observed.running().any(|c| c.id == id);
+    while is_running() {
+        tokio::time::sleep(EXIT_POLL_INTERVAL).await;
+    }
+}
 
 /// Runs a hook. The error is the message of its event.
 pub(super) async fn run_hook(
@@ -18,7 +34,7 @@ pub(super) async fn run_hook(
         &handler.sleep,
     ) {
         (Some(e), ..) => ProbeAction::Exec(e),
-        (_, Some(g), ..) => ProbeAction::HttpGet(g),
+        (_, Some(g), ..) => ProbeAction::HttpHook(g),
         (_, _, Some(s), _) => ProbeAction::TcpSocket(s),
         (_, _, _, Some(s)) => {
             tokio::time::sleep(Duration::from_secs(s.seconds).min(timeout)).await;

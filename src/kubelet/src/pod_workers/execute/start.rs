@@ -242,7 +242,11 @@ impl PodWorkers {
             id: &id,
             ip: &ip,
         };
-        let Err(e) = run_hook(&target, hook, POST_START_HOOK_TIMEOUT).await else {
+        let result = tokio::select! {
+            result = run_hook(&target, hook, POST_START_HOOK_TIMEOUT) => result,
+            () = super::hooks::wait_for_termination(state, &id) => Ok(()),
+        };
+        let Err(e) = result else {
             return Ok(());
         };
         let (reason, message) = ("FailedPostStartHook", format!("PostStartHook failed: {e}"));

@@ -88,3 +88,70 @@ async fn an_event_names_a_volume_that_cannot_be_updated() {
         .wait_for(known::events(), "reported", is_reported)
         .await;
 }
+
+#[tokio::test]
+async fn a_vanished_container_runs_again_only_if_its_policy_says_so() {
+    let kubelet = TestKubelet::start();
+    for (name, policy) in [("once", "Never"), ("again", "OnFailure")] {
+        kubelet.put_pod(name, json!({"restartPolicy": policy}), &json!({}));
+        kubelet.wait(name, "ran", |s| s["phase"] == "Running").await;
+    }
+    for container in kubelet.runtime.live_containers() {
+        let request = crate::cri::v1::RemoveContainerRequest {
+            container_id: container.id,
+        };
+        let removal = kubelet.workers.0.runtime.remove_container(request);
+        removal.await.expect("removed");
+    }
+    let has_failed = |s: &Value| {
+        let container = &s["containerStatuses"][0];
+        s["phase"] == "Failed"
+            && container["restartCount"] == 0
+            && container["state"]["terminated"]["reason"] == "ContainerStatusUnknown"
+    };
+    kubelet.wait("once", "failed", has_failed).await;
+    kubelet
+        .wait("again", "restarted", |s| {
+            s["containerStatuses"][0]["restartCount"] == 1
+        })
+        .await;
+}
+
+#[tokio::test]
+async fn a_hanging_post_start_hook_does_not_delay_the_deletion() {
+    let kubelet = TestKubelet::start();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let port = silent.local_addr().expect("bound").port();
+    let hook = json!({"postStart": {"httpGet": {"host": "127.0.0.1", "port": port}}});
+    kubelet.put_pod("p", json!({}), &json!({"lifecycle": hook}));
+    kubelet.wait("p", "ran", |s| s["phase"] == "Running").await;
+    kubelet.api.remove(known::pods(), "default", "p");
+    until("the sandbox is removed", || {
+        kubelet.runtime.sandboxes().is_empty()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn events_name_the_ignored_fields_of_an_iscsi_volume() {
+    let kubelet = TestKubelet::start();
+    // The missing Secret ends the set-up before it runs a tool of the host.
+    let iscsi = json!({"targetPortal": "a", "iqn": "i", "portals": ["b"], "initiatorName": "n", "secretRef": {"name": "missing"}});
+    let mounts = json!({"volumeMounts": [{"name": "v", "mountPath": "/v"}]});
+    kubelet.put_pod(
+        "p",
+        json!({"volumes": [{"name": "v", "iscsi": iscsi}]}),
+        &mounts,
+    );
+    let are_reported = |events: &[Value]| {
+        events
+            .iter()
+            .filter(|e| e["reason"] == "ISCSIFieldIgnored")
+            .count()
+            >= 2
+    };
+    kubelet
+        .api
+        .wait_for(known::events(), "reported", are_reported)
+        .await;
+}
