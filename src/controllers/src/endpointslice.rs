@@ -1,7 +1,9 @@
 //! The EndpointSlice controller: writes EndpointSlices with the addresses of the pods of each Service that has a selector.
 
 pub mod plan;
+mod topology;
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use async_trait::async_trait;
@@ -9,6 +11,7 @@ use kontiki_api::catalogue::known;
 use kontiki_reconcile::{
     Action, CallError, Event, EventRecorder, Informer, ObjectRef, Reconciler, WorkQueue, run,
 };
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::context::{ControllerContext, Key, key_of};
@@ -22,8 +25,11 @@ use crate::views::{NodeView, Pod, Service};
 use crate::writes::is_namespace_terminating;
 
 use plan::{Command, MANAGER, labels, zone};
+use topology::HintResults;
 
 const WORKERS: usize = 5;
+/// The index of the Services with topology aware routing. Its only value is the empty string.
+const TOPOLOGY_AWARE: &str = "topology-aware";
 
 struct EndpointSliceController {
     services: Informer<Service>,
@@ -32,6 +38,8 @@ struct EndpointSliceController {
     slices: ManagedEndpointSlices,
     recorder: EventRecorder,
     intervals: ReconcileIntervals<Key>,
+    /// The last reported results of the Services with topology aware routing.
+    hint_results: Mutex<HashMap<Key, HintResults>>,
 }
 
 /// Starts the controller.
@@ -58,6 +66,7 @@ pub fn start(context: &ControllerContext) {
             }
         }
     });
+    enqueue_topology_aware_services(&queue, &services, &nodes);
     let controller = EndpointSliceController {
         services,
         pods,
@@ -65,8 +74,33 @@ pub fn start(context: &ControllerContext) {
         slices,
         recorder: context.recorder("endpoint-slice-controller"),
         intervals: ReconcileIntervals::default(),
+        hint_results: Mutex::default(),
     };
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
+}
+
+/// Queues the Services with topology aware routing when the shares of the zones may have changed.
+fn enqueue_topology_aware_services(
+    queue: &WorkQueue<Key>,
+    services: &Informer<Service>,
+    nodes: &Informer<NodeView>,
+) {
+    services.add_indexer(TOPOLOGY_AWARE, |service| {
+        Vec::from_iter(topology::is_enabled(service).then(String::new))
+    });
+    let (queue, services) = (queue.clone(), services.clone());
+    nodes.add_event_handler(move |event| {
+        if let Event::Updated { old, new } = event
+            && topology::is_counted(old) == topology::is_counted(new)
+            && old.status.allocatable == new.status.allocatable
+            && zone(old) == zone(new)
+        {
+            return;
+        }
+        for service in services.by_index(TOPOLOGY_AWARE, "") {
+            queue.add(key_of(&service.metadata));
+        }
+    });
 }
 
 #[async_trait]
@@ -87,6 +121,7 @@ impl Reconciler<Key> for EndpointSliceController {
         }
         let service = self.services.get(&key.0, &key.1);
         let Some(service) = service.filter(|s| has_managed_endpoints(s)) else {
+            self.hint_results.lock().remove(key);
             // The garbage collector deletes the slices of a deleted Service. If only the selector was removed, the slices stay, and the
             // user maintains them from then on.
             return Ok(Action::AwaitChange);
@@ -95,7 +130,11 @@ impl Reconciler<Key> for EndpointSliceController {
         self.intervals.begin(key, pods.len());
         pods.retain(|p| selects(&service, p) && should_pod_be_in_endpoints(p));
         let zone_of = |node: &str| self.nodes.get("", node).as_deref().and_then(zone);
-        for command in plan::plan(&service, &pods, &zone_of, &self.slices.for_service(key)) {
+        let slices = self.slices.for_service(key);
+        let mut desired = plan::desired_endpoints(&service, &pods, &zone_of);
+        let hint_results = topology::is_enabled(&service)
+            .then(|| topology::add_hints(&mut desired, &self.nodes.list(), &slices));
+        for command in plan::plan(&service, &desired, &slices) {
             match self.execute(&service, command).await {
                 Ok(()) => {}
                 Err(e) if is_namespace_terminating(&e) => return Ok(Action::AwaitChange),
@@ -113,11 +152,42 @@ impl Reconciler<Key> for EndpointSliceController {
                 }
             }
         }
+        self.report_hints(key, &service, hint_results);
         Ok(Action::AwaitChange)
     }
 }
 
 impl EndpointSliceController {
+    /// Records an event for each address family whose result has changed. `results` is `None` without topology aware routing.
+    fn report_hints(&self, key: &Key, service: &Service, results: Option<HintResults>) {
+        let about = || ObjectRef::new(known::services(), &service.metadata);
+        let report_disabled = |why: &str, family: &str| {
+            let text = format!("{why}, addressType: {family}");
+            self.recorder
+                .warning(about(), "TopologyAwareHintsDisabled", text);
+        };
+        let previous = self.hint_results.lock().remove(key).unwrap_or_default();
+        let Some(results) = results else {
+            for (family, _) in previous.iter().filter(|(_, result)| result.is_ok()) {
+                report_disabled("Topology Aware Hints has been disabled", family);
+            }
+            return;
+        };
+        for (family, result) in &results {
+            match result {
+                _ if previous.get(family) == Some(result) => {}
+                Ok(()) => {
+                    let text =
+                        format!("Topology Aware Hints has been enabled, addressType: {family}");
+                    self.recorder
+                        .normal(about(), "TopologyAwareHintsEnabled", text);
+                }
+                Err(why) => report_disabled(why, family),
+            }
+        }
+        self.hint_results.lock().insert(key.clone(), results);
+    }
+
     async fn execute(&self, service: &Service, command: Command) -> Result<(), CallError> {
         match command {
             Command::Create {

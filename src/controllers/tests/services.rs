@@ -69,3 +69,66 @@ async fn endpoints_follow_the_pods_of_a_service() {
     .await;
     tasks.stop().await;
 }
+
+#[tokio::test]
+async fn topology_hints_follow_the_nodes_and_the_annotation() {
+    let fake = FakeApi::default();
+    let put_node = |name: &str, cpu: &str| {
+        let node = json!({"metadata": {"name": name, "labels": {"topology.kubernetes.io/zone": name}},
+            "status": {"allocatable": {"cpu": cpu}, "conditions": [{"type": "Ready", "status": "True"}]}});
+        fake.put(known::nodes(), node);
+    };
+    let put_service = |mode: &str| {
+        let service = json!({"metadata": {"namespace": "ns", "name": "svc", "annotations": {"service.kubernetes.io/topology-mode": mode}},
+            "spec": {"selector": {"app": "x"}, "ports": [{"port": 80}], "trafficDistribution": "PreferSameZone"}});
+        fake.put(known::services(), service);
+    };
+    put_node("n", "2");
+    put_node("other", "2");
+    put_service("Auto");
+    fake.put(known::pods(), pod("a", "10.1.0.1", true));
+    fake.put(known::pods(), pod("b", "10.1.0.2", true));
+    let tasks = start_controllers(&fake, &["endpointslice"], Config::default());
+    let has_hints = |want: [Option<&'static str>; 2]| {
+        move |slices: &[Value]| {
+            slices.iter().any(|slice| {
+                let mut zones =
+                    [0, 1].map(|i| slice["endpoints"][i]["hints"]["forZones"][0]["name"].as_str());
+                zones.sort_unstable();
+                zones == want
+            })
+        }
+    };
+    let has_event =
+        |reason: &'static str| move |events: &[Value]| events.iter().any(|e| e["reason"] == reason);
+    let (slices, events) = (known::endpointslices(), known::events());
+    fake.wait_for(
+        slices,
+        "serve both zones",
+        has_hints([Some("n"), Some("other")]),
+    )
+    .await;
+    fake.wait_for(
+        events,
+        "report hints",
+        has_event("TopologyAwareHintsEnabled"),
+    )
+    .await;
+    put_node("other", "20");
+    fake.wait_for(slices, "have no hints", has_hints([None, None]))
+        .await;
+    fake.wait_for(
+        events,
+        "report the overload",
+        has_event("TopologyAwareHintsDisabled"),
+    )
+    .await;
+    put_service("Disabled");
+    fake.wait_for(
+        slices,
+        "follow trafficDistribution",
+        has_hints([Some("n"), Some("n")]),
+    )
+    .await;
+    tasks.stop().await;
+}

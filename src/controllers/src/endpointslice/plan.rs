@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use super::topology;
 use crate::managed_endpointslices::{MANAGED_BY, SERVICE_NAME};
 use crate::views::{
     Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, HintTarget, NodeView,
@@ -22,6 +23,9 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 
 /// The address family and ports, which all endpoints of a slice share.
 type Group = (String, Vec<EndpointPort>);
+
+/// The endpoints of a Service by address family and ports, and then by pod uid.
+pub type DesiredEndpoints = BTreeMap<Group, BTreeMap<String, Endpoint>>;
 
 /// A write of an EndpointSlice.
 #[derive(Clone, Debug)]
@@ -46,14 +50,13 @@ pub enum Command {
     Delete(Arc<EndpointSlice>),
 }
 
-/// Plans the fewest writes that make the slices of a Service match its pods.
-pub fn plan(
+/// The endpoints that the slices of a Service should have.
+pub fn desired_endpoints(
     service: &Service,
     pods: &[Arc<Pod>],
     zone_of: &dyn Fn(&str) -> Option<String>,
-    slices: &[Arc<EndpointSlice>],
-) -> Vec<Command> {
-    let mut desired: BTreeMap<Group, BTreeMap<String, Endpoint>> = BTreeMap::new();
+) -> DesiredEndpoints {
+    let mut desired = DesiredEndpoints::new();
     for family in families(service) {
         // A Service without pods has one empty slice.
         if pods.is_empty() || pods.iter().all(|p| address(p, &family).is_none()) {
@@ -76,6 +79,15 @@ pub fn plan(
         .map(|(g, _)| g.0.clone())
         .collect();
     desired.retain(|(family, _), e| !e.is_empty() || !families_with_pods.contains(family));
+    desired
+}
+
+/// Plans the fewest writes that give the slices of a Service the desired endpoints.
+pub fn plan(
+    service: &Service,
+    desired: &DesiredEndpoints,
+    slices: &[Arc<EndpointSlice>],
+) -> Vec<Command> {
     let mut current: BTreeMap<Group, Vec<Arc<EndpointSlice>>> = BTreeMap::new();
     for s in slices {
         let mut ports = s.ports.clone();
@@ -86,7 +98,7 @@ pub fn plan(
             .push(s.clone());
     }
     let mut commands = Vec::new();
-    for (group, endpoints) in &desired {
+    for (group, endpoints) in desired {
         plan_group(
             service,
             group,
@@ -99,7 +111,8 @@ pub fn plan(
     commands
 }
 
-fn uid_of(e: &Endpoint) -> &str {
+/// The uid of the pod of an endpoint, or empty.
+pub(super) fn uid_of(e: &Endpoint) -> &str {
     e.target_ref.as_ref().map_or("", |t| t.uid.as_str())
 }
 
@@ -289,6 +302,10 @@ fn hints(service: &Service, node: Option<&String>, zone: Option<&String>) -> Opt
         "PreferSameZone" | "PreferClose" => false,
         _ => return None,
     };
+    // The annotation has precedence, even while it results in no hints.
+    if topology::is_enabled(service) {
+        return None;
+    }
     let target = |name: &String| HintTarget { name: name.clone() };
     let hints = EndpointHints {
         for_zones: zone.map(target).into_iter().collect(),
@@ -409,10 +426,19 @@ mod tests {
 
     fn settled(service: &Service, pods: &[Arc<Pod>]) -> Vec<Arc<EndpointSlice>> {
         let (mut slices, mut serial) = (Vec::new(), 0);
-        let commands = plan(service, pods, &zone_of, &slices);
+        let commands = plan(
+            service,
+            &desired_endpoints(service, pods, &zone_of),
+            &slices,
+        );
         execute(service, &mut slices, commands, &mut serial);
         assert!(
-            plan(service, pods, &zone_of, &slices).is_empty(),
+            plan(
+                service,
+                &desired_endpoints(service, pods, &zone_of),
+                &slices
+            )
+            .is_empty(),
             "one plan is enough"
         );
         slices
@@ -532,7 +558,7 @@ mod tests {
         let slices = settled(&s, &pods);
         assert_eq!(slices.len(), 3);
         pods[17] = pod(17, |p| p.ready = false);
-        let commands = plan(&s, &pods, &zone_of, &slices);
+        let commands = plan(&s, &desired_endpoints(&s, &pods, &zone_of), &slices);
         assert!(
             matches!(commands[..], [Command::Update { .. }]),
             "{}",
@@ -548,7 +574,7 @@ mod tests {
             let (mut slices, mut serial) = (Vec::new(), 0);
             for (first, count) in steps {
                 let pods: Vec<_> = (first..first + count).map(|n| pod(n, |_| {})).collect();
-                let commands = plan(&s, &pods, &zone_of, &slices);
+                let commands = plan(&s, &desired_endpoints(&s, &pods, &zone_of), &slices);
                 execute(&s, &mut slices, commands, &mut serial);
                 let mut uids: Vec<_> = slices.iter().flat_map(|s| s.endpoints.iter().map(|e| uid_of(e).to_owned())).collect();
                 uids.sort();
@@ -556,7 +582,7 @@ mod tests {
                 want.sort();
                 prop_assert_eq!(uids, want);
                 prop_assert!(slices.iter().all(|s| s.endpoints.len() <= SLICE_ENDPOINTS_MAX));
-                prop_assert!(plan(&s, &pods, &zone_of, &slices).is_empty());
+                prop_assert!(plan(&s, &desired_endpoints(&s, &pods, &zone_of), &slices).is_empty());
             }
         }
     }

@@ -40,6 +40,8 @@ pub struct NodeSpec {
 #[allow(missing_docs, reason = "the fields are those of the Kubernetes API")]
 pub struct NodeStatus {
     #[serde(deserialize_with = "null_is_default")]
+    pub allocatable: NodeAllocatable,
+    #[serde(deserialize_with = "null_is_default")]
     pub conditions: Vec<NodeCondition>,
     #[serde(deserialize_with = "null_is_default")]
     pub addresses: Vec<NodeAddress>,
@@ -47,6 +49,14 @@ pub struct NodeStatus {
     pub volumes_in_use: Vec<String>,
     #[serde(deserialize_with = "null_is_default")]
     pub volumes_attached: Vec<AttachedVolume>,
+}
+
+/// The resources of a Node that pods can use.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(default)]
+pub struct NodeAllocatable {
+    /// The number of cores as a quantity, or empty.
+    pub cpu: String,
 }
 
 /// A volume that is attached to a Node.
