@@ -17,6 +17,8 @@ use crate::writes::patch_if_unchanged;
 /// The maximum number of pending copies, and of pending removals, per controller and node. Further requests wait, because annotations are
 /// limited in size.
 const REQUESTS_MAX: usize = 64;
+/// The annotation of a provisioned PersistentVolume with the name of its node, which can differ from the node's hostname label.
+pub(crate) const VOLUME_NODE: &str = "kontiki.dev/local-volume-node";
 
 /// The requests of one controller, by directory name.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -93,11 +95,14 @@ pub(crate) fn directory_copy_request(
     }
 }
 
-/// The node of a volume that Kontiki has provisioned.
+/// The name of the node of a volume that Kontiki has provisioned. Without [`VOLUME_NODE`], it is the hostname in the node affinity.
 pub(crate) fn node_of(volume: &PersistentVolume) -> Option<&str> {
     let m = &volume.metadata;
     if !m.finalizers.iter().any(|f| f == local_volumes::FINALIZER) {
         return None;
+    }
+    if let Some(node) = m.annotations.get(VOLUME_NODE) {
+        return Some(node);
     }
     let required = volume.spec.node_affinity.required.as_ref()?;
     let term = required.node_selector_terms.first()?;

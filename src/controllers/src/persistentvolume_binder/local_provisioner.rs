@@ -7,6 +7,7 @@ use kontiki_reconcile::volumes::SELECTED_NODE;
 use serde_json::json;
 
 use super::{PROVISIONED_BY, VolumeBinder};
+use crate::local_volume_requests::VOLUME_NODE;
 use crate::views::{PersistentVolumeClaim, StorageClass};
 
 /// The label that the volume's node affinity refers to.
@@ -95,7 +96,7 @@ impl VolumeBinder {
             "apiVersion": "v1", "kind": "PersistentVolume",
             "metadata": {
                 "name": name,
-                "annotations": {PROVISIONED_BY: local_volumes::PROVISIONER},
+                "annotations": {PROVISIONED_BY: local_volumes::PROVISIONER, VOLUME_NODE: node},
                 "finalizers": [local_volumes::FINALIZER],
             },
             "spec": {

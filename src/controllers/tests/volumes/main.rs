@@ -57,7 +57,7 @@ async fn a_local_volume_is_provisioned_on_the_selected_node_and_removed_with_its
     );
     fake.put(
         known::nodes(),
-        json!({"metadata": {"name": "n1", "labels": {"kubernetes.io/hostname": "n1"},
+        json!({"metadata": {"name": "n1", "labels": {"kubernetes.io/hostname": "host-1"},
         "annotations": {"kontiki.dev/local-volumes": "/volumes"}}}),
     );
     fake.put(claims, claim("local"));

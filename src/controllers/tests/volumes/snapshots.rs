@@ -22,7 +22,7 @@ async fn provision(fake: &FakeApi) -> String {
     fake.put(VolumeSnapshotClass::resource(), class);
     fake.put(
         known::nodes(),
-        json!({"metadata": {"name": "n1", "labels": {"kubernetes.io/hostname": "n1"},
+        json!({"metadata": {"name": "n1", "labels": {"kubernetes.io/hostname": "host-1"},
         "annotations": {"kontiki.dev/local-volumes": "/volumes"}}}),
     );
     let mut data = claim("local");
