@@ -1,18 +1,17 @@
 //! The DaemonSet controller: keeps one pod on each node that the template selects. Writes pods, ControllerRevisions and the status of
 //! DaemonSets.
 
+mod backoff;
 mod placement;
 mod plan;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::Duration;
 
 use async_trait::async_trait;
 use futures::future::join_all;
 use kontiki_api::catalogue::{self, known};
 use kontiki_api::{Resource, object};
-use kontiki_base::Backoff;
 use kontiki_reconcile::{
     Action, CallError, Client, Event, EventRecorder, Informer, Reconciler, WorkQueue, run,
 };
@@ -29,6 +28,7 @@ use crate::controller_utils::{
 use crate::views::{DaemonSet, NodeView, Pod};
 use crate::writes::{is_namespace_terminating, patch_if_unchanged};
 
+use backoff::FailedPodBackoffs;
 use placement::{assign_to_node, with_tolerations};
 use plan::REVISION_HASH;
 pub use plan::{DaemonSetPlan, ObservedDaemonSet, plan};
@@ -40,15 +40,6 @@ const BURST_REPLICAS: usize = 250;
 const TEMPLATE_GENERATION: &str = "deprecated.daemonset.template.generation";
 /// The label of pods with the value of the annotation [`TEMPLATE_GENERATION`].
 const POD_TEMPLATE_GENERATION: &str = "pod-template-generation";
-/// The delay before a failed pod is replaced. It doubles with each failure on the same node.
-const FAILED_POD_BACKOFF_INITIAL: Duration = Duration::from_secs(1);
-const FAILED_POD_BACKOFF_MAX: Duration = Duration::from_secs(15 * 60);
-
-/// The backoff for failed pods of one DaemonSet on one node.
-struct NodeBackoff {
-    backoff: Backoff,
-    until: Instant,
-}
 
 struct DaemonSetController {
     sets: Informer<DaemonSet>,
@@ -61,8 +52,7 @@ struct DaemonSetController {
     expectations: DeletionExpectations,
     intervals: ReconcileIntervals<Key>,
     context: ControllerContext,
-    /// The backoffs by DaemonSet uid and node name.
-    backoffs: Mutex<HashMap<String, HashMap<String, NodeBackoff>>>,
+    backoffs: Mutex<FailedPodBackoffs>,
 }
 
 fn daemonsets() -> &'static Resource {
@@ -142,7 +132,6 @@ impl Reconciler<Key> for DaemonSetController {
             return Ok(Action::AwaitChange);
         }
         if set.metadata.is_deleting() {
-            self.backoffs.lock().remove(&set.metadata.uid);
             return Ok(Action::AwaitChange);
         }
         let mut revisions = self.history.claim(owner, &set.selector()).await?;
@@ -160,7 +149,11 @@ impl Reconciler<Key> for DaemonSetController {
                 pods: &pods,
                 expected_deletions: &self.expectations.pending(),
                 hash: &hash,
-                backoff: &|node| self.backoff(&set, node),
+                backoff: &|node| {
+                    self.backoffs
+                        .lock()
+                        .remaining(&set.metadata.uid, node, Instant::now())
+                },
             };
             plan(&set, &observed, self.context.clock.now())
         };
@@ -209,14 +202,6 @@ impl DaemonSetController {
             .await
     }
 
-    fn backoff(&self, set: &DaemonSet, node: &str) -> Option<Duration> {
-        let backoffs = self.backoffs.lock();
-        let until = backoffs.get(&set.metadata.uid)?.get(node)?.until;
-        until
-            .checked_duration_since(Instant::now())
-            .filter(|d| !d.is_zero())
-    }
-
     /// Reports a terminated pod that is replaced, and starts the backoff of its node if it has failed.
     fn report_terminated(&self, set: &DaemonSet, pod: &Pod) {
         let about = Owner::new(daemonsets(), &set.metadata).object_ref();
@@ -233,15 +218,9 @@ impl DaemonSetController {
                 m.key()
             );
             self.recorder.warning(about, "FailedDaemonPod", text);
-            let mut backoffs = self.backoffs.lock();
-            let node_backoffs = backoffs.entry(set.metadata.uid.clone()).or_default();
-            let entry = node_backoffs
-                .entry(node.clone())
-                .or_insert_with(|| NodeBackoff {
-                    backoff: Backoff::new(FAILED_POD_BACKOFF_INITIAL, FAILED_POD_BACKOFF_MAX),
-                    until: Instant::now(),
-                });
-            entry.until = Instant::now() + entry.backoff.next_delay();
+            self.backoffs
+                .lock()
+                .record_failure(&set.metadata.uid, node, Instant::now());
         }
     }
 
