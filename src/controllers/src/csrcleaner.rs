@@ -17,7 +17,7 @@ use crate::writes::delete_if_unchanged;
 const WORKERS: usize = 1;
 /// How long a request is kept after it was approved, denied or failed.
 const DECIDED_TTL: Duration = Duration::from_secs(3600);
-/// How long a request may stay pending.
+/// How long a request may stay pending, or approved without a certificate.
 const PENDING_TTL: Duration = Duration::from_secs(24 * 3600);
 /// Requests with a later expiration are checked again after this time, as the clock may be adjusted.
 const RECHECK_INTERVAL_MAX: Duration = Duration::from_secs(3600);
@@ -43,27 +43,28 @@ pub fn start(context: &ControllerContext) {
     run(&context.tasks, &queue, WORKERS, Arc::new(controller));
 }
 
-/// When a request may be deleted. `None` for an approved request that is not signed yet.
+/// When a request may be deleted. `None` if the request lacks the time that counts.
 fn expiration(csr: &CertificateSigningRequest) -> Option<Timestamp> {
     let time = |text: Option<&str>| text.and_then(|t| t.parse::<Timestamp>().ok());
-    let decided = |kind: &str| {
+    let after = |kind: &str, ttl: Duration| {
         let c = csr.condition(kind)?;
-        time(c.last_update_time.as_deref())?
-            .checked_add(DECIDED_TTL)
-            .ok()
+        time(c.last_update_time.as_deref())?.checked_add(ttl).ok()
     };
     match csr.state() {
         CsrState::Pending => time(csr.metadata.creation_timestamp.as_deref())?
             .checked_add(PENDING_TTL)
             .ok(),
-        CsrState::Denied => decided("Denied"),
-        CsrState::Failed => decided("Failed"),
-        CsrState::Approved if csr.status.certificate.is_empty() => None,
+        CsrState::Denied => after("Denied", DECIDED_TTL),
+        CsrState::Failed => after("Failed", DECIDED_TTL),
+        CsrState::Approved if csr.status.certificate.is_empty() => after("Approved", PENDING_TTL),
         CsrState::Approved => {
             let expired = Validity::of(&csr.certificate_pem())
                 .ok()
                 .map(|v| v.not_after);
-            [decided("Approved"), expired].into_iter().flatten().min()
+            [after("Approved", DECIDED_TTL), expired]
+                .into_iter()
+                .flatten()
+                .min()
         }
     }
 }
@@ -122,7 +123,10 @@ mod tests {
         assert_eq!(ends("", "").as_deref(), Some("2030-01-02T00:00:00Z"));
         assert_eq!(ends("Denied", ""), hour_later);
         assert_eq!(ends("Failed", ""), hour_later);
-        assert_eq!(ends("Approved", ""), None, "it is not signed yet");
+        assert_eq!(
+            ends("Approved", "").as_deref(),
+            Some("2030-01-02T10:00:00Z")
+        );
         assert_eq!(ends("Approved", "no certificate"), hour_later);
     }
 

@@ -51,6 +51,13 @@ impl Pkcs10Request {
         if subject.iter_common_name().count() > 1 {
             return Err(refuse("the subject has several common names".into()));
         }
+        // The subject is signed as it is, so a user or group that cannot be read here would reach other servers unchecked.
+        let mut identity = subject
+            .iter_common_name()
+            .chain(subject.iter_organization());
+        if identity.any(|attribute| attribute.as_str().is_err()) {
+            return Err(refuse("the common name and the organizations must be UTF8String, PrintableString or IA5String".into()));
+        }
         let mut request = Pkcs10Request {
             common_name: subject
                 .iter_common_name()
@@ -134,6 +141,20 @@ mod tests {
         let key = KeyPair::generate().expect("a key");
         let request = params.serialize_request(&key).expect("a request");
         request.pem().expect("PEM")
+    }
+
+    #[test]
+    fn an_organization_in_an_unreadable_encoding_is_refused() {
+        let group = "system:masters".try_into().expect("a TeletexString");
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(
+            DnType::OrganizationName,
+            rcgen::DnValue::TeletexString(group),
+        );
+        let key = KeyPair::generate().expect("a key");
+        let request = params.serialize_request(&key).expect("a request");
+        let error = Pkcs10Request::from_pem(request.pem().expect("PEM").as_bytes());
+        assert!(matches!(error, Err(Error::Parse { why, .. }) if why.contains("UTF8String")));
     }
 
     #[test]

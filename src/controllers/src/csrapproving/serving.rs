@@ -55,6 +55,10 @@ pub fn decide(
         }
     }
     for address in &request.addresses {
+        // Go clients accept an IPv4-mapped address in a certificate for the IPv4 address, which would bypass the checks below.
+        if address.to_canonical() != *address {
+            return ServingDecision::LeavePending(format!("{address} is an IPv4-mapped address"));
+        }
         let has = |n: &NodeView| {
             let mut all = n.status.addresses.iter();
             all.any(|a| a.address.parse() == Ok(*address))
@@ -142,6 +146,16 @@ mod tests {
             Some(&masters),
             &reserved,
         )
+    }
+
+    #[test]
+    fn the_address_of_an_api_server_is_not_approved_in_its_ipv4_mapped_form() {
+        let mapped = ["::ffff:192.0.2.1"];
+        let decision = decision_for("n1", &[], &mapped, &[node("n1", &mapped)]);
+        assert!(
+            matches!(decision, ServingDecision::LeavePending(_)),
+            "{decision:?}"
+        );
     }
 
     #[test]
