@@ -41,8 +41,8 @@ impl Strategy for AdmissionPolicyBinding {
     fn options(&self) -> KindOptions {
         KindOptions {
             categories: &["api-extensions"],
-            has_generation: !self.mutating,
-            allow_unconditional_update: self.mutating,
+            has_generation: true,
+            allow_unconditional_update: false,
             storage_version_for_hash: self.mutating.then_some("v1beta1"),
             ..KindOptions::default()
         }
@@ -149,5 +149,13 @@ mod tests {
             error_fields(json!(["Deny", "Warn"])),
             ["spec.validationActions"]
         );
+    }
+
+    #[test]
+    fn both_kinds_have_a_generation_and_need_a_version_to_be_updated() {
+        for mutating in [false, true] {
+            let options = AdmissionPolicyBinding { mutating }.options();
+            assert!(options.has_generation && !options.allow_unconditional_update);
+        }
     }
 }

@@ -157,7 +157,7 @@ pub(crate) fn validate_client_config(errors: &mut Errors, at: &Path, config: &Va
                 let why = format!("host must be specified; {form}");
                 errors.push(Error::invalid(&at, "", why));
             }
-            Some(("https", _)) => {}
+            Some(("https", rest)) => validate_url_parts(errors, &at, rest),
             scheme => {
                 let why = format!("'https' is the only allowed URL scheme; {form}");
                 errors.push(Error::invalid(&at, scheme.map_or("", |s| s.0), why));
@@ -173,6 +173,54 @@ pub(crate) fn validate_client_config(errors: &mut Errors, at: &Path, config: &Va
         }
         if let Some(p) = int(s, &["port"]).filter(|p| !is_port(*p)) {
             errors.push(Error::invalid(&at.child("port"), p, PORT_RANGE));
+        }
+        validate_service_path(errors, &at.child("path"), text(s, &["path"]));
+    }
+}
+
+/// Refuses user information, a fragment and a query in a URL, which is given without its scheme.
+fn validate_url_parts(errors: &mut Errors, at: &Path, url: &str) {
+    let (url, fragment) = url.split_once('#').unwrap_or((url, ""));
+    let (url, query) = url.split_once('?').unwrap_or((url, ""));
+    let authority = url.split('/').next().unwrap_or_default();
+    if let Some((user, _)) = authority.rsplit_once('@') {
+        errors.push(Error::invalid(
+            at,
+            user,
+            "user information is not permitted in the URL",
+        ));
+    }
+    for (part, what) in [(fragment, "fragments"), (query, "query parameters")] {
+        if !part.is_empty() {
+            errors.push(Error::invalid(
+                at,
+                part,
+                format!("{what} are not permitted in the URL"),
+            ));
+        }
+    }
+}
+
+/// Validates that a path is absolute and that its segments are DNS subdomains.
+fn validate_service_path(errors: &mut Errors, at: &Path, path: &str) {
+    if matches!(path, "" | "/") {
+        return;
+    }
+    let Some(segments) = path.strip_prefix('/') else {
+        return errors.push(Error::invalid(at, path, "must start with a '/'"));
+    };
+    let segments = segments.strip_suffix('/').unwrap_or(segments);
+    for (i, segment) in segments.split('/').enumerate() {
+        if segment.is_empty() {
+            errors.push(Error::invalid(
+                at,
+                path,
+                format!("segment[{i}] may not be empty"),
+            ));
+            continue;
+        }
+        for why in names::dns1123_subdomain(segment) {
+            errors.push(Error::invalid(at, path, format!("segment[{i}]: {why}")));
         }
     }
 }
@@ -208,5 +256,33 @@ mod tests {
                 "webhooks[0].clientConfig.url",
             ]
         );
+    }
+
+    #[test]
+    fn urls_and_service_paths_are_plain() {
+        let count = |config: Value| {
+            let mut errors = Errors::new();
+            validate_client_config(&mut errors, &Path::new("c"), &config);
+            errors.len()
+        };
+        for (url, expected) in [
+            ("https://[::1]:8443/a@b", 0),
+            ("https://h/a?", 0),
+            ("https://u:p@h/a?q#f", 3),
+        ] {
+            assert_eq!(count(json!({"url": url})), expected, "{url}");
+        }
+        for (path, expected) in [
+            ("", 0),
+            ("/", 0),
+            ("/v1/a.b-c/", 0),
+            ("a", 1),
+            ("//", 1),
+            ("/a/../b", 1),
+            ("/a?q", 1),
+        ] {
+            let service = json!({"namespace": "ns", "name": "s", "path": path});
+            assert_eq!(count(json!({"service": service})), expected, "{path}");
+        }
     }
 }

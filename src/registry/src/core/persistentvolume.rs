@@ -1,5 +1,7 @@
 //! The API server's strategy for PersistentVolumes: defaults, validation, warnings and table columns. No I/O.
 
+mod update;
+
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, list, map_mut, name, text};
@@ -9,9 +11,7 @@ use serde_json::{Value, json};
 use super::persistentvolumeclaim::{
     ACCESS_MODES, class_annotation_warning, short_access_modes, validate_volume_mode,
 };
-use crate::fields::{
-    default_text, default_value, get_field, object_mut, restore, semantically_equal,
-};
+use crate::fields::{default_text, default_value, get_field, object_mut, restore};
 use crate::node_labels::term_warnings;
 use crate::pod_spec::affinity::validate_node_selector;
 use crate::pod_spec::defaults::default_volume_source;
@@ -190,25 +190,7 @@ impl Strategy for PersistentVolume {
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        let (spec, old_spec) = (&new["spec"], &old["spec"]);
-        if SOURCES.iter().any(|key| {
-            !semantically_equal(spec.get(key), old_spec.get(key))
-                || spec.get(key).is_some() != old_spec.get(key).is_some()
-        }) {
-            let path = Path::new("spec").child("persistentvolumesource");
-            errors.push(Error::forbidden(
-                &path,
-                "spec.persistentvolumesource is immutable after creation",
-            ));
-        }
-        if !semantically_equal(spec.get("volumeMode"), old_spec.get("volumeMode")) {
-            let path = Path::new("spec").child("volumeMode");
-            errors.push(Error::invalid(
-                &path,
-                spec["volumeMode"].clone(),
-                "field is immutable",
-            ));
-        }
+        update::validate(&mut errors, &new["spec"], &old["spec"]);
         errors
     }
 

@@ -13,6 +13,7 @@ use kontiki_api::object::{get, int, is_true, list, map_mut, text};
 use serde_json::{Value, json};
 
 use crate::fields::{default_value, object_mut, remove, restore};
+use crate::pod_spec::volumes::ephemeral::validate_claim_names;
 use crate::pod_spec::{
     default_pod_spec, defaults, pod_warnings, validate_annotations, validate_pod_spec,
 };
@@ -84,6 +85,7 @@ impl Strategy for Pod {
         let annotations = Path::new("metadata").child("annotations");
         validate_annotations(&mut errors, &annotations, object);
         validate_pod_spec(&mut errors, &Path::new("spec"), spec);
+        validate_claim_names(&mut errors, object);
         if !list(spec, &["ephemeralContainers"]).is_empty() {
             errors.push(Error::forbidden(
                 &Path::new("spec").child("ephemeralContainers"),

@@ -1,5 +1,7 @@
 //! Validation of the security contexts of pods and containers.
 
+use std::collections::HashSet;
+
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, is_true, list, text};
 use serde_json::Value;
@@ -52,8 +54,9 @@ pub(super) fn validate_pod_security_context(
             why,
         ));
     }
+    let mut seen = HashSet::new();
     for (i, s) in list(sc, &["sysctls"]).iter().enumerate() {
-        validate_sysctl(errors, &at.child("sysctls").index(i), s);
+        validate_sysctl(errors, &at.child("sysctls").index(i), s, &mut seen);
     }
     let policy = text(sc, &["fsGroupChangePolicy"]);
     if !policy.is_empty() && !["Always", "OnRootMismatch"].contains(&policy) {
@@ -71,7 +74,7 @@ pub(super) fn validate_pod_security_context(
     validate_profiles(errors, at, sc);
 }
 
-fn validate_sysctl(errors: &mut Errors, at: &Path, s: &Value) {
+fn validate_sysctl<'a>(errors: &mut Errors, at: &Path, s: &'a Value, seen: &mut HashSet<&'a str>) {
     let name = text(s, &["name"]);
     let segment = |s: &str| {
         let edge =
@@ -86,6 +89,8 @@ fn validate_sysctl(errors: &mut Errors, at: &Path, s: &Value) {
     } else if name.len() > 253 || !name.split(['.', '/']).all(segment) {
         let why = "must have at most 253 characters and match regex ^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
         errors.push(Error::invalid(&at.child("name"), name, why));
+    } else if !seen.insert(name) {
+        errors.push(Error::duplicate(&at.child("name"), name));
     }
 }
 
@@ -248,5 +253,13 @@ mod tests {
             validate_security_context(&mut errors, &Path::new("c"), &context, None);
             assert_eq!(errors.len(), refusals, "{capability}");
         }
+    }
+
+    #[test]
+    fn a_sysctl_can_be_set_only_once() {
+        let context = json!({"sysctls": [{"name": "kernel.msgmax"}, {"name": "kernel.sem"}, {"name": "kernel.msgmax"}]});
+        let mut errors = Errors::new();
+        validate_pod_security_context(&mut errors, &Path::new("sc"), &context, &json!({}));
+        assert_eq!(fields(&errors), ["sc.sysctls[2].name"]);
     }
 }

@@ -1,5 +1,8 @@
 //! Validation of the volumes in a pod spec.
 
+pub(crate) mod ephemeral;
+pub(crate) mod projected;
+
 use std::collections::HashSet;
 
 use kontiki_api::field::{Error, Path};
@@ -65,10 +68,6 @@ const DOWNWARD_API_FIELDS: [&str; 5] = [
     "metadata.uid",
 ];
 const MODE_RANGE: &str = "must be a number between 0 and 0777 (octal), both inclusive";
-/// The minimum lifetime of a projected token.
-const TOKEN_SECONDS_MIN: i64 = 600;
-/// The maximum lifetime of a projected token.
-const TOKEN_SECONDS_MAX: i64 = 1 << 32;
 
 /// Validates the volumes of a pod, and returns the names of the valid ones, which mounts may refer to.
 pub(super) fn validate_volumes<'a>(
@@ -152,11 +151,9 @@ fn validate_volume_source(errors: &mut Errors, at: &Path, key: &str, source: &Va
             validate_mode(errors, at, source, "defaultMode");
             validate_downward_api(errors, &at.child("items"), list(source, &["items"]));
         }
-        "projected" => validate_projected(errors, at, source),
+        "projected" => projected::validate(errors, at, source),
         "csi" => need(&["driver"]),
-        "ephemeral" if get_field(source, "volumeClaimTemplate").is_none() => {
-            errors.push(Error::required(&at.child("volumeClaimTemplate"), ""));
-        }
+        "ephemeral" => ephemeral::validate(errors, at, source),
         _ => {}
     }
 }
@@ -261,73 +258,6 @@ fn validate_downward_api(errors: &mut Errors, at: &Path, items: &[Value]) {
             )),
         }
         validate_mode(errors, &at, item, "mode");
-    }
-}
-
-fn validate_projected(errors: &mut Errors, at: &Path, s: &Value) {
-    validate_mode(errors, at, s, "defaultMode");
-    for (i, source) in list(s, &["sources"]).iter().enumerate() {
-        let at = at.child("sources").index(i);
-        let mut found = 0;
-        for key in [
-            "secret",
-            "configMap",
-            "downwardAPI",
-            "serviceAccountToken",
-            "clusterTrustBundle",
-            "podCertificate",
-        ] {
-            let Some(v) = get_field(source, key) else {
-                continue;
-            };
-            found += 1;
-            let at = at.child(key);
-            if found > 1 {
-                errors.push(Error::forbidden(
-                    &at,
-                    "may not specify more than 1 volume type per source",
-                ));
-                continue;
-            }
-            match key {
-                "secret" | "configMap" => {
-                    if text(v, &["name"]).is_empty() {
-                        errors.push(Error::required(&at.child("name"), ""));
-                    }
-                    validate_key_to_path(errors, &at, v);
-                }
-                "downwardAPI" => {
-                    validate_downward_api(errors, &at.child("items"), list(v, &["items"]));
-                }
-                "serviceAccountToken" => validate_service_account_token(errors, &at, v),
-                _ => {}
-            }
-        }
-        if found == 0 {
-            errors.push(Error::required(&at, "must specify a source"));
-        }
-    }
-}
-
-fn validate_service_account_token(errors: &mut Errors, at: &Path, v: &Value) {
-    let seconds = int(v, &["expirationSeconds"]).unwrap_or(TOKEN_SECONDS_MIN);
-    let path = at.child("expirationSeconds");
-    if seconds < TOKEN_SECONDS_MIN {
-        errors.push(Error::invalid(
-            &path,
-            seconds,
-            "may not specify a duration less than 10 minutes",
-        ));
-    } else if seconds > TOKEN_SECONDS_MAX {
-        errors.push(Error::invalid(
-            &path,
-            seconds,
-            "may not specify a duration larger than 2^32 seconds",
-        ));
-    }
-    match text(v, &["path"]) {
-        "" => errors.push(Error::required(&at.child("path"), "")),
-        p => validate_local_descending_path(errors, &at.child("path"), p),
     }
 }
 

@@ -1,11 +1,14 @@
 //! The API server's strategy for CSIDrivers: defaults, validation, warnings and table columns. No I/O.
 
+use std::collections::HashSet;
+
 use jiff::Timestamp;
 use kontiki_api::field::{Error, Path};
-use kontiki_api::object::{get, is_true, list, name, text};
+use kontiki_api::object::{get, int, is_true, list, name, text};
 use serde_json::{Value, json};
 
-use crate::fields::{default_value, items_mut, object_mut};
+use crate::fields::{default_value, get_field, object_mut};
+use crate::pod_spec::volumes::projected::validate_token_lifetime;
 use crate::printers::{AGE, Column, NAME, age, boolean, string};
 use crate::strategy::{Context, KindOptions, Strategy};
 use crate::validation::{Errors, not_supported, validate_immutable};
@@ -43,8 +46,8 @@ static COLUMNS: [Column; 8] = [
 
 const MODES: [&str; 2] = ["Persistent", "Ephemeral"];
 const POLICIES: [&str; 3] = ["File", "None", "ReadWriteOnceWithFSType"];
-/// The default lifetime of tokens for a driver.
-const TOKEN_SECONDS: i64 = 3600;
+/// The minimum of `nodeAllocatableUpdatePeriodSeconds`.
+const UPDATE_PERIOD_SECONDS_MIN: i64 = 10;
 
 impl Strategy for CsiDriver {
     fn options(&self) -> KindOptions {
@@ -73,9 +76,6 @@ impl Strategy for CsiDriver {
         if list(spec, &["volumeLifecycleModes"]).is_empty() {
             spec["volumeLifecycleModes"] = json!(["Persistent"]);
         }
-        for request in items_mut(spec, "tokenRequests") {
-            default_value(request, "expirationSeconds", TOKEN_SECONDS);
-        }
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
@@ -100,6 +100,14 @@ impl Strategy for CsiDriver {
                 policy,
                 &POLICIES,
             ));
+        }
+        validate_token_requests(&mut errors, &at, &object["spec"]);
+        let key = "nodeAllocatableUpdatePeriodSeconds";
+        if let Some(seconds) =
+            int(object, &["spec", key]).filter(|n| *n < UPDATE_PERIOD_SECONDS_MIN)
+        {
+            let why = "must be greater than or equal to 10 seconds";
+            errors.push(Error::invalid(&at.child(key), seconds, why));
         }
         errors
     }
@@ -161,6 +169,26 @@ impl Strategy for CsiDriver {
     }
 }
 
+fn validate_token_requests(errors: &mut Errors, at: &Path, spec: &Value) {
+    let (requests, mut audiences) = (list(spec, &["tokenRequests"]), HashSet::new());
+    for (i, request) in requests.iter().enumerate() {
+        let (at, audience) = (
+            at.child("tokenRequests").index(i),
+            text(request, &["audience"]),
+        );
+        if audiences.insert(audience) {
+            validate_token_lifetime(errors, &at, request);
+        } else {
+            errors.push(Error::duplicate(&at.child("audience"), audience));
+        }
+    }
+    let key = "serviceAccountTokenInSecrets";
+    if let Some(value) = get_field(spec, key).filter(|_| requests.is_empty()) {
+        let why = format!("{key} is set but no tokenRequests are specified");
+        errors.push(Error::invalid(&at.child(key), value.clone(), why));
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -186,6 +214,30 @@ mod tests {
         assert_eq!(
             fields(&CsiDriver.validate(&cx(), &o)),
             ["spec.volumeLifecycleModes", "spec.fsGroupPolicy"]
+        );
+    }
+
+    #[test]
+    fn token_requests_are_validated_and_not_defaulted() {
+        let requests = json!([{"audience": "a"}, {"audience": "a"}, {"audience": "b", "expirationSeconds": 599}]);
+        let driver = defaulted(&CsiDriver, json!({"spec": {"tokenRequests": requests}}));
+        assert_eq!(driver["spec"]["tokenRequests"], requests);
+        assert_eq!(
+            fields(&CsiDriver.validate(&cx(), &driver)),
+            [
+                "spec.tokenRequests[1].audience",
+                "spec.tokenRequests[2].expirationSeconds"
+            ]
+        );
+        let spec =
+            json!({"serviceAccountTokenInSecrets": true, "nodeAllocatableUpdatePeriodSeconds": 9});
+        let driver = defaulted(&CsiDriver, json!({"spec": spec}));
+        assert_eq!(
+            fields(&CsiDriver.validate(&cx(), &driver)),
+            [
+                "spec.serviceAccountTokenInSecrets",
+                "spec.nodeAllocatableUpdatePeriodSeconds"
+            ]
         );
     }
 }

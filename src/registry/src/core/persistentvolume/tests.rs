@@ -58,3 +58,45 @@ fn a_local_path_has_no_backsteps() {
     );
     assert_eq!(fields(&errors), ["spec.local.path"]);
 }
+
+#[test]
+fn a_node_affinity_can_only_be_added_or_moved_to_ga_labels() {
+    let (beta, ga) = ("beta.kubernetes.io/os", "kubernetes.io/os");
+    let on = |key: &str, value: &str| {
+        let mut object = volume();
+        let term = json!({"matchExpressions": [{"key": key, "operator": "In", "values": [value]}]});
+        object["spec"]["nodeAffinity"] = json!({"required": {"nodeSelectorTerms": [term]}});
+        object
+    };
+    for (old, new, expected) in [
+        (volume(), on(ga, "a"), &[][..]),
+        (on(ga, "a"), on(ga, "a"), &[]),
+        (on(beta, "a"), on(ga, "a"), &[]),
+        (on(ga, "a"), on(beta, "a"), &["nodeAffinity"]),
+        (on(beta, "a"), on(ga, "b"), &["nodeAffinity"]),
+        (on(ga, "a"), volume(), &["nodeAffinity"]),
+    ] {
+        let errors: Vec<String> = fields(&PersistentVolume.validate_update(&cx(), &new, &old));
+        let errors: Vec<&str> = errors.iter().map(String::as_str).collect();
+        assert_eq!(errors, expected, "{old} to {new}");
+    }
+}
+
+#[test]
+fn an_expansion_secret_and_an_attributes_class_can_be_added_but_not_removed() {
+    let without = json!({"csi": {"driver": "d", "volumeHandle": "h"}});
+    let mut with = without.clone();
+    with["csi"]["controllerExpandSecretRef"] = json!({"namespace": "ns", "name": "s"});
+    with["volumeAttributesClassName"] = "fast".into();
+    let mut errors = Errors::new();
+    update::validate(&mut errors, &with, &without);
+    assert!(errors.is_empty());
+    update::validate(&mut errors, &without, &with);
+    assert_eq!(
+        fields(&errors),
+        [
+            "spec.persistentvolumesource",
+            "spec.volumeAttributesClassName"
+        ]
+    );
+}
