@@ -191,7 +191,7 @@ impl CsrApprovingController {
             if !self.is_allowed(csr, *permission).await? {
                 continue;
             }
-            let name = request.common_name.trim_start_matches(NODE_USER_PREFIX);
+            let name = node_name(&request.common_name);
             if *permission == ApprovalPermission::NodeClient
                 && csr.spec.username != request.common_name
             {
@@ -227,7 +227,7 @@ impl CsrApprovingController {
         csr: &CertificateSigningRequest,
         request: &Pkcs10Request,
     ) -> Result<Action, CallError> {
-        let name = request.common_name.trim_start_matches(NODE_USER_PREFIX);
+        let name = node_name(&request.common_name);
         let masters = self.slices.get("default", "kubernetes");
         let decision = serving::decide(
             csr,
@@ -329,12 +329,23 @@ impl Reconciler<CsrKey> for CsrApprovingController {
     }
 }
 
+/// The name of the node with this user name. The prefix is removed only once, so that no other user name stands for the same node.
+fn node_name(user: &str) -> &str {
+    user.strip_prefix(NODE_USER_PREFIX).unwrap_or(user)
+}
+
 #[cfg(test)]
 mod tests {
     use kontiki_pki::Profile;
 
     use super::*;
     use crate::views::csr::tests::csr;
+
+    #[test]
+    fn a_repeated_prefix_does_not_name_another_node() {
+        assert_eq!(node_name("system:node:n1"), "n1");
+        assert_ne!(node_name("system:node:system:node:n1"), "n1");
+    }
 
     fn wanted(signer: &str, user: &str, group: &str) -> Vec<ApprovalPermission> {
         let profile = Profile::client("system:node:n1", group);
