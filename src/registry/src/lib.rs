@@ -21,6 +21,7 @@ mod apps;
 mod autoscaling;
 mod batch;
 mod certificates;
+mod claim_spec;
 mod conditions;
 mod conversion;
 mod coordination;

@@ -6,7 +6,8 @@ use kontiki_api::names;
 use kontiki_api::object::{get, int, list, map_mut, name, text};
 use serde_json::{Value, json};
 
-use crate::core::persistentvolumeclaim::{default_claim, validate_claim_spec};
+use crate::claim_spec::validate_claim_spec;
+use crate::core::persistentvolumeclaim::default_claim;
 use crate::fields::{
     default_text, default_value, get_field, items_mut, object_mut, remove, restore,
     semantically_equal,

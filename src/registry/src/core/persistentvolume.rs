@@ -8,9 +8,8 @@ use kontiki_api::object::{get, list, map_mut, name, text};
 use kontiki_api::{Quantity, names};
 use serde_json::{Value, json};
 
-use super::persistentvolumeclaim::{
-    ACCESS_MODES, class_annotation_warning, short_access_modes, validate_volume_mode,
-};
+use super::persistentvolumeclaim::{class_annotation_warning, short_access_modes};
+use crate::claim_spec::{ACCESS_MODES, validate_volume_mode};
 use crate::fields::{default_text, default_value, get_field, object_mut, restore};
 use crate::node_labels::term_warnings;
 use crate::pod_spec::affinity::validate_node_selector;

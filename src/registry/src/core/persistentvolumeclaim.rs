@@ -1,20 +1,17 @@
 //! The API server's strategy for PersistentVolumeClaims: defaults, validation, warnings and table columns. No I/O.
 
-mod data_source;
-
 use jiff::Timestamp;
+use kontiki_api::Quantity;
 use kontiki_api::field::{Error, Path};
 use kontiki_api::object::{get, list, map_mut, name, text};
-use kontiki_api::{Quantity, names};
 use serde_json::{Value, json};
 
-use crate::fields::{
-    default_text, default_value, get_field, object_mut, remove, restore, semantically_equal,
-};
+use crate::claim_spec::{data_source, validate_claim_spec};
+use crate::fields::{default_text, default_value, object_mut, remove, restore, semantically_equal};
 use crate::pod_spec::warnings::warn_of_fractional_bytes;
 use crate::printers::{AGE, Column, NAME, age, string, wide};
 use crate::strategy::{CLIENT_WRITABLE_METADATA, Context, KindOptions, Strategy};
-use crate::validation::{Errors, add_invalid, validate_label_selector};
+use crate::validation::Errors;
 
 pub(crate) struct PersistentVolumeClaim;
 
@@ -44,14 +41,6 @@ static COLUMNS: [Column; 9] = [
         "volumeMode defines what type of volume is required by the claim. Value of Filesystem is implied when not included in claim spec.",
     ),
 ];
-
-pub(crate) const ACCESS_MODES: [&str; 4] = [
-    "ReadOnlyMany",
-    "ReadWriteMany",
-    "ReadWriteOnce",
-    "ReadWriteOncePod",
-];
-pub(crate) const VOLUME_MODES: [&str; 2] = ["Block", "Filesystem"];
 
 /// Sets the defaults of a claim, or of a claim template.
 pub(crate) fn default_claim(claim: &mut Value) {
@@ -206,67 +195,6 @@ impl Strategy for PersistentVolumeClaim {
                 .unwrap_or("<unset>")
                 .into(),
         ]
-    }
-}
-
-/// Validates the spec of a claim, or of a claim template.
-pub(crate) fn validate_claim_spec(errors: &mut Errors, at: &Path, spec: &Value) {
-    validate_access_modes(errors, at, spec);
-    if let Some(s) = get_field(spec, "selector") {
-        validate_label_selector(errors, &at.child("selector"), s);
-    }
-    let path = at.child("resources").key("storage");
-    match get(spec, &["resources", "requests", "storage"]).and_then(Value::as_str) {
-        None => errors.push(Error::required(&path, "")),
-        Some(s)
-            if s.parse::<Quantity>()
-                .is_ok_and(|q| q.is_zero() || q.is_negative()) =>
-        {
-            errors.push(Error::invalid(&path, s, "must be greater than zero"));
-        }
-        Some(_) => {}
-    }
-    let class = text(spec, &["storageClassName"]);
-    if !class.is_empty() {
-        add_invalid(
-            errors,
-            &at.child("storageClassName"),
-            class,
-            names::dns1123_subdomain(class),
-        );
-    }
-    validate_volume_mode(errors, at, spec);
-    data_source::validate(errors, at, spec);
-}
-
-fn validate_access_modes(errors: &mut Errors, at: &Path, spec: &Value) {
-    let modes = list(spec, &["accessModes"]);
-    let path = at.child("accessModes");
-    if modes.is_empty() {
-        errors.push(Error::required(&path, "at least 1 access mode is required"));
-    }
-    for mode in modes.iter().filter_map(Value::as_str) {
-        if !ACCESS_MODES.contains(&mode) {
-            errors.push(Error::not_supported(&path, mode, &ACCESS_MODES));
-        }
-    }
-    if modes.len() > 1 && modes.iter().any(|m| m == "ReadWriteOncePod") {
-        errors.push(Error::forbidden(
-            &path,
-            "may not use ReadWriteOncePod with other access modes",
-        ));
-    }
-}
-
-pub(crate) fn validate_volume_mode(errors: &mut Errors, at: &Path, spec: &Value) {
-    if let Some(mode) = get_field(spec, "volumeMode").and_then(Value::as_str)
-        && !VOLUME_MODES.contains(&mode)
-    {
-        errors.push(Error::not_supported(
-            &at.child("volumeMode"),
-            mode,
-            &VOLUME_MODES,
-        ));
     }
 }
 

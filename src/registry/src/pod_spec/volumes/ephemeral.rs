@@ -7,7 +7,7 @@ use kontiki_api::names;
 use kontiki_api::object::{list, name, text};
 use serde_json::Value;
 
-use crate::core::persistentvolumeclaim::validate_claim_spec;
+use crate::claim_spec::validate_claim_spec;
 use crate::fields::{get_field, semantically_equal};
 use crate::validation::{Errors, validate_template_metadata};
 

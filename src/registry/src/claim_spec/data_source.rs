@@ -20,7 +20,7 @@ fn identity(source: &Value) -> [&str; 3] {
 }
 
 /// Drops data sources that have no effect, and sets both fields to the remaining source.
-pub(super) fn normalize(claim: &mut Value, old: Option<&Value>) {
+pub(crate) fn normalize(claim: &mut Value, old: Option<&Value>) {
     let old_has = |field: &str| old.is_some_and(|old| get_field(&old["spec"], field).is_some());
     let Some(spec) = object_mut(claim, "spec") else {
         return;
@@ -40,7 +40,7 @@ pub(super) fn normalize(claim: &mut Value, old: Option<&Value>) {
 }
 
 /// Copies `dataSource` to `dataSourceRef`, or the reverse, if one of them is missing.
-pub(super) fn complete(spec: &mut Value) {
+pub(crate) fn complete(spec: &mut Value) {
     match (
         get_field(spec, SOURCE).cloned(),
         get_field(spec, REFERENCE).cloned(),
