@@ -123,6 +123,7 @@ csi-sidecars: build ## Kubernetes' CSI sidecars with its hostpath driver: make c
 .PHONY: setup-build
 setup-build:
 	@tests/scripts/setup build
+	@tests/scripts/switch-clone
 	@tests/scripts/rocksdb $(ROCKSDB_OPT)
 
 .PHONY: setup-test
