@@ -47,7 +47,7 @@ pub(super) fn check_is_new(dir: &Path) -> Result<(), VolumeError> {
         return Ok(());
     }
     Err(VolumeError::Invalid(format!(
-        "the directory {} of the volume has vanished: mount its disk or restore it from a backup; to start with an empty volume, delete the claim, or remove {} on the node",
+        "the directory {} of the volume has vanished: mount its disk or restore it from a backup; to start with an empty volume, delete the claim and this pod, or remove {} on the node",
         dir.display(),
         record.display()
     )))
