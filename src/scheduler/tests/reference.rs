@@ -126,7 +126,11 @@ impl ReferenceCluster {
                 cache.remove_node(&n.to_string());
                 self.nodes.remove(&n);
             }
-            ClusterChange::Pod(p, spec, n) => {
+            ClusterChange::Pod(p, mut spec, n) => {
+                // The same number is the same UID, and an update cannot move a pod to another namespace.
+                if let Some((existing, _)) = self.pods.get(&p) {
+                    spec.in_other_namespace = existing.metadata.namespace == "other";
+                }
                 cache.assign(Arc::new(spec.pod(p)), &n.to_string());
                 self.pods.insert(p, (spec.pod(p), n));
             }
