@@ -207,7 +207,7 @@ impl Watch {
                 .conversion
                 .as_ref()
                 .is_some_and(WatchConversion::is_busy);
-            if next.is_pending() && !converts && self.subscription.queue.is_empty() {
+            if next.is_pending() && !converts && self.is_up_to_date() {
                 self.sent = self.sent.max(applied);
                 return Poll::Ready(Some(WatchItem::progress(self.sent)));
             }
@@ -247,6 +247,12 @@ impl Watch {
         }
     }
 
+    /// Whether every event so far has been taken from the queue. A closed queue has missed events, although it is empty.
+    fn is_up_to_date(&self) -> bool {
+        let queue = &self.subscription.queue;
+        queue.is_empty() && !queue.is_closed()
+    }
+
     /// The next item, with an object as it is stored.
     fn poll_stored(&mut self, cx: &mut std::task::Context<'_>) -> Poll<Option<WatchItem>> {
         if self.has_failed {
@@ -269,8 +275,8 @@ impl Watch {
                 return Poll::Ready(Some(WatchItem::Event(d)));
             }
             Poll::Ready(None) => return Poll::Ready(None),
-            // The task has used up its cooperative budget and will be polled again: a bookmark must not overtake queued events.
-            Poll::Pending if !self.subscription.queue.is_empty() => return Poll::Pending,
+            // The task has used up its cooperative budget and will be polled again: a bookmark must not overtake events.
+            Poll::Pending if !self.is_up_to_date() => return Poll::Pending,
             Poll::Pending => {}
         }
         if let Some(i) = &mut self.bookmarks

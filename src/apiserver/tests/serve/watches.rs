@@ -8,6 +8,8 @@ use super::{DEADLINE, configmap, start};
 
 /// More than the cooperative budget of a tokio task.
 const EVENTS: usize = 400;
+/// More than the queue of a watch holds.
+const OVERFLOWING_EVENTS: usize = 1100;
 
 #[tokio::test]
 async fn a_bookmark_does_not_overtake_queued_events() {
@@ -40,5 +42,32 @@ async fn a_bookmark_does_not_overtake_queued_events() {
     let bookmark = bookmark.await.expect("in time");
     assert_eq!(received, EVENTS, "the bookmark {bookmark} came too early");
     assert!(bookmark.parse::<u64>().expect("a revision") >= upto);
+    c.tasks.stop().await;
+}
+
+#[tokio::test]
+async fn a_watch_that_has_fallen_behind_ends_without_a_bookmark() {
+    let c = start().await;
+    let (api, r) = (c.running.in_process.clone(), known::configmaps());
+    let page = api.list(r, ListParams::default()).await.expect("a list");
+    let params = WatchParams {
+        resource_version: page.resource_version,
+        ..WatchParams::default()
+    };
+    let watch = api.watch(r, params).await.expect("a watch");
+    let client = Client::new(api.clone(), "loop");
+    for n in 0..OVERFLOWING_EVENTS {
+        let object = configmap(&format!("c{n}"));
+        let created = client.create(r, "default", &object).await;
+        created.expect("created");
+    }
+    api.progress().await.expect("the store answers");
+    // The queue holds a multiple of the cooperative budget, so a whole budget ends with its last event.
+    tokio::task::yield_now().await;
+    let events = tokio::time::timeout(DEADLINE, watch.collect::<Vec<_>>()).await;
+    let events = events.expect("the watch ends");
+    assert!(events.len() < OVERFLOWING_EVENTS);
+    let other = events.iter().find(|e| !matches!(e, WatchEvent::Added(_)));
+    assert!(other.is_none(), "{other:?} skips the dropped events");
     c.tasks.stop().await;
 }
