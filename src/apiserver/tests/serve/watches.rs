@@ -2,31 +2,38 @@
 
 use futures::StreamExt;
 use kontiki_api::catalogue::known;
-use kontiki_reconcile::{Client, ListParams, WatchEvent, WatchParams};
+use kontiki_reconcile::{Client, ListParams, WatchEvent, WatchParams, WatchStream};
 
-use super::{DEADLINE, configmap, start};
+use super::{Cluster, DEADLINE, configmap, start};
 
 /// More than the cooperative budget of a tokio task.
 const EVENTS: usize = 400;
 /// More than the queue of a watch holds.
 const OVERFLOWING_EVENTS: usize = 1100;
 
-#[tokio::test]
-async fn a_bookmark_does_not_overtake_queued_events() {
-    let c = start().await;
-    let (api, r) = (c.running.in_process.clone(), known::configmaps());
+/// Opens a watch of ConfigMaps, and creates `count` of them without reading from it.
+async fn unread_watch(cluster: &Cluster, count: usize) -> WatchStream {
+    let (api, r) = (cluster.running.in_process.clone(), known::configmaps());
     let page = api.list(r, ListParams::default()).await.expect("a list");
     let params = WatchParams {
         resource_version: page.resource_version,
         ..WatchParams::default()
     };
-    let mut watch = api.watch(r, params).await.expect("a watch");
-    let client = Client::new(api.clone(), "loop");
-    for n in 0..EVENTS {
+    let watch = api.watch(r, params).await.expect("a watch");
+    let client = Client::new(api, "loop");
+    for n in 0..count {
         let object = configmap(&format!("c{n}"));
         let created = client.create(r, "default", &object).await;
         created.expect("created");
     }
+    watch
+}
+
+#[tokio::test]
+async fn a_bookmark_does_not_overtake_queued_events() {
+    let c = start().await;
+    let api = c.running.in_process.clone();
+    let mut watch = unread_watch(&c, EVENTS).await;
     let upto = api.progress().await.expect("the store answers");
     // The budget is for one poll, so nothing may wait in between.
     let mut received = 0;
@@ -48,19 +55,8 @@ async fn a_bookmark_does_not_overtake_queued_events() {
 #[tokio::test]
 async fn a_watch_that_has_fallen_behind_ends_without_a_bookmark() {
     let c = start().await;
-    let (api, r) = (c.running.in_process.clone(), known::configmaps());
-    let page = api.list(r, ListParams::default()).await.expect("a list");
-    let params = WatchParams {
-        resource_version: page.resource_version,
-        ..WatchParams::default()
-    };
-    let watch = api.watch(r, params).await.expect("a watch");
-    let client = Client::new(api.clone(), "loop");
-    for n in 0..OVERFLOWING_EVENTS {
-        let object = configmap(&format!("c{n}"));
-        let created = client.create(r, "default", &object).await;
-        created.expect("created");
-    }
+    let api = c.running.in_process.clone();
+    let watch = unread_watch(&c, OVERFLOWING_EVENTS).await;
     api.progress().await.expect("the store answers");
     // The queue holds a multiple of the cooperative budget, so a whole budget ends with its last event.
     tokio::task::yield_now().await;
