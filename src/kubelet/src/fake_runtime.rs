@@ -58,8 +58,8 @@ struct RuntimeState {
     handlers: Vec<String>,
     /// The resources of `UpdateContainerResources` calls.
     updates: Vec<v1::LinuxContainerResources>,
-    /// The keys of containerd's read-only snapshots ("views"), which the kubelet creates for image volumes.
-    views: BTreeSet<String>,
+    /// The labels of containerd's read-only snapshots ("views") by key. The kubelet creates them for image volumes.
+    views: BTreeMap<String, HashMap<String, String>>,
     /// Sandboxes with their address.
     sandboxes: BTreeMap<String, (v1::PodSandbox, Ipv4Addr)>,
     containers: BTreeMap<String, Container>,
@@ -580,10 +580,12 @@ impl Snapshots for FakeRuntime {
         &self,
         request: Request<snapshots::ViewSnapshotRequest>,
     ) -> Result<Response<snapshots::ViewSnapshotResponse>, Status> {
-        let new = self.state.lock().views.insert(request.into_inner().key);
-        if !new {
+        let request = request.into_inner();
+        let mut state = self.state.lock();
+        if state.views.contains_key(&request.key) {
             return Err(Status::already_exists("there is such a snapshot"));
         }
+        state.views.insert(request.key, request.labels);
         Ok(Response::new(snapshots::ViewSnapshotResponse {
             mounts: mounts(),
         }))
@@ -604,6 +606,18 @@ impl Snapshots for FakeRuntime {
     ) -> Result<Response<snapshots::RemoveSnapshotResponse>, Status> {
         self.state.lock().views.remove(&request.into_inner().key);
         Ok(Response::new(snapshots::RemoveSnapshotResponse {}))
+    }
+
+    async fn list(
+        &self,
+        _: Request<snapshots::ListSnapshotsRequest>,
+    ) -> Result<Response<tonic::codegen::BoxStream<snapshots::ListSnapshotsResponse>>, Status> {
+        let views = self.state.lock().views.clone().into_iter();
+        let info = views.map(|(name, labels)| snapshots::Info { name, labels });
+        let batch = snapshots::ListSnapshotsResponse {
+            info: info.collect(),
+        };
+        Ok(Response::new(futures::stream::iter([Ok(batch)]).boxed()))
     }
 }
 

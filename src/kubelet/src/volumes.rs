@@ -207,7 +207,7 @@ pub struct Volumes {
     empty_dir: EmptyDirPlugin,
     host_path: HostPathPlugin,
     projected: ProjectedPlugin,
-    image: ImagePlugin,
+    image: Arc<ImagePlugin>,
     nfs: NfsPlugin,
     iscsi: IscsiPlugin,
     local: LocalVolumes,
@@ -253,7 +253,7 @@ impl Volumes {
             iscsi: IscsiPlugin::new(root.clone(), mounts.clone(), Arc::new(InstalledTools)),
             host_path: HostPathPlugin { root },
             projected: ProjectedPlugin::new(mounts.clone(), tokens),
-            image: ImagePlugin::new(mounts.clone(), runtime),
+            image: Arc::new(ImagePlugin::new(mounts.clone(), runtime)),
             nfs: NfsPlugin::new(mounts.clone()),
             local: LocalVolumes::new(
                 SizeLimits::new(Arc::new(KernelProjectQuotas)),
@@ -274,9 +274,10 @@ impl Volumes {
         self.csi.clone()
     }
 
-    /// Starts to serve the volumes of CSI drivers and to measure the usage of volumes.
+    /// Starts to serve the volumes of CSI drivers, to remove orphaned views of images and to measure the usage of volumes.
     pub(crate) fn start(&self, metrics: &Metrics, tasks: &Tasks) {
         self.csi.start(tasks);
+        self.image.start(tasks);
         self.used_claims.start(&self.csi, metrics, tasks);
     }
 
@@ -495,7 +496,7 @@ impl Volumes {
         self.tear_down_kind(&self.empty_dir, uid).await?;
         self.tear_down_kind(&self.host_path, uid).await?;
         self.tear_down_kind(&self.projected, uid).await?;
-        self.tear_down_kind(&self.image, uid).await?;
+        self.tear_down_kind(&*self.image, uid).await?;
         self.csi.tear_down(uid).await?;
         self.iscsi.tear_down(uid).await?;
         self.used_claims.remove(uid);

@@ -2,12 +2,12 @@
 //! writable layers.
 
 use std::collections::HashMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use kontiki_api::object::{text, time_text};
 use kontiki_host::DiskUsage;
 use serde_json::Value;
-use tonic::{Code, Request};
+use tonic::{Code, Request, Response, Status};
 
 use super::{CALL_TIMEOUT, Runtime, RuntimeError, snapshots, v1, with_timeout};
 
@@ -15,13 +15,15 @@ use super::{CALL_TIMEOUT, Runtime, RuntimeError, snapshots, v1, with_timeout};
 const NAMESPACE: &str = "k8s.io";
 /// The label that protects a snapshot from garbage collection.
 const ROOT_LABEL: &str = "containerd.io/gc.root";
+/// The label with the directory that a view is mounted on.
+const DIR_LABEL: &str = "kontiki.volume-dir";
 /// The default snapshotter in containerd's configuration.
 const SNAPSHOTTER_DEFAULT: &str = "overlayfs";
 const SNAPSHOTTER_DIR_PREFIX: &str = "/io.containerd.snapshotter.v1.";
 
 impl Runtime {
     /// The directories of an image's layers, the uppermost first. They exist until [`Runtime::remove_image_view`] is called with
-    /// this key, even if the image is removed.
+    /// this key, even if the image is removed. `dir` is recorded for [`Runtime::image_views`].
     ///
     /// # Errors
     /// The call fails: there is no such image, or the runtime is not containerd.
@@ -29,13 +31,17 @@ impl Runtime {
         &self,
         image: &str,
         key: &str,
+        dir: &Path,
     ) -> Result<Vec<PathBuf>, RuntimeError> {
         let snapshotter = self.snapshotter().await?;
         let request = snapshots::ViewSnapshotRequest {
             snapshotter: snapshotter.clone(),
             key: key.to_owned(),
             parent: self.chain_id(image).await?,
-            labels: HashMap::from([(ROOT_LABEL.to_owned(), time_text(jiff::Timestamp::now()))]),
+            labels: HashMap::from([
+                (ROOT_LABEL.to_owned(), time_text(jiff::Timestamp::now())),
+                (DIR_LABEL.to_owned(), dir.display().to_string()),
+            ]),
         };
         let mut client = self.snapshots.clone();
         let call = "ViewSnapshotRequest";
@@ -80,6 +86,31 @@ impl Runtime {
             Err(e) if !e.is_not_found() => Err(e),
             _ => Ok(()),
         }
+    }
+
+    /// The keys of all views of images, each with the directory that it was created for.
+    ///
+    /// # Errors
+    /// The call fails.
+    pub async fn image_views(&self) -> Result<Vec<(String, PathBuf)>, RuntimeError> {
+        let request = snapshots::ListSnapshotsRequest {
+            snapshotter: self.snapshotter().await?,
+            filters: vec![format!("labels.{DIR_LABEL:?}")],
+        };
+        let mut client = self.snapshots.clone();
+        let response = Box::pin(async move {
+            let mut batches = client.list(in_namespace(request)).await?.into_inner();
+            let mut views = Vec::new();
+            while let Some(batch) = batches.message().await? {
+                for mut snapshot in batch.info {
+                    if let Some(dir) = snapshot.labels.remove(DIR_LABEL) {
+                        views.push((snapshot.name, PathBuf::from(dir)));
+                    }
+                }
+            }
+            Ok::<_, Status>(Response::new(views))
+        });
+        with_timeout("ListSnapshotsRequest", CALL_TIMEOUT, response).await
     }
 
     /// The chain id of an image: the digest of all its layers, which names their snapshot.

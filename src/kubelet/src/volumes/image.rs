@@ -6,19 +6,25 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
+use kontiki_base::{Tasks, chain};
 use kontiki_host::mounts::Mounts;
 
 use super::{VolumeContext, VolumeError, VolumePlugin, file_error};
 use crate::cri::Runtime;
 use crate::pod::volume::ImageSource;
 
+/// How often orphaned views are removed. Upstream collects dead containers as often.
+const COLLECTION_INTERVAL: Duration = Duration::from_secs(60);
+
 /// The plugin.
 pub struct ImagePlugin {
     mounts: Arc<dyn Mounts>,
     runtime: Runtime,
-    /// Held while an image is mounted: containers that start at the same time can share the volume.
+    /// Held while an image is mounted: containers that start at the same time can share the volume. Also held while an orphaned view
+    /// is removed: a static pod can return with the same uid.
     mounting: tokio::sync::Mutex<()>,
 }
 
@@ -46,13 +52,41 @@ impl ImagePlugin {
     ) -> Result<(), VolumeError> {
         let _mounting = self.mounting.lock().await;
         let key = snapshot_key(pod_uid, volume);
-        let layers = self.runtime.create_image_view(image_id, &key).await?;
+        let layers = self.runtime.create_image_view(image_id, &key, dir).await?;
         if self.mounts.is_mounted(dir)? {
             return Ok(());
         }
         match &layers[..] {
             [layer] => self.mounts.bind(layer, dir)?,
             layers => self.mounts.overlay(layers, dir)?,
+        }
+        Ok(())
+    }
+
+    /// Starts to remove orphaned views periodically.
+    pub(super) fn start(self: &Arc<Self>, tasks: &Tasks) {
+        let (plugin, token) = (self.clone(), tasks.token().clone());
+        let collect = Box::pin(async move {
+            loop {
+                if let Err(e) = plugin.remove_orphaned_views().await {
+                    tracing::debug!(error = chain(&e), "cannot remove orphaned views of images");
+                }
+                tokio::time::sleep(COLLECTION_INTERVAL).await;
+            }
+        });
+        tasks.spawn("image-view-gc", async move {
+            token.run_until_cancelled(collect).await;
+        });
+    }
+
+    /// Removes the views whose volumes no longer exist. A call that has timed out, or whose kubelet was killed, can create its view after
+    /// the tear-down of the volume. That view would keep the image's layers on the disk for good.
+    pub(super) async fn remove_orphaned_views(&self) -> Result<(), VolumeError> {
+        for (key, dir) in self.runtime.image_views().await? {
+            let _mounting = self.mounting.lock().await;
+            if matches!(dir.try_exists(), Ok(false)) {
+                self.runtime.remove_image_view(&key).await?;
+            }
         }
         Ok(())
     }

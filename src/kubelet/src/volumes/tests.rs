@@ -16,10 +16,13 @@ use crate::pod::volume::ClaimSource;
 
 mod csi;
 mod fs_group;
+mod image_views;
 mod in_vm;
 mod sub_paths;
 
 const UID: &str = "u";
+/// The socket of the runtime in the root directory. Only tests of image volumes serve it.
+const RUNTIME_SOCKET: &str = "cri.sock";
 
 #[allow(
     clippy::needless_pass_by_value,
@@ -38,7 +41,7 @@ fn volumes(root: &Path, mounts: Arc<dyn Mounts>) -> Volumes {
 
 fn volumes_of(api: &FakeApi, root: &Path, mounts: Arc<dyn Mounts>) -> Volumes {
     let client = Client::new(api.api(), "kubelet");
-    let runtime = Runtime::new(&root.join("no-runtime.sock"));
+    let runtime = Runtime::new(&root.join(RUNTIME_SOCKET));
     let mut config = crate::testing::config();
     config.root_dir = root.to_owned();
     let clock = Arc::new(SystemClock);
