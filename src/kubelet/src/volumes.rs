@@ -32,6 +32,7 @@ mod container_mounts;
 pub(crate) mod csi;
 mod disk_mount;
 pub mod empty_dir;
+mod expanded_sizes;
 pub mod host_path;
 mod host_tools;
 pub mod image;
@@ -54,6 +55,7 @@ pub use csi::DriverError;
 
 use csi::{CsiPlugin, CsiVolume};
 use empty_dir::EmptyDirPlugin;
+use expanded_sizes::ExpandedSizes;
 use host_path::HostPathPlugin;
 use host_tools::InstalledTools;
 use image::ImagePlugin;
@@ -213,6 +215,7 @@ pub struct Volumes {
     local: LocalVolumes,
     csi: Arc<CsiPlugin>,
     used_claims: Arc<UsedClaims>,
+    expanded_sizes: ExpandedSizes,
     claim_relabelling: selinux::ClaimRelabelling,
 }
 
@@ -262,6 +265,7 @@ impl Volumes {
             ),
             csi: Arc::new(csi),
             used_claims: Arc::default(),
+            expanded_sizes: ExpandedSizes::default(),
             claim_relabelling: selinux::ClaimRelabelling::default(),
             mounts,
             client,
@@ -500,6 +504,7 @@ impl Volumes {
         self.csi.tear_down(uid).await?;
         self.iscsi.tear_down(uid).await?;
         self.used_claims.remove(uid);
+        self.expanded_sizes.remove_pod(uid);
         let (mounts, pod_dir) = (self.mounts.clone(), self.pod_dir(uid));
         // A volume can have millions of files, so this must not run on a thread of the async runtime.
         let removal = tokio::task::spawn_blocking(move || {

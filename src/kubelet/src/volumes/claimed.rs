@@ -22,6 +22,7 @@ use crate::pod::Pod;
 use crate::pod::volume::{ClaimSource, NfsSource, Volume, VolumeSource};
 
 mod expansion_error;
+mod shared_expansion;
 
 /// The types of conditions that report an expansion.
 const RESIZE_CONDITIONS: [&str; 4] = [
@@ -100,6 +101,10 @@ impl Volumes {
             .await;
         let name = &volume.metadata.name;
         let path = set_up.map_err(|e| e.in_step("MountVolume.SetUp", name))?;
+        if let Some(size) = storage(&bound.claim.status.capacity) {
+            let uid = &context.pod.metadata.uid;
+            self.expanded_sizes.add_pod(uid, name, size);
+        }
         let expanded = self.expand(context.pod, &bound, source.read_only).await;
         expanded.map_err(|e| e.in_step("MountVolume.Setup failed while expanding volume", name))?;
         self.track_usage(context.pod, pod_volume, &bound, &path, source.read_only);
@@ -239,7 +244,11 @@ impl Volumes {
         if let Some(csi) = bound.volume.csi(source.read_only) {
             self.csi.refresh(context, &csi).await?;
         }
-        if let Err(e) = self.expand(context.pod, &bound, source.read_only).await {
+        let (pod, read_only) = (context.pod, source.read_only);
+        let expanded = self.expand(pod, &bound, read_only).await;
+        // The future is boxed because it is large.
+        let shared = Box::pin(self.expand_shared(pod, &bound, read_only)).await;
+        if let Err(e) = expanded.and(shared) {
             let name = &bound.volume.metadata.name;
             let e = e.in_step("NodeExpandVolume.NodeExpandVolume", name);
             self.report_resize(context.pod, &bound, true, "VolumeResizeFailed", &chain(&e));
@@ -300,11 +309,8 @@ impl Volumes {
             self.report_resize(pod, bound, true, "VolumeResizeFailed", &chain(&e));
             return Ok(());
         }
-        let text = format!(
-            "MountVolume.NodeExpandVolume succeeded for volume {name:?} {}",
-            self.node_name
-        );
-        self.report_resize(pod, bound, false, "FileSystemResizeSuccessful", &text);
+        self.expanded_sizes.set(name, size);
+        self.report_expanded(pod, bound);
         let others = claim.status.conditions.iter();
         let others: Vec<&Value> = others
             .filter(|c| !RESIZE_CONDITIONS.contains(&text_of(c, "type")))
@@ -346,6 +352,14 @@ impl Volumes {
             }
             _ => Ok(()),
         }
+    }
+
+    fn report_expanded(&self, pod: &Pod, bound: &BoundClaim) {
+        let text = format!(
+            "MountVolume.NodeExpandVolume succeeded for volume {:?} {}",
+            bound.volume.metadata.name, self.node_name
+        );
+        self.report_resize(pod, bound, false, "FileSystemResizeSuccessful", &text);
     }
 
     /// Records an event about an expansion for both the pod and the claim.

@@ -30,6 +30,8 @@ pub(super) struct Claim {
 pub(super) struct ClaimSpec {
     volume_name: String,
     #[serde(deserialize_with = "null_is_default")]
+    pub(super) access_modes: Vec<String>,
+    #[serde(deserialize_with = "null_is_default")]
     pub(super) resources: ClaimResources,
 }
 

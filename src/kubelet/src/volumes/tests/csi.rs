@@ -7,6 +7,8 @@ use super::*;
 use crate::testing::csi_driver::{FakeDriver, Fault, NAME};
 use crate::testing::plugin::until;
 
+mod shared_expansion;
+
 fn storage_resource(plural: &str) -> &'static Resource {
     catalogue::by_name("storage.k8s.io", "v1", plural).expect("the resource is in the catalogue")
 }
