@@ -217,7 +217,7 @@ impl Databases {
     fn remove(&self) -> Result<()> {
         self.kubectl(&["delete", "namespace", "databases", "--wait=false"])?;
         self.wait_for_output("get pv,pvc,pods -o name", "")?;
-        let left = "cd /var/lib/kontiki/kubelet && find local-volumes pods -mindepth 1 -maxdepth 1 && ! grep kubelet/pods /proc/mounts";
+        let left = r#"cd /var/lib/kontiki/kubelet && find local-volumes pods -mindepth 1 -maxdepth 1 && ! grep -F " $(pwd -P)/pods/" /proc/mounts"#;
         for worker in &NODES[1..] {
             self.wait(worker, || {
                 let left = self.lab.run("exec", &[worker, "--", "sh", "-c", left])?;
