@@ -16,7 +16,7 @@ const NAMESPACE: &str = "k8s.io";
 /// The label that protects a snapshot from garbage collection.
 const ROOT_LABEL: &str = "containerd.io/gc.root";
 /// The label with the directory that a view is mounted on.
-const DIR_LABEL: &str = "kontiki.volume-dir";
+const DIR_LABEL: &str = "kontiki.dev/volume-dir";
 /// The default snapshotter in containerd's configuration.
 const SNAPSHOTTER_DEFAULT: &str = "overlayfs";
 const SNAPSHOTTER_DIR_PREFIX: &str = "/io.containerd.snapshotter.v1.";
