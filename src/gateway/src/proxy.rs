@@ -27,6 +27,7 @@ mod pattern;
 pub mod process;
 mod proxy_protocol;
 mod send;
+mod send_timeout;
 mod server_tls;
 mod stats;
 mod transport;

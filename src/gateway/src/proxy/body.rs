@@ -7,12 +7,14 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
+use tokio::sync::oneshot;
 use tokio::time::Sleep;
 
 use super::activity::ActiveRequest;
 use super::backends::InFlightGuard;
 use super::connections::Http1Connection;
-use super::limits::BODY_IDLE_TIMEOUT;
+use super::limits::{BODY_IDLE_TIMEOUT, SEND_TIMEOUT};
+use super::send_timeout;
 use super::stats::RequestRecord;
 use super::uptime::uptime_ms;
 
@@ -25,6 +27,8 @@ pub(crate) enum BodyError {
     Timeout,
     #[error("the client has sent nothing for {} s", BODY_IDLE_TIMEOUT.as_secs())]
     ClientIdle,
+    #[error("the client has not read the response for {} s", SEND_TIMEOUT.as_secs())]
+    SendTimeout,
     #[error(transparent)]
     Http(#[from] hyper::Error),
 }
@@ -54,6 +58,9 @@ pub(crate) struct RequestStream {
     /// Clients must keep sending, except in HTTP/2 bodies of unknown length, which can be long-lived streams.
     has_idle_timeout: bool,
     idle: Option<Pin<Box<Sleep>>>,
+    /// Ends a body without an idle timeout when the client does not read the response. For an HTTP/2 backend another task sends the body,
+    /// which would keep the streams of both sides open.
+    send_timeout: Option<oneshot::Receiver<()>>,
     /// The process uptime when the last chunk arrived.
     last_chunk_ms: Arc<AtomicU64>,
 }
@@ -65,6 +72,11 @@ impl RequestStream {
             allowed_bytes: bytes_max,
             has_idle_timeout,
             idle: None,
+            send_timeout: if has_idle_timeout {
+                None
+            } else {
+                send_timeout::subscribe()
+            },
             last_chunk_ms: Arc::new(AtomicU64::new(uptime_ms())),
         }
     }
@@ -94,6 +106,14 @@ impl Body for RequestStream {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = self.get_mut();
+        if let Some(receiver) = &mut this.send_timeout
+            && let Poll::Ready(expired) = Pin::new(receiver).poll(cx)
+        {
+            this.send_timeout = None;
+            if expired.is_ok() {
+                return Poll::Ready(Some(Err(BodyError::SendTimeout)));
+            }
+        }
         let Poll::Ready(frame) = Pin::new(&mut this.incoming).poll_frame(cx) else {
             return this.poll_idle(cx).map(|e| Some(Err(e)));
         };
@@ -157,7 +177,7 @@ fn take(bytes: &mut Bytes) -> Option<Frame<Bytes>> {
 pub(crate) struct ResponseBody {
     content: Content,
     record: RequestRecord,
-    /// Keeps an HTTP/2 connection from counting as idle.
+    /// Keeps an HTTP/2 connection from counting as idle; `None` with HTTP/1.1.
     active: Option<ActiveRequest>,
 }
 
@@ -255,7 +275,7 @@ impl Body for ResponseBody {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let this = self.get_mut();
-        match &mut this.content {
+        let frame = match &mut this.content {
             Content::Bytes(bytes) => {
                 this.record.add_bytes(bytes.len());
                 Poll::Ready(take(bytes).map(Ok))
@@ -268,7 +288,11 @@ impl Body for ResponseBody {
                 }
                 frame
             }
+        };
+        if this.active.is_some() {
+            send_timeout::observe_response_poll(frame.is_ready());
         }
+        frame
     }
 
     fn is_end_stream(&self) -> bool {

@@ -370,7 +370,7 @@ async fn read_body(
     }
     let read = stream.collect().await.map_err(|e| match e {
         BodyError::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
-        BodyError::ClientIdle => StatusCode::REQUEST_TIMEOUT,
+        BodyError::ClientIdle | BodyError::SendTimeout => StatusCode::REQUEST_TIMEOUT,
         BodyError::Http(_) | BodyError::Timeout => StatusCode::BAD_REQUEST,
     })?;
     Ok(RequestBody::Buffered(read.to_bytes()))

@@ -20,6 +20,8 @@ pub(crate) const BACKEND_WINDOW_BYTES: u32 = 32 << 20;
 pub(crate) const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The timeout between two chunks of a request body, except in HTTP/2 streams of unknown length.
 pub(crate) const BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a chunk of a response may wait for the flow-control window of an HTTP/2 client. The stream is then reset.
+pub(crate) const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long HTTP/2 connections may be idle before they are pinged, and the timeout for the reply.
 pub(crate) const PING_INTERVAL: Duration = Duration::from_secs(60);
 

@@ -15,7 +15,7 @@ use http::StatusCode;
 use http::header::{CONNECTION, HeaderValue};
 use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioIo, TokioTimer};
 use kontiki_base::{Backoff, CancellationToken};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -35,6 +35,7 @@ use super::limits::{
     PING_INTERVAL, STREAM_BYTES_MAX, STREAMS_MAX,
 };
 use super::proxy_protocol;
+use super::send_timeout::SendTimeoutExecutor;
 use super::server_tls::{Alert, HostTls, read_client_hello};
 use super::transport::{ReplayStream, Transport};
 use crate::config::ListenerProtocol;
@@ -215,7 +216,7 @@ async fn serve_http(
     });
     let io = TokioIo::new(transport);
     if let Some(activity) = activity {
-        let mut builder = http2::Builder::new(TokioExecutor::new());
+        let mut builder = http2::Builder::new(SendTimeoutExecutor);
         builder
             .timer(TokioTimer::new())
             .keep_alive_interval(PING_INTERVAL)

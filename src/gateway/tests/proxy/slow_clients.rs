@@ -6,13 +6,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use http::Request;
+use http::{Method, Request, Response};
 use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, Empty, StreamBody};
-use hyper::body::Frame;
-use hyper::client::conn::http2::{SendRequest, handshake};
+use hyper::body::{Frame, Incoming};
+use hyper::client::conn::http2::{Builder, SendRequest};
+use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use kontiki_gateway::config::{HttpRoute, ListenerProtocol};
+use kontiki_gateway::config::{Backend, BackendProtocol, HttpRoute, ListenerProtocol};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinHandle;
@@ -27,6 +28,8 @@ const STEPS_MAX: usize = 600;
 const PAUSE: Duration = Duration::from_millis(50);
 /// More than the buffers of the kernel and of the proxy hold together.
 const BUFFERED_BYTES_MAX: usize = 64 << 20;
+/// The flow-control window of each stream of the HTTP/2 client.
+const WINDOW_BYTES: u32 = 64 << 10;
 
 /// Advances the clock until the future completes.
 pub(crate) async fn eventually<T>(future: impl Future<Output = T>) -> T {
@@ -73,7 +76,9 @@ type Http2Sender = SendRequest<BoxBody<Bytes, Infallible>>;
 /// Opens an HTTP/2 connection that answers pings. The task ends with the connection.
 async fn connect_http2(gateway: &Gateway) -> (Http2Sender, JoinHandle<hyper::Result<()>>) {
     let stream = TokioIo::new(connect(gateway, "").await);
-    let (sender, connection) = handshake(TokioExecutor::new(), stream)
+    let (sender, connection) = Builder::new(TokioExecutor::new())
+        .initial_stream_window_size(WINDOW_BYTES)
+        .handshake(stream)
         .await
         .expect("HTTP/2");
     (sender, tokio::spawn(connection))
@@ -84,6 +89,17 @@ async fn get(sender: &mut Http2Sender) {
     let response = sender.send_request(request.expect("valid")).await;
     let body = response.expect("a response").into_body().collect().await;
     body.expect("a body");
+}
+
+/// Starts a response that lasts until its backend connection closes. Returns the client's body and that connection.
+async fn start_response(sender: &mut Http2Sender, listener: &TcpListener) -> (Incoming, TcpStream) {
+    let request = Request::get("http://shop/").body(Empty::new().boxed());
+    let response = sender.send_request(request.expect("valid"));
+    let (mut backend, _) = listener.accept().await.expect("accepted");
+    assert!(backend.read(&mut [0; 1024]).await.expect("a request") > 0);
+    let head = backend.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await;
+    head.expect("sent");
+    (response.await.expect("a response").into_body(), backend)
 }
 
 #[tokio::test]
@@ -148,4 +164,76 @@ async fn a_slow_reader_slows_its_backend_down() {
     // The kernel ends such a connection after its user timeout, and the proxy then releases the backend.
     drop(client);
     eventually(async { while backend.write(&chunk).await.is_ok() {} }).await;
+}
+
+#[tokio::test]
+async fn an_unread_http2_response_releases_its_backend_and_a_quiet_one_stays() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
+    let gateway = gateway(listener.local_addr().expect("an address"));
+    let (mut sender, _connection) = connect_http2(&gateway).await;
+    let burst = vec![0; 4 * WINDOW_BYTES as usize];
+
+    // The burst makes this stream wait for its window before it becomes quiet.
+    let (mut quiet, mut quiet_backend) = start_response(&mut sender, &listener).await;
+    let (sent, ()) = tokio::join!(quiet_backend.write_all(&burst), async {
+        let mut received_bytes = 0;
+        while received_bytes < burst.len() {
+            let frame = quiet.frame().await.expect("open").expect("a frame");
+            received_bytes += frame.data_ref().map_or(0, Bytes::len);
+        }
+    });
+    sent.expect("sent");
+
+    let (unread, mut backend) = start_response(&mut sender, &listener).await;
+    eventually(async { while backend.write(&burst).await.is_ok() {} }).await;
+    assert!(unread.collect().await.is_err(), "the stream is not reset");
+
+    quiet_backend.write_all(b"last").await.expect("sent");
+    drop(quiet_backend);
+    assert_eq!(quiet.collect().await.expect("a body").to_bytes(), "last");
+}
+
+#[tokio::test]
+async fn an_unread_http2_response_ends_the_request_body_at_an_http2_backend() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("bound");
+    let address = listener.local_addr().expect("an address");
+    let (bodies, mut received) = tokio::sync::mpsc::channel(1);
+    let service = service_fn(move |request: Request<Incoming>| {
+        let bodies = bodies.clone();
+        async move {
+            if request.method() == Method::GET {
+                std::future::pending::<()>().await;
+            }
+            bodies.send(request.into_body()).await.expect("received");
+            let chunk = Bytes::from(vec![0; 16 << 10]);
+            let frames = futures::stream::repeat_with(move || {
+                Ok::<_, Infallible>(Frame::data(chunk.clone()))
+            });
+            Ok::<_, Infallible>(Response::new(StreamBody::new(frames)))
+        }
+    });
+    tokio::spawn(async move {
+        let (stream, _) = listener.accept().await.expect("accepted");
+        let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+        tokio::spawn(builder.serve_connection(TokioIo::new(stream), service));
+    });
+    let gateway = gateway(address);
+    gateway.update(|config| {
+        let backend = Backend {
+            protocol: BackendProtocol::H2c,
+            ..endpoints(&[address])
+        };
+        config.backends.insert("web".into(), backend);
+    });
+    let (mut sender, _connection) = connect_http2(&gateway).await;
+    // This request keeps the connection from being closed as idle, which would also end the request body.
+    let request = Request::get("http://shop/").body(Empty::new().boxed());
+    let _unanswered = sender.send_request(request.expect("valid"));
+
+    let never = StreamBody::new(futures::stream::pending::<Result<Frame<Bytes>, Infallible>>());
+    let request = Request::post("http://shop/").body(BoxBody::new(never));
+    let response = sender.send_request(request.expect("valid")).await;
+    let _unread = response.expect("a response");
+    let body = received.recv().await.expect("a request");
+    assert!(eventually(body.collect()).await.is_err());
 }
