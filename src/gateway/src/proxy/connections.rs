@@ -176,6 +176,7 @@ impl Http1Connection {
         &mut self,
         request: Request<RequestBody>,
     ) -> Result<Response<Incoming>, TrySendError<Request<RequestBody>>> {
+        let is_buffered = matches!(request.body(), RequestBody::Buffered(_));
         let mut response = pin!(unconstrained(self.sender.try_send_request(request)));
         // Only `drive` completes the response, so the response needs no waker, which would cause a second poll of the task. Without
         // a waker it must be exempt from tokio's budget.
@@ -184,7 +185,18 @@ impl Http1Connection {
                 .as_mut()
                 .poll(&mut Context::from_waker(Waker::noop()))
         };
+        let mut expects_response = false;
         poll_fn(|cx| {
+            if expects_response {
+                // The body of a response keeps the waker that it was received with, and wakes it when a chunk is taken. With the task's
+                // waker every response would cause one more poll of the task.
+                self.drive(&mut Context::from_waker(Waker::noop()));
+                if let Poll::Ready(result) = poll_response() {
+                    return Poll::Ready(result);
+                }
+            }
+            // Without a body to stream, the next wake-up almost always comes from the response.
+            expects_response = is_buffered;
             self.drive(cx);
             let result = poll_response();
             if result.is_ready() || !self.has_ended {
