@@ -5,7 +5,7 @@
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
@@ -19,6 +19,7 @@ use kontiki_base::Tasks;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 use tokio::task::coop::unconstrained;
+use tokio::time::Sleep;
 
 use super::body::RequestBody;
 use super::client_tls::ClientTls;
@@ -117,6 +118,9 @@ pub(crate) struct Http1Connection {
     connection: Option<http1::Connection<TokioIo<Transport>, RequestBody>>,
     has_ended: bool,
     idle_since: Instant,
+    /// The timer for response headers, which the requests on this connection reuse: postponing a timer takes no lock, unlike starting
+    /// and cancelling one.
+    pub(crate) response_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl std::fmt::Debug for Http1Connection {
@@ -144,6 +148,7 @@ impl Http1Connection {
             connection: Some(connection),
             has_ended: false,
             idle_since: Instant::now(),
+            response_timer: None,
         }))
     }
 
