@@ -137,13 +137,12 @@ impl EndpointSet {
             count => self.endpoints.get(random.random_range(0..count)),
         };
         let (first, second) = (candidate()?, candidate()?);
-        let now = uptime_ms();
-        let best = if first.load(now) <= second.load(now) {
+        let best = if first.load() <= second.load() {
             first
         } else {
             second
         };
-        if !tried.contains(&best.address) && !best.is_avoided(now) {
+        if !tried.contains(&best.address) && !best.is_avoided() {
             return Some(best.activate());
         }
         let mut left: Vec<&Arc<Endpoint>> = self
@@ -151,8 +150,10 @@ impl EndpointSet {
             .iter()
             .filter(|e| !tried.contains(&e.address))
             .collect();
-        if left.iter().any(|e| !e.is_avoided(now)) {
-            left.retain(|e| !e.is_avoided(now));
+        let healthy: Vec<&Arc<Endpoint>> =
+            left.iter().copied().filter(|e| !e.is_avoided()).collect();
+        if !healthy.is_empty() {
+            left = healthy;
         }
         let chosen = left.get(random.random_range(0..left.len().max(1)))?;
         Some(chosen.activate())
@@ -169,7 +170,7 @@ impl EndpointSet {
             .filter_map(|p| p.trim().split_once('='));
         let (_, value) = pairs.find(|(n, _)| n == name)?;
         let endpoint = self.endpoints.iter().find(|e| e.cookie_value == value)?;
-        (!endpoint.is_avoided(uptime_ms())).then(|| endpoint.activate())
+        (!endpoint.is_avoided()).then(|| endpoint.activate())
     }
 }
 
@@ -189,14 +190,15 @@ impl Endpoint {
         InFlightGuard(self.clone())
     }
 
-    fn load(&self, now_ms: u64) -> (bool, usize) {
-        (self.is_avoided(now_ms), self.active.load(Ordering::Relaxed))
+    fn load(&self) -> (bool, usize) {
+        (self.is_avoided(), self.active.load(Ordering::Relaxed))
     }
 
-    fn is_avoided(&self, now_ms: u64) -> bool {
+    /// Whether a connection has failed recently. The clock is read only after a failure.
+    fn is_avoided(&self) -> bool {
         let failed_at = self.failed_at.load(Ordering::Relaxed);
         failed_at > 0
-            && u128::from(now_ms.saturating_sub(failed_at)) < FAILED_ENDPOINT_DELAY.as_millis()
+            && u128::from(uptime_ms().saturating_sub(failed_at)) < FAILED_ENDPOINT_DELAY.as_millis()
     }
 
     /// Records whether the endpoint accepts connections.

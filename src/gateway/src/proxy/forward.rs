@@ -85,7 +85,7 @@ pub(crate) async fn respond(
         Ok(found) => found,
         Err(status) => return answer(status.into(), None, record),
     };
-    record.set_host(host.to_str().unwrap_or_default());
+    record.set_host(&host);
     record.set_object_stats(&route.object_stats);
     let routed = RoutedRequest {
         shared,

@@ -97,17 +97,16 @@ impl OutgoingRequest {
         is_tls: bool,
         needs_copy: bool,
     ) -> Option<OutgoingRequest> {
-        let path = head
-            .uri
-            .path_and_query()
-            .cloned()
-            .unwrap_or_else(|| PathAndQuery::from_static("/"));
+        let path_of = |uri: &Uri| {
+            let path = uri.path_and_query().cloned();
+            path.unwrap_or_else(|| PathAndQuery::from_static("/"))
+        };
         if with_http2 {
             head.headers.remove(HOST);
             let mut uri = http::uri::Parts::default();
             uri.scheme = Some(if is_tls { Scheme::HTTPS } else { Scheme::HTTP });
             uri.authority = Some(Authority::try_from(host.as_bytes()).ok()?);
-            uri.path_and_query = Some(path);
+            uri.path_and_query = Some(path_of(&head.uri));
             head.uri = Uri::from_parts(uri).ok()?;
             head.version = Version::HTTP_2;
         } else {
@@ -120,7 +119,9 @@ impl OutgoingRequest {
                     .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
             }
             head.headers.insert(HOST, host);
-            head.uri = Uri::from(path);
+            if head.uri.authority().is_some() {
+                head.uri = Uri::from(path_of(&head.uri));
+            }
             head.version = Version::HTTP_11;
         }
         let (copy, last_chunk_ms) = match &body {

@@ -188,7 +188,8 @@ struct LogLine {
 #[derive(Debug)]
 pub(crate) struct RequestRecord {
     stats: Arc<Stats>,
-    source: Arc<RouteObjectStats>,
+    /// `None` until the request has matched a route.
+    source: Option<Arc<RouteObjectStats>>,
     started: Instant,
     status: u16,
     bytes_sent: u64,
@@ -224,7 +225,7 @@ impl RequestRecord {
         });
         RequestRecord {
             stats: stats.clone(),
-            source: stats.no_route.clone(),
+            source: None,
             started: Instant::now(),
             status: CLIENT_CLOSED_REQUEST,
             bytes_sent: 0,
@@ -232,14 +233,14 @@ impl RequestRecord {
         }
     }
 
-    pub(crate) fn set_host(&mut self, host: &str) {
+    pub(crate) fn set_host(&mut self, host: &http::HeaderValue) {
         if let Some(line) = &mut self.line {
-            host.clone_into(&mut line.host);
+            host.to_str().unwrap_or_default().clone_into(&mut line.host);
         }
     }
 
     pub(crate) fn set_object_stats(&mut self, source: &Arc<RouteObjectStats>) {
-        self.source = source.clone();
+        self.source = Some(source.clone());
     }
 
     pub(crate) fn set_request_id(&mut self, id: &http::HeaderValue) {
@@ -266,7 +267,8 @@ impl RequestRecord {
 impl Drop for RequestRecord {
     fn drop(&mut self) {
         let elapsed = self.started.elapsed();
-        self.stats.count(&self.source, self.status);
+        let source = self.source.as_ref().unwrap_or(&self.stats.no_route);
+        self.stats.count(source, self.status);
         self.stats.seconds.observe(elapsed.as_secs_f64());
         let (Some(mut line), Some(log)) = (self.line.take(), &self.stats.log) else {
             return;
@@ -274,7 +276,7 @@ impl Drop for RequestRecord {
         line.status = self.status;
         line.bytes_sent = self.bytes_sent;
         line.duration_ms = elapsed.as_micros() as f64 / 1000.0;
-        line.source.clone_from(&self.source.name);
+        line.source.clone_from(&source.name);
         let text = serde_json::to_string(&line).map(|text| text + "\n");
         if text.is_ok_and(|text| log.try_send(text).is_err()) {
             self.stats.unlogged.inc();
