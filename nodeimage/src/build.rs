@@ -125,10 +125,10 @@ fn build_files(
     scope: Scope,
     mut report: impl FnMut(&str, u128),
 ) -> Result<Image> {
-    let mut last = Instant::now();
+    let mut step_start = Instant::now();
     let mut step = |name: &str| {
-        report(name, last.elapsed().as_millis());
-        last = Instant::now();
+        report(name, step_start.elapsed().as_millis());
+        step_start = Instant::now();
     };
     let _guard = lock::lock_dir(&inputs.out)?;
     let (image, fingerprint) = (Image::in_dir(&inputs.out), fingerprint(inputs, scope)?);
@@ -172,6 +172,7 @@ fn build_files(
         step("compressed disk");
         let document = sbom::document(&inputs.lock, &contents.root, &fingerprint)?;
         fs::write(&image.sbom, format!("{document:#}\n"))?;
+        // All files but the last, which is the checksum file itself.
         fs::write(&image.checksums, checksums(&image.files()[..7])?)?;
         step("manifest");
     }
@@ -206,8 +207,8 @@ fn fingerprint(inputs: &BuildInputs, scope: Scope) -> Result<String> {
     let builder = std::env::current_exe()?;
     let programs = checksums(&[&builder, &inputs.stage1, &inputs.program])?;
     let options = format!("{scope:?} {}\n", inputs.compression_level);
-    let all = format!("{programs}{options}{}", inputs.lock.text());
-    Ok(lock::hex(&digest(&SHA256, all.as_bytes())))
+    let text = format!("{programs}{options}{}", inputs.lock.text());
+    Ok(lock::hex(&digest(&SHA256, text.as_bytes())))
 }
 
 /// Writes the tree as a squashfs file system.

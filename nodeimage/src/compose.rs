@@ -81,13 +81,13 @@ pub(crate) fn compose(
     let (kernel, packages) = packages
         .split_first()
         .context("the package list has no kernel")?;
-    let (mut root, mut available) = (FileTree::default(), FileTree::default());
+    let (mut root, mut library_files) = (FileTree::default(), FileTree::default());
     for (recipe, package) in PACKAGES.iter().zip(packages) {
         let copyright = format!("/usr/share/doc/{}/copyright", recipe.name);
         let is_library = |p: &Path| recipe.files.is_empty() && is_library(p);
         let is_wanted = |p: &Path| {
-            let is = |f: &&str| p == Path::new(f) || f.ends_with('/') && p.starts_with(f);
-            recipe.files.iter().any(is) || p == Path::new(&copyright)
+            let selects = |f: &&str| p == Path::new(f) || f.ends_with('/') && p.starts_with(f);
+            recipe.files.iter().any(selects) || p == Path::new(&copyright)
         };
         let files = deb::unpack(package, |p| is_wanted(p) || is_library(p))?;
         for file in recipe.files {
@@ -96,21 +96,21 @@ pub(crate) fn compose(
             }
         }
         for (path, entry) in files.entries() {
-            let into = if is_library(path) {
-                &mut available
+            let target_tree = if is_library(path) {
+                &mut library_files
             } else {
                 &mut root
             };
-            into.insert(path, entry.clone());
+            target_tree.insert(path, entry.clone());
         }
     }
     let mut efi = FileTree::default();
     root.move_subtree_to(Path::new("/usr/lib/systemd/boot/efi"), &mut efi);
     certificates(&mut root)?;
     root.data(PROGRAM, strip_debug_info(program)?, 0o755);
-    libraries::add(&mut root, &available)?;
+    libraries::add(&mut root, &library_files)?;
     let (kernel, modules) = self::kernel(kernel)?;
-    let initramfs = initramfs(&modules, stage1, &available)?;
+    let initramfs = initramfs(&modules, stage1, &library_files)?;
     for (path, entry) in modules.entries() {
         root.insert(path, entry.clone());
     }
@@ -144,10 +144,10 @@ pub fn strip_debug_info(program: &Path) -> Result<Vec<u8>> {
 
 /// Concatenates all CA certificates into the bundle that programs expect.
 fn certificates(root: &mut FileTree) -> Result<()> {
-    let mut all = FileTree::default();
-    root.move_subtree_to(Path::new("/usr/share/ca-certificates"), &mut all);
+    let mut ca_files = FileTree::default();
+    root.move_subtree_to(Path::new("/usr/share/ca-certificates"), &mut ca_files);
     let mut bundle = Vec::new();
-    for (_, entry) in all.entries() {
+    for (_, entry) in ca_files.entries() {
         if let FileEntry::File { contents, .. } = entry {
             bundle.extend_from_slice(contents);
         }
@@ -207,12 +207,12 @@ fn kernel(package: &Path) -> Result<(Vec<u8>, FileTree)> {
         .arg("-b")
         .arg(scratch.path())
         .arg(&release))?;
-    let lists = scratch.path().join("lib/modules").join(&release);
-    for list in std::fs::read_dir(&lists)? {
-        let list = list?;
-        if list.file_type()?.is_file() {
-            let to = Path::new(MODULES).join(&release).join(list.file_name());
-            modules.data(to, std::fs::read(list.path())?, 0o644);
+    let index_dir = scratch.path().join("lib/modules").join(&release);
+    for index_file in std::fs::read_dir(&index_dir)? {
+        let index_file = index_file?;
+        if index_file.file_type()?.is_file() {
+            let to = Path::new(MODULES).join(&release).join(index_file.file_name());
+            modules.data(to, std::fs::read(index_file.path())?, 0o644);
         }
     }
     Ok((image, modules))
@@ -220,32 +220,32 @@ fn kernel(package: &Path) -> Result<(Vec<u8>, FileTree)> {
 
 /// The kernel release, which is the name of the modules' directory.
 fn release(modules: &FileTree) -> Result<String> {
-    let mut below = modules
+    let mut dir_names = modules
         .entries()
         .filter_map(|(p, _)| p.strip_prefix(MODULES).ok()?.iter().next());
-    let release = below.next().context("the kernel has no modules")?;
+    let release = dir_names.next().context("the kernel has no modules")?;
     Ok(release.to_string_lossy().into_owned())
 }
 
 /// The initramfs: process 1 with its libraries, and the modules that it loads, numbered in load order.
-fn initramfs(modules: &FileTree, stage1: &Path, available: &FileTree) -> Result<FileTree> {
+fn initramfs(modules: &FileTree, stage1: &Path, library_files: &FileTree) -> Result<FileTree> {
     let mut tree = FileTree::default();
     tree.data("/init", strip_debug_info(stage1)?, 0o755);
-    libraries::add(&mut tree, available)?;
+    libraries::add(&mut tree, library_files)?;
     tree.link("/lib64", "usr/lib64");
     tree.link("/lib", "usr/lib");
     for directory in ["/dev", "/modules", "/proc", "/root", "/sys"] {
         tree.insert(directory, FileEntry::Directory);
     }
-    let below = Path::new(MODULES).join(release(modules)?);
-    let list = modules.contents(&below.join("modules.dep"))?;
-    for (i, path) in load_order(&String::from_utf8_lossy(list), &INITRAMFS_MODULES)
+    let release_dir = Path::new(MODULES).join(release(modules)?);
+    let modules_dep = modules.contents(&release_dir.join("modules.dep"))?;
+    for (i, path) in load_order(&String::from_utf8_lossy(modules_dep), &INITRAMFS_MODULES)
         .iter()
         .enumerate()
     {
         let name = Path::new(path).file_name().unwrap_or_default();
         let to = format!("/modules/{i:02}-{}", name.to_string_lossy());
-        tree.data(to, modules.contents(&below.join(path))?, 0o644);
+        tree.data(to, modules.contents(&release_dir.join(path))?, 0o644);
     }
     Ok(tree)
 }

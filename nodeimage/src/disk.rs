@@ -80,8 +80,9 @@ pub(crate) fn write(to: &Path, esp_files: &BTreeMap<String, Vec<u8>>, root: &Pat
     let partitions = partitions();
     table.update_partitions(partitions.clone())?;
     table.write()?;
+    // Partition numbers count from 1 and indexes of `PARTITIONS` from 0: the ESP is number 1, the first slot number 2.
     let start = |number: u32| partitions[&number].first_lba * SECTOR_BYTES;
-    let size = |at: usize| PARTITIONS[at].size_mib * MIB;
+    let size = |index: usize| PARTITIONS[index].size_mib * MIB;
     write_sparse(&file, start(1), &esp(esp_files, size(0))?)?;
     let root = std::fs::read(root)?;
     ensure!(
@@ -157,11 +158,11 @@ fn fat_volume(
 }
 
 /// Writes only chunks that contain data, so that the file stays sparse.
-fn write_sparse(file: &File, at: u64, bytes: &[u8]) -> Result<()> {
+fn write_sparse(file: &File, offset: u64, bytes: &[u8]) -> Result<()> {
     const CHUNK_BYTES: usize = 64 << 10;
     for (chunk, i) in bytes.chunks(CHUNK_BYTES).zip(0u64..) {
         if chunk.iter().any(|b| *b != 0) {
-            file.write_all_at(chunk, at + i * CHUNK_BYTES as u64)?;
+            file.write_all_at(chunk, offset + i * CHUNK_BYTES as u64)?;
         }
     }
     Ok(())

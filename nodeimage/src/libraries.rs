@@ -27,7 +27,7 @@ pub(crate) fn add(tree: &mut FileTree, available: &FileTree) -> Result<()> {
         }
     }
     while let Some((file, needs)) = pending.pop() {
-        let mut known: BTreeSet<String> = BTreeSet::new();
+        let mut provided: BTreeSet<String> = BTreeSet::new();
         for name in &needs.libraries {
             let path = match name.strip_prefix('/') {
                 // The dynamic loader, by its absolute path.
@@ -37,13 +37,13 @@ pub(crate) fn add(tree: &mut FileTree, available: &FileTree) -> Result<()> {
             let contents = available.contents(&path).with_context(|| {
                 format!("{file} needs {name}, but no package in the recipe provides it")
             })?;
-            known.extend(versions(contents));
+            provided.extend(versions(contents));
             if tree.get(&path).is_none() {
                 pending.push((name.clone(), self::needs(contents)?));
                 copy(tree, available, &path);
             }
         }
-        if let Some(missing) = needs.versions.difference(&known).next() {
+        if let Some(missing) = needs.versions.difference(&provided).next() {
             bail!(
                 "{file} needs {missing}, which the image's libraries do not provide; build it on the Debian release that the image is based on"
             );

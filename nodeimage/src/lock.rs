@@ -106,8 +106,8 @@ impl PackageLock {
     /// # Errors
     /// The lock file has no kernel.
     pub fn kernel(&self) -> Result<&LockedPackage> {
-        let mut all = self.packages.iter();
-        all.find(|p| p.name.starts_with("linux-image-"))
+        let mut packages = self.packages.iter();
+        packages.find(|p| p.name.starts_with("linux-image-"))
             .context("the lock file has no kernel")
     }
 
@@ -158,10 +158,10 @@ impl PackageLock {
 /// # Errors
 /// The directory cannot be created or locked.
 pub fn lock_dir(directory: &Path) -> Result<File> {
-    let name = || format!("cannot use {}", directory.display());
-    fs::create_dir_all(directory).with_context(name)?;
-    let file = File::open(directory).with_context(name)?;
-    rustix::fs::flock(&file, FlockOperation::LockExclusive).with_context(name)?;
+    let unusable = || format!("cannot use {}", directory.display());
+    fs::create_dir_all(directory).with_context(unusable)?;
+    let file = File::open(directory).with_context(unusable)?;
+    rustix::fs::flock(&file, FlockOperation::LockExclusive).with_context(unusable)?;
     Ok(file)
 }
 
@@ -243,10 +243,10 @@ pub fn newest(cache: &Path, kernel: &str) -> Result<PackageLock> {
         .into_iter()
         .chain(PACKAGES.map(|p| p.name))
         .collect();
-    let all = apt.show(&names)?;
+    let apt_output = apt.show(&names)?;
     let packages = names.iter().map(|name| {
-        let mut shown = all.split("\n\n");
-        let text = shown.find(|t| field(t, "Package").is_ok_and(|n| n == *name));
+        let mut stanzas = apt_output.split("\n\n");
+        let text = stanzas.find(|t| field(t, "Package").is_ok_and(|n| n == *name));
         let text = text.with_context(|| format!("Debian {RELEASE} has no package {name}"))?;
         let get = |key| field(text, key).map(str::to_owned);
         Ok(LockedPackage {

@@ -62,11 +62,11 @@ fn run(args: Args) -> Result<()> {
             out,
             cache,
         } => {
-            let beside = std::env::current_exe()?;
+            let this_program = std::env::current_exe()?;
             let inputs = BuildInputs {
                 lock: PackageLock::read(Path::new(lock::FILE))?,
-                program: program.unwrap_or_else(|| beside.with_file_name("kontiki")),
-                stage1: beside.with_file_name("kontiki-stage1"),
+                program: program.unwrap_or_else(|| this_program.with_file_name("kontiki")),
+                stage1: this_program.with_file_name("kontiki-stage1"),
                 compression_level: COMPRESSION_LEVEL,
                 out: out.unwrap_or_else(|| cache.join("image")),
                 cache: cache.join("packages"),

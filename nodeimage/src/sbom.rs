@@ -73,8 +73,8 @@ pub(crate) fn document(lock: &PackageLock, root: &FileTree, fingerprint: &str) -
 
 /// The short names of the licences in a package's copyright file.
 fn debian_licences(name: &str, root: &FileTree) -> Vec<String> {
-    let at = format!("/usr/share/doc/{name}/copyright");
-    let Ok(text) = root.contents(Path::new(&at)) else {
+    let path = format!("/usr/share/doc/{name}/copyright");
+    let Ok(text) = root.contents(Path::new(&path)) else {
         // The copyright file is a link to the file of another package from the same source.
         return vec!["none of its own".into()];
     };

@@ -34,26 +34,26 @@ fn main() -> ExitCode {
 }
 
 fn run() -> Result<Infallible> {
-    for (kind, at) in [("devtmpfs", "/dev"), ("proc", "/proc"), ("sysfs", "/sys")] {
+    for (kind, mount_point) in [("devtmpfs", "/dev"), ("proc", "/proc"), ("sysfs", "/sys")] {
         let flags = MountFlags::NOSUID;
-        mount(kind, at, kind, flags, None).with_context(|| format!("cannot mount {at}"))?;
+        mount(kind, mount_point, kind, flags, None).with_context(|| format!("cannot mount {mount_point}"))?;
     }
     load_modules()?;
-    let line = fs::read_to_string("/proc/cmdline")?;
-    let wanted = line
+    let cmdline = fs::read_to_string("/proc/cmdline")?;
+    let root_spec = cmdline
         .split_whitespace()
         .find_map(|a| a.strip_prefix("root="));
-    let wanted = wanted.context("the kernel's command line has no root=")?;
-    if let Err(e) = mount_root(wanted) {
+    let root_spec = root_spec.context("the kernel's command line has no root=")?;
+    if let Err(e) = mount_root(root_spec) {
         let other = SLOTS
             .iter()
-            .find(|s| SLOTS.contains(&wanted) && **s != wanted);
+            .find(|s| SLOTS.contains(&root_spec) && **s != root_spec);
         let Some(other) = other else { return Err(e) };
         log(&format!("{e:#}; trying {other}"));
         mount_root(other)?;
     }
-    for at in ["/dev", "/proc", "/sys"] {
-        mount_move(at, format!("{NEW_ROOT}{at}")).with_context(|| format!("cannot move {at}"))?;
+    for mount_point in ["/dev", "/proc", "/sys"] {
+        mount_move(mount_point, format!("{NEW_ROOT}{mount_point}")).with_context(|| format!("cannot move {mount_point}"))?;
     }
     // The initramfs stays mounted below the root; removing its files frees their memory.
     for path in ["/init", "/modules", "/usr"] {
@@ -84,35 +84,35 @@ fn load_modules() -> Result<()> {
     Ok(())
 }
 
-fn mount_root(wanted: &str) -> Result<()> {
+fn mount_root(root_spec: &str) -> Result<()> {
     let start = Instant::now();
     let device = loop {
-        if let Some(device) = find(wanted) {
+        if let Some(device) = find(root_spec) {
             break device;
         }
         if start.elapsed() > DISK_TIMEOUT {
-            bail!("disk {wanted} not found; available disks: {}", disks());
+            bail!("disk {root_spec} not found; available disks: {}", disks());
         }
         std::thread::park_timeout(DISK_POLL_INTERVAL);
     };
     mount(&device, NEW_ROOT, "squashfs", MountFlags::RDONLY, None)
-        .with_context(|| format!("{wanted} ({}) has no root file system", device.display()))?;
+        .with_context(|| format!("{root_spec} ({}) has no root file system", device.display()))?;
     // The other slot may contain another version, whose modules do not fit this kernel.
     let release = rustix::system::uname();
     let modules = format!("/usr/lib/modules/{}", release.release().to_string_lossy());
     for required in [INIT, &modules] {
         if !Path::new(NEW_ROOT).join(&required[1..]).exists() {
             rustix::mount::unmount(NEW_ROOT, rustix::mount::UnmountFlags::empty())?;
-            bail!("{wanted} has no {required}");
+            bail!("{root_spec} has no {required}");
         }
     }
     Ok(())
 }
 
 /// The device, if it has appeared.
-fn find(wanted: &str) -> Option<PathBuf> {
-    let Some(label) = wanted.strip_prefix("PARTLABEL=") else {
-        return Path::new(wanted).exists().then(|| wanted.into());
+fn find(root_spec: &str) -> Option<PathBuf> {
+    let Some(label) = root_spec.strip_prefix("PARTLABEL=") else {
+        return Path::new(root_spec).exists().then(|| root_spec.into());
     };
     let devices = fs::read_dir("/sys/class/block").ok()?.flatten();
     let mut matching = devices.filter(|d| {

@@ -62,9 +62,9 @@ impl FileTree {
     /// # Errors
     /// The file cannot be read.
     pub fn file(&mut self, from: &Path, at: &Path) -> Result<()> {
-        let name = || format!("cannot read {}", from.display());
-        let contents = fs::read(from).with_context(name)?;
-        let permissions = fs::metadata(from).with_context(name)?.permissions();
+        let unreadable = || format!("cannot read {}", from.display());
+        let contents = fs::read(from).with_context(unreadable)?;
+        let permissions = fs::metadata(from).with_context(unreadable)?.permissions();
         self.data(at, contents, permissions.mode() & 0o777);
         Ok(())
     }
@@ -88,8 +88,8 @@ impl FileTree {
 
     /// Moves the contents of a directory to the root of another tree.
     pub fn move_subtree_to(&mut self, directory: &Path, to: &mut FileTree) {
-        let below = self.0.extract_if(.., |p, _| p.starts_with(directory));
-        for (path, entry) in below {
+        let subtree = self.0.extract_if(.., |p, _| p.starts_with(directory));
+        for (path, entry) in subtree {
             if let Ok(rest) = path.strip_prefix(directory)
                 && rest != Path::new("")
             {
@@ -130,9 +130,9 @@ impl FileTree {
     ///
     /// # Errors
     /// An entry cannot be written.
-    pub fn unpack(&self, below: &Path) -> io::Result<()> {
+    pub fn unpack(&self, directory: &Path) -> io::Result<()> {
         for (path, entry) in self.entries() {
-            let to = below.join(path.strip_prefix("/").unwrap_or(path));
+            let to = directory.join(path.strip_prefix("/").unwrap_or(path));
             match entry {
                 FileEntry::Directory => fs::create_dir_all(to)?,
                 FileEntry::File { contents, .. } => fs::write(to, contents)?,

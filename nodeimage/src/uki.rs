@@ -36,14 +36,14 @@ pub(crate) fn pack(stub: &[u8], image: &Image) -> Result<()> {
         (".initrd", image.initrd.clone()),
     ];
     let mut objcopy = Command::new("objcopy");
-    let mut at = FIRST_SECTION_ADDRESS;
+    let mut address = FIRST_SECTION_ADDRESS;
     for (name, contents) in &sections {
         let size = fs::metadata(contents)
             .with_context(|| format!("cannot read {}", contents.display()))?
             .len();
         objcopy.args(["--add-section", &format!("{name}={}", contents.display())]);
-        objcopy.args(["--change-section-vma", &format!("{name}={at:#x}")]);
-        at += size.next_multiple_of(PAGE_BYTES);
+        objcopy.args(["--change-section-vma", &format!("{name}={address:#x}")]);
+        address += size.next_multiple_of(PAGE_BYTES);
     }
     run(objcopy.arg(file("stub", stub)?).arg(&image.uki))?;
     let mut packed = fs::read(&image.uki)?;

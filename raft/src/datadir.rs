@@ -170,6 +170,7 @@ impl DataDir {
                 lock(path, &file)?;
                 restrict()?;
                 let database = path.join(active(path)?);
+                // Every RocksDB directory has a file `CURRENT`.
                 if ready && !database.join("CURRENT").exists() {
                     return Err(OpenError::CorruptDatabase {
                         path: database,

@@ -151,17 +151,17 @@ impl Recovery {
         let snapshots = SnapshotTransfers::new(Arc::clone(&self.db), self.path.clone());
         let transport = GrpcTransport::new(self.dir.owner().clone(), peers, snapshots);
         let transport = &transport;
-        let own = self.node_id();
-        let others = self.members().into_iter().filter(|(id, ..)| *id != own);
+        let own_id = self.node_id();
+        let others = self.members().into_iter().filter(|(id, ..)| *id != own_id);
         join_all(others.map(|(id, member, _)| async move {
             let target = PeerTarget {
                 id,
                 address: member.address.clone(),
             };
-            let called = transport
+            let response = transport
                 .call(&target, PeerRequest::ReadIndex, PEER_TIMEOUT)
                 .await;
-            (member, verdict(called))
+            (member, verdict(response))
         }))
         .await
     }
@@ -173,8 +173,8 @@ impl Recovery {
     /// unchanged then.
     pub fn run(self, member: Member) -> Result<Recovered, OpenError> {
         let staged = staging::sibling_path(&self.path, ".recovering")?;
-        if let Some(left) = staging::clear(&staged)? {
-            tracing::warn!(path = %left.display(), "an interrupted recovery has left this directory; it is not needed if this one succeeds");
+        if let Some(leftover) = staging::clear(&staged)? {
+            tracing::warn!(path = %leftover.display(), "an interrupted recovery has left this directory; it is not needed if this one succeeds");
         }
         let mut dir = DataDir::open(&staged, None, &Bootstrap::NewCluster)?;
         let database = dir.database();
@@ -213,12 +213,13 @@ impl Recovery {
         let vote: Option<Vote> = db
             .get_meta(keys::META_VOTE)
             .map_err(|error| corrupt(database, &error))?;
-        let voted = vote.map_or(0, |vote| vote.leader_id.term);
+        let vote_term = vote.map_or(0, |vote| vote.leader_id.term);
         // As if this member had been elected once more, and had crashed after it logged the change.
         let leader = LeaderId {
-            term: voted.max(self.last.leader_id.term) + 1,
+            term: vote_term.max(self.last.leader_id.term) + 1,
             voted_for: node_id,
         };
+        // `true`: the vote is committed, as after a won election.
         let vote = <Vote as RaftVote>::from_leader_id(leader, true);
         let advance = Command::Advance {
             revisions: REVISIONS_SKIPPED,
@@ -264,8 +265,8 @@ fn newest_membership(
     Ok(membership)
 }
 
-fn verdict(called: Result<PeerResponse, PeerCallError>) -> PeerQuorumStatus {
-    match called {
+fn verdict(response: Result<PeerResponse, PeerCallError>) -> PeerQuorumStatus {
+    match response {
         Ok(PeerResponse::ReadIndex(_)) => PeerQuorumStatus::HasQuorum,
         Ok(PeerResponse::NotMember) => PeerQuorumStatus::Removed,
         Ok(PeerResponse::NotLeader(leader)) => PeerQuorumStatus::NoQuorum(leader.map_or_else(

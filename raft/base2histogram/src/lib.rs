@@ -47,12 +47,12 @@ impl<T> Histogram<T> {
 
     /// The lower limit of the bucket that contains the percentile `share` (0 to 1); 0 if the histogram is empty.
     pub fn percentile(&self, share: f64) -> u64 {
-        let wanted = (self.total() as f64 * share).max(1.0);
+        let rank = (self.total() as f64 * share).max(1.0);
         let mut seen = 0;
-        for (at, count) in self.counts.iter().enumerate() {
+        for (index, count) in self.counts.iter().enumerate() {
             seen += count;
-            if seen as f64 >= wanted {
-                return lowest(at);
+            if seen as f64 >= rank {
+                return lowest(index);
             }
         }
         0

@@ -75,7 +75,7 @@ impl Kind {
     }
 }
 
-/// Compression of the stored contents.
+/// The values of the compression byte in a frame's head.
 const PLAIN: u8 = 0;
 const LZ4: u8 = 1;
 
@@ -200,11 +200,11 @@ impl<R: Read> FrameReader<R> {
             stored: Vec::new(),
         };
         let mut start = [0; MAGIC.len() + 1];
-        let got = reader.fill(&mut start)?;
-        if got < MAGIC.len() || start[..MAGIC.len()] != *MAGIC {
+        let filled = reader.fill(&mut start)?;
+        if filled < MAGIC.len() || start[..MAGIC.len()] != *MAGIC {
             return Err(BackupError::NotABackup);
         }
-        if got < start.len() {
+        if filled < start.len() {
             return Err(reader.truncated("its first bytes"));
         }
         match start[MAGIC.len()] {
@@ -223,18 +223,18 @@ impl<R: Read> FrameReader<R> {
 
     /// Reads until the buffer is full or the input ends. Returns the number of bytes.
     fn fill(&mut self, buffer: &mut [u8]) -> Result<usize, BackupError> {
-        let mut got = 0;
-        while got < buffer.len() {
-            match self.input.read(&mut buffer[got..]) {
+        let mut filled = 0;
+        while filled < buffer.len() {
+            match self.input.read(&mut buffer[filled..]) {
                 Ok(0) => break,
-                Ok(read) => got += read,
+                Ok(read) => filled += read,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(read_error(error)),
             }
         }
-        self.hash.update(&buffer[..got]);
-        self.offset += got as u64;
-        Ok(got)
+        self.hash.update(&buffer[..filled]);
+        self.offset += filled as u64;
+        Ok(filled)
     }
 
     fn truncated(&self, part: &str) -> BackupError {

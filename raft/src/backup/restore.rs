@@ -208,6 +208,7 @@ fn put_position(
             time_ms,
         },
     };
+    // `true`: the vote is committed, as after a won election.
     let vote = <Vote as RaftVote>::from_leader_id(leader, true);
     batch.put(
         ColumnFamily::Meta,

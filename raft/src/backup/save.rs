@@ -141,6 +141,7 @@ pub(crate) fn unapplied_entries(applied: &AppliedState, last: Option<LogId>) -> 
     next(last).saturating_sub(next(applied.last))
 }
 
+/// Opens the database. A missing one is created if `create` is true, and is an error otherwise.
 pub(crate) fn open_database(path: &Path, create: bool) -> Result<Arc<Db>, OpenError> {
     Db::open(path, create)
         .map(Arc::new)

@@ -29,9 +29,9 @@ pub(crate) fn clear(staged: &Path) -> Result<Option<PathBuf>, OpenError> {
         // Fails while another process has locked the directory.
         drop(DataDir::open(staged, None, &Bootstrap::Never)?);
         if owner.ready {
-            let left = sibling_path(staged, &format!("-{}", owner.cluster))?;
-            rename(staged, &left)?;
-            return Ok(Some(left));
+            let kept_path = sibling_path(staged, &format!("-{}", owner.cluster))?;
+            rename(staged, &kept_path)?;
+            return Ok(Some(kept_path));
         }
     }
     remove(staged)?;

@@ -45,36 +45,36 @@ pub(super) async fn observers_see_changes_before_writes_return(store: &impl Stor
     )
     .await;
     commit(store, vec![delete("/a/2")]).await;
-    let own = Arc::new(RecordingObserver::default());
-    let all = Arc::new(RecordingObserver::default());
-    let own_registration = store.observe(Range::prefix("/a/"), own.clone()).unwrap();
-    let _all_registration = store.observe(Range::all(), all.clone()).unwrap();
+    let of_prefix = Arc::new(RecordingObserver::default());
+    let of_all_keys = Arc::new(RecordingObserver::default());
+    let prefix_registration = store.observe(Range::prefix("/a/"), of_prefix.clone()).unwrap();
+    let _all_registration = store.observe(Range::all(), of_all_keys.clone()).unwrap();
     assert_eq!(
-        pairs(&own.state.lock()),
+        pairs(&of_prefix.state.lock()),
         [("/a/1".to_owned(), "1".to_owned())]
     );
-    assert_eq!(*own.state_revision.lock(), Some(Revision(2)));
-    assert_eq!(all.state.lock().len(), 2);
+    assert_eq!(*of_prefix.state_revision.lock(), Some(Revision(2)));
+    assert_eq!(of_all_keys.state.lock().len(), 2);
 
     for n in 3..=20u64 {
         let key = if n % 2 == 0 { "/a/1" } else { "/b/1" };
         let revision = commit(store, vec![put(key, &n.to_string())]).await;
         assert_eq!(
-            all.revisions().last(),
+            of_all_keys.revisions().last(),
             Some(&revision.0),
             "the observer has the change before the answer"
         );
         assert!(store.applied_revision() >= revision);
     }
-    assert_eq!(all.revisions(), (3..=20).collect::<Vec<_>>());
+    assert_eq!(of_all_keys.revisions(), (3..=20).collect::<Vec<_>>());
     assert_eq!(
-        own.revisions(),
+        of_prefix.revisions(),
         (3..=20).filter(|n| n % 2 == 0).collect::<Vec<_>>()
     );
-    drop(own_registration);
+    drop(prefix_registration);
     commit(store, vec![put("/a/1", "x")]).await;
-    assert_eq!(own.revisions().last(), Some(&20));
-    assert_eq!(all.revisions().last(), Some(&21));
+    assert_eq!(of_prefix.revisions().last(), Some(&20));
+    assert_eq!(of_all_keys.revisions().last(), Some(&21));
 }
 
 /// Observers that register during writes, and readers of changes, get every change once.

@@ -49,7 +49,7 @@ pub(super) async fn transactions_get_revisions(store: &impl Store) {
 /// precondition.
 pub(super) async fn transactions_need_their_preconditions(store: &impl Store) {
     let key = |name: &str| Bytes::copy_from_slice(name.as_bytes());
-    let at = |name: &str, revision| Precondition::ModRevision {
+    let modified_at = |name: &str, revision| Precondition::ModRevision {
         key: key(name),
         revision: Revision(revision),
     };
@@ -59,11 +59,11 @@ pub(super) async fn transactions_need_their_preconditions(store: &impl Store) {
     commit(store, vec![put("b", "1")]).await;
 
     for (preconditions, failing) in [
-        (vec![at("a", 1), at("b", 2), at("c", 0)], None),
+        (vec![modified_at("a", 1), modified_at("b", 2), modified_at("c", 0)], None),
         (vec![exists("a"), absent("c")], None),
-        (vec![at("a", 2)], Some(0)),
-        (vec![at("a", 0)], Some(0)),
-        (vec![at("c", 1)], Some(0)),
+        (vec![modified_at("a", 2)], Some(0)),
+        (vec![modified_at("a", 0)], Some(0)),
+        (vec![modified_at("c", 1)], Some(0)),
         (vec![exists("a"), exists("c")], Some(1)),
         (
             vec![absent("c"), exists("a"), absent("b"), exists("c")],
@@ -86,8 +86,8 @@ pub(super) async fn transactions_need_their_preconditions(store: &impl Store) {
                 Some(failing),
             ) => {
                 assert_eq!((index, revision), (failing, Revision(2)));
-                let held = store.get(&failed_key.expect("one fails"), None).unwrap();
-                assert_eq!(current, held);
+                let stored = store.get(&failed_key.expect("one fails"), None).unwrap();
+                assert_eq!(current, stored);
             }
             (outcome, _) => panic!("{preconditions:?} gave {outcome:?}"),
         }
@@ -203,14 +203,14 @@ pub(super) async fn concurrent_transactions_are_isolated<S: Store>(store: Arc<S>
             for _ in 0..WRITES {
                 // All writers increment the same counter, on the condition that it has not changed since it was read.
                 loop {
-                    let held = store.get(b"counter", None).unwrap();
-                    let count: u64 = held.as_ref().map_or(0, |kv| {
+                    let stored = store.get(b"counter", None).unwrap();
+                    let count: u64 = stored.as_ref().map_or(0, |kv| {
                         std::str::from_utf8(&kv.value).unwrap().parse().unwrap()
                     });
                     let increment = Txn {
                         preconditions: vec![Precondition::ModRevision {
                             key: "counter".into(),
-                            revision: held.map_or(Revision::ZERO, |kv| kv.mod_revision),
+                            revision: stored.map_or(Revision::ZERO, |kv| kv.mod_revision),
                         }],
                         ops: vec![
                             put("counter", &(count + 1).to_string()),

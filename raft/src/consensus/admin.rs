@@ -42,22 +42,22 @@ pub(crate) async fn remove_member(node: &NodeHandle, id: u64) -> Result<(), Clus
 /// Transfers the leadership if this member is the leader and another member is eligible.
 pub(crate) async fn transfer_leadership(node: &NodeHandle) {
     let raft = &node.leader_client.raft;
-    let own = node.leader_client.core.identity.node_id;
+    let own_id = node.leader_client.core.identity.node_id;
     if !raft.is_leader() {
         return;
     }
-    let next = member_reports(raft, own)
+    let successor = member_reports(raft, own_id)
         .into_iter()
-        .filter(|member| member.voter && member.healthy && member.id != own)
+        .filter(|member| member.voter && member.healthy && member.id != own_id)
         .min_by_key(|member| member.lag);
-    let Some(next) = next else {
+    let Some(successor) = successor else {
         return;
     };
-    tracing::info!(to = next.member.name, "transferring the leadership");
+    tracing::info!(to = successor.member.name, "transferring the leadership");
     let deadline = Instant::now() + LEADERSHIP_TRANSFER_MAX;
-    let mut requested = Instant::now();
-    let mut transferred = raft.trigger().transfer_leader(next.id).await;
-    let mut changed = raft.server_metrics();
+    let mut requested_at = Instant::now();
+    let mut transferred = raft.trigger().transfer_leader(successor.id).await;
+    let mut metrics = raft.server_metrics();
     loop {
         if transferred.is_err() || Instant::now() >= deadline {
             tracing::warn!(
@@ -65,16 +65,16 @@ pub(crate) async fn transfer_leadership(node: &NodeHandle) {
             );
             return;
         }
-        if leader_of(raft).is_some_and(|leader| leader != own) {
+        if leader_of(raft).is_some_and(|leader| leader != own_id) {
             return;
         }
         // Repeats the request, because the target may have been too busy.
-        if requested.elapsed() > TRANSFER_RETRY_INTERVAL && raft.is_leader() {
-            requested = Instant::now();
-            transferred = raft.trigger().transfer_leader(next.id).await;
+        if requested_at.elapsed() > TRANSFER_RETRY_INTERVAL && raft.is_leader() {
+            requested_at = Instant::now();
+            transferred = raft.trigger().transfer_leader(successor.id).await;
         }
         // An error of the channel means that Raft has shut down, so this member no longer leads.
-        if let Ok(Err(_)) = tokio::time::timeout(LEADER_RETRY_INTERVAL, changed.changed()).await {
+        if let Ok(Err(_)) = tokio::time::timeout(LEADER_RETRY_INTERVAL, metrics.changed()).await {
             return;
         }
     }

@@ -39,12 +39,12 @@ impl ElectionGuard {
     /// Decides at every heartbeat interval whether this member may start an election. Runs until
     /// dropped.
     pub(super) async fn run(&self, raft: &Raft, heartbeat: Duration) {
-        let mut changed = raft.server_metrics();
+        let mut metrics = raft.server_metrics();
         let mut lateness = Lateness::default();
         loop {
             if !follows_others(raft) {
                 raft.runtime_config().elect(true);
-                if changed.changed().await.is_err() {
+                if metrics.changed().await.is_err() {
                     // Raft has shut down; the caller drops this future.
                     std::future::pending::<()>().await;
                 }
@@ -67,7 +67,7 @@ fn follows_others(raft: &Raft) -> bool {
     state != ServerState::Leader && raft.voter_ids().count() > 1
 }
 
-/// The largest delay of a timer within the last minute.
+/// The largest delay of a timer within the last minute, after the time at which it was measured.
 #[derive(Default)]
 struct Lateness(Option<(Instant, Duration)>);
 

@@ -155,16 +155,16 @@ impl PeerTransport for GrpcTransport {
         let call = tokio::time::timeout(timeout + CONNECT_TIMEOUT, async move {
             client.call(envelope).await
         });
-        let called = match tokio::time::timeout(timeout, tokio::spawn(call)).await {
-            Ok(Ok(Ok(called))) => called,
-            Ok(Err(ended)) => return Err(PeerCallError::OutcomeUnknown(ended.to_string())),
+        let result = match tokio::time::timeout(timeout, tokio::spawn(call)).await {
+            Ok(Ok(Ok(result))) => result,
+            Ok(Err(join_error)) => return Err(PeerCallError::OutcomeUnknown(join_error.to_string())),
             Ok(Ok(Err(_))) | Err(_) => {
                 let address = &target.address;
                 let reason = format!("{address} did not answer within {timeout:?}");
                 return Err(PeerCallError::OutcomeUnknown(reason));
             }
         };
-        match called {
+        match result {
             Ok(response) => decode(&response.into_inner().body),
             Err(status) => {
                 let is_refusal = status.code() == Code::PermissionDenied;

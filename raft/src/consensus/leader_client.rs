@@ -86,11 +86,11 @@ impl LeaderClient {
 
     /// Returns when the leader changes. The current leader may be partitioned and never respond.
     pub(super) async fn leader_changed(&self) {
-        let mut changed = self.raft.server_metrics();
-        let before = changed.borrow_watched().current_leader;
-        while changed.changed().await.is_ok() {
-            let now = changed.borrow_watched().current_leader;
-            if now.is_some() && now != before {
+        let mut metrics = self.raft.server_metrics();
+        let old_leader = metrics.borrow_watched().current_leader;
+        while metrics.changed().await.is_ok() {
+            let leader = metrics.borrow_watched().current_leader;
+            if leader.is_some() && leader != old_leader {
                 return;
             }
         }
@@ -110,7 +110,7 @@ impl LeaderClient {
         timeout: Duration,
         deadline: Instant,
     ) -> Result<LeaderReply, StoreError> {
-        let mut why = "no leader is known".to_owned();
+        let mut last_failure = "no leader is known".to_owned();
         loop {
             if let Some(target) = self.target() {
                 if target.id == self.core.identity.node_id {
@@ -120,9 +120,9 @@ impl LeaderClient {
                 } else {
                     match self.transport.call(&target, request(), timeout).await {
                         Ok(PeerResponse::NotLeader(_)) => {
-                            why = format!("{} is no longer the leader", target.address);
+                            last_failure = format!("{} is no longer the leader", target.address);
                         }
-                        Ok(PeerResponse::Unavailable(reason)) => why = reason,
+                        Ok(PeerResponse::Unavailable(reason)) => last_failure = reason,
                         Ok(PeerResponse::NotMember) => {
                             self.core.health.fail(REMOVED_MEMBER_MESSAGE);
                             return Err(unavailable(REMOVED_MEMBER_MESSAGE));
@@ -133,13 +133,13 @@ impl LeaderClient {
                         }
                         Ok(response) => return Ok(LeaderReply::Remote(response)),
                         Err(PeerCallError::NotSent(reason) | PeerCallError::Rejected(reason)) => {
-                            why = reason;
+                            last_failure = reason;
                         }
                     }
                 }
             }
             if Instant::now() >= deadline {
-                return Err(unavailable(&format!("there is no leader: {why}")));
+                return Err(unavailable(&format!("there is no leader: {last_failure}")));
             }
             tokio::time::sleep(LEADER_RETRY_INTERVAL).await;
         }

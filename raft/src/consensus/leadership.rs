@@ -22,7 +22,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// busy machine.
 const UNANSWERED_MAX: Duration = Duration::from_millis(500);
 
-/// Measures how long the current term has lasted.
+/// Measures how long the current term has lasted. It holds the term and the time at which it was first seen.
 #[derive(Default)]
 pub(super) struct TermClock(Mutex<Option<(u64, tokio::time::Instant)>>);
 
@@ -31,11 +31,11 @@ impl TermClock {
     /// silence of a member that has not yet responded to the new leader.
     pub(super) fn elapsed(&self, raft: &Raft) -> Duration {
         let term = raft.metrics().borrow_watched().current_term;
-        let mut since = self.0.lock();
-        match *since {
-            Some((known, at)) if known == term => at.elapsed(),
+        let mut first_seen = self.0.lock();
+        match *first_seen {
+            Some((seen_term, at)) if seen_term == term => at.elapsed(),
             _ => {
-                *since = Some((term, tokio::time::Instant::now()));
+                *first_seen = Some((term, tokio::time::Instant::now()));
                 Duration::ZERO
             }
         }
@@ -44,7 +44,7 @@ impl TermClock {
 
 /// Publishes the current leader. Runs until dropped.
 pub(super) async fn publish(raft: &Raft, leadership: &watch::Sender<Leadership>) {
-    let mut changed = raft.server_metrics();
+    let mut metrics = raft.server_metrics();
     loop {
         let mut current = observe(raft);
         if current.leads && leadership.borrow().term != current.term {
@@ -67,7 +67,7 @@ pub(super) async fn publish(raft: &Raft, leadership: &watch::Sender<Leadership>)
         };
         tokio::select! {
             biased;
-            result = changed.changed() => if result.is_err() {
+            result = metrics.changed() => if result.is_err() {
                 // Raft has shut down; the caller drops this future.
                 std::future::pending::<()>().await;
             },
@@ -79,19 +79,20 @@ pub(super) async fn publish(raft: &Raft, leadership: &watch::Sender<Leadership>)
 /// Pauses heartbeats while no quorum responds to this leader. In a one-way partition, followers
 /// that still receive heartbeats would never elect another leader. Runs until dropped.
 pub(super) async fn pause_heartbeats_without_quorum(raft: &Raft) {
-    let mut changed = raft.server_metrics();
+    let mut metrics = raft.server_metrics();
     loop {
         let pause = pauses_heartbeats(time_without_quorum(raft));
         raft.runtime_config().heartbeat(!pause);
         if leads_others(raft) {
             tokio::time::sleep(CHECK_INTERVAL).await;
-        } else if changed.changed().await.is_err() {
+        } else if metrics.changed().await.is_err() {
             // Raft has shut down; the caller drops this future.
             std::future::pending::<()>().await;
         }
     }
 }
 
+/// Counts periods of [`UNANSWERED_MAX`]: heartbeats are sent in the first of every three.
 fn pauses_heartbeats(without_quorum: Duration) -> bool {
     let turn = without_quorum.as_millis() / UNANSWERED_MAX.as_millis();
     !turn.is_multiple_of(3)

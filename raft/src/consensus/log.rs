@@ -64,7 +64,7 @@ struct LogIndex {
     failed: bool,
 }
 
-/// The newest entries, without gaps, up to the last.
+/// The newest entries, without gaps, up to the last. Each is paired with its encoded size in bytes.
 #[derive(Default)]
 struct EntryCache {
     entries: VecDeque<(Entry, usize)>,
@@ -106,13 +106,13 @@ impl EntryCache {
     fn read(&self, start: u64, end: u64, bytes_max: usize) -> Vec<Entry> {
         let first = self.first().unwrap_or(u64::MAX);
         let skip = usize::try_from(start.saturating_sub(first)).unwrap_or(usize::MAX);
-        let mut taken = 0;
+        let mut bytes_read = 0;
         self.entries
             .iter()
             .skip(skip)
             .take_while(|(entry, bytes)| {
-                let fits = taken < bytes_max && entry.log_id.index < end;
-                taken += bytes;
+                let fits = bytes_read < bytes_max && entry.log_id.index < end;
+                bytes_read += bytes;
                 fits
             })
             .map(|(entry, _)| entry.clone())
@@ -237,7 +237,7 @@ impl RaftLog {
         }
     }
 
-    /// Queues a write on the log thread and waits for its completion.
+    /// Queues a write on the log thread and waits for its completion. If `durable` is true, that includes an fsync.
     async fn write(
         &self,
         durable: bool,

@@ -60,8 +60,8 @@ impl Maintenance {
     /// Runs until it is dropped.
     pub(super) async fn run(&self, raft: &Raft) {
         let signals = &self.core.maintenance;
-        let mut role = raft.server_metrics();
-        let mut led = false;
+        let mut metrics = raft.server_metrics();
+        let mut was_leader = false;
         let mut due = DueTimes {
             compact_at: Instant::now() + self.compaction_interval,
             expire_at: Instant::now(),
@@ -76,7 +76,7 @@ impl Maintenance {
             tokio::select! {
                 () = signals.wake.notified() => {}
                 () = tokio::time::sleep_until(due.next(expiry, self.log.next_purge_in())) => {}
-                changed = role.changed() => if changed.is_err() {
+                changed = metrics.changed() => if changed.is_err() {
                     // Raft has shut down; the caller drops this future.
                     std::future::pending::<()>().await;
                 },
@@ -89,11 +89,11 @@ impl Maintenance {
             }
             let round = Round {
                 compact_to: compact.then_some(revision_before),
-                became_leader: leads && !led,
+                became_leader: leads && !was_leader,
                 leads,
                 expire: now >= due.expire_at,
             };
-            led = leads;
+            was_leader = leads;
             if compact {
                 revision_before = self.core.observers.published();
             }
@@ -260,13 +260,13 @@ fn expiry_delay(deadline_ms: u64, now_ms: u64) -> Option<Duration> {
 /// The revision to compact to. By age: the revision of one interval ago, so that every change can be read for at least
 /// an interval. By size: three quarters of the limit, so that it is not reached again at once.
 fn compaction_target(
-    now: Revision,
+    current: Revision,
     compacted: Revision,
     by_age: Option<Revision>,
     history_revisions_max: u64,
 ) -> Option<Revision> {
-    let by_size = (now.0 - compacted.0 > history_revisions_max)
-        .then(|| Revision(now.0 - history_revisions_max / 4 * 3));
+    let by_size = (current.0 - compacted.0 > history_revisions_max)
+        .then(|| Revision(current.0 - history_revisions_max / 4 * 3));
     by_age.max(by_size).filter(|to| *to > compacted)
 }
 

@@ -188,10 +188,10 @@ impl MembershipController {
         }
     }
 
-    /// Reconciles the membership until it is dropped.
+    /// Reconciles the membership until the future is dropped.
     pub(super) async fn run(&self, raft: &Raft) {
         let node_id = self.core.identity.node_id;
-        let mut changed = raft.server_metrics();
+        let mut metrics = raft.server_metrics();
         loop {
             if raft.is_leader() {
                 self.reconcile(raft).await;
@@ -209,7 +209,7 @@ impl MembershipController {
             tokio::select! {
                 biased;
                 () = self.wake.notified() => {}
-                _ = changed.changed() => {}
+                _ = metrics.changed() => {}
                 () = pause => {}
             }
         }
@@ -288,8 +288,8 @@ impl MembershipController {
         members: &[MemberReport],
         voters: BTreeSet<u64>,
     ) -> Result<(), PeerResponse> {
-        let now: BTreeSet<u64> = members.iter().filter(|m| m.voter).map(|m| m.id).collect();
-        if now == voters {
+        let current: BTreeSet<u64> = members.iter().filter(|m| m.voter).map(|m| m.id).collect();
+        if current == voters {
             return Ok(());
         }
         // With other voters, reads need confirmation by a quorum.
@@ -298,6 +298,7 @@ impl MembershipController {
             .await
     }
 
+    /// Proposes a change and waits for its commit. With `retain`, a member that loses its vote stays as a learner.
     async fn change(
         &self,
         raft: &Raft,
@@ -353,7 +354,7 @@ pub(super) fn member_reports(raft: &Raft, node_id: u64) -> Vec<MemberReport> {
     membership
         .nodes()
         .map(|(id, member)| {
-            let own = *id == node_id;
+            let is_self = *id == node_id;
             let contact = metrics
                 .heartbeat
                 .as_ref()
@@ -363,13 +364,13 @@ pub(super) fn member_reports(raft: &Raft, node_id: u64) -> Vec<MemberReport> {
                 .replication
                 .as_ref()
                 .and_then(|matched| matched.get(id).copied().flatten());
-            let last_contact = if own { Some(Duration::ZERO) } else { contact };
+            let last_contact = if is_self { Some(Duration::ZERO) } else { contact };
             MemberReport {
                 id: *id,
                 member: member.clone(),
                 voter: voters.is_some_and(|voters| voters.contains(id)),
-                leader: own,
-                lag: if own {
+                leader: is_self,
+                lag: if is_self {
                     Some(0)
                 } else {
                     matched.map(|matched| last.saturating_sub(matched.index))

@@ -90,13 +90,13 @@ impl RaftNode {
         started: StartResult,
     ) {
         let elections = Arc::new(ElectionGuard::default());
-        let begun = tokio::select! {
+        let startup = tokio::select! {
             biased;
             () = self.stop.cancelled() => Err(start_error("the store was closed while it started")),
-            begun = self.start(connector, machine, &elections) => begun,
+            startup = self.start(connector, machine, &elections) => startup,
         };
-        let (handle, mut peers) = match begun {
-            Ok(begun) => begun,
+        let (handle, mut peers) = match startup {
+            Ok(startup) => startup,
             Err(error) => {
                 drop(started.send(Err(error)));
                 return;
@@ -214,6 +214,7 @@ impl RaftNode {
         let raft = &leader.raft;
         if raft.voter_ids().eq([self.core.identity.node_id]) {
             // A sole voter elects itself, without waiting for the election timeout.
+            // `false`: no pre-vote round.
             raft.trigger().elect(false).await.map_err(start_error)?;
             raft.wait(Some(START_MAX))
                 .state(ServerState::Leader, "leading as the only voter")
@@ -273,13 +274,14 @@ impl RaftNode {
         // admission, and this member may even lead already.
         while !self.is_member(&leader.raft) {
             for address in seeds.clone() {
+                // The id 0 accepts any member at the address.
                 let target = PeerTarget { id: 0, address };
                 let request = PeerRequest::Admit(self.member.clone());
-                let called = leader
+                let response = leader
                     .transport
                     .call(&target, request, MEMBER_CHANGE_TIMEOUT)
                     .await;
-                match called {
+                match response {
                     Ok(PeerResponse::Done) => return Ok(()),
                     Ok(PeerResponse::Refused(reason)) => {
                         return Err(OpenError::NotAdmitted { reason });

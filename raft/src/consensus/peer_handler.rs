@@ -36,18 +36,18 @@ impl PeerHandler {
     /// # Errors
     /// Returns the reason, as a message for the sender's operator.
     pub(crate) fn check(&self, cluster: &str, to: u64) -> Result<(), String> {
-        let own = &self.core.identity;
-        if cluster != own.cluster {
+        let identity = &self.core.identity;
+        if cluster != identity.cluster {
             return Err(format!(
                 "this is a master of cluster {}, and the sender of cluster {cluster:?}: a data directory of another cluster \
                  has to be emptied before its master can join this one",
-                own.cluster
+                identity.cluster
             ));
         }
-        if to != 0 && to != own.node_id {
+        if to != 0 && to != identity.node_id {
             return Err(format!(
                 "the request is for master {to:016x}, and this is {:016x}",
-                own.node_id
+                identity.node_id
             ));
         }
         Ok(())
@@ -98,8 +98,8 @@ impl PeerHandler {
     async fn is_removed(&self, from: u64, request: &PeerRequest) -> bool {
         // Appends come from a leader, and a node that wants to join is no member yet.
         let exempt = matches!(request, PeerRequest::Admit(_) | PeerRequest::Append(_));
-        let unknown = || self.raft.is_leader() && !membership::is_member(&self.raft, from);
-        !exempt && unknown() && read_index::confirm_as_leader(&self.raft).await.is_ok() && unknown()
+        let is_unknown = || self.raft.is_leader() && !membership::is_member(&self.raft, from);
+        !exempt && is_unknown() && read_index::confirm_as_leader(&self.raft).await.is_ok() && is_unknown()
     }
 
     async fn route(

@@ -45,7 +45,7 @@ pub(crate) struct QueuedTxn {
 pub(crate) struct WriteQueue {
     core: Arc<StoreCore>,
     queue: mpsc::Sender<QueuedTxn>,
-    /// Limits the queue's KiB.
+    /// Limits the size of the queued transactions: one permit for each KiB.
     space: Arc<Semaphore>,
 }
 
@@ -224,7 +224,7 @@ impl Proposer<'_> {
         // in-flight limit.
         let (retry, mut refused) = mpsc::unbounded_channel();
         let mut sending: JoinSet<Option<ProposalBatch>> = JoinSet::new();
-        let mut open = true;
+        let mut queue_open = true;
         loop {
             let batch = tokio::select! {
                 biased;
@@ -240,15 +240,15 @@ impl Proposer<'_> {
                         continue;
                     }
                 },
-                batch = batcher.next(self.stop), if open => {
+                batch = batcher.next(self.stop), if queue_open => {
                     let Some(batch) = batch else {
-                        open = false;
+                        queue_open = false;
                         batcher.slot = None;
                         continue;
                     };
                     batch
                 }
-                all = acquire_all(&in_flight), if !open => return drop(all),
+                permits = acquire_all(&in_flight), if !queue_open => return drop(permits),
             };
             if !raft.is_leader() {
                 sending.spawn(send(Arc::clone(self.leader), batch, false));
@@ -284,18 +284,19 @@ async fn submit(
 
 /// Waits until no entry is in flight.
 async fn acquire_all(in_flight: &Arc<Semaphore>) -> OwnedSemaphorePermit {
-    let all = u32::try_from(ENTRIES_IN_FLIGHT_MAX).expect("few entries are in flight");
-    let all = Arc::clone(in_flight).acquire_many_owned(all).await;
-    all.expect("the semaphore is never closed")
+    let permits = u32::try_from(ENTRIES_IN_FLIGHT_MAX).expect("few entries are in flight");
+    let permits = Arc::clone(in_flight).acquire_many_owned(permits).await;
+    permits.expect("the semaphore is never closed")
 }
 
-/// Sends a batch to the leader, waiting for one if there is none. Returns the batch if this member leads.
+/// Sends a batch to the leader, waiting for one if there is none. Returns the batch if this member leads. `is_retry` adds a short delay
+/// first.
 async fn send(
     leader: Arc<LeaderClient>,
     mut batch: ProposalBatch,
-    pause: bool,
+    is_retry: bool,
 ) -> Option<ProposalBatch> {
-    if pause {
+    if is_retry {
         tokio::time::sleep(LEADER_RETRY_INTERVAL).await;
     }
     let command = Arc::clone(&batch.command);

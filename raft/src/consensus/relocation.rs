@@ -18,17 +18,17 @@ pub(super) async fn announce(
     leader: &LeaderClient,
     membership: &MembershipController,
 ) {
-    let (raft, own) = (&leader.raft, leader.core.identity.node_id);
-    while let Some(others) = members_to_inform(raft, own, member) {
+    let (raft, own_id) = (&leader.raft, leader.core.identity.node_id);
+    while let Some(others) = members_to_inform(raft, own_id, member) {
         if raft.is_leader() {
-            membership.relocate(raft, own, member.clone()).await;
+            membership.relocate(raft, own_id, member.clone()).await;
         }
         for target in others {
             let request = PeerRequest::Relocate(member.clone());
-            let called = leader
+            let response = leader
                 .transport
                 .call(&target, request, MEMBER_CHANGE_TIMEOUT);
-            match called.await {
+            match response.await {
                 Ok(PeerResponse::Done) => break,
                 Ok(PeerResponse::NotMember) => leader.core.health.fail(REMOVED_MEMBER_MESSAGE),
                 // Another member may be the leader.
@@ -41,12 +41,12 @@ pub(super) async fn announce(
 }
 
 /// Returns the other members if the membership has an outdated name or address for this member.
-fn members_to_inform(raft: &Raft, own: u64, member: &Member) -> Option<Vec<PeerTarget>> {
+fn members_to_inform(raft: &Raft, own_id: u64, member: &Member) -> Option<Vec<PeerTarget>> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
-    membership.get_node(&own).filter(|known| *known != member)?;
-    let others = membership.nodes().filter(|(id, _)| **id != own);
+    membership.get_node(&own_id).filter(|known| *known != member)?;
+    let others = membership.nodes().filter(|(id, _)| **id != own_id);
     let target = |(id, member): (&u64, &Member)| PeerTarget {
         id: *id,
         address: member.address.clone(),

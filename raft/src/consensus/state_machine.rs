@@ -190,9 +190,9 @@ impl Applier {
         let Some(last) = self.applied.last else {
             return false;
         };
-        let others = has_other_members(&self.applied.membership);
+        let has_peers = has_other_members(&self.applied.membership);
         self.log
-            .set_applied(last.index, others, log_bytes_max(others))
+            .set_applied(last.index, has_peers, log_bytes_max(has_peers))
     }
 
     /// Replaces the state with a snapshot from another member.
@@ -222,6 +222,7 @@ impl Applier {
         Ok(())
     }
 
+    /// Wakes the maintenance task if a key now expires sooner, or the history or the log has become too long.
     fn signal(
         &self,
         deadline_ms: Option<u64>,

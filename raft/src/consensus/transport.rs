@@ -94,7 +94,7 @@ pub(crate) enum PeerResponse {
     Members(Vec<MemberReport>),
     /// The request was carried out.
     Done,
-    /// The request was not carried out, because this member does not lead.
+    /// The request was not carried out, because this member does not lead. Holds the leader's id, if it is known.
     NotLeader(Option<u64>),
     /// The request was not carried out, and will not be.
     Refused(String),
@@ -240,8 +240,8 @@ impl RaftPeer {
         convert: impl FnOnce(PeerResponse) -> Result<T, PeerResponse>,
     ) -> Result<T, RPCError<TypeConfig>> {
         let target = self.target();
-        let called = self.transport.call(&target, request, timeout).await;
-        match called.map(convert) {
+        let result = self.transport.call(&target, request, timeout).await;
+        match result.map(convert) {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(PeerResponse::NotMember)) => {
                 // A member that was removed while it was down learns of it when it starts an
@@ -336,12 +336,12 @@ impl RaftNetworkV2<TypeConfig> for RaftPeer {
         // The current state is sent. It is at least as new as the snapshot that Raft refers to, which is only a log position without data.
         let target = self.target();
         let sent = self.transport.snapshot(&target, vote);
-        let called = tokio::select! {
+        let result = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
-            called = sent => called,
+            result = sent => result,
         };
-        match called {
+        match result {
             Ok(PeerResponse::Snapshot(response)) => Ok(response),
             Ok(other) => Err(NetworkError::from_string(format!(
                 "{} responded {other:?} to a snapshot",
@@ -414,7 +414,7 @@ impl PeerTransport for NoPeers {
         &self,
         target: &PeerTarget,
         _request: PeerRequest,
-        _ttl: Duration,
+        _timeout: Duration,
     ) -> Result<PeerResponse, PeerCallError> {
         Err(NoPeers::refuse(target))
     }

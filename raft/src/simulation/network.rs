@@ -275,19 +275,19 @@ impl SimulatedTransport {
     }
 
     /// The failure of a request that is not delivered, and how long the sender takes to notice it.
-    fn undelivered(&self, target: &PeerTarget, ttl: Duration) -> (Duration, PeerCallError) {
+    fn undelivered(&self, target: &PeerTarget, timeout: Duration) -> (Duration, PeerCallError) {
         if self.machine.simulation.chance(NOT_CONNECTED_PERMILLE) {
             let reason = format!("{} cannot be connected", target.address);
-            (ttl.min(CONNECT_MAX), PeerCallError::NotSent(reason))
+            (timeout.min(CONNECT_MAX), PeerCallError::NotSent(reason))
         } else {
-            (ttl.min(SILENCE_MAX), lost(target))
+            (timeout.min(SILENCE_MAX), lost(target))
         }
     }
 }
 
 #[async_trait]
 impl PeerTransport for SimulatedTransport {
-    async fn call(&self, target: &PeerTarget, request: PeerRequest, ttl: Duration) -> CallResult {
+    async fn call(&self, target: &PeerTarget, request: PeerRequest, timeout: Duration) -> CallResult {
         let simulation = &self.machine.simulation;
         if may_be_duplicated(&request)
             && simulation.network.duplicates(simulation)
@@ -297,7 +297,7 @@ impl PeerTransport for SimulatedTransport {
             drop(tokio::spawn(duplicate.deliver(delay, None)));
         }
         let Some(delay) = self.delay_to(target) else {
-            let (noticed_after, error) = self.undelivered(target, ttl);
+            let (noticed_after, error) = self.undelivered(target, timeout);
             tokio::time::sleep(noticed_after).await;
             return Err(error);
         };
@@ -314,7 +314,7 @@ impl PeerTransport for SimulatedTransport {
                 }
             }
         };
-        match tokio::time::timeout(ttl, waiting).await {
+        match tokio::time::timeout(timeout, waiting).await {
             Ok(result) => result,
             Err(_) => Err(lost(target)),
         }

@@ -152,11 +152,11 @@ fn check(files: &[FileEntry]) -> io::Result<()> {
     let mut seen = HashSet::with_capacity(files.len());
     for FileEntry { name, .. } in files {
         let mut parts = Path::new(name).components();
-        let plain = matches!(
+        let is_file_name = matches!(
             (parts.next(), parts.next()),
             (Some(Component::Normal(only)), None) if only == name.as_str()
         );
-        if !plain || !seen.insert(name) {
+        if !is_file_name || !seen.insert(name) {
             return Err(invalid(format!("a file {name:?} in a snapshot")));
         }
     }

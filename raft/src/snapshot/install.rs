@@ -24,6 +24,7 @@ pub(crate) struct ReceivedSnapshot {
     /// The name of its directory in the data directory.
     name: String,
     applied: AppliedState,
+    /// The revision up to which compacted history has been deleted from this database.
     collected: Revision,
     last: LogId,
 }
@@ -114,13 +115,13 @@ impl ReceivedSnapshot {
     }
 
     /// Copies this member's vote, and its log entries after the snapshot.
-    fn copy_vote_and_log(&self, own: &Arc<Db>) -> io::Result<()> {
+    fn copy_vote_and_log(&self, active_db: &Arc<Db>) -> io::Result<()> {
         let mut batch = self.db.batch();
         let copy_vote = |vote: &[u8]| batch.put(ColumnFamily::Meta, keys::META_VOTE, vote);
-        own.get(ColumnFamily::Meta, keys::META_VOTE, copy_vote)
+        active_db.get(ColumnFamily::Meta, keys::META_VOTE, copy_vote)
             .map_err(io::Error::other)?;
-        let own = own.pin();
-        let mut rows = own.rows(ColumnFamily::Log, None);
+        let active_db = active_db.pin();
+        let mut rows = active_db.rows(ColumnFamily::Log, None);
         rows.seek(keys::log(self.last.index + 1));
         while let Some((key, value)) = rows.item() {
             batch.put(ColumnFamily::Log, key, value);

@@ -31,16 +31,16 @@ impl OutgoingSnapshot {
         transfers: &SnapshotTransfers,
     ) -> impl Stream<Item = Bytes> + Send + 'static {
         let transfers = transfers.clone();
-        let taken = async move {
-            let taken = OutgoingSnapshot::take(&transfers).await;
-            match &taken {
+        let snapshot = async move {
+            let snapshot = OutgoingSnapshot::take(&transfers).await;
+            match &snapshot {
                 Ok(outgoing) => tracing::info!(bytes = outgoing.bytes(), "sending the state"),
                 Err(error) => tracing::warn!(%error, "a snapshot could not be taken"),
             }
             // After a failure the stream is empty, which the receiver refuses.
-            futures::stream::iter(taken)
+            futures::stream::iter(snapshot)
         };
-        futures::stream::once(taken)
+        futures::stream::once(snapshot)
             .flatten()
             .flat_map(OutgoingSnapshot::into_stream)
     }
@@ -182,15 +182,15 @@ impl RateLimiter {
 
     /// When a chunk that is ready at `now` may be sent. Unused time is not saved up.
     fn reserve(&mut self, bytes: usize, now: Instant) -> Instant {
-        let work = self
+        let chunk_time = self
             .last_sent
             .map(|last_sent| now.saturating_duration_since(last_sent));
-        let rested = now + work.unwrap_or_default().min(PAUSE_MAX);
-        let at = self.free_at.map_or(rested, |free_at| free_at.max(rested));
+        let pause_end = now + chunk_time.unwrap_or_default().min(PAUSE_MAX);
+        let send_at = self.free_at.map_or(pause_end, |free_at| free_at.max(pause_end));
         let cost = Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64);
-        self.free_at = Some(at + cost);
-        self.last_sent = Some(at);
-        at
+        self.free_at = Some(send_at + cost);
+        self.last_sent = Some(send_at);
+        send_at
     }
 }
 

@@ -17,8 +17,8 @@ impl StoredState {
             return Ok(false);
         }
         let mut batch = self.db.batch();
-        let base = self.db.pin();
-        let mut rows = base.rows(ColumnFamily::Changes, None);
+        let db = self.db.pin();
+        let mut rows = db.rows(ColumnFamily::Changes, None);
         rows.seek(keys::change(collected.next(), 0));
         let mut rows_read = 0;
         let mut upto = compacted;

@@ -19,8 +19,8 @@ use crate::{Change, ChangePage, KeyValue, Range, RangePage, Revision, StoreError
 
 impl StoredState {
     pub(crate) fn get_at(&self, key: &[u8], at: Revision) -> Result<Option<Record>, StoreError> {
-        let base = self.db.pin();
-        let view = self.view(&base)?;
+        let db = self.db.pin();
+        let view = self.view(&db)?;
         view.check(at)?;
         view.record_at(key, at)
     }
@@ -31,8 +31,8 @@ impl StoredState {
         at: Option<Revision>,
         limit: usize,
     ) -> Result<RangePage, StoreError> {
-        let base = self.db.pin();
-        let view = self.view(&base)?;
+        let db = self.db.pin();
+        let view = self.view(&db)?;
         let revision = at.unwrap_or(view.revision);
         view.check(revision)?;
         let limit = if limit == 0 { usize::MAX } else { limit };
@@ -56,8 +56,8 @@ impl StoredState {
 
     /// A consistent view, with its own revisions: the database may have been replaced, or compacted, since the last
     /// applied entry.
-    fn view<'a>(&self, base: &'a PinnedDb) -> Result<RevisionView<'a>, StoreError> {
-        let snapshot = base.view();
+    fn view<'a>(&self, db: &'a PinnedDb) -> Result<RevisionView<'a>, StoreError> {
+        let snapshot = db.view();
         let Progress {
             revision,
             compacted,
@@ -163,20 +163,20 @@ impl RevisionView<'_> {
         current.seek(&range.start);
         undo.seek(keys::undo_prefix(&range.start));
         loop {
-            let changed = match undo.key() {
+            let undo_key = match undo.key() {
                 Some(row) => Some(
                     keys::undo_key(row)
                         .ok_or_else(|| damaged("an undo row", &"its key is malformed"))?,
                 ),
                 None => None,
             };
-            let key = match (current.key(), changed.as_deref()) {
+            let key = match (current.key(), undo_key.as_deref()) {
                 (None, None) => break,
                 (Some(key), None) | (None, Some(key)) => key.to_vec(),
-                (Some(now), Some(changed)) => now.min(changed).to_vec(),
+                (Some(current_key), Some(undo_key)) => current_key.min(undo_key).to_vec(),
             };
             let mut record = None;
-            if changed.as_deref() == Some(key.as_slice()) {
+            if undo_key.as_deref() == Some(key.as_slice()) {
                 let prefix = keys::undo_prefix(&key);
                 undo.seek(keys::undo(&key, at.next()));
                 record = record_at_position(&undo, &prefix)?;
@@ -184,7 +184,7 @@ impl RevisionView<'_> {
                     undo.seek(keys::undo(&key, Revision(u64::MAX)));
                 }
             }
-            if let Some((_, value)) = current.item().filter(|(now, _)| *now == key) {
+            if let Some((_, value)) = current.item().filter(|(current_key, _)| *current_key == key) {
                 if record.is_none() {
                     record = Some(decode_record(value)?);
                 }
@@ -267,8 +267,8 @@ fn next_kv(rows: &mut Rows<'_>) -> Result<Option<KeyValue>, StoreError> {
 
 impl History for StoredState {
     fn scan(&self, range: &Range, scan: &mut Scan<'_>) -> Result<(), StoreError> {
-        let base = self.db.pin();
-        let view = self.view(&base)?;
+        let db = self.db.pin();
+        let view = self.view(&db)?;
         let split_keys = view.snapshot.split_keys(ColumnFamily::Current);
         let mut split_keys =
             split_keys.map_err(|error| StoreError::storage("listing files", error))?;
@@ -303,8 +303,8 @@ impl History for StoredState {
         to: Revision,
         rows_max: usize,
     ) -> Result<ChangePage, StoreError> {
-        let base = self.db.pin();
-        let view = self.view(&base)?;
+        let db = self.db.pin();
+        let view = self.view(&db)?;
         if from <= view.compacted {
             return Err(StoreError::Compacted {
                 requested: from,

@@ -218,13 +218,13 @@ impl ReadView<RocksDb> for RocksView<'_> {
         let mut files = self.rocks.db.live_files()?;
         files.retain(|f| f.column_family_name == name(family));
         files.sort_by(|a, b| a.end_key.cmp(&b.end_key));
-        let all: usize = files.iter().map(|f| f.size).sum();
+        let total_bytes: usize = files.iter().map(|f| f.size).sum();
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        let parts = (all / PART_BYTES_MIN).clamp(1, processors);
-        let (mut keys, mut before) = (Vec::new(), 0);
+        let parts = (total_bytes / PART_BYTES_MIN).clamp(1, processors);
+        let (mut keys, mut bytes_so_far) = (Vec::new(), 0);
         for file in files {
-            before += file.size;
-            if keys.len() + 1 < parts && before >= all / parts * (keys.len() + 1) {
+            bytes_so_far += file.size;
+            if keys.len() + 1 < parts && bytes_so_far >= total_bytes / parts * (keys.len() + 1) {
                 keys.extend(file.end_key);
             }
         }
@@ -302,6 +302,7 @@ fn log_message(level: LogLevel, message: &str) {
 fn family_options(cache: &Cache, memtable_bytes: usize, compression: DBCompressionType) -> Options {
     let mut table = BlockBasedOptions::default();
     table.set_block_cache(cache);
+    // Ten bits for each key; `false` selects one filter for each file instead of one for each block.
     table.set_bloom_filter(10.0, false);
     let mut options = Options::default();
     options.set_block_based_table_factory(&table);

@@ -123,19 +123,19 @@ impl Extents {
     /// The entry up to which the log may be purged now. Purging by size ignores lagging members;
     /// purging by age removes only entries that all active members have.
     pub(super) fn purge_point(&self, retention: &Retention, now: Instant) -> Option<LogId> {
-        let over = self.bytes > retention.bytes_max;
-        let mut left = self.bytes;
+        let is_too_big = self.bytes > retention.bytes_max;
+        let mut bytes_left = self.bytes;
         let mut upto = None;
         for extent in &self.list {
-            let spare = |kept: u64| extent.last.index + kept <= retention.applied;
-            let by_size = over && left > retention.bytes_kept && spare(LOG_ENTRIES_KEPT_MIN);
-            let by_age = spare(LOG_ENTRIES_KEPT)
+            let leaves_entries = |kept: u64| extent.last.index + kept <= retention.applied;
+            let by_size = is_too_big && bytes_left > retention.bytes_kept && leaves_entries(LOG_ENTRIES_KEPT_MIN);
+            let by_age = leaves_entries(LOG_ENTRIES_KEPT)
                 && extent.last.index <= retention.confirmed
                 && now.saturating_duration_since(extent.last_appended) >= LOG_AGE_KEPT;
             if !by_size && !by_age {
                 break;
             }
-            left -= extent.bytes;
+            bytes_left -= extent.bytes;
             upto = Some(extent.last);
         }
         upto

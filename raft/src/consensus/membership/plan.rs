@@ -135,13 +135,13 @@ pub(super) fn decide_join(members: &[MemberReport], id: u64, member: &Member) ->
     let mut replaces = BTreeSet::new();
     for other in members.iter().filter(|other| is_same_node(other, member)) {
         if other.healthy {
-            let what = if other.member.name == member.name {
+            let duplicate = if other.member.name == member.name {
                 format!("name {:?}", member.name)
             } else {
                 format!("peer address {}", member.address)
             };
             return JoinDecision::Refused(format!(
-                "the {what} belongs to master {:016x}, which is running: choose a different one, or stop that master and \
+                "the {duplicate} belongs to master {:016x}, which is running: choose a different one, or stop that master and \
                  remove it with `kontiki members remove {:016x}`",
                 other.id, other.id
             ));
