@@ -12,6 +12,7 @@ use super::engine::{ColumnFamily, DbError, RowIterator};
 /// One write to a column family.
 #[derive(Debug, Clone)]
 pub(crate) enum TableWrite {
+    /// Writes a row: its key, then its value.
     Put(ColumnFamily, Bytes, Bytes),
     Delete(ColumnFamily, Bytes),
     /// Deletes the rows from the first key (inclusive) to the second (exclusive).

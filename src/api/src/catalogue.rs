@@ -99,51 +99,53 @@ impl Resource {
 
     /// The path of the collection, or with a name of the object: `/api/v1/namespaces/ns/pods/name`.
     pub fn path(&self, namespace: Option<&str>, name: Option<&str>) -> String {
-        let mut p = if self.group.is_empty() {
+        let mut path = if self.group.is_empty() {
             format!("/api/{}", self.version)
         } else {
             format!("/apis/{}/{}", self.group, self.version)
         };
         if let (true, Some(ns)) = (self.namespaced, namespace) {
-            p.push_str("/namespaces/");
-            p.push_str(ns);
+            path.push_str("/namespaces/");
+            path.push_str(ns);
         }
-        p.push('/');
-        p.push_str(self.plural);
+        path.push('/');
+        path.push_str(self.plural);
         if let Some(n) = name {
-            p.push('/');
-            p.push_str(n);
+            path.push('/');
+            path.push_str(n);
         }
-        p
+        path
     }
 }
 
 struct Catalogue {
     resources: Vec<Resource>,
+    /// The index in `resources`, by group, version and plural name.
     by_name: HashMap<(&'static str, &'static str, &'static str), usize>,
+    /// The index in `resources`, by group, version and kind.
     by_kind: HashMap<(&'static str, &'static str, &'static str), usize>,
 }
 
 static CATALOGUE: LazyLock<Catalogue> = LazyLock::new(|| {
-    let mut c = Catalogue {
+    let mut catalogue = Catalogue {
         resources: Vec::new(),
         by_name: HashMap::new(),
         by_kind: HashMap::new(),
     };
     for line in include_str!("../resources.tsv").lines().skip(1) {
-        let f: Vec<&'static str> = line.split('\t').collect();
-        let [group, version, plural, sub, kind, namespaced, verbs] = f[..] else {
+        let columns: Vec<&'static str> = line.split('\t').collect();
+        let [group, version, plural, sub, kind, namespaced, verbs] = columns[..] else {
             panic!(
                 "resources.tsv: a line has {} columns instead of 7: {line}",
-                f.len()
+                columns.len()
             );
         };
         let verbs: Vec<&str> = verbs.split(',').collect();
         if sub.is_empty() {
-            c.by_name
-                .insert((group, version, plural), c.resources.len());
-            c.by_kind.insert((group, version, kind), c.resources.len());
-            c.resources.push(Resource {
+            catalogue.by_name
+                .insert((group, version, plural), catalogue.resources.len());
+            catalogue.by_kind.insert((group, version, kind), catalogue.resources.len());
+            catalogue.resources.push(Resource {
                 group,
                 version,
                 plural,
@@ -156,23 +158,23 @@ static CATALOGUE: LazyLock<Catalogue> = LazyLock::new(|| {
         } else {
             // The kind column of a subresource is `group/version/Kind`.
             let mut parts = kind.rsplitn(3, '/');
-            let (k, v, g) = (
+            let (sub_kind, sub_version, sub_group) = (
                 parts.next().unwrap_or(""),
                 parts.next().unwrap_or(""),
                 parts.next().unwrap_or(""),
             );
-            let parent = c.by_name[&(group, version, plural)];
-            c.resources[parent].subresources.push(Subresource {
+            let parent = catalogue.by_name[&(group, version, plural)];
+            catalogue.resources[parent].subresources.push(Subresource {
                 name: sub,
-                group: g,
-                version: v,
-                kind: k,
+                group: sub_group,
+                version: sub_version,
+                kind: sub_kind,
                 connect: verbs.contains(&"connect"),
                 verbs,
             });
         }
     }
-    c
+    catalogue
 });
 
 /// Every built-in resource, in the order of the table (group, version, name).

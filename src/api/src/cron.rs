@@ -71,6 +71,7 @@ enum Form {
 /// The values that a field has.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Values {
+    /// Bit n is set if the field contains the value n.
     bits: u64,
     /// Whether the field is `*` or `?`. A day must match day of month or day of week; if either field is a star, it must match both.
     is_star: bool,
@@ -133,9 +134,9 @@ impl Schedule {
             Form::Fields(fields) => fields,
         };
         let [minutes, hours, days, months, weekdays] = *fields;
-        let matches_day = |t: &Zoned| {
-            let weekday = t.weekday().to_sunday_zero_offset();
-            let (day, weekday) = (days.has(t.day()), weekdays.has(weekday));
+        let matches_day = |time: &Zoned| {
+            let weekday = time.weekday().to_sunday_zero_offset();
+            let (day, weekday) = (days.has(time.day()), weekdays.has(weekday));
             if days.is_star || weekdays.is_star {
                 day && weekday
             } else {
@@ -143,23 +144,23 @@ impl Schedule {
             }
         };
         let minute = after.as_second().div_euclid(60) + 1;
-        let mut t = Timestamp::from_second(minute * 60)
+        let mut time = Timestamp::from_second(minute * 60)
             .ok()?
             .to_zoned(zone.clone());
-        let last_year = t.year().saturating_add(YEARS_AHEAD_MAX);
-        while t.year() <= last_year {
-            t = if !months.has(t.month()) {
-                let next = t.first_of_month().ok()?.checked_add(1.month()).ok()?;
+        let last_year = time.year().saturating_add(YEARS_AHEAD_MAX);
+        while time.year() <= last_year {
+            time = if !months.has(time.month()) {
+                let next = time.first_of_month().ok()?.checked_add(1.month()).ok()?;
                 next.start_of_day().ok()?
-            } else if !matches_day(&t) {
-                t.tomorrow().ok()?.start_of_day().ok()?
-            } else if !hours.has(t.hour()) {
+            } else if !matches_day(&time) {
+                time.tomorrow().ok()?.start_of_day().ok()?
+            } else if !hours.has(time.hour()) {
                 // Advances by elapsed time, so that hours skipped or repeated by daylight saving time are handled as in upstream.
-                t.checked_add(i64::from(60 - t.minute()).minutes()).ok()?
-            } else if !minutes.has(t.minute()) {
-                t.checked_add(1.minute()).ok()?
+                time.checked_add(i64::from(60 - time.minute()).minutes()).ok()?
+            } else if !minutes.has(time.minute()) {
+                time.checked_add(1.minute()).ok()?
             } else {
-                return Some(t.timestamp());
+                return Some(time.timestamp());
             };
         }
         None

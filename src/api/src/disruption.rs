@@ -20,10 +20,10 @@ pub fn set_condition(status: &mut Value, failure: Option<&str>, now: Timestamp) 
         (None, false) => ("False", "InsufficientPods"),
     };
     let mut conditions = list(status, &["conditions"]).to_vec();
-    let at = conditions
+    let index = conditions
         .iter()
         .position(|c| text(c, &["type"]) == DISRUPTION_ALLOWED);
-    let since = at
+    let since = index
         .map(|i| &conditions[i])
         .filter(|c| text(c, &["status"]) == value)
         .map(|c| text(c, &["lastTransitionTime"]).to_owned());
@@ -32,7 +32,7 @@ pub fn set_condition(status: &mut Value, failure: Option<&str>, now: Timestamp) 
         "observedGeneration": int(status, &["observedGeneration"]).unwrap_or(0),
         "lastTransitionTime": since.unwrap_or_else(|| time_text(now)),
     });
-    match at {
+    match index {
         Some(i) => conditions[i] = condition,
         None => conditions.push(condition),
     }

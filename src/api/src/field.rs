@@ -153,9 +153,9 @@ impl Error {
 
     /// The value is not in the list of what is supported; `supported` is sorted here.
     pub fn not_supported(path: &Path, value: impl Into<Value>, supported: &[&str]) -> Error {
-        let mut s: Vec<&str> = supported.to_vec();
-        s.sort_unstable();
-        let list: Vec<String> = s.iter().map(|x| format!("{x:?}")).collect();
+        let mut sorted: Vec<&str> = supported.to_vec();
+        sorted.sort_unstable();
+        let list: Vec<String> = sorted.iter().map(|x| format!("{x:?}")).collect();
         let detail = if list.is_empty() {
             String::new()
         } else {
@@ -197,16 +197,16 @@ impl Error {
 
     /// The message without the path.
     pub fn body(&self) -> String {
-        let mut s = self.kind.text().to_owned();
+        let mut message = self.kind.text().to_owned();
         if let Some(v) = &self.value {
-            s.push_str(": ");
-            s.push_str(v);
+            message.push_str(": ");
+            message.push_str(v);
         }
         if !self.detail.is_empty() {
-            s.push_str(": ");
-            s.push_str(&self.detail);
+            message.push_str(": ");
+            message.push_str(&self.detail);
         }
-        s
+        message
     }
 }
 

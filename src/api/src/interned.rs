@@ -16,35 +16,35 @@ static RESOURCES: LazyLock<Mutex<Vec<&'static Resource>>> = LazyLock::new(Mutex:
 
 /// The text with a static lifetime.
 pub fn text(text: &str) -> &'static str {
-    let mut all = TEXTS.lock();
-    if let Some(known) = all.get(text) {
+    let mut table = TEXTS.lock();
+    if let Some(known) = table.get(text) {
         return known;
     }
     let interned: &'static str = Box::leak(text.into());
-    all.insert(interned);
+    table.insert(interned);
     interned
 }
 
 /// The texts with a static lifetime.
 pub fn list<'a>(texts: impl IntoIterator<Item = &'a str>) -> &'static [&'static str] {
     let texts: Vec<&'static str> = texts.into_iter().map(text).collect();
-    let mut all = LISTS.lock();
-    if let Some(known) = all.get(texts.as_slice()) {
+    let mut table = LISTS.lock();
+    if let Some(known) = table.get(texts.as_slice()) {
         return known;
     }
     let interned: &'static [&'static str] = texts.leak();
-    all.insert(interned);
+    table.insert(interned);
     interned
 }
 
 /// The resource with a static lifetime. Equal resources have the same address.
 pub fn resource(resource: Resource) -> &'static Resource {
-    let mut all = RESOURCES.lock();
-    if let Some(known) = all.iter().find(|r| ***r == resource) {
+    let mut table = RESOURCES.lock();
+    if let Some(known) = table.iter().find(|r| ***r == resource) {
         return known;
     }
     let interned: &'static Resource = Box::leak(Box::new(resource));
-    all.push(interned);
+    table.push(interned);
     interned
 }
 

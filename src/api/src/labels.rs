@@ -40,6 +40,7 @@ pub struct Requirement {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selector {
     requirements: Vec<Requirement>,
+    /// Whether it matches no labels at all, regardless of the requirements.
     nothing: bool,
 }
 
@@ -147,24 +148,24 @@ impl Selector {
     /// The message of upstream.
     pub fn parse(text: &str) -> Result<Selector, String> {
         let tokens = lex(text);
-        let mut p = Parser {
+        let mut parser = Parser {
             tokens: &tokens,
             at: 0,
         };
-        let mut out = Vec::new();
+        let mut requirements = Vec::new();
         loop {
-            match p.peek() {
-                Token::End if out.is_empty() => break,
+            match parser.peek() {
+                Token::End if requirements.is_empty() => break,
                 Token::Word(_) | Token::Not => {
-                    out.push(p.requirement()?);
-                    check_count(out.len())?;
-                    match p.next() {
+                    requirements.push(parser.requirement()?);
+                    check_count(requirements.len())?;
+                    match parser.next() {
                         Token::End => break,
                         Token::Comma => {
-                            if !matches!(p.peek(), Token::Word(_) | Token::Not) {
+                            if !matches!(parser.peek(), Token::Word(_) | Token::Not) {
                                 return Err(format!(
                                     "found '{}', expected: identifier after ','",
-                                    p.peek()
+                                    parser.peek()
                                 ));
                             }
                         }
@@ -178,8 +179,8 @@ impl Selector {
                 }
             }
         }
-        out.sort_by(|a, b| a.key.cmp(&b.key));
-        Ok(Selector::new(out))
+        requirements.sort_by(|a, b| a.key.cmp(&b.key));
+        Ok(Selector::new(requirements))
     }
 }
 
@@ -304,7 +305,7 @@ impl Parser<'_> {
         if let Some(e) = names::qualified_name(&key).first() {
             return Err(format!("key: Invalid value: {key:?}: {e}"));
         }
-        let done = |operator, values| {
+        let with_key = |operator, values| {
             Ok(Requirement {
                 key: key.clone(),
                 operator,
@@ -312,10 +313,10 @@ impl Parser<'_> {
             })
         };
         if negated {
-            return done(Operator::DoesNotExist, vec![]);
+            return with_key(Operator::DoesNotExist, vec![]);
         }
         match self.peek() {
-            Token::End | Token::Comma => return done(Operator::Exists, vec![]),
+            Token::End | Token::Comma => return with_key(Operator::Exists, vec![]),
             _ => {}
         }
         let (operator, values) = match self.next() {
@@ -344,7 +345,7 @@ impl Parser<'_> {
                 return Err(format!("values[{i}][{key}]: Invalid value: {v:?}: {e}"));
             }
         }
-        done(operator, values)
+        with_key(operator, values)
     }
 
     fn value(&mut self) -> Result<String, String> {
@@ -430,26 +431,26 @@ impl LabelSelector {
     /// # Errors
     /// If an operator is unknown, or there are more than [`REQUIREMENTS_MAX`] requirements.
     pub fn to_selector(&self) -> Result<Selector, String> {
-        let mut s = Selector::from_map(&self.match_labels);
-        for e in &self.match_expressions {
-            let operator = match e.operator.as_str() {
+        let mut selector = Selector::from_map(&self.match_labels);
+        for expression in &self.match_expressions {
+            let operator = match expression.operator.as_str() {
                 "In" => Operator::In,
                 "NotIn" => Operator::NotIn,
                 "Exists" => Operator::Exists,
                 "DoesNotExist" => Operator::DoesNotExist,
                 other => return Err(format!("{other:?} is not a valid label selector operator")),
             };
-            let mut values = e.values.clone();
+            let mut values = expression.values.clone();
             values.sort();
-            s.requirements.push(Requirement {
-                key: e.key.clone(),
+            selector.requirements.push(Requirement {
+                key: expression.key.clone(),
                 operator,
                 values,
             });
         }
-        check_count(s.requirements.len())?;
-        s.requirements.sort_by(|a, b| a.key.cmp(&b.key));
-        Ok(s)
+        check_count(selector.requirements.len())?;
+        selector.requirements.sort_by(|a, b| a.key.cmp(&b.key));
+        Ok(selector)
     }
 }
 

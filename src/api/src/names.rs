@@ -34,30 +34,31 @@ fn too_long(max: usize) -> String {
 
 /// The message for a regex mismatch, with examples.
 pub fn regex_error(message: &str, pattern: &str, examples: &[&str]) -> String {
-    let e: Vec<String> = examples.iter().map(|x| format!("'{x}'")).collect();
-    if e.is_empty() {
+    let quoted: Vec<String> = examples.iter().map(|x| format!("'{x}'")).collect();
+    if quoted.is_empty() {
         format!("{message} (regex used for validation is '{pattern}')")
     } else {
         format!(
             "{message} (e.g. {}, regex used for validation is '{pattern}')",
-            e.join(",  or ")
+            quoted.join(",  or ")
         )
     }
 }
 
-fn is_plain(s: &str, dots: bool) -> bool {
+/// Whether the text has the syntax of a DNS-1123 label or, with `allows_dots`, of a subdomain. The length is not checked.
+fn is_plain(s: &str, allows_dots: bool) -> bool {
     // Most names are checked without a regex, which takes a thousand times longer.
-    let b = s.as_bytes();
+    let bytes = s.as_bytes();
     let alnum = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit();
-    let Some((&first, &last)) = b.first().zip(b.last()) else {
+    let Some((&first, &last)) = bytes.first().zip(bytes.last()) else {
         return false;
     };
     alnum(first)
         && alnum(last)
-        && b.iter().enumerate().all(|(i, &c)| {
+        && bytes.iter().enumerate().all(|(i, &c)| {
             alnum(c)
-                || (c == b'-' && b[i - 1] != b'.' && b[i + 1] != b'.')
-                || (dots && c == b'.' && b[i - 1] != b'.' && b[i + 1] != b'.')
+                || (c == bytes'-' && bytes[i - 1] != bytes'.' && bytes[i + 1] != bytes'.')
+                || (allows_dots && c == bytes'.' && bytes[i - 1] != bytes'.' && bytes[i + 1] != bytes'.')
         })
 }
 

@@ -31,16 +31,16 @@ pub fn list<'a>(value: &'a Value, path: &[&str]) -> &'a [Value] {
 
 /// The object at this path; created if it is missing or not an object.
 pub fn map_mut<'a>(value: &'a mut Value, path: &[&str]) -> &'a mut Map<String, Value> {
-    let mut at = value;
-    for k in path {
+    let mut current = value;
+    for key in path {
         // Avoids `entry`, which would allocate the key even if it exists.
-        let fields = object_of(at);
-        if !fields.contains_key(*k) {
-            fields.insert((*k).to_owned(), Value::Object(Map::new()));
+        let fields = object_of(current);
+        if !fields.contains_key(*key) {
+            fields.insert((*key).to_owned(), Value::Object(Map::new()));
         }
-        at = fields.get_mut(*k).expect("it exists now");
+        current = fields.get_mut(*key).expect("it exists now");
     }
-    object_of(at)
+    object_of(current)
 }
 
 fn object_of(value: &mut Value) -> &mut Map<String, Value> {

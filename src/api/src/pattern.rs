@@ -1,6 +1,8 @@
 //! Translates regular expressions in Go's syntax (RE2), which OpenAPI schemas use, to the syntax of the `regex` crate. No I/O.
 //!
 //! The syntaxes differ in their escapes, in nested character classes, and in `\d`, `\w` and `\s`, which match only ASCII in Go.
+//!
+//! A `token_start` is the remaining input from the start of the current token on; errors quote from it.
 
 /// The highest count of a repetition, and of repetitions within repetitions.
 const REPEAT_MAX: usize = 1000;
@@ -74,11 +76,11 @@ struct Translation<'a> {
 
 impl<'a> Translation<'a> {
     fn next(&mut self) -> Result<(), String> {
-        let before = self.rest;
+        let token_start = self.rest;
         let repeat = self.last_repeat.take();
         let Some(c) = self.take() else { return Ok(()) };
         match c {
-            '(' => return self.open(before),
+            '(' => return self.open(token_start),
             ')' => return self.close(),
             '|' => {
                 self.group().close_last();
@@ -87,22 +89,22 @@ impl<'a> Translation<'a> {
             }
             '*' | '+' | '?' => {
                 self.out.push(c);
-                return self.repeat(before, repeat, usize::from(c != '?'));
+                return self.repeat(token_start, repeat, usize::from(c != '?'));
             }
             '{' => {
                 if let Some((min, max)) = self.counts() {
                     let count_max = max.unwrap_or(min);
                     if min > REPEAT_MAX || count_max > REPEAT_MAX || min > count_max {
-                        return Err(error("invalid repeat count", self.since(before)));
+                        return Err(error("invalid repeat count", self.since(token_start)));
                     }
-                    self.out.push_str(self.since(before));
-                    return self.repeat(before, repeat, count_max);
+                    self.out.push_str(self.since(token_start));
+                    return self.repeat(token_start, repeat, count_max);
                 }
                 self.push_literal('{');
             }
             '^' | '$' | '.' => self.out.push(c),
-            '[' => self.class(before)?,
-            '\\' => self.escape(before)?,
+            '[' => self.class(token_start)?,
+            '\\' => self.escape(token_start)?,
             c => self.push_literal(c),
         }
         self.push_size(1)
@@ -125,9 +127,9 @@ impl<'a> Translation<'a> {
         rest.is_some()
     }
 
-    /// Returns the input consumed since the remaining input was `before`.
-    fn since(&self, before: &'a str) -> &'a str {
-        &before[..before.len() - self.rest.len()]
+    /// Returns the input consumed since the remaining input was `token_start`.
+    fn since(&self, token_start: &'a str) -> &'a str {
+        &token_start[..token_start.len() - self.rest.len()]
     }
 
     fn push_literal(&mut self, c: char) {
@@ -153,7 +155,7 @@ impl<'a> Translation<'a> {
         Ok(())
     }
 
-    fn open(&mut self, before: &'a str) -> Result<(), String> {
+    fn open(&mut self, token_start: &'a str) -> Result<(), String> {
         if self.groups.len() > DEPTH_MAX {
             return Err(error("expression nests too deeply", self.whole));
         }
@@ -161,12 +163,12 @@ impl<'a> Translation<'a> {
             self.out.push('(');
         } else if self.take_if("P<") || self.take_if("<") {
             let Some((name, rest)) = self.rest.split_once('>') else {
-                return Err(error("invalid named capture", before));
+                return Err(error("invalid named capture", token_start));
             };
             self.rest = rest;
             let valid = |c: char| c.is_ascii_alphanumeric() || c == '_';
             if name.is_empty() || !name.chars().all(valid) {
-                return Err(error("invalid named capture", self.since(before)));
+                return Err(error("invalid named capture", self.since(token_start)));
             }
             self.out.push('(');
         } else {
@@ -188,7 +190,7 @@ impl<'a> Translation<'a> {
                     None => return Err(error("missing closing )", self.whole)),
                     Some(_) => {
                         let why = "invalid or unsupported Perl syntax";
-                        return Err(error(why, self.since(before)));
+                        return Err(error(why, self.since(token_start)));
                     }
                 }
             }
@@ -214,14 +216,14 @@ impl<'a> Translation<'a> {
     /// Repeats the last operand up to `count_max` times. `previous` is set if that operand is itself a repetition.
     fn repeat(
         &mut self,
-        before: &'a str,
+        token_start: &'a str,
         previous: Option<&'a str>,
         count_max: usize,
     ) -> Result<(), String> {
         if self.take_if("?") {
             self.out.push('?');
         }
-        let operator = self.since(before);
+        let operator = self.since(token_start);
         if let Some(previous) = previous {
             let both = self.since(previous);
             return Err(error("invalid nested repetition operator", both));
@@ -238,7 +240,7 @@ impl<'a> Translation<'a> {
         }
         self.check_size(size.units)?;
         self.group().last = Some(size);
-        self.last_repeat = Some(before);
+        self.last_repeat = Some(token_start);
         Ok(())
     }
 
@@ -260,7 +262,7 @@ impl<'a> Translation<'a> {
         Some(counts)
     }
 
-    fn escape(&mut self, before: &'a str) -> Result<(), String> {
+    fn escape(&mut self, token_start: &'a str) -> Result<(), String> {
         match self.rest.chars().next() {
             Some(c @ ('A' | 'z' | 'B')) => {
                 self.take();
@@ -283,17 +285,17 @@ impl<'a> Translation<'a> {
                 literal.chars().for_each(|c| self.push_literal(c));
                 self.push_size(literal.len())?;
             }
-            _ if self.class_escape(before)? => {}
+            _ if self.class_escape(token_start)? => {}
             _ => {
-                let c = self.escaped_char(before)?;
+                let c = self.escaped_char(token_start)?;
                 self.push_literal(c);
             }
         }
         Ok(())
     }
 
-    /// Translates `\d`, `\p{Greek}` and the like after a backslash.
-    fn class_escape(&mut self, before: &'a str) -> Result<bool, String> {
+    /// Translates `\d`, `\p{Greek}` and the like after a backslash. Returns false, and consumes nothing, for other escapes.
+    fn class_escape(&mut self, token_start: &'a str) -> Result<bool, String> {
         let class = match self.rest.chars().next() {
             Some('d') => "[0-9]",
             Some('D') => "[^0-9]",
@@ -308,7 +310,7 @@ impl<'a> Translation<'a> {
                     negated ^= self.take_if("^");
                     let split = self.rest.split_once('}');
                     let (name, rest) =
-                        split.ok_or_else(|| error("invalid character class range", before))?;
+                        split.ok_or_else(|| error("invalid character class range", token_start))?;
                     self.rest = rest;
                     name.to_owned()
                 } else {
@@ -316,7 +318,7 @@ impl<'a> Translation<'a> {
                 };
                 let valid = |c: char| c.is_ascii_alphanumeric() || c == '_';
                 if name.is_empty() || !name.chars().all(valid) {
-                    return Err(error("invalid character class range", self.since(before)));
+                    return Err(error("invalid character class range", self.since(token_start)));
                 }
                 let p = if negated { 'P' } else { 'p' };
                 self.out.push_str(&format!("\\{p}{{{name}}}"));
@@ -330,12 +332,12 @@ impl<'a> Translation<'a> {
     }
 
     /// Reads a character after a backslash.
-    fn escaped_char(&mut self, before: &'a str) -> Result<char, String> {
+    fn escaped_char(&mut self, token_start: &'a str) -> Result<char, String> {
         let Some(c) = self.take() else {
             return Err(error("trailing backslash at end of expression", ""));
         };
         let octal = |c: char| c.is_digit(8);
-        let read = match c {
+        let decoded = match c {
             'a' => Some('\x07'),
             'f' => Some('\x0c'),
             'n' => Some('\n'),
@@ -373,7 +375,7 @@ impl<'a> Translation<'a> {
             c if c.is_ascii() && !c.is_ascii_alphanumeric() => Some(c),
             _ => None,
         };
-        read.ok_or_else(|| error("invalid escape sequence", self.since(before)))
+        decoded.ok_or_else(|| error("invalid escape sequence", self.since(token_start)))
     }
 
     /// Translates a class after its opening bracket.
@@ -384,7 +386,7 @@ impl<'a> Translation<'a> {
         }
         let mut first = true;
         loop {
-            let before = self.rest;
+            let token_start = self.rest;
             if self.rest.is_empty() {
                 return Err(error("missing closing ]", opening));
             }
@@ -399,24 +401,24 @@ impl<'a> Translation<'a> {
                 .and_then(|r| r.split_once(":]"))
             {
                 self.rest = rest;
-                let plain = name.strip_prefix('^').unwrap_or(name);
-                if !POSIX_CLASSES.contains(&plain) {
-                    return Err(error("invalid character class range", self.since(before)));
+                let class_name = name.strip_prefix('^').unwrap_or(name);
+                if !POSIX_CLASSES.contains(&class_name) {
+                    return Err(error("invalid character class range", self.since(token_start)));
                 }
                 self.out.push_str(&format!("[:{name}:]"));
                 continue;
             }
-            if self.take_if("\\") && self.class_escape(before)? {
+            if self.take_if("\\") && self.class_escape(token_start)? {
                 continue;
             }
-            self.rest = before;
+            self.rest = token_start;
             let low = self.class_char(opening)?;
             self.push_literal(low);
             if self.rest.starts_with('-') && !self.rest.starts_with("-]") && self.rest.len() > 1 {
                 self.take();
                 let high = self.class_char(opening)?;
                 if high < low {
-                    return Err(error("invalid character class range", self.since(before)));
+                    return Err(error("invalid character class range", self.since(token_start)));
                 }
                 self.out.push('-');
                 self.push_literal(high);
@@ -425,9 +427,9 @@ impl<'a> Translation<'a> {
     }
 
     fn class_char(&mut self, opening: &'a str) -> Result<char, String> {
-        let before = self.rest;
+        let token_start = self.rest;
         match self.take() {
-            Some('\\') => self.escaped_char(before),
+            Some('\\') => self.escaped_char(token_start),
             Some(c) => Ok(c),
             None => Err(error("missing closing ]", opening)),
         }

@@ -88,18 +88,18 @@ impl ReferenceSet {
         if name.is_empty() {
             return;
         }
-        let one = format!("{plural}/{name}");
-        if self.seen.insert(one.clone()) {
-            self.all.push(one);
+        let reference = format!("{plural}/{name}");
+        if self.seen.insert(reference.clone()) {
+            self.all.push(reference);
         }
     }
 
-    fn container(&mut self, c: &Value) {
-        for from in list(c, &["envFrom"]) {
+    fn container(&mut self, container: &Value) {
+        for from in list(container, &["envFrom"]) {
             self.add("secrets", text(from, &["secretRef", "name"]));
             self.add("configmaps", text(from, &["configMapRef", "name"]));
         }
-        for variable in list(c, &["env"]) {
+        for variable in list(container, &["env"]) {
             let name = |kind| text(variable, &["valueFrom", kind, "name"]);
             self.add("secrets", name("secretKeyRef"));
             self.add("configmaps", name("configMapKeyRef"));

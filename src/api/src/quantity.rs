@@ -185,12 +185,12 @@ impl FromStr for Quantity {
             .find(|c: char| !c.is_ascii_digit() && c != '.')
             .unwrap_or(rest.len());
         let (number, suffix) = rest.split_at(end);
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
+        let (integer, fraction) = number.split_once('.').unwrap_or((number, ""));
+        if (integer.is_empty() && fraction.is_empty()) || fraction.contains('.') {
             return Err(ParseError);
         }
         let (base, exponent, format) = scale(suffix).ok_or(ParseError)?;
-        let mut nano = digits(whole, fraction, base, exponent);
+        let mut nano = digits(integer, fraction, base, exponent);
         if negative {
             nano = -nano;
         }
@@ -201,13 +201,13 @@ impl FromStr for Quantity {
     }
 }
 
-/// `whole.fraction * base^exponent` in nano units, rounded up (away from zero).
-fn digits(whole: &str, fraction: &str, base: i128, exponent: i32) -> i128 {
+/// `integer.fraction * base^exponent` in nano units, rounded up (away from zero).
+fn digits(integer: &str, fraction: &str, base: i128, exponent: i32) -> i128 {
     let mut mantissa: i128 = 0;
     let mut decimals: i32 = 0;
     let (mut dropped_scale, mut inexact) = (0, false);
-    for (i, c) in whole.bytes().chain(fraction.bytes()).enumerate() {
-        let in_fraction = i >= whole.len();
+    for (i, c) in integer.bytes().chain(fraction.bytes()).enumerate() {
+        let in_fraction = i >= integer.len();
         if mantissa > i128::MAX / 1_000_000_000_000_000 / 16 {
             // Further digits only affect the rounding.
             inexact |= c != b'0';
@@ -217,29 +217,30 @@ fn digits(whole: &str, fraction: &str, base: i128, exponent: i32) -> i128 {
         mantissa = mantissa * 10 + i128::from(c - b'0');
         decimals += i32::from(in_fraction);
     }
-    let mut ten = 9 - decimals + dropped_scale;
+    let mut power_of_ten = 9 - decimals + dropped_scale;
     let mut value = mantissa;
     if base == 10 {
-        ten += exponent;
+        power_of_ten += exponent;
     } else {
         value = value.saturating_mul(base.saturating_pow(exponent.unsigned_abs()));
     }
-    if ten >= 0 {
+    if power_of_ten >= 0 {
         if value == 0 {
             return 0;
         }
         10_i128
-            .checked_pow(ten.unsigned_abs())
+            .checked_pow(power_of_ten.unsigned_abs())
             .and_then(|p| value.checked_mul(p))
             .unwrap_or(MAX)
     } else {
-        match 10_i128.checked_pow(ten.unsigned_abs()) {
+        match 10_i128.checked_pow(power_of_ten.unsigned_abs()) {
             Some(p) => ceil_div(value, p) + i128::from(inexact && value % p == 0),
             None => i128::from(value != 0),
         }
     }
 }
 
+/// The base, the exponent and the format that a suffix stands for.
 fn scale(suffix: &str) -> Option<(i128, i32, Format)> {
     const BINARY: [&str; 6] = ["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"];
     const DECIMAL: [(&str, i32); 10] = [

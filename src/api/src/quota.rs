@@ -46,10 +46,10 @@ pub struct Scope {
 /// The scopes of a quota's spec.
 pub fn scopes(spec: &Value) -> Vec<Scope> {
     let strings = |v: &Value, key: &str| -> Vec<String> {
-        let all = list(v, &[key]).iter();
-        all.filter_map(Value::as_str).map(str::to_owned).collect()
+        let items = list(v, &[key]).iter();
+        items.filter_map(Value::as_str).map(str::to_owned).collect()
     };
-    let plain = strings(spec, "scopes").into_iter().map(|name| Scope {
+    let listed = strings(spec, "scopes").into_iter().map(|name| Scope {
         name,
         operator: "Exists".into(),
         values: Vec::new(),
@@ -60,7 +60,7 @@ pub fn scopes(spec: &Value) -> Vec<Scope> {
         operator: text(s, &["operator"]).to_owned(),
         values: strings(s, "values"),
     });
-    plain.chain(selected).collect()
+    listed.chain(selected).collect()
 }
 
 impl Scope {
@@ -156,10 +156,10 @@ pub fn tracks(resource: &Resource, name: &str) -> bool {
     }
     match (resource.group, resource.plural) {
         ("", "pods") => {
-            let plain = name.strip_prefix(REQUESTS).unwrap_or(name);
-            let plain = name.strip_prefix(LIMITS).unwrap_or(plain);
+            let unprefixed = name.strip_prefix(REQUESTS).unwrap_or(name);
+            let unprefixed = name.strip_prefix(LIMITS).unwrap_or(unprefixed);
             name == "pods"
-                || COMPUTE.contains(&plain)
+                || COMPUTE.contains(&unprefixed)
                 || name.starts_with(HUGE_PAGES)
                 || name
                     .strip_prefix(REQUESTS)
@@ -170,8 +170,8 @@ pub fn tracks(resource: &Resource, name: &str) -> bool {
             "services" | "services.nodeports" | "services.loadbalancers"
         ),
         ("", "persistentvolumeclaims") => {
-            let plain = name.split_once(STORAGE_CLASS).map_or(name, |(_, n)| n);
-            matches!(plain, "persistentvolumeclaims" | "requests.storage")
+            let unprefixed = name.split_once(STORAGE_CLASS).map_or(name, |(_, n)| n);
+            matches!(unprefixed, "persistentvolumeclaims" | "requests.storage")
         }
         ("resource.k8s.io", "resourceclaims") => {
             name.ends_with(CLASS_DEVICES) || is_extended_request(name)
@@ -230,11 +230,11 @@ pub fn occupies_resources(pod: &Value, now: Timestamp) -> bool {
 fn compute(requests: &ResourceList, limits: &ResourceList) -> ResourceList {
     let mut out = ResourceList::from([("pods".to_owned(), Quantity::from_units(1))]);
     for (name, q) in requests {
-        let plain = COMPUTE.contains(&name.as_str()) || name.starts_with(HUGE_PAGES);
-        if plain {
+        let is_standard = COMPUTE.contains(&name.as_str()) || name.starts_with(HUGE_PAGES);
+        if is_standard {
             out.insert(name.clone(), *q);
         }
-        if plain || is_extended(name) {
+        if is_standard || is_extended(name) {
             out.insert(format!("{REQUESTS}{name}"), *q);
         }
     }
@@ -252,9 +252,9 @@ pub fn missing_resources<'a>(pod: &'a Value, tracked: &[&'a str]) -> Vec<(&'a st
     }
     let mut out = Vec::new();
     for name in tracked.iter().copied() {
-        let plain = name.strip_prefix(REQUESTS).unwrap_or(name);
-        let plain = name.strip_prefix(LIMITS).unwrap_or(plain);
-        if !matches!(plain, "cpu" | "memory") {
+        let unprefixed = name.strip_prefix(REQUESTS).unwrap_or(name);
+        let unprefixed = name.strip_prefix(LIMITS).unwrap_or(unprefixed);
+        if !matches!(unprefixed, "cpu" | "memory") {
             continue;
         }
         let side = if name.starts_with(LIMITS) {
@@ -262,9 +262,9 @@ pub fn missing_resources<'a>(pod: &'a Value, tracked: &[&'a str]) -> Vec<(&'a st
         } else {
             "requests"
         };
-        let all = ["containers", "initContainers"].iter();
-        let all = all.flat_map(|key| list(pod, &["spec", key]));
-        let lacking = all.filter(|c| get(c, &["resources", side, plain]).is_none());
+        let containers = ["containers", "initContainers"].iter();
+        let containers = containers.flat_map(|key| list(pod, &["spec", key]));
+        let lacking = containers.filter(|c| get(c, &["resources", side, unprefixed]).is_none());
         let mut names: Vec<&str> = lacking.map(|c| text(c, &["name"])).collect();
         names.sort_unstable();
         if !names.is_empty() {
@@ -277,10 +277,10 @@ pub fn missing_resources<'a>(pod: &'a Value, tracked: &[&'a str]) -> Vec<(&'a st
 fn service(service: &Value) -> ResourceList {
     let ports = list(service, &["spec", "ports"]);
     let kind = text(service, &["spec", "type"]);
-    let all = get(service, &["spec", "allocateLoadBalancerNodePorts"]) != Some(&Value::Bool(false));
+    let allocates = get(service, &["spec", "allocateLoadBalancerNodePorts"]) != Some(&Value::Bool(false));
     let node_ports = match kind {
         "NodePort" => ports.len(),
-        "LoadBalancer" if all => ports.len(),
+        "LoadBalancer" if allocates => ports.len(),
         "LoadBalancer" => {
             let has_port = |p: &&Value| int(p, &["nodePort"]).is_some_and(|n| n != 0);
             ports.iter().filter(has_port).count()
@@ -328,7 +328,7 @@ fn claim(claim: &Value) -> ResourceList {
 
 /// The maximum number of devices of each class that a claim can get.
 fn devices(claim: &Value) -> ResourceList {
-    let one = |request: &Value| {
+    let usage_of = |request: &Value| {
         let n = match text(request, &["allocationMode"]) {
             "All" => ALL_DEVICES,
             "ExactCount" => int(request, &["count"]).unwrap_or(0),
@@ -341,10 +341,10 @@ fn devices(claim: &Value) -> ResourceList {
     for request in list(claim, &["spec", "devices", "requests"]) {
         let mut largest = ResourceList::new();
         for alternative in list(request, &["firstAvailable"]) {
-            resource_list::raise(&mut largest, &one(alternative));
+            resource_list::raise(&mut largest, &usage_of(alternative));
         }
         if let Some(exact) = request.get("exactly").filter(|e| e.is_object()) {
-            largest = one(exact);
+            largest = usage_of(exact);
         }
         resource_list::add(&mut out, &largest);
     }

@@ -47,12 +47,12 @@ pub trait ObjectReader: Send + Sync {
         namespace: &str,
         visit: &mut dyn FnMut(&Value) -> bool,
     ) -> usize {
-        let (mut n, mut is_wanted) = (0, true);
+        let (mut count, mut is_wanted) = (0, true);
         self.each_in_namespace(group, plural, namespace, &mut |o| {
-            n += 1;
+            count += 1;
             is_wanted = is_wanted && visit(o);
         });
-        n
+        count
     }
     /// Whether `predicate` returns true for any pod that is bound to this node.
     fn any_pod_on_node(

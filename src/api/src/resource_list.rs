@@ -17,8 +17,8 @@ pub const HUGE_PAGES: &str = "hugepages-";
 
 /// Parses a resource list; values that are not quantities are left out.
 pub fn read(v: Option<&Value>) -> ResourceList {
-    let all = v.and_then(Value::as_object).into_iter().flatten();
-    all.filter_map(|(name, v)| Some((name.clone(), quantity(v)?)))
+    let entries = v.and_then(Value::as_object).into_iter().flatten();
+    entries.filter_map(|(name, v)| Some((name.clone(), quantity(v)?)))
         .collect()
 }
 
@@ -32,8 +32,8 @@ fn quantity(value: &Value) -> Option<Quantity> {
 
 /// The resource list with quantities in canonical form.
 pub fn write(amounts: &ResourceList) -> Value {
-    let all = amounts.iter();
-    all.map(|(name, q)| (name.clone(), Value::from(q.to_string())))
+    let entries = amounts.iter();
+    entries.map(|(name, q)| (name.clone(), Value::from(q.to_string())))
         .collect()
 }
 
@@ -76,8 +76,8 @@ impl ResourceField {
 /// Whether a pod has pod-level requests or limits.
 pub fn has_pod_level_resources(pod: &Value) -> bool {
     ["requests", "limits"].iter().any(|side| {
-        let stated = get(pod, &["spec", "resources", side]).and_then(Value::as_object);
-        stated.is_some_and(|s| s.keys().any(|name| is_pod_level(name)))
+        let amounts = get(pod, &["spec", "resources", side]).and_then(Value::as_object);
+        amounts.is_some_and(|s| s.keys().any(|name| is_pod_level(name)))
     })
 }
 
@@ -103,8 +103,8 @@ pub fn containers_total(pod: &Value, side: ResourceField) -> ResourceList {
 pub fn pod_total(pod: &Value, side: ResourceField) -> ResourceList {
     let statuses = ["containerStatuses", "initContainerStatuses"];
     let status_of = |name: &str| {
-        let mut all = statuses.iter().flat_map(|k| list(pod, &["status", k]));
-        all.find(|s| text(s, &["name"]) == name)
+        let mut container_statuses = statuses.iter().flat_map(|k| list(pod, &["status", k]));
+        container_statuses.find(|s| text(s, &["name"]) == name)
     };
     let infeasible = list(pod, &["status", "conditions"])
         .iter()
@@ -135,8 +135,8 @@ pub fn pod_total(pod: &Value, side: ResourceField) -> ResourceList {
 }
 
 fn pod_level(pod: &Value, side: ResourceField, total: &mut ResourceList) {
-    let stated = read(get(pod, &["spec", "resources", side.key()]));
-    total.extend(stated.into_iter().filter(|(name, _)| is_pod_level(name)));
+    let amounts = read(get(pod, &["spec", "resources", side.key()]));
+    total.extend(amounts.into_iter().filter(|(name, _)| is_pod_level(name)));
 }
 
 fn sum_containers(pod: &Value, resources_of: &dyn Fn(&Value) -> ResourceList) -> ResourceList {
@@ -144,19 +144,19 @@ fn sum_containers(pod: &Value, resources_of: &dyn Fn(&Value) -> ResourceList) ->
     for c in list(pod, &["spec", "containers"]) {
         add(&mut running, &resources_of(c));
     }
-    let (mut sidecars, mut starting) = (ResourceList::new(), ResourceList::new());
+    let (mut sidecars, mut init_peak) = (ResourceList::new(), ResourceList::new());
     for c in list(pod, &["spec", "initContainers"]) {
-        let mut now = resources_of(c);
+        let mut needed = resources_of(c);
         if text(c, &["restartPolicy"]) == "Always" {
-            add(&mut running, &now);
-            add(&mut sidecars, &now);
-            now.clone_from(&sidecars);
+            add(&mut running, &needed);
+            add(&mut sidecars, &needed);
+            needed.clone_from(&sidecars);
         } else {
-            add(&mut now, &sidecars);
+            add(&mut needed, &sidecars);
         }
-        raise(&mut starting, &now);
+        raise(&mut init_peak, &needed);
     }
-    raise(&mut running, &starting);
+    raise(&mut running, &init_peak);
     running
 }
 

@@ -145,17 +145,17 @@ impl Status {
         put("uid", &self.uid);
         if !self.causes.is_empty() {
             let causes = self.causes.iter().map(|c| {
-                let mut m = Map::new();
+                let mut cause = Map::new();
                 for (k, v) in [
                     ("reason", &c.reason),
                     ("message", &c.message),
                     ("field", &c.field),
                 ] {
                     if !v.is_empty() {
-                        m.insert(k.into(), v.as_str().into());
+                        cause.insert(k.into(), v.as_str().into());
                     }
                 }
-                Value::Object(m)
+                Value::Object(cause)
             });
             details.insert("causes".into(), causes.collect());
         }
@@ -183,33 +183,33 @@ impl Status {
     }
 
     /// Parses a `Status` body; `None` if the value is not one, or reports success.
-    pub fn from_value(v: &Value) -> Option<Status> {
-        if v.get("kind")?.as_str()? != "Status"
-            || v.get("status").and_then(Value::as_str) == Some("Success")
+    pub fn from_value(value: &Value) -> Option<Status> {
+        if value.get("kind")?.as_str()? != "Status"
+            || value.get("status").and_then(Value::as_str) == Some("Success")
         {
             return None;
         }
-        let text = |v: &Value, k: &str| {
-            v.get(k)
+        let text = |value: &Value, k: &str| {
+            value.get(k)
                 .and_then(Value::as_str)
                 .unwrap_or_default()
                 .to_owned()
         };
-        let details = v.get("details").cloned().unwrap_or_default();
-        let reason = v.get("reason").cloned().unwrap_or_default();
+        let details = value.get("details").cloned().unwrap_or_default();
+        let reason = value.get("reason").cloned().unwrap_or_default();
         let reason = serde_json::from_value(reason).unwrap_or(Reason::Unknown);
         Some(Status {
-            code: v
+            code: value
                 .get("code")
                 .and_then(Value::as_u64)
                 .and_then(|c| u16::try_from(c).ok())
                 .unwrap_or(500),
             reason,
             other_reason: match reason {
-                Reason::Unknown => text(v, "reason"),
+                Reason::Unknown => text(value, "reason"),
                 _ => String::new(),
             },
-            message: text(v, "message"),
+            message: text(value, "message"),
             name: text(&details, "name"),
             group: text(&details, "group"),
             kind: text(&details, "kind"),
@@ -232,8 +232,8 @@ impl Status {
                 .and_then(Value::as_u64)
                 .and_then(|s| u32::try_from(s).ok())
                 .unwrap_or(0),
-            with_details: v.get("details").is_some(),
-            continue_token: v
+            with_details: value.get("details").is_some(),
+            continue_token: value
                 .pointer("/metadata/continue")
                 .and_then(Value::as_str)
                 .unwrap_or_default()
@@ -334,19 +334,19 @@ impl ApiError {
                 }
             }
         };
-        let shown = if group.is_empty() {
+        let group_kind = if group.is_empty() {
             kind.to_owned()
         } else {
             format!("{kind}.{group}")
         };
-        let mut e = ApiError::new(
+        let mut error = ApiError::new(
             Reason::Invalid,
-            format!("{shown} {name:?} is invalid{text}"),
+            format!("{group_kind} {name:?} is invalid{text}"),
         );
-        e.0.name = name.into();
-        e.0.group = group.into();
-        e.0.kind = kind.into();
-        e.0.causes = errors
+        error.0.name = name.into();
+        error.0.group = group.into();
+        error.0.kind = kind.into();
+        error.0.causes = errors
             .iter()
             .map(|x| Cause {
                 reason: x.kind.cause_reason().into(),
@@ -354,7 +354,7 @@ impl ApiError {
                 field: x.field.clone(),
             })
             .collect();
-        e
+        error
     }
 
     /// 400.

@@ -2,7 +2,7 @@
 
 use std::cmp::{Ordering, Reverse};
 
-/// Stability (2 for generally available, 1 for beta, 0 for alpha) and the two numbers.
+/// Parses `v2beta1` into its stability (2 for generally available, 1 for beta, 0 for alpha), major number and minor number.
 fn parse(version: &str) -> Option<(u8, u64, u64)> {
     let rest = version.strip_prefix('v')?;
     let digits = rest.find(|c: char| !c.is_ascii_digit());

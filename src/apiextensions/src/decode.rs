@@ -32,14 +32,14 @@ pub fn decode_value(
     let is_text = |key: &str| value.get(key).is_none_or(|v| v.is_string() || v.is_null());
     if !(value.is_object() || value.is_null()) || !is_text("apiVersion") || !is_text("kind") {
         // These errors are the same for all kinds.
-        let typed = schema.as_builtin_schema();
-        return kontiki_schema::decode_value(value, duplicates, body, typed, expected, strictness);
+        let builtin = schema.as_builtin_schema();
+        return kontiki_schema::decode_value(value, duplicates, body, builtin, expected, strictness);
     }
     let kind = text(&value, &["kind"]);
     if kind.is_empty() {
-        let whole = String::from_utf8_lossy(&body[..body.len().min(BODY_BYTES_MAX)]);
+        let body_text = String::from_utf8_lossy(&body[..body.len().min(BODY_BYTES_MAX)]);
         return Err(ApiError::bad_request(format!(
-            "the object provided is unrecognized (must be of type {}): Object 'Kind' is missing in '{whole}' ({})",
+            "the object provided is unrecognized (must be of type {}): Object 'Kind' is missing in '{body_text}' ({})",
             expected.kind,
             summary(body)
         )));

@@ -217,18 +217,18 @@ fn parse_names(value: &Value) -> Names {
 
 fn parse_version(group: &str, names: &Names, value: &Value) -> Version {
     let name = owned(value, "name");
-    let is = |key: &str| value.get(key).and_then(Value::as_bool).unwrap_or(false);
+    let flag = |key: &str| value.get(key).and_then(Value::as_bool).unwrap_or(false);
     let deprecation_warning =
-        is("deprecated").then(|| match text(value, &["deprecationWarning"]) {
+        flag("deprecated").then(|| match text(value, &["deprecationWarning"]) {
             "" => format!("{group}/{name} {} is deprecated", names.kind),
-            stated => stated.to_owned(),
+            warning => warning.to_owned(),
         });
     let columns = list(value, &["additionalPrinterColumns"]).iter();
     let selectable = list(value, &["selectableFields"]).iter();
     let schema = get(value, &["schema", "openAPIV3Schema"]);
     Version {
-        served: is("served"),
-        storage: is("storage"),
+        served: flag("served"),
+        storage: flag("storage"),
         deprecation_warning,
         schema: StructuralSchema::parse(schema.unwrap_or(&Value::Null)),
         columns: columns.map(parse_column).collect(),

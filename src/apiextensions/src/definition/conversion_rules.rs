@@ -108,13 +108,13 @@ fn validate_url(errors: &mut Errors, at: &FieldPath<'_>, url: &str) {
     if host.is_empty() {
         errors.invalid(at, "", format!("host must be specified{URL_FORM}"));
     }
-    for (part, what) in [
+    for (part, subject) in [
         (user, "user information is"),
         (fragment, "fragments are"),
         (query, "query parameters are"),
     ] {
         if !part.is_empty() {
-            errors.invalid(at, part, format!("{what} not permitted in the URL"));
+            errors.invalid(at, part, format!("{subject} not permitted in the URL"));
         }
     }
 }
@@ -141,7 +141,7 @@ fn validate_service(errors: &mut Errors, at: &FieldPath<'_>, service: SchemaNode
         path
     });
     let segments = match segments.strip_suffix('/') {
-        Some(without) if !without.is_empty() => without,
+        Some(trimmed) if !trimmed.is_empty() => trimmed,
         _ => segments,
     };
     for (i, segment) in segments.split('/').enumerate() {

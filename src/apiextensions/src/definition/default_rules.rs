@@ -35,9 +35,9 @@ fn validate_default(
         _ => false,
     };
     if has_fields {
-        let around = json!({"type": "object", "properties": {"default": schema.0}});
+        let wrapper = json!({"type": "object", "properties": {"default": schema.0}});
         let mut object = json!({"default": value});
-        match StructuralSchema::parse(&around).coerce(&mut object, MalformedMetadata::Refused) {
+        match StructuralSchema::parse(&wrapper).coerce(&mut object, MalformedMetadata::Refused) {
             Ok(unknown) if unknown.is_empty() => {}
             Ok(_) => errors.invalid(at, value, "must not have unknown fields"),
             Err(why) => {
@@ -48,14 +48,14 @@ fn validate_default(
         }
     }
     for error in StructuralSchema::parse(schema.0).validate(value, None) {
-        let is_of_value = matches!(error.field.as_str(), "" | "<nil>");
+        let is_top_level = matches!(error.field.as_str(), "" | "<nil>");
         // Errors about a null default itself are not reported here.
-        if is_of_value && error.value.as_deref() == Some("null") {
+        if is_top_level && error.value.as_deref() == Some("null") {
             continue;
         }
         let field = error.field.clone();
-        let below = at.child(&field);
-        errors.add(if is_of_value { at } else { &below }, |path| Error {
+        let field_at = at.child(&field);
+        errors.add(if is_top_level { at } else { &field_at }, |path| Error {
             field: path.as_str().to_owned(),
             ..error
         });

@@ -1,5 +1,5 @@
-//! Helpers for CRD validation: [`Errors`], a size-limited list of field errors, and [`FieldPath`], a field
-//! path that is formatted only for an error.
+//! Helpers for CRD validation: [`Errors`], a size-limited list of field errors, and [`FieldPath`], a field path that is formatted only for
+//! an error. Validation functions take the path of the value that they check as `at`.
 
 use kontiki_api::field::{Error, ErrorKind, Path};
 use serde_json::Value;
@@ -147,10 +147,10 @@ impl<'a> FieldPath<'a> {
 
     pub(super) fn path(&self) -> Path {
         let mut steps = Vec::new();
-        let mut at = Some(self);
-        while let Some(here) = at {
-            steps.push(here.step);
-            at = here.parent;
+        let mut next = Some(self);
+        while let Some(link) = next {
+            steps.push(link.step);
+            next = link.parent;
         }
         let mut text = String::new();
         for step in steps.iter().rev() {

@@ -15,11 +15,11 @@ pub(super) struct ResolvedField<'a> {
     pub(super) schema: SchemaNode<'a>,
 }
 
-/// Finds the field that `path` names in `schema`. `in_brackets` allows the notation `['name']`.
+/// Finds the field that `path` names in `schema`. `allows_brackets` allows the notation `['name']`.
 pub(super) fn find<'a>(
     path: &str,
     schema: SchemaNode<'a>,
-    in_brackets: bool,
+    allows_brackets: bool,
 ) -> Result<ResolvedField<'a>, String> {
     let mut found = ResolvedField {
         names: Vec::new(),
@@ -30,7 +30,7 @@ pub(super) fn find<'a>(
         let name = match next_token(&mut rest) {
             "." if rest.is_empty() => return Err(UNEXPECTED_END.to_owned()),
             "." => next_token(&mut rest).to_owned(),
-            "[" if !in_brackets => return Err("array notation is not allowed".to_owned()),
+            "[" if !allows_brackets => return Err("array notation is not allowed".to_owned()),
             "[" => bracketed(&mut rest)?,
             other => return Err(format!("expected [ or . but got: {other}")),
         };

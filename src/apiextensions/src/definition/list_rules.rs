@@ -14,41 +14,41 @@ const KEYS: &str = "x-kubernetes-list-map-keys";
 pub(super) fn validate(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>) {
     if schema.get(MAP_TYPE).is_some() {
         validate_type(errors, at, schema, "object", MAP_TYPE);
-        let stated = schema.text(MAP_TYPE);
-        if !matches!(stated, "atomic" | "granular") {
-            errors.not_supported(&at.child(MAP_TYPE), stated, &["atomic", "granular"]);
+        let map_type = schema.text(MAP_TYPE);
+        if !matches!(map_type, "atomic" | "granular") {
+            errors.not_supported(&at.child(MAP_TYPE), map_type, &["atomic", "granular"]);
         }
     }
-    let stated = schema.get(LIST_TYPE).map(|_| schema.text(LIST_TYPE));
+    let list_type = schema.get(LIST_TYPE).map(|_| schema.text(LIST_TYPE));
     let items = schema.schema("items");
-    if let Some(stated) = stated {
+    if let Some(list_type) = list_type {
         if schema.text("type") != "array" {
             validate_type(errors, at, schema, "array", LIST_TYPE);
-        } else if let Some(items) = items.filter(|_| stated == "set") {
+        } else if let Some(items) = items.filter(|_| list_type == "set") {
             validate_set_items(errors, &at.child("items"), items);
         }
-        if !matches!(stated, "atomic" | "set" | "map") {
+        if !matches!(list_type, "atomic" | "set" | "map") {
             let supported = ["atomic", "set", "map"];
-            errors.not_supported(&at.child(LIST_TYPE), stated, &supported);
+            errors.not_supported(&at.child(LIST_TYPE), list_type, &supported);
         }
     }
-    if schema.has(KEYS) && stated != Some("map") {
+    if schema.has(KEYS) && list_type != Some("map") {
         let why = "must be map if x-kubernetes-list-map-keys is non-empty";
-        match stated {
+        match list_type {
             None => errors.required(&at.child(LIST_TYPE), why),
-            Some(stated) => errors.invalid(&at.child(LIST_TYPE), stated, why),
+            Some(list_type) => errors.invalid(&at.child(LIST_TYPE), list_type, why),
         }
     }
-    if stated == Some("map") {
+    if list_type == Some("map") {
         validate_keys(errors, at, schema);
     }
-    if let (Some(stated @ ("set" | "map")), Some(items)) = (stated, items) {
+    if let (Some(list_type @ ("set" | "map")), Some(items)) = (list_type, items) {
         let at = at.child("items");
         if items.is_true("nullable") {
-            let why = format!("cannot be nullable when x-kubernetes-list-type is {stated}");
+            let why = format!("cannot be nullable when x-kubernetes-list-type is {list_type}");
             errors.forbidden(&at.child("nullable"), why);
         }
-        if stated == "map" {
+        if list_type == "map" {
             validate_key_fields(errors, &at, schema.list(KEYS), items);
         }
     }
@@ -59,10 +59,10 @@ fn validate_type(
     at: &FieldPath<'_>,
     schema: SchemaNode<'_>,
     wanted: &str,
-    stated: &str,
+    extension: &str,
 ) {
     let (kind, at) = (schema.text("type"), at.child("type"));
-    let why = format!("must be {wanted} if {stated} is specified");
+    let why = format!("must be {wanted} if {extension} is specified");
     match kind {
         "" => errors.required(&at, &why),
         kind if kind != wanted => errors.invalid(&at, kind, why),
@@ -73,13 +73,13 @@ fn validate_type(
 /// Checks that the items of a set are atomic, because they are compared as a whole.
 fn validate_set_items(errors: &mut Errors, at: &FieldPath<'_>, items: SchemaNode<'_>) {
     let why = "must be atomic as item of a list with x-kubernetes-list-type=set";
-    let stated = items.get(LIST_TYPE).unwrap_or(&Value::Null);
+    let list_type = items.get(LIST_TYPE).unwrap_or(&Value::Null);
     match items.text("type") {
-        "array" if !stated.is_null() && stated != "atomic" => {
-            errors.invalid(&at.child(LIST_TYPE), stated, why);
+        "array" if !list_type.is_null() && list_type != "atomic" => {
+            errors.invalid(&at.child(LIST_TYPE), list_type, why);
         }
         "object" if items.text(MAP_TYPE) != "atomic" => {
-            errors.invalid(&at.child(MAP_TYPE), stated, why);
+            errors.invalid(&at.child(MAP_TYPE), list_type, why);
         }
         _ => {}
     }
@@ -112,7 +112,7 @@ fn validate_keys(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>
     let (properties, keys) = (at.child("properties"), schema.get(KEYS));
     let mut seen = BTreeSet::new();
     for key in schema.list(KEYS).iter().filter_map(Value::as_str) {
-        let shown = keys.unwrap_or(&Value::Null);
+        let keys_value = keys.unwrap_or(&Value::Null);
         match items.property(key).map(|p| p.text("type")) {
             Some("array" | "object") => {
                 let why = "must be a scalar type if parent array's x-kubernetes-list-type is map";
@@ -121,12 +121,12 @@ fn validate_keys(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>
             Some(_) => {}
             None => errors.invalid(
                 &keys_at,
-                shown,
+                keys_value,
                 "entries must all be names of item properties",
             ),
         }
         if !seen.insert(key) {
-            errors.invalid(&keys_at, shown, "must not contain duplicate entries");
+            errors.invalid(&keys_at, keys_value, "must not contain duplicate entries");
         }
     }
 }

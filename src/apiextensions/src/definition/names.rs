@@ -88,8 +88,8 @@ pub fn is_condition_true(definition: &Value, kind: &str) -> bool {
 
 /// The accepted names, and the condition `NamesAccepted`.
 fn accept_names(definition: &Value, others: &[&Value]) -> (Map<String, Value>, Condition) {
-    let wanted = get(definition, &["spec", "names"]).unwrap_or(&Value::Null);
-    let own = get(definition, &["status", "acceptedNames"]).unwrap_or(&Value::Null);
+    let requested = get(definition, &["spec", "names"]).unwrap_or(&Value::Null);
+    let current = get(definition, &["status", "acceptedNames"]).unwrap_or(&Value::Null);
     let group = text(definition, &["spec", "group"]);
     let others = others
         .iter()
@@ -139,17 +139,17 @@ fn accept_names(definition: &Value, others: &[&Value]) -> (Map<String, Value>, C
         ("kind", &kinds, "KindConflict"),
         ("listKind", &kinds, "ListKindConflict"),
     ] {
-        let mut settled: BTreeSet<&str> = texts(own.get(key)).collect();
-        let conflicts = texts(wanted.get(key)).filter(|n| settled.insert(n) && used.contains(n));
+        let mut checked: BTreeSet<&str> = texts(current.get(key)).collect();
+        let conflicts = texts(requested.get(key)).filter(|n| checked.insert(n) && used.contains(n));
         let conflicts: Vec<&str> = conflicts.collect();
         if conflicts.is_empty() {
-            accept(key, wanted.get(key));
+            accept(key, requested.get(key));
         } else {
             refuse(reason, &conflicts);
-            accept(key, own.get(key));
+            accept(key, current.get(key));
         }
     }
-    accept("categories", wanted.get("categories"));
+    accept("categories", requested.get("categories"));
     for required in ["plural", "kind"] {
         names.entry(required).or_insert_with(|| "".into());
     }
@@ -248,10 +248,10 @@ fn find<'a>(conditions: &'a [Value], kind: &str) -> Option<&'a Value> {
 
 /// Sets a condition. `lastTransitionTime` changes only when its status does.
 fn set_condition(conditions: &mut Vec<Value>, new: Condition, now: &str) {
-    let at = conditions
+    let index = conditions
         .iter()
         .position(|c| text(c, &["type"]) == new.kind);
-    let old = at.map(|i| &conditions[i]);
+    let old = index.map(|i| &conditions[i]);
     let since = old.filter(|c| text(c, &["status"]) == new.status);
     let since = since.map(|c| text(c, &["lastTransitionTime"]));
     let since = since.filter(|t| !t.is_empty()).unwrap_or(now).to_owned();
@@ -265,7 +265,7 @@ fn set_condition(conditions: &mut Vec<Value>, new: Condition, now: &str) {
     ] {
         condition.insert(key.to_owned(), value.into());
     }
-    match at {
+    match index {
         Some(i) => conditions[i] = Value::Object(condition),
         None => conditions.push(Value::Object(condition)),
     }

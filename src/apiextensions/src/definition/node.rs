@@ -89,37 +89,37 @@ impl<'a> SchemaNode<'a> {
 
     /// Whether the schema has the int-or-string pattern `anyOf: [{type: integer}, {type: string}]`.
     pub(super) fn is_int_or_string_any_of(self) -> bool {
-        let only = |v: &Value, wanted: &str| {
+        let has_only_type = |v: &Value, wanted: &str| {
             let node = SchemaNode(v);
             let keys = v.as_object().into_iter().flat_map(Map::keys);
             node.text("type") == wanted && keys.filter(|k| node.has(k)).count() == 1
         };
         match self.list("anyOf") {
-            [first, second] => only(first, "integer") && only(second, "string"),
+            [first, second] => has_only_type(first, "integer") && has_only_type(second, "string"),
             _ => false,
         }
     }
 
     /// The schemas directly below this one.
     pub(super) fn children(self) -> impl Iterator<Item = SchemaNode<'a>> {
-        let one = ["not", "items", "additionalProperties", "additionalItems"];
-        let one = one.into_iter().filter_map(move |key| self.schema(key));
+        let single = ["not", "items", "additionalProperties", "additionalItems"];
+        let single = single.into_iter().filter_map(move |key| self.schema(key));
         let listed = JUNCTORS.into_iter().chain(["items"]);
         let listed = listed.flat_map(move |key| self.schemas(key));
         let named = ["properties", "patternProperties", "definitions"];
         let named = named.into_iter().flat_map(move |key| self.map(key));
-        one.chain(listed).chain(named.map(|(_, schema)| schema))
+        single.chain(listed).chain(named.map(|(_, schema)| schema))
     }
 }
 
 /// Whether arrays and objects are nested in each other more than `max` times.
 pub(super) fn is_deeper_than(v: &Value, max: usize) -> bool {
-    let Some(left) = max.checked_sub(1) else {
+    let Some(levels_left) = max.checked_sub(1) else {
         return v.is_array() || v.is_object();
     };
     match v {
-        Value::Array(items) => items.iter().any(|v| is_deeper_than(v, left)),
-        Value::Object(fields) => fields.values().any(|v| is_deeper_than(v, left)),
+        Value::Array(items) => items.iter().any(|v| is_deeper_than(v, levels_left)),
+        Value::Object(fields) => fields.values().any(|v| is_deeper_than(v, levels_left)),
         _ => false,
     }
 }

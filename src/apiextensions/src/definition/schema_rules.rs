@@ -182,6 +182,7 @@ fn validate_rule(
     if has_lines(path) {
         errors.invalid(&at, path, ONE_LINE);
     }
+    // `true`: the path may use the notation `['name']`.
     if !path.is_empty() && field_path::find(path, schema, true).is_err() {
         errors.invalid(&at, path, "must be a valid path");
     }

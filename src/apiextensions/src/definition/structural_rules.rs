@@ -26,8 +26,8 @@ pub(super) fn unsupported(schema: SchemaNode<'_>) -> Option<String> {
         ("additionalItems", "additionalItems"),
         ("definitions", "definitions"),
     ];
-    if let Some((_, shown)) = FIELDS.iter().find(|(key, _)| schema.has(key)) {
-        return Some(format!("OpenAPIV3Schema '{shown}' is not supported"));
+    if let Some((_, name)) = FIELDS.iter().find(|(key, _)| schema.has(key)) {
+        return Some(format!("OpenAPIV3Schema '{name}' is not supported"));
     }
     if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&false.into()) {
         let why =
@@ -111,7 +111,7 @@ fn validate_extensions(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNo
 
 fn validate_type(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>, level: Level) {
     let (kind, at) = (schema.text("type"), at.child("type"));
-    let open = schema.is_true("x-kubernetes-int-or-string")
+    let allows_any_type = schema.is_true("x-kubernetes-int-or-string")
         || schema.is_true("x-kubernetes-preserve-unknown-fields");
     if schema.is_true("x-kubernetes-embedded-resource") && kind != "object" {
         let why = "must be object if x-kubernetes-embedded-resource is true";
@@ -120,7 +120,7 @@ fn validate_type(errors: &mut Errors, at: &FieldPath<'_>, schema: SchemaNode<'_>
         } else {
             errors.invalid(&at, kind, why);
         }
-    } else if kind.is_empty() && !open {
+    } else if kind.is_empty() && !allows_any_type {
         let why = match level {
             Level::Root => "must not be empty at the root",
             Level::Item => "must not be empty for specified array items",
@@ -210,10 +210,10 @@ fn validate_restrictions(
             IntOrStringExceptions::default(),
         );
     }
-    let written = schema.text("pattern");
-    if let Err(why) = kontiki_api::pattern::translate(written) {
+    let pattern = schema.text("pattern");
+    if let Err(why) = kontiki_api::pattern::translate(pattern) {
         let why = format!("must be a valid regular expression, but isn't: {why}");
-        errors.invalid(&at.child("pattern"), written, why);
+        errors.invalid(&at.child("pattern"), pattern, why);
     }
 }
 
@@ -322,12 +322,12 @@ fn validate_fields_exist(
     };
     validate_completeness(errors, restriction, structure, (at, restricted_at));
     if let Some(items) = restriction.schema("items") {
-        let places = (&at.child("items"), &restricted_at.child("items"));
-        validate_fields_exist(errors, items, structure.schema("items"), places);
+        let paths = (&at.child("items"), &restricted_at.child("items"));
+        validate_fields_exist(errors, items, structure.schema("items"), paths);
     }
     let (at, restricted_at) = (at.child("properties"), restricted_at.child("properties"));
     for (name, property) in restriction.map("properties") {
-        let places = (&at.key(name), &restricted_at.key(name));
-        validate_fields_exist(errors, property, structure.property(name), places);
+        let paths = (&at.key(name), &restricted_at.key(name));
+        validate_fields_exist(errors, property, structure.property(name), paths);
     }
 }
