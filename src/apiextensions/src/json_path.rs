@@ -88,34 +88,34 @@ impl JsonPath {
 
     /// The first value at the path.
     pub fn first<'a>(&self, value: &'a Value) -> Option<&'a Value> {
-        let mut at = value;
+        let mut current = value;
         for (i, step) in self.0.iter().enumerate() {
-            at = match step {
-                Step::Field(name) => at.get(name)?,
-                Step::Index(index) => item(at, *index)?,
+            current = match step {
+                Step::Field(name) => current.get(name)?,
+                Step::Index(index) => item(current, *index)?,
                 Step::Slice(..) | Step::All | Step::Filter(_) => {
                     let rest = JsonPath(self.0[i..].to_vec());
-                    return rest.find(at).into_iter().next();
+                    return rest.find(current).into_iter().next();
                 }
             };
         }
-        Some(at)
+        Some(current)
     }
 
     /// Sets the value at a path that has only field names, and creates missing parent objects.
     /// Returns false for other paths.
     pub fn set(&self, object: &mut Value, value: Value) -> bool {
-        let mut at = object;
+        let mut current = object;
         for step in &self.0 {
             let Step::Field(name) = step else {
                 return false;
             };
-            if !at.is_object() {
-                *at = Value::Object(Map::new());
+            if !current.is_object() {
+                *current = Value::Object(Map::new());
             }
-            at = &mut at[name.as_str()];
+            current = &mut current[name.as_str()];
         }
-        *at = value;
+        *current = value;
         true
     }
 }
@@ -164,13 +164,13 @@ fn slice(value: &Value, start: Option<i64>, end: Option<i64>) -> Option<&[Value]
 impl Filter {
     fn matches(&self, item: &Value) -> bool {
         let found = self.path.find(item);
-        let Some((operator, wanted)) = &self.comparison else {
+        let Some((operator, operand)) = &self.comparison else {
             return !found.is_empty();
         };
         let Some(found) = found.first() else {
             return false;
         };
-        let order = match (found, wanted) {
+        let order = match (found, operand) {
             (Value::String(a), Value::String(b)) => Some(a.cmp(b)),
             (Value::Number(a), Value::Number(b)) => a
                 .as_f64()
@@ -278,23 +278,23 @@ fn parse_filter(text: &str) -> Result<Filter, String> {
     let operators = OPERATORS.iter();
     let found = operators.filter_map(|(symbol, op)| Some((path.find(symbol)?, *symbol, *op)));
     // `<=` also contains `<`: at the same position the longer operator wins.
-    let first = found.min_by_key(|(at, symbol, _)| (*at, std::cmp::Reverse(symbol.len())));
-    let Some((at, symbol, operator)) = first else {
+    let first = found.min_by_key(|(offset, symbol, _)| (*offset, std::cmp::Reverse(symbol.len())));
+    let Some((offset, symbol, operator)) = first else {
         let path = JsonPath::parse(path.trim())?;
         return Ok(Filter {
             path,
             comparison: None,
         });
     };
-    let wanted = path[at + symbol.len()..].trim();
-    let wanted = match unquoted(wanted) {
+    let operand = path[offset + symbol.len()..].trim();
+    let operand = match unquoted(operand) {
         Some(text) => Value::String(text),
-        None => serde_json::from_str(wanted)
-            .map_err(|_| format!("{wanted:?} is neither text in quotes nor a number"))?,
+        None => serde_json::from_str(operand)
+            .map_err(|_| format!("{operand:?} is neither text in quotes nor a number"))?,
     };
     Ok(Filter {
-        path: JsonPath::parse(path[..at].trim())?,
-        comparison: Some((operator, wanted)),
+        path: JsonPath::parse(path[..offset].trim())?,
+        comparison: Some((operator, operand)),
     })
 }
 

@@ -10,11 +10,11 @@ pub fn definitions(definition: &Value) -> Vec<(String, Value)> {
     let group = text(definition, &["spec", "group"]);
     let versions = list(definition, &["spec", "versions"]).iter();
     let served = versions.filter(|v| v.get("served") == Some(&Value::Bool(true)));
-    let both = |version| {
+    let kind_and_list = |version| {
         let names = get(definition, &["spec", "names"]).unwrap_or(&Value::Null);
         version_definitions(group, names, version)
     };
-    served.flat_map(both).collect()
+    served.flat_map(kind_and_list).collect()
 }
 
 fn version_definitions(group: &str, names: &Value, version: &Value) -> [(String, Value); 2] {

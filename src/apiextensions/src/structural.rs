@@ -153,8 +153,8 @@ impl StructuralSchema {
     fn validate_relations(&self, new: &Value, old: Option<&Value>, errors: &mut Vec<Error>) {
         let root = self.root();
         let duplicates = lists::validate(root, new);
-        let is_new = |old| lists::validate(root, old).is_empty();
-        if !duplicates.is_empty() && old.is_none_or(is_new) {
+        let had_no_duplicates = |old| lists::validate(root, old).is_empty();
+        if !duplicates.is_empty() && old.is_none_or(had_no_duplicates) {
             errors.extend(duplicates);
         }
         if root.has_rules {

@@ -371,6 +371,7 @@ impl AdmissionChain {
         request: &mut AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
+        // `true`: the mutating phase.
         let mut timer = self.metrics.start(true, request.operation.name());
         let mut admitted = Ok(());
         for (i, plugin) in self.plugins.iter().enumerate() {
@@ -393,6 +394,7 @@ impl AdmissionChain {
         request: &AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
+        // `false`: the validating phase.
         let mut timer = self.metrics.start(false, request.operation.name());
         let mut validated = Ok(());
         for (i, plugin) in self.plugins.iter().enumerate() {

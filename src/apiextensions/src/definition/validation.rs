@@ -27,12 +27,12 @@ use crate::rules::Rules;
 pub fn validate(definition: &Value) -> Vec<Error> {
     let mut errors = Errors::default();
     let spec = get(definition, &["spec"]).unwrap_or(&Value::Null);
-    let wanted = format!(
+    let expected_name = format!(
         "{}.{}",
         text(spec, &["names", "plural"]),
         text(spec, &["group"])
     );
-    if name(definition) != wanted {
+    if name(definition) != expected_name {
         let why = "must be spec.names.plural+\".\"+spec.group";
         errors.invalid(
             &FieldPath::new("metadata").child("name"),
@@ -227,7 +227,7 @@ fn validate_stored_versions(errors: &mut Errors, definition: &Value) {
     let stored = list(definition, &["status", "storedVersions"]);
     let status = FieldPath::new("status");
     let at = status.child("storedVersions");
-    let shown = || Value::from(stored.to_vec());
+    let stored_value = || Value::from(stored.to_vec());
     if stored.is_empty() {
         let why = "must have at least one stored version";
         errors.invalid(&at, &Value::Null, why);
@@ -239,7 +239,7 @@ fn validate_stored_versions(errors: &mut Errors, definition: &Value) {
         let name = text(version, &["name"]);
         if version.get("storage") == Some(&true.into()) && !stored_names.contains(name) {
             let why = format!("must have the storage version {name}");
-            errors.add(&at, |p| Error::invalid(p, shown(), why));
+            errors.add(&at, |p| Error::invalid(p, stored_value(), why));
         }
     }
     let existing: BTreeSet<&str> = versions.iter().map(|v| text(v, &["name"])).collect();

@@ -61,6 +61,7 @@ const ROOT_FIELDS: [(&str, &str); 22] = [
 /// The versions of a CRD, and the parts that are equal in all of them.
 pub(super) struct Versions<'a> {
     pub(super) all: &'a [Value],
+    /// For each [`Part`]: `None` if the versions differ in it, `Some(None)` if none of them has it.
     common: [Option<Option<&'a Value>>; 4],
     /// The schemas before an update, by the name of their version.
     old_schemas: BTreeMap<&'a str, &'a Value>,
@@ -157,8 +158,8 @@ pub(super) fn validate_version(
         let is_new = !versions.had_schema(version, schema);
         validate_schema_of(errors, &at, schema, (has_status(version), is_new));
     }
-    let own = |part| versions.own(version, part).map(|v| (v, version));
-    validate_parts(errors, at, own);
+    let own_part = |part| versions.own(version, part).map(|v| (v, version));
+    validate_parts(errors, at, own_part);
 }
 
 /// Validates the parts that are equal in all versions.
@@ -263,12 +264,12 @@ fn validate_subresources(errors: &mut Errors, at: &FieldPath<'_>, subresources: 
         ("specReplicasPath", ".spec."),
         ("statusReplicasPath", ".status."),
     ];
-    for (key, start) in replicas {
+    for (key, prefix) in replicas {
         let (path, at) = (scale.text(key), at.child(key));
         if path.is_empty() {
             errors.required(&at, "");
-        } else if is_simple_path(errors, &at, path) && !path.starts_with(start) {
-            let parent = start.trim_end_matches('.');
+        } else if is_simple_path(errors, &at, path) && !path.starts_with(prefix) {
+            let parent = prefix.trim_end_matches('.');
             errors.invalid(&at, path, format!("should be a json path under {parent}"));
         }
     }
@@ -326,6 +327,7 @@ fn validate_selectable(
             errors.required(&at, "");
             continue;
         }
+        // `false`: the notation `['name']` is not allowed here.
         let found = match field_path::find(path, schema, false) {
             Ok(found) => found,
             Err(why) => {
@@ -363,7 +365,7 @@ fn validate_root_with_status(errors: &mut Errors, at: &FieldPath<'_>, schema: Sc
     let keys = schema.0.as_object().into_iter().flat_map(|m| m.keys());
     let is_allowed = |key: &str| ROOT_FIELDS.iter().any(|(allowed, _)| *allowed == key);
     if keys.filter(|k| schema.has(k)).any(|k| !is_allowed(k)) {
-        let allowed = ROOT_FIELDS.map(|(_, shown)| shown).join(" ");
+        let allowed = ROOT_FIELDS.map(|(_, go_name)| go_name).join(" ");
         let why = format!(
             "only [{allowed}] fields are allowed at the root of the schema if the status subresource is enabled"
         );

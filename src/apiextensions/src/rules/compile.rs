@@ -66,7 +66,7 @@ struct Compiler {
     errors: Vec<Error>,
     error_bytes: usize,
     cost: u64,
-    /// The most expensive rules, sorted.
+    /// The cost and the path of the most expensive rules, the highest cost first.
     expensive: Vec<(u64, Path)>,
 }
 
@@ -125,13 +125,13 @@ impl Compiler {
             .get("x-kubernetes-validations")
             .and_then(Value::as_array);
         let rules = rules.map_or(&[][..], Vec::as_slice);
-        let own = if context.declaration.is_none() && !rules.is_empty() {
+        let new_declaration = if context.declaration.is_none() && !rules.is_empty() {
             Declaration::from_schema(schema, context.is_resource)
         } else {
             None
         };
         let context = SchemaContext {
-            declaration: context.declaration.or(own.as_ref()),
+            declaration: context.declaration.or(new_declaration.as_ref()),
             ..context
         };
         let mut node = self.compile_below(schema, context);
@@ -184,15 +184,15 @@ impl Compiler {
         }
         if let Some(items) = schema.get("items").filter(|v| v.is_object()) {
             let value_path = context.value_path.child("items");
-            let mut below = context.below(&value_path, element, items);
+            let mut item_context = context.below(&value_path, element, items);
             if text(schema, &["x-kubernetes-list-type"]) == "map" {
                 let keys = kontiki_api::object::list(schema, &["x-kubernetes-list-map-keys"]);
                 let keys = keys.iter().filter_map(Value::as_str);
                 node.list_map_keys = keys.map(str::to_owned).collect();
             } else {
-                below.uncorrelated = context.uncorrelated.or(Some(context.value_path));
+                item_context.uncorrelated = context.uncorrelated.or(Some(context.value_path));
             }
-            node.items = self.compile(items, below).map(Box::new);
+            node.items = self.compile(items, item_context).map(Box::new);
         }
         node
     }
@@ -205,13 +205,13 @@ impl Compiler {
         declaration: &Declaration,
         context: SchemaContext<'_>,
     ) {
-        let with = |old: Declaration| {
+        let environment_with = |old: Declaration| {
             (Environment::new().with("self", declaration.clone())).with("oldSelf", old)
         };
-        let environment = with(declaration.clone());
-        let optional = with(declaration.optional());
+        let environment = environment_with(declaration.clone());
+        let optional = environment_with(declaration.optional());
         let cardinality = context.cardinality.unwrap_or(declaration.cardinality_max());
-        let all = context.value_path.child("x-kubernetes-validations");
+        let rules_path = context.value_path.child("x-kubernetes-validations");
         for (index, rule) in rules.iter().enumerate() {
             let optional_old_self = rule.get("optionalOldSelf").and_then(Value::as_bool);
             let environment = if optional_old_self == Some(true) {
@@ -223,7 +223,7 @@ impl Compiler {
             if source.trim().is_empty() {
                 continue;
             }
-            let value_path = all.index(index);
+            let value_path = rules_path.index(index);
             let at = value_path.child("rule").path();
             let program = match self.compile_program(environment, source, &Type::Bool) {
                 Ok(program) => program,
@@ -309,8 +309,8 @@ impl Compiler {
         }
         self.cost = self.cost.saturating_add(cost);
         if cost >= SCHEMA_COST_MAX / 100 {
-            let value_path = self.expensive.partition_point(|(c, _)| *c >= cost);
-            self.expensive.insert(value_path, (cost, at.clone()));
+            let index = self.expensive.partition_point(|(c, _)| *c >= cost);
+            self.expensive.insert(index, (cost, at.clone()));
             self.expensive.truncate(EXPENSIVE_RULES_MAX);
         }
     }
@@ -329,7 +329,7 @@ fn invalid(at: &Path, rule: &Value, detail: String) -> Error {
         reason => quoted(reason),
     };
     let optional = rule.get("optionalOldSelf").unwrap_or(&Value::Null);
-    let shown = format!(
+    let rule_json = format!(
         "{{\"Rule\":{},\"Message\":{},\"MessageExpression\":{},\"Reason\":{reason},\"FieldPath\":{},\"OptionalOldSelf\":{optional}}}",
         string("rule"),
         string("message"),
@@ -337,7 +337,7 @@ fn invalid(at: &Path, rule: &Value, detail: String) -> Error {
         string("fieldPath"),
     );
     Error {
-        value: Some(shown),
+        value: Some(rule_json),
         ..Error::new(ErrorKind::Invalid, at, None, detail)
     }
 }
@@ -358,7 +358,7 @@ fn quoted(text: &str) -> String {
 
 /// A `fieldPath` as errors name it: `.a['b.c']` is `a.b.c`, and the key of a map is in brackets.
 pub(super) fn relative_field(schema: &Value, path: &str) -> String {
-    let mut found = Path::root();
+    let mut relative = Path::root();
     let (mut schema, mut rest) = (schema, path.trim());
     while let Some(c) = rest.chars().next() {
         let name;
@@ -374,15 +374,15 @@ pub(super) fn relative_field(schema: &Value, path: &str) -> String {
         }
         let next = match schema.get("properties") {
             Some(properties) => {
-                found = found.child(&name);
+                relative = relative.child(&name);
                 properties.get(&name)
             }
             None => {
-                found = found.key(&name);
+                relative = relative.key(&name);
                 schema.get("additionalProperties")
             }
         };
         schema = next.unwrap_or(&Value::Null);
     }
-    found.as_str().to_owned()
+    relative.as_str().to_owned()
 }

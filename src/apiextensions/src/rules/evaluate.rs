@@ -33,9 +33,9 @@ pub(super) fn evaluate(root: &SchemaRules, new: &Value, old: Option<&Value>) -> 
         bytes: 0,
         budget: OBJECT_COST_MAX,
     };
-    let own = old.map(|old| NewAndOldValue::new(new, old));
+    let pair = old.map(|old| NewAndOldValue::new(new, old));
     let correlation = Correlation {
-        own: own.as_ref(),
+        own: pair.as_ref(),
         ancestor: None,
     };
     // The reason for stopping is already among the errors.
@@ -80,26 +80,26 @@ impl Evaluation {
             Value::Object(entries) => {
                 let has_rules = !node.properties.is_empty() || node.values.is_some();
                 for (key, value) in entries.iter().filter(|_| has_rules) {
-                    let (below, value_path) = match (node.properties.get(key), &node.values) {
-                        (Some(below), _) => (below, value_path.child(key)),
+                    let (child, value_path) = match (node.properties.get(key), &node.values) {
+                        (Some(child), _) => (child, value_path.child(key)),
                         (None, Some(values)) => (&**values, value_path.key(key)),
                         _ => continue,
                     };
                     let old = old.and_then(|old| old.get(key));
-                    let own = old.map(|old| NewAndOldValue::new(value, old));
-                    self.visit(below, value, correlation.below(own.as_ref()), &value_path)?;
+                    let pair = old.map(|old| NewAndOldValue::new(value, old));
+                    self.visit(child, value, correlation.below(pair.as_ref()), &value_path)?;
                 }
             }
             Value::Array(items) => {
-                let Some(below) = &node.items else {
+                let Some(child) = &node.items else {
                     return Ok(());
                 };
                 let old_items = items_by_map_keys(old, &node.list_map_keys);
                 for (index, item) in items.iter().enumerate() {
                     let old = old_items.get(&map_keys_of(item, &node.list_map_keys));
-                    let own = old.map(|old| NewAndOldValue::new(item, old));
-                    let correlation = correlation.below(own.as_ref());
-                    self.visit(below, item, correlation, &value_path.index(index))?;
+                    let pair = old.map(|old| NewAndOldValue::new(item, old));
+                    let correlation = correlation.below(pair.as_ref());
+                    self.visit(child, item, correlation, &value_path.index(index))?;
                 }
             }
             _ => {}
@@ -146,7 +146,7 @@ impl Evaluation {
             return self.stop(invalid(OUT_OF_BUDGET.to_owned()));
         }
         self.budget -= outcome.cost;
-        let shown = if rule.message.is_empty() {
+        let rule_label = if rule.message.is_empty() {
             &rule.text
         } else {
             &rule.message
@@ -158,15 +158,15 @@ impl Evaluation {
             Ok(_) => {}
             Err(error @ EvaluationError::CostLimit) => {
                 let why = "no further validation rules will be run due to call cost exceeds limit";
-                return self.stop(invalid(format!("'{error}': {why} for rule: {shown}")));
+                return self.stop(invalid(format!("'{error}': {why} for rule: {rule_label}")));
             }
             Err(error) => {
                 let text = error.to_string();
                 self.report(invalid(if text.starts_with("no such overload") {
                     let why = "call arguments did not match a supported operator, function or macro signature";
-                    format!("'{text}': {why} for rule: {shown}")
+                    format!("'{text}': {why} for rule: {rule_label}")
                 } else {
-                    format!("{text} evaluating rule: {shown}")
+                    format!("{text} evaluating rule: {rule_label}")
                 }));
                 return Ok(());
             }

@@ -8,8 +8,8 @@ use super::findings::{Findings, ValuePath};
 use super::node::StructuralNode;
 use super::validate::validate;
 
-/// Validates a value against one alternative. The old value is not passed, because upstream does
-/// not ratchet errors inside alternatives.
+/// Validates a value against one alternative. With `is_verdict_only`, only validity is determined and no errors are recorded. The old value
+/// is not passed, because upstream does not ratchet errors inside alternatives.
 fn try_alternative(
     node: &StructuralNode,
     value: &Value,
@@ -23,11 +23,11 @@ fn try_alternative(
 
 /// The alternative with the most successful checks, whose errors are shown.
 fn best(nodes: &[StructuralNode], value: &Value, value_path: &ValuePath<'_>) -> Findings {
-    let mut all = nodes
+    let mut results = nodes
         .iter()
         .map(|n| try_alternative(n, value, value_path, false));
-    let first = all.next().unwrap_or_default();
-    all.fold(first, |best, next| {
+    let first = results.next().unwrap_or_default();
+    results.fold(first, |best, next| {
         if next.matches > best.matches {
             next
         } else {
@@ -44,11 +44,11 @@ pub(super) fn check(
     out: &mut Findings,
 ) {
     if !constraints.any_of.is_empty() {
-        let mut all = constraints
+        let mut results = constraints
             .any_of
             .iter()
             .map(|n| try_alternative(n, value, value_path, true));
-        match all.find(|f| !f.is_invalid) {
+        match results.find(|f| !f.is_invalid) {
             Some(valid) => out.matches += valid.matches,
             None => {
                 out.fail_object(value_path, |path| {
@@ -61,11 +61,11 @@ pub(super) fn check(
         }
     }
     if !constraints.one_of.is_empty() {
-        let all = constraints
+        let results = constraints
             .one_of
             .iter()
             .map(|n| try_alternative(n, value, value_path, true));
-        let valid = all.filter(|f| !f.is_invalid).map(|f| f.matches);
+        let valid = results.filter(|f| !f.is_invalid).map(|f| f.matches);
         let (count, matches) = valid.fold((0, 0), |(count, _), matches| (count + 1, matches));
         match count {
             1 => out.matches += matches,
@@ -94,9 +94,9 @@ pub(super) fn check(
             out.merge(found);
         }
         if count < constraints.all_of.len() {
-            let none = if count == 0 { ". None validated" } else { "" };
+            let suffix = if count == 0 { ". None validated" } else { "" };
             out.fail_object(value_path, |path| {
-                format!("{path:?} must validate all the schemas (allOf){none}")
+                format!("{path:?} must validate all the schemas (allOf){suffix}")
             });
         }
     }

@@ -26,6 +26,7 @@ pub(super) struct Constraints {
     pub(super) properties_max: Option<u64>,
     pub(super) properties_min: Option<u64>,
     pub(super) required: Box<[Box<str>]>,
+    /// The values of `enum`.
     pub(super) values: Box<[Value]>,
     pub(super) all_of: Box<[StructuralNode]>,
     pub(super) any_of: Box<[StructuralNode]>,
@@ -35,35 +36,35 @@ pub(super) struct Constraints {
 
 impl Constraints {
     /// Sets the constraint for a schema keyword. Returns false if the keyword is not a constraint.
-    pub(super) fn set(&mut self, key: &str, v: &Value, depth: usize) -> bool {
+    pub(super) fn set(&mut self, key: &str, value: &Value, depth: usize) -> bool {
         // Negative limits are refused when the definition is written.
-        let count = v.as_u64();
+        let count = value.as_u64();
         let nodes = || {
-            let items = v.as_array().into_iter().flatten();
-            items.map(|v| StructuralNode::parse(v, depth + 1)).collect()
+            let items = value.as_array().into_iter().flatten();
+            items.map(|value| StructuralNode::parse(value, depth + 1)).collect()
         };
         match key {
-            "maximum" => self.maximum = v.as_f64(),
-            "exclusiveMaximum" => self.excludes_maximum = *v == Value::Bool(true),
-            "minimum" => self.minimum = v.as_f64(),
-            "exclusiveMinimum" => self.excludes_minimum = *v == Value::Bool(true),
-            "multipleOf" => self.multiple_of = v.as_f64().filter(|n| *n > 0.0),
+            "maximum" => self.maximum = value.as_f64(),
+            "exclusiveMaximum" => self.excludes_maximum = *value == Value::Bool(true),
+            "minimum" => self.minimum = value.as_f64(),
+            "exclusiveMinimum" => self.excludes_minimum = *value == Value::Bool(true),
+            "multipleOf" => self.multiple_of = value.as_f64().filter(|n| *n > 0.0),
             "maxLength" => self.length_max = count,
             "minLength" => self.length_min = count,
             "pattern" => {
-                let pattern = v.as_str().filter(|p| !p.is_empty());
+                let pattern = value.as_str().filter(|p| !p.is_empty());
                 self.pattern = pattern.map(Pattern::new);
             }
             "maxItems" => self.items_max = count,
             "minItems" => self.items_min = count,
             "maxProperties" => self.properties_max = count,
             "minProperties" => self.properties_min = count,
-            "required" => self.required = texts(v),
-            "enum" => self.values = v.as_array().into_iter().flatten().cloned().collect(),
+            "required" => self.required = texts(value),
+            "enum" => self.values = value.as_array().into_iter().flatten().cloned().collect(),
             "allOf" => self.all_of = nodes(),
             "anyOf" => self.any_of = nodes(),
             "oneOf" => self.one_of = nodes(),
-            "not" => self.not = Some(Box::new(StructuralNode::parse(v, depth + 1))),
+            "not" => self.not = Some(Box::new(StructuralNode::parse(value, depth + 1))),
             _ => return false,
         }
         true

@@ -61,16 +61,16 @@ pub(super) fn is_unchanged(node: &StructuralNode, new: &Value, old: &Value) -> b
             };
             new.len() == old.len() && new.iter().all(is_same)
         }
-        (Value::Array(items), Value::Array(before)) if node.list_type == ListType::Map => {
+        (Value::Array(items), Value::Array(old_items)) if node.list_type == ListType::Map => {
             let Some(node_of_items) = node.items.as_deref() else {
                 return new == old;
             };
-            let found = OldItems::new(node, old);
+            let old_by_key = OldItems::new(node, old);
             let is_same = |item: &Value| {
-                let old = found.find(item);
+                let old = old_by_key.find(item);
                 old.is_some_and(|old| is_unchanged(node_of_items, item, old))
             };
-            items.len() == before.len() && items.iter().all(is_same)
+            items.len() == old_items.len() && items.iter().all(is_same)
         }
         (new, old) => new == old,
     }

@@ -123,7 +123,7 @@ impl<'a> Defaults<'a> {
         // The metadata of objects and embedded resources is checked again later, so it must be in
         // the object.
         let is_metadata = (self.path.len() == 1 || node.embedded_resource) && is_meta_field(name);
-        let Some(all) = self.encoded.as_mut() else {
+        let Some(deferred) = self.encoded.as_mut() else {
             return false;
         };
         if self.lists > 0 || is_metadata {
@@ -135,7 +135,7 @@ impl<'a> Defaults<'a> {
         // Beyond the limit, fields stay missing.
         if let Some(left) = self.left.checked_sub(encoded.bytes) {
             self.left = left;
-            all.push(EncodedDefault {
+            deferred.push(EncodedDefault {
                 path: self.path.clone(),
                 json: &encoded.json,
             });

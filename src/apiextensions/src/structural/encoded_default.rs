@@ -39,9 +39,9 @@ impl StructuralNode {
     }
 }
 
-fn encode(node: &StructuralNode, of: &DefaultValue) -> Option<Encoded> {
-    let mut value = of.value.clone();
-    let bytes = of.bytes + default(node, &mut value);
+fn encode(node: &StructuralNode, declared: &DefaultValue) -> Option<Encoded> {
+    let mut value = declared.value.clone();
+    let bytes = declared.bytes + default(node, &mut value);
     prune_value(node, &mut value);
     let json = value.to_string();
     (json.len() <= JSON_BYTES_MAX).then(|| Encoded {

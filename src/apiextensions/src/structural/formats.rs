@@ -95,18 +95,18 @@ fn is_shaped(text: &str, shape: &str) -> bool {
     text.len() == shape.len() && text.bytes().zip(shape.bytes()).all(matches)
 }
 
-/// The digits of a UUID, whose dashes are optional.
+/// The hex digits of a UUID, whose dashes are optional. Digit 12 is its version, and digit 16 its variant.
 fn uuid(text: &str) -> Option<[u8; 32]> {
     let mut digits = [0; 32];
     let mut rest = text.as_bytes();
-    let mut at = 0;
+    let mut offset = 0;
     for (i, len) in [8, 4, 4, 4, 12].into_iter().enumerate() {
         if i > 0 {
             rest = rest.strip_prefix(b"-").unwrap_or(rest);
         }
-        let (group, left) = rest.split_at_checked(len)?;
-        digits[at..at + len].copy_from_slice(group);
-        (at, rest) = (at + len, left);
+        let (group, after) = rest.split_at_checked(len)?;
+        digits[offset..offset + len].copy_from_slice(group);
+        (offset, rest) = (offset + len, after);
     }
     (rest.is_empty() && digits.iter().all(u8::is_ascii_hexdigit)).then_some(digits)
 }

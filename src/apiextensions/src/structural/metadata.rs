@@ -40,10 +40,10 @@ pub(super) fn repair(metadata: &mut Value) -> Vec<String> {
     };
     let mut unknown = Vec::new();
     for (name, value) in std::mem::take(map) {
-        let mut one = Value::Object(Map::from_iter([(name, value)]));
-        if let (Ok(paths), Value::Object(one)) = (coerce(&mut one), one) {
+        let mut single_field = Value::Object(Map::from_iter([(name, value)]));
+        if let (Ok(paths), Value::Object(single_field)) = (coerce(&mut single_field), single_field) {
             unknown.extend(paths);
-            map.extend(one);
+            map.extend(single_field);
         }
     }
     unknown

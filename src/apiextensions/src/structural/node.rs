@@ -95,19 +95,19 @@ impl StructuralNode {
         let Some(map) = schema.as_object().filter(|_| depth < DEPTH_MAX) else {
             return node;
         };
-        let below = |v: &Value| StructuralNode::parse(v, depth + 1);
+        let subschema = |v: &Value| StructuralNode::parse(v, depth + 1);
         let mut constraints = Constraints::default();
         let mut is_constrained = false;
         let mut format = "";
         for (key, v) in map {
-            let is = || *v == Value::Bool(true);
+            let is_true = || *v == Value::Bool(true);
             match key.as_str() {
                 "type" if node.ty == JsonType::Any => node.ty = JsonType::parse(v),
-                "x-kubernetes-int-or-string" if is() => node.ty = JsonType::IntOrString,
+                "x-kubernetes-int-or-string" if is_true() => node.ty = JsonType::IntOrString,
                 "format" => format = v.as_str().unwrap_or_default(),
-                "nullable" => node.nullable = is(),
-                "x-kubernetes-preserve-unknown-fields" => node.preserve_unknown = is(),
-                "x-kubernetes-embedded-resource" => node.embedded_resource = is(),
+                "nullable" => node.nullable = is_true(),
+                "x-kubernetes-preserve-unknown-fields" => node.preserve_unknown = is_true(),
+                "x-kubernetes-embedded-resource" => node.embedded_resource = is_true(),
                 "x-kubernetes-validations" => {
                     node.has_rules = v.as_array().is_some_and(|rules| !rules.is_empty());
                 }
@@ -126,15 +126,15 @@ impl StructuralNode {
                     };
                 }
                 "properties" => {
-                    let all = v.as_object().into_iter().flatten();
-                    let all = all.map(|(name, v)| (name.as_str().into(), below(v)));
-                    node.properties = all.collect();
+                    let entries = v.as_object().into_iter().flatten();
+                    let entries = entries.map(|(name, v)| (name.as_str().into(), subschema(v)));
+                    node.properties = entries.collect();
                 }
                 "additionalProperties" if v.is_object() => {
-                    node.additional = AdditionalProperties::Schema(Box::new(below(v)));
+                    node.additional = AdditionalProperties::Schema(Box::new(subschema(v)));
                 }
-                "additionalProperties" if is() => node.additional = AdditionalProperties::Allowed,
-                "items" if v.is_object() => node.items = Some(Box::new(below(v))),
+                "additionalProperties" if is_true() => node.additional = AdditionalProperties::Allowed,
+                "items" if v.is_object() => node.items = Some(Box::new(subschema(v))),
                 "default" if !v.is_null() => {
                     node.default = Some(Box::new(DefaultValue {
                         value: v.clone(),
@@ -178,8 +178,8 @@ impl StructuralNode {
 
     /// The schema of the property of this name.
     pub(super) fn property(&self, name: &str) -> Option<&StructuralNode> {
-        let at = self.properties.binary_search_by(|(n, _)| (**n).cmp(name));
-        at.ok().map(|i| &self.properties[i].1)
+        let index = self.properties.binary_search_by(|(n, _)| (**n).cmp(name));
+        index.ok().map(|i| &self.properties[i].1)
     }
 
     /// The schema of the named field: the declared property's schema, or else

@@ -61,10 +61,10 @@ pub(super) fn format_float_as_go(f: f64) -> String {
 pub(super) fn is_integer(f: f64) -> bool {
     const INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
     const ERROR_MAX: f64 = 1e-9;
-    let whole = f.trunc();
-    let difference = (f - whole).abs();
+    let truncated = f.trunc();
+    let difference = (f - truncated).abs();
     f.abs() <= INTEGER_MAX
-        && (difference == 0.0 || (whole != 0.0 && difference / (f.abs() + whole.abs()) < ERROR_MAX))
+        && (difference == 0.0 || (truncated != 0.0 && difference / (f.abs() + truncated.abs()) < ERROR_MAX))
 }
 
 #[cfg(test)]

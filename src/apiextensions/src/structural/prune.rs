@@ -104,25 +104,25 @@ struct Pruning {
 }
 
 impl Pruning {
-    /// Prunes a value below the object. `preserves` is set for the items of lists that preserve unknown fields.
+    /// Prunes a value below the object. `preserves_unknown` is set for the items of lists that preserve unknown fields.
     fn value(
         &mut self,
         node: &StructuralNode,
         value: &mut Value,
         value_path: &ValuePath<'_>,
-        preserves: bool,
+        preserves_unknown: bool,
     ) -> Result<(), String> {
-        let preserves = preserves || node.preserve_unknown;
+        let preserves_unknown = preserves_unknown || node.preserve_unknown;
         match value {
-            Value::Object(map) => self.object(node, map, Some(value_path), preserves, false),
+            Value::Object(map) => self.object(node, map, Some(value_path), preserves_unknown, false),
             Value::Array(items) => {
                 for (i, item) in items.iter_mut().enumerate() {
                     let step = Step::Index(i);
                     let parent = Some(value_path);
                     let value_path = ValuePath { parent, step };
                     match node.items.as_deref() {
-                        Some(node) => self.value(node, item, &value_path, preserves)?,
-                        None if preserves => numbers::canonicalize_all(item),
+                        Some(node) => self.value(node, item, &value_path, preserves_unknown)?,
+                        None if preserves_unknown => numbers::canonicalize_all(item),
                         None => self.unspecified(item, &value_path),
                     }
                 }
@@ -141,7 +141,7 @@ impl Pruning {
         node: &StructuralNode,
         map: &mut Map<String, Value>,
         parent: Option<&ValuePath<'_>>,
-        preserves: bool,
+        preserves_unknown: bool,
         is_root: bool,
     ) -> Result<(), String> {
         let mut result = Ok(());
@@ -168,7 +168,7 @@ impl Pruning {
                     result = self.value(field_schema, value, &value_path, false);
                 }
                 (None, AdditionalProperties::Allowed) => self.unspecified(value, &value_path),
-                (None, _) if preserves => numbers::canonicalize_all(value),
+                (None, _) if preserves_unknown => numbers::canonicalize_all(value),
                 (None, _) => {
                     self.report(&value_path);
                     return false;
@@ -237,8 +237,8 @@ impl Pruning {
             Err(_) if self.malformed == MalformedMetadata::Removed => repair(value),
             Err(e) => return refuse(value, &e.to_string()),
         };
-        let left = REPORTED_MAX.saturating_sub(self.removed_metadata.len());
-        let unknown = unknown.into_iter().take(left);
+        let room = REPORTED_MAX.saturating_sub(self.removed_metadata.len());
+        let unknown = unknown.into_iter().take(room);
         let unknown = unknown.map(|field| format!("{}.{field}", path(Some(value_path))));
         self.removed_metadata.extend(unknown);
         Ok(true)

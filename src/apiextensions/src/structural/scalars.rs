@@ -42,8 +42,8 @@ pub(super) fn check_enum(
             Value::String(s) => format!("{s:?}"),
             other => format!("{:?}", other.to_string()),
         };
-        let all: Vec<String> = constraints.values.iter().map(text).collect();
-        let detail = format!("supported values: {}", all.join(", "));
+        let supported: Vec<String> = constraints.values.iter().map(text).collect();
+        let detail = format!("supported values: {}", supported.join(", "));
         (Some(format_value(v)), detail)
     });
 }
@@ -55,9 +55,9 @@ pub(super) fn check_text(
     value_path: &ValuePath<'_>,
     out: &mut Findings,
 ) {
-    let mut refuse = |what: &dyn Fn() -> String| {
+    let mut refuse = |requirement: &dyn Fn() -> String| {
         out.fail(ErrorKind::Invalid, value_path, |path| {
-            let detail = format!("{path} in body should {}", what());
+            let detail = format!("{path} in body should {}", requirement());
             (Some(format!("{input:?}")), detail)
         });
     };
@@ -119,10 +119,10 @@ pub(super) fn check_number(
         });
     }
     let Some(c) = constraints else { return };
-    let mut refuse = |what: &str, limit: f64| {
+    let mut refuse = |relation: &str, limit: f64| {
         out.fail(ErrorKind::Invalid, value_path, |path| {
             let detail = format!(
-                "{path} in body should be {what} {}",
+                "{path} in body should be {relation} {}",
                 format_float_as_go(limit)
             );
             (Some(printed(n)), detail)
@@ -152,17 +152,17 @@ pub(super) fn check_number(
             Ordering::Greater,
         ),
     ];
-    for (limit, is_excluded, what, beyond) in limits {
+    for (limit, is_excluded, relation, violating_order) in limits {
         let Some(limit) = limit else { continue };
         // Integers are compared with the integral part of a limit.
         let (limit, order) = match n.as_i64() {
             Some(n) => (limit.trunc(), n.cmp(&(limit as i64))),
             None => (limit, float.total_cmp(&limit)),
         };
-        if is_excluded && (order == beyond || order.is_eq()) {
-            refuse(what, limit);
-        } else if !is_excluded && order == beyond {
-            refuse(&format!("{what} or equal to"), limit);
+        if is_excluded && (order == violating_order || order.is_eq()) {
+            refuse(relation, limit);
+        } else if !is_excluded && order == violating_order {
+            refuse(&format!("{relation} or equal to"), limit);
         }
     }
 }

@@ -59,15 +59,15 @@ fn owned(text: &str) -> Cow<'static, str> {
     Cow::Owned(text.to_owned())
 }
 
-/// Converts a schema. `preserves` is set if it or an ancestor preserves unknown fields, which field
-/// ownership applies to all descendants.
-fn convert(node: &StructuralNode, preserves: bool) -> Schema {
+/// Converts a schema. `preserves_unknown` is set if it or an ancestor preserves unknown fields, which field ownership applies to all
+/// descendants.
+fn convert(node: &StructuralNode, preserves_unknown: bool) -> Schema {
     let constraints = node.constraints.as_deref();
     let format = constraints.and_then(|c| c.format.as_ref()).map(|(_, f)| *f);
-    let below =
-        |node: &StructuralNode| SchemaRef::from(convert(node, preserves || node.preserve_unknown));
+    let subschema =
+        |node: &StructuralNode| SchemaRef::from(convert(node, preserves_unknown || node.preserve_unknown));
     let additional = match &node.additional {
-        AdditionalProperties::Schema(node) => Some(below(node)),
+        AdditionalProperties::Schema(node) => Some(subschema(node)),
         _ => None,
     };
     let ty = match node.ty {
@@ -84,16 +84,16 @@ fn convert(node: &StructuralNode, preserves: bool) -> Schema {
         JsonType::IntOrString => Type::IntOrString,
         JsonType::Any => Type::Any,
     };
-    let is_free = node.properties.is_empty() && additional.is_none();
+    let is_free_form = node.properties.is_empty() && additional.is_none();
     let schema = Schema {
         ty,
         additional,
-        items: node.items.as_deref().map(below),
+        items: node.items.as_deref().map(subschema),
         list_type: node.list_type,
         list_map_keys: node.list_map_keys.iter().map(|k| owned(k)).collect(),
         map_type: node.map_type,
-        preserve_unknown: preserves
-            || is_free
+        preserve_unknown: preserves_unknown
+            || is_free_form
             || matches!(node.additional, AdditionalProperties::Allowed)
             || node.properties.len() > PROPERTIES_MAX,
         embedded_resource: node.embedded_resource,
@@ -104,12 +104,12 @@ fn convert(node: &StructuralNode, preserves: bool) -> Schema {
     let properties = node.properties.iter().take(PROPERTIES_MAX);
     let properties = properties.map(|(name, node)| {
         let values = node.constraints.as_deref().map_or(&[][..], |c| &c.values);
-        let at = required.iter().position(|r| r == name);
+        let required_index = required.iter().position(|r| r == name);
         Property {
-            required: at.and_then(|i| u16::try_from(i).ok()),
+            required: required_index.and_then(|i| u16::try_from(i).ok()),
             default: node.default.as_ref().map(|d| d.value.clone()),
             values: values.iter().filter_map(Value::as_str).map(owned).collect(),
-            ..property(name, below(node))
+            ..property(name, subschema(node))
         }
     });
     let schema = schema.with_properties(properties.collect());

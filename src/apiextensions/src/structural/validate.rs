@@ -76,7 +76,7 @@ pub(super) fn validate(
     value_path: &ValuePath<'_>,
     out: &mut Findings,
 ) -> bool {
-    let (before, checkpoint) = (std::mem::take(&mut out.is_invalid), out.checkpoint());
+    let (was_invalid, checkpoint) = (std::mem::take(&mut out.is_invalid), out.checkpoint());
     let mut is_changed = check(node, value, old, value_path, out);
     if out.is_invalid
         && let Some(old) = old
@@ -87,10 +87,11 @@ pub(super) fn validate(
             out.roll_back(checkpoint);
         }
     }
-    out.is_invalid |= before;
+    out.is_invalid |= was_invalid;
     is_changed
 }
 
+/// Like [`validate`], but keeps the errors of an unchanged value itself. Returns whether the value is known to differ from `old`.
 fn check(
     node: &StructuralNode,
     value: &Value,
@@ -182,14 +183,14 @@ fn check_type(
 fn check_count(
     size: usize,
     (min, max): (Option<u64>, Option<u64>),
-    what: &str,
+    noun: &str,
     value_path: &ValuePath<'_>,
     out: &mut Findings,
 ) {
     let size = size as u64;
     if let Some(min) = min.filter(|min| size < *min) {
         out.fail(ErrorKind::Invalid, value_path, |path| {
-            let detail = format!("{path} in body should have at least {min} {what}");
+            let detail = format!("{path} in body should have at least {min} {noun}");
             (Some(size.to_string()), detail)
         });
     }
@@ -211,9 +212,9 @@ fn check_items(
 ) -> bool {
     let mut is_changed = false;
     if let Some(item) = node.items.as_deref() {
-        let before = old.map(|old| OldItems::new(node, old));
+        let old_items = old.map(|old| OldItems::new(node, old));
         for (i, v) in items.iter().enumerate() {
-            let old = before.as_ref().and_then(|b| b.find(v));
+            let old = old_items.as_ref().and_then(|b| b.find(v));
             is_changed |= validate(item, v, old, &value_path.index(i), out);
             if out.can_stop_early() {
                 return false;
@@ -246,9 +247,9 @@ fn check_fields(
             let Some(field_schema) = node.field(name) else {
                 continue;
             };
-            let before = old.and_then(|old| old.get(name));
-            is_changed |= old.is_some() && before.is_none();
-            is_changed |= validate(field_schema, v, before, &value_path.field(name), out);
+            let old_field = old.and_then(|old| old.get(name));
+            is_changed |= old.is_some() && old_field.is_none();
+            is_changed |= validate(field_schema, v, old_field, &value_path.field(name), out);
             if out.can_stop_early() {
                 return false;
             }

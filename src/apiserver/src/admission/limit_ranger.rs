@@ -62,8 +62,8 @@ impl AdmissionPlugin for LimitRanger {
 fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value) {
     let (objects, effects) = (cx.objects, &mut cx.effects);
     // Admission runs again if a LimitRange is added (`complete`) or changed (`depend_on`) before the write commits.
-    let all = ("", "limitranges", namespace.to_owned());
-    effects.complete.push(all);
+    let collection = ("", "limitranges", namespace.to_owned());
+    effects.complete.push(collection);
     objects.each_in_namespace("", "limitranges", namespace, &mut |range| {
         effects.depend_on(("", "limitranges"), range);
         let (mut requests, mut limits) = (ResourceList::new(), ResourceList::new());
@@ -76,12 +76,12 @@ fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value)
             limits.extend(resource_list::read(limit.get("default")));
         }
         let mut notes = Vec::new();
-        for (key, what) in [
+        for (key, container_kind) in [
             ("containers", "container"),
             ("initContainers", "init container"),
         ] {
             let containers = pod.pointer_mut(&format!("/spec/{key}"));
-            for c in containers
+            for container in containers
                 .and_then(Value::as_array_mut)
                 .into_iter()
                 .flatten()
@@ -90,10 +90,10 @@ fn set_defaults(cx: &mut AdmissionContext<'_>, namespace: &str, pod: &mut Value)
                     ("requests", "request", &requests),
                     ("limits", "limit", &limits),
                 ] {
-                    let given = complete(c, side, defaults);
-                    if !given.is_empty() {
-                        let name = text(c, &["name"]);
-                        notes.push(format!("{} {word} for {what} {name}", given.join(", ")));
+                    let added = complete(container, side, defaults);
+                    if !added.is_empty() {
+                        let name = text(container, &["name"]);
+                        notes.push(format!("{} {word} for {container_kind} {name}", added.join(", ")));
                     }
                 }
             }
@@ -126,8 +126,8 @@ fn check(
     let (mut refusal, effects) = (None, &mut cx.effects);
     // For a new pod, the mutating phase has already made the write depend on all LimitRanges.
     if !request.creates("", "pods") {
-        let all = ("", "limitranges", request.namespace.to_owned());
-        effects.complete.push(all);
+        let collection = ("", "limitranges", request.namespace.to_owned());
+        effects.complete.push(collection);
     }
     let visit = &mut |range: &Value| {
         effects.depend_on(("", "limitranges"), range);
@@ -235,13 +235,13 @@ fn check_ratio(
     limit: Option<&Quantity>,
 ) -> Option<String> {
     let start = format!("{name} max limit to request ratio per {kind} is {max}");
-    let stated = |q: Option<&Quantity>| q.copied().filter(|q| !q.is_zero());
-    let Some(request) = stated(request) else {
+    let non_zero = |q: Option<&Quantity>| q.copied().filter(|q| !q.is_zero());
+    let Some(request) = non_zero(request) else {
         return Some(format!(
             "{start}, but no request is specified or request is 0"
         ));
     };
-    let Some(limit) = stated(limit) else {
+    let Some(limit) = non_zero(limit) else {
         return Some(format!("{start}, but no limit is specified or limit is 0"));
     };
     let ratio = limit.ratio(request);

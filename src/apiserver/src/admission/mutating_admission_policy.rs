@@ -61,8 +61,8 @@ async fn apply(
     request: &mut AdmissionRequest<'_>,
     cx: &mut AdmissionContext<'_>,
 ) -> Result<(), ApiError> {
-    let this = MutatorKind::Policies;
-    cx.reinvocation.begin(this, request.object.as_ref());
+    let mutator = MutatorKind::Policies;
+    cx.reinvocation.begin(mutator, request.object.as_ref());
     let (mut misconfigured, mut refused) = (Vec::new(), Vec::new());
     for found in found {
         let invocation = match found {
@@ -93,7 +93,7 @@ async fn apply(
             }
         }
         let id = id(&invocation);
-        if !cx.reinvocation.allows(this, &id) {
+        if !cx.reinvocation.allows(mutator, &id) {
             continue;
         }
         let mut has_changed = false;
@@ -114,13 +114,13 @@ async fn apply(
         }
         cx.effects.is_mutated_by_admission |= has_changed;
         cx.reinvocation
-            .called(this, &id, policy.is_reinvoked, has_changed);
+            .called(mutator, &id, policy.is_reinvoked, has_changed);
     }
-    cx.reinvocation.end(this, request.object.as_ref());
+    cx.reinvocation.end(mutator, request.object.as_ref());
     refusal(request, misconfigured, refused)
 }
 
-/// Identifies an invocation across the first pass and the reinvocation pass.
+/// Identifies an invocation across the first pass and the second one, in which `reinvocationPolicy: IfNeeded` repeats it.
 fn id(invocation: &Invocation) -> Arc<str> {
     let param = |key| {
         let params = invocation.params.as_ref();

@@ -32,11 +32,11 @@ impl AdmissionPlugin for MutatingAdmissionWebhook {
         request: &mut AdmissionRequest<'_>,
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
-        let this = MutatorKind::Webhooks;
-        cx.reinvocation.begin(this, request.object.as_ref());
+        let mutator = MutatorKind::Webhooks;
+        cx.reinvocation.begin(mutator, request.object.as_ref());
         for (i, webhook) in self.configurations.mutating.all().iter().enumerate() {
             let matched = matched_resource(webhook, request, cx).await?;
-            let is_allowed = cx.reinvocation.allows(this, &webhook.id);
+            let is_allowed = cx.reinvocation.allows(mutator, &webhook.id);
             let Some(resource) = matched.filter(|_| is_allowed) else {
                 continue;
             };
@@ -49,6 +49,7 @@ impl AdmissionPlugin for MutatingAdmissionWebhook {
                 deadline: cx.deadline,
             };
             let started = Instant::now();
+            // `true`: the webhook may patch the object.
             let outcome = call.run(request, true).await;
             cx.effects.webhook_time += started.elapsed();
             let round = cx.reinvocation.round();
@@ -61,13 +62,13 @@ impl AdmissionPlugin for MutatingAdmissionWebhook {
             // does not depend on that cache, so it is marked as final.
             let object = object.inspect_err(|_| cx.effects.is_rejection_final = true)?;
             cx.reinvocation
-                .called(this, &webhook.id, webhook.is_reinvoked, is_changed);
+                .called(mutator, &webhook.id, webhook.is_reinvoked, is_changed);
             if is_changed {
                 request.object = object;
                 cx.effects.is_mutated_by_admission = true;
             }
         }
-        cx.reinvocation.end(this, request.object.as_ref());
+        cx.reinvocation.end(mutator, request.object.as_ref());
         Ok(())
     }
 }

@@ -80,11 +80,11 @@ fn required_features(new: &Value, old: &Value) -> Vec<&'static str> {
     let resizes_init =
         pairs.any(|(a, b)| !is_sidecar(a) && a.get("resources") != b.get("resources"));
     let resizes_pod = pod_resources(new) != pod_resources(old);
-    let all = [
+    let features = [
         (resizes_pod, POD_LEVEL_RESIZE),
         (resizes_init, INIT_CONTAINER_RESIZE),
     ];
-    all.into_iter()
+    features.into_iter()
         .filter_map(|(is_used, feature)| is_used.then_some(feature))
         .collect()
 }

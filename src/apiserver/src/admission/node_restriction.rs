@@ -78,10 +78,10 @@ fn check(
         let user = &request.user.name;
         return refuse(format!("could not determine node from user {user:?}"));
     }
-    let is_own = request.name == node;
-    let other_name = |what: &str| {
+    let has_node_name = request.name == node;
+    let refuse_name = |noun: &str| {
         refuse(format!(
-            "can only access {what} with the same name as the requesting node"
+            "can only access {noun} with the same name as the requesting node"
         ))
     };
     match (request.resource.group, request.resource.plural) {
@@ -94,8 +94,8 @@ fn check(
         ("coordination.k8s.io", "leases") if request.namespace != NODE_LEASE_NAMESPACE => refuse(
             format!("can only access leases in the {NODE_LEASE_NAMESPACE:?} system namespace"),
         ),
-        ("coordination.k8s.io", "leases") if !is_own => other_name("node lease"),
-        ("storage.k8s.io", "csinodes") if !is_own => other_name("CSINode"),
+        ("coordination.k8s.io", "leases") if !has_node_name => refuse_name("node lease"),
+        ("storage.k8s.io", "csinodes") if !has_node_name => refuse_name("CSINode"),
         ("resource.k8s.io", "resourceslices") => check_resource_slice(node, request),
         ("certificates.k8s.io", "certificatesigningrequests") => {
             check_certificate_request(node, request)
@@ -110,19 +110,19 @@ fn check_pod(
     cx: &AdmissionContext<'_>,
 ) -> Result<(), Refusal> {
     let runs_here = |pod: &Value| text(pod, &["spec", "nodeName"]) == node;
-    let only = |what: &str| {
+    let can_only = |action: &str| {
         refuse(format!(
-            "node {node:?} can only {what} with spec.nodeName set to itself"
+            "node {node:?} can only {action} with spec.nodeName set to itself"
         ))
     };
     match (request.subresource, &request.object, request.old_object) {
         ("", Some(new), None) => check_mirror_pod(node, new, cx),
         ("", None, Some(old)) if runs_here(old) => Ok(()),
-        ("", None, _) => only("delete pods"),
+        ("", None, _) => can_only("delete pods"),
         ("status", Some(new), Some(old)) if runs_here(old) => check_pod_status(node, new, old),
-        ("status", ..) => only("update pod status for pods"),
+        ("status", ..) => can_only("update pod status for pods"),
         ("eviction", _, Some(old)) if runs_here(old) => Ok(()),
-        ("eviction", ..) => only("evict pods"),
+        ("eviction", ..) => can_only("evict pods"),
         ("", ..) => refuse(format!(
             "unexpected operation \"UPDATE\", node {node:?} can only create and delete mirror pods"
         )),
@@ -134,7 +134,7 @@ fn check_pod(
 
 /// Rejects status updates that change labels (Services and policies select by them) or resource claims (they grant devices).
 fn check_pod_status(node: &str, new: &Value, old: &Value) -> Result<(), Refusal> {
-    for (path, what) in [
+    for (path, subject) in [
         (["metadata", "labels"], "labels through pod status"),
         (
             ["status", "resourceClaimStatuses"],
@@ -147,7 +147,7 @@ fn check_pod_status(node: &str, new: &Value, old: &Value) -> Result<(), Refusal>
     ] {
         let field = |o| get(o, &path).cloned().unwrap_or_default();
         if field(new) != field(old) {
-            return refuse(format!("node {node:?} cannot update {what}"));
+            return refuse(format!("node {node:?} cannot update {subject}"));
         }
     }
     Ok(())
@@ -155,24 +155,24 @@ fn check_pod_status(node: &str, new: &Value, old: &Value) -> Result<(), Refusal>
 
 /// Checks that a pod created by a kubelet is a mirror pod and refers to no API objects.
 fn check_mirror_pod(node: &str, pod: &Value, cx: &AdmissionContext<'_>) -> Result<(), Refusal> {
-    let only = |what: &str| refuse(format!("node {node:?} can only create pods with {what}"));
+    let requires = |requirement: &str| refuse(format!("node {node:?} can only create pods with {requirement}"));
     if get(pod, &["metadata", "annotations", MIRROR_POD]).is_none() {
         return refuse(format!(
             "pod does not have {MIRROR_POD:?} annotation, node {node:?} can only create mirror pods"
         ));
     }
     if text(pod, &["spec", "nodeName"]) != node {
-        return only("spec.nodeName set to itself");
+        return requires("spec.nodeName set to itself");
     }
     let [owner] = list(pod, &["metadata", "ownerReferences"]) else {
-        return only("a single owner reference set to itself");
+        return requires("a single owner reference set to itself");
     };
-    let is = |key, value| text(owner, &[key]) == value;
-    if !(is("apiVersion", "v1") && is("kind", "Node") && is("name", node)) {
-        return only("an owner reference set to itself");
+    let owner_has = |key, value| text(owner, &[key]) == value;
+    if !(owner_has("apiVersion", "v1") && owner_has("kind", "Node") && owner_has("name", node)) {
+        return requires("an owner reference set to itself");
     }
     if !is_true(owner, &["controller"]) {
-        return only("a controller owner reference set to itself");
+        return requires("a controller owner reference set to itself");
     }
     if is_true(owner, &["blockOwnerDeletion"]) {
         return refuse(format!(
@@ -181,10 +181,10 @@ fn check_mirror_pod(node: &str, pod: &Value, cx: &AdmissionContext<'_>) -> Resul
     }
     let object = cx.objects.get_metadata("", "nodes", "", node);
     let object = object.ok_or_else(|| ApiError::not_found(catalogue::known::nodes(), node))?;
-    let (uid, stated) = (object::uid(&object), text(owner, &["uid"]));
-    if uid != stated {
+    let (uid, owner_uid) = (object::uid(&object), text(owner, &["uid"]));
+    if uid != owner_uid {
         return refuse(format!(
-            "node {node} UID mismatch: expected {stated} got {uid}"
+            "node {node} UID mismatch: expected {owner_uid} got {uid}"
         ));
     }
     let references = referenced_objects(pod);
@@ -217,12 +217,12 @@ fn check_node(node: &str, request: &AdmissionRequest<'_>) -> Result<(), Refusal>
             ))
         };
     };
-    for (path, what) in [
+    for (path, field_name) in [
         (["spec", "taints"], "taints"),
         (["metadata", "ownerReferences"], "ownerReferences"),
     ] {
         if list(new, &path) != list(old, &path) {
-            return refuse(format!("node {node:?} is not allowed to modify {what}"));
+            return refuse(format!("node {node:?} is not allowed to modify {field_name}"));
         }
     }
     match labels::forbidden(new, old).join(", ") {
@@ -313,10 +313,10 @@ fn check_token_request(
 /// Whether a volume of the pod, or the CSI driver of one, needs a token for this audience.
 fn needs_audience(pod: &Value, audience: &str, cx: &AdmissionContext<'_>) -> bool {
     let namespace = object::namespace(pod);
-    let core = |plural, namespace: &str, name: &str| cx.objects.get("", plural, namespace, name);
+    let get_core = |plural, namespace: &str, name: &str| cx.objects.get("", plural, namespace, name);
     let driver_of_claim = |claim: &str| {
-        let claim = core("persistentvolumeclaims", namespace, claim)?;
-        let volume = core(
+        let claim = get_core("persistentvolumeclaims", namespace, claim)?;
+        let volume = get_core(
             "persistentvolumes",
             "",
             text(&claim, &["spec", "volumeName"]),
@@ -326,8 +326,8 @@ fn needs_audience(pod: &Value, audience: &str, cx: &AdmissionContext<'_>) -> boo
     let driver_needs = |driver: &str| {
         let driver = cx.objects.get("storage.k8s.io", "csidrivers", "", driver);
         driver.is_some_and(|d| {
-            let all = list(&d, &["spec", "tokenRequests"]).iter();
-            all.clone().any(|t| text(t, &["audience"]) == audience)
+            let token_requests = list(&d, &["spec", "tokenRequests"]).iter();
+            token_requests.clone().any(|t| text(t, &["audience"]) == audience)
         })
     };
     list(pod, &["spec", "volumes"]).iter().any(|v| {

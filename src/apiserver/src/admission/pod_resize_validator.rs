@@ -74,14 +74,14 @@ fn excess(pod: &Value, node: &Value) -> Vec<String> {
     let allocatable = resource_list::read(get(node, &["status", "allocatable"]));
     let mut out = Vec::new();
     for name in ["cpu", "memory"] {
-        let shown = |q: Quantity| match name {
+        let to_number = |q: Quantity| match name {
             "cpu" => q.millis(),
             _ => q.units(),
         };
-        let quantity_in = |all: &ResourceList| all.get(name).copied().unwrap_or(Quantity::ZERO);
+        let quantity_in = |amounts: &ResourceList| amounts.get(name).copied().unwrap_or(Quantity::ZERO);
         let (requested, available) = (quantity_in(&requests), quantity_in(&allocatable));
         if requested > available {
-            let (requested, available) = (shown(requested), shown(available));
+            let (requested, available) = (to_number(requested), to_number(available));
             out.push(format!(
                 "{name}, requested: {requested}, allocatable: {available}"
             ));

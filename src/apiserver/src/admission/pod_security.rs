@@ -24,7 +24,7 @@ mod existing_pods;
 /// The time for checking the existing pods of a namespace.
 const EXISTING_PODS_TIME_MAX: Duration = Duration::from_secs(1);
 
-/// The path of the pod template in each workload resource.
+/// The group and plural of each workload resource, and the path of its pod template.
 const TEMPLATES: [(&str, &str, &[&str]); 8] = [
     ("", "podtemplates", &["template"]),
     ("", "replicationcontrollers", &["spec", "template"]),
@@ -105,8 +105,8 @@ impl AdmissionPlugin for PodSecurity {
 }
 
 fn template_path(request: &AdmissionRequest<'_>) -> Option<&'static [&'static str]> {
-    let mut all = TEMPLATES.iter();
-    let found = all.find(|(group, plural, _)| request.is_for(group, plural));
+    let mut templates = TEMPLATES.iter();
+    let found = templates.find(|(group, plural, _)| request.is_for(group, plural));
     found.map(|(_, _, path)| *path)
 }
 
@@ -161,6 +161,7 @@ impl PodSecurity {
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
         let Some(namespace) = cx.namespaces.namespace(request.namespace) else {
+            // `true`: the error is fatal, so the request is rejected.
             self.metrics.failed(true, labels_of(request));
             let name = request.namespace;
             return Err(ApiError::internal(format!(
@@ -256,14 +257,15 @@ impl PodSecurity {
         errors: &[field::Error],
         cx: &mut AdmissionContext<'_>,
     ) {
-        let all: Vec<String> = errors.iter().map(ToString::to_string).collect();
-        let all = match &all[..] {
+        let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+        let messages = match &messages[..] {
             [] => return,
             [one] => one.clone(),
             many => format!("[{}]", many.join(", ")),
         };
+        // `false`: the error is not fatal; the pod is still evaluated.
         self.metrics.failed(false, labels_of(request));
-        annotate(cx, "error", format!("Failed to parse policy: {all}"));
+        annotate(cx, "error", format!("Failed to parse policy: {messages}"));
     }
 
     /// Reports violations of the non-enforcing modes: `audit` to the audit log, `warn` to the client.
@@ -297,8 +299,8 @@ impl PodSecurity {
         cx: &mut AdmissionContext<'_>,
     ) -> Result<(), ApiError> {
         let (new, errors) = self.policy(namespace);
-        let before = request.old_object.map(|old| self.policy(old));
-        let had_same_errors = before.as_ref().is_some_and(|(_, old)| *old == errors);
+        let old_policy = request.old_object.map(|old| self.policy(old));
+        let had_same_errors = old_policy.as_ref().is_some_and(|(_, old)| *old == errors);
         if !errors.is_empty() && !had_same_errors {
             return Err(ApiError::invalid(
                 "",
@@ -308,7 +310,7 @@ impl PodSecurity {
             ));
         }
         let is_exempt = self.configuration.exempts_namespace(request.name);
-        if let Some((old, _)) = &before {
+        if let Some((old, _)) = &old_policy {
             let is_relaxed = new.enforce.version == old.enforce.version
                 && new.enforce.level <= old.enforce.level;
             if new.enforce.level == Level::Privileged || is_relaxed {
@@ -323,11 +325,11 @@ impl PodSecurity {
                     request.name
                 )
             }));
-        } else if before.is_some() {
-            let left = cx
+        } else if old_policy.is_some() {
+            let time_left = cx
                 .deadline
                 .saturating_duration_since(tokio::time::Instant::now());
-            let deadline = Instant::now() + EXISTING_PODS_TIME_MAX.min(left / 2);
+            let deadline = Instant::now() + EXISTING_PODS_TIME_MAX.min(time_left / 2);
             let is_exempt = |pod: &Value| self.configuration.exempts_pod(pod);
             let check = || {
                 existing_pods::warnings(cx.objects, request.name, new.enforce, &is_exempt, deadline)
@@ -354,8 +356,8 @@ fn is_significant_update(new: &Value, old: &Value) -> bool {
     };
     let changes = |key: &&str| images(new, key) != images(old, key);
     let ephemeral = |pod: &'_ Value| -> Vec<(String, String)> {
-        let all = list(pod, &["spec", "ephemeralContainers"]).iter();
-        all.map(|c| (text(c, &["name"]).to_owned(), image(c)))
+        let containers = list(pod, &["spec", "ephemeralContainers"]).iter();
+        containers.map(|c| (text(c, &["name"]).to_owned(), image(c)))
             .collect()
     };
     let known = ephemeral(old);

@@ -148,16 +148,16 @@ pub(super) fn is_cidr(text: &str) -> bool {
 
 /// 6, 8 or 20 octets, separated by colons or dashes, or pairs of them by dots.
 pub(super) fn is_mac(text: &str) -> bool {
-    let parts = |separator: char, digits: usize| {
+    let count_groups = |separator: char, digits: usize| {
         let is_group = |g: &str| g.len() == digits && is_hex(g);
-        let all = text.split(separator).all(is_group);
-        if all {
+        let is_valid = text.split(separator).all(is_group);
+        if is_valid {
             text.split(separator).count()
         } else {
             0
         }
     };
-    matches!(parts(':', 2), 6 | 8 | 20)
-        || matches!(parts('-', 2), 6 | 8 | 20)
-        || matches!(parts('.', 4), 3 | 4 | 10)
+    matches!(count_groups(':', 2), 6 | 8 | 20)
+        || matches!(count_groups('-', 2), 6 | 8 | 20)
+        || matches!(count_groups('.', 4), 3 | 4 | 10)
 }

@@ -65,10 +65,10 @@ fn is_go_duration(text: &str) -> bool {
             return false;
         }
         let units = ["ns", "us", "µs", "μs", "ms", "s", "m", "h"];
-        let Some(left) = units.iter().find_map(|u| unit.strip_prefix(u)) else {
+        let Some(after_unit) = units.iter().find_map(|u| unit.strip_prefix(u)) else {
             return false;
         };
-        rest = left;
+        rest = after_unit;
     }
     true
 }

@@ -52,6 +52,8 @@ const API_VERSIONS: [&str; 3] = [
 ];
 
 impl PodSecurityConfiguration {
+    /// Parses the plugin's `configuration` in an `AdmissionConfiguration`.
+    ///
     /// # Errors
     /// The document has another type, an unknown field or an invalid value.
     pub(crate) fn parse(document: Value) -> Result<PodSecurityConfiguration, String> {
@@ -81,11 +83,11 @@ impl PodSecurityConfiguration {
             audit: mode("audit", &defaults.audit, &defaults.audit_version)?,
             warn: mode("warn", &defaults.warn, &defaults.warn_version)?,
         };
-        let is_some = |name: &str| match name {
+        let non_empty = |name: &str| match name {
             "" => vec!["it must not be empty".to_owned()],
             _ => Vec::new(),
         };
-        check_names("usernames", &exemptions.usernames, &is_some)?;
+        check_names("usernames", &exemptions.usernames, &non_empty)?;
         check_names("namespaces", &exemptions.namespaces, &names::dns1123_label)?;
         check_names(
             "runtimeClasses",

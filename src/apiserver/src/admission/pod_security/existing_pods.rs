@@ -26,10 +26,10 @@ pub(super) fn warnings(
     deadline: Instant,
 ) -> Vec<String> {
     let (mut firsts, mut others): (Vec<CheckedPod>, Vec<CheckedPod>) = Default::default();
-    let (mut controllers, mut exempt) = (HashSet::new(), 0);
-    let pods = objects.each_in_namespace_while("", "pods", namespace, &mut |pod| {
+    let (mut controllers, mut exempt_count) = (HashSet::new(), 0);
+    let pod_count = objects.each_in_namespace_while("", "pods", namespace, &mut |pod| {
         if is_exempt(pod) {
-            exempt += 1;
+            exempt_count += 1;
             return true;
         }
         let is_first = controller(pod).is_none_or(|uid| controllers.insert(uid.to_owned()));
@@ -45,11 +45,11 @@ pub(super) fn warnings(
     });
     let checked: Vec<CheckedPod> = firsts.into_iter().chain(others).take(PODS_MAX).collect();
     let mut out = Vec::new();
-    if checked.len() < pods - exempt {
+    if checked.len() < pod_count - exempt_count {
         out.push(format!(
             "new PodSecurity enforce level only checked against the first {} of {} existing pods",
             checked.len(),
-            pods - exempt
+            pod_count - exempt_count
         ));
     }
     let mut by_reason: BTreeMap<String, Vec<String>> = BTreeMap::new();

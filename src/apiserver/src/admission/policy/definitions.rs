@@ -84,7 +84,7 @@ impl Binding {
     fn new(object: &Value) -> Binding {
         let spec = object.get("spec").unwrap_or(&Value::Null);
         let actions = list(spec, &["validationActions"]);
-        let acts = |action: &str| actions.iter().any(|a| a == action);
+        let has_action = |action: &str| actions.iter().any(|a| a == action);
         let is_set = |v: &&Value| !v.is_null();
         Binding {
             name: name(object).to_owned(),
@@ -99,14 +99,15 @@ impl Binding {
                     selector: read_selector(r.get("selector")),
                     denies_if_not_found: text(r, &["parameterNotFoundAction"]) == "Deny",
                 }),
-            denies: acts("Deny"),
-            warns: acts("Warn"),
-            audits: acts("Audit"),
+            denies: has_action("Deny"),
+            warns: has_action("Warn"),
+            audits: has_action("Audit"),
             actions: actions.to_vec(),
         }
     }
 }
 
+/// The policies that have at least one binding, each with its bindings.
 type InForce = Arc<[(Arc<Policy>, Vec<Arc<Binding>>)]>;
 
 #[derive(Default)]
@@ -132,24 +133,24 @@ impl BoundPolicies {
         self.bound_policies = bound.collect();
     }
 
-    /// Adds, replaces or, with `None`, removes the policy or binding whose name is `place`.
-    fn set(&mut self, are_bindings: bool, place: &str, entry: Option<&Entry>) {
+    /// Adds, replaces or, with `None`, removes the policy or binding whose name is `key`.
+    fn set(&mut self, are_bindings: bool, key: &str, entry: Option<&Entry>) {
         let object = entry.map(Entry::decode);
         if are_bindings {
             match object {
                 Some(object) => drop(
                     self.bindings
-                        .insert(place.into(), Binding::new(&object).into()),
+                        .insert(key.into(), Binding::new(&object).into()),
                 ),
-                None => drop(self.bindings.remove(place)),
+                None => drop(self.bindings.remove(key)),
             }
         } else {
             match object {
                 Some(object) => drop(
                     self.policies
-                        .insert(place.into(), Policy::new(object).into()),
+                        .insert(key.into(), Policy::new(object).into()),
                 ),
-                None => drop(self.policies.remove(place)),
+                None => drop(self.policies.remove(key)),
             }
         }
     }
@@ -179,12 +180,12 @@ impl PolicyList {
     fn new(policies: Vec<Value>, bindings: &[Value]) -> PolicyList {
         let mut state = BoundPolicies::default();
         for policy in policies {
-            let place = name(&policy).into();
-            state.policies.insert(place, Policy::new(policy).into());
+            let key = name(&policy).into();
+            state.policies.insert(key, Policy::new(policy).into());
         }
         for binding in bindings {
-            let place = name(binding).into();
-            state.bindings.insert(place, Binding::new(binding).into());
+            let key = name(binding).into();
+            state.bindings.insert(key, Binding::new(binding).into());
         }
         state.bind();
         PolicyList(RwLock::new(state))
@@ -264,20 +265,20 @@ impl PolicyFollower {
 }
 
 impl CacheFollower for PolicyFollower {
-    fn replaced(&self, all: &mut dyn Iterator<Item = &Entry>) {
+    fn replaced(&self, entries: &mut dyn Iterator<Item = &Entry>) {
         let mut state = self.list().0.write();
         if self.are_bindings {
             state.bindings.clear();
         } else {
             state.policies.clear();
         }
-        all.for_each(|entry| state.set(self.are_bindings, &entry.name, Some(entry)));
+        entries.for_each(|entry| state.set(self.are_bindings, &entry.name, Some(entry)));
         state.bind();
     }
 
-    fn changed(&self, place: &str, new: Option<&Entry>) {
+    fn changed(&self, key: &str, new: Option<&Entry>) {
         let mut state = self.list().0.write();
-        state.set(self.are_bindings, place, new);
+        state.set(self.are_bindings, key, new);
         state.bind();
     }
 }

@@ -66,7 +66,7 @@ pub(in crate::admission) fn invocations(
                 }
             }
             match params::resolve(policy, binding, request, cx) {
-                Ok(all) => found.extend(all.into_iter().map(|params| {
+                Ok(all_params) => found.extend(all_params.into_iter().map(|params| {
                     Ok(Invocation {
                         policy: policy.clone(),
                         binding: binding.clone(),

@@ -34,7 +34,7 @@ pub(super) fn resolve(
             return Err(why.to_owned());
         }
         (true, "") => request.namespace,
-        (true, stated) => stated,
+        (true, explicit) => explicit,
     };
     if resource.namespaced && namespace.is_empty() {
         let why = "cannot use namespaced paramRef in policy binding that matches cluster-scoped resources";
