@@ -127,8 +127,8 @@ impl ApiService {
 
     /// Whether both APIServices look the same in discovery.
     fn is_same_in_discovery(&self, other: &ApiService) -> bool {
-        let shown = |s: &ApiService| (s.group_priority, s.version_priority, s.server.is_some());
-        shown(self) == shown(other)
+        let discovery_fields = |s: &ApiService| (s.group_priority, s.version_priority, s.server.is_some());
+        discovery_fields(self) == discovery_fields(other)
     }
 }
 
@@ -205,8 +205,8 @@ impl ApiServices {
 
     /// The priority of a version among those of its group.
     pub(crate) fn version_priority(&self, group: &str, version: &str) -> i64 {
-        let stated = self.get(&format!("{version}.{group}"));
-        stated.map_or(CUSTOM_VERSION_PRIORITY, |s| s.version_priority)
+        let service = self.get(&format!("{version}.{group}"));
+        service.map_or(CUSTOM_VERSION_PRIORITY, |s| s.version_priority)
     }
 
     /// The resources of extension servers, and the group versions whose resources are not known at present.
@@ -220,8 +220,8 @@ impl ApiServices {
                 continue;
             }
             let known = known.entry((group, version)).or_default();
-            let all = documents.resources.iter();
-            resources.extend(all.filter_map(|r| known.get(group, version, r)));
+            let reported = documents.resources.iter();
+            resources.extend(reported.filter_map(|r| known.get(group, version, r)));
         }
         (resources, unknown)
     }
@@ -317,9 +317,9 @@ impl ApiServices {
 struct ApiServiceFollower(Arc<ApiServices>);
 
 impl CacheFollower for ApiServiceFollower {
-    fn replaced(&self, all: &mut dyn Iterator<Item = &Entry>) {
+    fn replaced(&self, entries: &mut dyn Iterator<Item = &Entry>) {
         let mut removed: Vec<Box<str>> = self.0.inner.read().all.keys().cloned().collect();
-        for entry in all {
+        for entry in entries {
             removed.retain(|name| **name != *entry.name);
             let service = ApiService::parse(&entry.decode());
             self.0.set(&entry.name, Some(service));

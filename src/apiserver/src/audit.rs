@@ -72,19 +72,19 @@ struct AuditMetrics {
 }
 
 impl AuditMetrics {
-    fn new(all: &Metrics) -> AuditMetrics {
+    fn new(registry: &Metrics) -> AuditMetrics {
         AuditMetrics {
-            events: all.register(
+            events: registry.register(
                 "apiserver_audit_event",
                 "Events for the audit log",
                 Counter::default(),
             ),
-            errors: all.register(
+            errors: registry.register(
                 "apiserver_audit_error",
                 "Events that were dropped, by the part that dropped them",
                 Family::default(),
             ),
-            levels: all.register(
+            levels: registry.register(
                 "apiserver_audit_level",
                 "Requests by the level that the audit policy has for them",
                 Family::default(),

@@ -82,7 +82,7 @@ impl Body {
                 };
                 Body::Stream(stream.map_err(keep).boxed())
             }
-            whole @ (Body::Full(_) | Body::Large(_) | Body::List(_)) => whole,
+            finite @ (Body::Full(_) | Body::Large(_) | Body::List(_)) => finite,
         }
     }
 }
@@ -152,6 +152,7 @@ pub(crate) struct ListBody {
     /// Whether items have apiVersion and kind.
     typed: bool,
     first: bool,
+    /// The uncompressed bytes that are still to be sent. It does not count down if the list is compressed.
     left: u64,
     gzip: Option<GzEncoder<Vec<u8>>>,
     seats: Option<Seats>,
@@ -186,7 +187,7 @@ impl ListBody {
         }
     }
 
-    /// The bytes of the list.
+    /// The uncompressed size of the list in bytes, before any of it is sent.
     pub(crate) fn len(&self) -> u64 {
         self.left
     }
@@ -198,12 +199,12 @@ impl ListBody {
 
     fn next_chunk(&mut self) -> Option<Bytes> {
         while self.stage != Stage::Done {
-            let plain = self.fill();
+            let uncompressed = self.fill();
             let Some(gzip) = &mut self.gzip else {
-                self.left -= plain.len() as u64;
-                return Some(plain.freeze());
+                self.left -= uncompressed.len() as u64;
+                return Some(uncompressed.freeze());
             };
-            gzip.write_all(&plain).expect("memory takes all");
+            gzip.write_all(&uncompressed).expect("memory takes all");
             let out = if self.stage == Stage::Done {
                 self.gzip
                     .take()
@@ -221,8 +222,8 @@ impl ListBody {
     }
 
     fn fill(&mut self) -> BytesMut {
-        let left = usize::try_from(self.left).unwrap_or(usize::MAX);
-        let mut out = BytesMut::with_capacity(left.min(FRAME_BYTES + LAST_ITEM_BYTES));
+        let bytes_left = usize::try_from(self.left).unwrap_or(usize::MAX);
+        let mut out = BytesMut::with_capacity(bytes_left.min(FRAME_BYTES + LAST_ITEM_BYTES));
         if self.stage == Stage::Head {
             out.extend_from_slice(&self.head);
             self.stage = Stage::Items;
@@ -279,8 +280,8 @@ impl WatchBody {
     /// Queued events are sent in one chunk. A single one is not copied.
     fn poll_chunk(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         let mut first: Option<Bytes> = None;
-        let mut many = BytesMut::new();
-        while !self.ended && many.len() < FRAME_BYTES {
+        let mut joined = BytesMut::new();
+        while !self.ended && joined.len() < FRAME_BYTES {
             match self.watch.poll_next(cx) {
                 Poll::Pending => {
                     self.seats = None;
@@ -290,23 +291,23 @@ impl WatchBody {
                 }
                 Poll::Ready(None) => self.ended = true,
                 Poll::Ready(Some(item)) => {
-                    let b = self.encoder.encode(&item);
-                    self.metrics.sent(b.len());
+                    let encoded = self.encoder.encode(&item);
+                    self.metrics.sent(encoded.len());
                     match &first {
-                        None => first = Some(b),
-                        Some(f) => {
-                            if many.is_empty() {
-                                many.extend_from_slice(f);
+                        None => first = Some(encoded),
+                        Some(first_event) => {
+                            if joined.is_empty() {
+                                joined.extend_from_slice(first_event);
                             }
-                            many.extend_from_slice(&b);
+                            joined.extend_from_slice(&encoded);
                         }
                     }
                 }
             }
         }
         match first {
-            Some(_) if !many.is_empty() => Poll::Ready(Some(many.freeze())),
-            Some(b) => Poll::Ready(Some(b)),
+            Some(_) if !joined.is_empty() => Poll::Ready(Some(joined.freeze())),
+            Some(encoded) => Poll::Ready(Some(encoded)),
             None if self.ended => Poll::Ready(None),
             None => Poll::Pending,
         }

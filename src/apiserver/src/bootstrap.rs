@@ -58,7 +58,7 @@ pub(crate) async fn run(
     // The error can be dropped: the periodic calls of `restore` get the same one, and report it.
     drop(restore(engine, config, port).await?);
     let policy = bootstrap_policy::objects().into_iter();
-    let mut all: Vec<BootstrapObject> = policy
+    let mut objects: Vec<BootstrapObject> = policy
         .map(|o| BootstrapObject {
             group: RBAC,
             plural: o.plural,
@@ -66,18 +66,18 @@ pub(crate) async fn run(
             object: o.object,
         })
         .collect();
-    all.push(metrics_reader());
-    all.extend(defaults::objects().map(|o| BootstrapObject {
+    objects.push(metrics_reader());
+    objects.extend(defaults::objects().map(|o| BootstrapObject {
         group: defaults::GROUP,
         plural: o.plural,
         namespace: "",
         object: o.object,
     }));
-    all.extend(apiservices::objects(discovery));
-    all.extend(priority_classes());
-    all.push(extension_authentication::object(config));
+    objects.extend(apiservices::objects(discovery));
+    objects.extend(priority_classes());
+    objects.push(extension_authentication::object(config));
     // The ConfigMap with the date since which the use of legacy tokens in Secrets is tracked.
-    all.push(BootstrapObject {
+    objects.push(BootstrapObject {
         group: "",
         plural: "configmaps",
         namespace: "kube-system",
@@ -86,8 +86,8 @@ pub(crate) async fn run(
             "data": {"since": engine.now().strftime("%Y-%m-%d").to_string()},
         }),
     });
-    all.push(cluster_info(config, port));
-    ensure_all(engine, all).await?;
+    objects.push(cluster_info(config, port));
+    ensure_all(engine, objects).await?;
     extension_authentication::complete(engine, config).await?;
     // Endpoints may not have loopback addresses.
     if !config.advertise.is_loopback() && !config.advertise.is_unspecified() {
@@ -127,7 +127,7 @@ pub(crate) async fn restore(
     match ensure(engine, service(config, port)).await {
         // Not fatal: the API must stay available so that the other Service can be deleted.
         Err(e) if e.reason() == Reason::Invalid => Ok(Some(e)),
-        done => done.map(|()| None),
+        result => result.map(|()| None),
     }
 }
 
@@ -166,7 +166,7 @@ fn cluster_info(config: &Config, port: u16) -> BootstrapObject {
 
 /// The role of metrics-server for users who read metrics, which the roles `view`, `edit` and `admin` include.
 fn metrics_reader() -> BootstrapObject {
-    let to = |role| format!("rbac.authorization.k8s.io/aggregate-to-{role}");
+    let aggregate_to = |role| format!("rbac.authorization.k8s.io/aggregate-to-{role}");
     BootstrapObject {
         group: RBAC,
         plural: "clusterroles",
@@ -174,7 +174,7 @@ fn metrics_reader() -> BootstrapObject {
         object: json!({
             "metadata": {
                 "name": "system:aggregated-metrics-reader",
-                "labels": {to("view"): "true", to("edit"): "true", to("admin"): "true"},
+                "labels": {aggregate_to("view"): "true", aggregate_to("edit"): "true", aggregate_to("admin"): "true"},
                 "annotations": {"rbac.authorization.kubernetes.io/autoupdate": "true"},
             },
             "rules": [{
@@ -242,9 +242,9 @@ async fn set_service_cidr_ready(engine: &Engine) -> Result<(), ApiError> {
         .kinds()
         .stored("networking.k8s.io", "servicecidrs")
         .expect("the resource is in the catalogue");
-    let said =
+    let has_conditions =
         |e: &Entry| kontiki_api::object::get(&e.decode(), &["status", "conditions"]).is_some();
-    if kind.cache.get("", "kubernetes").is_some_and(|e| said(&e)) {
+    if kind.cache.get("", "kubernetes").is_some_and(|e| has_conditions(&e)) {
         return Ok(());
     }
     let ready = json!({
@@ -276,21 +276,21 @@ async fn ensure_all(engine: &Engine, all: Vec<BootstrapObject>) -> Result<(), Ap
 }
 
 /// The endpoints of the Service `kubernetes`: this master only. The leader reconciles them later.
-async fn endpoints(engine: &Engine, own: SocketAddr) -> Result<(), ApiError> {
+async fn endpoints(engine: &Engine, address: SocketAddr) -> Result<(), ApiError> {
     let labels = json!({"endpointslice.kubernetes.io/skip-mirror": "true"});
-    let both = [
+    let objects = [
         (
             "",
             "endpoints",
-            json!({"metadata": {"name": "kubernetes", "labels": labels}, "subsets": masters::subsets(&[own])}),
+            json!({"metadata": {"name": "kubernetes", "labels": labels}, "subsets": masters::subsets(&[address])}),
         ),
         (
             "discovery.k8s.io",
             "endpointslices",
-            masters::kubernetes_endpoint_slice(&[own]),
+            masters::kubernetes_endpoint_slice(&[address]),
         ),
     ];
-    let bootstrap_objects = both.map(|(group, plural, object)| BootstrapObject {
+    let bootstrap_objects = objects.map(|(group, plural, object)| BootstrapObject {
         group,
         plural,
         namespace: "default",
@@ -324,7 +324,7 @@ async fn reconcile(
         namespace: &existing.namespace,
         name: &existing.name,
     };
-    let done = match reconcile::plan(&existing.decode(), &wanted) {
+    let result = match reconcile::plan(&existing.decode(), &wanted) {
         ReconcileAction::None => return Ok(()),
         ReconcileAction::Update(new) => {
             Box::pin(engine.update(target, Part::Object, new, &call)).await
@@ -335,7 +335,7 @@ async fn reconcile(
             Box::pin(engine.create(kind, &existing.namespace, wanted, &call)).await
         }
     };
-    match done {
+    match result {
         // Another master is bootstrapping concurrently.
         Err(e) if matches!(e.reason(), Reason::Conflict | Reason::AlreadyExists) => Ok(()),
         other => other.map(drop),

@@ -95,9 +95,10 @@ struct Inner {
     entries: BTreeMap<Box<str>, Arc<Entry>>,
     by_node: NodeIndex,
     revision: u64,
+    /// The recent events, oldest first, for watches from an earlier revision.
     ring: VecDeque<Arc<Event>>,
     ring_bytes: usize,
-    /// The revision of the newest dropped event.
+    /// The ring has all events after this revision: that of the newest dropped event, or of the last reload.
     ring_after: u64,
     watchers: Watchers,
 }
@@ -165,8 +166,8 @@ impl Cache {
 
     /// The entry of a value from the store's state or history. An entry of the same revision is reused.
     pub(crate) fn loaded_entry(&self, place: &str, kv: &KeyValue) -> Option<Arc<Entry>> {
-        let held = self.inner.read().entries.get(place).cloned();
-        held.filter(|e| e.revision == kv.mod_revision.0)
+        let cached = self.inner.read().entries.get(place).cloned();
+        cached.filter(|e| e.revision == kv.mod_revision.0)
             .or_else(|| {
                 self.entry(place, &kv.value, kv.mod_revision.0)
                     .map(Arc::new)
@@ -184,18 +185,18 @@ impl Cache {
             f.replaced(&mut entries.values().map(|e| &**e));
         }
         let mut inner = self.inner.write();
-        let first = !std::mem::replace(&mut inner.loaded, true);
-        inner.revision = if first { newest } else { revision };
+        let is_first_load = !std::mem::replace(&mut inner.loaded, true);
+        inner.revision = if is_first_load { newest } else { revision };
         inner.ring_after = revision;
         inner.ring_bytes = 0;
-        let before = (
+        let old_state = (
             std::mem::replace(&mut inner.entries, entries),
             std::mem::replace(&mut inner.by_node, by_node),
             std::mem::take(&mut inner.ring),
         );
         let ended = inner.watchers.end_all();
         drop(inner);
-        if !first {
+        if !is_first_load {
             tracing::info!(
                 prefix = self.prefix,
                 revision,
@@ -204,7 +205,7 @@ impl Cache {
             );
         }
         // Freeing all objects is slow, so it happens after the lock is released.
-        drop(before);
+        drop(old_state);
     }
 
     /// Applies a changed CustomResourceDefinition: new entries get this form. Existing entries are converted on demand. All watches end, so
@@ -348,9 +349,9 @@ impl Cache {
                 .map(Delivery::for_state)
                 .collect(),
             WatchStart::After(after) if after < inner.ring_after => {
-                let have = inner.ring_after;
+                let oldest = inner.ring_after;
                 return Err(ApiError::expired(format!(
-                    "too old resource version: {after} ({have})"
+                    "too old resource version: {after} ({oldest})"
                 )));
             }
             WatchStart::After(after) => {
@@ -391,8 +392,8 @@ impl Inner {
                 .collect();
         }
         if let Scope::Node(node) = filter.scope() {
-            let all = self.by_node.get(&node).iter().filter(|e| matches(e));
-            let mut found: Vec<_> = all.cloned().collect();
+            let on_node = self.by_node.get(&node).iter().filter(|e| matches(e));
+            let mut found: Vec<_> = on_node.cloned().collect();
             found.sort_by_cached_key(|e| keys::namespaced_name(&e.namespace, &e.name));
             return found;
         }
@@ -404,10 +405,10 @@ impl Inner {
                 .cloned()
                 .collect();
         }
-        let from = format!("{}/", filter.namespace());
+        let prefix = format!("{}/", filter.namespace());
         self.entries
-            .range::<str, _>((Bound::Included(from.as_str()), Bound::Unbounded))
-            .take_while(|(place, _)| place.starts_with(&from))
+            .range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded))
+            .take_while(|(place, _)| place.starts_with(&prefix))
             .filter(|(_, e)| matches(e))
             .map(|(_, e)| e.clone())
             .collect()

@@ -24,13 +24,13 @@ impl ClusterId {
         headers: &HeaderMap,
         engine: &Engine,
     ) -> Result<Option<HeaderValue>, ApiError> {
-        let Some(meant) = headers.get(CLUSTER_HEADER) else {
+        let Some(requested_id) = headers.get(CLUSTER_HEADER) else {
             return Ok(None);
         };
-        let own = self.get(engine);
-        match &own {
-            _ if meant.is_empty() => {}
-            Some(own) if own == meant => {}
+        let own_id = self.get(engine);
+        match &own_id {
+            _ if requested_id.is_empty() => {}
+            Some(own_id) if own_id == requested_id => {}
             Some(_) => {
                 let why = "the request reached a master of another cluster: the cluster IDs differ";
                 let mut e = ApiError::new(Reason::Unknown, why);
@@ -44,7 +44,7 @@ impl ClusterId {
                 return Err(e);
             }
         }
-        Ok(own)
+        Ok(own_id)
     }
 
     fn get(&self, engine: &Engine) -> Option<HeaderValue> {

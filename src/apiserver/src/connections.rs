@@ -131,15 +131,15 @@ impl Connections {
         server: &CancellationToken,
     ) -> Option<OpenConnection> {
         let address = client_of(address);
-        let mut all = self.by_address.lock();
-        let Ok(connection_to_evict) = self.connection_to_evict(&all, address) else {
+        let mut by_address = self.by_address.lock();
+        let Ok(connection_to_evict) = self.connection_to_evict(&by_address, address) else {
             self.over_limit.inc();
             return None;
         };
-        if let Some(closed) = connection_to_evict {
+        if let Some(evicted) = connection_to_evict {
             self.over_limit.inc();
-            closed.closed.cancel();
-            remove(&mut all, &closed);
+            evicted.closed.cancel();
+            remove(&mut by_address, &evicted);
         }
         let connection = Arc::new(Connection {
             address,
@@ -151,7 +151,7 @@ impl Connections {
             sending: Mutex::default(),
             started: self.started,
         });
-        all.entry(address).or_default().push(connection.clone());
+        by_address.entry(address).or_default().push(connection.clone());
         Some(OpenConnection {
             connection,
             connections: self.clone(),
@@ -161,27 +161,27 @@ impl Connections {
     /// Returns the connection to evict before this client gets a new one, or `None` if no limit is reached.
     fn connection_to_evict(
         &self,
-        all: &HashMap<IpAddr, Vec<Arc<Connection>>>,
+        by_address: &HashMap<IpAddr, Vec<Arc<Connection>>>,
         address: IpAddr,
     ) -> Result<Option<Arc<Connection>>, OverLimit> {
-        let own = all.get(&address).map_or(&[][..], Vec::as_slice);
-        let unauthenticated = own.iter().filter(|c| !c.is_authenticated()).count();
-        let total: usize = all.values().map(Vec::len).sum();
-        let closed = if unauthenticated >= self.limits.unauthenticated_by_address {
-            let before = now_ms(self.started).saturating_sub(ms(self.limits.authentication_time));
-            let slow = own.iter();
-            let slow = slow.filter(|c| !c.is_authenticated() && c.active_ms() <= before);
+        let of_client = by_address.get(&address).map_or(&[][..], Vec::as_slice);
+        let unauthenticated = of_client.iter().filter(|c| !c.is_authenticated()).count();
+        let total: usize = by_address.values().map(Vec::len).sum();
+        let candidate = if unauthenticated >= self.limits.unauthenticated_by_address {
+            let slow_before = now_ms(self.started).saturating_sub(ms(self.limits.authentication_time));
+            let slow = of_client.iter();
+            let slow = slow.filter(|c| !c.is_authenticated() && c.active_ms() <= slow_before);
             slow.min_by_key(|c| c.active_ms())
-        } else if own.len() >= self.limits.by_address {
-            best_to_evict(own).filter(|c| !c.is_in_use())
+        } else if of_client.len() >= self.limits.by_address {
+            best_to_evict(of_client).filter(|c| !c.is_in_use())
         } else if total >= self.limits.total {
-            let largest = all.values().max_by_key(|c| c.len());
-            let largest = largest.filter(|l| l.len() > own.len() + 1);
+            let largest = by_address.values().max_by_key(|c| c.len());
+            let largest = largest.filter(|l| l.len() > of_client.len() + 1);
             largest.and_then(|l| best_to_evict(l))
         } else {
             return Ok(None);
         };
-        closed.cloned().map(Some).ok_or(OverLimit)
+        candidate.cloned().map(Some).ok_or(OverLimit)
     }
 
     /// Closes connections that have had no request for long, and those whose client does not finish its headers or read a response.
@@ -214,18 +214,18 @@ fn client_of(address: IpAddr) -> IpAddr {
 
 /// Returns the best candidate for eviction.
 fn best_to_evict(connections: &[Arc<Connection>]) -> Option<&Arc<Connection>> {
-    let use_of = |c: &&Arc<Connection>| {
+    let importance = |c: &&Arc<Connection>| {
         let has_requests = c.requests.load(Ordering::Relaxed) > 0;
         (c.is_authenticated(), has_requests, c.active_ms())
     };
-    connections.iter().min_by_key(use_of)
+    connections.iter().min_by_key(importance)
 }
 
-fn remove(all: &mut HashMap<IpAddr, Vec<Arc<Connection>>>, connection: &Arc<Connection>) {
-    if let Some(own) = all.get_mut(&connection.address) {
-        own.retain(|c| !Arc::ptr_eq(c, connection));
-        if own.is_empty() {
-            all.remove(&connection.address);
+fn remove(by_address: &mut HashMap<IpAddr, Vec<Arc<Connection>>>, connection: &Arc<Connection>) {
+    if let Some(of_client) = by_address.get_mut(&connection.address) {
+        of_client.retain(|c| !Arc::ptr_eq(c, connection));
+        if of_client.is_empty() {
+            by_address.remove(&connection.address);
         }
     }
 }

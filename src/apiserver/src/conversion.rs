@@ -76,7 +76,7 @@ impl Converter {
         // The first pass waits for conversions that other requests have started. The second converts whatever is still missing.
         for waits in [true, false] {
             let token = CancellationToken::new();
-            let done = token.clone().drop_guard();
+            let cancel_on_drop = token.clone().drop_guard();
             let (mut granted, mut others) = (Vec::new(), Vec::new());
             for (i, entry) in entries.iter_mut().enumerate() {
                 match entry.claim_form(id, &token) {
@@ -97,7 +97,7 @@ impl Converter {
                     tokio::task::yield_now().await;
                 }
             }
-            drop(done);
+            drop(cancel_on_drop);
             if others.is_empty() {
                 break;
             }
@@ -123,7 +123,7 @@ impl Converter {
             .expect("conversion returns one object per input"))
     }
 
-    /// Converts one batch from the start of these objects, and returns its length.
+    /// Converts one batch from the start of `rest`, which holds indexes into `entries`, and returns the length of the batch.
     async fn convert_batch(
         &self,
         entries: &mut [Arc<Entry>],
@@ -202,8 +202,8 @@ impl Converter {
     /// [`Converter::to_version_of`] for code that cannot wait; `None` if only a webhook can convert the object.
     pub(crate) fn convert_without_webhook(&self, kind: &Kind, object: &Value) -> Option<Value> {
         let (custom, form) = kind.custom_form()?;
-        let is_other = text(object, &["apiVersion"]) != kind.resource.api_version();
-        if is_other && form.webhook.is_some() {
+        let has_other_version = text(object, &["apiVersion"]) != kind.resource.api_version();
+        if has_other_version && form.webhook.is_some() {
             return None;
         }
         let mut object = object.clone();
@@ -220,8 +220,8 @@ impl Converter {
         kind: &Kind,
         object: Value,
     ) -> Result<Value, ApiError> {
-        let is_other = text(&object, &["apiVersion"]) != kind.resource.api_version();
-        let Some((custom, form)) = kind.custom_form().filter(|_| is_other) else {
+        let has_other_version = text(&object, &["apiVersion"]) != kind.resource.api_version();
+        let Some((custom, form)) = kind.custom_form().filter(|_| has_other_version) else {
             return Ok(object);
         };
         let mut objects = [object];

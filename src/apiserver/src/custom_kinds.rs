@@ -204,7 +204,7 @@ impl CustomKinds {
     fn change(&self, name: &str, definition: Option<&Value>, revision: u64) -> Change {
         let definition = definition.filter(|_| !is_built_in(name));
         let source = definition.and_then(DefinitionSource::from_definition);
-        let (before, form) = {
+        let (old_source, form) = {
             let inner = self.inner.read();
             let served = inner.definitions.get(name);
             (
@@ -212,14 +212,14 @@ impl CustomKinds {
                 served.and_then(|d| d.form.clone()),
             )
         };
-        let keeps_form = before.map(|b| b.form) == source.map(|s| s.form);
+        let keeps_form = old_source.map(|b| b.form) == source.map(|s| s.form);
         if let Some(form) = &form {
             form.set_definition_revision(if keeps_form { revision } else { 0 });
         }
         let (Some(definition), Some(source)) = (definition, source) else {
-            return before.map_or(Change::None, |_| Change::Gone);
+            return old_source.map_or(Change::None, |_| Change::Gone);
         };
-        if before == Some(source) {
+        if old_source == Some(source) {
             return Change::None;
         }
         let form = form.filter(|_| keeps_form);
@@ -242,21 +242,21 @@ impl CustomKinds {
 
     fn apply(&self, name: &str, change: Change) {
         let mut inner = self.inner.write();
-        let before = match change {
+        let replaced = match change {
             Change::None => return,
             Change::Gone => inner.definitions.remove(name),
             Change::Served(served) => {
                 for kind in &served.kinds {
-                    let same = inner.by_plural.entry(kind.resource.plural).or_default();
-                    same.push(kind.clone());
+                    let same_plural = inner.by_plural.entry(kind.resource.plural).or_default();
+                    same_plural.push(kind.clone());
                 }
                 inner.definitions.insert(name.into(), served)
             }
         };
-        for kind in before.iter().flat_map(|d| &d.kinds) {
-            if let Some(same) = inner.by_plural.get_mut(kind.resource.plural) {
-                same.retain(|k| !Arc::ptr_eq(k, kind));
-                if same.is_empty() {
+        for kind in replaced.iter().flat_map(|d| &d.kinds) {
+            if let Some(same_plural) = inner.by_plural.get_mut(kind.resource.plural) {
+                same_plural.retain(|k| !Arc::ptr_eq(k, kind));
+                if same_plural.is_empty() {
                     inner.by_plural.remove(kind.resource.plural);
                 }
             }
@@ -278,13 +278,13 @@ impl CustomKinds {
         let prefix = keys::resource(&definition.group, &definition.names.plural);
         let cache = self.cache(&prefix, revision);
         let versions = definition.versions.iter().enumerate();
-        let all: Vec<_> = versions
+        let per_version: Vec<_> = versions
             .map(|(i, version)| {
                 let strategy = Arc::new(CustomResource::new(definition.clone(), i));
                 (version, resource(&definition, version), strategy)
             })
             .collect();
-        let storage = all.iter().find(|(version, ..)| version.storage);
+        let storage = per_version.iter().find(|(version, ..)| version.storage);
         let (_, storage, strategy) =
             storage.expect("a definition is parsed only with a storage version");
         let form = form.unwrap_or_else(|| {
@@ -293,7 +293,7 @@ impl CustomKinds {
             cache.set_form(strategy, form.form_id(storage.version));
             Arc::new(form)
         });
-        let served = all.iter().filter(|(version, ..)| version.served);
+        let served = per_version.iter().filter(|(version, ..)| version.served);
         let kinds = served.map(|(_, resource, strategy)| {
             Arc::new(Kind {
                 resource,

@@ -319,8 +319,8 @@ fn shown_versions(spec: &Value, parts: &Versions<'_>) -> String {
         for part in Part::ALL {
             let mut shown = part.key().to_owned();
             shown[..1].make_ascii_uppercase();
-            let own = parts.own(version, part);
-            fields.push((shown, own.cloned().unwrap_or_default()));
+            let own_part = parts.own(version, part);
+            fields.push((shown, own_part.cloned().unwrap_or_default()));
         }
         let fields = fields.iter().map(|(key, value)| format!("{key:?}:{value}"));
         format!("{{{}}}", fields.collect::<Vec<_>>().join(","))

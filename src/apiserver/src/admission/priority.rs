@@ -50,15 +50,15 @@ impl AdmissionPlugin for Priority {
             "" => "PreemptLowerPriority",
             policy => policy,
         };
-        if let Some(stated) = int(pod, &["spec", "priority"]).filter(|n| *n != value) {
+        if let Some(requested) = int(pod, &["spec", "priority"]).filter(|n| *n != value) {
             return Err(request.forbidden(format!(
-                "the integer value of priority ({stated}) must not be provided in pod spec; priority admission controller computed {value} from the given PriorityClass name"
+                "the integer value of priority ({requested}) must not be provided in pod spec; priority admission controller computed {value} from the given PriorityClass name"
             )));
         }
-        let stated = text(pod, &["spec", "preemptionPolicy"]);
-        if !stated.is_empty() && stated != policy {
+        let requested = text(pod, &["spec", "preemptionPolicy"]);
+        if !requested.is_empty() && requested != policy {
             let reason = format!(
-                "the string value of PreemptionPolicy ({stated}) must not be provided in pod spec; priority admission controller computed {policy} from the given PriorityClass name"
+                "the string value of PreemptionPolicy ({requested}) must not be provided in pod spec; priority admission controller computed {policy} from the given PriorityClass name"
             );
             return Err(request.forbidden(reason));
         }
@@ -75,9 +75,9 @@ impl AdmissionPlugin for Priority {
 /// Restores the priority fields that an update omits. Validation rejects changed values.
 fn keep_priority(pod: &mut Value, old: &Value) {
     for key in ["priority", "preemptionPolicy"] {
-        let is_stated = get(pod, &["spec", key]).is_some_and(|v| !v.is_null());
+        let is_set = get(pod, &["spec", key]).is_some_and(|v| !v.is_null());
         if let Some(value) = get(old, &["spec", key])
-            && !is_stated
+            && !is_set
             && !value.is_null()
         {
             map_mut(pod, &["spec"]).insert(key.into(), value.clone());
@@ -101,8 +101,8 @@ fn default_class(cx: &AdmissionContext<'_>) -> Option<Value> {
 
 fn find_class(cx: &AdmissionContext<'_>, class: &str) -> Option<Value> {
     let system = || {
-        let mut all = SYSTEM_PRIORITY_CLASSES.iter();
-        let (name, value) = all.find(|(name, _)| *name == class)?;
+        let mut classes = SYSTEM_PRIORITY_CLASSES.iter();
+        let (name, value) = classes.find(|(name, _)| *name == class)?;
         Some(json!({"metadata": {"name": name}, "value": value}))
     };
     cx.objects

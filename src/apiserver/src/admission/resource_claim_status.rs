@@ -39,7 +39,8 @@ impl AdmissionPlugin for ResourceClaimStatus {
             return Ok(());
         };
         let (new, old) = (&new["status"], &old["status"]);
-        // `update` and `patch` can make the same changes, so a permission for either is enough.
+        // `update` and `patch` can make the same changes, so a permission for either is enough. `prefix` precedes the verb, as in
+        // `associated-node:update`.
         let may = |prefix: &str, subresource: &str, namespace: &str, name: &str| {
             ["update", "patch"].iter().any(|verb| {
                 (cx.is_authorized)(&Attributes {
@@ -92,11 +93,11 @@ impl AdmissionPlugin for ResourceClaimStatus {
 
 /// The drivers whose entries in `status.devices` differ, apart from those of devices that are no longer allocated.
 fn changed_drivers<'a>(new: &'a Value, old: &'a Value) -> BTreeSet<&'a str> {
-    let (now, before) = (list(new, &["devices"]), list(old, &["devices"]));
-    let added = now.iter().filter(|d| !before.contains(d));
-    let removed = before
+    let (new_devices, old_devices) = (list(new, &["devices"]), list(old, &["devices"]));
+    let added = new_devices.iter().filter(|d| !old_devices.contains(d));
+    let removed = old_devices
         .iter()
-        .filter(|d| !new["allocation"].is_null() && !now.contains(d));
+        .filter(|d| !new["allocation"].is_null() && !new_devices.contains(d));
     added.chain(removed).map(|d| text(d, &["driver"])).collect()
 }
 

@@ -146,9 +146,9 @@ fn charge(
     let mut requested = usage(object);
     let counted_before = request.old_object;
     if let Some(old) = counted_before.filter(|o| quota::matches_scopes(resource, o, &scopes)) {
-        let before = usage(old);
+        let old_usage = usage(old);
         for (n, q) in &mut requested {
-            *q = *q - before.get(n).copied().unwrap_or(Quantity::ZERO);
+            *q = *q - old_usage.get(n).copied().unwrap_or(Quantity::ZERO);
         }
     }
     requested.retain(|n, q| hard.contains_key(n) && !q.is_zero() && !q.is_negative());

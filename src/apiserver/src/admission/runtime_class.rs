@@ -35,10 +35,10 @@ fn apply(pod: &mut Value, cx: &mut AdmissionContext<'_>) -> Result<(), String> {
             .filter(|m| !m.is_empty())
             .cloned()
     };
-    let stated = get(pod, &["spec", "overhead"]);
+    let pod_overhead = get(pod, &["spec", "overhead"]);
     let name = text(pod, &["spec", "runtimeClassName"]);
     if name.is_empty() {
-        return match non_empty(stated) {
+        return match non_empty(pod_overhead) {
             None => Ok(()),
             Some(_) => {
                 Err("pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead".into())
@@ -51,22 +51,22 @@ fn apply(pod: &mut Value, cx: &mut AdmissionContext<'_>) -> Result<(), String> {
     cx.effects
         .depend_on(("node.k8s.io", "runtimeclasses"), &class);
     let overhead = get(&class, &["overhead", "podFixed"]);
-    if stated.is_some() && non_empty(stated) != non_empty(overhead) {
+    if pod_overhead.is_some() && non_empty(pod_overhead) != non_empty(overhead) {
         return Err(
             "pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".into(),
         );
     }
     let selector = get(&class, &["scheduling", "nodeSelector"]).and_then(Value::as_object);
     for (key, value) in selector.into_iter().flatten() {
-        let own = map_mut(pod, &["spec", "nodeSelector"]);
-        if own.get(key).is_some_and(|v| v != value) {
+        let pod_selector = map_mut(pod, &["spec", "nodeSelector"]);
+        if pod_selector.get(key).is_some_and(|v| v != value) {
             return Err(format!(
                 "conflict: runtimeClass.scheduling.nodeSelector[{key}] = {}; pod.spec.nodeSelector[{key}] = {}",
                 value.as_str().unwrap_or_default(),
                 text(pod, &["spec", "nodeSelector", key])
             ));
         }
-        own.insert(key.clone(), value.clone());
+        pod_selector.insert(key.clone(), value.clone());
     }
     for toleration in list(&class, &["scheduling", "tolerations"]) {
         if !list(pod, &["spec", "tolerations"]).contains(toleration) {

@@ -120,10 +120,10 @@ fn check_mirror_pod(pod: &Value) -> Result<(), &'static str> {
 fn mount_token(pod: &mut Value) {
     let volumes = list(pod, &["spec", "volumes"]).iter();
     let mut names = volumes.map(|v| text(v, &["name"]));
-    let present = names
+    let existing_volume = names
         .find(|n| n.starts_with(TOKEN_VOLUME))
         .map(str::to_owned);
-    let volume = match &present {
+    let volume = match &existing_volume {
         Some(name) => name.clone(),
         None => format!("{TOKEN_VOLUME}{}", names::random_suffix()),
     };
@@ -148,7 +148,7 @@ fn mount_token(pod: &mut Value) {
             );
         }
     }
-    if !is_mounted || present.is_some() {
+    if !is_mounted || existing_volume.is_some() {
         return;
     }
     let source = json!({"defaultMode": 0o644, "sources": [

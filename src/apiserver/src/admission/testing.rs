@@ -89,13 +89,13 @@ pub(super) fn chain() -> AdmissionChain {
 
 /// Objects of the cluster: group, plural name, namespace and object.
 pub(super) fn objects(all: Vec<(&'static str, &'static str, &str, Value)>) -> FakeObjectReader {
-    let placed = |(group, plural, namespace, mut object): (_, _, &str, Value)| {
+    let with_namespace = |(group, plural, namespace, mut object): (_, _, &str, Value)| {
         if !namespace.is_empty() {
             object["metadata"]["namespace"] = namespace.into();
         }
         (group, plural, object)
     };
-    FakeObjectReader(all.into_iter().map(placed).collect())
+    FakeObjectReader(all.into_iter().map(with_namespace).collect())
 }
 
 struct Namespaces<'a>(&'a dyn ObjectReader);

@@ -99,20 +99,20 @@ fn decide(
             policy.expressions().validate(variables)
         });
         annotations.add(&policy.name, found);
-        for r in refusals {
+        for violation in refusals {
             let (policy, name) = (&policy.name, &binding.name);
             // `is_enforced` marks failures that reject the request whatever the binding's `validationActions` say.
-            if binding.warns && !r.is_enforced {
-                let message = &r.message;
+            if binding.warns && !violation.is_enforced {
+                let message = &violation.message;
                 cx.effects.warnings.push(format!("Validation failed for ValidatingAdmissionPolicy '{policy}' with binding '{name}': {message}"));
             }
-            if binding.audits && !r.is_enforced {
-                let annotation = (FAILURE_ANNOTATION.to_owned(), failure(&invocation, &r));
+            if binding.audits && !violation.is_enforced {
+                let annotation = (FAILURE_ANNOTATION.to_owned(), failure(&invocation, &violation));
                 cx.effects.audit_annotations.push(annotation);
             }
-            if binding.denies || r.is_enforced {
+            if binding.denies || violation.is_enforced {
                 refusal.get_or_insert_with(|| {
-                    refused(request, policy, Some(name), &r.message, &r.reason)
+                    refused(request, policy, Some(name), &violation.message, &violation.reason)
                 });
             }
         }
@@ -126,8 +126,8 @@ fn decide(
 struct Annotations(BTreeMap<String, Vec<String>>);
 
 impl Annotations {
-    fn add(&mut self, policy: &str, found: Vec<(String, String)>) {
-        for (key, mut value) in found {
+    fn add(&mut self, policy: &str, annotations: Vec<(String, String)>) {
+        for (key, mut value) in annotations {
             value.truncate(value.floor_char_boundary(ANNOTATION_BYTES_MAX));
             let values = self.0.entry(format!("{policy}/{key}")).or_default();
             if !values.contains(&value) {
@@ -137,8 +137,8 @@ impl Annotations {
     }
 
     fn joined(self) -> impl Iterator<Item = (String, String)> {
-        let all = self.0.into_iter();
-        all.map(|(key, values)| (key, values.join(", ")))
+        let entries = self.0.into_iter();
+        entries.map(|(key, values)| (key, values.join(", ")))
     }
 }
 

@@ -50,8 +50,9 @@ impl AdmissionPlugin for ValidatingAdmissionWebhook {
         let (mut refusal, started) = (None, Instant::now());
         let mut keys =
             (0..).map(|i| format!("validating.webhook.admission.k8s.io/round_0_index_{i}"));
-        for some in calls.chunks(CALLS_MAX) {
-            let running = some.iter().map(|call| call.run(request, false).boxed());
+        for batch in calls.chunks(CALLS_MAX) {
+            // `false`: the webhook may not patch the object.
+            let running = batch.iter().map(|call| call.run(request, false).boxed());
             let running: Vec<BoxFuture<'_, _>> = running.collect();
             for (outcome, key) in join_all(running).await.into_iter().zip(keys.by_ref()) {
                 if let Err(e) = outcome.apply(&mut cx.effects, &key) {

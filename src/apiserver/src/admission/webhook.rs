@@ -126,9 +126,9 @@ impl ConfigurationFollower {
 }
 
 impl CacheFollower for ConfigurationFollower {
-    fn replaced(&self, all: &mut dyn Iterator<Item = &Entry>) {
+    fn replaced(&self, entries: &mut dyn Iterator<Item = &Entry>) {
         let mut webhooks = Webhooks::default();
-        all.for_each(|entry| webhooks.set(&entry.name, Some(entry)));
+        entries.for_each(|entry| webhooks.set(&entry.name, Some(entry)));
         webhooks.list_again();
         *self.list().0.write() = webhooks;
     }

@@ -114,14 +114,14 @@ fn plan(objects: &dyn ObjectReader, server: &ServerReference) -> Option<Availabi
 /// Returns the status with this condition set, or `None` if it is unchanged.
 fn with_condition(status: &Value, new: &Availability, now: &str) -> Option<Value> {
     let mut conditions = list(status, &["conditions"]).to_vec();
-    let at = conditions
+    let index = conditions
         .iter()
         .position(|c| text(c, &["type"]) == "Available");
     let mut condition = json!({
         "type": "Available", "status": new.status, "lastTransitionTime": now,
         "reason": new.reason, "message": new.message,
     });
-    match at.map(|at| &mut conditions[at]) {
+    match index.map(|index| &mut conditions[index]) {
         Some(old) => {
             if old["status"] == condition["status"] {
                 condition["lastTransitionTime"] = old["lastTransitionTime"].clone();

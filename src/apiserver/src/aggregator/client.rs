@@ -48,6 +48,8 @@ pub(crate) struct ExtensionClient {
 }
 
 impl ExtensionClient {
+    /// Creates a client. It connects at the first request.
+    ///
     /// # Errors
     /// The CA bundle is not usable.
     pub(super) fn new(

@@ -38,11 +38,11 @@ impl Aggregator {
         }
         // A request with this server's own front-proxy certificate means that the Service points back to this server. Forwarding it would
         // cause a loop.
-        let is_own = user.name == FRONT_PROXY;
+        let is_from_self = user.name == FRONT_PROXY;
         let Some(server) = service
             .server
             .as_ref()
-            .filter(|_| service.is_available && !is_own)
+            .filter(|_| service.is_available && !is_from_self)
         else {
             return respond::text(StatusCode::SERVICE_UNAVAILABLE, "service unavailable\n");
         };
@@ -56,7 +56,7 @@ impl Aggregator {
             let (request, upgrade) = forwarded(user, req)?;
             let (mut head, body) = request.into_parts();
             // The extensions contain the request's audit record, which is kept until an upgraded stream ends.
-            let held = std::mem::take(&mut head.extensions);
+            let extensions = std::mem::take(&mut head.extensions);
             let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
             head.uri = client.uri(path)?;
             let answer = client.send(Request::from_parts(head, body)).await?;
@@ -65,7 +65,7 @@ impl Aggregator {
                 let why = "the backend attempted to redirect this request, which is not permitted";
                 return Ok(respond::text(StatusCode::BAD_GATEWAY, why));
             }
-            Ok(streams::relay_response(&self.tasks, upgrade, held, answer))
+            Ok(streams::relay_response(&self.tasks, upgrade, extensions, answer))
         };
         let answer: Result<_, String> = exchange.await;
         answer.unwrap_or_else(|why| {

@@ -79,11 +79,11 @@ pub(crate) fn aggregated_resources(resources: &[Value]) -> Result<Vec<Value>, St
             continue;
         };
         let known = out.iter().position(|o| o["resource"] == parent);
-        let at = known.unwrap_or_else(|| {
+        let parent_index = known.unwrap_or_else(|| {
             out.push(json!({"resource": parent, "responseKind": no_kind(), "scope": scope(r), "singularResource": "", "verbs": []}));
             out.len() - 1
         });
-        if out[at]["scope"] != scope(r) {
+        if out[parent_index]["scope"] != scope(r) {
             return Err(format!(
                 "the scopes of {parent:?} and its subresource {subresource:?} do not match"
             ));
@@ -96,9 +96,9 @@ pub(crate) fn aggregated_resources(resources: &[Value]) -> Result<Vec<Value>, St
         };
         let subresource =
             json!({"subresource": subresource, "responseKind": kind, "verbs": list(r, &["verbs"])});
-        match &mut out[at]["subresources"] {
-            Value::Array(all) => all.push(subresource),
-            none => *none = json!([subresource]),
+        match &mut out[parent_index]["subresources"] {
+            Value::Array(subresources) => subresources.push(subresource),
+            missing => *missing = json!([subresource]),
         }
     }
     Ok(out)

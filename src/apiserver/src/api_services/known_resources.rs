@@ -37,9 +37,9 @@ impl KnownResources {
         let singular = text(described, &["singularResource"]);
         let kind = text(described, &["responseKind", "kind"]);
         let namespaced = text(described, &["scope"]) == "Namespaced";
-        let stated = list(described, &["verbs"]);
-        let has = |verb: &&str| stated.iter().any(|v| v == verb);
-        let verbs: Vec<&str> = VERBS.into_iter().filter(has).collect();
+        let reported_verbs = list(described, &["verbs"]);
+        let is_reported = |verb: &&str| reported_verbs.iter().any(|v| v == verb);
+        let verbs: Vec<&str> = VERBS.into_iter().filter(is_reported).collect();
         let is_same = |r: &&Resource| {
             (r.singular, r.kind, r.namespaced) == (singular, kind, namespaced) && r.verbs == verbs
         };

@@ -111,13 +111,13 @@ pub(crate) fn source_ips(headers: &HeaderMap, client: IpAddr) -> Vec<IpAddr> {
     };
     let forwarded = header("x-forwarded-for").split(',');
     let forwarded = forwarded.filter_map(|ip| ip.trim().parse().ok());
-    let mut all: Vec<IpAddr> = forwarded.take(PROXIES_MAX).collect();
+    let mut ips: Vec<IpAddr> = forwarded.take(PROXIES_MAX).collect();
     let real = header("x-real-ip").parse().ok();
-    all.extend(real.filter(|ip| !all.contains(ip)));
-    if all.last() != Some(&client) {
-        all.push(client);
+    ips.extend(real.filter(|ip| !ips.contains(ip)));
+    if ips.last() != Some(&client) {
+        ips.push(client);
     }
-    all
+    ips
 }
 
 /// The user agent of a request.
@@ -172,8 +172,8 @@ impl Event {
     }
 
     fn objects(&self) -> usize {
-        let both = [&self.outcome.request_object, &self.outcome.response_object];
-        both.into_iter().flatten().map(Payload::len).sum()
+        let payloads = [&self.outcome.request_object, &self.outcome.response_object];
+        payloads.into_iter().flatten().map(Payload::len).sum()
     }
 
     /// Omits the objects if they exceed [`OBJECT_BYTES_MAX`], and marks the event as truncated.
@@ -231,20 +231,20 @@ impl ObjectReference {
         }
     }
 
-    /// Returns this reference with its empty fields filled in from `sent`.
+    /// Returns this reference with its empty fields filled in from `sent`, the reference to the object in the request body.
     fn or(&self, sent: &ObjectReference) -> ObjectReference {
-        let mut all = self.clone();
-        for (own, other) in [
-            (&mut all.namespace, &sent.namespace),
-            (&mut all.name, &sent.name),
-            (&mut all.uid, &sent.uid),
-            (&mut all.resource_version, &sent.resource_version),
+        let mut merged = self.clone();
+        for (field, fallback) in [
+            (&mut merged.namespace, &sent.namespace),
+            (&mut merged.name, &sent.name),
+            (&mut merged.uid, &sent.uid),
+            (&mut merged.resource_version, &sent.resource_version),
         ] {
-            if own.is_empty() {
-                own.clone_from(other);
+            if field.is_empty() {
+                field.clone_from(fallback);
             }
         }
-        all
+        merged
     }
 }
 

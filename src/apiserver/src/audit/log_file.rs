@@ -97,14 +97,14 @@ impl LogFile {
 
     fn free_backup_path(&self, now: Timestamp) -> PathBuf {
         let (stem, extension) = self.name_parts();
-        let mut at = now;
+        let mut time = now;
         loop {
-            let name = format!("{stem}-{}{extension}", backup_time(at));
+            let name = format!("{stem}-{}{extension}", backup_time(time));
             let path = self.directory().join(name);
             if !path.exists() {
                 return path;
             }
-            at += Duration::from_millis(1);
+            time += Duration::from_millis(1);
         }
     }
 

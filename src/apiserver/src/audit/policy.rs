@@ -181,16 +181,16 @@ impl Rule {
             }
         }
         let resources = path.child("resources");
-        for (i, r) in self.resources.iter().enumerate() {
+        for (i, entry) in self.resources.iter().enumerate() {
             let path = resources.index(i);
-            if !matches!(&*r.group, "" | "*") {
-                let why = names::dns1123_subdomain(&r.group).join(",");
+            if !matches!(&*entry.group, "" | "*") {
+                let why = names::dns1123_subdomain(&entry.group).join(",");
                 if !why.is_empty() {
-                    errors.push(Error::invalid(&path.child("group"), &*r.group, why));
+                    errors.push(Error::invalid(&path.child("group"), &*entry.group, why));
                 }
             }
-            if !r.resource_names.is_empty() && r.resources.is_empty() {
-                let (path, names) = (path.child("resourceNames"), r.resource_names.clone());
+            if !entry.resource_names.is_empty() && entry.resources.is_empty() {
+                let (path, names) = (path.child("resourceNames"), entry.resource_names.clone());
                 let why = "using resourceNames requires at least one resource";
                 errors.push(Error::invalid(&path, names, why));
             }
@@ -262,8 +262,8 @@ fn has_path(pattern: &str, path: &str) -> bool {
     }
 }
 
-fn contains(all: &[String], one: &str) -> bool {
-    all.iter().any(|a| a == one)
+fn contains(items: &[String], wanted: &str) -> bool {
+    items.iter().any(|a| a == wanted)
 }
 
 #[cfg(test)]

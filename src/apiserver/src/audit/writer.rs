@@ -70,8 +70,8 @@ impl EventQueue {
         let log = &self.log;
         log.metrics.events.inc();
         let weight = event.weight();
-        let before = log.queued_bytes.fetch_add(weight, Ordering::Relaxed);
-        if before + weight > QUEUE_BYTES_MAX || self.events.try_send(event).is_err() {
+        let queued_bytes = log.queued_bytes.fetch_add(weight, Ordering::Relaxed);
+        if queued_bytes + weight > QUEUE_BYTES_MAX || self.events.try_send(event).is_err() {
             log.queued_bytes.fetch_sub(weight, Ordering::Relaxed);
             log.dropped("buffered", 1, "the queue of the audit log is full");
         }
@@ -123,7 +123,7 @@ impl EventWriter {
             self.write(std::mem::take(&mut batch)).await;
         }
         // Requests that the shutdown terminates still produce events.
-        let rest = async {
+        let drain = async {
             loop {
                 let next = self.events.recv_many(&mut batch, BATCH_EVENTS_MAX);
                 match tokio::time::timeout(LAST_EVENT_TIME_MAX, next).await {
@@ -132,7 +132,7 @@ impl EventWriter {
                 }
             }
         };
-        drop(tokio::time::timeout(STOP_TIME_MAX, rest).await);
+        drop(tokio::time::timeout(STOP_TIME_MAX, drain).await);
     }
 
     /// Encodes and writes events outside of the async runtime.

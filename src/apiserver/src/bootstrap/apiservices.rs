@@ -14,8 +14,8 @@ const AUTOMANAGED: &str = "kube-aggregator.kubernetes.io/automanaged";
 /// of an external metrics server can create it.
 pub(super) fn objects(discovery: &Discovery) -> Vec<BootstrapObject> {
     let is_built_in = |(group, version): &(&str, &str)| {
-        let mut all = catalogue::all().iter();
-        *group != GROUP && all.any(|r| (r.group, r.version) == (*group, *version))
+        let mut resources = catalogue::all().iter();
+        *group != GROUP && resources.any(|r| (r.group, r.version) == (*group, *version))
     };
     let served = discovery.group_versions().filter(is_built_in);
     served

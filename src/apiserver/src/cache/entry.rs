@@ -192,7 +192,7 @@ fn labels_of(object: &Value) -> Box<[(Box<str>, Box<str>)]> {
 
 impl Labels for Entry {
     fn label(&self, key: &str) -> Option<&str> {
-        let at = self.labels.binary_search_by(|(k, _)| (**k).cmp(key));
-        at.ok().map(|i| &*self.labels[i].1)
+        let index = self.labels.binary_search_by(|(k, _)| (**k).cmp(key));
+        index.ok().map(|i| &*self.labels[i].1)
     }
 }

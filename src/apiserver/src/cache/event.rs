@@ -49,6 +49,7 @@ pub(crate) struct Event {
     pub(crate) new: Option<Arc<Entry>>,
     /// The object before the change.
     pub(crate) old: Option<Arc<Entry>>,
+    /// The encoded watch event, as one line of JSON.
     frame: Bytes,
     /// The encoded event for watchers whose selector matches the object only since this change.
     as_added: OnceLock<Bytes>,
@@ -102,6 +103,7 @@ impl Event {
 
     /// The memory that the event keeps in use, in bytes; an estimate.
     pub(super) fn weight(&self) -> usize {
+        // The constant stands for the event's other fields.
         self.frame.len() + 256
     }
 
@@ -150,7 +152,7 @@ pub(crate) struct Delivery {
 enum DeliverySource {
     Change(Arc<Event>),
     State(Arc<Entry>),
-    /// A change of a custom resource that was converted to the watcher's version.
+    /// A change of a custom resource that was converted to the watcher's version, with the revision of the change.
     Converted(Arc<Entry>, u64),
 }
 

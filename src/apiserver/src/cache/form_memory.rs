@@ -26,7 +26,7 @@ pub(super) struct GrowthReservation {
 }
 
 impl ConversionMemoryBudget {
-    /// Counts an object that has this many bytes when it is served; `None` if it has not grown much.
+    /// Counts the growth of an object from `stored` to `served` bytes; `None` if it has not grown much.
     pub(super) fn reserve(&self, stored: usize, served: usize) -> Option<GrowthReservation> {
         let bytes = served.saturating_sub(2 * stored + USUAL_GROWTH_BYTES);
         self.0.fetch_add(bytes, Ordering::Relaxed);

@@ -11,15 +11,15 @@ impl Cache {
     /// Sums the bytes of the objects in a namespace (all namespaces if empty), stopping at `objects_max` or `bytes_max`.
     pub(crate) fn size(&self, namespace: &str, objects_max: usize, bytes_max: usize) -> usize {
         let inner = self.inner.read();
-        let from = if namespace.is_empty() {
+        let prefix = if namespace.is_empty() {
             String::new()
         } else {
             format!("{namespace}/")
         };
         let objects = inner
             .entries
-            .range::<str, _>((Bound::Included(from.as_str()), Bound::Unbounded))
-            .take_while(|(place, _)| place.starts_with(&from))
+            .range::<str, _>((Bound::Included(prefix.as_str()), Bound::Unbounded))
+            .take_while(|(place, _)| place.starts_with(&prefix))
             .take(objects_max.min(COUNTED_OBJECTS_MAX));
         let mut bytes = 0;
         for (_, entry) in objects {

@@ -82,17 +82,17 @@ impl Watchers {
 
     /// Queues the event for each watcher that selects it.
     pub(super) fn dispatch(&mut self, event: &Arc<Event>) {
-        let Some(about) = event.new.as_ref().or(event.old.as_ref()) else {
+        let Some(object) = event.new.as_ref().or(event.old.as_ref()) else {
             return;
         };
         offer(&mut self.all, event);
-        if let Some(list) = self.by_namespace.get_mut(&about.namespace) {
+        if let Some(list) = self.by_namespace.get_mut(&object.namespace) {
             offer(list, event);
         }
         if !self.by_place.is_empty()
             && let Some(list) = self
                 .by_place
-                .get_mut(keys::namespaced_name(&about.namespace, &about.name).as_str())
+                .get_mut(keys::namespaced_name(&object.namespace, &object.name).as_str())
         {
             offer(list, event);
         }

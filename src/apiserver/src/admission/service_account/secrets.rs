@@ -102,7 +102,7 @@ pub(super) fn refusal(uses: &[SecretUse<'_>], account: &Value) -> Option<String>
         Place::ImagePull(_) => !pull_secrets.contains(used.secret),
         _ => !secrets.contains(used.secret),
     })?;
-    let (reference, what) = match place {
+    let (reference, noun) = match place {
         Place::Volume => (
             format!("volume with secret.secretName={secret:?}"),
             "secret",
@@ -126,6 +126,6 @@ pub(super) fn refusal(uses: &[SecretUse<'_>], account: &Value) -> Option<String>
     };
     let account = name(account);
     Some(format!(
-        "{reference} is not allowed because service account {account} does not reference that {what}"
+        "{reference} is not allowed because service account {account} does not reference that {noun}"
     ))
 }

@@ -81,10 +81,10 @@ pub(super) fn parse_response(
     };
     // Only `v1` requires the response to repeat the UID and the type.
     if version == ReviewVersion::V1 {
-        let answered = response.uid.as_deref().unwrap_or_default();
-        if answered != uid {
+        let response_uid = response.uid.as_deref().unwrap_or_default();
+        if response_uid != uid {
             return Err(invalid(format!(
-                "expected response.uid={uid:?}, got {answered:?}"
+                "expected response.uid={uid:?}, got {response_uid:?}"
             )));
         }
         if (api_version, kind) != (expected.as_str(), KIND) {

@@ -57,7 +57,7 @@ pub(crate) trait KindVersions: Send + Sync {
         kind: (&str, &str, &str),
     ) -> Result<Value, String>;
 
-    /// Checks and defaults the body of a subresource that has its own kind.
+    /// Checks and defaults the body of a subresource that has its own kind, given as group, version and kind.
     ///
     /// # Errors
     /// The body does not match the schema of this kind.

@@ -56,12 +56,12 @@ pub(super) fn kind_of<'a>(
 ) -> (&'a str, &'a str, &'a str) {
     match resource.subresource(subresource) {
         Some(s) if s.kind != resource.kind => {
-            let version = if s.version.is_empty() {
+            let group_version = if s.version.is_empty() {
                 (resource.group, resource.version)
             } else {
                 (s.group, s.version)
             };
-            (version.0, version.1, s.kind)
+            (group_version.0, group_version.1, s.kind)
         }
         _ => (resource.group, resource.version, resource.kind),
     }
