@@ -348,17 +348,17 @@ async fn ensure(engine: &Engine, wanted: BootstrapObject) -> Result<(), ApiError
         group,
         plural,
         namespace,
-        object: mut v,
+        mut object,
     } = wanted;
     let kind = engine
         .kinds()
         .stored(group, plural)
         .expect("the resource is in the catalogue");
-    v["apiVersion"] = kind.resource.api_version().into();
-    v["kind"] = kind.resource.kind.into();
-    kind.set_defaults(&mut v);
-    match kind.cache.get(namespace, name(&v)) {
-        Some(existing) if group == RBAC => return reconcile(engine, &kind, &existing, v).await,
+    object["apiVersion"] = kind.resource.api_version().into();
+    object["kind"] = kind.resource.kind.into();
+    kind.set_defaults(&mut object);
+    match kind.cache.get(namespace, name(&object)) {
+        Some(existing) if group == RBAC => return reconcile(engine, &kind, &existing, object).await,
         Some(_) => return Ok(()),
         None => {}
     }
@@ -369,7 +369,7 @@ async fn ensure(engine: &Engine, wanted: BootstrapObject) -> Result<(), ApiError
     };
     let user = UserInfo::server();
     let call = call(&user, manager);
-    match Box::pin(engine.create(&kind, namespace, v, &call)).await {
+    match Box::pin(engine.create(&kind, namespace, object, &call)).await {
         Err(e) if e.reason() != Reason::AlreadyExists => Err(e),
         _ => Ok(()),
     }

@@ -214,6 +214,7 @@ impl CustomKinds {
         };
         let keeps_form = old_source.map(|b| b.form) == source.map(|s| s.form);
         if let Some(form) = &form {
+            // Revision 0 marks the form as obsolete.
             form.set_definition_revision(if keeps_form { revision } else { 0 });
         }
         let (Some(definition), Some(source)) = (definition, source) else {
