@@ -15,7 +15,8 @@ use crate::api_services::{Extension, METRICS, default_priority, metrics_resource
 use crate::kind::Kind;
 use crate::served_kinds::ServedKinds;
 
-/// The discovery documents. They are generated again after definitions or APIServices have added or changed kinds.
+/// The discovery documents, with the generation of the served kinds from which they were built. Changes of CustomResourceDefinitions
+/// and APIServices start a new generation.
 #[derive(Default)]
 pub(crate) struct DiscoveryCache(RwLock<Option<(u64, Arc<Discovery>)>>);
 
@@ -23,8 +24,8 @@ impl DiscoveryCache {
     /// The documents of the kinds that are served now.
     pub(crate) fn get(&self, kinds: &ServedKinds) -> Arc<Discovery> {
         let generation = kinds.generation();
-        if let Some((of, documents)) = &*self.0.read()
-            && *of == generation
+        if let Some((built_from, documents)) = &*self.0.read()
+            && *built_from == generation
         {
             return documents.clone();
         }
@@ -44,7 +45,7 @@ pub(crate) struct Discovery {
 
 impl Discovery {
     fn new(kinds: &ServedKinds) -> Discovery {
-        let all = kinds.all();
+        let all_kinds = kinds.all();
         let services = kinds.api_services();
         let built_in_metrics_api = services.built_in_metrics_api();
         let serves_metrics = built_in_metrics_api.is_some();
@@ -53,7 +54,7 @@ impl Discovery {
             .into_iter()
             .chain(built_in_metrics_api)
             .collect();
-        let served = all.iter().map(|k| (k.resource.group, k.resource.version));
+        let served = all_kinds.iter().map(|k| (k.resource.group, k.resource.version));
         let extended = extensions
             .iter()
             .map(|e| (e.service.group, e.service.version));
@@ -75,7 +76,7 @@ impl Discovery {
             versions.sort_by_cached_key(|v| Reverse(services.version_priority(group, v)));
         }
         let mut by_version: BTreeMap<(&str, &str), Vec<&Arc<Kind>>> = BTreeMap::new();
-        for kind in &all {
+        for kind in &all_kinds {
             by_version
                 .entry((kind.resource.group, kind.resource.version))
                 .or_default()
@@ -168,8 +169,8 @@ fn group_version(g: &str, v: &str) -> String {
 }
 
 fn group(g: &str, versions: &[&str]) -> Value {
-    let one = |v: &&str| json!({"groupVersion": group_version(g, v), "version": v});
-    json!({"name": g, "versions": versions.iter().map(one).collect::<Vec<_>>(), "preferredVersion": one(&versions[0])})
+    let version_entry = |v: &&str| json!({"groupVersion": group_version(g, v), "version": v});
+    json!({"name": g, "versions": versions.iter().map(version_entry).collect::<Vec<_>>(), "preferredVersion": version_entry(&versions[0])})
 }
 
 /// An opaque value that changes with the storage version: the first bytes of a hash over it.
@@ -181,9 +182,9 @@ fn storage_version_hash(kind: &Kind) -> String {
 }
 
 /// The verbs in discovery, which has HTTP methods instead of `connect`.
-fn verbs(all: &[&'static str], subresource: &str) -> Vec<&'static str> {
-    if !all.contains(&"connect") {
-        return all.to_vec();
+fn verbs(declared: &[&'static str], subresource: &str) -> Vec<&'static str> {
+    if !declared.contains(&"connect") {
+        return declared.to_vec();
     }
     match subresource {
         "proxy" => vec!["create", "delete", "get", "patch", "update"],
@@ -195,25 +196,25 @@ fn resource_list(g: &str, v: &str, kinds: &[&Arc<Kind>]) -> Value {
     let mut out = Vec::new();
     for kind in kinds {
         let r = kind.resource;
-        let mut m = Map::new();
-        m.insert("name".into(), r.plural.into());
-        m.insert("singularName".into(), r.singular.into());
-        m.insert("namespaced".into(), r.namespaced.into());
-        m.insert("kind".into(), r.kind.into());
-        m.insert("verbs".into(), verbs(&r.verbs, "").into());
+        let mut entry = Map::new();
+        entry.insert("name".into(), r.plural.into());
+        entry.insert("singularName".into(), r.singular.into());
+        entry.insert("namespaced".into(), r.namespaced.into());
+        entry.insert("kind".into(), r.kind.into());
+        entry.insert("verbs".into(), verbs(&r.verbs, "").into());
         if !kind.options.short_names.is_empty() {
-            m.insert("shortNames".into(), kind.options.short_names.into());
+            entry.insert("shortNames".into(), kind.options.short_names.into());
         }
         if !kind.options.categories.is_empty() {
-            m.insert("categories".into(), kind.options.categories.into());
+            entry.insert("categories".into(), kind.options.categories.into());
         }
         if kind.is_stored() && r.has_verb("watch") {
-            m.insert(
+            entry.insert(
                 "storageVersionHash".into(),
                 storage_version_hash(kind).into(),
             );
         }
-        out.push(Value::Object(m));
+        out.push(Value::Object(entry));
         out.extend(r.subresources.iter().map(|s| subresource(r, s)));
     }
     let mut list =
@@ -226,22 +227,22 @@ fn resource_list(g: &str, v: &str, kinds: &[&Arc<Kind>]) -> Value {
 }
 
 fn subresource(resource: &Resource, s: &Subresource) -> Value {
-    let mut m = Map::new();
-    m.insert(
+    let mut entry = Map::new();
+    entry.insert(
         "name".into(),
         format!("{}/{}", resource.plural, s.name).into(),
     );
-    m.insert("singularName".into(), "".into());
-    m.insert("namespaced".into(), resource.namespaced.into());
-    m.insert("kind".into(), s.kind.into());
-    m.insert("verbs".into(), verbs(&s.verbs, s.name).into());
+    entry.insert("singularName".into(), "".into());
+    entry.insert("namespaced".into(), resource.namespaced.into());
+    entry.insert("kind".into(), s.kind.into());
+    entry.insert("verbs".into(), verbs(&s.verbs, s.name).into());
     if !s.version.is_empty() && (s.group, s.version) != (resource.group, resource.version) {
         if !s.group.is_empty() {
-            m.insert("group".into(), s.group.into());
+            entry.insert("group".into(), s.group.into());
         }
-        m.insert("version".into(), s.version.into());
+        entry.insert("version".into(), s.version.into());
     }
-    Value::Object(m)
+    Value::Object(entry)
 }
 
 fn aggregated_group(
@@ -274,15 +275,15 @@ fn aggregated_group(
 }
 
 fn aggregated_resource(kind: &Kind) -> Value {
-    let r = kind.resource;
+    let resource = kind.resource;
     // Group and version are empty if they are those of the resource.
     let response_kind = |group: &str, version: &str, kind: &str| json!({"group": group, "version": version, "kind": kind});
     let mut out = json!({
-        "resource": r.plural,
-        "responseKind": response_kind("", "", r.kind),
-        "scope": if r.namespaced { "Namespaced" } else { "Cluster" },
-        "singularResource": r.singular,
-        "verbs": verbs(&r.verbs, ""),
+        "resource": resource.plural,
+        "responseKind": response_kind("", "", resource.kind),
+        "scope": if resource.namespaced { "Namespaced" } else { "Cluster" },
+        "singularResource": resource.singular,
+        "verbs": verbs(&resource.verbs, ""),
     });
     if !kind.options.short_names.is_empty() {
         out["shortNames"] = kind.options.short_names.into();
@@ -290,13 +291,13 @@ fn aggregated_resource(kind: &Kind) -> Value {
     if !kind.options.categories.is_empty() {
         out["categories"] = kind.options.categories.into();
     }
-    if !r.subresources.is_empty() {
-        let subresources: Vec<Value> = r
+    if !resource.subresources.is_empty() {
+        let subresources: Vec<Value> = resource
             .subresources
             .iter()
             .map(|s| {
-                let own = (s.group, s.version) == (r.group, r.version);
-                let (g, v) = if own { ("", "") } else { (s.group, s.version) };
+                let is_same_version = (s.group, s.version) == (resource.group, resource.version);
+                let (g, v) = if is_same_version { ("", "") } else { (s.group, s.version) };
                 json!({"subresource": s.name, "responseKind": response_kind(g, v, s.kind), "verbs": verbs(&s.verbs, s.name)})
             })
             .collect();

@@ -145,6 +145,7 @@ impl EncryptedStore {
     }
 }
 
+/// Whether values under this storage key are to be encrypted.
 fn is_encrypted_place(key: &[u8]) -> bool {
     RESOURCES.iter().any(|r| key.starts_with(r.as_bytes()))
 }

@@ -177,12 +177,12 @@ impl<'a> RequestContext<'a> {
 
     /// Adds warnings without duplicates. Those beyond [`WARNINGS_BYTES_MAX`] are left out, as upstream does it.
     pub(crate) fn warn(&self, warnings: Vec<String>) {
-        let mut all = self.warnings.lock();
-        let mut room = WARNINGS_BYTES_MAX.saturating_sub(all.iter().map(String::len).sum());
+        let mut collected = self.warnings.lock();
+        let mut room = WARNINGS_BYTES_MAX.saturating_sub(collected.iter().map(String::len).sum());
         for w in warnings {
-            if w.len() <= room && all.len() < WARNINGS_MAX && !all.contains(&w) {
+            if w.len() <= room && collected.len() < WARNINGS_MAX && !collected.contains(&w) {
                 room -= w.len();
-                all.push(w);
+                collected.push(w);
             }
         }
     }
@@ -343,8 +343,8 @@ impl Engine {
     /// store, which would detect a stale entry.
     async fn is_latest(&self, target: Target<'_>, entry: &Entry) -> Result<bool, ApiError> {
         self.catch_up().await?;
-        let now = target.kind.cache.get(&entry.namespace, &entry.name);
-        Ok(now.is_some_and(|e| e.revision == entry.revision))
+        let cached = target.kind.cache.get(&entry.namespace, &entry.name);
+        Ok(cached.is_some_and(|e| e.revision == entry.revision))
     }
 
     /// The object in the cache. A missing one is looked up again after the cache has caught up.
@@ -452,11 +452,11 @@ impl ObjectReader for Engine {
         namespace: &str,
         visit: &mut dyn FnMut(&Value) -> bool,
     ) -> usize {
-        let all = crate::cache::Filter::namespaced(namespace);
+        let filter = crate::cache::Filter::namespaced(namespace);
         let Some(kind) = self.kinds.stored(group, plural) else {
             return 0;
         };
-        let entries = kind.cache.snapshot(&all).entries;
+        let entries = kind.cache.snapshot(&filter).entries;
         for e in &entries {
             if !visit(&self.converter.decode_without_webhook(&kind, e)) {
                 break;

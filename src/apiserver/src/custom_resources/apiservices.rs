@@ -143,10 +143,10 @@ impl Reconciler<GroupVersion> for ApiServiceController {
                     {"op": "add", "path": "/metadata/resourceVersion", "value": revision},
                     {"op": "replace", "path": "/spec", "value": spec},
                 ]);
-                let at = ("", name.as_str());
+                let object_key = ("", name.as_str());
                 let patched = self
                     .client
-                    .patch(resource(), at, "", PatchKind::Json, &patch);
+                    .patch(resource(), object_key, "", PatchKind::Json, &patch);
                 patched.await.map(drop)
             }
             _ => Ok(()),

@@ -231,11 +231,11 @@ impl StatusController {
 
     /// Deletes the objects of a deleted definition, and then removes its finalizer.
     async fn clean_up(&self, definition: &DefinitionView) -> Result<Action, CallError> {
-        let v = &definition.definition;
+        let crd = &definition.definition;
         let mut outcome = Cleanup::NeverEstablished;
-        if names::is_condition_true(v, "Established") && !is_built_in(&definition.metadata.name) {
+        if names::is_condition_true(crd, "Established") && !is_built_in(&definition.metadata.name) {
             // The watch event of this write triggers the next step.
-            if let Some(status) = names::cleanup_status(v, Cleanup::InProgress, &now()) {
+            if let Some(status) = names::cleanup_status(crd, Cleanup::InProgress, &now()) {
                 self.patch(definition, status, None).await?;
                 return Ok(Action::AwaitChange);
             }
@@ -244,16 +244,16 @@ impl StatusController {
                 self.serve_storage_version(definition).await?;
                 return Ok(Action::AwaitChange);
             };
-            let left = self.objects.delete_all(&resource).await;
-            if left.map_err(CallError::Refused)? > 0 {
+            let remaining = self.objects.delete_all(&resource).await;
+            if remaining.map_err(CallError::Refused)? > 0 {
                 return Ok(Action::RequeueAfter(CLEANUP_INTERVAL));
             }
             outcome = Cleanup::Completed;
         }
         let finalizers = definition.metadata.finalizers.iter();
         let finalizers = finalizers.filter(|f| *f != CLEANUP_FINALIZER).collect();
-        let status = names::cleanup_status(v, outcome, &now());
-        let status = status.unwrap_or_else(|| v["status"].clone());
+        let status = names::cleanup_status(crd, outcome, &now());
+        let status = status.unwrap_or_else(|| crd["status"].clone());
         self.patch(definition, status, Some(finalizers)).await?;
         Ok(Action::AwaitChange)
     }
@@ -290,17 +290,17 @@ impl StatusController {
         subresource: &'static str,
         mut changes: Vec<(String, Value)>,
     ) -> Result<(), CallError> {
-        let m = &definition.metadata;
-        let revision = m.resource_version.clone().into();
+        let metadata = &definition.metadata;
+        let revision = metadata.resource_version.clone().into();
         changes.push(("/metadata/resourceVersion".to_owned(), revision));
         let changes = changes.iter();
         let patch: Vec<Value> = changes
             .map(|(path, value)| json!({"op": "add", "path": path, "value": value}))
             .collect();
-        let at = ("", m.name.as_str());
+        let object_key = ("", metadata.name.as_str());
         let written = self
             .client
-            .patch(resource(), at, subresource, PatchKind::Json, &patch)
+            .patch(resource(), object_key, subresource, PatchKind::Json, &patch)
             .await;
         match written {
             Ok(answer) => self.definitions.observe_write(&answer),

@@ -61,16 +61,16 @@ pub(super) fn object(
     validation: FieldValidation,
 ) -> Result<(Value, Vec<String>), ApiError> {
     let expected = schemas::expected(kind.resource);
-    let (mut v, warnings) = match kind.custom() {
+    let (mut decoded, warnings) = match kind.custom() {
         None => decode(content_type, bytes, kind.schema(), expected, validation)?,
         Some(custom) => decode_custom(custom, content_type, bytes, expected, validation)?,
     };
-    kind.to_engine_version_with_defaults(&mut v);
+    kind.to_engine_version_with_defaults(&mut decoded);
     if resets_managed_fields(bytes) {
-        kontiki_api::object::map_mut(&mut v, &["metadata"])
+        kontiki_api::object::map_mut(&mut decoded, &["metadata"])
             .insert("managedFields".into(), Value::Array(Vec::new()));
     }
-    Ok((v, warnings))
+    Ok((decoded, warnings))
 }
 
 /// Decodes a body as a custom resource.
@@ -198,7 +198,7 @@ pub(super) fn delete_options(content_type: &str, bytes: &Bytes) -> Result<Delete
             "couldn't get version/kind; json parse error: {why}"
         ))
     };
-    let v = match media_type(content_type) {
+    let options = match media_type(content_type) {
         "" | "application/json" => {
             kontiki_schema::json::parse(bytes)
                 .map_err(|e| refuse(e.to_string()))?
@@ -212,21 +212,21 @@ pub(super) fn delete_options(content_type: &str, bytes: &Bytes) -> Result<Delete
         }
         _ => return Err(unsupported_media_type()),
     };
-    if is_json && !v.is_object() && !v.is_null() {
+    if is_json && !options.is_object() && !options.is_null() {
         return Err(refuse("json: cannot unmarshal into Go value of type struct { APIVersion string; Kind string }".into()));
     }
-    let kind = v
+    let kind = options
         .get("kind")
         .and_then(Value::as_str)
         .unwrap_or("DeleteOptions");
     if kind != "DeleteOptions" {
-        let version = v.get("apiVersion").and_then(Value::as_str).unwrap_or("v1");
+        let version = options.get("apiVersion").and_then(Value::as_str).unwrap_or("v1");
         return Err(ApiError::bad_request(format!(
             "no kind {kind:?} is registered for version {version:?} in scheme \"pkg/apis/meta/internalversion/scheme/register.go:27\""
         )));
     }
     let schema = schemas::delete_options();
-    let mut checked = v;
+    let mut checked = options;
     kontiki_schema::check(schema, &mut checked, kontiki_schema::Strictness::Ignore)
         .map_err(|e| ApiError::bad_request(e.to_string()))?;
     DeleteOptions::from_value(&checked)

@@ -176,12 +176,12 @@ impl Keyring {
         (decrypted.id().to_string() == key.id).then_some(decrypted)
     }
 
-    /// Decrypts the value that is stored under the storage key `place`.
-    pub(super) fn decrypt(&self, place: &[u8], value: &[u8]) -> Result<Bytes, DecryptError> {
+    /// Decrypts the value that is stored under `storage_key`.
+    pub(super) fn decrypt(&self, storage_key: &[u8], value: &[u8]) -> Result<Bytes, DecryptError> {
         let value = EncryptedValue::parse(value)?;
         let known = self.data_keys.read().get(value.head).cloned();
         if let Some(cipher) = known {
-            return value.decrypt(&cipher, place);
+            return value.decrypt(&cipher, storage_key);
         }
         let id = value.id();
         let key = self.key(id).or_else(|| {
@@ -200,7 +200,7 @@ impl Keyring {
         }
         known.insert(*value.head, cipher.clone());
         drop(known);
-        value.decrypt(&cipher, place)
+        value.decrypt(&cipher, storage_key)
     }
 }
 

@@ -118,13 +118,13 @@ impl EncryptedStore {
         let compacted = self.store.compacted_revision().0;
         let is_unused = |r: &KeysRecord| r.rewritten_at.is_some_and(|at| at <= compacted);
         if current.record.keys.len() > 1 && is_unused(&current.record) {
-            let newest = |record: &KeysRecord| {
+            let keep_newest = |record: &KeysRecord| {
                 let mut record = record.clone();
                 let is_due = record.keys.len() > 1 && is_unused(&record);
                 record.keys.truncate(1);
                 is_due.then_some(record)
             };
-            current = self.change(newest).await?;
+            current = self.change(keep_newest).await?;
             tracing::info!("earlier encryption keys were removed from the cluster");
         }
         Ok(current.record.keys.len() > 1 || current.record.rewritten_at.is_none())
@@ -216,15 +216,15 @@ impl EncryptedStore {
         Err(ApiError::new(Reason::Conflict, why))
     }
 
-    /// Changes the record of the keys, unless `next` returns `None`.
+    /// Replaces the key record with the result of `update`, unless that is `None`. Retries if another master writes it first.
     async fn change(
         &self,
-        next: impl Fn(&KeysRecord) -> Option<KeysRecord> + Send + Sync,
+        update: impl Fn(&KeysRecord) -> Option<KeysRecord> + Send + Sync,
     ) -> Result<Arc<CurrentKeys>, StoreError> {
         for _ in 0..TRIES_MAX {
             self.store.read_index().await?;
             let current = self.keyring.reload()?;
-            let Some(record) = next(&current.record) else {
+            let Some(record) = update(&current.record) else {
                 return Ok(current);
             };
             let key = Bytes::from_static(keys::ENCRYPTION);
@@ -267,14 +267,14 @@ impl EncryptedStore {
                 }
             }
         }
-        let at = self.store.applied_revision().0;
-        let done = |record: &KeysRecord| {
+        let revision = self.store.applied_revision().0;
+        let mark_rewritten = |record: &KeysRecord| {
             let mut record = record.clone();
-            let is_due = record.rewritten_at.replace(at).is_none();
+            let is_due = record.rewritten_at.replace(revision).is_none();
             let first = record.keys.first().and_then(|k| k.id.parse().ok());
             (is_due && first == newest).then_some(record)
         };
-        let current = self.change(done).await?;
+        let current = self.change(mark_rewritten).await?;
         tracing::info!(rewritten, "all Secrets are encrypted with the newest key");
         Ok(current)
     }

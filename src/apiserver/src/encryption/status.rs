@@ -64,7 +64,7 @@ impl EncryptedStore {
         let current = self.keyring.reload()?;
         let record = &current.record;
         let mut status = EncryptionStatus::default();
-        let mut uses: BTreeMap<String, u64> = BTreeMap::new();
+        let mut secrets_by_key: BTreeMap<String, u64> = BTreeMap::new();
         for resource in RESOURCES {
             let mut range = Range::prefix(*resource);
             loop {
@@ -79,7 +79,7 @@ impl EncryptedStore {
                             status.unreadable_names.push(name.to_owned());
                         }
                     } else if let Ok(value) = EncryptedValue::parse(&kv.value) {
-                        *uses.entry(value.id().to_string()).or_default() += 1;
+                        *secrets_by_key.entry(value.id().to_string()).or_default() += 1;
                     }
                 }
                 match page.kvs.last() {
@@ -91,18 +91,18 @@ impl EncryptedStore {
         let keys = record.keys.iter().map(|key| KeyStatus {
             id: key.id.clone(),
             created: time_text(key.created),
-            secrets: uses.get(&key.id).copied().unwrap_or(0),
+            secrets: secrets_by_key.get(&key.id).copied().unwrap_or(0),
         });
         status.keys = keys.collect();
         status.is_rewriting = !record.keys.is_empty() && record.rewritten_at.is_none();
         let masters = Range::prefix(keys::ENCRYPTION_MASTERS);
         for kv in self.store.range(masters, None, 0)?.kvs {
             let text = String::from_utf8_lossy(&kv.value);
-            let has: BTreeSet<&str> = text.split(' ').collect();
+            let key_ids: BTreeSet<&str> = text.split(' ').collect();
             let id =
                 String::from_utf8_lossy(&kv.key[keys::ENCRYPTION_MASTERS.len()..]).into_owned();
             if let Ok(id) = u64::from_str_radix(&id, 16)
-                && record.keys.iter().all(|k| has.contains(k.id.as_str()))
+                && record.keys.iter().all(|k| key_ids.contains(k.id.as_str()))
             {
                 status.up_to_date.insert(id);
             }

@@ -57,14 +57,14 @@ pub(super) struct DataKey {
 impl DataKey {
     /// Generates a data key and encrypts it with the cluster's key.
     pub(super) fn generate(key: &EncryptionKey) -> Result<DataKey, Error> {
-        let own: [u8; KEY_BYTES] = random()?;
+        let key_bytes: [u8; KEY_BYTES] = random()?;
         let mut head = [0; HEAD_BYTES];
         head[0] = stored::ENCRYPTED;
         head[1..=ID_BYTES].copy_from_slice(&key.id().0);
-        head[1 + ID_BYTES..].copy_from_slice(&key.encrypt(PURPOSE, &own)?);
+        head[1 + ID_BYTES..].copy_from_slice(&key.encrypt(PURPOSE, &key_bytes)?);
         Ok(DataKey {
             head,
-            cipher: encryption::cipher(&own),
+            cipher: encryption::cipher(&key_bytes),
             values: AtomicU64::new(0),
         })
     }
@@ -75,7 +75,7 @@ impl DataKey {
     }
 
     /// Encrypts an object for a storage key; `None` if this data key has reached its limit.
-    pub(super) fn encrypt(&self, place: &[u8], object: &[u8]) -> Result<Option<Bytes>, Error> {
+    pub(super) fn encrypt(&self, storage_key: &[u8], object: &[u8]) -> Result<Option<Bytes>, Error> {
         let number = self.values.fetch_add(1, Ordering::Relaxed);
         let Ok(number) = u32::try_from(number) else {
             return Ok(None);
@@ -91,7 +91,7 @@ impl DataKey {
             .cipher
             .seal_in_place_separate_tag(
                 Nonce::assume_unique_for_key(nonce),
-                Aad::from(place),
+                Aad::from(storage_key),
                 &mut out[HEAD_BYTES + NONCE_LEN..],
             )
             .expect("an object is shorter than the limit of AES-GCM");
@@ -131,22 +131,22 @@ impl EncryptedValue<'_> {
 
     /// Decrypts the data key with the cluster's key.
     pub(super) fn data_key(&self, key: &EncryptionKey) -> Result<LessSafeKey, DecryptError> {
-        let own = key.decrypt(PURPOSE, &self.head[1 + ID_BYTES..])?;
-        let own: [u8; KEY_BYTES] = own.try_into().map_err(|_| DecryptError::Damaged)?;
-        Ok(encryption::cipher(&own))
+        let key_bytes = key.decrypt(PURPOSE, &self.head[1 + ID_BYTES..])?;
+        let key_bytes: [u8; KEY_BYTES] = key_bytes.try_into().map_err(|_| DecryptError::Damaged)?;
+        Ok(encryption::cipher(&key_bytes))
     }
 
     /// Decrypts the object that is stored under this storage key.
     pub(super) fn decrypt(
         &self,
         cipher: &LessSafeKey,
-        place: &[u8],
+        storage_key: &[u8],
     ) -> Result<Bytes, DecryptError> {
         let nonce = Nonce::assume_unique_for_key(*self.nonce);
         let mut object = self.content.to_vec();
-        let plain = cipher.open_in_place(nonce, Aad::from(place), &mut object);
-        let bytes = plain.map_err(|_| DecryptError::Damaged)?.len();
-        object.truncate(bytes);
+        let plaintext = cipher.open_in_place(nonce, Aad::from(storage_key), &mut object);
+        let length = plaintext.map_err(|_| DecryptError::Damaged)?.len();
+        object.truncate(length);
         Ok(object.into())
     }
 }

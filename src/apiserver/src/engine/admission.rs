@@ -193,8 +193,8 @@ impl Engine {
     /// Makes the server the manager of the fields that it has changed in the status of an object.
     fn own_status(&self, resource: &'static Resource, object: &mut Value) {
         let kind = self.kinds.for_resource(resource).expect("it is served");
-        let place = (object::namespace(object), object::name(object));
-        if let Some(old) = kind.cache.get(place.0, place.1) {
+        let object_key = (object::namespace(object), object::name(object));
+        if let Some(old) = kind.cache.get(object_key.0, object_key.1) {
             let now = object::time_text(self.now());
             let manager = (MANAGER, "status", now.as_str());
             managed_fields::on_write(&kind, Some(&old.decode()), object, manager, &[]);

@@ -99,7 +99,7 @@ impl Engine {
         target: Target<'_>,
         call: &RequestContext<'_>,
     ) -> Result<(), ApiError> {
-        let a = Attributes {
+        let attributes = Attributes {
             verb: "create",
             group: target.kind.resource.group,
             namespace: target.namespace,
@@ -107,6 +107,6 @@ impl Engine {
             name: target.name,
             ..Attributes::default()
         };
-        self.authorize(call.user, &a, call.audit).await
+        self.authorize(call.user, &attributes, call.audit).await
     }
 }

@@ -19,23 +19,23 @@ use crate::managed_fields;
 const GENERATE_NAME_TRIES_MAX: usize = 8;
 
 impl Engine {
-    /// Creates an object. `v` is decoded, checked and defaulted.
+    /// Creates an object, which the caller has decoded, checked and defaulted.
     pub(crate) async fn create(
         &self,
         kind: &Kind,
         namespace: &str,
-        v: Value,
+        new: Value,
         call: &RequestContext<'_>,
     ) -> Result<Written, ApiError> {
-        let generates = object::name(&v).is_empty()
-            && !object::text(&v, &["metadata", "generateName"]).is_empty();
-        if !generates {
-            return self.create_once(kind, namespace, v, call).await;
+        let generates_name = object::name(&new).is_empty()
+            && !object::text(&new, &["metadata", "generateName"]).is_empty();
+        if !generates_name {
+            return self.create_once(kind, namespace, new, call).await;
         }
         let mut tries = 0;
         loop {
             tries += 1;
-            match self.create_once(kind, namespace, v.clone(), call).await {
+            match self.create_once(kind, namespace, new.clone(), call).await {
                 Err(e)
                     if e.reason() == Reason::AlreadyExists && tries < GENERATE_NAME_TRIES_MAX => {}
                 other => return other,
@@ -96,9 +96,9 @@ impl Engine {
         now: &str,
     ) -> Result<Written, ApiError> {
         let _service_lock = self.lock_services(kind).await;
-        let mut is_latest = false;
+        let mut has_caught_up = false;
         for _ in 0..CONFLICT_RETRIES_MAX {
-            let known = self.store.applied_revision().0;
+            let applied_before = self.store.applied_revision().0;
             match self
                 .try_store(kind, namespace, object.clone(), call, now)
                 .await
@@ -106,11 +106,11 @@ impl Engine {
                 Ok(Some(written)) => return Ok(written),
                 Ok(None) => drop(self.catch_up().await?),
                 // The rejection may be based on a stale cache.
-                Err(e) if !is_latest && is_from_cache(&e) && !call.is_refused_by_webhook() => {
-                    if self.catch_up().await? == known {
+                Err(e) if !has_caught_up && is_from_cache(&e) && !call.is_refused_by_webhook() => {
+                    if self.catch_up().await? == applied_before {
                         return Err(e);
                     }
-                    is_latest = true;
+                    has_caught_up = true;
                 }
                 Err(e) => return Err(e),
             }
@@ -123,62 +123,62 @@ impl Engine {
         ))
     }
 
-    /// `None` if a precondition failed.
+    /// Admits, validates and stores the object once. Returns `None` if a precondition of the transaction failed.
     async fn try_store(
         &self,
         kind: &Kind,
         namespace: &str,
-        v: Value,
+        new: Value,
         call: &RequestContext<'_>,
         now: &str,
     ) -> Result<Option<Written>, ApiError> {
         let cx = self.context(namespace, "", call, now);
-        let name = object::name(&v).to_owned();
+        let name = object::name(&new).to_owned();
         let mut request = AdmissionRequest {
             name: &name,
-            object: Some(v),
+            object: Some(new),
             ..call.admission(Operation::Create, kind, namespace)
         };
         let admitted = self.admit(&mut request, call).await?;
-        let mut v = request.object.take().unwrap_or_default();
+        let mut new = request.object.take().unwrap_or_default();
         if admitted.is_mutated_by_admission {
-            ensure_request_namespace(&mut v, kind, namespace)?;
+            ensure_request_namespace(&mut new, kind, namespace)?;
         }
         // The name is generated only now, because a webhook may set the name or change `generateName`.
-        let generate = object::text(&v, &["metadata", "generateName"]).to_owned();
-        if object::name(&v).is_empty() && !generate.is_empty() {
-            metadata::get_mut(&mut v).insert("name".into(), names::generate(&generate).into());
+        let name_prefix = object::text(&new, &["metadata", "generateName"]).to_owned();
+        if object::name(&new).is_empty() && !name_prefix.is_empty() {
+            metadata::get_mut(&mut new).insert("name".into(), names::generate(&name_prefix).into());
         }
-        let name = object::name(&v).to_owned();
+        let name = object::name(&new).to_owned();
         request.name = &name;
-        metadata::set_system_fields(&mut v, kind, now);
-        kind.strategy.prepare_for_create(&cx, &mut v);
-        let mut errors = kind.strategy.begin_create(&cx, &mut v);
+        metadata::set_system_fields(&mut new, kind, now);
+        kind.strategy.prepare_for_create(&cx, &mut new);
+        let mut errors = kind.strategy.begin_create(&cx, &mut new);
         if errors.is_empty() {
-            errors = metadata::validate(&v, kind);
-            errors.extend(validating(kind, || kind.strategy.validate(&cx, &v)));
+            errors = metadata::validate(&new, kind);
+            errors.extend(validating(kind, || kind.strategy.validate(&cx, &new)));
         }
         if !errors.is_empty() {
             let (group, kind) = (kind.storage.group, kind.resource.kind);
             return Err(ApiError::invalid(group, kind, &name, &errors));
         }
-        request.object = Some(v);
+        request.object = Some(new);
         let validated = self.validate(&request, call).await?;
-        let mut v = request.object.take().unwrap_or_default();
-        call.warn_of(kind, "", &v, None);
-        if !matches!(object::text(&v, &["metadata", "resourceVersion"]), "" | "0") {
+        let mut new = request.object.take().unwrap_or_default();
+        call.warn_of(kind, "", &new, None);
+        if !matches!(object::text(&new, &["metadata", "resourceVersion"]), "" | "0") {
             return Err(ApiError::new(
                 Reason::Unknown,
                 "resourceVersion should not be set on objects to be created",
             ));
         }
-        metadata::get_mut(&mut v).remove("resourceVersion");
+        metadata::get_mut(&mut new).remove("resourceVersion");
         let exists = || ApiError::already_exists(kind.resource, &name);
         if call.options.dry_run {
             if kind.cache.get(namespace, &name).is_some() {
                 return Err(exists());
             }
-            let object = serde_json::to_vec(&v)
+            let object = serde_json::to_vec(&new)
                 .expect("a value is written to memory")
                 .into();
             return Ok(Some(Written {
@@ -187,8 +187,9 @@ impl Engine {
             }));
         }
         let extras = admitted.and(validated);
-        let place = (namespace, name.as_str());
-        match self.put(kind, place, &v, 0, extras, call).await? {
+        let object_key = (namespace, name.as_str());
+        // The expected revision 0 means that the object must not exist.
+        match self.put(kind, object_key, &new, 0, extras, call).await? {
             WriteOutcome::Written(object) => Ok(Some(Written {
                 object,
                 created: true,
@@ -224,15 +225,15 @@ pub(super) fn ensure_request_namespace(
     namespace: &str,
 ) -> Result<(), ApiError> {
     let meta = metadata::get_mut(object);
-    let own = meta
+    let object_namespace = meta
         .get("namespace")
         .and_then(Value::as_str)
         .unwrap_or_default();
     if !kind.resource.namespaced {
         meta.remove("namespace");
-    } else if own.is_empty() {
+    } else if object_namespace.is_empty() {
         meta.insert("namespace".into(), namespace.into());
-    } else if own != namespace {
+    } else if object_namespace != namespace {
         return Err(ApiError::bad_request(
             "the namespace of the provided object does not match the namespace sent on the request",
         ));

@@ -58,9 +58,9 @@ impl Engine {
         options: &DeleteOptions,
         call: &RequestContext<'_>,
     ) -> Result<Deleted, ApiError> {
-        let r = target.kind.resource;
+        let resource = target.kind.resource;
         if let Some(why) = target.kind.strategy.forbids_deletion(target.name) {
-            return Err(ApiError::forbidden(r, target.name, why));
+            return Err(ApiError::forbidden(resource, target.name, why));
         }
         warn_of_default_propagation(target.kind, options, call);
         for _ in 0..CONFLICT_RETRIES_MAX {
@@ -73,7 +73,7 @@ impl Engine {
             }
             self.catch_up().await?;
         }
-        Err(ApiError::conflict(r, target.name, OBJECT_MODIFIED_MESSAGE))
+        Err(ApiError::conflict(resource, target.name, OBJECT_MODIFIED_MESSAGE))
     }
 
     /// Deletes an object at this revision; `None` if it has changed meanwhile.
@@ -85,28 +85,28 @@ impl Engine {
         call: &RequestContext<'_>,
     ) -> Result<Option<Deleted>, ApiError> {
         let old = entry.decode();
-        let t = Target {
+        let target = Target {
             kind,
             namespace: &entry.namespace,
             name: &entry.name,
         };
         let request = AdmissionRequest {
-            name: t.name,
+            name: target.name,
             old_object: Some(&old),
             delete_options: Some(options),
-            ..call.admission(Operation::Delete, kind, t.namespace)
+            ..call.admission(Operation::Delete, kind, target.namespace)
         };
         let allowed = self.admit_and_validate(request, call).await;
         if let Err(e) = allowed.and_then(|_| check_preconditions(kind, &old, options)) {
-            return if self.is_latest(t, entry).await? {
+            return if self.is_latest(target, entry).await? {
                 Err(e)
             } else {
                 Ok(None)
             };
         }
         let now = self.now();
-        let place = (&*entry.namespace, &*entry.name);
-        let dry = options.dry_run || call.options.dry_run;
+        let object_key = (&*entry.namespace, &*entry.name);
+        let is_dry_run = options.dry_run || call.options.dry_run;
         let still_deleting = |object| {
             Some(Deleted {
                 answer: DeleteResponseBody::Object(object),
@@ -114,16 +114,16 @@ impl Engine {
             })
         };
         match plan(kind, &old, options, now) {
-            DeletePlan::Unchanged if !self.is_latest(t, entry).await? => Ok(None),
+            DeletePlan::Unchanged if !self.is_latest(target, entry).await? => Ok(None),
             DeletePlan::Unchanged => Ok(still_deleting(entry.bytes().clone())),
-            DeletePlan::SetDeletionTimestamp(v) if dry => {
-                Ok(still_deleting(encode_unstored(v, entry.revision)))
+            DeletePlan::SetDeletionTimestamp(new) if is_dry_run => {
+                Ok(still_deleting(encode_unstored(new, entry.revision)))
             }
-            DeletePlan::SetDeletionTimestamp(v) => Ok(self
+            DeletePlan::SetDeletionTimestamp(new) => Ok(self
                 .put(
                     kind,
-                    place,
-                    &v,
+                    object_key,
+                    &new,
                     entry.revision,
                     ExtraTxnParts::default(),
                     call,
@@ -131,21 +131,21 @@ impl Engine {
                 .await?
                 .done()
                 .and_then(still_deleting)),
-            DeletePlan::Remove(v) => {
-                if !dry {
+            DeletePlan::Remove(new) => {
+                if !is_dry_run {
                     let mut revision = entry.revision;
-                    if sets_deletion_timestamp(&v, &old) {
+                    if sets_deletion_timestamp(&new, &old) {
                         // Watchers get the deletionTimestamp before the `DELETED` event.
-                        let marked = self.put_existing(kind, place, &v, revision, call).await?;
-                        let Some(at) = marked else { return Ok(None) };
-                        revision = at;
+                        let marked = self.put_existing(kind, object_key, &new, revision, call).await?;
+                        let Some(marked_at) = marked else { return Ok(None) };
+                        revision = marked_at;
                     }
-                    if !self.remove(kind, place, revision, call).await? {
+                    if !self.remove(kind, object_key, revision, call).await? {
                         return Ok(None);
                     }
                 }
                 let answer = if kind.options.returns_deleted_object {
-                    DeleteResponseBody::Object(encode_unstored(v, entry.revision))
+                    DeleteResponseBody::Object(encode_unstored(new, entry.revision))
                 } else {
                     DeleteResponseBody::Status(success(kind.resource, &old))
                 };
@@ -171,11 +171,11 @@ impl Engine {
             list_options.matching = ResourceVersionMatch::Exact;
         }
         warn_of_default_propagation(kind, options, call);
-        let all = self.list(kind, namespace, &list_options).await?;
-        for entry in &all.entries {
+        let selected = self.list(kind, namespace, &list_options).await?;
+        for entry in &selected.entries {
             self.delete_one_of_many(kind, entry, options, call).await?;
         }
-        Ok(all)
+        Ok(selected)
     }
 
     async fn delete_one_of_many(
@@ -195,12 +195,12 @@ impl Engine {
                 return Ok(());
             }
             self.catch_up().await?;
-            let t = Target {
+            let target = Target {
                 kind,
                 namespace: &entry.namespace,
                 name: &entry.name,
             };
-            match self.cached(t).await {
+            match self.cached(target).await {
                 Err(e) if e.is_not_found() => return Ok(()),
                 current => entry = current?,
             }
@@ -216,8 +216,8 @@ impl Engine {
 /// Adds the kind's warning, if it has one, to a deletion without a propagation policy. Jobs have one, because their pods are orphaned by
 /// default.
 fn warn_of_default_propagation(kind: &Kind, options: &DeleteOptions, call: &RequestContext<'_>) {
-    let silent = options.propagation.is_none() && options.orphan_dependents.is_none();
-    if let (true, Some(warning)) = (silent, kind.options.propagation_warning) {
+    let has_no_policy = options.propagation.is_none() && options.orphan_dependents.is_none();
+    if let (true, Some(warning)) = (has_no_policy, kind.options.propagation_warning) {
         call.warn(vec![warning.into()]);
     }
 }
@@ -237,25 +237,25 @@ pub(super) fn check_preconditions(
     old: &Value,
     options: &DeleteOptions,
 ) -> Result<(), ApiError> {
-    let r = kind.storage;
+    let resource = kind.storage;
     // Upstream's message names the kind, not the resource.
     let conflict = |why: String| {
-        let shown = if r.group.is_empty() {
-            r.kind.to_owned()
+        let qualified_kind = if resource.group.is_empty() {
+            resource.kind.to_owned()
         } else {
-            format!("{}.{}", r.kind, r.group)
+            format!("{}.{}", resource.kind, resource.group)
         };
-        let mut e = ApiError::conflict(r, object::name(old), &why);
+        let mut e = ApiError::conflict(resource, object::name(old), &why);
         e.0.message = format!(
-            "Operation cannot be fulfilled on {shown} {:?}: {why}",
+            "Operation cannot be fulfilled on {qualified_kind} {:?}: {why}",
             object::name(old)
         );
         let kind_options = &kind.options;
         e.0.kind = if kind_options.has_spec_finalizers || kind_options.deletion_finalizer.is_some()
         {
-            r.plural
+            resource.plural
         } else {
-            r.kind
+            resource.kind
         }
         .into();
         Err(e)
@@ -276,22 +276,22 @@ pub(super) fn check_preconditions(
 }
 
 fn plan(kind: &Kind, old: &Value, options: &DeleteOptions, now: jiff::Timestamp) -> DeletePlan {
-    let mut v = without_revision(old);
+    let mut new = without_revision(old);
     if kind.options.has_spec_finalizers {
-        return super::namespaces::plan_deletion(v, options, now).map_or(
+        return super::namespaces::plan_deletion(new, options, now).map_or(
             DeletePlan::Unchanged,
-            |(v, gone)| {
+            |(new, gone)| {
                 if gone {
-                    DeletePlan::Remove(v)
+                    DeletePlan::Remove(new)
                 } else {
-                    DeletePlan::SetDeletionTimestamp(v)
+                    DeletePlan::SetDeletionTimestamp(new)
                 }
             },
         );
     }
     let deleting = object::get(old, &["metadata", "deletionTimestamp"]).is_some();
-    if let (Some(own), false) = (kind.options.deletion_finalizer, deleting) {
-        return DeletePlan::SetDeletionTimestamp(mark_definition(v, own, now));
+    if let (Some(finalizer), false) = (kind.options.deletion_finalizer, deleting) {
+        return DeletePlan::SetDeletionTimestamp(mark_definition(new, finalizer, now));
     }
     let grace = kind
         .strategy
@@ -307,6 +307,7 @@ fn plan(kind: &Kind, old: &Value, options: &DeleteOptions, now: jiff::Timestamp)
             return DeletePlan::Unchanged;
         }
     }
+    // Kinds without garbage collection keep their finalizers: no policy is requested, and orphaning is not the default.
     let finalizers = match kind.options.garbage_collection {
         GarbageCollectionPolicy::Unsupported => finalizers(old, &DeleteOptions::default(), false),
         policy => {
@@ -314,25 +315,25 @@ fn plan(kind: &Kind, old: &Value, options: &DeleteOptions, now: jiff::Timestamp)
             finalizers(old, options, orphans)
         }
     };
-    let held = !finalizers.is_empty();
-    let meta = metadata::get_mut(&mut v);
-    if held {
+    let has_finalizers = !finalizers.is_empty();
+    let meta = metadata::get_mut(&mut new);
+    if has_finalizers {
         meta.insert("finalizers".into(), json!(finalizers));
     } else {
         meta.remove("finalizers");
     }
-    let graceful = grace.unwrap_or(0);
-    if grace.is_some() || held {
-        set_deletion_timestamp(&mut v, graceful, now, deleting);
+    let grace_seconds = grace.unwrap_or(0);
+    if grace.is_some() || has_finalizers {
+        set_deletion_timestamp(&mut new, grace_seconds, now, deleting);
     }
-    if graceful > 0 || held {
-        return if without_revision(old) == v {
+    if grace_seconds > 0 || has_finalizers {
+        return if without_revision(old) == new {
             DeletePlan::Unchanged
         } else {
-            DeletePlan::SetDeletionTimestamp(v)
+            DeletePlan::SetDeletionTimestamp(new)
         };
     }
-    DeletePlan::Remove(v)
+    DeletePlan::Remove(new)
 }
 
 /// Marks a CustomResourceDefinition as deleted and adds the finalizer that deletes its objects. Grace period and propagation policy are
@@ -349,19 +350,19 @@ fn mark_definition(mut definition: Value, finalizer: &str, now: jiff::Timestamp)
     definition
 }
 
-/// Sets the deletionTimestamp and the grace period.
+/// Sets the deletionTimestamp and the grace period. If the object `is_deleting` already, only a shorter grace period moves the timestamp.
 pub(super) fn set_deletion_timestamp(
     object: &mut Value,
     grace_seconds: i64,
     now: jiff::Timestamp,
-    again: bool,
+    is_deleting: bool,
 ) {
     let meta = metadata::get_mut(object);
     // A time that overflows is capped.
     let deletion_time = now
         .checked_add(jiff::SignedDuration::from_secs(grace_seconds))
         .unwrap_or(jiff::Timestamp::MAX);
-    if !again
+    if !is_deleting
         || meta
             .get("deletionGracePeriodSeconds")
             .and_then(Value::as_i64)
@@ -374,7 +375,7 @@ pub(super) fn set_deletion_timestamp(
         if let Some(g) = meta
             .get("generation")
             .and_then(Value::as_i64)
-            .filter(|g| *g > 0 && !again)
+            .filter(|g| *g > 0 && !is_deleting)
         {
             meta.insert("generation".into(), (g + 1).into());
         }
@@ -392,7 +393,7 @@ fn sets_deletion_timestamp(new: &Value, old: &Value) -> bool {
 }
 
 /// The finalizers with those of the propagation policy.
-fn finalizers(old: &Value, options: &DeleteOptions, orphans: bool) -> Vec<String> {
+fn finalizers(old: &Value, options: &DeleteOptions, orphans_by_default: bool) -> Vec<String> {
     let present: Vec<&str> = object::list(old, &["metadata", "finalizers"])
         .iter()
         .filter_map(Value::as_str)
@@ -401,7 +402,7 @@ fn finalizers(old: &Value, options: &DeleteOptions, orphans: bool) -> Vec<String
         (Some(p), _) => Some(p),
         (None, Some(true)) => Some(Propagation::Orphan),
         (None, Some(false)) => Some(Propagation::Background),
-        (None, None) if orphans && !present.contains(&FOREGROUND) => Some(Propagation::Orphan),
+        (None, None) if orphans_by_default && !present.contains(&FOREGROUND) => Some(Propagation::Orphan),
         (None, None) => None,
     };
     let mut out: Vec<String> = present

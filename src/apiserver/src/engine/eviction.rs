@@ -24,7 +24,7 @@ const REFUSAL: &str = "Cannot evict pod as it would violate the pod's disruption
 enum EvictionGrounds {
     /// The pod's state needs no budget. The pod must be unchanged when it is deleted.
     State,
-    /// A budget allows the disruption, or there is no budget.
+    /// A budget allows the disruption, there is no budget, or the pod has finished or is being deleted.
     Budget,
 }
 
@@ -43,7 +43,7 @@ impl Engine {
         let mut options =
             DeleteOptions::from_value(eviction.get("deleteOptions").unwrap_or(&Value::Null))?;
         options.dry_run |= call.options.dry_run;
-        let own = &RequestContext::new(
+        let eviction_call = &RequestContext::new(
             call.user,
             WriteOptions {
                 dry_run: options.dry_run,
@@ -53,10 +53,10 @@ impl Engine {
         .fenced(call.fence)
         .audited(call.audit);
         let result = self
-            .evict_with_retries(target, eviction, options, own)
+            .evict_with_retries(target, eviction, options, eviction_call)
             .await;
-        call.warn(own.take_warnings());
-        call.add_webhook_time(own.webhook_time());
+        call.warn(eviction_call.take_warnings());
+        call.add_webhook_time(eviction_call.webhook_time());
         result
     }
 
@@ -90,9 +90,9 @@ impl Engine {
                 self.admit_and_validate(request, call).await?;
                 grounds = Some(self.decide_eviction(target, &pod, call).await?);
             }
-            let state = matches!(grounds, Some(EvictionGrounds::State));
+            let requires_same_state = matches!(grounds, Some(EvictionGrounds::State));
             if self
-                .delete_evicted(target, &entry, &options, state, call)
+                .delete_evicted(target, &entry, &options, requires_same_state, call)
                 .await?
             {
                 return Ok(());
@@ -110,34 +110,34 @@ impl Engine {
         target: Target<'_>,
         entry: &Entry,
         options: &DeleteOptions,
-        in_this_state: bool,
+        requires_same_state: bool,
         call: &RequestContext<'_>,
     ) -> Result<bool, ApiError> {
         let mut options = options.clone();
-        let stated = options.resource_version.is_some();
+        let has_precondition = options.resource_version.is_some();
         if !options.dry_run {
             let mut marked = without_revision(&entry.decode());
             set_condition(&mut marked, &object::time_text(self.now()));
-            let place = (target.namespace, target.name);
+            let object_key = (target.namespace, target.name);
             let Some(revision) = self
-                .put_existing(target.kind, place, &marked, entry.revision, call)
+                .put_existing(target.kind, object_key, &marked, entry.revision, call)
                 .await?
             else {
                 return Ok(false);
             };
-            if stated || in_this_state {
+            if has_precondition || requires_same_state {
                 options.resource_version = Some(revision.to_string());
             }
         }
         // Webhooks and policies have admitted the eviction. As in upstream, they do not see its deletion, which many of them forbid.
-        let admitted = WriteOptions {
+        let write_options = WriteOptions {
             skips_webhooks: true,
             ..call.options.clone()
         };
-        let own = &RequestContext::new(call.user, admitted).fenced(call.fence);
-        match self.delete(target, &options, own).await {
+        let delete_call = &RequestContext::new(call.user, write_options).fenced(call.fence);
+        match self.delete(target, &options, delete_call).await {
             Ok(_) => Ok(true),
-            Err(e) if in_this_state && !stated && e.code() == 409 => Ok(false),
+            Err(e) if requires_same_state && !has_precondition && e.code() == 409 => Ok(false),
             Err(e) => Err(e),
         }
     }
@@ -145,7 +145,7 @@ impl Engine {
     /// Decides whether the pod may be evicted, and takes a disruption from its budget if it needs one.
     async fn decide_eviction(
         &self,
-        t: Target<'_>,
+        pod_target: Target<'_>,
         pod: &Value,
         call: &RequestContext<'_>,
     ) -> Result<EvictionGrounds, ApiError> {
@@ -161,8 +161,8 @@ impl Engine {
             .kinds
             .stored("policy", "poddisruptionbudgets")
             .expect("they are served");
-        let all = budgets.cache.snapshot(&Filter::namespaced(t.namespace));
-        let budgets_of_namespace = all.entries.iter().map(|e| e.decode());
+        let snapshot = budgets.cache.snapshot(&Filter::namespaced(pod_target.namespace));
+        let budgets_of_namespace = snapshot.entries.iter().map(|e| e.decode());
         let mut matching = budgets_of_namespace.filter(|b| selects(b, pod));
         let Some(budget) = matching.next() else {
             return Ok(EvictionGrounds::Budget);
@@ -173,27 +173,27 @@ impl Engine {
         }
         if !is_ready(pod) {
             let count = |key: &str| object::int(&budget, &["status", key]).unwrap_or(0);
-            let always =
+            let always_allows =
                 object::text(&budget, &["spec", "unhealthyPodEvictionPolicy"]) == "AlwaysAllow";
             let (healthy, desired) = (count("currentHealthy"), count("desiredHealthy"));
             // Budgets protect ready pods only.
-            if always || (healthy >= desired && desired > 0) {
+            if always_allows || (healthy >= desired && desired > 0) {
                 return Ok(EvictionGrounds::State);
             }
         }
         let now = self.now();
-        let mut make = |old: &Value| disrupt(old, t.name, now);
+        let mut make_new = |old: &Value| disrupt(old, pod_target.name, now);
         let target = Target {
             kind: &budgets,
-            namespace: t.namespace,
+            namespace: pod_target.namespace,
             name: object::name(&budget),
         };
         let options = WriteOptions {
             field_manager: MANAGER.into(),
             ..call.options.clone()
         };
-        let own = &RequestContext::new(call.user, options).fenced(call.fence);
-        self.modify(target, Part::Status, own, UpdateSource::Patch, &mut make)
+        let budget_call = &RequestContext::new(call.user, options).fenced(call.fence);
+        self.modify(target, Part::Status, budget_call, UpdateSource::Patch, &mut make_new)
             .await?;
         Ok(EvictionGrounds::Budget)
     }
@@ -202,8 +202,8 @@ impl Engine {
 fn selects(budget: &Value, pod: &Value) -> bool {
     let selector = object::get(budget, &["spec", "selector"]).cloned();
     let selector = serde_json::from_value::<labels::LabelSelector>(selector.unwrap_or_default());
-    let none = json!({});
-    let labels = object::get(pod, &["metadata", "labels"]).unwrap_or(&none);
+    let no_labels = json!({});
+    let labels = object::get(pod, &["metadata", "labels"]).unwrap_or(&no_labels);
     let selector = selector.ok().and_then(|s| s.to_selector().ok());
     selector.is_some_and(|s| s.matches(labels))
 }

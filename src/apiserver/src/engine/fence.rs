@@ -33,23 +33,23 @@ impl Engine {
         let key = Bytes::from_static(keys::LEADER);
         for _ in 0..TRIES_MAX {
             self.catch_up().await?;
-            let now = self.store.get(&key, None).map_err(|e| unavailable(&e))?;
-            let known = now
+            let stored = self.store.get(&key, None).map_err(|e| unavailable(&e))?;
+            let known = stored
                 .as_ref()
                 .and_then(|kv| serde_json::from_slice::<Leader>(&kv.value).ok());
-            if let Some(k) = known
-                && k.cluster == leader.cluster
-                && k.term > leader.term
+            if let Some(current) = known
+                && current.cluster == leader.cluster
+                && current.term > leader.term
             {
                 let why = format!(
                     "{} runs the controllers since term {}, which is later than term {}",
-                    k.holder, k.term, leader.term
+                    current.holder, current.term, leader.term
                 );
                 return Err(ApiError::new(Reason::Conflict, why));
             }
             let preconditions = vec![Precondition::ModRevision {
                 key: key.clone(),
-                revision: now.map_or(Revision(0), |kv| kv.mod_revision),
+                revision: stored.map_or(Revision(0), |kv| kv.mod_revision),
             }];
             let value = serde_json::to_vec(leader).map_err(ApiError::internal)?;
             let ops = vec![Op::Put {

@@ -148,22 +148,22 @@ pub(super) fn selectors(
         fields::Selector::parse(query.get("fieldSelector")).map_err(ApiError::bad_request)?;
     fields
         .terms
-        .retain(|t| !(t.field.is_empty() && t.value.is_empty()));
-    let own = kind.strategy.selectable_fields();
-    for t in &mut fields.terms {
+        .retain(|term| !(term.field.is_empty() && term.value.is_empty()));
+    let selectable = kind.strategy.selectable_fields();
+    for term in &mut fields.terms {
         if !kind.is_storage_version() {
-            t.field = kind.strategy.to_storage_field_name(&t.field);
+            term.field = kind.strategy.to_storage_field_name(&term.field);
         }
-        let f = t.field.as_str();
-        let known = f == "metadata.name" || (f == "metadata.namespace") || own.contains(&f);
+        let field = term.field.as_str();
+        let known = field == "metadata.name" || (field == "metadata.namespace") || selectable.contains(&field);
         if !known {
             return Err(ApiError::bad_request(
-                if own.is_empty() && kind.custom().is_none() {
+                if selectable.is_empty() && kind.custom().is_none() {
                     format!(
-                        "{f:?} is not a known field selector: only \"metadata.name\", \"metadata.namespace\""
+                        "{field:?} is not a known field selector: only \"metadata.name\", \"metadata.namespace\""
                     )
                 } else {
-                    format!("field label not supported: {f}")
+                    format!("field label not supported: {field}")
                 },
             ));
         }
@@ -208,18 +208,18 @@ impl ContinueToken {
             .or_else(|_| STANDARD_NO_PAD.decode(trimmed))
             .or_else(|_| URL_SAFE.decode(text))
             .map_err(|e| refuse(e.to_string()))?;
-        let t: ContinueToken = serde_json::from_slice(&bytes).map_err(|e| refuse(e.to_string()))?;
-        match t.version.as_str() {
-            TOKEN_VERSION if t.revision == 0 => Err(refuse(format!(
+        let token: ContinueToken = serde_json::from_slice(&bytes).map_err(|e| refuse(e.to_string()))?;
+        match token.version.as_str() {
+            TOKEN_VERSION if token.revision == 0 => Err(refuse(format!(
                 "incorrect encoded start resourceVersion (version {TOKEN_VERSION})"
             ))),
-            TOKEN_VERSION if t.start.is_empty() => Err(refuse(format!(
+            TOKEN_VERSION if token.start.is_empty() => Err(refuse(format!(
                 "encoded start key empty (version {TOKEN_VERSION})"
             ))),
-            TOKEN_VERSION if t.start.split('/').any(|p| p == "..") => {
+            TOKEN_VERSION if token.start.split('/').any(|p| p == "..") => {
                 Err(refuse("the start key is outside of the list".into()))
             }
-            TOKEN_VERSION => Ok(t),
+            TOKEN_VERSION => Ok(token),
             other => Err(refuse(format!(
                 "server does not recognize this encoded version {other}"
             ))),
@@ -249,18 +249,18 @@ impl Engine {
         match options.revision {
             Some(r) if r > 0 && exact => {
                 self.wait_for_revision(r).await?;
-                let place = PageStart {
+                let page_start = PageStart {
                     kind,
                     namespace,
                     start: String::new(),
                 };
-                let page = self.page(&place, &filter, options.limit, Some(r)).await;
+                let page = self.page(&page_start, &filter, options.limit, Some(r)).await;
                 return page.map_err(ApiError::from);
             }
             Some(r) => self.wait_for_revision(r).await?,
             None => {}
         }
-        let now = match options.revision {
+        let current_revision = match options.revision {
             None => self.catch_up().await?,
             Some(_) => self.store.applied_revision().0,
         };
@@ -272,7 +272,7 @@ impl Engine {
             usize::MAX
         };
         let (entries, rest, revision) = self.snapshot(kind, &filter, limit).await?;
-        let revision = revision.max(now);
+        let revision = revision.max(current_revision);
         let Some(last) = entries.last().filter(|_| rest > 0) else {
             return Ok(List {
                 entries,
@@ -301,19 +301,19 @@ impl Engine {
         options: &ListOptions,
     ) -> Result<List, ApiError> {
         let token = ContinueToken::decode(&options.token)?;
-        let place = PageStart {
+        let page_start = PageStart {
             kind,
             namespace,
             start: token.start.clone(),
         };
         let Ok(revision) = u64::try_from(token.revision) else {
             self.catch_up().await?;
-            let page = self.page(&place, filter, options.limit, None).await;
+            let page = self.page(&page_start, filter, options.limit, None).await;
             return page.map_err(ApiError::from);
         };
         self.wait_for_revision(revision).await?;
         let page = self
-            .page(&place, filter, options.limit, Some(revision))
+            .page(&page_start, filter, options.limit, Some(revision))
             .await;
         page.map_err(|e| match e {
             PageError::Store(StoreError::Compacted { .. }) => {
@@ -361,23 +361,23 @@ impl Engine {
     /// A page from the store's history.
     async fn page(
         &self,
-        at: &PageStart<'_>,
+        start: &PageStart<'_>,
         filter: &Filter,
         limit: usize,
         revision: Option<u64>,
     ) -> Result<List, PageError> {
-        let prefix = at.prefix();
+        let prefix = start.prefix();
         let mut range = Range::prefix(prefix.clone());
-        if !at.start.is_empty() {
-            range.start = range.start.max(format!("{prefix}{}", at.start).into());
+        if !start.start.is_empty() {
+            range.start = range.start.max(format!("{prefix}{}", start.start).into());
         }
         let mut at_revision = revision.map(Revision);
         let mut entries = Vec::new();
-        let exact = limit > 0 && !filter.has_selectors();
+        let reads_one_page = limit > 0 && !filter.has_selectors();
         loop {
             let chunk = if limit == 0 {
                 0
-            } else if exact {
+            } else if reads_one_page {
                 limit
             } else {
                 SCAN_OBJECTS.max(limit)
@@ -385,10 +385,10 @@ impl Engine {
             let page = self.store.range(range.clone(), at_revision, chunk)?;
             at_revision = Some(page.revision);
             let stored = page.kvs.iter().filter_map(|kv| {
-                let (_, place) = keys::split(&kv.key)?;
-                at.kind.cache.loaded_entry(place, kv)
+                let (_, object_key) = keys::split(&kv.key)?;
+                start.kind.cache.loaded_entry(object_key, kv)
             });
-            let converted = self.converter.convert(at.kind, stored.collect()).await?;
+            let converted = self.converter.convert(start.kind, stored.collect()).await?;
             let total = converted.len();
             for (i, entry) in converted.into_iter().enumerate() {
                 if filter.matches(&entry) {
@@ -397,12 +397,12 @@ impl Engine {
                 let more = page.more || i + 1 < total;
                 if limit > 0 && entries.len() == limit && more {
                     let last = entries.last().expect("there is one");
-                    let shown = match revision {
+                    let token_revision = match revision {
                         Some(r) => i64::try_from(r).unwrap_or(INCONSISTENT),
                         None => i64::try_from(page.revision.0).unwrap_or(INCONSISTENT),
                     };
-                    let token = ContinueToken::encode(&relative_key(last, at.namespace), shown);
-                    let remaining = exact.then_some(page.remaining);
+                    let token = ContinueToken::encode(&relative_key(last, start.namespace), token_revision);
+                    let remaining = reads_one_page.then_some(page.remaining);
                     return Ok(List {
                         entries,
                         revision: page.revision.0,

@@ -61,8 +61,8 @@ pub(super) fn update_generation(new: &mut Value, old: &Value, kind: &Kind) {
         return;
     }
     let generation = object::int(old, &["metadata", "generation"]).unwrap_or(0);
-    let counts = kind.strategy.metadata_changes_generation(new, old);
-    let changed = i64::from(counts || desired_state(new).ne(desired_state(old)));
+    let metadata_counts = kind.strategy.metadata_changes_generation(new, old);
+    let changed = i64::from(metadata_counts || desired_state(new).ne(desired_state(old)));
     get_mut(new).insert("generation".into(), (generation + changed).into());
 }
 
@@ -182,18 +182,18 @@ fn common(object: &Value, meta: &Path, kind: &Kind, errors: &mut Vec<Error>) {
             errors.push(Error::invalid(&path, f, detail));
         }
     }
-    let has = |f: &str| {
+    let has_finalizer = |f: &str| {
         object::list(object, &["metadata", "finalizers"])
             .iter()
             .any(|x| x == f)
     };
-    if has("orphan") && has("foregroundDeletion") {
-        let all = object::get(object, &["metadata", "finalizers"])
+    if has_finalizer("orphan") && has_finalizer("foregroundDeletion") {
+        let finalizers = object::get(object, &["metadata", "finalizers"])
             .cloned()
             .unwrap_or_default();
         errors.push(Error::invalid(
             &path,
-            all,
+            finalizers,
             "finalizer orphan and foregroundDeletion cannot be both set",
         ));
     }
@@ -201,8 +201,8 @@ fn common(object: &Value, meta: &Path, kind: &Kind, errors: &mut Vec<Error>) {
 
 fn owners(refs: &[Value], path: &Path, errors: &mut Vec<Error>) {
     let mut controllers = Vec::new();
-    for r in refs {
-        let text = |k: &str| object::text(r, &[k]);
+    for owner in refs {
+        let text = |k: &str| object::text(owner, &[k]);
         // Upstream's path has no index.
         let version = text("apiVersion");
         if version.is_empty() {
@@ -224,7 +224,7 @@ fn owners(refs: &[Value], path: &Path, errors: &mut Vec<Error>) {
                 "is disallowed from being an owner",
             ));
         }
-        if object::is_true(r, &["controller"]) {
+        if object::is_true(owner, &["controller"]) {
             controllers.push(format!("{}/{}", text("kind"), text("name")));
         }
     }
@@ -254,10 +254,10 @@ pub(super) fn validate_update(new: &Value, old: &Value, kind: &Kind) -> Vec<Erro
             .filter_map(Value::as_str)
             .collect();
         if !added.is_empty() {
-            let shown: Vec<String> = added.iter().map(|f| format!("{f:?}")).collect();
+            let quoted: Vec<String> = added.iter().map(|f| format!("{f:?}")).collect();
             let detail = format!(
                 "no new finalizers can be added if the object is being deleted, found new finalizers []string{{{}}}",
-                shown.join(", ")
+                quoted.join(", ")
             );
             errors.push(Error::forbidden(&meta.child("finalizers"), detail));
         }
@@ -270,9 +270,9 @@ pub(super) fn validate_update(new: &Value, old: &Value, kind: &Kind) -> Vec<Erro
         "deletionTimestamp",
         "deletionGracePeriodSeconds",
     ] {
-        let (a, b) = (field(new, key), field(old, key));
-        if a != b {
-            errors.push(Error::invalid(&meta.child(key), a, "field is immutable"));
+        let (new_value, old_value) = (field(new, key), field(old, key));
+        if new_value != old_value {
+            errors.push(Error::invalid(&meta.child(key), new_value, "field is immutable"));
         }
     }
     // Upstream validates the metadata of some kinds twice, and reports each error twice.

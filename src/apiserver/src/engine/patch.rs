@@ -39,10 +39,10 @@ impl Engine {
         call: &RequestContext<'_>,
     ) -> Result<Written, ApiError> {
         let now = object::time_text(self.now());
-        let named = object::name(config);
-        if !named.is_empty() && named != target.name {
+        let config_name = object::name(config);
+        if !config_name.is_empty() && config_name != target.name {
             return Err(ApiError::bad_request(format!(
-                "the name of the object ({named}) does not match the name on the URL ({})",
+                "the name of the object ({config_name}) does not match the name on the URL ({})",
                 target.name
             )));
         }
@@ -86,6 +86,7 @@ impl Engine {
             .is_some_and(|f| f.webhook.is_some());
         let (live, versions) = if has_webhook {
             let live = self.current(target).await?.decode();
+            // This trial apply is forced (`true`): conflicts are detected by the real one below.
             let new = managed_fields::apply(target.kind, Some(&live), &config, manager, true, &[])?;
             let versions = self.changes_in_versions(target.kind, &live, &new, part.subresource());
             let versions = versions.await?;

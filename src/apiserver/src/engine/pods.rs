@@ -9,24 +9,24 @@ impl Engine {
     /// Binds a pod to the node that the `Binding` names.
     pub(crate) async fn bind(
         &self,
-        t: Target<'_>,
+        pod: Target<'_>,
         binding: &Value,
         call: &RequestContext<'_>,
     ) -> Result<(), ApiError> {
-        if object::name(binding) != t.name {
+        if object::name(binding) != pod.name {
             let why = "name in URL does not match name in Binding object";
             return Err(ApiError::bad_request(why));
         }
-        let admitted = self.admit_subresource(t, "binding", binding, call).await;
+        let admitted = self.admit_subresource(pod, "binding", binding, call).await;
         let binding = &admitted?;
-        let target = |k: &str| object::text(binding, &["target", k]);
-        let node = target("name").to_owned();
+        let target_field = |k: &str| object::text(binding, &["target", k]);
+        let node = target_field("name").to_owned();
         let path = kontiki_api::field::Path::new("target");
         let mut errors = Vec::new();
-        if !matches!(target("kind"), "" | "Node") {
+        if !matches!(target_field("kind"), "" | "Node") {
             errors.push(kontiki_api::field::Error::not_supported(
                 &path.child("kind"),
-                target("kind"),
+                target_field("kind"),
                 &["Node", "<empty>"],
             ));
         }
@@ -35,8 +35,8 @@ impl Engine {
         }
         if !errors.is_empty() {
             // Upstream returns 500 here.
-            let all: Vec<String> = errors.iter().map(ToString::to_string).collect();
-            return Err(ApiError::new(Reason::Unknown, all.join(", ")));
+            let messages: Vec<String> = errors.iter().map(ToString::to_string).collect();
+            return Err(ApiError::new(Reason::Unknown, messages.join(", ")));
         }
         let (uid, revision) = (
             object::uid(binding),
@@ -50,10 +50,10 @@ impl Engine {
             .cloned();
         let now = object::time_text(self.now());
         let conflict = |why: String| {
-            let mut e = ApiError::conflict(t.kind.resource, t.name, &why);
+            let mut e = ApiError::conflict(pod.kind.resource, pod.name, &why);
             e.0.message = format!(
                 "Operation cannot be fulfilled on pods/binding {:?}: {why}",
-                t.name
+                pod.name
             );
             e.0.kind = "pods/binding".into();
             e
@@ -70,33 +70,33 @@ impl Engine {
             if object::get(old, &["metadata", "deletionTimestamp"]).is_some() {
                 return Err(conflict(format!(
                     "pod {} is being deleted, cannot be assigned to a host",
-                    t.name
+                    pod.name
                 )));
             }
             let current = object::text(old, &["spec", "nodeName"]);
             if !current.is_empty() {
                 return Err(conflict(format!(
                     "pod {} is already assigned to node {current:?}",
-                    t.name
+                    pod.name
                 )));
             }
             if !object::list(old, &["spec", "schedulingGates"]).is_empty() {
                 return Err(conflict(format!(
                     "pod {} has non-empty .spec.schedulingGates",
-                    t.name
+                    pod.name
                 )));
             }
             let mut new = old.clone();
             object::map_mut(&mut new, &["spec"]).insert("nodeName".into(), node.as_str().into());
-            for (key, more) in [("annotations", &annotations), ("labels", &labels)] {
-                if let Some(more) = more {
-                    object::map_mut(&mut new, &["metadata", key]).extend(more.clone());
+            for (key, added) in [("annotations", &annotations), ("labels", &labels)] {
+                if let Some(added) = added {
+                    object::map_mut(&mut new, &["metadata", key]).extend(added.clone());
                 }
             }
             set_scheduled(&mut new, &now);
             Ok(new)
         };
-        self.modify_whole(t, call, &mut make).await
+        self.modify_whole(pod, call, &mut make).await
     }
 
     /// Stores a change that the engine makes itself, without the checks of the strategy.
@@ -116,10 +116,10 @@ impl Engine {
             }
             let mut new = modified?;
             metadata::get_mut(&mut new).remove("resourceVersion");
-            let (place, before) = ((target.namespace, target.name), entry.revision);
+            let (object_key, revision) = ((target.namespace, target.name), entry.revision);
             if call.options.dry_run
                 || self
-                    .put_existing(target.kind, place, &new, before, call)
+                    .put_existing(target.kind, object_key, &new, revision, call)
                     .await?
                     .is_some()
             {

@@ -60,10 +60,10 @@ impl Engine {
         &self,
         target: Target<'_>,
         call: &RequestContext<'_>,
-        make: &mut (dyn FnMut(&Value) -> Result<Value, ApiError> + Send),
+        make_scale: &mut (dyn FnMut(&Value) -> Result<Value, ApiError> + Send),
     ) -> Result<Value, ApiError> {
-        let mut outer = |old: &Value| {
-            let scale = make(&scale_of(target.kind, old))?;
+        let mut make_workload = |old: &Value| {
+            let scale = make_scale(&scale_of(target.kind, old))?;
             if let (Some(paths), None) = (custom_scale(target.kind), replicas_of(&scale)) {
                 let path = &paths.spec_replicas.text;
                 return Err(ApiError::bad_request(format!(
@@ -90,10 +90,10 @@ impl Engine {
             Ok(new)
         };
         let written = self
-            .modify(target, Part::Object, call, UpdateSource::Scale, &mut outer)
+            .modify(target, Part::Object, call, UpdateSource::Scale, &mut make_workload)
             .await?;
-        let v: Value = serde_json::from_slice(&written.object).expect("the engine gives JSON");
-        Ok(without_zero(scale_of(target.kind, &v)))
+        let workload: Value = serde_json::from_slice(&written.object).expect("the engine gives JSON");
+        Ok(without_zero(scale_of(target.kind, &workload)))
     }
 
     /// Runs both admission phases on the `Scale` of a workload that is updated. Plugins see only the `Scale`, not the workload.
@@ -226,8 +226,8 @@ fn scale_of(kind: &Kind, value: &Value) -> Value {
 /// The selector as text, sorted by key.
 fn selector(v: Option<&Value>) -> String {
     let Some(v) = v else { return String::new() };
-    let plain = v.get("matchLabels").is_none() && v.get("matchExpressions").is_none();
-    let parsed = if plain {
+    let is_label_map = v.get("matchLabels").is_none() && v.get("matchExpressions").is_none();
+    let parsed = if is_label_map {
         serde_json::from_value(v.clone())
             .ok()
             .map(|m| labels::Selector::from_map(&m))

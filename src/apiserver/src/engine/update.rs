@@ -79,7 +79,7 @@ impl Engine {
         let _service_lock = self.lock_services(target.kind).await;
         let mut is_retried = false;
         for _ in 0..CONFLICT_RETRIES_MAX {
-            let known = self.store.applied_revision();
+            let applied_before = self.store.applied_revision();
             let entry = self.current(target).await?;
             let old = entry.decode();
             let plan = match make(&old) {
@@ -92,7 +92,7 @@ impl Engine {
             }
             // The rejection may be based on stale cached objects.
             let may_be_outdated = !is_retried && !call.is_refused_by_webhook();
-            if plan.is_err() && may_be_outdated && self.store.applied_revision() > known {
+            if plan.is_err() && may_be_outdated && self.store.applied_revision() > applied_before {
                 is_retried = true;
                 continue;
             }
@@ -101,16 +101,16 @@ impl Engine {
                 object,
                 created: false,
             };
-            let place = (target.namespace, target.name);
+            let object_key = (target.namespace, target.name);
             match plan {
                 UpdatePlan::Unchanged(v) => {
-                    let is_stored_so = call.options.dry_run
-                        || !self.is_stored_differently(target.kind, place, &v).await?;
-                    if is_stored_so {
+                    let needs_no_write = call.options.dry_run
+                        || !self.is_stored_differently(target.kind, object_key, &v).await?;
+                    if needs_no_write {
                         return Ok(written(entry.bytes().clone()));
                     }
                     let extras = ExtraTxnParts::default();
-                    let put = self.put(target.kind, place, &v, entry.revision, extras, call);
+                    let put = self.put(target.kind, object_key, &v, entry.revision, extras, call);
                     if let Some(object) = put.await?.done() {
                         return Ok(written(object));
                     }
@@ -120,7 +120,7 @@ impl Engine {
                 }
                 UpdatePlan::Put(v, extras) => {
                     let put = self
-                        .put(target.kind, place, &v, entry.revision, extras, call)
+                        .put(target.kind, object_key, &v, entry.revision, extras, call)
                         .await?;
                     if let Some(object) = put.done() {
                         return Ok(written(object));
@@ -129,7 +129,7 @@ impl Engine {
                 UpdatePlan::Remove(v) => {
                     if call.options.dry_run
                         || self
-                            .remove(target.kind, place, entry.revision, call)
+                            .remove(target.kind, object_key, entry.revision, call)
                             .await?
                     {
                         return Ok(written(encode_unstored(v, entry.revision)));
@@ -227,7 +227,7 @@ impl Engine {
                 &errors,
             ));
         }
-        // Validators and the comparison below ignore the revision.
+        // With the old resourceVersion, validators and the comparison below see no difference in that field.
         let revision = object::text(old, &["metadata", "resourceVersion"]);
         metadata::get_mut(&mut new).insert("resourceVersion".into(), revision.into());
         managed_fields::keep_times_if_unchanged(old, &mut new);
@@ -250,11 +250,11 @@ impl Engine {
 
 /// Whether a deleted object has neither a grace period nor finalizers left.
 pub(super) fn is_ready_for_removal(object: &Value) -> bool {
-    let held = |path: &[&str]| !object::list(object, path).is_empty();
+    let has_items = |path: &[&str]| !object::list(object, path).is_empty();
     object::get(object, &["metadata", "deletionTimestamp"]).is_some()
         && object::int(object, &["metadata", "deletionGracePeriodSeconds"]).unwrap_or(0) == 0
-        && !held(&["metadata", "finalizers"])
-        && !(object::text(object, &["kind"]) == "Namespace" && held(&["spec", "finalizers"]))
+        && !has_items(&["metadata", "finalizers"])
+        && !(object::text(object, &["kind"]) == "Namespace" && has_items(&["spec", "finalizers"]))
 }
 
 pub(super) fn without_revision(v: &Value) -> Value {
@@ -310,8 +310,8 @@ fn check_uid(new: &Value, old: &Value, target: Target<'_>) -> Result<(), ApiErro
 }
 
 fn check_revision(new: &Value, old: &Value, target: Target<'_>) -> Result<(), ApiError> {
-    let stated = stated_revision(new)?;
-    if stated == 0 {
+    let sent_revision = stated_revision(new)?;
+    if sent_revision == 0 {
         if target.kind.options.allow_unconditional_update {
             return Ok(());
         }
@@ -325,7 +325,7 @@ fn check_revision(new: &Value, old: &Value, target: Target<'_>) -> Result<(), Ap
             &[e],
         ));
     }
-    if stated == stated_revision(old)? {
+    if sent_revision == stated_revision(old)? {
         return Ok(());
     }
     Err(ApiError::conflict(

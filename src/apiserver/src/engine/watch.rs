@@ -116,6 +116,7 @@ pub(crate) struct Watch {
     initial_end: Option<u64>,
     bookmarks: Option<tokio::time::Interval>,
     deadline: std::pin::Pin<Box<tokio::time::Sleep>>,
+    /// The revision up to which events have been sent; bookmarks carry it.
     sent: u64,
 }
 
@@ -138,7 +139,7 @@ impl Engine {
             // Labels and fields can differ between versions: objects are selected after their conversion.
             filter = filter.version_independent();
         }
-        let now = match options.revision {
+        let current_revision = match options.revision {
             None => self.catch_up().await?,
             Some(r) => {
                 self.wait_for_revision(r).await?;
@@ -147,12 +148,12 @@ impl Engine {
         };
         let start = match (options.revision, options.initial_events) {
             (_, Some(true)) | (None | Some(0), None) => WatchStart::State,
-            (None | Some(0), Some(false)) => WatchStart::After(now),
+            (None | Some(0), Some(false)) => WatchStart::After(current_revision),
             (Some(r), _) => WatchStart::After(r),
         };
-        let mut subscription = match (kind.cache.subscribe(filter.clone(), start, now), start) {
+        let mut subscription = match (kind.cache.subscribe(filter.clone(), start, current_revision), start) {
             (Err(e), WatchStart::After(after)) if e.reason() == Reason::Expired => {
-                let replayed = self.replays.subscribe(&kind.cache, &filter, after, now);
+                let replayed = self.replays.subscribe(&kind.cache, &filter, after, current_revision);
                 replayed.await.ok_or(e)?
             }
             (other, _) => other?,
@@ -166,12 +167,12 @@ impl Engine {
             .timeout
             .unwrap_or_else(|| WATCH_TIME_MIN.mul_f64(1.0 + rand::random::<f64>()));
         let bookmarks = options.bookmarks.then(|| {
-            let mut i = tokio::time::interval_at(
+            let mut interval = tokio::time::interval_at(
                 tokio::time::Instant::now() + BOOKMARK_INTERVAL,
                 BOOKMARK_INTERVAL,
             );
-            i.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-            i
+            interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+            interval
         });
         let initial_end = (options.initial_events == Some(true) && options.bookmarks)
             .then_some(subscription.revision);

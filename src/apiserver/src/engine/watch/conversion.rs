@@ -79,16 +79,16 @@ impl WatchConversion {
         // The old object is needed only for selectors and deletions.
         let needs_old = event.new.is_none() || self.filter.has_selectors();
         let (old, new) = (event.old.clone(), event.new.clone());
-        let ready = |entry: &Option<Arc<Entry>>| match entry {
+        let cached = |entry: &Option<Arc<Entry>>| match entry {
             Some(entry) => entry.cached_form(self.form).map(Some),
             None => Some(None),
         };
-        let ready_old = if needs_old {
-            ready(&old)
+        let cached_old = if needs_old {
+            cached(&old)
         } else {
             Some(old.clone())
         };
-        if let (Some(old), Some(new)) = (ready_old, ready(&new)) {
+        if let (Some(old), Some(new)) = (cached_old, cached(&new)) {
             return Some(select(&self.filter, &event, old, new));
         }
         let (converter, kind) = (self.converter.clone(), self.kind.clone());
@@ -114,15 +114,15 @@ fn select(
     new: Option<Arc<Entry>>,
 ) -> Option<Delivery> {
     let kind = filter.event_kind(old.as_deref(), new.as_deref())?;
-    let (shown, stored) = match kind {
+    let (converted, stored) = match kind {
         EventKind::Deleted => (old?, &event.old),
         EventKind::Added | EventKind::Modified => (new?, &event.new),
     };
-    let is_stored_so = stored.as_ref().is_some_and(|s| Arc::ptr_eq(s, &shown));
-    Some(if is_stored_so {
+    let is_unchanged = stored.as_ref().is_some_and(|s| Arc::ptr_eq(s, &converted));
+    Some(if is_unchanged {
         // All watchers share the encoded event.
         Delivery::for_change(kind, event.clone())
     } else {
-        Delivery::for_converted(kind, shown, event.revision)
+        Delivery::for_converted(kind, converted, event.revision)
     })
 }
