@@ -33,11 +33,11 @@ impl CacheFeed {
 
     /// Returns the cache for a storage key, and the rest of the key. Custom resources may be loaded before their definition.
     fn find<'a>(&self, key: &'a [u8], revision: u64) -> Option<(Arc<Cache>, &'a str)> {
-        // `place` is `NAMESPACE/NAME`, or `NAME` if the object is cluster-scoped.
-        let (prefix, place) = keys::split(key)?;
+        // `object_key` is `NAMESPACE/NAME`, or `NAME` if the object is cluster-scoped.
+        let (prefix, object_key) = keys::split(key)?;
         let built_in = self.built_in.get(prefix).cloned();
         let cache = built_in.unwrap_or_else(|| self.custom.cache(prefix, revision));
-        Some((cache, place))
+        Some((cache, object_key))
     }
 
     /// Decodes a part of the initial state.
@@ -51,17 +51,17 @@ impl CacheFeed {
 
     /// Adds an object of the initial state to the entries of its resource.
     fn add(&self, kv: &KeyValue, states: &mut States) {
-        let Some((cache, place)) = self.find(&kv.key, 0) else {
+        let Some((cache, object_key)) = self.find(&kv.key, 0) else {
             tracing::debug!(key = %kv.key.escape_ascii(), "ignoring a stored key of an unknown resource");
             return;
         };
-        let Some(entry) = cache.loaded_entry(place, kv) else {
+        let Some(entry) = cache.loaded_entry(object_key, kv) else {
             return;
         };
         if let Some(state) = states.get_mut(cache.prefix()) {
-            state.insert(place.into(), entry);
+            state.insert(object_key.into(), entry);
         } else {
-            let state = BTreeMap::from([(Box::from(place), entry)]);
+            let state = BTreeMap::from([(Box::from(object_key), entry)]);
             states.insert(cache.prefix().to_owned(), state);
         }
     }
@@ -100,8 +100,8 @@ impl Observer for CacheFeed {
 
     fn applied(&self, changes: &[Arc<Change>]) {
         for change in changes {
-            if let Some((cache, place)) = self.find(&change.key, change.revision.0 - 1) {
-                cache.apply(place, change);
+            if let Some((cache, object_key)) = self.find(&change.key, change.revision.0 - 1) {
+                cache.apply(object_key, change);
             }
         }
     }

@@ -84,8 +84,8 @@ fn wake(request: &Arc<PendingRequest>) {
 
 impl FlowControl {
     /// Starts with the default FlowSchemas and priority levels; the cluster's objects replace them once they are loaded.
-    pub(crate) fn new(all: &kontiki_base::Metrics) -> Arc<FlowControl> {
-        let metrics = FlowControlMetrics::new(all);
+    pub(crate) fn new(registry: &kontiki_base::Metrics) -> Arc<FlowControl> {
+        let metrics = FlowControlMetrics::new(registry);
         let levels = defaults::levels();
         let schemas = defaults::objects().filter(|o| o.plural == defaults::FLOW_SCHEMAS);
         let schemas = schemas.map(|o| FlowSchema::new(&o.object));
@@ -229,8 +229,8 @@ impl Flows {
     /// Whether the metrics of this flow are still in use.
     fn has(&self, flow: &Flow) -> bool {
         let (name, level) = (&flow.schema.name, &flow.schema.level);
-        let mut all = self.flows.iter();
-        all.any(|f| f.schema.name == *name && f.schema.level == *level)
+        let mut flows = self.flows.iter();
+        flows.any(|f| f.schema.name == *name && f.schema.level == *level)
     }
 }
 

@@ -154,11 +154,11 @@ impl Health {
 
 /// The checks of an endpoint.
 fn checks(endpoint: &str) -> Vec<&'static str> {
-    let own: &[&str] = match endpoint {
+    let specific: &[&str] = match endpoint {
         "readyz" => &READY,
         _ => &LIVE,
     };
-    own.iter().chain(&STARTED).copied().collect()
+    specific.iter().chain(&STARTED).copied().collect()
 }
 
 /// Runs a check of an endpoint, and records its result.
@@ -207,7 +207,7 @@ async fn passes(check: &str, engine: &Engine, health: &Health) -> Result<(), Str
         }
         "informer-sync" if !ready => Err("the caches are not filled yet".into()),
         // The bootstrap objects are created together.
-        part if !ready && STARTED.contains(&part) => Err("not finished".into()),
+        hook if !ready && STARTED.contains(&hook) => Err("not finished".into()),
         _ => Ok(()),
     }
 }
@@ -233,9 +233,9 @@ pub(crate) async fn answer(
         Some("readyz") => "readyz",
         _ => "healthz",
     };
-    let all = checks(endpoint);
-    if let Some(one) = parts.next() {
-        let check = all.into_iter().find(|c| *c == one)?;
+    let all_checks = checks(endpoint);
+    if let Some(requested) = parts.next() {
+        let check = all_checks.into_iter().find(|c| *c == requested)?;
         return Some(match run(endpoint, check, engine, health).await {
             Ok(()) => {
                 let mut r = respond::text(StatusCode::OK, "ok");
@@ -250,7 +250,7 @@ pub(crate) async fn answer(
     }
     let excluded: Vec<&str> = query.all("exclude").collect();
     let (mut lines, mut failed) = (String::new(), Vec::new());
-    for &check in &all {
+    for &check in &all_checks {
         if excluded.contains(&check) {
             lines.push_str(&format!("[+]{check} excluded: ok\n"));
             continue;
@@ -264,7 +264,7 @@ pub(crate) async fn answer(
             }
         }
     }
-    let unknown: Vec<&&str> = excluded.iter().filter(|e| !all.contains(e)).collect();
+    let unknown: Vec<&&str> = excluded.iter().filter(|e| !all_checks.contains(e)).collect();
     if !unknown.is_empty() {
         let names: Vec<String> = unknown.iter().map(|u| format!("{u:?}")).collect();
         lines.push_str(&format!(

@@ -157,26 +157,26 @@ fn selectors(label_selector: String, field_selector: String) -> Vec<(&'static st
 
 #[async_trait]
 impl Api for InProcessApi {
-    async fn call(&self, r: Request) -> Result<Bytes, CallError> {
-        let (method, content_type) = match r.verb {
+    async fn call(&self, request: Request) -> Result<Bytes, CallError> {
+        let (method, content_type) = match request.verb {
             Verb::Get => (Method::GET, ""),
             Verb::Create => (Method::POST, ""),
             Verb::Update => (Method::PUT, ""),
             Verb::Patch(kind) => (Method::PATCH, kind.content_type()),
             Verb::Delete => (Method::DELETE, ""),
         };
-        let mut query = r.query;
+        let mut query = request.query;
         // No component reads warnings.
         query.push(("fieldValidation", "Ignore".into()));
         let query = Query::from_pairs(query);
-        let path = ResourcePath::new(r.resource, r.namespace, r.name, r.subresource);
-        if let Some(service) = self.extension(r.resource) {
+        let path = ResourcePath::new(request.resource, request.namespace, request.name, request.subresource);
+        if let Some(service) = self.extension(request.resource) {
             let uri = path.uri(&query);
-            let answer = self.send_to_extension(&service, (method, &uri), content_type, r.body);
+            let answer = self.send_to_extension(&service, (method, &uri), content_type, request.body);
             return answer.await;
         }
         let (reply, _) = self
-            .dispatch(&method, &path, &query, content_type, r.body)
+            .dispatch(&method, &path, &query, content_type, request.body)
             .await?;
         match reply {
             Reply::Object(_, kind, object) => Ok(kind.encode_served(object)),
@@ -190,13 +190,13 @@ impl Api for InProcessApi {
     async fn list(
         &self,
         resource: &'static Resource,
-        p: ListParams,
+        params: ListParams,
     ) -> Result<ListPage, CallError> {
-        let mut query = selectors(p.label_selector, p.field_selector);
-        query.push(("limit", p.limit.to_string()));
-        query.push(("continue", p.continue_token));
+        let mut query = selectors(params.label_selector, params.field_selector);
+        query.push(("limit", params.limit.to_string()));
+        query.push(("continue", params.continue_token));
         let query = Query::from_pairs(query);
-        let path = collection(resource, p.namespace);
+        let path = collection(resource, params.namespace);
         if let Some(service) = self.extension(resource) {
             return self.list_from_extension(&service, &path.uri(&query)).await;
         }
@@ -216,14 +216,14 @@ impl Api for InProcessApi {
     async fn watch(
         &self,
         resource: &'static Resource,
-        p: WatchParams,
+        params: WatchParams,
     ) -> Result<WatchStream, CallError> {
-        let mut query = selectors(p.label_selector, p.field_selector);
+        let mut query = selectors(params.label_selector, params.field_selector);
         query.push(("watch", "true".into()));
         query.push(("allowWatchBookmarks", "true".into()));
-        query.push(("resourceVersion", p.resource_version));
+        query.push(("resourceVersion", params.resource_version));
         let query = Query::from_pairs(query);
-        let path = collection(resource, p.namespace);
+        let path = collection(resource, params.namespace);
         if let Some(service) = self.extension(resource) {
             return self.watch_extension(&service, &path.uri(&query)).await;
         }
@@ -235,9 +235,9 @@ impl Api for InProcessApi {
         }
         let start = (kind, watch, self.dispatcher.engine.progress_requests());
         let stream = futures::stream::unfold(start, |(kind, mut watch, mut requests)| async move {
-            let mut is_due = requests.has_changed().unwrap_or(false);
+            let mut is_bookmark_due = requests.has_changed().unwrap_or(false);
             let item = loop {
-                if is_due {
+                if is_bookmark_due {
                     // A call of `progress` asks every watch for a bookmark. The request is marked as seen before the bookmark's revision is
                     // read, so that a later request gets another bookmark.
                     requests.mark_unchanged();
@@ -253,7 +253,7 @@ impl Api for InProcessApi {
                         changed.ok()?;
                         // `changed` has marked the progress request as seen, but only the next bookmark satisfies it.
                         requests.mark_changed();
-                        is_due = true;
+                        is_bookmark_due = true;
                     }
                 }
             };

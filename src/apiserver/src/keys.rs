@@ -1,5 +1,5 @@
 //! Builds and parses the keys of the store. Objects are at `/registry/<group>/<plural>/[<namespace>/]<name>`, with `core` for the core
-//! group. The part after the resource's prefix, `[<namespace>/]<name>`, is called the object's *place*. No I/O.
+//! group. Some modules call the part after the resource's prefix, `[<namespace>/]<name>`, the object's *place*. No I/O.
 
 use bytes::Bytes;
 
@@ -67,9 +67,9 @@ pub(crate) fn object(prefix: &str, namespace: &str, name: &str) -> Bytes {
 pub(crate) fn split(key: &[u8]) -> Option<(&str, &str)> {
     let key = std::str::from_utf8(key).ok()?;
     let rest = key.strip_prefix(ROOT)?;
-    let group = rest.find('/')? + 1;
-    let plural = group + rest[group..].find('/')? + 1;
-    Some(key.split_at(ROOT.len() + plural))
+    let group_end = rest.find('/')? + 1;
+    let plural_end = group_end + rest[group_end..].find('/')? + 1;
+    Some(key.split_at(ROOT.len() + plural_end))
 }
 
 /// Splits the rest of a key into namespace and name.

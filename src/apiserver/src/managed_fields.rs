@@ -51,10 +51,10 @@ pub(crate) fn on_write(
     };
     if kind.is_converted_when_served() {
         let old = old.map(|o| kind.to_served_version(o));
-        let mut shown = kind.to_served_version(new);
-        managed::on_write(kind.schema(), old.as_ref(), &mut shown, &ctx);
+        let mut served = kind.to_served_version(new);
+        managed::on_write(kind.schema(), old.as_ref(), &mut served, &ctx);
         let meta = map_mut(new, &["metadata"]);
-        match shown.pointer("/metadata/managedFields") {
+        match served.pointer("/metadata/managedFields") {
             Some(m) => drop(meta.insert("managedFields".into(), m.clone())),
             None => drop(meta.remove("managedFields")),
         }
@@ -86,12 +86,12 @@ pub(crate) fn apply(
         versions,
     };
     let live = live.map(|l| kind.to_served_version(l));
-    let mut v =
+    let mut applied =
         managed::apply(kind.schema(), live.as_ref(), config, &ctx, force).map_err(
             |e| match &e {
                 ApplyError::Conflicts(conflicts) => {
-                    let mut s = ApiError::new(Reason::Conflict, e.to_string());
-                    s.0.causes = conflicts
+                    let mut conflict = ApiError::new(Reason::Conflict, e.to_string());
+                    conflict.0.causes = conflicts
                         .iter()
                         .map(|c| Cause {
                             reason: "FieldManagerConflict".into(),
@@ -99,7 +99,7 @@ pub(crate) fn apply(
                             field: c.field.clone(),
                         })
                         .collect();
-                    s
+                    conflict
                 }
                 ApplyError::BadRequest(_) => ApiError::bad_request(e.to_string()),
                 ApplyError::SchemaMismatch { .. } => ApiError::new(Reason::Unknown, e.to_string()),
@@ -108,16 +108,16 @@ pub(crate) fn apply(
     // Apply configurations lack the zero values of fields that upstream always serializes.
     match kind.custom() {
         None => {
-            kontiki_schema::check(kind.schema(), &mut v, Strictness::Ignore)
+            kontiki_schema::check(kind.schema(), &mut applied, Strictness::Ignore)
                 .map_err(|e| ApiError::bad_request(e.to_string()))?;
         }
         Some(custom) => {
             let (schema, expected) = (&custom.version().schema, schemas::expected(kind.resource));
-            kontiki_apiextensions::check_patched(&mut v, schema, expected, Strictness::Ignore)?;
+            kontiki_apiextensions::check_patched(&mut applied, schema, expected, Strictness::Ignore)?;
         }
     }
-    kind.to_engine_version_with_defaults(&mut v);
-    Ok(v)
+    kind.to_engine_version_with_defaults(&mut applied);
+    Ok(applied)
 }
 
 /// Restores the times of managed fields if the write changes nothing else.

@@ -109,15 +109,15 @@ impl MasterInformers {
             label_selector: format!("{}={}", IDENTITY.0, IDENTITY.1),
             ..Selection::default()
         };
-        let one = || Selection {
+        let by_name = || Selection {
             namespace: NAMESPACE.into(),
             field_selector: format!("metadata.name={NAME}"),
             ..Selection::default()
         };
         MasterInformers {
             leases: informers.get(known::leases(), leases, during),
-            slices: informers.get(known::endpointslices(), one(), during),
-            endpoints: informers.get(known::endpoints(), one(), during),
+            slices: informers.get(known::endpointslices(), by_name(), during),
+            endpoints: informers.get(known::endpoints(), by_name(), during),
         }
     }
 }
@@ -134,26 +134,26 @@ pub fn publish(
     members: Arc<dyn Members>,
     tasks: &Tasks,
 ) {
-    let read = MasterInformers::new(informers, tasks.token());
+    let cached = MasterInformers::new(informers, tasks.token());
     let changed = Arc::new(Notify::new());
     let wake = changed.clone();
-    read.leases.add_event_handler(move |_| wake.notify_one());
+    cached.leases.add_event_handler(move |_| wake.notify_one());
     let client = Client::new(api.clone(), MANAGER);
     let token = tasks.token().clone();
-    let since = Instant::now();
+    let leading_since = Instant::now();
     tasks.spawn("masters", async move {
         let reconcile_always = async {
             tokio::join!(
-                read.leases.wait_for_sync(),
-                read.slices.wait_for_sync(),
-                read.endpoints.wait_for_sync()
+                cached.leases.wait_for_sync(),
+                cached.slices.wait_for_sync(),
+                cached.endpoints.wait_for_sync()
             );
             loop {
                 let view = LeaderView {
                     contacts: members.last_contacts().await,
-                    leading_for: since.elapsed(),
+                    leading_for: leading_since.elapsed(),
                 };
-                if let Err(e) = reconcile(&read, &client, &view).await {
+                if let Err(e) = reconcile(&cached, &client, &view).await {
                     tracing::debug!(
                         error = chain(&e),
                         "the endpoints of the Service kubernetes are not reconciled yet"
@@ -174,23 +174,23 @@ pub fn publish(
 
 /// Publishes the reachable masters, and deletes the Leases of masters that have left the Raft cluster.
 async fn reconcile(
-    read: &MasterInformers,
+    cached: &MasterInformers,
     client: &Client,
     view: &LeaderView,
 ) -> Result<(), CallError> {
-    let leases = read.leases.list();
+    let leases = cached.leases.list();
     let registered: Vec<RegisteredMaster> = leases.iter().filter_map(|l| registered(l)).collect();
-    let slice = read.slices.get(NAMESPACE, NAME);
+    let slice = cached.slices.get(NAMESPACE, NAME);
     let listed = slice.as_deref().map(listed).unwrap_or_default();
     let plan = plan_masters(&registered, view, &listed);
     for lease in leases
         .iter()
         .filter(|l| plan.stale_leases.contains(&l.metadata.name))
     {
-        let m = &lease.metadata;
-        let options = DeleteOptions::for_uid(&m.uid).at_revision(&m.resource_version);
+        let metadata = &lease.metadata;
+        let options = DeleteOptions::for_uid(&metadata.uid).at_revision(&metadata.resource_version);
         match client
-            .delete(known::leases(), LEASES, &m.name, &options)
+            .delete(known::leases(), LEASES, &metadata.name, &options)
             .await
         {
             Err(e) if !e.is_not_found() && !e.is_conflict() => return Err(e),
@@ -201,38 +201,38 @@ async fn reconcile(
         return Ok(());
     };
     // A slice has one family of addresses, and one list of ports for all of them.
-    let alike = |a: &&SocketAddr| a.is_ipv4() == first.is_ipv4() && a.port() == first.port();
-    let addresses: Vec<SocketAddr> = plan.reachable.iter().filter(alike).copied().collect();
+    let fits_slice = |a: &&SocketAddr| a.is_ipv4() == first.is_ipv4() && a.port() == first.port();
+    let addresses: Vec<SocketAddr> = plan.reachable.iter().filter(fits_slice).copied().collect();
     if addresses.iter().copied().collect::<BTreeSet<_>>() != listed {
         // Done before the slice is written, because the old slice shows which addresses were masters.
         let removed = listed.iter().filter(|a| !addresses.contains(a));
         update_cluster_info(client, removed, first).await?;
-        let at = slice.as_deref().map(|s| &s.metadata);
+        let existing = slice.as_deref().map(|s| &s.metadata);
         let answer = write(
             client,
             known::endpointslices(),
-            at,
+            existing,
             kubernetes_endpoint_slice(&addresses),
         )
         .await?;
-        read.slices.observe_write(&answer);
-        let shown: Vec<String> = addresses.iter().map(ToString::to_string).collect();
+        cached.slices.observe_write(&answer);
+        let address_texts: Vec<String> = addresses.iter().map(ToString::to_string).collect();
         tracing::info!(
-            masters = shown.join(" "),
+            masters = address_texts.join(" "),
             "updated the endpoints of the Service kubernetes"
         );
     }
-    let endpoints = read.endpoints.get(NAMESPACE, NAME);
+    let endpoints = cached.endpoints.get(NAMESPACE, NAME);
     let subsets = subsets(&addresses);
     if endpoints
         .as_deref()
         .is_none_or(|e| json!(e.subsets) != subsets)
     {
-        let at = endpoints.as_deref().map(|e| &e.metadata);
+        let existing = endpoints.as_deref().map(|e| &e.metadata);
         let labels = json!({"endpointslice.kubernetes.io/skip-mirror": "true"});
         let body = json!({"metadata": {"name": NAME, "labels": labels}, "subsets": subsets});
-        let answer = write(client, known::endpoints(), at, body).await?;
-        read.endpoints.observe_write(&answer);
+        let answer = write(client, known::endpoints(), existing, body).await?;
+        cached.endpoints.observe_write(&answer);
     }
     Ok(())
 }
@@ -244,9 +244,9 @@ async fn update_cluster_info(
     mut removed: impl Iterator<Item = &SocketAddr>,
     reachable: SocketAddr,
 ) -> Result<(), CallError> {
-    let r = known::configmaps();
+    let configmaps = known::configmaps();
     let info: Value = match client
-        .get(r, CLUSTER_INFO_NAMESPACE, CLUSTER_INFO_NAME)
+        .get(configmaps, CLUSTER_INFO_NAMESPACE, CLUSTER_INFO_NAME)
         .await
     {
         Err(e) if e.is_not_found() => return Ok(()),
@@ -262,9 +262,9 @@ async fn update_cluster_info(
     let text = text.replace(&server(old), &server(&reachable));
     let resource_version = &info["metadata"]["resourceVersion"];
     let patch = json!({"metadata": {"resourceVersion": resource_version}, "data": {CLUSTER_INFO_KUBECONFIG: text}});
-    let at = (CLUSTER_INFO_NAMESPACE, CLUSTER_INFO_NAME);
+    let object_key = (CLUSTER_INFO_NAMESPACE, CLUSTER_INFO_NAME);
     client
-        .patch(r, at, "", PatchKind::Merge, &patch)
+        .patch(configmaps, object_key, "", PatchKind::Merge, &patch)
         .await
         .map(drop)
 }

@@ -109,53 +109,53 @@ pub(crate) struct ServerMetrics {
 }
 
 impl ServerMetrics {
-    pub(crate) fn new(all: &Metrics) -> ServerMetrics {
-        all.register(
+    pub(crate) fn new(registry: &Metrics) -> ServerMetrics {
+        registry.register(
             "kubernetes_build_info",
             "Always 1, with the version as labels",
             version::build_info(),
         );
-        let authentications: Family<ResultLabels, Gauge> = all.register(
+        let authentications: Family<ResultLabels, Gauge> = registry.register(
             "authentication_attempts",
             "Authenticated requests by result",
             Family::default(),
         );
-        let authorizations: Family<ResultLabels, Counter> = all.register(
+        let authorizations: Family<ResultLabels, Counter> = registry.register(
             "authorization_attempts",
             "Authorized requests by result",
             Family::default(),
         );
-        let in_flight: Family<KindLabels, Gauge> = all.register(
+        let in_flight: Family<KindLabels, Gauge> = registry.register(
             "apiserver_current_inflight_requests",
             "Requests being served",
             Family::default(),
         );
         let labels = |result| ResultLabels { result };
         ServerMetrics {
-            requests: RequestMetrics::new(all),
-            long_running: all.register(
+            requests: RequestMetrics::new(registry),
+            long_running: registry.register(
                 "apiserver_longrunning_requests",
                 "Watches, and connections to pods and nodes, that are being served",
                 Family::default(),
             ),
             in_flight: ["readOnly", "mutating"]
                 .map(|request_kind| in_flight.get_or_create_owned(&KindLabels { request_kind })),
-            watches: all.register(
+            watches: registry.register(
                 "apiserver_registered_watchers",
                 "Watches being served",
                 Gauge::default(),
             ),
-            watch_events: all.register(
+            watch_events: registry.register(
                 "apiserver_watch_events",
                 "Events that watches have sent",
                 Family::default(),
             ),
-            watch_event_sizes: all.register(
+            watch_event_sizes: registry.register(
                 "apiserver_watch_events_sizes",
                 "Sizes of the events that watches have sent, in bytes",
                 histograms(&WATCH_EVENTS),
             ),
-            connections: all.register(
+            connections: registry.register(
                 "apiserver_connections",
                 "Open connections",
                 Gauge::default(),
@@ -164,33 +164,33 @@ impl ServerMetrics {
                 .map(|r| authentications.get_or_create_owned(&labels(r))),
             authorizations: ["no-opinion", "allowed"]
                 .map(|r| authorizations.get_or_create_owned(&labels(r))),
-            certificates: all.register(
+            certificates: registry.register(
                 "apiserver_client_certificate_expiration_seconds",
                 "Time until the client certificate of a request expires",
                 AtomicHistogram::new(&CERTIFICATES),
             ),
-            transactions: all.register(
+            transactions: registry.register(
                 "etcd_request_duration_seconds",
                 "Time that a transaction of the store takes",
                 histograms(&REQUESTS),
             ),
-            objects: all.register(
+            objects: registry.register(
                 "apiserver_resource_objects",
                 "Stored objects",
                 Family::default(),
             ),
-            stored_objects: all.register(
+            stored_objects: registry.register(
                 "apiserver_storage_objects",
                 "Number of stored objects, labeled by resource.group",
                 Family::default(),
             ),
-            webhooks: WebhookMetrics::new(all),
-            handshakes_failed: all.register(
+            webhooks: WebhookMetrics::new(registry),
+            handshakes_failed: registry.register(
                 "apiserver_tls_handshake_errors",
                 "TLS handshakes that failed",
                 Counter::default(),
             ),
-            all: all.clone(),
+            all: registry.clone(),
         }
     }
 

@@ -116,48 +116,48 @@ fn format_of(media: &str) -> Option<Format> {
     }
 }
 
-/// Chooses the representation of a response. `tables` is whether the kind can be served as a Table or as partial metadata, `protobuf`
-/// whether it has a protobuf encoding.
+/// Chooses the representation of a response. `has_tables` is whether the kind can be served as a Table or as partial metadata,
+/// `has_protobuf` whether it has a protobuf encoding.
 ///
 /// # Errors
 /// 406 if the client accepts no supported representation.
 pub(crate) fn negotiate(
     accept: &str,
     query: &Query,
-    tables: bool,
-    protobuf: bool,
+    has_tables: bool,
+    has_protobuf: bool,
 ) -> Result<AcceptedMediaType, ApiError> {
-    let mut a = AcceptedMediaType::JSON;
-    a.include = match query.get("includeObject") {
+    let mut accepted = AcceptedMediaType::JSON;
+    accepted.include = match query.get("includeObject") {
         "None" => IncludeObject::None,
         "Object" => IncludeObject::Object,
         _ => IncludeObject::Metadata,
     };
     if accept.trim().is_empty() {
-        return Ok(a);
+        return Ok(accepted);
     }
-    for c in clauses(accept) {
-        let Some(format) = format_of(c.media) else {
+    for clause in clauses(accept) {
+        let Some(format) = format_of(clause.media) else {
             continue;
         };
-        let param = |name: &str| c.params.iter().find(|(k, _)| *k == name).map(|(_, v)| *v);
-        a.format = format;
+        let param = |name: &str| clause.params.iter().find(|(k, _)| *k == name).map(|(_, v)| *v);
+        accepted.format = format;
         let (kind, group, version) = (param("as"), param("g"), param("v"));
-        a.transform = match kind {
-            None if format == Format::Protobuf && !protobuf => continue,
+        accepted.transform = match kind {
+            None if format == Format::Protobuf && !has_protobuf => continue,
             None => Transform::None,
-            Some(_) if !tables || group != Some("meta.k8s.io") => continue,
+            Some(_) if !has_tables || group != Some("meta.k8s.io") => continue,
             Some("Table") => Transform::Table,
             Some("PartialObjectMetadata") => Transform::Partial,
             Some("PartialObjectMetadataList") => Transform::PartialList,
             Some(_) => continue,
         };
-        a.version = match version {
+        accepted.version = match version {
             Some("v1beta1") => "v1beta1",
             Some("v1") | None => "v1",
             Some(_) => continue,
         };
-        return Ok(a);
+        return Ok(accepted);
     }
     Err(not_acceptable())
 }

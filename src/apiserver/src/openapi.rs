@@ -138,17 +138,17 @@ impl OpenApi {
         let groups = kinds.custom().groups();
         let (group, served) = groups.get_key_value(group)?;
         let fingerprint = served.fingerprint;
-        let mut all = self.custom.lock();
-        all.retain(|group, _| groups.contains_key(group));
-        if let Some((of, documents)) = all.get(group)
-            && *of == fingerprint
+        let mut by_group = self.custom.lock();
+        by_group.retain(|group, _| groups.contains_key(group));
+        if let Some((built_from, documents)) = by_group.get(group)
+            && *built_from == fingerprint
         {
             return Some(documents.clone());
         }
         let definitions = kinds.definitions(&format!(".{group}"));
         let etag = Some(etag_of(fingerprint));
         let documents = Arc::new(Documents::new(&served.kinds, &definitions, etag));
-        all.insert(group, (fingerprint, documents.clone()));
+        by_group.insert(group, (fingerprint, documents.clone()));
         Some(documents)
     }
 
@@ -167,8 +167,8 @@ impl OpenApi {
     ) -> Document {
         let generation = kinds.generation();
         let mut latest = latest.lock();
-        if let Some((of, document)) = &*latest
-            && *of == generation
+        if let Some((built_from, document)) = &*latest
+            && *built_from == generation
         {
             return document.clone();
         }
@@ -192,20 +192,20 @@ impl OpenApi {
             .get(http::header::ACCEPT)
             .and_then(|a| a.to_str().ok())
             .unwrap_or_default();
-        let mut r = if PROTOBUF_V2.iter().any(|p| accept.contains(p)) {
-            let d = OpenApi::v2_document(&self.v2_protobuf, kinds, |api, others| {
+        let mut response = if PROTOBUF_V2.iter().any(|p| accept.contains(p)) {
+            let document = OpenApi::v2_document(&self.v2_protobuf, kinds, |api, others| {
                 api.v2_protobuf(others)
             });
-            self.document(&d, PROTOBUF_V2[1], headers)
+            self.document(&document, PROTOBUF_V2[1], headers)
         } else {
-            let d = OpenApi::v2_document(&self.v2, kinds, |api, others| api.v2(others));
-            self.document(&d, "application/json", headers)
+            let document = OpenApi::v2_document(&self.v2, kinds, |api, others| api.v2(others));
+            self.document(&document, "application/json", headers)
         };
-        r.headers_mut()
+        response.headers_mut()
             .append(VARY, HeaderValue::from_static("Accept-Encoding"));
-        r.headers_mut()
+        response.headers_mut()
             .append(VARY, HeaderValue::from_static("Accept"));
-        r
+        response
     }
 
     /// `/openapi/v3`: the index of the documents.
@@ -251,59 +251,59 @@ impl OpenApi {
         query: &Query,
         headers: &HeaderMap,
     ) -> Response<Body> {
-        let Some(d) = self.v3_document(kinds, name) else {
-            let mut r = Response::new(Body::empty());
-            *r.status_mut() = StatusCode::NOT_FOUND;
-            return r;
+        let Some(document) = self.v3_document(kinds, name) else {
+            let mut response = Response::new(Body::empty());
+            *response.status_mut() = StatusCode::NOT_FOUND;
+            return response;
         };
         let hash = query.get("hash");
-        if !hash.is_empty() && hash != d.etag {
-            let mut r = Response::new(Body::empty());
-            *r.status_mut() = StatusCode::MOVED_PERMANENTLY;
-            if let Ok(v) = HeaderValue::from_str(&format!("/openapi/v3/{name}?hash={}", d.etag)) {
-                r.headers_mut().insert(http::header::LOCATION, v);
+        if !hash.is_empty() && hash != document.etag {
+            let mut response = Response::new(Body::empty());
+            *response.status_mut() = StatusCode::MOVED_PERMANENTLY;
+            if let Ok(v) = HeaderValue::from_str(&format!("/openapi/v3/{name}?hash={}", document.etag)) {
+                response.headers_mut().insert(http::header::LOCATION, v);
             }
-            return r;
+            return response;
         }
-        let mut r = self.document(&d, "application/json", headers);
+        let mut response = self.document(&document, "application/json", headers);
         if !hash.is_empty() {
-            r.headers_mut()
+            response.headers_mut()
                 .insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
-            let year = self.started + jiff::SignedDuration::from_hours(24 * 365);
-            if let Ok(v) = HeaderValue::from_str(&http_date(year)) {
-                r.headers_mut().insert(http::header::EXPIRES, v);
+            let expires = self.started + jiff::SignedDuration::from_hours(24 * 365);
+            if let Ok(v) = HeaderValue::from_str(&http_date(expires)) {
+                response.headers_mut().insert(http::header::EXPIRES, v);
             }
         }
-        r.headers_mut()
+        response.headers_mut()
             .append(VARY, HeaderValue::from_static("Accept-Encoding"));
-        r.headers_mut()
+        response.headers_mut()
             .append(VARY, HeaderValue::from_static("Accept"));
-        r
+        response
     }
 
     fn document(
         &self,
-        d: &Document,
+        document: &Document,
         content_type: &'static str,
         headers: &HeaderMap,
     ) -> Response<Body> {
-        let etag = format!("\"{}\"", d.etag);
-        let known = headers
+        let etag = format!("\"{}\"", document.etag);
+        let is_cached_by_client = headers
             .get(IF_NONE_MATCH)
             .and_then(|v| v.to_str().ok())
             .is_some_and(|v| v.contains(&etag));
-        let mut r = if known {
-            let mut r = Response::new(Body::empty());
-            *r.status_mut() = StatusCode::NOT_MODIFIED;
-            r
+        let mut response = if is_cached_by_client {
+            let mut response = Response::new(Body::empty());
+            *response.status_mut() = StatusCode::NOT_MODIFIED;
+            response
         } else {
-            respond::with_content_type(StatusCode::OK, content_type, d.bytes.clone())
+            respond::with_content_type(StatusCode::OK, content_type, document.bytes.clone())
         };
         if let Ok(v) = HeaderValue::from_str(&etag) {
-            r.headers_mut().insert(ETAG, v);
+            response.headers_mut().insert(ETAG, v);
         }
-        self.dated(&mut r);
-        r
+        self.dated(&mut response);
+        response
     }
 
     fn dated(&self, response: &mut Response<Body>) {

@@ -65,17 +65,17 @@ impl WriteOptions {
     ) -> Result<WriteOptions, ApiError> {
         let mut errors = Vec::new();
         let dry_run = check_dry_run(query.all("dryRun"), &mut errors);
-        let given = query.get("fieldManager");
+        let given_manager = query.get("fieldManager");
         let path = Path::new("fieldManager");
-        if verb == WriteVerb::Apply && given.is_empty() {
+        if verb == WriteVerb::Apply && given_manager.is_empty() {
             errors.push(Error::required(&path, "is required for apply patch"));
         }
-        if given.len() > FIELD_MANAGER_BYTES_MAX {
+        if given_manager.len() > FIELD_MANAGER_BYTES_MAX {
             errors.push(Error::too_long(&path, FIELD_MANAGER_BYTES_MAX));
         }
-        if let Some((i, c)) = given.chars().enumerate().find(|(_, c)| c.is_control()) {
+        if let Some((i, c)) = given_manager.chars().enumerate().find(|(_, c)| c.is_control()) {
             let detail = format!("invalid character {c:?} (at position {i})");
-            errors.push(Error::invalid(&path, given, detail));
+            errors.push(Error::invalid(&path, given_manager, detail));
         }
         let field_validation = match query.get("fieldValidation") {
             "Ignore" => FieldValidation::Ignore,
@@ -105,10 +105,10 @@ impl WriteOptions {
                 &errors,
             ));
         }
-        let field_manager = if given.is_empty() {
+        let field_manager = if given_manager.is_empty() {
             manager_of(user_agent)
         } else {
-            given.to_owned()
+            given_manager.to_owned()
         };
         Ok(WriteOptions {
             dry_run,
@@ -133,9 +133,9 @@ fn manager_of(user_agent: &str) -> String {
 fn check_dry_run<'a>(values: impl Iterator<Item = &'a str>, errors: &mut Vec<Error>) -> bool {
     let values: Vec<&str> = values.collect();
     if values.iter().any(|v| *v != "All") {
-        let shown = Value::from(values.clone());
+        let invalid_value = Value::from(values.clone());
         let mut e = Error::not_supported(&Path::new("dryRun"), "", &["All"]);
-        e.value = Some(shown.to_string());
+        e.value = Some(invalid_value.to_string());
         errors.push(e);
     }
     !values.is_empty()
@@ -163,7 +163,7 @@ pub(crate) struct DeleteOptions {
 impl DeleteOptions {
     /// Options from the query, used where there is no body.
     pub(crate) fn from_query(query: &Query) -> Result<DeleteOptions, ApiError> {
-        let mut v = serde_json::Map::new();
+        let mut fields = serde_json::Map::new();
         let grace = query.get("gracePeriodSeconds");
         if !grace.is_empty() {
             let n: i64 = grace.parse().map_err(|_| {
@@ -171,25 +171,25 @@ impl DeleteOptions {
                     "strconv.ParseInt: parsing {grace:?}: invalid syntax"
                 ))
             })?;
-            v.insert("gracePeriodSeconds".into(), n.into());
+            fields.insert("gracePeriodSeconds".into(), n.into());
         }
         if query.has("orphanDependents") {
-            v.insert(
+            fields.insert(
                 "orphanDependents".into(),
                 query.flag("orphanDependents").into(),
             );
         }
         if query.has("propagationPolicy") {
-            v.insert(
+            fields.insert(
                 "propagationPolicy".into(),
                 query.get("propagationPolicy").into(),
             );
         }
         let dry: Vec<&str> = query.all("dryRun").collect();
         if !dry.is_empty() {
-            v.insert("dryRun".into(), Value::from(dry));
+            fields.insert("dryRun".into(), Value::from(dry));
         }
-        DeleteOptions::from_value(&Value::Object(v))
+        DeleteOptions::from_value(&Value::Object(fields))
     }
 
     /// Options from a body.

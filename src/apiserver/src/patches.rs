@@ -33,23 +33,23 @@ pub(crate) fn apply(
     validation: FieldValidation,
 ) -> Result<(Value, Vec<String>), ApiError> {
     let expected = schemas::expected(kind.resource);
-    let (mut v, mut warnings) = patched(
+    let (mut new, mut warnings) = patched(
         kind.schema(),
         kind.to_served_version(old),
         patch,
         validation,
     )?;
     match kind.custom() {
-        None => warnings.extend(check(kind.schema(), expected, &mut v, validation)?),
+        None => warnings.extend(check(kind.schema(), expected, &mut new, validation)?),
         Some(custom) => {
             let schema = &custom.version().schema;
             let checked =
-                kontiki_apiextensions::check_patched(&mut v, schema, expected, validation.into());
+                kontiki_apiextensions::check_patched(&mut new, schema, expected, validation.into());
             warnings.extend(checked?);
         }
     }
-    kind.to_engine_version_with_defaults(&mut v);
-    Ok((v, warnings))
+    kind.to_engine_version_with_defaults(&mut new);
+    Ok((new, warnings))
 }
 
 /// Applies a patch to an object that is never stored, such as a Scale.
@@ -100,12 +100,12 @@ fn patched(
 fn check(
     schema: &Schema,
     expected: Expected<'_>,
-    v: &mut Value,
+    object: &mut Value,
     validation: FieldValidation,
 ) -> Result<Vec<String>, ApiError> {
-    let managed = v.pointer("/metadata/managedFields");
-    let resets = managed.and_then(Value::as_array).is_some_and(Vec::is_empty);
-    let patched = std::mem::take(v);
+    let managed = object.pointer("/metadata/managedFields");
+    let resets_managed_fields = managed.and_then(Value::as_array).is_some_and(Vec::is_empty);
+    let patched = std::mem::take(object);
     let checked =
         kontiki_schema::decode_value(patched, &[], b"", schema, expected, validation.into());
     let Decoded { value, warnings } = checked.map_err(|e| {
@@ -118,15 +118,15 @@ fn check(
         let error = Error::new(ErrorKind::Invalid, &patch, None, why);
         ApiError::invalid("", "", "", &[error])
     })?;
-    *v = value;
-    if resets {
-        map_mut(v, &["metadata"]).insert("managedFields".into(), Value::Array(Vec::new()));
+    *object = value;
+    if resets_managed_fields {
+        map_mut(object, &["metadata"]).insert("managedFields".into(), Value::Array(Vec::new()));
     }
     Ok(warnings)
 }
 
 fn refused(e: &PatchError) -> ApiError {
-    let mut s = match e {
+    let mut error = match e {
         PatchError::Malformed(_) => ApiError::bad_request(e.to_string()),
         PatchError::TooManyOperations(_) => {
             return ApiError::new(
@@ -136,15 +136,15 @@ fn refused(e: &PatchError) -> ApiError {
         }
         // Upstream replaces the reason by this text.
         PatchError::DoesNotApply(_) | PatchError::TestFailed(_) => {
-            let mut s = ApiError::new(
+            let mut error = ApiError::new(
                 Reason::Invalid,
                 "the server rejected our request due to an error in our request",
             );
-            s.0.with_details = true;
-            s
+            error.0.with_details = true;
+            error
         }
         PatchError::Strategic(_) => ApiError::new(Reason::Unknown, e.to_string()),
     };
-    s.0.code = e.code();
-    s
+    error.0.code = e.code();
+    error
 }

@@ -25,16 +25,16 @@ pub(crate) fn follower(
 }
 
 impl CacheFollower for RbacFollower {
-    fn replaced(&self, all: &mut dyn Iterator<Item = &Entry>) {
+    fn replaced(&self, entries: &mut dyn Iterator<Item = &Entry>) {
         self.rbac
-            .replace(self.resource, &mut all.map(Entry::decode));
+            .replace(self.resource, &mut entries.map(Entry::decode));
     }
 
-    fn changed(&self, place: &str, new: Option<&Entry>) {
+    fn changed(&self, object_key: &str, new: Option<&Entry>) {
         if let Some(entry) = new {
             self.rbac.insert(self.resource, &entry.decode());
         } else {
-            let (namespace, name) = keys::split_namespaced_name(place);
+            let (namespace, name) = keys::split_namespaced_name(object_key);
             self.rbac.remove(self.resource, namespace, name);
         }
     }

@@ -216,13 +216,13 @@ impl Segments<'_> {
         if matches!(self.left, "" | "/") {
             return Ok(None);
         }
-        let next = self.left.strip_prefix('/').map(|left| {
-            let (part, left) = left.split_at(left.find('/').unwrap_or(left.len()));
-            self.left = left;
+        let next = self.left.strip_prefix('/').map(|rest| {
+            let (part, rest) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+            self.left = rest;
             percent_decode_str(part).decode_utf8_lossy().into_owned()
         });
-        let is_clear = |part: &String| !matches!(&**part, "" | "." | "..") && !part.contains('/');
-        match next.filter(is_clear) {
+        let is_unambiguous = |part: &String| !matches!(&**part, "" | "." | "..") && !part.contains('/');
+        match next.filter(is_unambiguous) {
             Some(part) => Ok(Some(part)),
             None => Err(ApiError::bad_request(format!(
                 "the path {:?} is ambiguous: a segment is empty, \".\" or \"..\", or contains a slash",

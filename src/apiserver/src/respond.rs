@@ -78,6 +78,7 @@ pub(crate) fn api_error(e: &ApiError) -> Response<Body> {
 pub(crate) fn negotiated_error(e: &ApiError, request: &HeaderMap) -> Response<Body> {
     let code = StatusCode::from_u16(e.code()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let accept = request.get(ACCEPT).and_then(|a| a.to_str().ok());
+    // A `Status` has no table, but a protobuf encoding.
     let accepted = negotiate(accept.unwrap_or_default(), &Query::default(), false, true);
     let format = accepted.map_or(Format::Json, |a| a.format);
     let status = e.0.to_value();

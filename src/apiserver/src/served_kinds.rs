@@ -63,8 +63,8 @@ impl ServedKinds {
                 cache: cache.clone(),
                 form: None,
             });
-            let same = by_plural.entry(resource.plural).or_default();
-            same.push(kind.clone());
+            let same_plural = by_plural.entry(resource.plural).or_default();
+            same_plural.push(kind.clone());
             built_in.push(kind);
         }
         ServedKinds {

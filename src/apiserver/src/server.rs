@@ -132,7 +132,7 @@ impl Server {
             not_after: validity.map(|v| v.not_after),
             address,
         });
-        let h2 = session.alpn_protocol() == Some(b"h2");
+        let is_http2 = session.alpn_protocol() == Some(b"h2");
         let connection = open.connection().clone();
         if matches!(client.certificate, ClientCertificate::Valid(_)) {
             connection.set_authenticated();
@@ -151,9 +151,9 @@ impl Server {
             })
         });
         let (alive, dropped) = oneshot::channel();
-        let http1 = (!h2).then(|| open.connection().clone());
+        let http1 = (!is_http2).then(|| open.connection().clone());
         let io = TokioIo::new(HeaderDeadline::new(stream, http1, alive));
-        if h2 {
+        if is_http2 {
             let streams = StreamTasks::default();
             let conn = hyper::server::conn::http2::Builder::new(streams.clone())
                 .timer(TokioTimer::new())
@@ -231,6 +231,7 @@ struct HeaderDeadline<S> {
     inner: S,
     /// `None` for HTTP/2.
     http1: Option<Arc<Connection>>,
+    /// How many of the first [`PREFACE_BYTES`] bytes have not arrived yet.
     missing: usize,
     deadline: Pin<Box<tokio::time::Sleep>>,
     /// Its receiver learns when the stream is dropped.

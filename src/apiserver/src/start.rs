@@ -326,7 +326,7 @@ impl ApiServer {
             &health,
             tasks,
         );
-        let (is_ready, token) = (health.clone(), tasks.token().clone());
+        let (task_health, token) = (health.clone(), tasks.token().clone());
         tasks.spawn_transient("apiserver bootstrap", async move {
             let engine = &router.dispatcher.engine;
             let mut backoff = Backoff::new(BOOTSTRAP_DELAY_INITIAL, BOOTSTRAP_DELAY_MAX);
@@ -337,7 +337,7 @@ impl ApiServer {
                     () = tokio::time::sleep(backoff.next_delay()) => {}
                 }
             }
-            is_ready.set_ready();
+            task_health.set_ready();
             tracing::info!("the API is ready");
             tokio::select! {
                 () = token.cancelled() => {}

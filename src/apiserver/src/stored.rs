@@ -96,12 +96,12 @@ fn write_fields_with(
     defaults: &[&EncodedDefault<'_>],
     depth: usize,
 ) {
-    let mut all: BTreeMap<&str, Vec<&EncodedDefault<'_>>> = BTreeMap::new();
-    all.extend(map.keys().map(|name| (name.as_str(), Vec::new())));
+    let mut defaults_by_field: BTreeMap<&str, Vec<&EncodedDefault<'_>>> = BTreeMap::new();
+    defaults_by_field.extend(map.keys().map(|name| (name.as_str(), Vec::new())));
     for default in defaults {
-        all.entry(default.path[depth]).or_default().push(default);
+        defaults_by_field.entry(default.path[depth]).or_default().push(default);
     }
-    for (name, defaults) in all {
+    for (name, defaults) in defaults_by_field {
         if depth == 0 && is_first(name) {
             continue;
         }
@@ -109,10 +109,10 @@ fn write_fields_with(
             out.push(b',');
         }
         match (map.get(name), &defaults[..]) {
-            (Some(Value::Object(below)), [_, ..]) => {
+            (Some(Value::Object(nested)), [_, ..]) => {
                 key(out, name);
                 out.push(b'{');
-                write_fields_with(out, below, &defaults, depth + 1);
+                write_fields_with(out, nested, &defaults, depth + 1);
                 out.push(b'}');
             }
             (Some(v), _) => write_field(out, name, v),
@@ -184,20 +184,20 @@ impl ServedJson {
         after: &[u8],
     ) -> Result<(ServedJson, Bytes), FormatError> {
         let (body_at, json) = open(stored)?;
-        let at = body_at + METADATA.len();
+        let insert_at = body_at + METADATA.len();
         let digits = revision.to_string();
         let mut out = BytesMut::with_capacity(
             before.len() + json.len() + REVISION.len() + digits.len() + 2 + after.len(),
         );
         out.put_slice(before);
-        out.put_slice(&json[..at]);
+        out.put_slice(&json[..insert_at]);
         out.put_slice(REVISION);
         out.put_slice(digits.as_bytes());
         out.put_slice(b"\",");
-        out.put_slice(&json[at..]);
+        out.put_slice(&json[insert_at..]);
         out.put_slice(after);
-        let all = out.freeze();
-        let bytes = all.slice(before.len()..all.len() - after.len());
+        let buffer = out.freeze();
+        let bytes = buffer.slice(before.len()..buffer.len() - after.len());
         let body_at = u16::try_from(body_at).map_err(|_| FormatError::Damaged)?;
         let digits = u8::try_from(digits.len()).expect("a u64 has 20 digits at most");
         Ok((
@@ -206,7 +206,7 @@ impl ServedJson {
                 body_at,
                 digits,
             },
-            all,
+            buffer,
         ))
     }
 

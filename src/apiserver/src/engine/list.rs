@@ -361,15 +361,15 @@ impl Engine {
     /// A page from the store's history.
     async fn page(
         &self,
-        start: &PageStart<'_>,
+        page_start: &PageStart<'_>,
         filter: &Filter,
         limit: usize,
         revision: Option<u64>,
     ) -> Result<List, PageError> {
-        let prefix = start.prefix();
+        let prefix = page_start.prefix();
         let mut range = Range::prefix(prefix.clone());
-        if !start.start.is_empty() {
-            range.start = range.start.max(format!("{prefix}{}", start.start).into());
+        if !page_start.start.is_empty() {
+            range.start = range.start.max(format!("{prefix}{}", page_start.start).into());
         }
         let mut at_revision = revision.map(Revision);
         let mut entries = Vec::new();
@@ -386,9 +386,9 @@ impl Engine {
             at_revision = Some(page.revision);
             let stored = page.kvs.iter().filter_map(|kv| {
                 let (_, object_key) = keys::split(&kv.key)?;
-                start.kind.cache.loaded_entry(object_key, kv)
+                page_start.kind.cache.loaded_entry(object_key, kv)
             });
-            let converted = self.converter.convert(start.kind, stored.collect()).await?;
+            let converted = self.converter.convert(page_start.kind, stored.collect()).await?;
             let total = converted.len();
             for (i, entry) in converted.into_iter().enumerate() {
                 if filter.matches(&entry) {
@@ -401,7 +401,7 @@ impl Engine {
                         Some(r) => i64::try_from(r).unwrap_or(INCONSISTENT),
                         None => i64::try_from(page.revision.0).unwrap_or(INCONSISTENT),
                     };
-                    let token = ContinueToken::encode(&relative_key(last, start.namespace), token_revision);
+                    let token = ContinueToken::encode(&relative_key(last, page_start.namespace), token_revision);
                     let remaining = reads_one_page.then_some(page.remaining);
                     return Ok(List {
                         entries,

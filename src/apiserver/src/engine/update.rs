@@ -103,36 +103,36 @@ impl Engine {
             };
             let object_key = (target.namespace, target.name);
             match plan {
-                UpdatePlan::Unchanged(v) => {
+                UpdatePlan::Unchanged(updated) => {
                     let needs_no_write = call.options.dry_run
-                        || !self.is_stored_differently(target.kind, object_key, &v).await?;
+                        || !self.is_stored_differently(target.kind, object_key, &updated).await?;
                     if needs_no_write {
                         return Ok(written(entry.bytes().clone()));
                     }
                     let extras = ExtraTxnParts::default();
-                    let put = self.put(target.kind, object_key, &v, entry.revision, extras, call);
+                    let put = self.put(target.kind, object_key, &updated, entry.revision, extras, call);
                     if let Some(object) = put.await?.done() {
                         return Ok(written(object));
                     }
                 }
-                UpdatePlan::Put(v, _) if call.options.dry_run => {
-                    return Ok(written(encode_unstored(v, entry.revision)));
+                UpdatePlan::Put(updated, _) if call.options.dry_run => {
+                    return Ok(written(encode_unstored(updated, entry.revision)));
                 }
-                UpdatePlan::Put(v, extras) => {
+                UpdatePlan::Put(updated, extras) => {
                     let put = self
-                        .put(target.kind, object_key, &v, entry.revision, extras, call)
+                        .put(target.kind, object_key, &updated, entry.revision, extras, call)
                         .await?;
                     if let Some(object) = put.done() {
                         return Ok(written(object));
                     }
                 }
-                UpdatePlan::Remove(v) => {
+                UpdatePlan::Remove(updated) => {
                     if call.options.dry_run
                         || self
                             .remove(target.kind, object_key, entry.revision, call)
                             .await?
                     {
-                        return Ok(written(encode_unstored(v, entry.revision)));
+                        return Ok(written(encode_unstored(updated, entry.revision)));
                     }
                 }
             }

@@ -73,7 +73,7 @@ impl Engine {
     pub(super) async fn put(
         &self,
         kind: &Kind,
-        place: ObjectName<'_>,
+        object_key: ObjectName<'_>,
         value: &Value,
         before: u64,
         extras: ExtraTxnParts,
@@ -83,7 +83,7 @@ impl Engine {
         let written = self
             .write(
                 kind,
-                place,
+                object_key,
                 Some((value, bytes.clone())),
                 before,
                 extras,
@@ -92,10 +92,10 @@ impl Engine {
             .await?;
         Ok(match written {
             WriteOutcome::Written(revision) => {
-                let entry = kind.cache.get(place.0, place.1);
+                let entry = kind.cache.get(object_key.0, object_key.1);
                 let entry = entry.filter(|e| e.revision == revision).unwrap_or_else(|| {
-                    let place = keys::namespaced_name(place.0, place.1);
-                    let written = kind.cache.entry(&place, &bytes, revision);
+                    let object_key = keys::namespaced_name(object_key.0, object_key.1);
+                    let written = kind.cache.entry(&object_key, &bytes, revision);
                     Arc::new(written.expect("it was just encoded"))
                 });
                 let entry = self.converter.convert_one(kind, entry).await?;
@@ -110,7 +110,7 @@ impl Engine {
     pub(super) async fn put_existing(
         &self,
         kind: &Kind,
-        place: ObjectName<'_>,
+        object_key: ObjectName<'_>,
         value: &Value,
         before: u64,
         call: &RequestContext<'_>,
@@ -119,7 +119,7 @@ impl Engine {
         let written = self
             .write(
                 kind,
-                place,
+                object_key,
                 Some((value, bytes)),
                 before,
                 ExtraTxnParts::default(),
@@ -143,13 +143,13 @@ impl Engine {
     pub(super) async fn is_stored_differently(
         &self,
         kind: &Kind,
-        place: ObjectName<'_>,
+        object_key: ObjectName<'_>,
         value: &Value,
     ) -> Result<bool, ApiError> {
         let Some(form) = &kind.form else {
             return Ok(false);
         };
-        let entry = kind.cache.get(place.0, place.1);
+        let entry = kind.cache.get(object_key.0, object_key.1);
         let form = form.form_id(kind.storage.version);
         let Some(entry) = entry.filter(|e| !e.has_form(form)) else {
             return Ok(false);
@@ -163,12 +163,12 @@ impl Engine {
     pub(super) async fn remove(
         &self,
         kind: &Kind,
-        place: ObjectName<'_>,
+        object_key: ObjectName<'_>,
         before: u64,
         call: &RequestContext<'_>,
     ) -> Result<bool, ApiError> {
         let written = self
-            .write(kind, place, None, before, ExtraTxnParts::default(), call)
+            .write(kind, object_key, None, before, ExtraTxnParts::default(), call)
             .await?;
         Ok(written.done().is_some())
     }
@@ -176,20 +176,21 @@ impl Engine {
     async fn write(
         &self,
         kind: &Kind,
-        place: ObjectName<'_>,
+        object_key: ObjectName<'_>,
+        // The object and its encoding; `None` deletes it.
         value: Option<(&Value, Bytes)>,
         before: u64,
         extras: ExtraTxnParts,
         call: &RequestContext<'_>,
     ) -> Result<WriteOutcome<u64>, ApiError> {
-        let key = keys::object(kind.cache.prefix(), place.0, place.1);
+        let key = keys::object(kind.cache.prefix(), object_key.0, object_key.1);
         // The index of the failed precondition identifies the cause.
         let mut preconditions = vec![Precondition::ModRevision {
             key: key.clone(),
             revision: Revision(before),
         }];
         preconditions.extend(call.fence.map(fence_unchanged));
-        let own = preconditions.len();
+        let extras_start = preconditions.len();
         preconditions.extend(extras.preconditions);
         if let (Some(form), Some(_)) = (&kind.form, &value) {
             preconditions.push(form.unchanged()?);
@@ -198,11 +199,11 @@ impl Engine {
         let mut txn = Txn { preconditions, ops };
         let new = value.as_ref().map(|(v, _)| *v);
         if kind.strategy.has_unique_allocations()
-            && !self.update_claims(kind, place, new, before, &mut txn)?
+            && !self.update_claims(kind, object_key, new, before, &mut txn)?
         {
             return Ok(WriteOutcome::Conflict);
         }
-        txn.ops.extend(additions(kind, place, new, before));
+        txn.ops.extend(additions(kind, object_key, new, before));
         let operation = match (&value, before) {
             (None, _) => "delete",
             (Some(_), 0) => "create",
@@ -222,7 +223,7 @@ impl Engine {
         match outcome.map_err(|e| unavailable(&e))? {
             TxnOutcome::Committed { revision } => Ok(WriteOutcome::Written(revision.0)),
             TxnOutcome::PreconditionFailed { index: 0, .. } => Ok(WriteOutcome::Conflict),
-            TxnOutcome::PreconditionFailed { index, .. } if index < own => Err(fence_conflict()),
+            TxnOutcome::PreconditionFailed { index, .. } if index < extras_start => Err(fence_conflict()),
             TxnOutcome::PreconditionFailed { .. } => Ok(WriteOutcome::PreconditionFailed),
         }
     }
@@ -232,7 +233,7 @@ impl Engine {
     fn update_claims(
         &self,
         kind: &Kind,
-        place: ObjectName<'_>,
+        object_key: ObjectName<'_>,
         new: Option<&Value>,
         before: u64,
         txn: &mut Txn,
@@ -243,25 +244,25 @@ impl Engine {
                 .into_iter()
                 .collect::<BTreeSet<_>>()
         };
-        let had = match kind.cache.get(place.0, place.1) {
+        let old_claims = match kind.cache.get(object_key.0, object_key.1) {
             _ if before == 0 => BTreeSet::new(),
             Some(e) if e.revision == before => claims(&e.decode()),
             _ => return Ok(false),
         };
-        let has = new.map(claims).unwrap_or_default();
+        let new_claims = new.map(claims).unwrap_or_default();
         let shared_prefix = kind.strategy.shares_allocations_with();
         let shared_prefix = shared_prefix.map(|(group, plural)| keys::resource(group, plural));
         let prefix = shared_prefix.as_deref().unwrap_or(kind.cache.prefix());
         let claim_key = |claim: &String| keys::claim(prefix, claim);
-        let own = Bytes::from(keys::namespaced_name(place.0, place.1));
-        for key in had.difference(&has).map(claim_key) {
+        let holder = Bytes::from(keys::namespaced_name(object_key.0, object_key.1));
+        for key in old_claims.difference(&new_claims).map(claim_key) {
             // A Service and an IPAddress object can have the same address, so the claim may be held by the other one.
-            if self.holder_of(&key)?.as_ref() == Some(&own) {
+            if self.holder_of(&key)?.as_ref() == Some(&holder) {
                 txn.ops.push(Op::Delete { key });
             }
         }
-        for claim in &has {
-            let (key, is_new) = (claim_key(claim), !had.contains(claim));
+        for claim in &new_claims {
+            let (key, is_new) = (claim_key(claim), !old_claims.contains(claim));
             // A claim that the object already had is restored if it is missing: earlier releases could lose claims. An updated IPAddress
             // object leaves the claim on its address to the Service that holds it.
             let can_be_held_by_other = !is_new || (before > 0 && shared_prefix.is_some());
@@ -270,7 +271,7 @@ impl Engine {
             }
             let absent = Precondition::Absent { key: key.clone() };
             txn.preconditions.push(absent);
-            let (value, ttl) = (own.clone(), None);
+            let (value, ttl) = (holder.clone(), None);
             txn.ops.push(Op::Put { key, value, ttl });
         }
         Ok(true)

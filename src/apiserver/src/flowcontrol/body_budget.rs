@@ -43,8 +43,8 @@ impl BodyBudget {
         let bytes = length.unwrap_or(BODY_BYTES_UNKNOWN);
         let bytes = bytes.clamp(BODY_BYTES_MIN, BODY_BYTES_UNKNOWN);
         let mut used = self.0.lock();
-        let own = used.by_user.get(user).copied().unwrap_or(0);
-        if own + bytes > BODIES_BYTES_MAX.saturating_sub(used.total) {
+        let user_bytes = used.by_user.get(user).copied().unwrap_or(0);
+        if user_bytes + bytes > BODIES_BYTES_MAX.saturating_sub(used.total) {
             return None;
         }
         used.total += bytes;
@@ -61,9 +61,9 @@ impl Drop for BodyReservation {
     fn drop(&mut self) {
         let mut used = self.budget.0.lock();
         used.total -= self.bytes;
-        if let Some(own) = used.by_user.get_mut(&self.user) {
-            *own -= self.bytes;
-            if *own == 0 {
+        if let Some(user_bytes) = used.by_user.get_mut(&self.user) {
+            *user_bytes -= self.bytes;
+            if *user_bytes == 0 {
                 used.by_user.remove(&self.user);
             }
         }

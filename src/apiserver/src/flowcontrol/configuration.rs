@@ -162,8 +162,8 @@ impl Configuration {
                 self.informer(plural).observe_write(&created);
             }
             Change::Update(plural, object) => {
-                let at = ("", name(&object));
-                let updated = client.update(resource(plural), at, "", &object).await?;
+                let object_key = ("", name(&object));
+                let updated = client.update(resource(plural), object_key, "", &object).await?;
                 self.informer(plural).observe_write(&updated);
             }
             Change::Delete(plural, object) => {

@@ -58,7 +58,7 @@ impl FlowControl {
         table(&rows)
     }
 
-    /// Queues without requests do not exist, and have no row.
+    /// The scheduler keeps only the queues that have requests, so idle queues have no row.
     fn dump_queues(&self) -> String {
         let mut rows = vec![row([
             "PriorityLevelName",
@@ -120,15 +120,15 @@ impl FlowControl {
             time.map_or_else(|_| NEVER.to_owned(), |t| t.to_string())
         };
         for level in self.scheduler.lock().levels() {
-            for (queue, place, scheduled) in level.requests() {
+            for (queue, position, scheduled) in level.requests() {
                 let request = &scheduled.request;
                 let queue = queue.map_or_else(|| "-1".to_owned(), |n| n.to_string());
-                let place = place.map_or_else(|| "-1".to_owned(), |n| n.to_string());
+                let position = position.map_or_else(|| "-1".to_owned(), |n| n.to_string());
                 let mut row = vec![
                     level.config().name.to_string(),
                     request.flow.schema.name.to_string(),
                     queue,
-                    place,
+                    position,
                     request.distinguisher.to_string(),
                     time(scheduled.arrived),
                     scheduled.seats.to_string(),

@@ -37,6 +37,6 @@ fn selects_few(field_selector: &str) -> bool {
         return false;
     }
     let selector = fields::Selector::parse(field_selector);
-    let names = |s: &fields::Selector, field| s.exact(field).is_some_and(|v| !v.is_empty());
-    selector.is_ok_and(|s| names(&s, "metadata.name") || names(&s, "spec.nodeName"))
+    let has_exact = |s: &fields::Selector, field| s.exact(field).is_some_and(|v| !v.is_empty());
+    selector.is_ok_and(|s| has_exact(&s, "metadata.name") || has_exact(&s, "spec.nodeName"))
 }

@@ -108,23 +108,23 @@ fn rejected_labels(schema: &FlowSchema, reason: RejectionReason) -> RejectedLabe
 }
 
 impl FlowControlMetrics {
-    pub(super) fn new(all: &Metrics) -> FlowControlMetrics {
+    pub(super) fn new(registry: &Metrics) -> FlowControlMetrics {
         let histogram: fn() -> Histogram = || Histogram::new(DURATION_BUCKETS);
         let flows = |name: &str, help| {
             let name = format!("apiserver_flowcontrol_{name}");
-            all.register(&name, help, Family::<FlowLabels, Gauge>::default())
+            registry.register(&name, help, Family::<FlowLabels, Gauge>::default())
         };
         let levels = |name: &str, help| {
             let name = format!("apiserver_flowcontrol_{name}");
-            all.register(&name, help, Family::<LevelLabels, Gauge>::default())
+            registry.register(&name, help, Family::<LevelLabels, Gauge>::default())
         };
         FlowControlMetrics {
-            dispatched: all.register(
+            dispatched: registry.register(
                 "apiserver_flowcontrol_dispatched_requests",
                 "Requests that were executed.",
                 Family::default(),
             ),
-            rejected: all.register(
+            rejected: registry.register(
                 "apiserver_flowcontrol_rejected_requests",
                 "Requests that were refused with 429.",
                 Family::default(),
@@ -136,12 +136,12 @@ impl FlowControlMetrics {
             ),
             executing: flows("current_executing_requests", "Requests that hold seats."),
             executing_seats: flows("current_executing_seats", "Seats in use."),
-            wait_time: all.register(
+            wait_time: registry.register(
                 "apiserver_flowcontrol_request_wait_duration_seconds",
                 "Time in a queue.",
                 Family::new_with_constructor(histogram),
             ),
-            execution_time: all.register(
+            execution_time: registry.register(
                 "apiserver_flowcontrol_request_execution_seconds",
                 "Time during which a request held its seats.",
                 Family::new_with_constructor(histogram),
@@ -212,11 +212,11 @@ impl FlowControlMetrics {
 
     /// Publishes the seat limits of all priority levels, and removes the series of deleted levels.
     pub(super) fn set_limits(&self, scheduler: &Scheduler<Arc<PendingRequest>>) {
-        let now = scheduler
+        let current = scheduler
             .levels()
             .map(|l| l.config().name.clone())
             .collect();
-        let before = std::mem::replace(&mut *self.levels.lock(), now);
+        let before = std::mem::replace(&mut *self.levels.lock(), current);
         for gone in before.difference(&self.levels.lock()) {
             let labels = level_labels(gone);
             for gauges in [

@@ -20,6 +20,7 @@ use crate::dispatch::resource_not_found;
 /// The maximum size of a watch event.
 const EVENT_BYTES_MAX: usize = 4 << 20;
 
+/// A transient error. Unless `method` is GET, it tells the caller that the request may have taken effect.
 fn unavailable(reason: String, method: &Method) -> CallError {
     CallError::Unavailable {
         reason,
@@ -29,9 +30,9 @@ fn unavailable(reason: String, method: &Method) -> CallError {
 
 /// The error for an unsuccessful response.
 fn refused(status: StatusCode, body: &[u8]) -> CallError {
-    let stated: Option<Value> = serde_json::from_slice(body).ok();
-    match stated.as_ref().and_then(Status::from_value) {
-        Some(stated) => CallError::Refused(ApiError(Box::new(stated))),
+    let api_status: Option<Value> = serde_json::from_slice(body).ok();
+    match api_status.as_ref().and_then(Status::from_value) {
+        Some(api_status) => CallError::Refused(ApiError(Box::new(api_status))),
         None if status == StatusCode::NOT_FOUND => CallError::Refused(resource_not_found()),
         None => unavailable(
             format!("the extension server answered {status}"),

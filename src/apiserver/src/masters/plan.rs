@@ -45,7 +45,7 @@ pub(super) fn plan_masters(
 ) -> MastersPlan {
     let mut plan = MastersPlan::default();
     for master in registered {
-        let lives = match (&view.contacts, master.member) {
+        let is_reachable = match (&view.contacts, master.member) {
             (Some(contacts), Some(id)) => match contacts.get(&id) {
                 None => {
                     plan.stale_leases.insert(master.lease.clone());
@@ -60,7 +60,7 @@ pub(super) fn plan_masters(
             // Without contact information no master is removed.
             _ => true,
         };
-        if lives {
+        if is_reachable {
             plan.reachable.insert(master.address);
         }
     }

@@ -67,19 +67,19 @@ impl Registration {
         let (lease, renewal) = (name_of(&master.name), tasks.child());
         let written: Arc<Mutex<Option<String>>> = Arc::default();
         let holder = format!("{lease}_{}", Uuid::new_v4());
-        let (c, w, master) = (client.clone(), written.clone(), master.clone());
+        let (task_client, written_uid, master) = (client.clone(), written.clone(), master.clone());
         let token = renewal.token().clone();
         let name = lease.clone();
         // The parent task group waits for the task, and the child group cancels it.
         tasks.spawn_transient("master-lease", async move {
-            let keep = async {
+            let renew = async {
                 let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
                 loop {
                     let now = object::micro_time_text(clock.now());
                     let lease = lease_of(&name, &holder, &master, &now);
-                    let pause = match write(&c, &name, &lease).await {
+                    let pause = match write(&task_client, &name, &lease).await {
                         Ok(answer) => {
-                            *w.lock() = Some(object::uid(&answer).to_owned());
+                            *written_uid.lock() = Some(object::uid(&answer).to_owned());
                             backoff.reset();
                             RENEW_INTERVAL
                         }
@@ -96,7 +96,7 @@ impl Registration {
             };
             tokio::select! {
                 () = token.cancelled() => {}
-                () = keep => {}
+                () = renew => {}
             }
         });
         Registration {
@@ -138,17 +138,18 @@ fn name_of(host: &str) -> String {
 /// RFC 4648's base32 in lower case, without padding.
 fn base32(bytes: &[u8]) -> String {
     const ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
-    let (mut out, mut bits, mut have) = (String::new(), 0_u32, 0_u32);
+    // Each character encodes five bits; `bit_count` is the number of bits in `bits` that are not encoded yet.
+    let (mut out, mut bits, mut bit_count) = (String::new(), 0_u32, 0_u32);
     for b in bytes {
         bits = (bits << 8) | u32::from(*b);
-        have += 8;
-        while have >= 5 {
-            have -= 5;
-            out.push(char::from(ALPHABET[(bits >> have & 31) as usize]));
+        bit_count += 8;
+        while bit_count >= 5 {
+            bit_count -= 5;
+            out.push(char::from(ALPHABET[(bits >> bit_count & 31) as usize]));
         }
     }
-    if have > 0 {
-        out.push(char::from(ALPHABET[(bits << (5 - have) & 31) as usize]));
+    if bit_count > 0 {
+        out.push(char::from(ALPHABET[(bits << (5 - bit_count) & 31) as usize]));
     }
     out
 }

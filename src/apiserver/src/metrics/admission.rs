@@ -89,35 +89,35 @@ fn text(b: bool) -> &'static str {
 }
 
 impl WebhookMetrics {
-    pub(crate) fn new(all: &Metrics) -> WebhookMetrics {
+    pub(crate) fn new(registry: &Metrics) -> WebhookMetrics {
         WebhookMetrics {
-            pod_security: PodSecurityMetrics::new(all),
-            plugins: all.register(
+            pod_security: PodSecurityMetrics::new(registry),
+            plugins: registry.register(
                 "apiserver_admission_controller_admission_duration_seconds",
                 "Time that an admission plugin takes",
                 histograms(&ADMISSION),
             ),
-            steps: all.register(
+            steps: registry.register(
                 "apiserver_admission_step_admission_duration_seconds",
                 "Time that all admission plugins take",
                 histograms(&ADMISSION),
             ),
-            durations: all.register(
+            durations: registry.register(
                 "apiserver_admission_webhook_admission_duration_seconds",
                 "Time that a call of a webhook takes",
                 histograms(&WEBHOOKS),
             ),
-            requests: all.register(
+            requests: registry.register(
                 "apiserver_admission_webhook_request",
                 "Calls of webhooks",
                 Family::default(),
             ),
-            rejections: all.register(
+            rejections: registry.register(
                 "apiserver_admission_webhook_rejection_count",
                 "Requests that were refused by a webhook, or because it could not be called",
                 Family::default(),
             ),
-            skipped: all.register(
+            skipped: registry.register(
                 "apiserver_admission_webhook_fail_open_count",
                 "Requests that were admitted although a webhook call failed (fail open)",
                 Family::default(),
@@ -234,12 +234,12 @@ impl StepTimer<'_> {
 
     /// Records the phase.
     pub(crate) fn ended(&self, is_rejected: bool) {
-        let all = self
+        let chain_row = self
             .metrics
             .known
             .last()
             .expect("the last entry is for all plugins");
-        let histogram = all[self.index + usize::from(is_rejected)].get_or_init(|| {
+        let histogram = chain_row[self.index + usize::from(is_rejected)].get_or_init(|| {
             let steps = &self.metrics.metrics.steps;
             steps.get_or_create_owned(&self.labels(is_rejected))
         });

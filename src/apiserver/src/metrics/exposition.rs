@@ -24,10 +24,10 @@ fn classic(text: &str) -> String {
     for line in text.lines().filter(|l| *l != "# EOF") {
         let mut words = line.splitn(4, ' ');
         match (words.next(), words.next(), words.next(), words.next()) {
-            (Some("#"), Some(what @ ("HELP" | "TYPE")), Some(name), Some(rest))
+            (Some("#"), Some(keyword @ ("HELP" | "TYPE")), Some(name), Some(rest))
                 if counters.contains(name) =>
             {
-                out.push_str(&format!("# {what} {name}_total {rest}\n"));
+                out.push_str(&format!("# {keyword} {name}_total {rest}\n"));
             }
             (Some("#"), Some("UNIT"), ..) => {}
             (Some("#"), Some("TYPE"), Some(name), Some("unknown")) => {

@@ -181,10 +181,10 @@ impl EncodeMetric for AtomicHistogram {
         let bounds = buckets.bounds.iter().map(|b| *b as f64 / buckets.unit);
         let bounds = bounds.chain([f64::INFINITY]);
         let counts = counts.iter().map(|c| c.load(Ordering::Relaxed));
-        let all: Vec<(f64, u64)> = bounds.zip(counts).collect();
-        let count = all.iter().map(|(_, count)| count).sum();
+        let bucket_counts: Vec<(f64, u64)> = bounds.zip(counts).collect();
+        let count = bucket_counts.iter().map(|(_, count)| count).sum();
         let sum = sum.load(Ordering::Relaxed) as f64 / buckets.unit;
-        encoder.encode_histogram::<NoLabelSet>(sum, count, &all, None)
+        encoder.encode_histogram::<NoLabelSet>(sum, count, &bucket_counts, None)
     }
 
     fn metric_type(&self) -> MetricType {

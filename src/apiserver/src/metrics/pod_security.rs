@@ -41,19 +41,19 @@ pub(crate) struct PodSecurityMetrics {
 }
 
 impl PodSecurityMetrics {
-    pub(crate) fn new(all: &Metrics) -> PodSecurityMetrics {
+    pub(crate) fn new(registry: &Metrics) -> PodSecurityMetrics {
         PodSecurityMetrics {
-            evaluations: all.register(
+            evaluations: registry.register(
                 "pod_security_evaluations",
                 "Evaluations of a policy, without exempt requests",
                 Family::default(),
             ),
-            exemptions: all.register(
+            exemptions: registry.register(
                 "pod_security_exemptions",
                 "Exempt requests",
                 Family::default(),
             ),
-            errors: all.register(
+            errors: registry.register(
                 "pod_security_errors",
                 "Errors that prevent a normal evaluation, such as malformed labels of a namespace",
                 Family::default(),

@@ -92,25 +92,25 @@ impl RequestSeries {
 }
 
 impl RequestMetrics {
-    pub(super) fn new(all: &Metrics) -> RequestMetrics {
+    pub(super) fn new(registry: &Metrics) -> RequestMetrics {
         RequestMetrics {
-            counts: all.register("apiserver_request", "Requests", Family::default()),
-            durations: all.register(
+            counts: registry.register("apiserver_request", "Requests", Family::default()),
+            durations: registry.register(
                 "apiserver_request_duration_seconds",
                 "Request latency, from the request headers to the response headers",
                 histograms(&REQUESTS),
             ),
-            service_level: all.register(
+            service_level: registry.register(
                 "apiserver_request_sli_duration_seconds",
                 "Request latency, excluding webhook calls and priority and fairness queues",
                 histograms(&SERVICE_LEVEL),
             ),
-            sizes: all.register(
+            sizes: registry.register(
                 "apiserver_response_sizes",
                 "Sizes of the responses to reads, in bytes",
                 histograms(&RESPONSES),
             ),
-            terminations: all.register(
+            terminations: registry.register(
                 "apiserver_request_terminations",
                 "Requests that were refused or ended to protect the server",
                 Family::default(),
@@ -165,12 +165,12 @@ impl RequestMetrics {
             let labels = DurationLabels { request, dry_run };
             self.durations.get_or_create_owned(&labels)
         });
-        let is_own = is_short && dry_run.is_empty();
+        let counts_for_sli = is_short && dry_run.is_empty();
         let is_read = matches!(request.verb, "GET" | "LIST");
         RequestSeries {
             count: self.counts.get_or_create_owned(&count),
             duration,
-            service_level: is_own.then(|| self.service_level.get_or_create_owned(&request)),
+            service_level: counts_for_sli.then(|| self.service_level.get_or_create_owned(&request)),
             size: is_read.then(|| self.sizes.get_or_create_owned(&request)),
         }
     }

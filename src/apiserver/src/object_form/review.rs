@@ -66,7 +66,7 @@ pub(super) fn parse_response(
     if is_checked && (api_version, kind) != (expected.as_str(), KIND) {
         let got = match api_version {
             "" => "/",
-            stated => stated,
+            other_version => other_version,
         };
         return Err(format!(
             "expected webhook response of {expected}, Kind={KIND}, got {got}, Kind={kind}"
@@ -75,10 +75,10 @@ pub(super) fn parse_response(
     let Some(response) = get(&review, &["response"]).filter(|r| !r.is_null()) else {
         return Err("no response provided".to_owned());
     };
-    let answered = text(response, &["uid"]);
-    if is_checked && answered != expected_uid {
+    let response_uid = text(response, &["uid"]);
+    if is_checked && response_uid != expected_uid {
         return Err(format!(
-            "expected response.uid={expected_uid:?}, got {answered:?}"
+            "expected response.uid={expected_uid:?}, got {response_uid:?}"
         ));
     }
     let status = text(response, &["result", "status"]);
@@ -126,22 +126,22 @@ pub(super) fn accept(
         let why = "invalid kind";
         return Err(format!("{why} (expected {expected}, received {kind})"));
     }
-    for (what, read_field) in [
+    for (field_name, read_field) in [
         ("name", name as fn(&Value) -> &str),
         ("namespace", namespace),
         ("UID", uid),
     ] {
         let (before, after) = (read_field(original), read_field(&converted));
         if before != after {
-            return Err(format!("must have the same {what}: {before} != {after}"));
+            return Err(format!("must have the same {field_name}: {before} != {after}"));
         }
     }
     let mut metadata = original["metadata"]
         .as_object()
         .cloned()
         .unwrap_or_default();
-    let answered = match converted.get_mut("metadata").map(Value::take) {
-        Some(Value::Object(answered)) => answered,
+    let new_metadata = match converted.get_mut("metadata").map(Value::take) {
+        Some(Value::Object(new_metadata)) => new_metadata,
         Some(other) => {
             let found = go_type(&other);
             return Err(format!(
@@ -151,7 +151,7 @@ pub(super) fn accept(
         None => return Err("missing metadata in converted object".to_owned()),
     };
     for field in ["labels", "annotations"] {
-        match answered.get(field) {
+        match new_metadata.get(field) {
             None | Some(Value::Null) => drop(metadata.remove(field)),
             Some(Value::Object(entries)) => {
                 check_entries(field, entries, metadata.get(field))?;

@@ -30,7 +30,7 @@ struct Check {
     level: Level,
     /// The check of `baseline` that this one replaces.
     replaces: Option<&'static str>,
-    /// The minor releases that introduced or changed the check, in ascending order.
+    /// The minor releases that introduced or changed the check, in ascending order, each with its function: 19 stands for v1.19.
     revisions: &'static [(u32, CheckFn)],
 }
 

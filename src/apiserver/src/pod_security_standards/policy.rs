@@ -98,14 +98,14 @@ pub(crate) struct NamespacePolicy {
 impl Default for NamespacePolicy {
     /// Everything is allowed.
     fn default() -> NamespacePolicy {
-        let all = LevelVersion {
+        let privileged = LevelVersion {
             level: Level::Privileged,
             version: Version::Latest,
         };
         NamespacePolicy {
-            enforce: all,
-            audit: all,
-            warn: all,
+            enforce: privileged,
+            audit: privileged,
+            warn: privileged,
         }
     }
 }

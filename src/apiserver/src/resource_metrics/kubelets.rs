@@ -28,7 +28,7 @@ pub(super) struct KubeletConnections {
     idle: Mutex<HashMap<String, UpstreamConnection>>,
 }
 
-/// The kubelets of all nodes that renew their lease.
+/// The kubelets of all nodes whose `Ready` condition is not `Unknown`.
 pub(super) fn reachable(objects: &dyn ObjectReader) -> Vec<Upstream> {
     let mut kubelets = Vec::new();
     objects.each("", "nodes", &mut |node| kubelets.extend(kubelet(node)));

@@ -125,9 +125,9 @@ fn metrics_of(
         let labels = labels.map(|(k, v)| (k.to_string(), Value::from(&**v)));
         metadata["labels"] = labels.collect::<Map<_, _>>().into();
     }
-    let at = Timestamp::from_millisecond(measured.measured_ms).unwrap_or(now);
+    let measured_at = Timestamp::from_millisecond(measured.measured_ms).unwrap_or(now);
     let window = duration_text(measured.window_ms);
-    Some(json!({"metadata": metadata, "timestamp": time_text(at), "window": window, key: value}))
+    Some(json!({"metadata": metadata, "timestamp": time_text(measured_at), "window": window, key: value}))
 }
 
 /// The 404 of upstream for this resource.
@@ -179,6 +179,7 @@ impl ResourceMetrics {
         if !path.subresource.is_empty() {
             return Ok(None);
         }
+        // Metrics have tables, but no protobuf encoding.
         let accepted = negotiate(accept, query, true, false)?;
         let now = self.engine.now();
         let answer = match verb {
@@ -208,18 +209,18 @@ impl ResourceMetrics {
     ) -> Result<Value, ApiError> {
         let kind = self.engine.kinds().stored("", &path.resource);
         let entry = kind.and_then(|k| k.cache.get(&path.namespace, &path.name));
-        let (entry, missing, name) = match measured {
+        let (entry, metrics_resource, name) = match measured {
             MeasuredResource::Nodes => (entry, "nodemetrics", path.name.clone()),
             MeasuredResource::Pods => {
                 // Like metrics-server, report only running pods.
-                let runs = |e: &_| text(&Entry::decode(e), &["status", "phase"]) == "Running";
+                let is_running = |e: &_| text(&Entry::decode(e), &["status", "phase"]) == "Running";
                 let name = format!("{}/{}", path.namespace, path.name);
-                (entry.filter(|e| runs(e)), "podmetrics", name)
+                (entry.filter(|e| is_running(e)), "podmetrics", name)
             }
         };
         let entry = entry.ok_or_else(|| not_found("", &path.resource, &path.name))?;
         let metrics = metrics_of(measured, &*self.usage().await, &entry, now);
-        let mut object = metrics.ok_or_else(|| not_found(METRICS.0, missing, &name))?;
+        let mut object = metrics.ok_or_else(|| not_found(METRICS.0, metrics_resource, &name))?;
         object["kind"] = kind_of(measured).into();
         object["apiVersion"] = api_version().into();
         Ok(object)

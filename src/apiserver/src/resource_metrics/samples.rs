@@ -91,11 +91,11 @@ impl NodeSample {
                 };
                 let containers = pods.entry((namespace, pod)).or_default();
                 let known = containers.iter().position(|(name, _)| *name == container);
-                let at = known.unwrap_or_else(|| {
+                let index = known.unwrap_or_else(|| {
                     containers.push((container, Sample::default()));
                     containers.len() - 1
                 });
-                (&mut containers[at].1, metric)
+                (&mut containers[index].1, metric)
             } else {
                 continue;
             };

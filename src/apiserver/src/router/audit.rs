@@ -23,8 +23,8 @@ pub(super) struct Client<'a> {
 
 /// The audit ID of a request: the value of its `Audit-Id` header, or a new one.
 pub(super) fn id(headers: &HeaderMap) -> HeaderValue {
-    let own = headers.get(AUDIT_ID).filter(|id| !id.is_empty()).cloned();
-    let mut id = own.unwrap_or_else(|| {
+    let sent_id = headers.get(AUDIT_ID).filter(|id| !id.is_empty()).cloned();
+    let mut id = sent_id.unwrap_or_else(|| {
         let id = crate::uid::random();
         HeaderValue::try_from(id).expect("it has no control characters")
     });

@@ -113,16 +113,16 @@ impl Router {
     }
 
     /// Serves an OpenAPI document. It is generated outside of the async runtime, because that can be slow.
-    async fn answer_openapi(&self, path: &str, q: &Query, headers: &HeaderMap) -> Response<Body> {
+    async fn answer_openapi(&self, path: &str, query: &Query, headers: &HeaderMap) -> Response<Body> {
         let (openapi, engine) = (self.openapi.clone(), self.dispatcher.engine.clone());
-        let (path, q, headers) = (path.to_owned(), q.clone(), headers.clone());
+        let (path, query, headers) = (path.to_owned(), query.clone(), headers.clone());
         let answer = tokio::task::spawn_blocking(move || {
             let kinds = engine.kinds();
             match path.trim_end_matches('/') {
                 "/openapi/v2" => openapi.v2(kinds, &headers),
                 "/openapi/v3" => openapi.v3_index(kinds),
                 path => match path.strip_prefix("/openapi/v3/") {
-                    Some(name) => openapi.v3(kinds, name, &q, &headers),
+                    Some(name) => openapi.v3(kinds, name, &query, &headers),
                     None => respond::page_not_found(),
                 },
             }
@@ -135,26 +135,27 @@ impl Router {
     fn answer_discovery(&self, parts: &[&str], headers: &HeaderMap) -> Response<Body> {
         let accept = headers
             .get(ACCEPT)
-            .and_then(|a| a.to_str().ok())
+            .and_then(|accepted| accepted.to_str().ok())
             .unwrap_or_default();
-        let whole = matches!(parts, ["api"] | ["apis"]);
+        let is_root = matches!(parts, ["api"] | ["apis"]);
         let compact = accept.replace(' ', "");
         let discovery = self.discovery();
-        if whole && compact.contains(AGGREGATED) {
+        if is_root && compact.contains(AGGREGATED) {
             let v = discovery.aggregated(parts == ["api"]);
-            let mut r = respond::json_value(StatusCode::OK, v);
-            let h = r.headers_mut();
-            h.insert(CONTENT_TYPE, HeaderValue::from_static(AGGREGATED));
-            h.insert(VARY, HeaderValue::from_static("Accept"));
-            h.insert(CACHE_CONTROL, HeaderValue::from_static("public"));
+            let mut response = respond::json_value(StatusCode::OK, v);
+            let response_headers = response.headers_mut();
+            response_headers.insert(CONTENT_TYPE, HeaderValue::from_static(AGGREGATED));
+            response_headers.insert(VARY, HeaderValue::from_static("Accept"));
+            response_headers.insert(CACHE_CONTROL, HeaderValue::from_static("public"));
             let etag = format!("\"{:016X}\"", fingerprint(v));
             if let Ok(v) = HeaderValue::from_str(&etag) {
-                h.insert(ETAG, v);
+                response_headers.insert(ETAG, v);
             }
-            return r;
+            return response;
         }
-        let a = match negotiate::negotiate(accept, &Query::default(), false, true) {
-            Ok(a) => a,
+        // Discovery documents have no tables, but a protobuf encoding.
+        let accepted = match negotiate::negotiate(accept, &Query::default(), false, true) {
+            Ok(accepted) => accepted,
             Err(e) => return respond::api_error(&e),
         };
         let found = match *parts {
@@ -166,7 +167,7 @@ impl Router {
                 None => return respond::page_not_found(),
             },
             ["apis", group, version] => match discovery.resources(group, version) {
-                Some(r) => Some(r.clone()),
+                Some(response) => Some(response.clone()),
                 None if self.dispatcher.engine.kinds().has_built_in_group(group) => None,
                 None => return respond::page_not_found(),
             },
@@ -179,7 +180,7 @@ impl Router {
                     StatusCode::OK,
                     &v,
                     &ResponseFormat {
-                        accepted: a,
+                        accepted: accepted,
                         gzip: false,
                         now,
                     },

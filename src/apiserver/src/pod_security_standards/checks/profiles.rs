@@ -54,24 +54,24 @@ pub(super) fn app_armor(pod: PodParts<'_>) -> Option<Violation> {
     let annotated =
         annotated.filter_map(|(key, v)| Some((key, v.as_str().filter(|v| !is_allowed(v))?)));
     let annotated: BTreeSet<String> = annotated.map(|(key, v)| format!("{key}={v:?}")).collect();
-    let noted = (!annotated.is_empty()).then(|| plural("annotation", annotated.len()));
+    let annotation_noun = (!annotated.is_empty()).then(|| plural("annotation", annotated.len()));
     let violators: Vec<String> = describe_violators(is_pod_bad, &containers)
         .into_iter()
-        .chain(noted)
+        .chain(annotation_noun)
         .collect();
-    let all: Vec<&str> = values
+    let bad_values: Vec<&str> = values
         .into_iter()
         .chain(annotated.iter().map(String::as_str))
         .collect();
     (!violators.is_empty()).then(|| Violation {
-        reason: match all.len() {
+        reason: match bad_values.len() {
             1 => "forbidden AppArmor profile",
             _ => "forbidden AppArmor profiles",
         },
         detail: format!(
             "{} must not set AppArmor profile type to {}",
             violators.join(" and "),
-            quoted(all)
+            quoted(bad_values)
         ),
     })
 }

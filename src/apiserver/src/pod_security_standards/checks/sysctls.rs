@@ -21,11 +21,11 @@ const SAFE: [&str; 12] = [
     "net.ipv4.tcp_wmem",
 ];
 
-/// Allows the first `n` of the safe parameters.
-pub(super) fn forbidden(pod: PodParts<'_>, n: usize) -> Option<Violation> {
-    let all = list(pod.spec, &["securityContext", "sysctls"]).iter();
-    let names = all.map(|s| text(s, &["name"]));
-    let names: Vec<&str> = names.filter(|name| !SAFE[..n].contains(name)).collect();
+/// Reports the sysctls that are not among the first `safe_count` of [`SAFE`].
+pub(super) fn forbidden(pod: PodParts<'_>, safe_count: usize) -> Option<Violation> {
+    let sysctls = list(pod.spec, &["securityContext", "sysctls"]).iter();
+    let names = sysctls.map(|s| text(s, &["name"]));
+    let names: Vec<&str> = names.filter(|name| !SAFE[..safe_count].contains(name)).collect();
     (!names.is_empty()).then(|| Violation {
         reason: "forbidden sysctls",
         detail: names.join(", "),

@@ -23,17 +23,17 @@ pub(super) fn non_root(pod: PodParts<'_>) -> Option<Violation> {
         })
     };
     let pod_setting = setting(pod.spec);
-    let allowing = pod.containers_where(|c| setting(c) == Some(false));
-    if let Some(violators) = describe_violators(pod_setting == Some(false), &allowing) {
+    let allowing_root = pod.containers_where(|c| setting(c) == Some(false));
+    if let Some(violators) = describe_violators(pod_setting == Some(false), &allowing_root) {
         return violation(format!(
             "{violators} must not set securityContext.runAsNonRoot=false"
         ));
     }
-    let silent = pod.containers_where(|c| setting(c).is_none() && pod_setting.is_none());
-    if silent.is_empty() {
+    let unset = pod.containers_where(|c| setting(c).is_none() && pod_setting.is_none());
+    if unset.is_empty() {
         return None;
     }
-    let names = named("container", &silent);
+    let names = named("container", &unset);
     violation(format!(
         "pod or {names} must set securityContext.runAsNonRoot=true"
     ))
