@@ -246,18 +246,18 @@ async fn forward(
     ))
 }
 
-/// Converts the response of another server for the client. After an upgrade the bytes are copied in both directions; `held` contains the
-/// request's audit record and is kept until the copying ends.
+/// Converts the response of another server for the client. After an upgrade the bytes are copied in both directions; `extensions` contains
+/// the request's audit record and is kept until the copying ends.
 pub(crate) fn relay_response(
     tasks: &Tasks,
     client: Option<OnUpgrade>,
-    held: Extensions,
+    extensions: Extensions,
     mut answer: Response<Incoming>,
 ) -> Response<Body> {
     if let (StatusCode::SWITCHING_PROTOCOLS, Some(client)) = (answer.status(), client) {
         let backend = hyper::upgrade::on(&mut answer);
         tasks.spawn_transient("upgraded stream", async move {
-            let _held = held;
+            let _extensions = extensions;
             let (Ok(client), Ok(backend)) = tokio::join!(client, backend) else {
                 return;
             };

@@ -44,27 +44,27 @@ fn with_field(mut object: Value, name: &str, value: Value) -> Value {
 
 fn row(
     strategy: &dyn Strategy,
-    o: Value,
+    object: Value,
     accepted: &AcceptedMediaType,
     now: jiff::Timestamp,
 ) -> Value {
-    let cells = strategy.row(&o, now);
+    let cells = strategy.row(&object, now);
     let mut row = with_field(json!({}), "cells", cells.into());
-    let conditions = strategy.row_conditions(&o);
+    let conditions = strategy.row_conditions(&object);
     if !conditions.is_empty() {
         row["conditions"] = conditions.into();
     }
     match accepted.include {
         IncludeObject::None => row["object"] = Value::Null,
-        IncludeObject::Metadata => row["object"] = partial_metadata(strategy, o, accepted),
-        IncludeObject::Object => row["object"] = o,
+        IncludeObject::Metadata => row["object"] = partial_metadata(strategy, object, accepted),
+        IncludeObject::Object => row["object"] = object,
     }
     row
 }
 
 /// The object's metadata alone.
-fn partial_metadata(strategy: &dyn Strategy, mut o: Value, accepted: &AcceptedMediaType) -> Value {
-    let meta = o.get_mut("metadata");
+fn partial_metadata(strategy: &dyn Strategy, mut object: Value, accepted: &AcceptedMediaType) -> Value {
+    let meta = object.get_mut("metadata");
     let mut meta = meta.map_or_else(|| Value::Object(Map::new()), Value::take);
     // Upstream adds these annotations only when it encodes a whole object, so its `PartialObjectMetadata` lacks them.
     for annotation in strategy.encoded_annotations() {
@@ -89,21 +89,21 @@ fn remove_annotation(meta: &mut Value, key: &str) {
 /// The requested representation of an object.
 pub(crate) fn transformed(
     strategy: &dyn Strategy,
-    o: Value,
+    value: Value,
     accepted: &AcceptedMediaType,
     now: jiff::Timestamp,
 ) -> Value {
     match accepted.transform {
-        Transform::None => o,
-        Transform::Partial | Transform::PartialList => partial_metadata(strategy, o, accepted),
+        Transform::None => value,
+        Transform::Partial | Transform::PartialList => partial_metadata(strategy, value, accepted),
         Transform::Table => {
-            let revision = object::text(&o, &["metadata", "resourceVersion"]);
+            let revision = object::text(&value, &["metadata", "resourceVersion"]);
             let meta = if revision.is_empty() {
                 json!({})
             } else {
                 json!({"resourceVersion": revision})
             };
-            table(strategy, [o], &meta, accepted, now, true)
+            table(strategy, [value], &meta, accepted, now, true)
         }
     }
 }

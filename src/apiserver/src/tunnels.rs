@@ -66,14 +66,14 @@ impl Tunnel {
 impl Tunnels {
     /// The newest open tunnel of a node.
     pub(crate) fn newest_for_node(&self, node: &str) -> Option<Arc<Tunnel>> {
-        let all = self.0.lock();
-        let open = all.get(node)?.iter().rfind(|t| !t.dialer.is_closed());
+        let by_node = self.0.lock();
+        let open = by_node.get(node)?.iter().rfind(|t| !t.dialer.is_closed());
         open.cloned()
     }
 
     fn add(&self, node: &str, tunnel: Arc<Tunnel>) -> Result<(), ApiError> {
-        let mut all = self.0.lock();
-        let node_tunnels = all.entry(node.to_owned()).or_default();
+        let mut by_node = self.0.lock();
+        let node_tunnels = by_node.entry(node.to_owned()).or_default();
         node_tunnels.retain(|t| !t.dialer.is_closed());
         if node_tunnels.len() >= TUNNELS_PER_NODE_MAX {
             return Err(ApiError::too_many_requests("too many tunnels", 1));
@@ -83,11 +83,11 @@ impl Tunnels {
     }
 
     fn remove(&self, node: &str, tunnel: &Arc<Tunnel>) {
-        let mut all = self.0.lock();
-        if let Some(node_tunnels) = all.get_mut(node) {
+        let mut by_node = self.0.lock();
+        if let Some(node_tunnels) = by_node.get_mut(node) {
             node_tunnels.retain(|t| !Arc::ptr_eq(t, tunnel));
             if node_tunnels.is_empty() {
-                all.remove(node);
+                by_node.remove(node);
             }
         }
     }
@@ -111,19 +111,19 @@ impl Tunnels {
             return respond::api_error(&ApiError::bad_request(why));
         }
         let connection = hyper::upgrade::on(&mut req);
-        let (tunnels, own) = (self.clone(), tasks.clone());
+        let (tunnels, task_group) = (self.clone(), tasks.clone());
         tasks.spawn_transient("node tunnel", async move {
-            let group = own.token().clone();
+            let token = task_group.token().clone();
             let run = async {
                 match connection.await {
-                    Ok(io) => tunnels.run(&node, TokioIo::new(io), expiry, &own).await,
+                    Ok(io) => tunnels.run(&node, TokioIo::new(io), expiry, &task_group).await,
                     Err(e) => {
                         tracing::debug!(node, error = chain(&e), "a tunnel could not be opened");
                     }
                 }
             };
             tokio::select! {
-                () = group.cancelled() => {}
+                () = token.cancelled() => {}
                 () = run => {}
             }
         });
@@ -144,7 +144,7 @@ impl Tunnels {
         tasks: &Tasks,
     ) {
         let tasks = tasks.child();
-        let (dialer, life) = match Dialer::start(io, &tasks).await {
+        let (dialer, connection) = match Dialer::start(io, &tasks).await {
             Ok(started) => started,
             Err(e) => {
                 tracing::debug!(node, error = chain(&e), "a tunnel could not be opened");
@@ -161,7 +161,7 @@ impl Tunnels {
         }
         tracing::debug!(node, "a tunnel is open");
         tokio::select! {
-            () = life => {}
+            () = connection => {}
             // The cancellation also ends the open connections, which would keep the node from opening a new tunnel.
             () = expiry => tasks.token().cancel(),
         }
@@ -175,8 +175,8 @@ pub(crate) async fn expiry(not_after: Option<Timestamp>, clock: Arc<dyn Clock>) 
     let Some(not_after) = not_after else {
         return std::future::pending().await;
     };
-    while let Ok(left) = Duration::try_from(not_after.duration_since(clock.now())) {
-        tokio::time::sleep(left.min(EXPIRY_CHECK_INTERVAL)).await;
+    while let Ok(remaining) = Duration::try_from(not_after.duration_since(clock.now())) {
+        tokio::time::sleep(remaining.min(EXPIRY_CHECK_INTERVAL)).await;
     }
 }
 

@@ -14,7 +14,7 @@ const MINOR: &str = "36";
 
 /// Whether a minor version of Kubernetes is newer than the one that is served.
 pub(crate) fn is_newer_than_served(minor: u32) -> bool {
-    MINOR.parse().is_ok_and(|own: u32| minor > own)
+    MINOR.parse().is_ok_and(|served: u32| minor > served)
 }
 
 /// The labels of `kubernetes_build_info`.

@@ -40,21 +40,21 @@ impl WatchEncoder {
 
     pub(crate) fn encode(&mut self, item: &WatchItem) -> Bytes {
         match item {
-            WatchItem::Event(d)
+            WatchItem::Event(delivery)
                 if self.accepted.is_plain_json() && !self.kind.is_converted_when_served() =>
             {
-                d.frame()
+                delivery.frame()
             }
-            WatchItem::Event(d) => {
+            WatchItem::Event(delivery) => {
                 let is_shared = self.accepted.format == Format::Protobuf
                     && self.accepted.transform == Transform::None
                     && !self.kind.is_converted_when_served();
                 let mut encode = || {
-                    let v = self.kind.decode_served(&d.object());
-                    self.event(d.kind.as_str(), v)
+                    let v = self.kind.decode_served(&delivery.object());
+                    self.event(delivery.kind.as_str(), v)
                 };
                 if is_shared {
-                    d.protobuf_frame(encode)
+                    delivery.protobuf_frame(encode)
                 } else {
                     encode()
                 }
@@ -75,35 +75,35 @@ impl WatchEncoder {
         }
     }
 
-    fn event(&mut self, kind: &str, v: Value) -> Bytes {
-        let first = std::mem::take(&mut self.first);
-        let v = match self.accepted.transform {
+    fn event(&mut self, kind: &str, object: Value) -> Bytes {
+        let with_columns = std::mem::take(&mut self.first);
+        let object = match self.accepted.transform {
             Transform::Table => {
-                let revision = v
+                let revision = object
                     .pointer("/metadata/resourceVersion")
                     .cloned()
                     .unwrap_or_default();
                 let bookmark = kind == "BOOKMARK";
-                let rows = if bookmark { vec![] } else { vec![v] };
+                let rows = if bookmark { vec![] } else { vec![object] };
                 table::table(
                     &*self.kind.strategy,
                     rows,
                     &json!({"resourceVersion": revision}),
                     &self.accepted,
                     self.clock.now(),
-                    first,
+                    with_columns,
                 )
             }
-            _ => table::transformed(&*self.kind.strategy, v, &self.accepted, self.clock.now()),
+            _ => table::transformed(&*self.kind.strategy, object, &self.accepted, self.clock.now()),
         };
         if self.accepted.format == Format::Protobuf {
             // The error is JSON, which every client reads.
-            return match schemas::protobuf(&v) {
+            return match schemas::protobuf(&object) {
                 Ok(b) => kontiki_schema::protobuf::watch_frame(kind, &b).into(),
                 Err(e) => error_event(&e),
             };
         }
-        format!("{{\"type\":\"{kind}\",\"object\":{v}}}\n").into()
+        format!("{{\"type\":\"{kind}\",\"object\":{object}}}\n").into()
     }
 }
 

@@ -87,14 +87,14 @@ impl Authorizer {
         attributes: &Attributes<'_>,
         objects: &dyn ConsistentReader,
     ) -> Decision {
-        let known = objects.applied_revision();
+        let applied_before = objects.applied_revision();
         let decision = self.decide(user, attributes, objects);
         // Anonymous requests must not trigger Raft quorum reads.
         if decision.is_allowed() || user.is_in(UNAUTHENTICATED) {
             return decision;
         }
         let newest = tokio::time::timeout(READ_INDEX_TIME_MAX, objects.read_index()).await;
-        if matches!(newest, Ok(Ok(revision)) if revision > known) {
+        if matches!(newest, Ok(Ok(revision)) if revision > applied_before) {
             return self.decide(user, attributes, objects);
         }
         decision

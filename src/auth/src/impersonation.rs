@@ -46,11 +46,11 @@ pub async fn impersonate(
     if let Some(Ok(allowed)) = constrained() {
         return Ok(allowed);
     }
-    for a in required_permissions(&impersonated) {
-        if let Decision::Denied(reason) = authorizer.authorize(&user, &a, objects).await {
+    for permission in required_permissions(&impersonated) {
+        if let Decision::Denied(reason) = authorizer.authorize(&user, &permission, objects).await {
             // `authorize` has waited for the newest permissions, so constrained impersonation is checked again. If it applies and fails
             // too, upstream reports its error.
-            let denied = forbidden(&user, &a, &reason);
+            let denied = forbidden(&user, &permission, &reason);
             return constrained().unwrap_or(Err(denied));
         }
     }
@@ -71,23 +71,23 @@ fn parse(headers: &HeaderMap) -> Result<Option<UserInfo>, ApiError> {
     if !is_requested(headers) {
         return Ok(None);
     }
-    let all = |name: &str| -> Vec<String> {
+    let all_values = |name: &str| -> Vec<String> {
         let values = headers.get_all(name).iter();
         // No value may be dropped: without its user name, the request would run with the permissions of the impersonating user.
         values
             .map(|v| String::from_utf8_lossy(v.as_bytes()).into_owned())
             .collect()
     };
-    let one = |name: &str| all(name).into_iter().next().unwrap_or_default();
+    let first_value = |name: &str| all_values(name).into_iter().next().unwrap_or_default();
     let extra = headers.keys().filter_map(|k| {
         let key = k.as_str().strip_prefix(EXTRA_PREFIX)?;
         let key = percent_decode_str(key).decode_utf8_lossy().into_owned();
-        Some((key, all(k.as_str())))
+        Some((key, all_values(k.as_str())))
     });
     let user = UserInfo {
-        name: one(USER_HEADER),
-        uid: one("impersonate-uid"),
-        groups: all("impersonate-group"),
+        name: first_value(USER_HEADER),
+        uid: first_value("impersonate-uid"),
+        groups: all_values("impersonate-group"),
         extra: extra.collect(),
     };
     if !user.name.is_empty() {
@@ -135,29 +135,29 @@ fn required_permissions(impersonated: &UserInfo) -> Vec<Attributes<'_>> {
         name,
         ..Attributes::default()
     };
-    let mut all = vec![match serviceaccount::split_username(&impersonated.name) {
+    let mut permissions = vec![match serviceaccount::split_username(&impersonated.name) {
         Some((namespace, name)) => Attributes {
             namespace,
             ..impersonate("", "serviceaccounts", name)
         },
         None => impersonate("", "users", &impersonated.name),
     }];
-    all.extend(
+    permissions.extend(
         impersonated
             .groups
             .iter()
             .map(|g| impersonate("", "groups", g)),
     );
     for (key, values) in &impersonated.extra {
-        all.extend(values.iter().map(|v| Attributes {
+        permissions.extend(values.iter().map(|v| Attributes {
             subresource: key,
             ..impersonate(GROUP, "userextras", v)
         }));
     }
     if !impersonated.uid.is_empty() {
-        all.push(impersonate(GROUP, "uids", &impersonated.uid));
+        permissions.push(impersonate(GROUP, "uids", &impersonated.uid));
     }
-    all
+    permissions
 }
 
 /// Adds the groups that authentication would add.

@@ -163,11 +163,11 @@ impl ServiceAccountTokens {
     /// The claims of a token with a valid signature, issuer and time.
     fn verify(&self, token: &str) -> Option<Value> {
         let now = self.clock.now();
-        let is_own = |claims: &Value| {
+        let accepts_claims = |claims: &Value| {
             legacy::is_legacy(claims)
                 || claims::has_valid_issuer_and_times(claims, &self.issuer, now)
         };
-        self.keys.read().verify(token, now, is_own)
+        self.keys.read().verify(token, now, accepts_claims)
     }
 
     /// The service account of a verified token, if it and all objects that the token is bound to exist.
@@ -191,9 +191,9 @@ impl ServiceAccountTokens {
     ) -> Result<(UserInfo, Vec<String>), String> {
         const INVALID: &str = "invalid bearer token";
         let claims = self.verify(token).ok_or(INVALID)?;
-        let own: Vec<&str> = self.issuer.urls().collect();
+        let api_audiences: Vec<&str> = self.issuer.urls().collect();
         let requested = if audiences.is_empty() {
-            &own[..]
+            &api_audiences[..]
         } else {
             audiences
         };
@@ -213,13 +213,13 @@ impl ServiceAccountTokens {
 
     /// The requested audiences that the token is for. Tokens without audiences are for this API.
     fn matching_audiences(&self, claims: &Value, requested: &[&str]) -> Vec<String> {
-        let has = |audience: &str| match claims.get("aud") {
+        let has_audience = |audience: &str| match claims.get("aud") {
             None => self.issuer.accepts(audience),
             Some(_) => object::list(claims, &["aud"])
                 .iter()
                 .any(|a| a.as_str() == Some(audience)),
         };
-        let matching = requested.iter().filter(|a| has(a));
+        let matching = requested.iter().filter(|a| has_audience(a));
         matching.map(|a| (*a).to_owned()).collect()
     }
 }
@@ -253,8 +253,8 @@ impl TokenAuthenticator for ServiceAccountAuthenticator {
         let Some(claims) = tokens.verify(token) else {
             return Ok(None);
         };
-        let own: Vec<&str> = tokens.issuer.urls().collect();
-        if tokens.matching_audiences(&claims, &own).is_empty() {
+        let api_audiences: Vec<&str> = tokens.issuer.urls().collect();
+        if tokens.matching_audiences(&claims, &api_audiences).is_empty() {
             return Err(unauthorized());
         }
         let read_user = || {

@@ -31,13 +31,13 @@ pub(crate) struct Bucket {
 }
 
 impl Bucket {
-    /// Opens a bucket. `shown` is the destination as messages print it; `rest` is the destination without `s3://`.
-    pub(crate) fn open(shown: &str, rest: &str, options: &BucketOptions) -> Result<Bucket, Error> {
+    /// Opens a bucket. `destination` is its URL, as messages print it; `location` is that URL without `s3://`.
+    pub(crate) fn open(destination: &str, location: &str, options: &BucketOptions) -> Result<Bucket, Error> {
         let invalid = |reason: String| Error::Invalid {
-            destination: shown.to_owned(),
+            destination: destination.to_owned(),
             reason,
         };
-        let (bucket, prefix) = rest.split_once('/').unwrap_or((rest, ""));
+        let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
         if bucket.is_empty() {
             return Err(invalid(
                 "it names no bucket; write s3://BUCKET/PREFIX".into(),
@@ -87,7 +87,7 @@ impl Bucket {
         Ok(Bucket {
             store: Arc::new(store),
             prefix: prefix.trim_matches('/').to_owned(),
-            shown: shown.to_owned(),
+            shown: destination.to_owned(),
         })
     }
 
@@ -171,8 +171,8 @@ impl BucketUpload {
 
     async fn send(&mut self, part: Bytes) -> Result<(), Error> {
         if self.parts.is_none() {
-            let begun = self.store.put_multipart(&self.path).await;
-            self.parts = Some(begun.map_err(|source| self.error(source))?);
+            let upload = self.store.put_multipart(&self.path).await;
+            self.parts = Some(upload.map_err(|source| self.error(source))?);
         }
         let parts = self.parts.as_mut().expect("the upload has begun");
         let sent = parts.put_part(PutPayload::from_bytes(part)).await;

@@ -21,13 +21,13 @@ impl std::fmt::Debug for Credentials {
 
 /// Reads the credentials from environment variables, else from the file that the environment names, else from `~/.aws/credentials`.
 pub(crate) fn find(env: &dyn Fn(&str) -> Option<String>) -> Result<Option<Credentials>, String> {
-    let set = |name: &str| env(name).filter(|value| !value.is_empty());
-    match (set("AWS_ACCESS_KEY_ID"), set("AWS_SECRET_ACCESS_KEY")) {
+    let variable = |name: &str| env(name).filter(|value| !value.is_empty());
+    match (variable("AWS_ACCESS_KEY_ID"), variable("AWS_SECRET_ACCESS_KEY")) {
         (Some(access_key_id), Some(secret_access_key)) => {
             return Ok(Some(Credentials {
                 access_key_id,
                 secret_access_key,
-                session_token: set("AWS_SESSION_TOKEN"),
+                session_token: variable("AWS_SESSION_TOKEN"),
             }));
         }
         (None, None) => {}
@@ -38,15 +38,15 @@ pub(crate) fn find(env: &dyn Fn(&str) -> Option<String>) -> Result<Option<Creden
             return Err("AWS_SECRET_ACCESS_KEY is set, and AWS_ACCESS_KEY_ID is not".into());
         }
     }
-    let named = set("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
-    let usual = || Some(PathBuf::from(set("HOME")?).join(".aws/credentials"));
-    let must = named.is_some();
-    let Some(path) = named.or_else(usual) else {
+    let named_path = variable("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
+    let default_path = || Some(PathBuf::from(variable("HOME")?).join(".aws/credentials"));
+    let must_exist = named_path.is_some();
+    let Some(path) = named_path.or_else(default_path) else {
         return Ok(None);
     };
     let text = match std::fs::read_to_string(&path) {
         Ok(text) => text,
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound && !must => return Ok(None),
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound && !must_exist => return Ok(None),
         Err(e) => {
             return Err(format!(
                 "the credentials in {} cannot be read: {e}",
@@ -54,7 +54,7 @@ pub(crate) fn find(env: &dyn Fn(&str) -> Option<String>) -> Result<Option<Creden
             ));
         }
     };
-    let profile = set("AWS_PROFILE").unwrap_or_else(|| "default".into());
+    let profile = variable("AWS_PROFILE").unwrap_or_else(|| "default".into());
     parse(&text, &profile).map(Some).ok_or_else(|| {
         format!(
             "{} holds no aws_access_key_id and aws_secret_access_key in its section [{profile}]",
@@ -65,12 +65,12 @@ pub(crate) fn find(env: &dyn Fn(&str) -> Option<String>) -> Result<Option<Creden
 
 /// The credentials in one section of an INI file.
 fn parse(text: &str, profile: &str) -> Option<Credentials> {
-    let mut within = false;
+    let mut is_in_profile = false;
     let (mut id, mut secret, mut token) = (None, None, None);
     for line in text.lines().map(str::trim) {
         if let Some(section) = line.strip_prefix('[').and_then(|l| l.strip_suffix(']')) {
-            within = section.trim() == profile;
-        } else if let Some((key, value)) = line.split_once('=').filter(|_| within) {
+            is_in_profile = section.trim() == profile;
+        } else if let Some((key, value)) = line.split_once('=').filter(|_| is_in_profile) {
             let value = Some(value.trim().to_owned());
             match key.trim() {
                 "aws_access_key_id" => id = value,

@@ -36,6 +36,7 @@ pub struct Entry {
 /// A directory or bucket for snapshots.
 #[derive(Debug)]
 pub struct Destination {
+    /// The path or URL, for messages.
     shown: String,
     kind: DestinationKind,
 }

@@ -38,12 +38,12 @@ pub(crate) struct FileUpload {
 impl FileUpload {
     /// Begins a file in this directory, which is created if it does not exist.
     pub(crate) async fn begin(directory: &Path, name: &str) -> Result<FileUpload, Error> {
-        let made = directory.to_owned();
+        let path = directory.to_owned();
         tokio::task::spawn_blocking(move || {
             std::fs::DirBuilder::new()
                 .recursive(true)
                 .mode(0o700)
-                .create(made)
+                .create(path)
         })
         .await
         .map_err(std::io::Error::other)
@@ -132,13 +132,13 @@ async fn remove_partials(directory: &Path) {
             .to_str()
             .is_some_and(|n| n.starts_with(".kontiki-") && n.ends_with(PARTIAL));
         let modified = entry.metadata().await.and_then(|m| m.modified());
-        let old = modified.is_ok_and(|m| {
+        let is_old = modified.is_ok_and(|m| {
             SystemTime::now()
                 .duration_since(m)
                 .is_ok_and(|age| age > PARTIAL_AGE_MAX)
         });
         if is_partial
-            && old
+            && is_old
             && let Err(error) = tokio::fs::remove_file(entry.path()).await
         {
             tracing::warn!(path = %entry.path().display(), %error, "a part of a snapshot cannot be removed");

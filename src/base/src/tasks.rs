@@ -144,12 +144,12 @@ impl Tasks {
     pub async fn stop(&self) {
         self.token.cancel();
         let mut running = std::mem::take(&mut *self.inner.running.lock());
-        let all = async {
+        let join_all = async {
             while let Some((key, result)) = running.join_next().await {
                 log_panic(&key, result);
             }
         };
-        if tokio::time::timeout(STOP_GRACE, all).await.is_err() {
+        if tokio::time::timeout(STOP_GRACE, join_all).await.is_err() {
             let names: Vec<&str> = running.keys().map(|key| key.name.as_str()).collect();
             let names = names.join(", ");
             tracing::warn!(tasks = names, "tasks did not stop in time, aborting them");
@@ -191,12 +191,12 @@ impl EssentialTaskGuard {
 impl Drop for EssentialTaskGuard {
     fn drop(&mut self) {
         if !self.token.is_cancelled() {
-            let how = if std::thread::panicking() {
+            let outcome = if std::thread::panicking() {
                 "panicked"
             } else {
                 "ended"
             };
-            let text = format!("task {} {how}", self.name);
+            let text = format!("task {} {outcome}", self.name);
             tracing::error!("{text}, stopping its component");
             self.inner.failure.lock().get_or_insert(text);
             self.token.cancel();

@@ -53,6 +53,7 @@ pub(crate) struct Budget<'a> {
     cost_max: u64,
     /// Counts expressions, parts of values and pieces of text that were visited.
     work: u64,
+    /// The total size of the values built so far, in bytes.
     built: usize,
     nesting: usize,
     /// The constant patterns of the expression.

@@ -299,14 +299,14 @@ impl Checker<'_> {
             if signature.args.len() != args.len() {
                 continue;
             }
-            let first = self.types.variables(signature.variables);
-            let wanted = signature.args.iter().map(|t| instantiate(t, first));
+            let first_variable = self.types.variables(signature.variables);
+            let wanted = signature.args.iter().map(|t| instantiate(t, first_variable));
             let wanted: Vec<Type> = wanted.collect();
             if !self.types.assign_all(args, &wanted) {
                 continue;
             }
             self.found.overloads[id as usize].push(&signature.id);
-            let found = instantiate(&signature.result, first);
+            let found = instantiate(&signature.result, first_variable);
             let found = self.types.substitute(&found, false);
             result = Some(match result {
                 None => found,

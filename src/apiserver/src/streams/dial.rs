@@ -150,25 +150,26 @@ async fn through(tunnel: &Arc<Tunnel>, upstream: &Upstream) -> ConnectResult {
 /// Tries the first route, and the second one if the first fails or takes long. The first connection wins; if both fail, the error is
 /// that of the first route.
 async fn first<T>(
-    a: (Route, impl Future<Output = Result<T, String>>),
-    b: (Route, impl Future<Output = Result<T, String>>),
+    preferred: (Route, impl Future<Output = Result<T, String>>),
+    fallback: (Route, impl Future<Output = Result<T, String>>),
 ) -> (Route, Result<T, String>) {
-    let (mut one, mut other) = (std::pin::pin!(a.1), std::pin::pin!(b.1));
-    let early = tokio::time::timeout(HEAD_START, one.as_mut()).await;
+    let (mut preferred_dial, mut fallback_dial) = (std::pin::pin!(preferred.1), std::pin::pin!(fallback.1));
+    // `.0` of each parameter is its route, which is returned with the result.
+    let early = tokio::time::timeout(HEAD_START, preferred_dial.as_mut()).await;
     match early {
-        Ok(Ok(stream)) => (a.0, Ok(stream)),
-        Ok(Err(e)) => match other.await {
-            Ok(stream) => (b.0, Ok(stream)),
-            Err(_) => (a.0, Err(e)),
+        Ok(Ok(stream)) => (preferred.0, Ok(stream)),
+        Ok(Err(e)) => match fallback_dial.await {
+            Ok(stream) => (fallback.0, Ok(stream)),
+            Err(_) => (preferred.0, Err(e)),
         },
         Err(_) => tokio::select! {
-            reached = one.as_mut() => match reached {
-                Ok(stream) => (a.0, Ok(stream)),
-                Err(e) => (b.0, other.await.map_err(|_| e)),
+            reached = preferred_dial.as_mut() => match reached {
+                Ok(stream) => (preferred.0, Ok(stream)),
+                Err(e) => (fallback.0, fallback_dial.await.map_err(|_| e)),
             },
-            reached = other.as_mut() => match reached {
-                Ok(stream) => (b.0, Ok(stream)),
-                Err(_) => (a.0, one.await),
+            reached = fallback_dial.as_mut() => match reached {
+                Ok(stream) => (fallback.0, Ok(stream)),
+                Err(_) => (preferred.0, preferred_dial.await),
             },
         },
     }

@@ -64,14 +64,14 @@ impl HtmlRewriter {
     }
 
     /// Adds a chunk, and writes the bytes that need no further input.
-    pub(super) fn push(&mut self, piece: &[u8], out: &mut Vec<u8>) {
-        let mut all = std::mem::take(&mut self.held);
-        all.extend_from_slice(piece);
-        let mut rest = &all[..];
+    pub(super) fn push(&mut self, chunk: &[u8], out: &mut Vec<u8>) {
+        let mut input = std::mem::take(&mut self.held);
+        input.extend_from_slice(chunk);
+        let mut rest = &input[..];
         while !rest.is_empty() {
-            let (done, goes_on) = self.step(rest, out);
-            rest = &rest[done..];
-            if !goes_on {
+            let (consumed, can_continue) = self.step(rest, out);
+            rest = &rest[consumed..];
+            if !can_continue {
                 break;
             }
         }
@@ -95,13 +95,13 @@ impl HtmlRewriter {
             }
             return (n, found.is_some());
         }
-        let Some(at) = rest.iter().position(|b| *b == b'<') else {
+        let Some(tag_start) = rest.iter().position(|b| *b == b'<') else {
             copy(rest.len());
             return (rest.len(), false);
         };
-        if at > 0 {
-            copy(at);
-            return (at, true);
+        if tag_start > 0 {
+            copy(tag_start);
+            return (tag_start, true);
         }
         if rest.len() < COMMENT.len() && COMMENT.starts_with(rest) {
             return (0, false);
@@ -136,8 +136,8 @@ impl HtmlRewriter {
         };
         let name_end = text[1..].find(|c: char| c.is_ascii_whitespace() || matches!(c, '/' | '>'));
         let name = text[1..=name_end.unwrap_or(text.len() - 2)].to_ascii_lowercase();
-        let texts = TEXTS.iter().find(|(n, _)| *n == name);
-        self.text_until = texts.map(|(_, end)| *end);
+        let raw_text = TEXTS.iter().find(|(n, _)| *n == name);
+        self.text_until = raw_text.map(|(_, end)| *end);
         let urls = URLS.iter().find(|(n, _)| *n == name);
         let Some((_, urls)) = urls else {
             return out.extend_from_slice(tag);
@@ -146,9 +146,9 @@ impl HtmlRewriter {
         for (attribute, value) in attributes(text, 1 + name.len()) {
             let holds_url = urls.iter().any(|u| attribute.eq_ignore_ascii_case(u));
             let link = &text[value.clone()];
-            if let Some(through) = holds_url.then(|| self.links.rewritten(link)).flatten() {
+            if let Some(proxied) = holds_url.then(|| self.links.rewritten(link)).flatten() {
                 out.extend_from_slice(&tag[written..value.start]);
-                out.extend_from_slice(through.as_bytes());
+                out.extend_from_slice(proxied.as_bytes());
                 written = value.end;
             }
         }
@@ -179,8 +179,8 @@ fn tag_end(bytes: &[u8]) -> Option<usize> {
 /// Returns the name and the byte range of the value of each attribute that has a value.
 fn attributes(tag: &str, from: usize) -> Vec<(&str, std::ops::Range<usize>)> {
     let bytes = tag.as_bytes();
-    let skip = |mut at: usize, is_in: fn(u8) -> bool| {
-        while at < bytes.len() && is_in(bytes[at]) {
+    let skip = |mut at: usize, is_skipped: fn(u8) -> bool| {
+        while at < bytes.len() && is_skipped(bytes[at]) {
             at += 1;
         }
         at

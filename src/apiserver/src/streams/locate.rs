@@ -37,7 +37,7 @@ pub(crate) async fn locate(
     path: &ResourcePath,
     query: &Query,
 ) -> Result<Upstream, ApiError> {
-    let (scheme, name, port_asked) = match path.subresource.as_str() {
+    let (scheme, name, requested_port) = match path.subresource.as_str() {
         "proxy" => split_name(&path.name).ok_or_else(|| invalid(kind, &path.name))?,
         _ => ("", path.name.as_str(), ""),
     };
@@ -46,7 +46,7 @@ pub(crate) async fn locate(
         namespace: &path.namespace,
         name,
     };
-    let v = engine.get(target, None).await?.decode();
+    let stored = engine.get(target, None).await?.decode();
     let rest = if path.rest.is_empty() {
         "/"
     } else {
@@ -54,16 +54,16 @@ pub(crate) async fn locate(
     };
     match (path.resource.as_str(), path.subresource.as_str()) {
         ("nodes", _) => {
-            let (host, port) = kubelet(&v)?;
-            let is_kubelet = port_asked.is_empty() || port_asked == port.to_string();
+            let (host, port) = kubelet(&stored)?;
+            let is_kubelet = requested_port.is_empty() || requested_port == port.to_string();
             let (backend, port) = if is_kubelet {
                 (Backend::Kubelet, port)
             } else {
-                let port = port_number(kind, &path.name, port_asked)?;
+                let port = port_number(kind, &path.name, requested_port)?;
                 (Backend::Node, port)
             };
             Ok(Upstream {
-                node: object::name(&v).to_owned(),
+                node: object::name(&stored).to_owned(),
                 backend,
                 host,
                 port,
@@ -73,16 +73,16 @@ pub(crate) async fn locate(
             })
         }
         ("pods", "proxy") => {
-            let host = object::text(&v, &["status", "podIP"]).to_owned();
+            let host = object::text(&stored, &["status", "podIP"]).to_owned();
             if host.is_empty() {
                 return Err(ApiError::bad_request("address not allowed"));
             }
-            let port = match port_asked {
-                "" => first_port(&v).unwrap_or(80),
+            let port = match requested_port {
+                "" => first_port(&stored).unwrap_or(80),
                 requested => port_number(kind, &path.name, requested)?,
             };
             Ok(Upstream {
-                node: object::text(&v, &["spec", "nodeName"]).to_owned(),
+                node: object::text(&stored, &["spec", "nodeName"]).to_owned(),
                 backend: Backend::Pod,
                 host,
                 port,
@@ -92,7 +92,7 @@ pub(crate) async fn locate(
             })
         }
         ("services", _) => {
-            let endpoint = service_endpoints::find_for_proxy(engine, &v, port_asked)?;
+            let endpoint = service_endpoints::find_for_proxy(engine, &stored, requested_port)?;
             Ok(Upstream {
                 node: endpoint.node,
                 backend: Backend::Pod,
@@ -103,7 +103,7 @@ pub(crate) async fn locate(
                 tls: scheme == "https",
             })
         }
-        (_, subresource) => pod_stream(engine, &v, subresource, query),
+        (_, subresource) => pod_stream(engine, &stored, subresource, query),
     }
 }
 
@@ -225,7 +225,7 @@ fn pod_stream(
                 .collect();
             format!("/portForward/{namespace}/{name}?{ports}")
         }
-        how => {
+        action => {
             let streams: String = [
                 ("stdin", "input"),
                 ("stdout", "output"),
@@ -239,7 +239,7 @@ fn pod_stream(
                 .all("command")
                 .map(|c| format!("command={}&", escape(c)))
                 .collect();
-            format!("/{how}/{namespace}/{name}/{container}?{streams}{command}")
+            format!("/{action}/{namespace}/{name}/{container}?{streams}{command}")
         }
     };
     let path = path.trim_end_matches(['&', '?']).to_owned();
@@ -287,13 +287,13 @@ fn container(pod: &Value, query: &Query, subresource: &str) -> Result<String, Ap
             "a container name must be specified for pod {name}"
         ))),
         many => {
-            let more = if init.is_empty() {
+            let init_hint = if init.is_empty() {
                 String::new()
             } else {
                 format!(" or one of the init containers: [{}]", init.join(" "))
             };
             Err(ApiError::bad_request(format!(
-                "a container name must be specified for pod {name}, choose one of: [{}]{more}",
+                "a container name must be specified for pod {name}, choose one of: [{}]{init_hint}",
                 many.join(" ")
             )))
         }

@@ -36,7 +36,7 @@ pub(super) fn is_websocket(headers: &HeaderMap) -> bool {
     upgrade.is_some_and(|u| u.eq_ignore_ascii_case("websocket"))
 }
 
-/// The first supported subprotocol; `None` if the client offers none.
+/// The first supported subprotocol, and whether its messages are text; `None` if the client offers none.
 fn protocol(headers: &HeaderMap) -> Result<Option<(&'static str, bool)>, ApiError> {
     let lists = headers.get_all(SEC_WEBSOCKET_PROTOCOL).into_iter();
     let offered: Vec<&str> = lists
@@ -81,7 +81,7 @@ pub(super) async fn answer(
         req.headers_mut().remove(name);
     }
     // Keeps the request's audit record alive until the stream ends.
-    let held = req.extensions().clone();
+    let extensions = req.extensions().clone();
     let log = forward(proxy, upstream, req).await?;
     if log.status() != StatusCode::OK {
         return Ok(log);
@@ -91,7 +91,7 @@ pub(super) async fn answer(
     proxy
         .tasks
         .spawn_transient("log over WebSocket", async move {
-            let _held = held;
+            let _extensions = extensions;
             let sent = async {
                 let client = TokioIo::new(client.await.map_err(std::io::Error::other)?);
                 let limits = WebSocketConfig::default()
@@ -107,16 +107,16 @@ pub(super) async fn answer(
                 }
             }
         });
-    let mut r = Response::new(Body::empty());
-    *r.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
-    let h = r.headers_mut();
-    h.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
-    h.insert(UPGRADE, HeaderValue::from_static("websocket"));
-    h.insert(SEC_WEBSOCKET_ACCEPT, accept);
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
+    let headers = response.headers_mut();
+    headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
+    headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
+    headers.insert(SEC_WEBSOCKET_ACCEPT, accept);
     if let Some((name, _)) = protocol {
-        h.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name));
+        headers.insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(name));
     }
-    Ok(r)
+    Ok(response)
 }
 
 /// Sends the log until it ends or the client disconnects.
@@ -131,26 +131,26 @@ where
             Message::binary(data)
         }
     };
-    let (mut to, mut from) = socket.split();
+    let (mut sink, mut incoming) = socket.split();
     // An empty message tells clients that the stream has started.
-    to.send(message(Bytes::new())).await?;
+    sink.send(message(Bytes::new())).await?;
     let mut log = log.into_data_stream();
     loop {
         tokio::select! {
             data = log.next() => match data {
-                Some(Ok(data)) => to.send(message(data)).await?,
+                Some(Ok(data)) => sink.send(message(data)).await?,
                 Some(Err(e)) => return Err(std::io::Error::other(e).into()),
                 None => break,
             },
-            received = from.next() => match received {
+            received = incoming.next() => match received {
                 Some(Ok(_)) => {}
                 Some(Err(e)) => return Err(e),
                 None => return Ok(()),
             },
         }
     }
-    to.send(Message::Close(None)).await?;
-    let closed = async { while let Some(Ok(_)) = from.next().await {} };
+    sink.send(Message::Close(None)).await?;
+    let closed = async { while let Some(Ok(_)) = incoming.next().await {} };
     // Clients that do not answer are disconnected.
     drop(tokio::time::timeout(CLOSE_TIME_MAX, closed).await);
     Ok(())

@@ -108,7 +108,7 @@ impl LinkRewriter {
 
     /// Rewrites the response.
     pub(super) fn answer(self, mut response: Response<Body>) -> Response<Body> {
-        let h = response.headers_mut();
+        let headers = response.headers_mut();
         // CORS headers would apply to this server, not to the one behind the proxy.
         for name in [
             ACCESS_CONTROL_ALLOW_CREDENTIALS,
@@ -116,22 +116,22 @@ impl LinkRewriter {
             ACCESS_CONTROL_ALLOW_METHODS,
             ACCESS_CONTROL_ALLOW_ORIGIN,
         ] {
-            h.remove(name);
+            headers.remove(name);
         }
-        let text = |name| h.get(name).and_then(|v: &HeaderValue| v.to_str().ok());
+        let text = |name| headers.get(name).and_then(|v: &HeaderValue| v.to_str().ok());
         if let Some(location) = text(LOCATION) {
-            let through = self.rewritten(location);
-            if let Some(Ok(l)) = through.map(|l| HeaderValue::from_str(&l)) {
-                h.insert(LOCATION, l);
+            let proxied = self.rewritten(location);
+            if let Some(Ok(l)) = proxied.map(|l| HeaderValue::from_str(&l)) {
+                headers.insert(LOCATION, l);
             }
             return response;
         }
         let media = text(CONTENT_TYPE).unwrap_or_default().split(';').next();
         let is_html = media.is_some_and(|m| m.trim().eq_ignore_ascii_case("text/html"));
-        if !is_html || h.contains_key(CONTENT_ENCODING) {
+        if !is_html || headers.contains_key(CONTENT_ENCODING) {
             return response;
         }
-        h.remove(CONTENT_LENGTH);
+        headers.remove(CONTENT_LENGTH);
         response.map(|body| match body {
             Body::Stream(page) => Body::Stream(
                 Rewritten {

@@ -93,10 +93,10 @@ pub(super) fn status_error(status: StatusCode, is_text: bool, body: &[u8]) -> Op
             status.as_u16()
         ));
     }
-    let stated = serde_json::from_slice(body).ok();
-    let stated = stated.as_ref().and_then(Status::from_value);
-    if let Some(stated) = stated.filter(|s| !s.message.is_empty()) {
-        return Some(stated.message);
+    let api_status = serde_json::from_slice(body).ok();
+    let api_status = api_status.as_ref().and_then(Status::from_value);
+    if let Some(api_status) = api_status.filter(|s| !s.message.is_empty()) {
+        return Some(api_status.message);
     }
     let text = String::from_utf8_lossy(&body[..body.len().min(QUOTED_BYTES_MAX)]);
     let text = if is_text { text.trim() } else { "unknown" };

@@ -64,9 +64,9 @@ fn is_of_ingress(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -
     let mut is_named = false;
     objects.each_in_namespace_while(INGRESS_GROUP, "ingresses", in_namespace, &mut |ingress| {
         let tls = list(ingress, &["spec", "tls"]);
-        let names = tls.iter().any(|t| text(t, &["secretName"]) == secret)
+        let names_secret = tls.iter().any(|t| text(t, &["secretName"]) == secret)
             || annotation(ingress, AUTH_ANNOTATION) == secret;
-        if names {
+        if names_secret {
             let class = match text(ingress, &["spec", "ingressClassName"]) {
                 "" => annotation(ingress, CLASS_ANNOTATION),
                 class => class.to_owned(),
@@ -81,17 +81,17 @@ fn is_of_ingress(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -
 fn is_of_gateway(in_namespace: &str, secret: &str, objects: &dyn ObjectReader) -> bool {
     let mut is_named = false;
     objects.each(GATEWAY_GROUP, "gateways", &mut |gateway| {
-        let own = namespace(gateway);
+        let gateway_namespace = namespace(gateway);
         let listeners = list(gateway, &["spec", "listeners"]).iter();
         let mut references = listeners.flat_map(|l| list(l, &["tls", "certificateRefs"]));
-        let names = references.any(|r| {
+        let names_secret = references.any(|r| {
             let ref_namespace = get(r, &["namespace"]).and_then(Value::as_str);
-            text(r, &["name"]) == secret && ref_namespace.unwrap_or(own) == in_namespace
+            text(r, &["name"]) == secret && ref_namespace.unwrap_or(gateway_namespace) == in_namespace
         });
         is_named = is_named
-            || names
+            || names_secret
                 && is_served(gateway, objects)
-                && (own == in_namespace || is_granted(own, in_namespace, secret, objects));
+                && (gateway_namespace == in_namespace || is_granted(gateway_namespace, in_namespace, secret, objects));
     });
     is_named
 }
@@ -106,15 +106,15 @@ fn is_served(gateway: &Value, objects: &dyn ObjectReader) -> bool {
 fn is_granted(from: &str, to: &str, secret: &str, objects: &dyn ObjectReader) -> bool {
     let mut is_granted = false;
     objects.each_in_namespace(GATEWAY_GROUP, "referencegrants", to, &mut |grant| {
-        let gateways = list(grant, &["spec", "from"]).iter().any(|f| {
+        let from_gateways = list(grant, &["spec", "from"]).iter().any(|f| {
             (text(f, &["group"]), text(f, &["kind"])) == (GATEWAY_GROUP, "Gateway")
                 && text(f, &["namespace"]) == from
         });
-        let secrets = list(grant, &["spec", "to"]).iter().any(|t| {
+        let to_secret = list(grant, &["spec", "to"]).iter().any(|t| {
             (text(t, &["group"]), text(t, &["kind"])) == ("", "Secret")
                 && ["", secret].contains(&text(t, &["name"]))
         });
-        is_granted |= gateways && secrets;
+        is_granted |= from_gateways && to_secret;
     });
     is_granted
 }

@@ -35,31 +35,31 @@ pub fn node_identity(user: &UserInfo) -> Option<&str> {
 /// The reason of the denial; it may be empty.
 pub(super) fn authorize(
     node: &str,
-    a: &Attributes<'_>,
+    attributes: &Attributes<'_>,
     objects: &dyn ObjectReader,
 ) -> Result<(), String> {
     if node.is_empty() {
         return Err(format!("unknown node for user {NODE_USER_PREFIX:?}"));
     }
-    match (a.group, a.resource) {
-        ("", "secrets" | "configmaps") => read_one(node, a, objects),
-        ("", "persistentvolumeclaims") if a.subresource == "status" => match a.verb {
-            "update" | "patch" => related(node, a, objects),
+    match (attributes.group, attributes.resource) {
+        ("", "secrets" | "configmaps") => read_one(node, attributes, objects),
+        ("", "persistentvolumeclaims") if attributes.subresource == "status" => match attributes.verb {
+            "update" | "patch" => related(node, attributes, objects),
             _ => Err("can only get/update/patch this type".into()),
         },
         ("", "persistentvolumeclaims" | "persistentvolumes")
         | ("resource.k8s.io", "resourceclaims")
-        | ("storage.k8s.io", "volumeattachments") => get_one(node, a, objects),
-        ("", "serviceaccounts") => match (a.verb, a.subresource) {
-            ("create", "token") | ("get", "") => related(node, a, objects),
+        | ("storage.k8s.io", "volumeattachments") => get_one(node, attributes, objects),
+        ("", "serviceaccounts") => match (attributes.verb, attributes.subresource) {
+            ("create", "token") | ("get", "") => related(node, attributes, objects),
             _ => Err("can only create tokens for individual service accounts".into()),
         },
-        ("coordination.k8s.io", "leases") => node_lease(node, a),
-        ("storage.k8s.io", "csinodes") => same_name(node, a, "CSINode"),
-        ("resource.k8s.io", "resourceslices") => resource_slice(node, a, objects),
-        ("", "nodes") => node_object(node, a),
-        ("", "pods") => pod(node, a, objects),
-        _ if RULES.iter().any(|r| r.allows(a)) => Ok(()),
+        ("coordination.k8s.io", "leases") => node_lease(node, attributes),
+        ("storage.k8s.io", "csinodes") => same_name(node, attributes, "CSINode"),
+        ("resource.k8s.io", "resourceslices") => resource_slice(node, attributes, objects),
+        ("", "nodes") => node_object(node, attributes),
+        ("", "pods") => pod(node, attributes, objects),
+        _ if RULES.iter().any(|r| r.allows(attributes)) => Ok(()),
         _ => Err(String::new()),
     }
 }
@@ -175,12 +175,12 @@ fn is_volume_secret(node: &str, namespace: &str, name: &str, objects: &dyn Objec
 /// Whether a PersistentVolume references the Secret for mounting; its namespace defaults to that of the claim.
 fn references_secret(volume: &Value, claim_namespace: &str, namespace: &str, name: &str) -> bool {
     let sources = volume.get("spec").and_then(Value::as_object);
-    let kinds = sources.into_iter().flat_map(|s| s.values());
-    kinds.filter(|k| k.is_object()).any(|kind| {
+    let fields = sources.into_iter().flat_map(|s| s.values());
+    fields.filter(|k| k.is_object()).any(|source| {
         let reference = |key| {
-            let own = text(kind, &[key, "namespace"]);
-            let secret_namespace = if own.is_empty() { claim_namespace } else { own };
-            text(kind, &[key, "name"]) == name && secret_namespace == namespace
+            let ref_namespace = text(source, &[key, "namespace"]);
+            let secret_namespace = if ref_namespace.is_empty() { claim_namespace } else { ref_namespace };
+            text(source, &[key, "name"]) == name && secret_namespace == namespace
         };
         [
             "secretRef",
@@ -190,8 +190,8 @@ fn references_secret(volume: &Value, claim_namespace: &str, namespace: &str, nam
         ]
         .into_iter()
         .any(reference)
-            || (text(kind, &["secretName"]) == name
-                && [text(kind, &["secretNamespace"]), claim_namespace]
+            || (text(source, &["secretName"]) == name
+                && [text(source, &["secretNamespace"]), claim_namespace]
                     .into_iter()
                     .find(|n| !n.is_empty())
                     == Some(namespace))
@@ -208,21 +208,21 @@ fn node_lease(node: &str, attributes: &Attributes<'_>) -> Result<(), String> {
 }
 
 /// Allows requests for the object with the node's name. The name of a new object is not known yet.
-fn same_name(node: &str, attributes: &Attributes<'_>, what: &str) -> Result<(), String> {
+fn same_name(node: &str, attributes: &Attributes<'_>, kind: &str) -> Result<(), String> {
     if !matches!(
         attributes.verb,
         "get" | "create" | "update" | "patch" | "delete"
     ) {
         return Err(format!(
-            "can only get, create, update, patch, or delete a {what}"
+            "can only get, create, update, patch, or delete a {kind}"
         ));
     }
     if !attributes.subresource.is_empty() {
-        return Err(format!("cannot authorize {what} subresources"));
+        return Err(format!("cannot authorize {kind} subresources"));
     }
     if attributes.verb != "create" && attributes.name != node {
         return Err(format!(
-            "can only access {what} with the same name as the requesting node"
+            "can only access {kind} with the same name as the requesting node"
         ));
     }
     Ok(())

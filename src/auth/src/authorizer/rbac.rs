@@ -83,8 +83,8 @@ struct BindingsBySubject {
 }
 
 impl BindingsBySubject {
-    fn subjects(&mut self, groups: bool) -> &mut HashMap<Box<str>, Vec<Arc<Binding>>> {
-        if groups {
+    fn subjects(&mut self, is_group: bool) -> &mut HashMap<Box<str>, Vec<Arc<Binding>>> {
+        if is_group {
             &mut self.groups
         } else {
             &mut self.users
@@ -100,8 +100,8 @@ impl PolicyIndex {
         user: &'a UserInfo,
         namespace: &'a str,
     ) -> impl Iterator<Item = &'a Arc<Binding>> {
-        let own = Some(namespace).filter(|n| !n.is_empty());
-        let scopes = std::iter::once("").chain(own);
+        let namespace_scope = Some(namespace).filter(|n| !n.is_empty());
+        let scopes = std::iter::once("").chain(namespace_scope);
         let scopes = scopes.filter_map(|s| self.by_subject.get(s));
         scopes.flat_map(|scope| {
             let groups = user.groups.iter();
@@ -180,13 +180,13 @@ impl RbacAuthorizer {
     pub fn authorize(
         &self,
         user: &UserInfo,
-        a: &Attributes<'_>,
+        attributes: &Attributes<'_>,
     ) -> Result<Arc<Binding>, MissingRoles> {
         let index = self.0.read();
         let mut missing = MissingRoles::default();
-        for binding in index.bindings_of(user, a.namespace) {
+        for binding in index.bindings_of(user, attributes.namespace) {
             match index.rules.get(&binding.role) {
-                Some(rules) if rules.iter().any(|r| r.allows(a)) => return Ok(binding.clone()),
+                Some(rules) if rules.iter().any(|r| r.allows(attributes)) => return Ok(binding.clone()),
                 Some(_) => {}
                 None => drop(missing.0.insert(binding.role.not_found())),
             }

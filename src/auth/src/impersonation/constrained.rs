@@ -29,10 +29,10 @@ pub(super) fn check(
     objects: &dyn ConsistentReader,
 ) -> Option<Result<UserInfo, ApiError>> {
     let check = |mode| {
-        for (verb, a) in required_permissions(mode, impersonated, request) {
-            let a = Attributes { verb: &verb, ..a };
-            if let Decision::Denied(reason) = authorizer.decide(user, &a, objects) {
-                return Err(forbidden(user, &a, &reason));
+        for (verb, permission) in required_permissions(mode, impersonated, request) {
+            let permission = Attributes { verb: &verb, ..permission };
+            if let Decision::Denied(reason) = authorizer.decide(user, &permission, objects) {
+                return Err(forbidden(user, &permission, &reason));
             }
         }
         let mut impersonated = impersonated.clone();
@@ -64,10 +64,10 @@ fn modes(user: &UserInfo, impersonated: &UserInfo) -> &'static [&'static str] {
         _ if !has_name_only => &[],
         (None, true) => &["serviceaccount"],
         (Some(node), _) => {
-            let own = user.extra.iter().find(|(key, _)| key == NODE_NAME);
-            let is_own = own.is_some_and(|(_, names)| *names == [node])
+            let pod_node = user.extra.iter().find(|(key, _)| key == NODE_NAME);
+            let is_associated = pod_node.is_some_and(|(_, names)| *names == [node])
                 && serviceaccount::split_username(&user.name).is_some();
-            if is_own {
+            if is_associated {
                 &["associated-node", "arbitrary-node"]
             } else {
                 &["arbitrary-node"]
@@ -103,14 +103,14 @@ fn required_permissions<'a>(
         },
         (None, None) => attributes_for("users", &impersonated.name),
     };
-    let mut all = vec![(on_request, request.clone()), (verb.clone(), target)];
+    let mut permissions = vec![(on_request, request.clone()), (verb.clone(), target)];
     if !impersonated.uid.is_empty() {
-        all.push((verb.clone(), attributes_for("uids", &impersonated.uid)));
+        permissions.push((verb.clone(), attributes_for("uids", &impersonated.uid)));
     }
     let groups = impersonated.groups.iter();
-    all.extend(groups.map(|g| (verb.clone(), attributes_for("groups", g))));
+    permissions.extend(groups.map(|g| (verb.clone(), attributes_for("groups", g))));
     for (key, values) in &impersonated.extra {
-        all.extend(values.iter().map(|value| {
+        permissions.extend(values.iter().map(|value| {
             let extra = Attributes {
                 subresource: key,
                 ..attributes_for("userextras", value)
@@ -118,7 +118,7 @@ fn required_permissions<'a>(
             (verb.clone(), extra)
         }));
     }
-    all
+    permissions
 }
 
 #[cfg(test)]

@@ -86,7 +86,7 @@ pub(super) async fn status(
     let resource = |k| text(review, &["spec", "resourceAttributes", k]);
     let non_resource = |k| text(review, &["spec", "nonResourceAttributes", k]);
     let field_selector = field_selector(review);
-    let a = if non_resource("path").is_empty() {
+    let attributes = if non_resource("path").is_empty() {
         Attributes {
             verb: resource("verb"),
             group: resource("group"),
@@ -104,7 +104,7 @@ pub(super) async fn status(
             ..Attributes::default()
         }
     };
-    match authorizer.authorize(user, &a, objects).await {
+    match authorizer.authorize(user, &attributes, objects).await {
         Decision::Allowed(Some(binding)) => {
             json!({"allowed": true, "reason": binding.reason(user)})
         }

@@ -56,7 +56,7 @@ pub(super) fn dependencies(claims: &Value) -> Vec<Dependency> {
         namespace: namespace.to_owned(),
         name: object::text(private, &[kind, "name"]).to_owned(),
     };
-    let all = [
+    let candidates = [
         ("serviceaccount", "serviceaccounts", namespace),
         ("pod", "pods", namespace),
         ("secret", "secrets", namespace),
@@ -66,7 +66,7 @@ pub(super) fn dependencies(claims: &Value) -> Vec<Dependency> {
     let is_bound = |kind: &str| {
         private.get(kind).is_some() && (kind != "node" || private.get("pod").is_none())
     };
-    let bound = all.into_iter().filter(|(kind, ..)| is_bound(kind));
+    let bound = candidates.into_iter().filter(|(kind, ..)| is_bound(kind));
     bound.map(dependency).collect()
 }
 

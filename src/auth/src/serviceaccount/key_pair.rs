@@ -91,6 +91,7 @@ impl SigningKey {
         let (id, algorithm) = (&self.id, self.algorithm().name());
         match &self.key {
             PrivateKey::Ecdsa(key) => {
+                // An uncompressed point: a marker byte, then x and y with 32 bytes each.
                 let (x, y) = key.public_key().as_ref()[1..].split_at(32);
                 json!({"use": "sig", "kty": "EC", "kid": id, "crv": "P-256", "alg": algorithm, "x": BASE64.encode(x), "y": BASE64.encode(y)})
             }

@@ -40,7 +40,7 @@ pub trait SecretPatcher: Send + Sync {
 }
 
 impl ServiceAccountTokens {
-    /// Signs the token of a service account that a Secret of its namespace will have.
+    /// Signs a token for a service account, to be stored in this Secret of the account's namespace.
     ///
     /// # Errors
     /// The key cannot sign.

@@ -132,16 +132,16 @@ impl KeyRing {
         self.signing(now).key.sign(claims)
     }
 
-    /// Returns the claims of a JWT that one of the keys has signed, if `is_own` accepts them.
+    /// Returns the claims of a JWT that one of the keys has signed, if `accepts_claims` returns true for them.
     pub(super) fn verify(
         &self,
         token: &str,
         now: Timestamp,
-        is_own: impl FnOnce(&Value) -> bool,
+        accepts_claims: impl FnOnce(&Value) -> bool,
     ) -> Option<Value> {
         let jwt = UnverifiedJwt::parse(token)?;
         // Claims are compared first, because that costs less than a signature.
-        if !is_own(&jwt.claims) {
+        if !accepts_claims(&jwt.claims) {
             return None;
         }
         let (id, signature) = (jwt.header("kid"), jwt.signature()?);

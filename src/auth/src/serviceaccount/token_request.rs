@@ -65,21 +65,21 @@ impl ServiceAccountTokens {
         let issued_at = now.as_second();
         let expires_at = issued_at + expiration_seconds;
         let mut private = json!({"namespace": namespace, "serviceaccount": {"name": name, "uid": object::uid(account)}});
-        if let Some(b) = bound_object(request, account, &*self.objects)? {
-            private[b.kind.to_lowercase()] = json!({"name": b.name, "uid": b.uid});
-            if !b.node_name.is_empty() {
-                let node = self.objects.get_metadata("", "nodes", "", &b.node_name);
+        if let Some(bound) = bound_object(request, account, &*self.objects)? {
+            private[bound.kind.to_lowercase()] = json!({"name": bound.name, "uid": bound.uid});
+            if !bound.node_name.is_empty() {
+                let node = self.objects.get_metadata("", "nodes", "", &bound.node_name);
                 let node = node.unwrap_or_default();
-                private["node"] = json!({"name": b.node_name, "uid": object::uid(&node)});
+                private["node"] = json!({"name": bound.node_name, "uid": object::uid(&node)});
             }
         }
         // Many clients read the token of their pod only once. As with upstream's `--service-account-extend-token-expiration`, it stays valid
         // while the pod exists, and the kubelet still replaces it at the requested time.
-        let is_own = |audience: &Value| audience.as_str().is_some_and(|a| self.issuer.accepts(a));
+        let is_api_audience = |audience: &Value| audience.as_str().is_some_and(|a| self.issuer.accepts(a));
         let mut valid_until = expires_at;
         if requested_seconds == POD_TOKEN_SECONDS
             && private.get("pod").is_some()
-            && audiences.iter().all(is_own)
+            && audiences.iter().all(is_api_audience)
         {
             private["warnafter"] = expires_at.into();
             valid_until = issued_at + LIFE_SECONDS_MAX;
@@ -126,12 +126,12 @@ fn check_uid(account: &Value, request: &Value) -> Result<(), ApiError> {
 
 /// A conflict error that names the object by its kind, as upstream does for tokens.
 fn conflict((group, kind): (&str, &str), name: &str, why: &str) -> ApiError {
-    let shown = if group.is_empty() {
+    let qualified_kind = if group.is_empty() {
         kind.to_owned()
     } else {
         format!("{kind}.{group}")
     };
-    let message = format!("Operation cannot be fulfilled on {shown} {name:?}: {why}");
+    let message = format!("Operation cannot be fulfilled on {qualified_kind} {name:?}: {why}");
     let mut e = ApiError::new(Reason::Conflict, message);
     e.0.name = name.into();
     e.0.group = group.into();
@@ -186,17 +186,17 @@ fn bound_object(
         }
     };
     let resource = catalogue::by_name("", "v1", plural).expect("it is a core resource");
-    let o = objects
+    let bound = objects
         .get("", plural, namespace, &name)
         .ok_or_else(|| ApiError::not_found(resource, &name))?;
-    let user = object::text(&o, &["spec", "serviceAccountName"]);
-    if kind == "Pod" && user != object::name(account) {
+    let pod_account = object::text(&bound, &["spec", "serviceAccountName"]);
+    if kind == "Pod" && pod_account != object::name(account) {
         return Err(ApiError::bad_request(format!(
             "cannot bind token for serviceaccount {:?} to pod running with different serviceaccount name.",
             object::name(account)
         )));
     }
-    if !uid.is_empty() && uid != object::uid(&o) {
+    if !uid.is_empty() && uid != object::uid(&bound) {
         let why = format!(
             "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been deleted and then recreated"
         );
@@ -205,7 +205,7 @@ fn bound_object(
     Ok(Some(BoundObject {
         kind,
         name,
-        uid: object::uid(&o).to_owned(),
-        node_name: object::text(&o, &["spec", "nodeName"]).to_owned(),
+        uid: object::uid(&bound).to_owned(),
+        node_name: object::text(&bound, &["spec", "nodeName"]).to_owned(),
     }))
 }

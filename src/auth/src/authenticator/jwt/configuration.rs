@@ -74,14 +74,14 @@ impl AuthenticationConfiguration {
         }
         for (i, fields) in document.jwt.into_iter().enumerate() {
             let path = Path::new("jwt").index(i);
-            let at = path.child("issuer");
+            let issuer_path = path.child("issuer");
             if !urls.insert(fields.issuer.url.clone()) {
-                check.duplicate(&at.child("url"), &fields.issuer.url);
+                check.duplicate(&issuer_path.child("url"), &fields.issuer.url);
             }
             if let Some(url) = &fields.issuer.discovery_url
                 && !discovery_urls.insert(url.clone())
             {
-                check.duplicate(&at.child("discoveryURL"), url);
+                check.duplicate(&issuer_path.child("discoveryURL"), url);
             }
             issuers.extend(check.issuer(&path, fields, own_issuers));
         }
@@ -157,25 +157,26 @@ impl Check {
         let rules_path = path.child("claimValidationRules");
         let (required_claims, claim_rules) =
             self.claim_rules(&rules_path, fields.claim_validation_rules);
-        let (at, mappings) = (path.child("claimMappings"), fields.claim_mappings);
-        let username = self.mapping(&at.child("username"), mappings.username, true);
-        let groups = self.mapping(&at.child("groups"), mappings.groups, true);
-        let uid = self.mapping(&at.child("uid"), mappings.uid, false);
-        let extra = self.extra(&at.child("extra"), mappings.extra);
+        let (mappings_path, mappings) = (path.child("claimMappings"), fields.claim_mappings);
+        // The last argument says whether a claim needs a `prefix`.
+        let username = self.mapping(&mappings_path.child("username"), mappings.username, true);
+        let groups = self.mapping(&mappings_path.child("groups"), mappings.groups, true);
+        let uid = self.mapping(&mappings_path.child("uid"), mappings.uid, false);
+        let extra = self.extra(&mappings_path.child("extra"), mappings.extra);
         let rules_path = path.child("userValidationRules");
         let user_rules = self.user_rules(&rules_path, fields.user_validation_rules);
         if username.is_none() && self.errors.len() == errors_before {
-            self.required(&at.child("username"), "claim or expression is required");
+            self.required(&mappings_path.child("username"), "claim or expression is required");
         }
         if let Some(Mapping::Expression(e)) = &username
             && e.reads_claim("email")
         {
             let extra = extra.iter().map(|(_, e)| e);
             let rules = claim_rules.iter().map(|r| &r.expression);
-            let mut all = std::iter::once(e).chain(extra).chain(rules);
-            if !all.any(|e| e.reads_claim("email_verified")) {
+            let mut expressions = std::iter::once(e).chain(extra).chain(rules);
+            if !expressions.any(|e| e.reads_claim("email_verified")) {
                 let detail = "claims.email_verified must be used in claimMappings.username.expression or claimMappings.extra[*].valueExpression or claimValidationRules[*].expression when claims.email is used in claimMappings.username.expression";
-                self.invalid(&at.child("username").child("expression"), "", detail);
+                self.invalid(&mappings_path.child("username").child("expression"), "", detail);
             }
         }
         let is_valid = self.errors.len() == errors_before;
@@ -203,44 +204,44 @@ impl Check {
             self.required(&url_path, "");
         } else {
             if own_issuers.contains(&issuer.url) {
-                let own = own_issuers.join(" ");
-                let detail = format!("URL must not overlap with disallowed issuers: [{own}]");
+                let disallowed = own_issuers.join(" ");
+                let detail = format!("URL must not overlap with disallowed issuers: [{disallowed}]");
                 self.invalid(&url_path, &issuer.url, &detail);
             }
             self.url(&url_path, &issuer.url);
         }
         if let Some(url) = issuer.discovery_url.as_deref().filter(|u| !u.is_empty()) {
-            let at = path.child("discoveryURL");
+            let field_path = path.child("discoveryURL");
             if url.trim_end_matches('/') == issuer.url.trim_end_matches('/') {
-                self.invalid(&at, url, "discoveryURL must be different from URL");
+                self.invalid(&field_path, url, "discoveryURL must be different from URL");
             }
-            self.url(&at, url);
+            self.url(&field_path, url);
         }
         self.audiences(path, issuer);
         let ca = &issuer.certificate_authority;
         if !ca.is_empty()
             && let Err(e) = kontiki_pki::tls::certificates(ca)
         {
-            let at = path.child("certificateAuthority");
-            self.invalid(&at, "<omitted>", &e.to_string());
+            let field_path = path.child("certificateAuthority");
+            self.invalid(&field_path, "<omitted>", &e.to_string());
         }
     }
 
     fn audiences(&mut self, path: &Path, issuer: &IssuerFields) {
-        let (at, audiences) = (path.child("audiences"), &issuer.audiences);
+        let (field_path, audiences) = (path.child("audiences"), &issuer.audiences);
         if audiences.is_empty() {
-            self.required(&at, &format!("at least one {at} is required"));
+            self.required(&field_path, &format!("at least one {field_path} is required"));
         }
         let mut seen = BTreeSet::new();
         for (i, audience) in audiences.iter().enumerate() {
             if audience.is_empty() {
-                self.required(&at.index(i), "");
+                self.required(&field_path.index(i), "");
             }
             if !seen.insert(audience) {
-                self.duplicate(&at.index(i), audience);
+                self.duplicate(&field_path.index(i), audience);
             }
         }
-        let (at, policy) = (
+        let (field_path, policy) = (
             path.child("audienceMatchPolicy"),
             issuer.audience_match_policy.as_str(),
         );
@@ -248,11 +249,11 @@ impl Check {
             (_, "MatchAny") | (0 | 1, "") => {}
             (0 | 1, _) => {
                 let detail = "audienceMatchPolicy must be empty or MatchAny for single audience";
-                self.invalid(&at, policy, detail);
+                self.invalid(&field_path, policy, detail);
             }
             _ => {
                 let detail = "audienceMatchPolicy must be MatchAny for multiple audiences";
-                self.invalid(&at, policy, detail);
+                self.invalid(&field_path, policy, detail);
             }
         }
     }
@@ -279,6 +280,7 @@ impl Check {
         }
     }
 
+    /// Compiles a CEL expression over `variable`, or records its error. With `is_rule` its result must be a bool.
     fn expression(
         &mut self,
         path: &Path,
@@ -293,33 +295,33 @@ impl Check {
     }
 
     /// Parses the claim or expression for a user attribute; `None` if neither is set. With `is_prefixed`, a claim requires a `prefix`.
-    fn mapping(&mut self, path: &Path, m: MappingFields, is_prefixed: bool) -> Option<Mapping> {
-        match (m.claim.is_empty(), m.expression.is_empty()) {
+    fn mapping(&mut self, path: &Path, fields: MappingFields, is_prefixed: bool) -> Option<Mapping> {
+        match (fields.claim.is_empty(), fields.expression.is_empty()) {
             (true, true) => None,
             (false, false) => {
                 self.invalid(path, "", "claim and expression can't both be set");
                 None
             }
             (true, false) => {
-                if let Some(prefix) = &m.prefix {
+                if let Some(prefix) = &fields.prefix {
                     let detail = "may not be specified when expression is set";
                     self.invalid(&path.child("prefix"), prefix, detail);
                 }
-                let at = path.child("expression");
-                self.expression(&at, "claims", &m.expression, false)
+                let expression_path = path.child("expression");
+                self.expression(&expression_path, "claims", &fields.expression, false)
                     .map(Mapping::Expression)
             }
             (false, true) => {
-                if m.prefix.is_some() && !is_prefixed {
+                if fields.prefix.is_some() && !is_prefixed {
                     self.invalid(&path.child("prefix"), "", "may not be specified here");
                 }
-                if m.prefix.is_none() && is_prefixed {
+                if fields.prefix.is_none() && is_prefixed {
                     let detail = "prefix is required when claim is set. It can be set to an empty string to disable prefixing";
                     self.required(&path.child("prefix"), detail);
                 }
                 Some(Mapping::Claim {
-                    name: m.claim,
-                    prefix: m.prefix.unwrap_or_default(),
+                    name: fields.claim,
+                    prefix: fields.prefix.unwrap_or_default(),
                 })
             }
         }
@@ -327,20 +329,20 @@ impl Check {
 
     fn extra(&mut self, path: &Path, extra: Vec<ExtraFields>) -> Vec<(String, Expression)> {
         let (mut seen, mut compiled) = (BTreeSet::new(), Vec::new());
-        for (i, e) in extra.into_iter().enumerate() {
-            let at = path.index(i);
-            self.extra_key(&at.child("key"), &e.key);
-            if !seen.insert(e.key.clone()) {
-                self.duplicate(&at.child("key"), &e.key);
+        for (i, entry) in extra.into_iter().enumerate() {
+            let field_path = path.index(i);
+            self.extra_key(&field_path.child("key"), &entry.key);
+            if !seen.insert(entry.key.clone()) {
+                self.duplicate(&field_path.child("key"), &entry.key);
                 continue;
             }
-            let at = at.child("valueExpression");
-            if e.value_expression.is_empty() {
-                self.required(&at, "");
+            let field_path = field_path.child("valueExpression");
+            if entry.value_expression.is_empty() {
+                self.required(&field_path, "");
                 continue;
             }
-            let expression = self.expression(&at, "claims", &e.value_expression, false);
-            compiled.extend(expression.map(|x| (e.key, x)));
+            let expression = self.expression(&field_path, "claims", &entry.value_expression, false);
+            compiled.extend(expression.map(|x| (entry.key, x)));
         }
         compiled
     }
@@ -379,33 +381,34 @@ impl Check {
         let (mut claims, mut compiled) = (Vec::new(), Vec::new());
         let mut seen = BTreeSet::new();
         for (i, rule) in rules.into_iter().enumerate() {
-            let at = path.index(i);
+            let rule_path = path.index(i);
             match (rule.claim.is_empty(), rule.expression.is_empty()) {
-                (true, true) => self.required(&at, "claim or expression is required"),
+                (true, true) => self.required(&rule_path, "claim or expression is required"),
                 (false, false) => {
-                    self.invalid(&at, &rule.claim, "claim and expression can't both be set");
+                    self.invalid(&rule_path, &rule.claim, "claim and expression can't both be set");
                 }
                 (false, true) => {
                     if !rule.message.is_empty() {
                         let detail = "may not be specified when claim is set";
-                        self.invalid(&at.child("message"), &rule.message, detail);
+                        self.invalid(&rule_path.child("message"), &rule.message, detail);
                     }
+                    // `seen` holds claims (with `true`) and expressions (with `false`).
                     if !seen.insert((true, rule.claim.clone())) {
-                        self.duplicate(&at.child("claim"), &rule.claim);
+                        self.duplicate(&rule_path.child("claim"), &rule.claim);
                     }
                     claims.push((rule.claim, rule.required_value));
                 }
                 (true, false) => {
                     if !rule.required_value.is_empty() {
                         let detail = "may not be specified when expression is set";
-                        self.invalid(&at.child("requiredValue"), &rule.required_value, detail);
+                        self.invalid(&rule_path.child("requiredValue"), &rule.required_value, detail);
                     }
-                    let at = at.child("expression");
+                    let rule_path = rule_path.child("expression");
                     if !seen.insert((false, rule.expression.clone())) {
-                        self.duplicate(&at, &rule.expression);
+                        self.duplicate(&rule_path, &rule.expression);
                         continue;
                     }
-                    let expression = self.expression(&at, "claims", &rule.expression, true);
+                    let expression = self.expression(&rule_path, "claims", &rule.expression, true);
                     compiled.extend(expression.map(|expression| Rule {
                         expression,
                         message: rule.message,
@@ -419,16 +422,16 @@ impl Check {
     fn user_rules(&mut self, path: &Path, rules: Vec<UserRuleFields>) -> Vec<Rule> {
         let (mut seen, mut compiled) = (BTreeSet::new(), Vec::new());
         for (i, rule) in rules.into_iter().enumerate() {
-            let at = path.index(i).child("expression");
+            let rule_path = path.index(i).child("expression");
             if rule.expression.is_empty() {
-                self.required(&at, "");
+                self.required(&rule_path, "");
                 continue;
             }
             if !seen.insert(rule.expression.clone()) {
-                self.duplicate(&at, &rule.expression);
+                self.duplicate(&rule_path, &rule.expression);
                 continue;
             }
-            let expression = self.expression(&at, "user", &rule.expression, true);
+            let expression = self.expression(&rule_path, "user", &rule.expression, true);
             compiled.extend(expression.map(|expression| Rule {
                 expression,
                 message: rule.message,

@@ -50,8 +50,8 @@ impl Issuer {
     /// The token has none of the accepted audiences.
     pub(super) fn check_audience(&self, claims: &Value) -> Result<(), String> {
         let audiences = texts(claims.get("aud").unwrap_or(&Value::Null))?;
-        let is_own = audiences.iter().any(|a| self.audiences.contains(a));
-        is_own.then_some(()).ok_or_else(|| {
+        let is_accepted = audiences.iter().any(|a| self.audiences.contains(a));
+        is_accepted.then_some(()).ok_or_else(|| {
             let expected = &self.audiences;
             format!("oidc: expected audience in {expected:?} got {audiences:?}")
         })

@@ -64,14 +64,14 @@ impl IssuerKeys {
             requested: Mutex::default(),
             fetched: watch::Sender::new(0),
         });
-        let (tasks, f) = (tasks.child(), fetcher.clone());
+        let (tasks, task_fetcher) = (tasks.child(), fetcher.clone());
         let token = tasks.token().clone();
         tasks.spawn_transient("keys of a token issuer", async move {
             loop {
-                let delay = match f.refresh().await {
+                let delay = match task_fetcher.refresh().await {
                     Ok(()) => REFRESH_INTERVAL,
                     Err(why) => {
-                        let issuer = &f.source.url;
+                        let issuer = &task_fetcher.source.url;
                         tracing::warn!(issuer, why, "the keys of a token issuer cannot be fetched");
                         RETRY_DELAY
                     }

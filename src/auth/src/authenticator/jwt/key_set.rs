@@ -83,6 +83,7 @@ impl PublicKey {
                 // Some issuers leave out leading zeros.
                 let padded = |b: Vec<u8>| Some([vec![0; length.checked_sub(b.len())?], b].concat());
                 let (x, y) = (padded(bytes("x")?)?, padded(bytes("y")?)?);
+                // The first byte marks an uncompressed point (SEC 1).
                 let point = [vec![4], x, y].concat();
                 Material::Ec { curve, point }
             }

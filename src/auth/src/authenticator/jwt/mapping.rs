@@ -94,10 +94,10 @@ impl Expression {
     /// # Errors
     /// The evaluation fails, or its result has another type.
     pub(super) fn texts(&self, variable: &str, value: &Value) -> Result<Vec<String>, String> {
-        let mut all = texts(&self.evaluate(variable, value)?)
+        let mut strings = texts(&self.evaluate(variable, value)?)
             .map_err(|why| format!("oidc: {}: {why}", self.source))?;
-        all.retain(|t| !t.is_empty());
-        Ok(all)
+        strings.retain(|t| !t.is_empty());
+        Ok(strings)
     }
 }
 
@@ -127,14 +127,14 @@ impl Rule {
 /// # Errors
 /// The value has another type.
 pub(super) fn texts(value: &Value) -> Result<Vec<String>, String> {
-    let other = || "it must be a string or a list of strings".to_owned();
+    let type_error = || "it must be a string or a list of strings".to_owned();
     match value {
         Value::Null => Ok(Vec::new()),
         Value::String(text) => Ok(vec![text.clone()]),
         Value::Array(items) => {
             let texts = items.iter().map(|i| i.as_str().map(str::to_owned));
-            texts.collect::<Option<_>>().ok_or_else(other)
+            texts.collect::<Option<_>>().ok_or_else(type_error)
         }
-        _ => Err(other()),
+        _ => Err(type_error()),
     }
 }

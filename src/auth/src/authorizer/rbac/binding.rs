@@ -86,18 +86,18 @@ impl Subject {
     /// Reads a subject of a binding in this namespace; `None` if it can match no user.
     fn parse(value: &Value, binding_namespace: &str) -> Option<Subject> {
         let (kind, name) = (text(value, &["kind"]), text(value, &["name"]));
-        let plain = |is_group| Subject {
+        let subject = |is_group| Subject {
             is_group,
             name: name.into(),
             description: format!("{kind} {name:?}").into(),
         };
         match kind {
-            "User" => Some(plain(false)),
-            "Group" => Some(plain(true)),
+            "User" => Some(subject(false)),
+            "Group" => Some(subject(true)),
             "ServiceAccount" => {
                 let namespace = match text(value, &["namespace"]) {
                     "" => binding_namespace,
-                    own => own,
+                    explicit => explicit,
                 };
                 (!namespace.is_empty()).then(|| Subject {
                     is_group: false,

@@ -116,7 +116,7 @@ fn add_line(object: &mut Value, plural: &str, words: &[&str]) {
         _ => panic!("{words:?} is no subject"),
     };
     match object.get_mut("subjects").and_then(Value::as_array_mut) {
-        Some(all) => all.push(subject),
+        Some(subjects) => subjects.push(subject),
         None => object["subjects"] = json!([subject]),
     }
 }

@@ -55,23 +55,23 @@ pub struct RoleWrite<'a> {
 /// # Errors
 /// `Forbidden`, or `NotFound` if the role of a binding does not exist.
 pub fn check(
-    w: &RoleWrite<'_>,
+    write: &RoleWrite<'_>,
     rbac: &RbacAuthorizer,
     is_authorized: &dyn Fn(&Attributes<'_>) -> bool,
 ) -> Result<(), ApiError> {
-    if w.resource.group != GROUP || w.old.is_some_and(|old| only_gc_fields_differ(w.new, old)) {
+    if write.resource.group != GROUP || write.old.is_some_and(|old| only_gc_fields_differ(write.new, old)) {
         return Ok(());
     }
     let with_verb = |verb, resource, name| Attributes {
         verb,
         group: GROUP,
-        namespace: w.namespace,
+        namespace: write.namespace,
         resource,
         name,
         ..Attributes::default()
     };
-    if w.resource.plural.ends_with("bindings") {
-        let role = RoleRef::from_binding(w.new, w.namespace);
+    if write.resource.plural.ends_with("bindings") {
+        let role = RoleRef::from_binding(write.new, write.namespace);
         if is_authorized(&with_verb("bind", role.plural(), role.name())) {
             return Ok(());
         }
@@ -79,18 +79,18 @@ pub fn check(
             let r = catalogue::by_name(GROUP, "v1", role.plural());
             ApiError::not_found(r.expect("the resource is in the catalogue"), role.name())
         })?;
-        return check_covered(w, rbac, &rules);
+        return check_covered(write, rbac, &rules);
     }
-    if is_authorized(&with_verb("escalate", w.resource.plural, w.name)) {
+    if is_authorized(&with_verb("escalate", write.resource.plural, write.name)) {
         return Ok(());
     }
-    check_covered(w, rbac, &PolicyRule::parse_all(w.new))?;
+    check_covered(write, rbac, &PolicyRule::parse_all(write.new))?;
     let aggregates = |role: &Value| get(role, &["aggregationRule"]).is_some_and(|r| !r.is_null());
-    if (aggregates(w.new) || w.old.is_some_and(aggregates))
-        && check_covered(w, rbac, &*CLUSTER_ADMIN).is_err()
+    if (aggregates(write.new) || write.old.is_some_and(aggregates))
+        && check_covered(write, rbac, &*CLUSTER_ADMIN).is_err()
     {
         let why = "must have cluster-admin privileges to use the aggregationRule";
-        return Err(ApiError::forbidden(w.resource, name(w.new), why));
+        return Err(ApiError::forbidden(write.resource, name(write.new), why));
     }
     Ok(())
 }
@@ -138,7 +138,7 @@ fn is_too_large(owned: &[PolicyRule], requested: &[PolicyRule]) -> bool {
 
 /// Whether only fields differ that the garbage collector writes.
 fn only_gc_fields_differ(new: &Value, old: &Value) -> bool {
-    let rest = |v: &Value| {
+    let without_gc_fields = |v: &Value| {
         let mut v = v.clone();
         let metadata = map_mut(&mut v, &["metadata"]);
         for key in [
@@ -151,7 +151,7 @@ fn only_gc_fields_differ(new: &Value, old: &Value) -> bool {
         }
         v
     };
-    rest(new) == rest(old)
+    without_gc_fields(new) == without_gc_fields(old)
 }
 
 #[cfg(test)]

@@ -95,7 +95,7 @@ impl PolicyRule {
 
     /// Whether it allows everything that the other rule allows, which comes from [`PolicyRule::split`].
     fn covers(&self, other: &PolicyRule) -> bool {
-        let has_all = |own: &[String], other: &[String]| other.iter().all(|x| has(own, x));
+        let has_all = |owned: &[String], other: &[String]| other.iter().all(|x| has(owned, x));
         let has_url = |url: &String| self.non_resource_urls.iter().any(|u| url_matches(u, url));
         has_all(&self.verbs, &other.verbs)
             && has_all(&self.api_groups, &other.api_groups)
@@ -135,13 +135,13 @@ impl PolicyRule {
 
     /// Splits the rule into rules with one verb and one resource and name, or one URL.
     fn split(&self) -> Vec<PolicyRule> {
-        let one = |s: &String| vec![s.clone()];
+        let list_of = |s: &String| vec![s.clone()];
         let mut out = Vec::new();
         for verb in &self.verbs {
             for url in &self.non_resource_urls {
                 out.push(PolicyRule {
-                    verbs: one(verb),
-                    non_resource_urls: one(url),
+                    verbs: list_of(verb),
+                    non_resource_urls: list_of(url),
                     ..PolicyRule::default()
                 });
             }
@@ -151,15 +151,15 @@ impl PolicyRule {
                 .flat_map(|g| self.resources.iter().map(move |r| (g, r)))
             {
                 let rule = |resource_names| PolicyRule {
-                    verbs: one(verb),
-                    api_groups: one(group),
-                    resources: one(resource),
+                    verbs: list_of(verb),
+                    api_groups: list_of(group),
+                    resources: list_of(resource),
                     resource_names,
                     non_resource_urls: Vec::new(),
                 };
                 match &self.resource_names[..] {
                     [] => out.push(rule(Vec::new())),
-                    names => out.extend(names.iter().map(|n| rule(one(n)))),
+                    names => out.extend(names.iter().map(|n| rule(list_of(n)))),
                 }
             }
         }
@@ -201,12 +201,12 @@ pub(super) fn compact(rules: Vec<PolicyRule>) -> Vec<PolicyRule> {
     let mut out: Vec<PolicyRule> = Vec::new();
     for mut rule in rules {
         let verbs = std::mem::take(&mut rule.verbs);
-        let same = |r: &&mut PolicyRule| {
+        let has_same_targets = |r: &&mut PolicyRule| {
             !r.is_non_resource()
                 && (&r.api_groups, &r.resources, &r.resource_names)
                     == (&rule.api_groups, &rule.resources, &rule.resource_names)
         };
-        match out.iter_mut().find(same) {
+        match out.iter_mut().find(has_same_targets) {
             Some(r) => r.verbs.extend(verbs),
             None => out.push(PolicyRule { verbs, ..rule }),
         }
@@ -220,13 +220,13 @@ pub(super) fn describe(rules: Vec<PolicyRule>) -> String {
     lines.into_iter().collect::<Vec<_>>().join("\n")
 }
 
-fn has(list: &[String], one: &str) -> bool {
-    if one.is_empty() {
+fn has(list: &[String], wanted: &str) -> bool {
+    if wanted.is_empty() {
         // An empty string, such as the name of the core group, is compared without `memcmp`: with AVX-512 that takes 25 times as long for
         // empty strings, whose pointers are not mapped.
         return list.iter().any(|x| x.is_empty() || x == ALL);
     }
-    list.iter().any(|x| x == ALL || x == one)
+    list.iter().any(|x| x == ALL || x == wanted)
 }
 
 fn resource_matches(rule_resource: &str, attributes: &Attributes<'_>) -> bool {

@@ -70,15 +70,15 @@ pub fn plan(existing: &Value, expected: &Value) -> ReconcileAction {
     }
 }
 
-fn add(object: &mut Value, parents: &[&str], key: &str, more: impl Iterator<Item = Value>) {
-    let more: Vec<Value> = more.collect();
-    if more.is_empty() {
+fn add(object: &mut Value, parents: &[&str], key: &str, items: impl Iterator<Item = Value>) {
+    let items: Vec<Value> = items.collect();
+    if items.is_empty() {
         return;
     }
-    let all = map_mut(object, parents).entry(key).or_insert(Value::Null);
-    match all.as_array_mut() {
-        Some(all) => all.extend(more),
-        None => *all = more.into(),
+    let field = map_mut(object, parents).entry(key).or_insert(Value::Null);
+    match field.as_array_mut() {
+        Some(field) => field.extend(items),
+        None => *field = items.into(),
     }
 }
 
