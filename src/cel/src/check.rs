@@ -75,6 +75,7 @@ struct Checker<'e> {
     environment: &'e Environment,
     /// The variables of loops, the innermost last.
     scope: Vec<(String, Type)>,
+    /// Binds type variables. The bool of its `substitute` makes unbound ones `dyn`, as messages and final types need.
     types: Unifier,
     errors: Errors,
     found: Checked,

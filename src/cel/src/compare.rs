@@ -81,10 +81,10 @@ fn equal_lists<'a>(
         kind => kind,
     };
     if *kind != ListKind::Atomic {
-        let ours = by_identity(budget, a, kind)?;
+        let items_of_a = by_identity(budget, a, kind)?;
         for (identity, item) in by_identity(budget, b, kind)? {
-            match ours.get(&identity) {
-                Some(same) if equal(budget, same, &item)? => {}
+            match items_of_a.get(&identity) {
+                Some(counterpart) if equal(budget, counterpart, &item)? => {}
                 _ => return Ok(false),
             }
         }
@@ -202,16 +202,16 @@ fn equal_maps<'a>(
 }
 
 fn order_numbers(a: &Value<'_>, b: &Value<'_>) -> Option<Ordering> {
-    let whole = |v: &Value<'_>| match v {
+    let integer = |v: &Value<'_>| match v {
         Value::Int(n) => Some(i128::from(*n)),
         Value::Uint(n) => Some(i128::from(*n)),
         _ => None,
     };
     match (a, b) {
         (Value::Double(a), Value::Double(b)) => a.partial_cmp(b),
-        (Value::Double(a), _) => order_double(*a, whole(b)?),
-        (_, Value::Double(b)) => order_double(*b, whole(a)?).map(Ordering::reverse),
-        _ => Some(whole(a)?.cmp(&whole(b)?)),
+        (Value::Double(a), _) => order_double(*a, integer(b)?),
+        (_, Value::Double(b)) => order_double(*b, integer(a)?).map(Ordering::reverse),
+        _ => Some(integer(a)?.cmp(&integer(b)?)),
     }
 }
 
@@ -222,8 +222,8 @@ fn order_double(a: f64, b: i128) -> Option<Ordering> {
     if a.abs() > 1e20 {
         return a.partial_cmp(&0.0);
     }
-    let whole = (a.floor() as i128).cmp(&b);
-    Some(whole.then(if a.fract() == 0.0 {
+    let floor_order = (a.floor() as i128).cmp(&b);
+    Some(floor_order.then(if a.fract() == 0.0 {
         Ordering::Equal
     } else {
         Ordering::Greater

@@ -40,25 +40,25 @@ struct Constants<'a> {
 }
 
 impl Constants<'_> {
-    /// `mixed` is whether lists and maps can have items of different types, as in the arguments of `format`.
-    fn check(&mut self, expr: &Expr, mixed: bool) {
-        let mut mixed = mixed;
+    /// Checks a subtree. `allows_mixed` is whether lists and maps can have items of different types, as in the arguments of `format`.
+    fn check(&mut self, expr: &Expr, allows_mixed: bool) {
+        let mut allows_mixed = allows_mixed;
         match &expr.kind {
             Kind::Call(call) => {
-                mixed |= call.function == "format";
+                allows_mixed |= call.function == "format";
                 self.check_argument(call);
             }
-            Kind::List(items) if !mixed => {
+            Kind::List(items) if !allows_mixed => {
                 self.check_same(items.iter().map(|item| (&item.value, item.optional)));
             }
-            Kind::Map(entries) if !mixed => {
+            Kind::Map(entries) if !allows_mixed => {
                 self.check_same(entries.iter().map(|entry| (&entry.key, false)));
                 self.check_same(entries.iter().map(|entry| (&entry.value, entry.optional)));
             }
             _ => {}
         }
         for child in expr.kind.children() {
-            self.check(child, mixed);
+            self.check(child, allows_mixed);
         }
     }
 

@@ -47,21 +47,21 @@ fn traversal(budget: &mut Budget<'_>, value: &Value<'_>) -> Result<u64, Evaluati
     })
 }
 
-/// The cost of the string that `join` builds.
+/// The cost of the string that `join` builds, with a separator of this size.
 fn joined(
     budget: &mut Budget<'_>,
     list: &Value<'_>,
     separator: u64,
 ) -> Result<u64, EvaluationError> {
-    let mut text: u64 = 0;
+    let mut length: u64 = 0;
     for index in 0..list.size().unwrap_or(0) {
         if let Some(Ok(item)) = list.item(index) {
             budget.visit(1)?;
             budget.read(item.text_bytes())?;
-            text = text.saturating_add(size(&item) + separator);
+            length = length.saturating_add(size(&item) + separator);
         }
     }
-    Ok(scaled(text, 2.0 * STRING_FACTOR))
+    Ok(scaled(length, 2.0 * STRING_FACTOR))
 }
 
 /// The cost of comparing two values.
@@ -100,8 +100,8 @@ pub(crate) fn before(
     args: &[Value<'_>],
 ) -> Result<u64, EvaluationError> {
     match (function, args) {
-        ("isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf", [of, ..]) => {
-            traversal(budget, of)
+        ("isSorted" | "sum" | "max" | "min" | "indexOf" | "lastIndexOf", [target, ..]) => {
+            traversal(budget, target)
         }
         ("join", [list, rest @ ..]) => joined(budget, list, rest.first().map_or(0, size)),
         _ => Ok(by_sizes(function, args)),
@@ -110,7 +110,7 @@ pub(crate) fn before(
 
 /// The cost of a call whose cost depends only on the sizes of its arguments.
 fn by_sizes(function: &str, args: &[Value<'_>]) -> u64 {
-    let of = |index: usize| args.get(index).map_or(1, size);
+    let arg_size = |index: usize| args.get(index).map_or(1, size);
     match function {
         "url"
         | "lowerAscii"
@@ -129,26 +129,26 @@ fn by_sizes(function: &str, args: &[Value<'_>]) -> u64 {
         | "format"
         | "strings.quote"
         | "bytes"
-        | "jsonpatch.escapeKey" => scaled(of(0), STRING_FACTOR),
-        "string" if matches!(args.first(), Some(Value::Bytes(_))) => scaled(of(0), STRING_FACTOR),
+        | "jsonpatch.escapeKey" => scaled(arg_size(0), STRING_FACTOR),
+        "string" if matches!(args.first(), Some(Value::Bytes(_))) => scaled(arg_size(0), STRING_FACTOR),
         "ip" => match args.first() {
             Some(Value::Opaque(_)) => 1,
-            _ => scaled(of(0), STRING_FACTOR),
+            _ => scaled(arg_size(0), STRING_FACTOR),
         },
         "check" => AUTHORIZATION,
-        "replace" | "split" | "ip.isCanonical" => scaled(of(0), 2.0 * STRING_FACTOR),
-        "find" | "findAll" | "matches" => matching(of(0), of(1)),
-        "contains" => scaled(of(0), STRING_FACTOR) * scaled(of(1), STRING_FACTOR),
+        "replace" | "split" | "ip.isCanonical" => scaled(arg_size(0), 2.0 * STRING_FACTOR),
+        "find" | "findAll" | "matches" => matching(arg_size(0), arg_size(1)),
+        "contains" => scaled(arg_size(0), STRING_FACTOR) * scaled(arg_size(1), STRING_FACTOR),
         "containsIP" | "containsCIDR" => {
-            let parsed = match args.get(1) {
+            let parse_cost = match args.get(1) {
                 Some(Value::String(text)) => scaled(text.len() as u64, STRING_FACTOR),
                 _ => 0,
             };
-            scaled(2 * of(0), STRING_FACTOR) + parsed + u64::from(function == "containsCIDR") * 2
+            scaled(2 * arg_size(0), STRING_FACTOR) + parse_cost + u64::from(function == "containsCIDR") * 2
         }
         "validate" => match args.first() {
             Some(Value::Opaque(opaque)) => match &**opaque {
-                Opaque::Format(format) => matching(of(1), format.pattern_length()),
+                Opaque::Format(format) => matching(arg_size(1), format.pattern_length()),
                 _ => 1,
             },
             _ => 1,
@@ -157,11 +157,11 @@ fn by_sizes(function: &str, args: &[Value<'_>]) -> u64 {
             Some(list) if list.is_list() => size(list),
             _ => 1,
         },
-        "sets.contains" | "sets.intersects" => 1 + of(0) * of(1),
-        "sets.equivalent" => 1 + 2 * of(0) * of(1),
+        "sets.contains" | "sets.intersects" => 1 + arg_size(0) * arg_size(1),
+        "sets.equivalent" => 1 + 2 * arg_size(0) * arg_size(1),
         "distinct" | "sort" => self_comparison(args.first()),
         "@sortByAssociatedKeys" => self_comparison(args.get(1)),
-        "reverse" => 1 + LIST_BASE + of(0),
+        "reverse" => 1 + LIST_BASE + arg_size(0),
         "slice" => match args {
             [_, Value::Int(start), Value::Int(end)] => {
                 1 + LIST_BASE + u64::try_from(end.saturating_sub(*start)).unwrap_or(0)
@@ -173,7 +173,7 @@ fn by_sizes(function: &str, args: &[Value<'_>]) -> u64 {
                 Some(Value::Int(depth)) => u64::try_from(*depth).unwrap_or(0),
                 _ => 1,
             };
-            (1 + LIST_BASE).saturating_add(depth.saturating_mul(of(0)))
+            (1 + LIST_BASE).saturating_add(depth.saturating_mul(arg_size(0)))
         }
         "lists.range" => match args.first() {
             Some(Value::Int(count)) => {

@@ -109,15 +109,15 @@ fn display(source: &str, at: usize, message: &str) -> String {
     if snippet.len() > SNIPPET_CHARS_MAX {
         return head;
     }
-    let wide = |c: Option<char>| c.is_some_and(|c| !c.is_ascii());
+    let is_wide = |c: Option<char>| c.is_some_and(|c| !c.is_ascii());
     let mut chars = snippet.chars();
-    let mut mark = String::new();
+    let mut pointer_line = String::new();
     for _ in 0..column {
         match chars.next() {
             None => break,
-            c => mark.push(if wide(c) { '\u{ff0e}' } else { '.' }),
+            c => pointer_line.push(if is_wide(c) { '\u{ff0e}' } else { '.' }),
         }
     }
-    mark.push(if wide(chars.next()) { '\u{ff3e}' } else { '^' });
-    format!("{head}\n | {}\n | {mark}", snippet.replace('\t', " "))
+    pointer_line.push(if is_wide(chars.next()) { '\u{ff3e}' } else { '^' });
+    format!("{head}\n | {}\n | {pointer_line}", snippet.replace('\t', " "))
 }

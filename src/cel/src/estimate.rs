@@ -95,12 +95,12 @@ impl<'a> Estimate<'a> {
             (Origin::Unknown, _) => None,
             // Upstream treats the first step of a path as the variable.
             (Origin::None, _) => self.root,
-            (Origin::Declared(of), Part::Items) => of.element(),
-            (Origin::Declared(of), Part::Keys) => matches!(of.kind, Type::Map(_)).then_some(&KEY),
+            (Origin::Declared(parent), Part::Items) => parent.element(),
+            (Origin::Declared(parent), Part::Keys) => matches!(parent.kind, Type::Map(_)).then_some(&KEY),
             (Origin::Declared(_), Part::Indices) => None,
-            (Origin::Declared(of), Part::Field(name)) => match &of.kind {
+            (Origin::Declared(parent), Part::Field(name)) => match &parent.kind {
                 Type::Object(object) => object.field(name).map(|field| &field.declaration),
-                _ => of.element().filter(|e| e.decoding != Decoding::Plain),
+                _ => parent.element().filter(|e| e.decoding != Decoding::Plain),
             },
         };
         known.map_or(Origin::Unknown, Origin::Declared)
@@ -121,10 +121,10 @@ impl<'a> Estimate<'a> {
         if let Some(length) = length {
             return Some(Range::fixed(length as u64));
         }
-        if let Origin::Declared(of) = self.path(expr) {
+        if let Origin::Declared(declaration) = self.path(expr) {
             let size = Range {
                 min: 0,
-                max: of.elements_max,
+                max: declaration.elements_max,
             };
             self.sizes.insert(expr.id, size);
             return Some(size);
@@ -143,9 +143,9 @@ impl<'a> Estimate<'a> {
     fn item_size(&self, list: &Expr) -> Range {
         match self.path(list) {
             path @ Origin::Declared(_) => match self.part(path, &Part::Items) {
-                Origin::Declared(of) => Range {
+                Origin::Declared(item) => Range {
                     min: 0,
-                    max: of.elements_max,
+                    max: item.elements_max,
                 },
                 _ => Range::UNKNOWN,
             },
@@ -215,30 +215,30 @@ impl<'a> Estimate<'a> {
             return Range::fixed(0);
         }
         let target = call.target.as_ref().map(|target| self.cost(target));
-        let mut own = Range {
+        let mut call_cost = Range {
             min: u64::MAX,
             max: 0,
         };
-        let mut result: Option<Range> = None;
+        let mut result_size: Option<Range> = None;
         for overload in overloads {
             let (cost, size) = self.function(expr, call, overload, &costs);
-            own = own.union(cost);
-            result = match (result, size) {
+            call_cost = call_cost.union(cost);
+            result_size = match (result_size, size) {
                 (Some(a), Some(b)) => Some(a.union(b)),
                 (a, b) => a.or(b),
             };
             if matches!(*overload, "index_list" | "index_map") {
                 let container = &call.args[0];
-                result = self.contents(container).map(|c| c.value);
+                result_size = self.contents(container).map(|c| c.value);
                 let path = self.part(self.path(container), &Part::Items);
                 self.paths.insert(expr.id, path);
             }
-            result = result.or_else(|| self.size(expr));
+            result_size = result_size.or_else(|| self.size(expr));
         }
-        if let Some(size) = result {
+        if let Some(size) = result_size {
             self.sizes.insert(expr.id, size);
         }
-        target.unwrap_or(Range::fixed(0)).add(own)
+        target.unwrap_or(Range::fixed(0)).add(call_cost)
     }
 
     fn copy_sizes(&mut self, to: &Expr, from: &Expr) {
@@ -252,12 +252,12 @@ impl<'a> Estimate<'a> {
 
     /// The range of the sizes of some expressions.
     fn sizes_of(&mut self, exprs: impl Iterator<Item = &'a Expr>) -> Range {
-        let mut all: Option<Range> = None;
+        let mut range: Option<Range> = None;
         for expr in exprs {
             let size = self.size_or_unknown(expr);
-            all = Some(all.map_or(size, |a| a.union(size)));
+            range = Some(range.map_or(size, |a| a.union(size)));
         }
-        all.unwrap_or(Range::fixed(0))
+        range.unwrap_or(Range::fixed(0))
     }
 
     fn list(&mut self, expr: &'a Expr, items: &'a [Element]) -> Range {
@@ -370,7 +370,7 @@ fn is_scalar(kind: &Type) -> bool {
         Type::Bool | Type::Double | Type::Duration | Type::Int | Type::Timestamp | Type::Uint => {
             true
         }
-        Type::Optional(of) => is_scalar(of),
+        Type::Optional(inner) => is_scalar(inner),
         _ => false,
     }
 }

@@ -57,6 +57,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         Ok(value)
     }
 
+    /// Evaluates a node without the cache of constants.
     fn calculate(&mut self, expr: &'a Expr) -> EvaluationResult<'a> {
         match &expr.kind {
             Kind::Literal(literal) => Ok(constant(literal)),
@@ -222,14 +223,14 @@ impl<'a, 'r> Evaluation<'a, 'r> {
             ("_+_", [target, item]) if is_accumulator(target) => self.append(call, item),
             ("cel.@mapInsert", [_, entry @ ..]) => self.insert(entry),
             ("_?._", [operand, field]) => self.optional_select(operand, field),
-            ("_[_]", [from, at]) if matches!(at.kind, Kind::Ident(_)) => {
-                let from = self.evaluate(from)?;
-                let Kind::Ident(name) = &at.kind else {
+            ("_[_]", [container, subscript]) if matches!(subscript.kind, Kind::Ident(_)) => {
+                let container = self.evaluate(container)?;
+                let Kind::Ident(name) = &subscript.kind else {
                     return Err(EvaluationError::no_overload());
                 };
                 // A variable used as an index has no cost of its own.
-                let at = self.look_up(name)?;
-                self.apply("_[_]", &[from, at])
+                let subscript = self.look_up(name)?;
+                self.apply("_[_]", &[container, subscript])
             }
             (function, _) => {
                 let mut args = Vec::with_capacity(call.args.len() + 1);
@@ -260,7 +261,7 @@ impl<'a, 'r> Evaluation<'a, 'r> {
         library::call(&mut self.budget, function, args)
     }
 
-    /// `&&` and `||` are true or false if either side decides it, even if the other one fails.
+    /// Evaluates `&&` (`deciding` is false) or `||` (true). If either side is `deciding`, so is the result, even if the other side fails.
     fn logical(&mut self, a: &'a Expr, b: &'a Expr, deciding: bool) -> EvaluationResult<'a> {
         let first = self.evaluate(a);
         match &first {

@@ -33,7 +33,7 @@ const SYMBOLS: [&str; 24] = [
 pub(crate) fn tokens(source: &str, errors: &mut Errors) -> Vec<Spanned> {
     let chars: Vec<char> = source.chars().collect();
     let mut lexer = Lexer { chars, at: 0 };
-    let mut all = Vec::new();
+    let mut spanned = Vec::new();
     loop {
         lexer.skip_blanks();
         let at = lexer.at;
@@ -43,14 +43,14 @@ pub(crate) fn tokens(source: &str, errors: &mut Errors) -> Vec<Spanned> {
         match token {
             Some(Token::End) => {
                 let text = "<EOF>".to_owned();
-                all.push(Spanned {
+                spanned.push(Spanned {
                     token: Token::End,
                     at,
                     text,
                 });
-                return all;
+                return spanned;
             }
-            Some(token) => all.push(Spanned { token, at, text }),
+            Some(token) => spanned.push(Spanned { token, at, text }),
             None => {}
         }
     }
@@ -171,15 +171,15 @@ impl Lexer {
             prefix += 1;
         }
         let quote = self.peek(prefix).filter(|c| matches!(c, '"' | '\''))?;
-        let is_long = (1..3).all(|i| self.peek(prefix + i) == Some(quote));
-        self.at += prefix + if is_long { 3 } else { 1 };
+        let is_triple_quoted = (1..3).all(|i| self.peek(prefix + i) == Some(quote));
+        self.at += prefix + if is_triple_quoted { 3 } else { 1 };
         let body = self.at;
         loop {
             match self.peek(0) {
                 None => break,
-                Some('\n' | '\r') if !is_long => break,
+                Some('\n' | '\r') if !is_triple_quoted => break,
                 Some('\\') if !is_raw => self.at += 2,
-                Some(c) if c == quote && !is_long => {
+                Some(c) if c == quote && !is_triple_quoted => {
                     let text = &self.chars[body..self.at];
                     let token = literal(text, is_raw, is_bytes);
                     self.at += 1;
@@ -235,6 +235,8 @@ fn literal(text: &[char], is_raw: bool, is_bytes: bool) -> Result<Token, &'stati
             continue;
         }
         let escape = rest.next().ok_or("unable to unescape string")?;
+        // With radix 0, `digits` is the character itself. Otherwise its code is the number of digits that follow, and `first` is the value
+        // of the digit already read.
         let (digits, radix, first) = match escape {
             'a' => ('\u{7}', 0, 0),
             'b' => ('\u{8}', 0, 0),

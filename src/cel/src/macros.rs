@@ -39,6 +39,7 @@ impl Parser {
         target: Expr,
         args: Vec<Expr>,
     ) -> Parsed<Expr> {
+        // The last argument of `quantifier` and `transform` is the number of loop variables.
         match (name, args.len()) {
             ("all" | "exists" | "exists_one" | "existsOne", 2) => {
                 self.quantifier(at, name, target, args, 1)
@@ -125,18 +126,18 @@ impl Parser {
         name: &str,
         range: Expr,
         mut args: Vec<Expr>,
-        count: usize,
+        var_count: usize,
     ) -> Parsed<Expr> {
-        let vars = self.variables(&mut args, count)?;
+        let vars = self.variables(&mut args, var_count)?;
         let predicate = args.remove(0);
         let body = if matches!(name, "all" | "exists") {
             let is_all = name == "all";
             let init = self.literal(at, Literal::Bool(is_all))?;
-            let mut going = self.accumulator(at)?;
+            let mut undecided = self.accumulator(at)?;
             if !is_all {
-                going = self.call(at, "!_", vec![going])?;
+                undecided = self.call(at, "!_", vec![undecided])?;
             }
-            let condition = self.call(at, "@not_strictly_false", vec![going])?;
+            let condition = self.call(at, "@not_strictly_false", vec![undecided])?;
             let function = if is_all { "_&&_" } else { "_||_" };
             let accumulator = self.accumulator(at)?;
             let step = self.call(at, function, vec![accumulator, predicate])?;
@@ -166,17 +167,17 @@ impl Parser {
         self.fold(at, range, vars, body)
     }
 
-    /// Expands a macro that builds a list or map by transforming each item, after an optional
-    /// filter.
+    /// Expands a macro that builds a list or map by transforming each item, after an optional filter. `result` is `list`, `map` (the
+    /// transformation gives the values) or `entry` (it gives map entries).
     fn transform(
         &mut self,
         at: u32,
         result: &str,
         range: Expr,
         mut args: Vec<Expr>,
-        count: usize,
+        var_count: usize,
     ) -> Parsed<Expr> {
-        let vars = self.variables(&mut args, count)?;
+        let vars = self.variables(&mut args, var_count)?;
         let filter = (args.len() == 2).then(|| args.remove(0));
         let value = args.remove(0);
         let accumulator = self.accumulator(at)?;
@@ -263,9 +264,9 @@ impl Parser {
             some = self.call(at, "optional.of", vec![some])?;
         }
         let bound = self.ident(at, TARGET)?;
-        let has = self.member_call(at, "hasValue", bound, Vec::new())?;
+        let has_value = self.member_call(at, "hasValue", bound, Vec::new())?;
         let none = self.call(at, "optional.none", Vec::new())?;
-        let choice = self.call(at, "_?_:_", vec![has, some, none])?;
+        let choice = self.call(at, "_?_:_", vec![has_value, some, none])?;
         self.bind(at, TARGET, target, choice)
     }
 

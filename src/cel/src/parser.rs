@@ -129,8 +129,8 @@ impl Parser {
 
     /// A node with these children.
     pub(crate) fn node(&mut self, at: u32, kind: Kind) -> Parsed<Expr> {
-        let below = kind.children().into_iter().map(|child| child.height).max();
-        let height = 1 + below.unwrap_or(0);
+        let child_height = kind.children().into_iter().map(|child| child.height).max();
+        let height = 1 + child_height.unwrap_or(0);
         if height > DEPTH_MAX {
             let message = format!("expression recursion limit exceeded: {DEPTH_MAX}");
             return Err(self.fail(at, message));
@@ -241,6 +241,7 @@ impl Parser {
             }
             let mut positions = vec![self.advance().at];
             let mut terms = vec![left, self.binary(precedence + 1)?];
+            // Chains of `||` or `&&` become one balanced tree.
             if precedence <= 2 {
                 while self.operator().is_some_and(|(f, _)| f == function) {
                     positions.push(self.advance().at);

@@ -21,10 +21,10 @@ pub(crate) fn compile(pattern: &str) -> Result<Regex, String> {
 /// does not fit; after a pattern that does not fit, no bytes are left.
 pub(crate) fn compile_within(pattern: &str, bytes_left: &mut usize) -> Option<Regex> {
     let translated = translate(pattern).ok()?;
-    let left = std::mem::take(bytes_left);
-    let mut sizes = SIZE_STEPS.into_iter().take_while(|bytes| *bytes <= left);
+    let available = std::mem::take(bytes_left);
+    let mut sizes = SIZE_STEPS.into_iter().take_while(|bytes| *bytes <= available);
     let (bytes, regex) = sizes.find_map(|bytes| Some((bytes, build(&translated, bytes)?)))?;
-    *bytes_left = left - bytes;
+    *bytes_left = available - bytes;
     Some(regex)
 }
 

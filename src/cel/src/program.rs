@@ -79,12 +79,12 @@ impl Program {
 
     /// Whether the expression reads a field of a variable by its name, as in `claims.email` or `claims.?email`.
     pub fn selects(&self, variable: &str, field: &str) -> bool {
-        let is_variable = |e: &Expr| matches!(&e.kind, Kind::Ident(name) if name == variable);
+        let is_variable = |expr: &Expr| matches!(&expr.kind, Kind::Ident(name) if name == variable);
         let is_field =
-            |e: &Expr| matches!(&e.kind, Kind::Literal(Literal::String(s)) if s == field);
-        let mut open = vec![&self.tree];
-        while let Some(e) = open.pop() {
-            let is_selection = match &e.kind {
+            |expr: &Expr| matches!(&expr.kind, Kind::Literal(Literal::String(s)) if s == field);
+        let mut unvisited = vec![&self.tree];
+        while let Some(expr) = unvisited.pop() {
+            let is_selection = match &expr.kind {
                 Kind::Select(s) => s.field == field && is_variable(&s.operand),
                 Kind::Call(c) if c.function == "_?._" => {
                     matches!(&c.args[..], [operand, name] if is_variable(operand) && is_field(name))
@@ -94,7 +94,7 @@ impl Program {
             if is_selection {
                 return true;
             }
-            open.extend(e.kind.children());
+            unvisited.extend(expr.kind.children());
         }
         false
     }

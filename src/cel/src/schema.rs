@@ -22,8 +22,8 @@ impl Declaration {
 }
 
 fn declare(schema: &Value, is_resource: bool, depth: usize) -> Option<Declaration> {
-    let is = |key: &str| schema.get(key).and_then(Value::as_bool) == Some(true);
-    if is("x-kubernetes-int-or-string") {
+    let is_set = |key: &str| schema.get(key).and_then(Value::as_bool) == Some(true);
+    if is_set("x-kubernetes-int-or-string") {
         let elements_max = length_max(schema).unwrap_or(REQUEST_BYTES_MAX - 2);
         return Some(Declaration {
             elements_max,
@@ -79,9 +79,9 @@ fn declare_list(schema: &Value, depth: usize) -> Option<Declaration> {
         "map" => ListKind::Map(keys.filter_map(Value::as_str).map(str::to_owned).collect()),
         _ => ListKind::Atomic,
     };
-    let room = (REQUEST_BYTES_MAX - 2) / (item.bytes_min + 1);
+    let items_per_request = (REQUEST_BYTES_MAX - 2) / (item.bytes_min + 1);
     Some(Declaration {
-        elements_max: bound(schema, "maxItems").unwrap_or(room),
+        elements_max: bound(schema, "maxItems").unwrap_or(items_per_request),
         element: Some(Arc::new(item.clone())),
         list_kind,
         ..Declaration::simple(Type::list(item.kind), 2)
@@ -91,9 +91,9 @@ fn declare_list(schema: &Value, depth: usize) -> Option<Declaration> {
 fn declare_map(schema: &Value, values: &Value, depth: usize) -> Option<Declaration> {
     let value = declare_child(values, depth)?;
     // An entry has quotes, a colon, a comma and a key of two bytes at least.
-    let room = (REQUEST_BYTES_MAX - 2) / (value.bytes_min + 6);
+    let entries_per_request = (REQUEST_BYTES_MAX - 2) / (value.bytes_min + 6);
     Some(Declaration {
-        elements_max: bound(schema, "maxProperties").unwrap_or(room),
+        elements_max: bound(schema, "maxProperties").unwrap_or(entries_per_request),
         element: Some(Arc::new(value.clone())),
         ..Declaration::simple(Type::map(Type::String, value.kind), 2)
     })
@@ -102,6 +102,7 @@ fn declare_map(schema: &Value, values: &Value, depth: usize) -> Option<Declarati
 fn declare_object(schema: &Value, is_resource: bool, depth: usize) -> Declaration {
     let required = schema.get("required").and_then(Value::as_array);
     let is_required = |key: &str| required.is_some_and(|r| r.iter().any(|k| k == key));
+    // The shortest JSON has two braces, and for each required field two quotes, a colon and a comma.
     let mut bytes_min = 2;
     let mut fields = BTreeMap::new();
     let properties = schema.get("properties").and_then(Value::as_object);
@@ -142,41 +143,42 @@ fn declare_object(schema: &Value, is_resource: bool, depth: usize) -> Declaratio
 
 /// Whether a resource's schema already declares `apiVersion`, `kind` and the names in `metadata`.
 fn declares_names(schema: &Value) -> bool {
-    let is = |path: &str, kind: &str| {
+    let has_type = |path: &str, kind: &str| {
         schema
             .pointer(path)
             .is_some_and(|p| text(p, "type") == kind)
     };
-    is("/properties/kind", "string")
-        && is("/properties/apiVersion", "string")
-        && is("/properties/metadata", "object")
-        && is("/properties/metadata/properties/name", "string")
-        && is("/properties/metadata/properties/generateName", "string")
+    has_type("/properties/kind", "string")
+        && has_type("/properties/apiVersion", "string")
+        && has_type("/properties/metadata", "object")
+        && has_type("/properties/metadata/properties/name", "string")
+        && has_type("/properties/metadata/properties/generateName", "string")
 }
 
 fn declare_string(schema: &Value) -> Declaration {
-    let of = |kind, bytes_min, elements_max| Declaration {
+    let bounded = |kind, bytes_min, elements_max| Declaration {
         elements_max,
         ..Declaration::simple(kind, bytes_min)
     };
+    // Two bytes are the quotes. The numbers below are upstream's minimum size in JSON and maximum size for each format.
     let longest = REQUEST_BYTES_MAX - 2;
     match text(schema, "format") {
         "byte" => {
             let length = bound(schema, "maxLength").unwrap_or(longest);
-            of(Type::Bytes, 2, length)
+            bounded(Type::Bytes, 2, length)
         }
-        "duration" => of(Type::Duration, 3, 32),
-        "date" => of(Type::Timestamp, 12, 12),
-        "date-time" => of(Type::Timestamp, 21, 32),
+        "duration" => bounded(Type::Duration, 3, 32),
+        "date" => bounded(Type::Timestamp, 12, 12),
+        "date-time" => bounded(Type::Timestamp, 21, 32),
         _ => {
             let choices = schema.get("enum").and_then(Value::as_array);
             let choices = choices.filter(|c| !c.is_empty());
-            let chosen = choices.map(|c| {
+            let longest_choice = choices.map(|c| {
                 let lengths = c.iter().filter_map(Value::as_str).map(str::len);
                 lengths.max().unwrap_or(0) as u64
             });
-            let length = length_max(schema).or(chosen).unwrap_or(longest);
-            of(Type::String, 2, length)
+            let length = length_max(schema).or(longest_choice).unwrap_or(longest);
+            bounded(Type::String, 2, length)
         }
     }
 }

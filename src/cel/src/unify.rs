@@ -102,19 +102,19 @@ impl Unifier {
         }
     }
 
-    fn unify_variable(&mut self, to: &Type, variable: u32) -> bool {
-        if *to == Type::Variable(variable) {
+    fn unify_variable(&mut self, other: &Type, variable: u32) -> bool {
+        if *other == Type::Variable(variable) {
             return true;
         }
         if let Some(bound) = self.binding(variable) {
-            if *to == bound {
+            if *other == bound {
                 return true;
             }
-            if !self.unify(to, &bound) {
+            if !self.unify(other, &bound) {
                 return false;
             }
-            let general = if self.is_more_general(to, &bound) {
-                to.clone()
+            let general = if self.is_more_general(other, &bound) {
+                other.clone()
             } else {
                 bound
             };
@@ -123,11 +123,11 @@ impl Unifier {
             }
             return true;
         }
-        let free = !self.occurs(variable, to);
-        if free {
-            self.bind(variable, to.clone());
+        let is_bindable = !self.occurs(variable, other);
+        if is_bindable {
+            self.bind(variable, other.clone());
         }
-        free
+        is_bindable
     }
 
     fn occurs(&self, variable: u32, within: &Type) -> bool {
@@ -160,57 +160,57 @@ impl Unifier {
         }
     }
 
-    /// Replaces the variables in a type with their bindings. Unbound variables are kept, or become
-    /// dynamic.
-    pub(crate) fn substitute(&self, of: &Type, free_is_dynamic: bool) -> Type {
+    /// Replaces the variables in a type with their bindings. Unbound variables become dynamic with `free_is_dynamic`, and are kept
+    /// otherwise.
+    pub(crate) fn substitute(&self, kind: &Type, free_is_dynamic: bool) -> Type {
         if !self.step() {
             return Type::Error;
         }
         let inner = |t: &Type| self.substitute(t, free_is_dynamic);
-        match of {
+        match kind {
             Type::Variable(v) => match self.binding(*v) {
                 Some(bound) => inner(&bound),
                 None if free_is_dynamic => Type::Dyn,
-                None => of.clone(),
+                None => kind.clone(),
             },
             Type::List(t) => Type::list(inner(t)),
             Type::Optional(t) => Type::optional(inner(t)),
             Type::Type(t) => Type::Type(inner(t).into()),
             Type::Map(t) => Type::map(inner(&t.0), inner(&t.1)),
-            _ => of.clone(),
+            _ => kind.clone(),
         }
     }
 }
 
 /// The type of a signature, with its variables numbered from `first`.
-pub(crate) fn instantiate(of: &Type, first: u32) -> Type {
-    match of {
+pub(crate) fn instantiate(kind: &Type, first: u32) -> Type {
+    match kind {
         Type::Variable(v) => Type::Variable(first + v),
         Type::List(t) => Type::list(instantiate(t, first)),
         Type::Optional(t) => Type::optional(instantiate(t, first)),
         Type::Type(t) => Type::Type(instantiate(t, first).into()),
         Type::Map(t) => Type::map(instantiate(&t.0, first), instantiate(&t.1, first)),
-        _ => of.clone(),
+        _ => kind.clone(),
     }
 }
 
 /// Whether the type has too many parts. Parts are shared in memory, so that small expressions can have huge types.
-pub(crate) fn is_too_large(of: &Type) -> bool {
-    fn count(of: &Type, left: &mut u32) {
-        if *left == 0 {
+pub(crate) fn is_too_large(kind: &Type) -> bool {
+    fn count(kind: &Type, parts_left: &mut u32) {
+        if *parts_left == 0 {
             return;
         }
-        *left -= 1;
-        match of {
-            Type::List(t) | Type::Optional(t) | Type::Type(t) => count(t, left),
+        *parts_left -= 1;
+        match kind {
+            Type::List(t) | Type::Optional(t) | Type::Type(t) => count(t, parts_left),
             Type::Map(t) => {
-                count(&t.0, left);
-                count(&t.1, left);
+                count(&t.0, parts_left);
+                count(&t.1, parts_left);
             }
             _ => {}
         }
     }
-    let mut left = PARTS_MAX;
-    count(of, &mut left);
-    left == 0
+    let mut parts_left = PARTS_MAX;
+    count(kind, &mut parts_left);
+    parts_left == 0
 }

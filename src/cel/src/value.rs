@@ -285,7 +285,7 @@ impl<'a> Value<'a> {
 
     /// The name of the type, as `type(value)` gives it.
     pub(crate) fn type_name(&self) -> Text<'a> {
-        let named = |of: &'static str| Text::Borrowed(of);
+        let named = |name: &'static str| Text::Borrowed(name);
         match self {
             Value::Null => named("null_type"),
             Value::Bool(_) => named("bool"),

@@ -70,14 +70,14 @@ pub fn parse(text: &str) -> Result<Vec<Manifest>> {
 /// # Errors
 /// A document cannot be parsed (nothing is applied), or the server refuses a document (the earlier documents are applied).
 pub async fn run(client: &RestClient, text: &str, out: &mut dyn Write) -> Result<()> {
-    for m in parse(text)? {
+    for manifest in parse(text)? {
         let path = format!(
             "{}?fieldManager=kontiki&force=true",
-            m.resource.path(Some(&m.namespace), Some(&m.name))
+            manifest.resource.path(Some(&manifest.namespace), Some(&manifest.name))
         );
-        let body = Bytes::from(serde_json::to_vec(&m.object)?);
-        let shown =
-            format!("{}.{}/{}", m.resource.singular, m.resource.group, m.name).replace("./", "/");
+        let body = Bytes::from(serde_json::to_vec(&manifest.object)?);
+        let reference =
+            format!("{}.{}/{}", manifest.resource.singular, manifest.resource.group, manifest.name).replace("./", "/");
         let answer = client
             .raw(
                 http::Method::PATCH,
@@ -86,13 +86,13 @@ pub async fn run(client: &RestClient, text: &str, out: &mut dyn Write) -> Result
                 body,
             )
             .await
-            .with_context(|| format!("cannot apply {shown}"))?;
-        let done = if answer.status == http::StatusCode::CREATED {
+            .with_context(|| format!("cannot apply {reference}"))?;
+        let outcome = if answer.status == http::StatusCode::CREATED {
             "created"
         } else {
             "serverside-applied"
         };
-        writeln!(out, "{shown} {done}")?;
+        writeln!(out, "{reference} {outcome}")?;
     }
     Ok(())
 }

@@ -132,13 +132,13 @@ fn describe(status: &EncryptionStatus) -> String {
         text = "there is no key yet: a master runs a version that does not support encryption\n"
             .to_owned();
     } else {
-        let without: Vec<&str> = status
+        let lacking_keys: Vec<&str> = status
             .masters
             .iter()
             .filter(|m| !m.has_all_keys)
             .map(|m| &*m.name)
             .collect();
-        text += &match without.as_slice() {
+        text += &match lacking_keys.as_slice() {
             [] => format!("all {} masters have the keys\n", status.masters.len()),
             names => format!(
                 "{} of {} masters do not have all keys yet: {}\n",

@@ -70,20 +70,20 @@ pub async fn rotate_key(
     let body = answer.context(failure)?.body;
     let response: SigningKeys = endpoint::parse(&body)?;
     let added = response.keys.last().context("there are no keys")?;
-    let from = added.signs_from.as_deref().unwrap_or("now");
-    writeln!(out, "{} is the new key; it signs from {from} on", added.id)?;
-    let mut answered = Instant::now();
+    let signs_from = added.signs_from.as_deref().unwrap_or("now");
+    writeln!(out, "{} is the new key; it signs from {signs_from} on", added.id)?;
+    let mut last_response = Instant::now();
     loop {
         match read(client).await {
             Ok(body) => {
-                answered = Instant::now();
+                last_response = Instant::now();
                 let status: SigningKeys = endpoint::parse(&body)?;
                 if status.keys.iter().any(|k| k.id == added.id && k.signs) {
                     write!(out, "{}", describe(&status))?;
                     return Ok(());
                 }
             }
-            Err(e) if answered.elapsed() > SILENCE_MAX => return Err(e),
+            Err(e) if last_response.elapsed() > SILENCE_MAX => return Err(e),
             Err(_) => {}
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -102,12 +102,12 @@ fn describe(status: &SigningKeys) -> String {
             (false, None) => "signs soon, when all masters have it",
             (false, Some(_)) => "replaced",
         };
-        let or = |time: &Option<String>, none: &str| time.clone().unwrap_or_else(|| none.into());
+        let text_or = |time: &Option<String>, default: &str| time.clone().unwrap_or_else(|| default.into());
         [
             k.id.clone(),
-            or(&k.algorithm, "ES256"),
-            or(&k.signs_from, "the beginning"),
-            or(&k.valid_until, "they expire"),
+            text_or(&k.algorithm, "ES256"),
+            text_or(&k.signs_from, "the beginning"),
+            text_or(&k.valid_until, "they expire"),
             state.to_owned(),
         ]
     });

@@ -87,21 +87,21 @@ impl NodeView {
 pub async fn run(client: &RestClient, server_only: bool, out: &mut dyn Write) -> Result<()> {
     let now = check_server(client).await?;
     writeln!(out, "API server   ok")?;
-    let calls = kontiki_reconcile::Client::new(std::sync::Arc::new(client.clone()), "kontiki");
+    let api = kontiki_reconcile::Client::new(std::sync::Arc::new(client.clone()), "kontiki");
     for (component, lease) in LEADER_COMPONENTS {
-        let lease = calls.get(known::leases(), "kube-system", lease).await;
+        let lease = api.get(known::leases(), "kube-system", lease).await;
         let status = leader_component_status(lease, now).context(component)?;
         writeln!(out, "{component:<12} {status}")?;
     }
     if server_only {
         return Ok(());
     }
-    let nodes: Vec<NodeView> = calls.list(known::nodes(), ListParams::default()).await?;
+    let nodes: Vec<NodeView> = api.list(known::nodes(), ListParams::default()).await?;
     let mut not_ready = Vec::new();
-    for n in &nodes {
-        let condition = n.ready_condition();
+    for node in &nodes {
+        let condition = node.ready_condition();
         let is_ready = condition.is_some_and(|c| c.status == "True");
-        let (word, why) = if is_ready {
+        let (readiness, why) = if is_ready {
             ("Ready", "")
         } else {
             (
@@ -109,17 +109,17 @@ pub async fn run(client: &RestClient, server_only: bool, out: &mut dyn Write) ->
                 condition.map_or("no status yet", |c| &c.message),
             )
         };
-        let info = &n.status.node_info;
+        let info = &node.status.node_info;
         writeln!(
             out,
-            "node         {} {word} {} {} {why}",
-            n.metadata.name, info.kubelet_version, info.container_runtime_version
+            "node         {} {readiness} {} {} {why}",
+            node.metadata.name, info.kubelet_version, info.container_runtime_version
         )?;
         if !is_ready {
-            not_ready.push(format!("{}: {why}", n.metadata.name));
+            not_ready.push(format!("{}: {why}", node.metadata.name));
         }
     }
-    let pods: Vec<PodView> = calls.list(known::pods(), ListParams::default()).await?;
+    let pods: Vec<PodView> = api.list(known::pods(), ListParams::default()).await?;
     let running = pods.iter().filter(|p| p.status.phase == "Running").count();
     writeln!(out, "pods         {running} running of {}", pods.len())?;
     if nodes.is_empty() {
@@ -179,10 +179,10 @@ fn leader_component_status(lease: Result<LeaseView, CallError>, now: Timestamp) 
         }
         Err(e) => return Err(e.into()),
     };
-    let last = spec.renew_time.context("its Lease was never renewed")?;
-    if now.duration_since(last) > SignedDuration::from_secs(spec.lease_duration_seconds) {
+    let renewed = spec.renew_time.context("its Lease was never renewed")?;
+    if now.duration_since(renewed) > SignedDuration::from_secs(spec.lease_duration_seconds) {
         bail!(
-            "not running; last ran on {} until {last}",
+            "not running; last ran on {} until {renewed}",
             spec.holder_identity
         );
     }

@@ -119,11 +119,11 @@ pub async fn cluster_ca(masters: &[String], trust: &Trust) -> Result<String, Dis
 }
 
 /// Compares this machine's clock with the server's. The server is not verified yet, but a wrong time can only prevent joining.
-fn check_clock(own: Timestamp, cluster: Option<Timestamp>) -> Result<(), DiscoveryError> {
+fn check_clock(local: Timestamp, cluster: Option<Timestamp>) -> Result<(), DiscoveryError> {
     let Some(cluster) = cluster else {
         return Ok(());
     };
-    let ahead = own.duration_since(cluster);
+    let ahead = local.duration_since(cluster);
     if ahead.abs() <= CLOCK_SKEW_MAX {
         return Ok(());
     }

@@ -106,45 +106,45 @@ impl Kubeconfig {
     /// # Errors
     /// The kubeconfig is malformed or incomplete; the error is the reason as text.
     pub fn parse(text: &str, path: &Path) -> Result<Kubeconfig, String> {
-        let t: KubeconfigView = serde_yaml_ng::from_str(text).map_err(|e| e.to_string())?;
-        let context = t.contexts.iter().find(|c| c.name == t.current_context);
-        let (c, u) = match (context, t.clusters.as_slice()) {
-            (None, [only]) if t.contexts.is_empty() => (only, None),
-            (None, _) => return Err(format!("there is no context {:?}", t.current_context)),
+        let view: KubeconfigView = serde_yaml_ng::from_str(text).map_err(|e| e.to_string())?;
+        let context = view.contexts.iter().find(|c| c.name == view.current_context);
+        let (c, u) = match (context, view.clusters.as_slice()) {
+            (None, [only]) if view.contexts.is_empty() => (only, None),
+            (None, _) => return Err(format!("there is no context {:?}", view.current_context)),
             (Some(c), clusters) => {
-                let (cluster, user) = (&c.context.cluster, &c.context.user);
+                let (cluster_name, user_name) = (&c.context.cluster, &c.context.user);
                 let c = clusters
                     .iter()
-                    .find(|c| c.name == *cluster)
-                    .ok_or_else(|| format!("there is no cluster {cluster:?}"))?;
-                let u = t.users.iter().find(|u| u.name == *user);
+                    .find(|c| c.name == *cluster_name)
+                    .ok_or_else(|| format!("there is no cluster {cluster_name:?}"))?;
+                let u = view.users.iter().find(|u| u.name == *user_name);
                 (
                     c,
-                    Some(u.ok_or_else(|| format!("there is no user {user:?}"))?),
+                    Some(u.ok_or_else(|| format!("there is no user {user_name:?}"))?),
                 )
             }
         };
-        let (cluster, anonymous) = (&c.name, User::default());
-        let (user, u) = u.map_or(("", &anonymous), |u| (u.name.as_str(), &u.user));
-        let pem = |what: &str,
+        let (cluster_name, anonymous) = (&c.name, User::default());
+        let (user_name, u) = u.map_or(("", &anonymous), |u| (u.name.as_str(), &u.user));
+        let pem = |field: &str,
                    data: &Option<String>,
                    file: &Option<String>|
          -> Result<Option<String>, String> {
             if let Some(data) = data {
                 let bytes = STANDARD
                     .decode(data.trim())
-                    .map_err(|e| format!("{what}-data: {e}"))?;
+                    .map_err(|e| format!("{field}-data: {e}"))?;
                 return String::from_utf8(bytes)
                     .map(Some)
-                    .map_err(|e| format!("{what}-data: {e}"));
+                    .map_err(|e| format!("{field}-data: {e}"));
             }
             let Some(file) = file else {
                 return Ok(None);
             };
-            let at = path.parent().unwrap_or(Path::new("")).join(file);
-            std::fs::read_to_string(&at)
+            let file_path = path.parent().unwrap_or(Path::new("")).join(file);
+            std::fs::read_to_string(&file_path)
                 .map(Some)
-                .map_err(|e| format!("{what} {}: {e}", at.display()))
+                .map_err(|e| format!("{field} {}: {e}", file_path.display()))
         };
         let ca = pem(
             "certificate-authority",
@@ -162,14 +162,14 @@ impl Kubeconfig {
             (None, None) => None,
             _ => {
                 return Err(format!(
-                    "user {user:?} must have both a certificate and a key"
+                    "user {user_name:?} must have both a certificate and a key"
                 ));
             }
         };
         Ok(Kubeconfig {
             server: c.cluster.server.clone(),
             ca_pem: ca
-                .ok_or_else(|| format!("cluster {cluster:?} has no certificate-authority-data"))?,
+                .ok_or_else(|| format!("cluster {cluster_name:?} has no certificate-authority-data"))?,
             identity,
             token: u.token.clone(),
         })

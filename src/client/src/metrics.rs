@@ -44,13 +44,13 @@ static DURATIONS: LazyLock<Family<DurationLabels, Histogram, Durations>> =
     LazyLock::new(|| Family::new_with_constructor(Durations));
 
 /// Registers the metrics `rest_client_*`.
-pub fn register_metrics(m: &Metrics) {
-    m.register(
+pub fn register_metrics(registry: &Metrics) {
+    registry.register(
         "rest_client_requests",
         "Requests to masters, by status code, method and host",
         REQUESTS.clone(),
     );
-    m.register(
+    registry.register(
         "rest_client_request_duration_seconds",
         "Time until the response of a master begins, by verb and host",
         DURATIONS.clone(),
@@ -62,7 +62,7 @@ pub(crate) fn observe(
     host: &http::Uri,
     method: &http::Method,
     code: Option<http::StatusCode>,
-    took: Duration,
+    duration: Duration,
 ) {
     let host = host.authority().map_or("", |a| a.as_str()).to_owned();
     let code = code.map_or_else(|| "<error>".to_owned(), |c| c.as_str().to_owned());
@@ -73,7 +73,7 @@ pub(crate) fn observe(
     };
     DURATIONS
         .get_or_create(&durations)
-        .observe(took.as_secs_f64());
+        .observe(duration.as_secs_f64());
     let requests = RequestLabels {
         code,
         host,

@@ -17,17 +17,17 @@ pub fn escaped(text: &str) -> String {
 }
 
 /// Returns the method, the path with its query, and the media type of the body.
-pub(crate) fn to_http_parts(q: &Request) -> (http::Method, String, &'static str) {
-    let is_collection = q.verb == Verb::Create && q.subresource.is_empty();
-    let name = (!is_collection).then_some(q.name.as_str());
-    let mut path = q.resource.path(some(&q.namespace), name);
-    if !q.subresource.is_empty() {
+pub(crate) fn to_http_parts(request: &Request) -> (http::Method, String, &'static str) {
+    let is_collection = request.verb == Verb::Create && request.subresource.is_empty();
+    let name = (!is_collection).then_some(request.name.as_str());
+    let mut path = request.resource.path(some(&request.namespace), name);
+    if !request.subresource.is_empty() {
         path.push('/');
-        path.push_str(q.subresource);
+        path.push_str(request.subresource);
     }
-    let query: Vec<(&str, &str)> = q.query.iter().map(|(k, v)| (*k, v.as_str())).collect();
+    let query: Vec<(&str, &str)> = request.query.iter().map(|(k, v)| (*k, v.as_str())).collect();
     let json = "application/json";
-    let (method, content_type) = match q.verb {
+    let (method, content_type) = match request.verb {
         Verb::Get => (http::Method::GET, json),
         Verb::Create => (http::Method::POST, json),
         Verb::Update => (http::Method::PUT, json),
@@ -38,33 +38,33 @@ pub(crate) fn to_http_parts(q: &Request) -> (http::Method, String, &'static str)
 }
 
 /// The path and query of a list request.
-pub(crate) fn list_path(r: &Resource, p: &ListParams) -> String {
-    let limit = if p.limit == 0 {
+pub(crate) fn list_path(resource: &Resource, params: &ListParams) -> String {
+    let limit = if params.limit == 0 {
         String::new()
     } else {
-        p.limit.to_string()
+        params.limit.to_string()
     };
     let query = [
-        ("labelSelector", p.label_selector.as_str()),
-        ("fieldSelector", &p.field_selector),
+        ("labelSelector", params.label_selector.as_str()),
+        ("fieldSelector", &params.field_selector),
         ("limit", &limit),
-        ("continue", &p.continue_token),
+        ("continue", &params.continue_token),
     ];
-    with_query(r.path(some(&p.namespace), None), &query)
+    with_query(resource.path(some(&params.namespace), None), &query)
 }
 
 /// The path and query of a watch request, which the server closes after the timeout.
-pub(crate) fn watch_path(r: &Resource, p: &WatchParams, timeout_seconds: u64) -> String {
+pub(crate) fn watch_path(resource: &Resource, params: &WatchParams, timeout_seconds: u64) -> String {
     let timeout = timeout_seconds.to_string();
     let query = [
         ("watch", "true"),
         ("allowWatchBookmarks", "true"),
-        ("resourceVersion", &p.resource_version),
-        ("labelSelector", &p.label_selector),
-        ("fieldSelector", &p.field_selector),
+        ("resourceVersion", &params.resource_version),
+        ("labelSelector", &params.label_selector),
+        ("fieldSelector", &params.field_selector),
         ("timeoutSeconds", &timeout),
     ];
-    with_query(r.path(some(&p.namespace), None), &query)
+    with_query(resource.path(some(&params.namespace), None), &query)
 }
 
 fn some(namespace: &str) -> Option<&str> {

@@ -119,6 +119,7 @@ struct ClientState {
     /// The TLS configuration for the tunnels to masters, which start as HTTP upgrades and so need HTTP/1.1.
     http1_tls: RwLock<Arc<rustls::ClientConfig>>,
     authorization: Option<HeaderValue>,
+    /// The ID of the cluster. Every request carries it, so that a master of another cluster answers 421.
     cluster: OnceLock<HeaderValue>,
 }
 
@@ -306,11 +307,11 @@ impl RestClient {
     ) {
         let api: Arc<dyn Api> = Arc::new(self.clone());
         let client = self.clone();
-        crate::masters::follow(&api, tasks, move |all| {
-            if !all.is_empty() {
-                on_change(all.iter().map(display_address).collect());
+        crate::masters::follow(&api, tasks, move |listed| {
+            if !listed.is_empty() {
+                on_change(listed.iter().map(display_address).collect());
             }
-            client.state.masters.update(&all);
+            client.state.masters.update(&listed);
         });
     }
 
@@ -481,19 +482,19 @@ impl ClientState {
     ) -> http::Request<Full<Bytes>> {
         let base = master.to_string();
         let uri = format!("{}{path}", base.trim_end_matches('/'));
-        let mut r = http::Request::builder()
+        let mut builder = http::Request::builder()
             .method(method)
             .uri(uri)
             .header(ACCEPT, "application/json")
             .header(CLUSTER_HEADER, self.cluster_header())
             .header(USER_AGENT, concat!("kontiki/", env!("CARGO_PKG_VERSION")));
         if !body.is_empty() {
-            r = r.header(CONTENT_TYPE, content_type);
+            builder = builder.header(CONTENT_TYPE, content_type);
         }
         if let Some(a) = &self.authorization {
-            r = r.header(AUTHORIZATION, a.clone());
+            builder = builder.header(AUTHORIZATION, a.clone());
         }
-        r.body(Full::new(body)).expect("address and path are valid")
+        builder.body(Full::new(body)).expect("address and path are valid")
     }
 }
 

@@ -48,15 +48,15 @@ impl RestClient {
         let configured = self.configured_masters();
         let (sender, mut masters) = watch::channel(configured.clone());
         masters::follow(api, tasks, move |listed| {
-            let mut all = configured.clone();
-            all.extend(listed.into_iter().filter(|m| !configured.contains(m)));
+            let mut wanted = configured.clone();
+            wanted.extend(listed.into_iter().filter(|m| !configured.contains(m)));
             sender.send_if_modified(|old| {
-                let changed = *old != all;
-                *old = all;
+                let changed = *old != wanted;
+                *old = wanted;
                 changed
             });
         });
-        let (client, own) = (self.clone(), tasks.clone());
+        let (client, task_group) = (self.clone(), tasks.clone());
         tasks.spawn("tunnels", async move {
             let mut open: HashMap<Uri, CancellationToken> = HashMap::new();
             loop {
@@ -70,21 +70,21 @@ impl RestClient {
                 });
                 for master in current {
                     open.entry(master.clone()).or_insert_with(|| {
-                        let token = own.token().child_token();
+                        let token = task_group.token().child_token();
                         let keep = client.clone().keep_tunnel(
                             master,
                             filter.clone(),
-                            own.clone(),
+                            task_group.clone(),
                             token.clone(),
                         );
-                        own.spawn_transient("tunnel", keep);
+                        task_group.spawn_transient("tunnel", keep);
                         token
                     });
                 }
                 tokio::select! {
-                    () = own.token().cancelled() => return,
+                    () = task_group.token().cancelled() => return,
                     changed = masters.changed() => if changed.is_err() {
-                        return own.token().cancelled().await;
+                        return task_group.token().cancelled().await;
                     }
                 }
             }

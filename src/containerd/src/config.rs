@@ -61,20 +61,20 @@ impl ContainerdConfig {
     /// The `PATH` for containerd. Its own directory comes first, so that it runs the shim and the runc that were installed with it.
     pub(crate) fn search_path(&self) -> OsString {
         let inherited = std::env::var_os("PATH").unwrap_or_default();
-        let own = self.binary.parent().map(Path::to_owned);
+        let binary_dir = self.binary.parent().map(Path::to_owned);
         let system = ["/usr/sbin", "/usr/bin"].map(PathBuf::from);
         // A system directory is not moved to the front, so that a runc in /usr/local keeps its precedence.
-        let own = own.filter(|dir| !system.contains(dir));
-        let all = own.into_iter().chain(std::env::split_paths(&inherited));
-        let all = all.chain(system).filter(|dir| dir.is_absolute());
-        std::env::join_paths(all).unwrap_or(inherited)
+        let binary_dir = binary_dir.filter(|dir| !system.contains(dir));
+        let dirs = binary_dir.into_iter().chain(std::env::split_paths(&inherited));
+        let dirs = dirs.chain(system).filter(|dir| dir.is_absolute());
+        std::env::join_paths(dirs).unwrap_or(inherited)
     }
 }
 
 /// Finds the first program of this name in a `PATH`.
 pub(crate) fn find_program(name: &str, path: &OsStr) -> Option<PathBuf> {
-    let mut all = std::env::split_paths(path).map(|dir| dir.join(name));
-    all.find(|file| file.is_absolute() && file.is_file())
+    let mut candidates = std::env::split_paths(path).map(|dir| dir.join(name));
+    candidates.find(|file| file.is_absolute() && file.is_file())
 }
 
 /// Restrictions of the host that containerd's configuration depends on.

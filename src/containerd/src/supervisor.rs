@@ -203,12 +203,12 @@ fn spawn(config: &ContainerdConfig) -> Result<Child, Error> {
         path: config.config.clone(),
         source,
     })?;
-    let large = fs::metadata(&config.log).is_ok_and(|m| m.len() > LOG_BYTES_MAX);
+    let is_log_large = fs::metadata(&config.log).is_ok_and(|m| m.len() > LOG_BYTES_MAX);
     let log = fs::OpenOptions::new()
         .create(true)
-        .append(!large)
+        .append(!is_log_large)
         .write(true)
-        .truncate(large)
+        .truncate(is_log_large)
         .mode(0o640)
         .open(&config.log)
         .and_then(|f| Ok((f.try_clone()?, f)));

@@ -24,8 +24,8 @@ impl<'a> Estimate<'a> {
         overload: &str,
         costs: &[Range],
     ) -> Estimated {
-        let args = costs.iter().fold(Range::fixed(0), |sum, c| sum.add(*c));
-        let own = (self.list_function(call))
+        let args_cost = costs.iter().fold(Range::fixed(0), |sum, c| sum.add(*c));
+        let specific = (self.list_function(call))
             .or_else(|| self.library_function(call, overload))
             .or_else(|| self.standard_function(expr, call, overload));
         match (overload, costs) {
@@ -41,9 +41,9 @@ impl<'a> Estimate<'a> {
                 self.join_contents(expr, &call.args[1], &call.args[2]);
                 (condition.add(yes.union(*no)), Some(yes_size.union(no_size)))
             }
-            _ => match own {
-                Some((cost, size)) => (cost.add(args), size),
-                None => (ONE.add(args), None),
+            _ => match specific {
+                Some((cost, size)) => (cost.add(args_cost), size),
+                None => (ONE.add(args_cost), None),
             },
         }
     }
@@ -105,28 +105,28 @@ impl<'a> Estimate<'a> {
             Type::List(item) => matches!(**item, Type::String | Type::Bytes),
             _ => false,
         };
-        let more = if is_text && call.function != "distinct" {
+        let text_factor = if is_text && call.function != "distinct" {
             STRING_FACTOR
         } else {
             0.0
         };
-        (size.multiply(size), 2.0 + more)
+        (size.multiply(size), 2.0 + text_factor)
     }
 
     /// Estimates the functions for which Kubernetes defines its own costs.
     fn library_function(&mut self, call: &'a Call, overload: &str) -> Option<Estimated> {
         let args = &call.args[..];
-        let first = |estimate: &mut Self| args.first().map(|a| estimate.size_or_unknown(a));
-        let one = Some((ONE, None));
+        let first_size = |estimate: &mut Self| args.first().map(|a| estimate.size_or_unknown(a));
+        let unit_cost = Some((ONE, None));
         let Some(target) = &call.target else {
             return match call.function.as_str() {
-                "url" => first(self).map(|size| (size.scale(STRING_FACTOR), Some(size))),
+                "url" => first_size(self).map(|size| (size.scale(STRING_FACTOR), Some(size))),
                 "cidr" | "isIP" | "isCIDR" | "ip" | "quantity" | "isQuantity" | "semver"
-                | "isSemver" => first(self).map(|size| (size.scale(STRING_FACTOR), None)),
-                "ip.isCanonical" => first(self).map(|size| (size.scale(2.0 * STRING_FACTOR), None)),
-                "format.named" => one,
+                | "isSemver" => first_size(self).map(|size| (size.scale(STRING_FACTOR), None)),
+                "ip.isCanonical" => first_size(self).map(|size| (size.scale(2.0 * STRING_FACTOR), None)),
+                "format.named" => unit_cost,
                 "_==_" => match (self.kind(&args[0]), self.kind(&args[1])) {
-                    (Type::Opaque(a), Type::Opaque(b)) if a == b => one,
+                    (Type::Opaque(a), Type::Opaque(b)) if a == b => unit_cost,
                     _ => None,
                 },
                 _ => None,
@@ -159,7 +159,7 @@ impl<'a> Estimate<'a> {
             }
             "join" => {
                 let mut text = size.multiply(self.item_size(target));
-                if let Some(separator) = first(self) {
+                if let Some(separator) = first_size(self) {
                     let gaps = Range {
                         min: size.min.saturating_sub(1),
                         max: size.max.saturating_sub(1),
@@ -169,7 +169,7 @@ impl<'a> Estimate<'a> {
                 (text.scale(STRING_FACTOR), Some(text))
             }
             "find" | "findAll" => {
-                let pattern = first(self)?.scale(PATTERN_FACTOR);
+                let pattern = first_size(self)?.scale(PATTERN_FACTOR);
                 let cost = size.add(ONE).scale(STRING_FACTOR).multiply(pattern);
                 let max = size.max;
                 (cost, Some(Range { min: 0, max }))
@@ -181,12 +181,12 @@ impl<'a> Estimate<'a> {
                     cost = cost.add(bytes.scale(STRING_FACTOR)).add(ONE);
                 }
                 if overload.ends_with("_string") {
-                    cost = cost.add(first(self)?.scale(STRING_FACTOR));
+                    cost = cost.add(first_size(self)?.scale(STRING_FACTOR));
                 }
                 (cost, None)
             }
             "validate" => {
-                let cost = first(self)?.scale(STRING_FACTOR);
+                let cost = first_size(self)?.scale(STRING_FACTOR);
                 (cost.scale(FORMAT_PATTERN_LENGTH * PATTERN_FACTOR), None)
             }
             _ => return None,
@@ -197,11 +197,11 @@ impl<'a> Estimate<'a> {
     fn traversal(&mut self, target: &Expr, size: Range) -> Range {
         match self.kind(target) {
             Type::List(item) => {
-                let mut one = ONE;
+                let mut item_cost = ONE;
                 if matches!(**item, Type::String | Type::Bytes) {
-                    one = one.add(self.item_size(target).scale(STRING_FACTOR));
+                    item_cost = item_cost.add(self.item_size(target).scale(STRING_FACTOR));
                 }
-                size.multiply(one)
+                size.multiply(item_cost)
             }
             _ => size.scale(STRING_FACTOR),
         }
@@ -282,14 +282,14 @@ fn is_comparison(overload: &str) -> bool {
 fn replaced(text: Range, old: Range, new: Range) -> Range {
     // The result is longest if the replaced substring is shortest, and vice versa.
     let count = |size: u64, part: u64| (size as f64 / part as f64).ceil() as u64;
-    let (most, kept_most) = if old.min == 0 {
+    let (count_max, kept_max) = if old.min == 0 {
         (text.max.saturating_add(1), text.max)
     } else if new.max <= old.min {
         (0, text.max)
     } else {
         (count(text.max, old.min), 0)
     };
-    let (fewest, kept_fewest) = if old.max == 0 {
+    let (count_min, kept_min) = if old.max == 0 {
         (text.min.saturating_add(1), text.min)
     } else if old.max <= new.min {
         (0, text.min)
@@ -297,11 +297,11 @@ fn replaced(text: Range, old: Range, new: Range) -> Range {
         (count(text.min, old.max), 0)
     };
     let replacements = Range {
-        min: fewest,
-        max: most,
+        min: count_min,
+        max: count_max,
     };
     replacements.multiply(new).add(Range {
-        min: kept_fewest,
-        max: kept_most,
+        min: kept_min,
+        max: kept_max,
     })
 }

@@ -37,6 +37,7 @@ struct Arithmetic {
     int: fn(i64, i64) -> Option<i64>,
     uint: fn(u64, u64) -> Option<u64>,
     double: Option<fn(f64, f64) -> f64>,
+    /// The error message for a zero divisor; empty if the operator does not divide.
     by_zero: &'static str,
 }
 
@@ -79,23 +80,23 @@ fn calculate<'a>(
     budget: &mut Budget<'_>,
     a: &Value<'a>,
     b: &Value<'a>,
-    with: &Arithmetic,
+    operator: &Arithmetic,
 ) -> EvaluationResult<'a> {
     budget.charge(1)?;
-    let is_division = !with.by_zero.is_empty();
+    let is_division = !operator.by_zero.is_empty();
     match (a, b) {
         (Value::Int(_), Value::Int(0)) | (Value::Uint(_), Value::Uint(0)) if is_division => {
-            Err(EvaluationError::new(with.by_zero))
+            Err(EvaluationError::new(operator.by_zero))
         }
         (Value::Int(a), Value::Int(b)) => {
-            let result = (with.int)(*a, *b).map(Value::Int);
+            let result = (operator.int)(*a, *b).map(Value::Int);
             result.ok_or_else(|| overflow("integer"))
         }
         (Value::Uint(a), Value::Uint(b)) => {
-            let result = (with.uint)(*a, *b).map(Value::Uint);
+            let result = (operator.uint)(*a, *b).map(Value::Uint);
             result.ok_or_else(|| overflow("unsigned integer"))
         }
-        (Value::Double(a), Value::Double(b)) => match with.double {
+        (Value::Double(a), Value::Double(b)) => match operator.double {
             Some(double) => Ok(Value::Double(double(*a, *b))),
             None => Err(EvaluationError::no_overload()),
         },
@@ -169,16 +170,16 @@ fn add_lists<'a>(budget: &mut Budget<'_>, a: &Value<'a>, b: &Value<'a>) -> Evalu
         items.extend(b.items(budget)?);
         return Ok(Value::List(Rc::new(items)));
     }
-    let mut places = std::collections::BTreeMap::new();
+    let mut positions = std::collections::BTreeMap::new();
     for (index, item) in items.iter().enumerate() {
-        places.insert(identity(budget, item, kind)?, index);
+        positions.insert(identity(budget, item, kind)?, index);
     }
     for item in b.items(budget)? {
         let identity = identity(budget, &item, kind)?;
-        match places.get(&identity) {
-            Some(place) => items[*place] = item,
+        match positions.get(&identity) {
+            Some(position) => items[*position] = item,
             None => {
-                places.insert(identity, items.len());
+                positions.insert(identity, items.len());
                 items.push(item);
             }
         }
@@ -209,27 +210,27 @@ fn compare<'a>(
     }))
 }
 
-fn index<'a>(budget: &mut Budget<'_>, from: &Value<'a>, at: &Value<'a>) -> EvaluationResult<'a> {
+fn index<'a>(budget: &mut Budget<'_>, container: &Value<'a>, subscript: &Value<'a>) -> EvaluationResult<'a> {
     budget.charge(1)?;
-    if let Value::Optional(_) = from {
-        return optional::index(from, at);
+    if let Value::Optional(_) = container {
+        return optional::index(container, subscript);
     }
-    if from.is_list() {
-        let Some(index) = optional::list_index(at) else {
+    if container.is_list() {
+        let Some(index) = optional::list_index(subscript) else {
             return Err(EvaluationError::no_overload());
         };
-        let item = usize::try_from(index).ok().and_then(|i| from.item(i));
+        let item = usize::try_from(index).ok().and_then(|i| container.item(i));
         return item.unwrap_or_else(|| {
             let message = format!("index out of bounds: {index}");
             Err(EvaluationError::new(message))
         });
     }
-    let key = at.as_key().ok_or_else(EvaluationError::no_overload)?;
-    if !from.is_map() {
+    let key = subscript.as_key().ok_or_else(EvaluationError::no_overload)?;
+    if !container.is_map() {
         return Err(EvaluationError::no_overload());
     }
-    from.get(&key).unwrap_or_else(|| {
-        let name = match at {
+    container.get(&key).unwrap_or_else(|| {
+        let name = match subscript {
             Value::String(text) => (**text).to_owned(),
             other => other.to_json().unwrap_or_default().to_string(),
         };

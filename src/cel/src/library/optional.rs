@@ -75,28 +75,28 @@ pub(crate) fn select<'a>(operand: &Value<'a>, key: &Key<'a>) -> EvaluationResult
     })
 }
 
-/// `from[?at]`
-pub(crate) fn index<'a>(from: &Value<'a>, at: &Value<'a>) -> EvaluationResult<'a> {
-    if let Value::Optional(inner) = from {
+/// `container[?subscript]`
+pub(crate) fn index<'a>(container: &Value<'a>, subscript: &Value<'a>) -> EvaluationResult<'a> {
+    if let Value::Optional(inner) = container {
         return match inner {
             None => Ok(Value::Optional(None)),
-            Some(inner) => index(inner, at),
+            Some(inner) => index(inner, subscript),
         };
     }
-    if !from.is_list() {
-        let key = at.as_key().ok_or_else(EvaluationError::no_overload)?;
-        return select(from, &key);
+    if !container.is_list() {
+        let key = subscript.as_key().ok_or_else(EvaluationError::no_overload)?;
+        return select(container, &key);
     }
-    let position = list_index(at).and_then(|i| usize::try_from(i).ok());
-    Ok(match position.and_then(|i| from.item(i)) {
+    let position = list_index(subscript).and_then(|i| usize::try_from(i).ok());
+    Ok(match position.and_then(|i| container.item(i)) {
         Some(item) => Value::some(item?),
         None => Value::Optional(None),
     })
 }
 
 /// The value as a list index, if it can be converted to one.
-pub(crate) fn list_index(at: &Value<'_>) -> Option<i64> {
-    match at.as_key()? {
+pub(crate) fn list_index(subscript: &Value<'_>) -> Option<i64> {
+    match subscript.as_key()? {
         Key::Number(index) => i64::try_from(index).ok(),
         _ => None,
     }

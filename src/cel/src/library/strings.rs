@@ -134,6 +134,7 @@ fn last_index_of<'a>(text: &str, other: &str, from: i64) -> EvaluationResult<'a>
     ))
 }
 
+/// Replaces the first `count` occurrences; a negative count means all.
 fn replace<'a>(
     budget: &mut Budget<'_>,
     text: &str,
@@ -148,6 +149,7 @@ fn replace<'a>(
     Ok(Value::text(text.replacen(old, new, found)))
 }
 
+/// Splits into at most `count` parts; a negative count means no limit.
 fn split<'a>(
     budget: &mut Budget<'_>,
     text: &str,
