@@ -76,7 +76,7 @@ fn remove(dir: &Path) {
 }
 
 /// The shims of the containerd at this socket, and all their descendants.
-fn processes_of_socket(all: &[ProcEntry], socket: &Path) -> Vec<i32> {
+fn processes_of_socket(entries: &[ProcEntry], socket: &Path) -> Vec<i32> {
     let address = format!("-address {}", socket.display());
     let is_shim = |p: &ProcEntry| {
         p.same_mount_namespace
@@ -85,10 +85,10 @@ fn processes_of_socket(all: &[ProcEntry], socket: &Path) -> Vec<i32> {
                 .split_once(&address)
                 .is_some_and(|(_, rest)| rest.is_empty() || rest.starts_with(' '))
     };
-    let mut found: Vec<i32> = all.iter().filter(|p| is_shim(p)).map(|p| p.pid).collect();
+    let mut found: Vec<i32> = entries.iter().filter(|p| is_shim(p)).map(|p| p.pid).collect();
     let mut next = 0;
     while let Some(parent) = found.get(next).copied() {
-        found.extend(all.iter().filter(|p| p.parent == parent).map(|p| p.pid));
+        found.extend(entries.iter().filter(|p| p.parent == parent).map(|p| p.pid));
         next += 1;
     }
     // Containers are killed before their shims: once a shim has exited, its containers are no longer its descendants.

@@ -254,8 +254,8 @@ impl AttachDetachController {
 
     /// The attachments of a node that this controller has created.
     fn attachments_of(&self, node: &str) -> Vec<Attachment> {
-        let all = self.attachments.by_index(BY_NODE, node).into_iter();
-        let own = all.filter_map(|object| {
+        let on_node = self.attachments.by_index(BY_NODE, node).into_iter();
+        let managed = on_node.filter_map(|object| {
             let name = object.spec.source.persistent_volume_name.as_ref()?;
             let volume = self.volumes.get("", name)?;
             let is_own = object.metadata.name == attachment_name(&volume, node);
@@ -264,7 +264,7 @@ impl AttachDetachController {
                 object,
             })
         });
-        own.collect()
+        managed.collect()
     }
 
     async fn execute(
@@ -279,17 +279,18 @@ impl AttachDetachController {
             let r = known::nodes();
             patch_if_unchanged(&self.client, &self.nodes, r, node, "status", patch).await?;
             let listed = &node.status.volumes_attached;
-            let new: BTreeSet<&str> = plan
+            let newly_attached: BTreeSet<&str> = plan
                 .attached
                 .iter()
                 .filter(|a| !listed.contains(a))
                 .map(|a| &*a.name)
                 .collect();
-            for w in wanted {
-                if new.contains(&*unique_name(&w.volume)) {
-                    let name = &w.volume.metadata.name;
+            for wanted_volume in wanted {
+                if newly_attached.contains(&*unique_name(&wanted_volume.volume)) {
+                    let name = &wanted_volume.volume.metadata.name;
                     let text = format!("AttachVolume.Attach succeeded for volume {name:?} ");
-                    self.report(w, false, "SuccessfulAttachVolume", &text);
+                    let is_warning = false;
+                    self.report(wanted_volume, is_warning, "SuccessfulAttachVolume", &text);
                 }
             }
         }
@@ -303,24 +304,24 @@ impl AttachDetachController {
             );
             delete_if_unchanged(&self.client, storage_resource("volumeattachments"), m).await?;
         }
-        for w in &plan.attach {
-            let is_exclusive = !w.volume.is_multi_attach_allowed();
-            let _turn = if is_exclusive {
+        for wanted_volume in &plan.attach {
+            let is_exclusive = !wanted_volume.volume.is_multi_attach_allowed();
+            let _guard = if is_exclusive {
                 Some(self.exclusive_attach.lock().await)
             } else {
                 None
             };
-            if is_exclusive && self.is_attached_elsewhere(&w.volume.metadata.name, node_name) {
+            if is_exclusive && self.is_attached_elsewhere(&wanted_volume.volume.metadata.name, node_name) {
                 continue;
             }
             let r = storage_resource("volumeattachments");
-            let csi = w.volume.spec.csi.clone().unwrap_or_default();
+            let csi = wanted_volume.volume.spec.csi.clone().unwrap_or_default();
             let object = json!({
                 "apiVersion": r.api_version(), "kind": r.kind,
-                "metadata": {"name": attachment_name(&w.volume, node_name)},
+                "metadata": {"name": attachment_name(&wanted_volume.volume, node_name)},
                 "spec": {
                     "attacher": csi.driver, "nodeName": node_name,
-                    "source": {"persistentVolumeName": w.volume.metadata.name},
+                    "source": {"persistentVolumeName": wanted_volume.volume.metadata.name},
                 },
             });
             match self.client.create(r, "", &object).await {
@@ -341,14 +342,14 @@ impl AttachDetachController {
         problems: &mut BTreeMap<String, String>,
     ) {
         let mut current = BTreeMap::new();
-        for w in &plan.blocked {
-            let name = &w.volume.metadata.name;
-            let users = self.pods_of(&w.volume);
-            let is_other = |p: &&Arc<Pod>| w.pods.iter().all(|own| own.node_name != p.node_name);
+        for wanted_volume in &plan.blocked {
+            let name = &wanted_volume.volume.metadata.name;
+            let users = self.pods_of(&wanted_volume.volume);
+            let is_on_other_node = |p: &&Arc<Pod>| wanted_volume.pods.iter().all(|local| local.node_name != p.node_name);
             let users: Vec<&str> = users
                 .iter()
                 .filter(|p| !p.node_name.is_empty())
-                .filter(is_other)
+                .filter(is_on_other_node)
                 .map(|p| &*p.metadata.name)
                 .collect();
             let why = if users.is_empty() {
@@ -358,11 +359,11 @@ impl AttachDetachController {
             };
             current.insert(
                 name,
-                (*w, format!("Multi-Attach error for volume {name:?} {why}")),
+                (*wanted_volume, format!("Multi-Attach error for volume {name:?} {why}")),
             );
         }
-        for w in wanted {
-            let name = &w.volume.metadata.name;
+        for wanted_volume in wanted {
+            let name = &wanted_volume.volume.metadata.name;
             let mut volume_attachments = attachments
                 .iter()
                 .filter(|a| a.object.spec.source.persistent_volume_name.as_ref() == Some(name));
@@ -370,12 +371,13 @@ impl AttachDetachController {
             if let Some(e) = error {
                 let why = &e.message;
                 let text = format!("AttachVolume.Attach failed for volume {name:?} : {why}");
-                current.insert(name, (w, text));
+                current.insert(name, (wanted_volume, text));
             }
         }
-        for (name, (w, text)) in &current {
+        for (name, (wanted_volume, text)) in &current {
             if problems.get(*name) != Some(text) {
-                self.report(w, true, "FailedAttachVolume", text);
+                let is_warning = true;
+                self.report(wanted_volume, is_warning, "FailedAttachVolume", text);
             }
         }
         let texts = current
@@ -384,13 +386,13 @@ impl AttachDetachController {
         *problems = texts.collect();
     }
 
-    fn report(&self, w: &WantedVolume, is_warning: bool, reason: &str, text: &str) {
-        for pod in &w.pods {
-            let about = ObjectRef::new(known::pods(), &pod.metadata);
+    fn report(&self, wanted_volume: &WantedVolume, is_warning: bool, reason: &str, text: &str) {
+        for pod in &wanted_volume.pods {
+            let pod_ref = ObjectRef::new(known::pods(), &pod.metadata);
             if is_warning {
-                self.recorder.warning(about, reason, text);
+                self.recorder.warning(pod_ref, reason, text);
             } else {
-                self.recorder.normal(about, reason, text);
+                self.recorder.normal(pod_ref, reason, text);
             }
         }
     }

@@ -79,22 +79,22 @@ fn plan<'a>(
     tokens: impl Iterator<Item = &'a BootstrapTokenSecret>,
     now: Timestamp,
 ) -> Map<String, Value> {
-    let Some(text) = data.get(CLUSTER_INFO_KUBECONFIG) else {
+    let Some(kubeconfig) = data.get(CLUSTER_INFO_KUBECONFIG) else {
         return Map::new();
     };
     let wanted: BTreeMap<String, String> = tokens
         .filter_map(|t| t.signing(now))
-        .map(|t| (format!("{SIGNATURE_PREFIX}{}", t.id()), t.sign(text)))
+        .map(|t| (format!("{SIGNATURE_PREFIX}{}", t.id()), t.sign(kubeconfig)))
         .collect();
-    let gone = data
+    let removals = data
         .keys()
         .filter(|k| k.starts_with(SIGNATURE_PREFIX) && !wanted.contains_key(*k))
         .map(|k| (k.clone(), Value::Null));
-    let new = wanted
+    let updates = wanted
         .iter()
         .filter(|(k, v)| data.get(*k) != Some(*v))
         .map(|(k, v)| (k.clone(), v.as_str().into()));
-    gone.chain(new).collect()
+    removals.chain(updates).collect()
 }
 
 #[async_trait]

@@ -65,11 +65,11 @@ pub fn start(context: &ControllerContext) {
 }
 
 /// The rules that a ClusterRole should have. `None` if it has them already, or has no aggregation rule.
-pub fn plan(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Option<Vec<Value>> {
+pub fn plan(role: &ClusterRole, roles: &[Arc<ClusterRole>]) -> Option<Vec<Value>> {
     let selectors = &role.aggregation_rule.as_ref()?.cluster_role_selectors;
     let mut rules: Vec<Value> = Vec::new();
     for selector in selectors.iter().filter_map(|s| s.to_selector().ok()) {
-        let mut aggregated: Vec<_> = all
+        let mut aggregated: Vec<_> = roles
             .iter()
             .filter(|r| is_aggregated(role, r, &selector))
             .collect();
@@ -83,8 +83,8 @@ pub fn plan(role: &ClusterRole, all: &[Arc<ClusterRole>]) -> Option<Vec<Value>> 
     (rules != role.rules).then_some(rules)
 }
 
-fn is_aggregated(into: &ClusterRole, role: &ClusterRole, selector: &Selector) -> bool {
-    role.metadata.name != into.metadata.name && selector.matches(&role.metadata.labels)
+fn is_aggregated(target: &ClusterRole, role: &ClusterRole, selector: &Selector) -> bool {
+    role.metadata.name != target.metadata.name && selector.matches(&role.metadata.labels)
 }
 
 #[async_trait]

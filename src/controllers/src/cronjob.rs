@@ -81,12 +81,12 @@ impl Reconciler<Key> for CronJobController {
         };
         let jobs = self.jobs.by_index(BY_CONTROLLER, &cron_job.metadata.uid);
         let mut plan = plan::plan(&cron_job, &jobs, self.context.clock.now());
-        let about = || ObjectRef::new(known::cronjobs(), &cron_job.metadata);
+        let object_ref = || ObjectRef::new(known::cronjobs(), &cron_job.metadata);
         for (is_warning, reason, message) in std::mem::take(&mut plan.events) {
             if is_warning {
-                self.recorder.warning(about(), reason, message);
+                self.recorder.warning(object_ref(), reason, message);
             } else {
-                self.recorder.normal(about(), reason, message);
+                self.recorder.normal(object_ref(), reason, message);
             }
         }
         for job in &plan.delete {
@@ -123,19 +123,19 @@ impl CronJobController {
             propagation_policy: Some("Background"),
             ..DeleteOptions::for_uid(&m.uid)
         };
-        let about = ObjectRef::new(known::cronjobs(), &cron_job.metadata);
+        let object_ref = ObjectRef::new(known::cronjobs(), &cron_job.metadata);
         let deleted = self
             .client
             .delete(known::jobs(), &m.namespace, &m.name, &options);
         match deleted.await {
             Err(e) if !e.is_not_found() => {
                 let message = format!("Deleted job: {e}");
-                self.recorder.warning(about, "FailedDelete", message);
+                self.recorder.warning(object_ref, "FailedDelete", message);
                 Err(e)
             }
             _ => {
                 let message = format!("Deleted job {}", m.name);
-                self.recorder.normal(about, "SuccessfulDelete", message);
+                self.recorder.normal(object_ref, "SuccessfulDelete", message);
                 Ok(())
             }
         }
@@ -147,14 +147,14 @@ impl CronJobController {
         cron_job: &CronJob,
         scheduled: Timestamp,
     ) -> Result<Option<ActiveJob>, CallError> {
-        let about = ObjectRef::new(known::cronjobs(), &cron_job.metadata);
+        let object_ref = ObjectRef::new(known::cronjobs(), &cron_job.metadata);
         let namespace = &cron_job.metadata.namespace;
         let job = new_job(cron_job, scheduled);
         let name = object::name(&job).to_owned();
         let job: Value = match self.client.create(known::jobs(), namespace, &job).await {
             Ok(created) => {
                 let message = format!("Created job {name}");
-                self.recorder.normal(about, "SuccessfulCreate", message);
+                self.recorder.normal(object_ref, "SuccessfulCreate", message);
                 created
             }
             // The controller was stopped before it could write the status.
@@ -163,7 +163,7 @@ impl CronJobController {
             }
             Err(e) => {
                 let message = format!("Error creating job: {e}");
-                self.recorder.warning(about, "FailedCreate", message);
+                self.recorder.warning(object_ref, "FailedCreate", message);
                 return Err(e);
             }
         };

@@ -144,13 +144,13 @@ fn permissions(
     request: &Pkcs10Request,
 ) -> Vec<ApprovalPermission> {
     let signer = Signer::from_name(&csr.spec.signer_name);
-    let fits = |s: Signer| s == Signer::ApiServerClientKubelet && s.check(csr, request).is_ok();
-    if !signer.is_some_and(fits) {
+    let is_kubelet_client = |s: Signer| s == Signer::ApiServerClientKubelet && s.check(csr, request).is_ok();
+    if !signer.is_some_and(is_kubelet_client) {
         return Vec::new();
     }
-    let own =
+    let self_renewal =
         (csr.spec.username == request.common_name).then_some(ApprovalPermission::SelfNodeClient);
-    own.into_iter()
+    self_renewal.into_iter()
         .chain([ApprovalPermission::NodeClient])
         .collect()
 }
@@ -166,15 +166,15 @@ enum NodeLiveness {
     Alive,
 }
 
-fn liveness(node: Option<&NodeView>, lease: Option<&Lease>, before: Option<&str>) -> NodeLiveness {
-    let ready = |n: &&NodeView| n.condition("Ready").is_some_and(|c| c.status == "True");
-    if node.filter(ready).is_none() {
+fn liveness(node: Option<&NodeView>, lease: Option<&Lease>, earlier_version: Option<&str>) -> NodeLiveness {
+    let is_ready = |n: &&NodeView| n.condition("Ready").is_some_and(|c| c.status == "True");
+    if node.filter(is_ready).is_none() {
         return NodeLiveness::Dead;
     }
-    let now = lease.map_or("", |l| l.metadata.resource_version.as_str());
-    match before {
-        None => NodeLiveness::Unknown(now.to_owned()),
-        Some(before) if before == now => NodeLiveness::Dead,
+    let current_version = lease.map_or("", |l| l.metadata.resource_version.as_str());
+    match earlier_version {
+        None => NodeLiveness::Unknown(current_version.to_owned()),
+        Some(earlier_version) if earlier_version == current_version => NodeLiveness::Dead,
         Some(_) => NodeLiveness::Alive,
     }
 }
@@ -245,9 +245,9 @@ impl CsrApprovingController {
             }
             ServingDecision::AwaitAddresses => Ok(Action::AwaitChange),
             ServingDecision::LeavePending(why) => {
-                let about = ObjectRef::new(known::certificatesigningrequests(), &csr.metadata);
+                let object_ref = ObjectRef::new(known::certificatesigningrequests(), &csr.metadata);
                 let text = format!("{why}; use `kubectl certificate approve` to approve it anyway");
-                self.recorder.warning(about, "NotAutoApproved", text);
+                self.recorder.warning(object_ref, "NotAutoApproved", text);
                 Ok(Action::AwaitChange)
             }
         }
@@ -259,21 +259,21 @@ impl CsrApprovingController {
         csr: &CertificateSigningRequest,
         permission: ApprovalPermission,
     ) -> Result<bool, CallError> {
-        let s = &csr.spec;
+        let requester = &csr.spec;
         let mut spec = json!({
-            "user": s.username, "uid": s.uid, "groups": s.groups,
+            "user": requester.username, "uid": requester.uid, "groups": requester.groups,
             "resourceAttributes": {
                 "group": "certificates.k8s.io", "resource": "certificatesigningrequests",
                 "subresource": permission.subresource(), "verb": "create",
             },
         });
-        if s.extra.is_object() {
-            spec["extra"] = s.extra.clone();
+        if requester.extra.is_object() {
+            spec["extra"] = requester.extra.clone();
         }
         let r = known::subjectaccessreviews();
         let review = json!({"apiVersion": r.api_version(), "kind": r.kind, "spec": spec});
-        let answer = self.client.create(r, "", &review).await?;
-        Ok(object::get(&answer, &["status", "allowed"]).is_some_and(|a| a == true))
+        let response = self.client.create(r, "", &review).await?;
+        Ok(object::get(&response, &["status", "allowed"]).is_some_and(|a| a == true))
     }
 
     async fn write_condition(

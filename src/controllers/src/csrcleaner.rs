@@ -46,7 +46,7 @@ pub fn start(context: &ControllerContext) {
 /// When a request may be deleted. `None` if the request lacks the time that counts.
 fn expiration(csr: &CertificateSigningRequest) -> Option<Timestamp> {
     let time = |text: Option<&str>| text.and_then(|t| t.parse::<Timestamp>().ok());
-    let after = |kind: &str, ttl: Duration| {
+    let after_condition = |kind: &str, ttl: Duration| {
         let c = csr.condition(kind)?;
         time(c.last_update_time.as_deref())?.checked_add(ttl).ok()
     };
@@ -54,14 +54,14 @@ fn expiration(csr: &CertificateSigningRequest) -> Option<Timestamp> {
         CsrState::Pending => time(csr.metadata.creation_timestamp.as_deref())?
             .checked_add(PENDING_TTL)
             .ok(),
-        CsrState::Denied => after("Denied", DECIDED_TTL),
-        CsrState::Failed => after("Failed", DECIDED_TTL),
-        CsrState::Approved if csr.status.certificate.is_empty() => after("Approved", PENDING_TTL),
+        CsrState::Denied => after_condition("Denied", DECIDED_TTL),
+        CsrState::Failed => after_condition("Failed", DECIDED_TTL),
+        CsrState::Approved if csr.status.certificate.is_empty() => after_condition("Approved", PENDING_TTL),
         CsrState::Approved => {
-            let expired = Validity::of(&csr.certificate_pem())
+            let not_after = Validity::of(&csr.certificate_pem())
                 .ok()
                 .map(|v| v.not_after);
-            [after("Approved", DECIDED_TTL), expired]
+            [after_condition("Approved", DECIDED_TTL), not_after]
                 .into_iter()
                 .flatten()
                 .min()
@@ -83,10 +83,10 @@ impl Reconciler<String> for CsrCleaner {
         let Some(expiration) = expiration(&csr) else {
             return Ok(Action::AwaitChange);
         };
-        let left =
+        let remaining =
             Duration::try_from(expiration.duration_since(self.clock.now())).unwrap_or_default();
-        if !left.is_zero() {
-            return Ok(Action::RequeueAfter(left.min(RECHECK_INTERVAL_MAX)));
+        if !remaining.is_zero() {
+            return Ok(Action::RequeueAfter(remaining.min(RECHECK_INTERVAL_MAX)));
         }
         let r = known::certificatesigningrequests();
         delete_if_unchanged(&self.client, r, &csr.metadata).await?;

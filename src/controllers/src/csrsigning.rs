@@ -106,7 +106,7 @@ fn validity(life: Duration, now: Timestamp) -> (Timestamp, Timestamp) {
     // A validity below `CERTIFICATE_DURATION_MIN` only occurs if the cluster is configured with one. Then the backdating is limited to half
     // of that validity.
     let backdate = BACKDATE.min(life / 2);
-    let end = if life < BACKDATED_DURATION_MIN {
+    let until_expiry = if life < BACKDATED_DURATION_MIN {
         life
     } else {
         life - backdate
@@ -114,7 +114,7 @@ fn validity(life: Duration, now: Timestamp) -> (Timestamp, Timestamp) {
     let signed = |d: Duration| SignedDuration::try_from(d).unwrap_or(SignedDuration::MAX);
     (
         now.saturating_sub(signed(backdate)).unwrap_or(now),
-        now.saturating_add(signed(end)).unwrap_or(Timestamp::MAX),
+        now.saturating_add(signed(until_expiry)).unwrap_or(Timestamp::MAX),
     )
 }
 
@@ -132,7 +132,7 @@ impl Reconciler<String> for CsrSigningController {
         let now = self.clock.now();
         let status = match plan(&csr, self.duration, now) {
             None => return Ok(Action::AwaitChange),
-            Some(Command::Sign(terms)) => match self.ca.sign(&csr.request_pem(), &terms) {
+            Some(Command::Sign(policy)) => match self.ca.sign(&csr.request_pem(), &policy) {
                 Ok(pem) => json!({"certificate": STANDARD.encode(pem)}),
                 Err(e) => failed_status(&csr, chain(&e), now),
             },

@@ -106,13 +106,13 @@ impl WatchedVersions {
     /// version.
     pub(crate) fn change(&self, served: &[&'static Resource]) -> Option<&'static Resource> {
         let preferred = *served.first()?;
-        let mut all = self.0.lock();
+        let mut watched = self.0.lock();
         let name = (preferred.group, preferred.plural);
-        let followed = all.get(&name);
-        if followed.is_some_and(|version| served.iter().any(|r| r.version == *version)) {
+        let watched_version = watched.get(&name);
+        if watched_version.is_some_and(|version| served.iter().any(|r| r.version == *version)) {
             return None;
         }
-        all.insert(name, preferred.version);
+        watched.insert(name, preferred.version);
         Some(preferred)
     }
 }

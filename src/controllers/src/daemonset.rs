@@ -160,12 +160,12 @@ impl Reconciler<Key> for DaemonSetController {
         if collision_count > 0 {
             plan.status.collision_count = Some(collision_count);
         }
-        let executed = self.execute(&set, &hash, &plan).await;
+        let result = self.execute(&set, &hash, &plan).await;
         if plan.status != set.status {
             let (r, patch) = (daemonsets(), json!({ "status": plan.status }));
             patch_if_unchanged(&self.client, &self.sets, r, &*set, "status", patch).await?;
         }
-        match executed {
+        match result {
             Err(e) if !is_namespace_terminating(&e) => return Err(e),
             _ => {}
         }
@@ -204,20 +204,20 @@ impl DaemonSetController {
 
     /// Reports a terminated pod that is replaced, and starts the backoff of its node if it has failed.
     fn report_terminated(&self, set: &DaemonSet, pod: &Pod) {
-        let about = Owner::new(daemonsets(), &set.metadata).object_ref();
+        let object_ref = Owner::new(daemonsets(), &set.metadata).object_ref();
         let (m, node) = (&pod.metadata, &pod.target_node);
         if pod.phase == "Succeeded" {
             let text = format!(
                 "Found succeeded daemon pod {} on node {node}, will try to delete it",
                 m.key()
             );
-            self.recorder.normal(about, "SucceededDaemonPod", text);
+            self.recorder.normal(object_ref, "SucceededDaemonPod", text);
         } else if pod.phase == "Failed" {
             let text = format!(
                 "Found failed daemon pod {} on node {node}, will try to kill it",
                 m.key()
             );
-            self.recorder.warning(about, "FailedDaemonPod", text);
+            self.recorder.warning(object_ref, "FailedDaemonPod", text);
             self.backoffs
                 .lock()
                 .record_failure(&set.metadata.uid, node, Instant::now());
@@ -243,12 +243,12 @@ impl DaemonSetController {
             assign_to_node(&mut pod, &nodes[i]);
             async move { self.pod_control.create(owner, &pod).await }
         };
-        let created = slow_start_batch(nodes.len(), create).await;
-        let deleted = plan.delete.iter().take(BURST_REPLICAS).map(|pod| {
+        let create_result = slow_start_batch(nodes.len(), create).await;
+        let deletions = plan.delete.iter().take(BURST_REPLICAS).map(|pod| {
             self.report_terminated(set, pod);
             self.pod_control.delete(owner, pod)
         });
-        let results = join_all(deleted).await;
-        results.into_iter().chain([created]).collect()
+        let results = join_all(deletions).await;
+        results.into_iter().chain([create_result]).collect()
     }
 }

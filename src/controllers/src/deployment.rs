@@ -93,9 +93,9 @@ impl Reconciler<Key> for DeploymentController {
             return Ok(Action::AwaitChange);
         };
         if deployment.selector().is_everything() {
-            let about = ObjectRef::new(known::deployments(), &deployment.metadata);
+            let object_ref = ObjectRef::new(known::deployments(), &deployment.metadata);
             let text = "This deployment is selecting all pods. A non-empty selector is required.";
-            self.recorder.warning(about, "SelectingAll", text);
+            self.recorder.warning(object_ref, "SelectingAll", text);
             return Ok(Action::AwaitChange);
         }
         let sets = self.claim_replica_sets(&deployment).await?;
@@ -124,8 +124,8 @@ impl DeploymentController {
         let (selector, r) = (deployment.selector(), known::replicasets());
         let owner = Owner::new(known::deployments(), &deployment.metadata);
         let refs = ControllerRefManager::new(owner, &self.client, r, &self.sets);
-        let all = self.sets.in_namespace(&deployment.metadata.namespace);
-        refs.claim(all, |s| selector.matches(&s.metadata.labels))
+        let candidates = self.sets.in_namespace(&deployment.metadata.namespace);
+        refs.claim(candidates, |s| selector.matches(&s.metadata.labels))
             .await
     }
 
@@ -215,12 +215,12 @@ impl DeploymentController {
             }
             Err(e) if is_namespace_terminating(&e) => Ok(()),
             Err(e) => {
-                let about = ObjectRef::new(known::deployments(), &deployment.metadata);
+                let object_ref = ObjectRef::new(known::deployments(), &deployment.metadata);
                 let text = format!(
                     "Failed to create new replica set {:?}: {e}",
                     object::name(&set)
                 );
-                self.recorder.warning(about, "ReplicaSetCreateError", text);
+                self.recorder.warning(object_ref, "ReplicaSetCreateError", text);
                 Err(e)
             }
         }

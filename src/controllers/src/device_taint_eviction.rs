@@ -76,8 +76,8 @@ pub fn start(context: &ControllerContext) {
     let q = queue.clone();
     pods.add_event_handler(move |e| {
         let pod = e.object();
-        let was_placed = matches!(e, Event::Updated { old, .. } if !old.node_name.is_empty());
-        if !pod.resource_claims.is_empty() && !was_placed {
+        let was_scheduled = matches!(e, Event::Updated { old, .. } if !old.node_name.is_empty());
+        if !pod.resource_claims.is_empty() && !was_scheduled {
             q.add(key_of(&pod.metadata));
         }
     });
@@ -105,12 +105,13 @@ pub fn plan(device: &AllocatedDevice, slices: &[Arc<ResourceSlice>], now: Timest
     // For devices, a toleration without a limit decides, or else the shortest toleration.
     let mut tolerations = device.tolerations.clone();
     tolerations.sort_by_key(|t| t.toleration_seconds);
-    let tolerant = Pod {
+    // The rules for node taints apply, and their function reads the tolerations from a pod.
+    let stand_in_pod = Pod {
         tolerations,
         ..Pod::default()
     };
     // The API server sets `timeAdded` of each taint.
-    taint_eviction::plan(&tolerant, &published.taints, |_| now, now)
+    taint_eviction::plan(&stand_in_pod, &published.taints, |_| now, now)
 }
 
 #[async_trait]
@@ -158,17 +159,17 @@ impl Reconciler<Key> for DeviceTaintEvictionController {
 impl DeviceTaintEvictionController {
     async fn evict(&self, pod: &Pod, now: Timestamp) -> Result<(), CallError> {
         let m = &pod.metadata;
-        let about = ObjectRef::new(known::pods(), m);
+        let pod_ref = ObjectRef::new(known::pods(), m);
         self.recorder
-            .normal(about, "DeviceTaintManagerEviction", "Marking for deletion");
+            .normal(pod_ref, "DeviceTaintManagerEviction", "Marking for deletion");
         let patch = json!({"metadata": {"uid": m.uid}, "status": {"conditions": [{
             "type": "DisruptionTarget", "status": "True", "reason": "DeletionByDeviceTaintManager",
             "message": "Device Taint manager: deleting due to NoExecute taint", "lastTransitionTime": time_text(now),
         }]}});
-        let at = (m.namespace.as_str(), m.name.as_str());
+        let pod_key = (m.namespace.as_str(), m.name.as_str());
         match self
             .client
-            .patch(known::pods(), at, "status", PatchKind::Strategic, &patch)
+            .patch(known::pods(), pod_key, "status", PatchKind::Strategic, &patch)
             .await
         {
             Err(e) if !e.is_not_found() => Err(e),

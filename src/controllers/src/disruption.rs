@@ -126,12 +126,12 @@ impl Reconciler<Key> for DisruptionController {
         } else {
             Ok(i32::try_from(pods.len()).unwrap_or(i32::MAX))
         };
-        let about = || ObjectRef::new(self.resource, &budget.metadata);
+        let object_ref = || ObjectRef::new(self.resource, &budget.metadata);
         let has_failed = expected.is_err();
         if let Err(reason) = &expected {
             let text = format!("Failed to calculate the number of expected pods: {reason}");
             self.recorder
-                .warning(about(), "CalculateExpectedPodCountFailed", text);
+                .warning(object_ref(), "CalculateExpectedPodCountFailed", text);
         }
         let plan = plan::plan(&budget, &pods, expected, self.context.clock.now());
         for pod in &plan.not_deleted {
@@ -139,13 +139,13 @@ impl Reconciler<Key> for DisruptionController {
                 "Pod was expected by PDB {} to be deleted but it wasn't",
                 budget.metadata.key()
             );
-            let about = ObjectRef::new(known::pods(), &pod.metadata);
-            self.recorder.warning(about, "NotDeleted", text);
+            let object_ref = ObjectRef::new(known::pods(), &pod.metadata);
+            self.recorder.warning(object_ref, "NotDeleted", text);
         }
         if let Some(patch) = plan.patch {
             if pods.is_empty() {
                 self.recorder
-                    .normal(about(), "NoPods", "No matching pods found");
+                    .normal(object_ref(), "NoPods", "No matching pods found");
             }
             let (informer, r) = (&self.budgets, self.resource);
             patch_if_unchanged(&self.client, informer, r, &*budget, "status", patch).await?;
@@ -187,8 +187,8 @@ impl DisruptionController {
             let text = "Pods selected by this PodDisruptionBudget were found to be unmanaged. As a result, the status of the \
                         PDB cannot be calculated correctly, which may result in undefined behavior. To account for these pods \
                         please set \".spec.minAvailable\" field of the PDB to an integer value.";
-            let about = ObjectRef::new(self.resource, &budget.metadata);
-            self.recorder.warning(about, "UnmanagedPods", text);
+            let object_ref = ObjectRef::new(self.resource, &budget.metadata);
+            self.recorder.warning(object_ref, "UnmanagedPods", text);
         }
         // ReplicaSets of one Deployment share its scale, which counts once.
         let scales: HashMap<String, i32> = by_owner.into_values().collect();

@@ -181,9 +181,9 @@ async fn watched_by(controller: &str) -> String {
         token_signer: Some(Arc::new(|_| Ok(String::new()))),
         ..Config::default()
     };
-    let any: Arc<dyn Api> = api.clone();
-    let informers = SharedInformerFactory::new(any.clone(), tasks.clone());
-    Controllers::start_informers(&config, &informers, &any).expect("a known controller");
+    let dyn_api: Arc<dyn Api> = api.clone();
+    let informers = SharedInformerFactory::new(dyn_api.clone(), tasks.clone());
+    Controllers::start_informers(&config, &informers, &dyn_api).expect("a known controller");
     informers.catch_up().await.expect("the API answers");
     tasks.stop().await;
     let listed = api.listed.lock();

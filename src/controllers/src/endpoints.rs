@@ -82,9 +82,9 @@ pub fn subsets(service: &Service, pods: &[Arc<Pod>]) -> (Vec<Value>, bool) {
     (subsets, truncated)
 }
 
-fn address(e: &Endpoint) -> Value {
-    let mut address = json!({"ip": e.addresses.first(), "targetRef": e.target_ref});
-    for (field, value) in [("hostname", &e.hostname), ("nodeName", &e.node_name)] {
+fn address(endpoint: &Endpoint) -> Value {
+    let mut address = json!({"ip": endpoint.addresses.first(), "targetRef": endpoint.target_ref});
+    for (field, value) in [("hostname", &endpoint.hostname), ("nodeName", &endpoint.node_name)] {
         if let Some(text) = value {
             address[field] = text.as_str().into();
         }

@@ -140,13 +140,13 @@ impl Reconciler<Key> for EndpointSliceController {
                 Err(e) if is_namespace_terminating(&e) => return Ok(Action::AwaitChange),
                 Err(e) => {
                     if !e.is_conflict() {
-                        let about = ObjectRef::new(known::services(), &service.metadata);
+                        let service_ref = ObjectRef::new(known::services(), &service.metadata);
                         let text = format!(
                             "Error updating Endpoint Slices for Service {}: {e}",
                             service.metadata.key()
                         );
                         self.recorder
-                            .warning(about, "FailedToUpdateEndpointSlices", text);
+                            .warning(service_ref, "FailedToUpdateEndpointSlices", text);
                     }
                     return Err(e);
                 }
@@ -160,11 +160,11 @@ impl Reconciler<Key> for EndpointSliceController {
 impl EndpointSliceController {
     /// Records an event for each address family whose result has changed. `results` is `None` without topology aware routing.
     fn report_hints(&self, key: &Key, service: &Service, results: Option<HintResults>) {
-        let about = || ObjectRef::new(known::services(), &service.metadata);
+        let service_ref = || ObjectRef::new(known::services(), &service.metadata);
         let report_disabled = |why: &str, family: &str| {
             let text = format!("{why}, addressType: {family}");
             self.recorder
-                .warning(about(), "TopologyAwareHintsDisabled", text);
+                .warning(service_ref(), "TopologyAwareHintsDisabled", text);
         };
         let previous = self.hint_results.lock().remove(key).unwrap_or_default();
         let Some(results) = results else {
@@ -180,7 +180,7 @@ impl EndpointSliceController {
                     let text =
                         format!("Topology Aware Hints has been enabled, addressType: {family}");
                     self.recorder
-                        .normal(about(), "TopologyAwareHintsEnabled", text);
+                        .normal(service_ref(), "TopologyAwareHintsEnabled", text);
                 }
                 Err(why) => report_disabled(why, family),
             }

@@ -88,13 +88,13 @@ impl Reconciler<Key> for EndpointSliceMirroringController {
 
 impl EndpointSliceMirroringController {
     fn record_skipped_addresses(&self, endpoints: &Endpoints, mirrored: &MirrorResult) {
-        let about = || ObjectRef::new(known::endpoints(), &endpoints.metadata);
+        let object_ref = || ObjectRef::new(known::endpoints(), &endpoints.metadata);
         if mirrored.invalid > 0 {
             let text = format!(
                 "Skipped {} invalid IP addresses when mirroring to EndpointSlices",
                 mirrored.invalid
             );
-            self.recorder.warning(about(), "InvalidIPAddress", text);
+            self.recorder.warning(object_ref(), "InvalidIPAddress", text);
         }
         if mirrored.skipped > 0 {
             let text = format!(
@@ -103,7 +103,7 @@ impl EndpointSliceMirroringController {
                 mirrored.skipped
             );
             self.recorder
-                .warning(about(), "TooManyAddressesToMirror", text);
+                .warning(object_ref(), "TooManyAddressesToMirror", text);
         }
     }
 

@@ -60,11 +60,11 @@ pub fn start(context: &ControllerContext) {
 /// Whether a pod may have an ephemeral volume: the names of such claims begin with the name of the pod.
 fn has_ephemeral_volume(pod: &Pod) -> bool {
     let m = &pod.metadata;
-    let is_own = |claim: &String| {
+    let has_pod_prefix = |claim: &String| {
         let rest = claim.strip_prefix(&m.name);
         rest.is_some_and(|rest| rest.starts_with('-'))
     };
-    !m.is_deleting() && pod.claims.iter().any(is_own)
+    !m.is_deleting() && pod.claims.iter().any(has_pod_prefix)
 }
 
 /// The claim of a volume of a pod, as upstream's controller creates it.
@@ -118,15 +118,15 @@ impl Reconciler<Key> for EphemeralVolumeController {
             };
             let volume = text(volume, &["name"]);
             let name = format!("{}-{volume}", key.1);
-            let failed = |why: &str| {
-                let about = ObjectRef::new(known::pods(), &pod.metadata);
+            let report_failure = |why: &str| {
+                let pod_ref = ObjectRef::new(known::pods(), &pod.metadata);
                 let text = format!("ephemeral volume {volume}: {why}");
-                self.recorder.warning(about, "FailedBinding", text);
+                self.recorder.warning(pod_ref, "FailedBinding", text);
             };
             if let Some(claim) = self.claims.get(&key.0, &name) {
                 let owner = claim.metadata.controller();
                 if owner.is_none_or(|o| o.uid != pod.metadata.uid) {
-                    failed(&format!(
+                    report_failure(&format!(
                         "PVC {0}/{name} was not created for pod {0}/{1} (pod is not owner)",
                         key.0, key.1
                     ));
@@ -140,7 +140,7 @@ impl Reconciler<Key> for EphemeralVolumeController {
             match created.await {
                 Ok(created) => self.claims.observe_write(&created),
                 Err(e) => {
-                    failed(&format!("create PVC {name}: {e}"));
+                    report_failure(&format!("create PVC {name}: {e}"));
                     return Err(e);
                 }
             }

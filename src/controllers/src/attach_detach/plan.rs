@@ -73,7 +73,7 @@ pub fn unique_name(volume: &PersistentVolume) -> String {
 
 /// Plans the next steps for a node.
 pub fn plan<'a>(input: &PlanInput<'a>) -> AttachmentPlan<'a> {
-    let mut p = AttachmentPlan::default();
+    let mut result = AttachmentPlan::default();
     let name_of = |a: &Attachment| a.object.spec.source.persistent_volume_name.clone();
     let is_wanted = |a: &Attachment| {
         let name = name_of(a);
@@ -91,20 +91,20 @@ pub fn plan<'a>(input: &PlanInput<'a>) -> AttachmentPlan<'a> {
                 .get(&m.name)
                 .copied()
                 .unwrap_or(input.now);
-            if may_detach(input, &mut p, a, since) {
-                p.detach.push(a);
+            if may_detach(input, &mut result, a, since) {
+                result.detach.push(a);
                 continue;
             }
-            p.unneeded_since.insert(m.name.clone(), since);
+            result.unneeded_since.insert(m.name.clone(), since);
         }
         if a.object.status.attached && !a.unique_name.is_empty() {
-            p.attached.push(AttachedVolume {
+            result.attached.push(AttachedVolume {
                 name: a.unique_name.clone(),
                 device_path: String::new(),
             });
         }
     }
-    p.attached.sort_by(|a, b| a.name.cmp(&b.name));
+    result.attached.sort_by(|a, b| a.name.cmp(&b.name));
     for w in input.wanted {
         let name = Some(&w.volume.metadata.name);
         if input
@@ -115,12 +115,12 @@ pub fn plan<'a>(input: &PlanInput<'a>) -> AttachmentPlan<'a> {
             continue;
         }
         if w.is_attached_elsewhere && !w.volume.is_multi_attach_allowed() {
-            p.blocked.push(w);
+            result.blocked.push(w);
         } else if input.node.is_some() {
-            p.attach.push(w);
+            result.attach.push(w);
         }
     }
-    p
+    result
 }
 
 /// Whether a volume that no pod needs can be detached: the node has unmounted it, or will never do it.

@@ -32,7 +32,7 @@ pub(crate) fn sort_for_deletion(pods: &mut [Arc<Pod>], related: &[Arc<Pod>], now
         let log = u64::try_from(age_seconds).unwrap_or(0).checked_ilog2();
         log.map_or(0, |log| log + 1)
     };
-    let created = |p: &Pod| {
+    let created_at = |p: &Pod| {
         let text = p.metadata.creation_timestamp.as_deref();
         text.and_then(|t| t.parse().ok())
     };
@@ -45,7 +45,7 @@ pub(crate) fn sort_for_deletion(pods: &mut [Arc<Pod>], related: &[Arc<Pod>], now
             Reverse(rank(p)),
             magnitude(p.ready_since.filter(|_| p.ready)),
             Reverse(p.restarts),
-            magnitude(created(p)),
+            magnitude(created_at(p)),
             p.metadata.uid.clone(),
         )
     });

@@ -42,15 +42,15 @@ impl PodControl {
         match self.create_pod(namespace, pod).await {
             Ok(created) => {
                 let text = format!("Created pod: {}", object::name(&created));
-                let about = owner.object_ref();
-                self.recorder.normal(about, "SuccessfulCreate", text);
+                let object_ref = owner.object_ref();
+                self.recorder.normal(object_ref, "SuccessfulCreate", text);
                 Ok(())
             }
             Err(e) => {
                 if !is_namespace_terminating(&e) {
                     let text = format!("Error creating: {e}");
-                    let about = owner.object_ref();
-                    self.recorder.warning(about, "FailedCreate", text);
+                    let object_ref = owner.object_ref();
+                    self.recorder.warning(object_ref, "FailedCreate", text);
                 }
                 Err(e)
             }
@@ -73,15 +73,15 @@ impl PodControl {
         match self.delete_pod(pod).await {
             Ok(true) => {
                 let text = format!("Deleted pod: {}", pod.metadata.name);
-                let about = owner.object_ref();
-                self.recorder.normal(about, "SuccessfulDelete", text);
+                let object_ref = owner.object_ref();
+                self.recorder.normal(object_ref, "SuccessfulDelete", text);
                 Ok(())
             }
             Ok(false) => Ok(()),
             Err(e) => {
                 let text = format!("Error deleting: {e}");
-                let about = owner.object_ref();
-                self.recorder.warning(about, "FailedDelete", text);
+                let object_ref = owner.object_ref();
+                self.recorder.warning(object_ref, "FailedDelete", text);
                 Err(e)
             }
         }

@@ -29,9 +29,9 @@ pub(crate) struct RevisionHistory {
 /// The step that yields a revision with the current template.
 #[derive(Debug, PartialEq, Eq)]
 enum RevisionStep {
-    /// The newest revision has the template.
+    /// The newest revision, at this index, has the template.
     Keep(usize),
-    /// An older revision has the template, as after a rollback. That revision gets this number.
+    /// The older revision at this index has the template, as after a rollback. That revision gets this number.
     Renumber(usize, i64),
     /// No revision has the template. A new revision gets this number.
     Create(i64),
@@ -79,10 +79,10 @@ impl RevisionHistory {
         owner: Owner<'_>,
         selector: &Selector,
     ) -> Result<Vec<Arc<ControllerRevision>>, CallError> {
-        let all = self.revisions.in_namespace(&owner.metadata.namespace);
+        let candidates = self.revisions.in_namespace(&owner.metadata.namespace);
         let refs = ControllerRefManager::new(owner, &self.client, self.resource, &self.revisions);
         let matches = |r: &ControllerRevision| selector.matches(&r.metadata.labels);
-        let mut owned = refs.claim(all, matches).await?;
+        let mut owned = refs.claim(candidates, matches).await?;
         owned.sort_by(|a, b| a.age().cmp(&b.age()));
         Ok(owned)
     }

@@ -14,6 +14,9 @@ use crate::views::{CronJob, CronJobStatus, Job};
 const MARGIN: Duration = Duration::from_millis(100);
 /// A warning is recorded if more starts than this were missed.
 const MISSED_MAX: i64 = 100;
+/// The two types of events, as values of `is_warning`.
+const WARNING: bool = true;
+const NORMAL: bool = false;
 
 /// The writes and events for one CronJob.
 #[derive(Debug, Default)]
@@ -59,7 +62,7 @@ pub(super) fn job_name(cron_job: &CronJob, scheduled: Timestamp) -> String {
 
 fn finished_beyond_history(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Arc<Job>> {
     let spec = &cron_job.spec;
-    let mut old = Vec::new();
+    let mut excess = Vec::new();
     for (kind, limit) in [
         ("Complete", spec.successful_jobs_history_limit),
         ("Failed", spec.failed_jobs_history_limit),
@@ -76,9 +79,9 @@ fn finished_beyond_history(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Arc<Job
             (start.is_none(), start, j.metadata.name.clone())
         });
         finished.truncate(finished.len().saturating_sub(limit));
-        old.extend(finished);
+        excess.extend(finished);
     }
-    old
+    excess
 }
 
 impl CronJobPlan {
@@ -95,11 +98,11 @@ impl CronJobPlan {
             match job.map(|j| j.finished()) {
                 None => {
                     let message = format!("Active job went missing: {name}");
-                    self.event(false, "MissingJob", message);
+                    self.event(NORMAL, "MissingJob", message);
                 }
                 Some(Some(c)) => {
                     let message = format!("Saw completed job: {name}, condition: {}", c.kind);
-                    self.event(false, "SawCompletedJob", message);
+                    self.event(NORMAL, "SawCompletedJob", message);
                 }
                 Some(None) => self.status.active.push(reference),
             }
@@ -111,7 +114,7 @@ impl CronJobPlan {
                     let name = &job.metadata.name;
                     let message =
                         format!("Saw a job that the controller did not create or forgot: {name}");
-                    self.event(true, "UnexpectedJob", message);
+                    self.event(WARNING, "UnexpectedJob", message);
                 }
                 Some(c) if c.kind == "Complete" => {
                     let completed = &job.status.completion_time;
@@ -132,7 +135,7 @@ impl CronJobPlan {
             Err(e) => {
                 let name = spec.time_zone.as_deref().unwrap_or_default();
                 return self.event(
-                    true,
+                    WARNING,
                     "UnknownTimeZone",
                     format!("invalid timeZone: {name:?}: {e}"),
                 );
@@ -142,7 +145,7 @@ impl CronJobPlan {
             Ok(schedule) => schedule,
             Err(e) => {
                 let message = format!("unparseable schedule: {:?} : {e}", spec.schedule);
-                return self.event(true, "UnparseableSchedule", message);
+                return self.event(WARNING, "UnparseableSchedule", message);
             }
         };
         let Some(next) = schedule.next(now, &zone) else {
@@ -150,7 +153,7 @@ impl CronJobPlan {
                 "invalid schedule: {} : it never matches a future time",
                 spec.schedule
             );
-            return self.event(true, "InvalidSchedule", message);
+            return self.event(WARNING, "InvalidSchedule", message);
         };
         let until_next = Duration::try_from(next.duration_since(now)).unwrap_or_default();
         self.requeue_after = Some(until_next + MARGIN);
@@ -159,13 +162,13 @@ impl CronJobPlan {
         };
         if missed > MISSED_MAX {
             let message = "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew";
-            self.event(true, "TooManyMissedTimes", message);
+            self.event(WARNING, "TooManyMissedTimes", message);
         }
         let deadline = spec.starting_deadline_seconds;
         if deadline.is_some_and(|d| now.duration_since(scheduled).as_secs() > d) {
             let time = scheduled.strftime("%a, %d %b %Y %H:%M:%S +0000");
             let message = format!("Missed scheduled time to start a job: {time}");
-            return self.event(true, "MissSchedule", message);
+            return self.event(WARNING, "MissSchedule", message);
         }
         let name = job_name(cron_job, scheduled);
         let is_started = self.status.active.iter().any(|a| a.name == name)
@@ -175,7 +178,7 @@ impl CronJobPlan {
         }
         if spec.concurrency_policy == "Forbid" && !self.status.active.is_empty() {
             let message = "Not starting job because prior execution is running and concurrency policy is Forbid";
-            return self.event(false, "JobAlreadyActive", message);
+            return self.event(NORMAL, "JobAlreadyActive", message);
         }
         if spec.concurrency_policy == "Replace" {
             let replaced = std::mem::take(&mut self.status.active);

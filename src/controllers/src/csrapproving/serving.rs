@@ -44,13 +44,13 @@ pub fn decide(
     let Some(node) = node.filter(|n| !n.status.addresses.is_empty()) else {
         return ServingDecision::AwaitAddresses;
     };
-    let own_name = &node.metadata.name;
+    let node_name = &node.metadata.name;
     // Administrators connect to every machine by this name; no DNS server resolves it.
     let dns_names = request.dns_names.iter().filter(|n| *n != MACHINE_NAME);
     for name in dns_names {
-        if name != own_name || is_service(name) || reserved.dns_names.contains(name) {
+        if name != node_name || is_service(name) || reserved.dns_names.contains(name) {
             return ServingDecision::LeavePending(format!(
-                "the name {name} does not belong exclusively to node {own_name}"
+                "the name {name} does not belong exclusively to node {node_name}"
             ));
         }
     }
@@ -59,29 +59,29 @@ pub fn decide(
         if address.to_canonical() != *address {
             return ServingDecision::LeavePending(format!("{address} is an IPv4-mapped address"));
         }
-        let has = |n: &NodeView| {
-            let mut all = n.status.addresses.iter();
-            all.any(|a| a.address.parse() == Ok(*address))
+        let has_address = |n: &NodeView| {
+            let mut reported = n.status.addresses.iter();
+            reported.any(|a| a.address.parse() == Ok(*address))
         };
-        if !has(node) {
+        if !has_address(node) {
             return ServingDecision::LeavePending(format!(
-                "{address} is not an address of node {own_name}"
+                "{address} is not an address of node {node_name}"
             ));
         }
         if address.is_loopback() || address.is_unspecified() || address.is_multicast() {
             return ServingDecision::LeavePending(format!("{address} does not belong to any node"));
         }
         let mut master_endpoints = masters.iter().flat_map(|m| &m.endpoints);
-        let is_masters =
+        let is_api_server =
             master_endpoints.any(|e| e.addresses.iter().any(|a| a.parse() == Ok(*address)));
-        if is_masters || reserved.addresses.contains(address) {
+        if is_api_server || reserved.addresses.contains(address) {
             return ServingDecision::LeavePending(format!(
                 "{address} is the address of an API server"
             ));
         }
         let other = nodes
             .iter()
-            .find(|n| n.metadata.name != *own_name && has(n));
+            .find(|n| n.metadata.name != *node_name && has_address(n));
         if let Some(other) = other {
             let other = &other.metadata.name;
             return ServingDecision::LeavePending(format!(

@@ -27,8 +27,8 @@ impl FailedPodBackoffs {
     /// How long a failed pod of the DaemonSet with this uid has to stay on a node.
     pub(super) fn remaining(&self, uid: &str, node: &str, now: Instant) -> Option<Duration> {
         let entry = self.0.get(&(uid.to_owned(), node.to_owned()))?;
-        let left = entry.delay.checked_sub(now.duration_since(entry.failed_at));
-        left.filter(|left| !left.is_zero())
+        let time_left = entry.delay.checked_sub(now.duration_since(entry.failed_at));
+        time_left.filter(|time_left| !time_left.is_zero())
     }
 
     /// Starts the next delay of a node. Also drops all expired backoffs, including the backoffs of deleted DaemonSets and nodes.

@@ -66,8 +66,8 @@ pub fn plan(set: &DaemonSet, observed: &ObservedDaemonSet<'_>, now: Timestamp) -
     planner.group_pods();
     planner.plan.status = planner.status();
     planner.manage();
-    let is_managed = planner.plan.create.is_empty() && planner.plan.delete.is_empty();
-    if is_managed && planner.is_rolling() {
+    let is_in_sync = planner.plan.create.is_empty() && planner.plan.delete.is_empty();
+    if is_in_sync && planner.is_rolling() {
         planner.rolling_update();
     }
     planner.plan
@@ -188,6 +188,7 @@ impl<'a> Planner<'a> {
 
     /// Keeps one pod on a node, or an old and a new one during an update with surge.
     fn limit_pods(&mut self, node: &str, fit: NodeFit, running: &[&Arc<Pod>]) {
+        // Percentages are rounded up, so one node is enough to find out whether surge is enabled.
         let (max_surge, _) = self.update_limits(1);
         if max_surge == 0 {
             let excess = running.iter().skip(1).map(|p| (*p).clone());
@@ -215,8 +216,9 @@ impl<'a> Planner<'a> {
         let Some(rolling) = rolling.filter(|_| self.is_rolling()) else {
             return (0, 0);
         };
+        let round_up = true;
         let scaled = [&rolling.max_surge, &rolling.max_unavailable]
-            .map(|v| v.as_ref().map_or(0, |v| scaled_value(Some(v), nodes, true)));
+            .map(|v| v.as_ref().map_or(0, |v| scaled_value(Some(v), nodes, round_up)));
         (scaled[0], scaled[1])
     }
 

@@ -27,6 +27,7 @@ pub(super) fn rolling_limits(deployment: &Deployment) -> RollingLimits {
         .rolling_update
         .clone()
         .unwrap_or_default();
+    // The last argument is `round_up`: a percentage is rounded up for `maxSurge`, and down for `maxUnavailable`.
     let surge = scaled_value(rolling.max_surge.as_ref(), deployment.replicas(), true);
     let mut unavailable = scaled_value(
         rolling.max_unavailable.as_ref(),

@@ -82,14 +82,14 @@ pub fn plan(
     let new = find_new_replica_set(d, sets).cloned();
     let mut old: Vec<_> = sets
         .iter()
-        .filter(|s| {
+        .filter(|new_status| {
             new.as_ref()
-                .is_none_or(|n| n.metadata.uid != s.metadata.uid)
+                .is_none_or(|n| n.metadata.uid != new_status.metadata.uid)
         })
         .cloned()
         .collect();
-    old.sort_by_key(|s| age(s));
-    let r = Rollout {
+    old.sort_by_key(|new_status| age(new_status));
+    let rollout = Rollout {
         d,
         all: sets,
         new,
@@ -98,18 +98,18 @@ pub fn plan(
         commands: Vec::new(),
     };
     if d.metadata.is_deleting() {
-        let s = status::calculate_status(d, sets, r.new.as_deref(), now);
-        return r.finish(s, None);
+        let new_status = status::calculate_status(d, sets, rollout.new.as_deref(), now);
+        return rollout.finish(new_status, None);
     }
-    if let Some(s) = r.pause_condition() {
-        return r.finish(s, None);
+    if let Some(new_status) = rollout.pause_condition() {
+        return rollout.finish(new_status, None);
     }
-    if d.spec.paused || r.is_scaling_event() {
-        return r.scale();
+    if d.spec.paused || rollout.is_scaling_event() {
+        return rollout.scale();
     }
     match d.spec.strategy.kind.as_str() {
-        "Recreate" => r.recreate(has_old_pods),
-        _ => r.rolling_update(),
+        "Recreate" => rollout.recreate(has_old_pods),
+        _ => rollout.rolling_update(),
     }
 }
 
@@ -134,8 +134,8 @@ impl Rollout<'_> {
     }
 
     fn finish_rollout(self) -> DeploymentPlan {
-        let (s, remaining) = status::rollout(self.d, self.all, self.new.as_deref(), self.now);
-        self.finish(s, remaining)
+        let (new_status, remaining) = status::rollout(self.d, self.all, self.new.as_deref(), self.now);
+        self.finish(new_status, remaining)
     }
 
     /// The status with the condition for a change of `paused`. While a Deployment is paused, the progress deadline does
@@ -152,12 +152,12 @@ impl Rollout<'_> {
             (false, true) => ("DeploymentResumed", "Deployment is resumed"),
             _ => return None,
         };
-        let mut s = self.d.status.clone();
+        let mut new_status = self.d.status.clone();
         conditions::set(
-            &mut s.conditions,
+            &mut new_status.conditions,
             condition(PROGRESSING, "Unknown", reason, text.into(), self.now),
         );
-        Some(s)
+        Some(new_status)
     }
 
     /// Whether `spec.replicas` has changed since the ReplicaSets were last scaled.
@@ -209,9 +209,9 @@ impl Rollout<'_> {
             });
             return true;
         }
-        let own = revision(&new).to_string();
-        if self.d.metadata.annotations.get(REVISION) != Some(&own) {
-            self.commands.push(Command::SetRevision(own));
+        let new_revision = revision(&new).to_string();
+        if self.d.metadata.annotations.get(REVISION) != Some(&new_revision) {
+            self.commands.push(Command::SetRevision(new_revision));
         }
         false
     }
@@ -232,18 +232,18 @@ impl Rollout<'_> {
         self.commands
             .push(Command::SetRevision(revision_number.to_string()));
         if status::deadline(self.d).is_some() {
-            let mut s = self.d.status.clone();
+            let mut new_status = self.d.status.clone();
             let text = format!("Created new replica set {name:?}");
             conditions::set(
-                &mut s.conditions,
+                &mut new_status.conditions,
                 condition(PROGRESSING, "True", "NewReplicaSetCreated", text, self.now),
             );
-            self.commands.push(Command::SetStatus(s));
+            self.commands.push(Command::SetStatus(new_status));
         }
     }
 
     fn rolling_update(mut self) -> DeploymentPlan {
-        if self.sync_new_replica_set(true) {
+        if self.sync_new_replica_set(/* create */ true) {
             return DeploymentPlan {
                 commands: self.commands,
                 requeue_after_seconds: None,
@@ -298,25 +298,25 @@ impl Rollout<'_> {
             remaining -= unhealthy;
         }
         // The status of a ReplicaSet that was just scaled down still counts the pods that are about to be deleted.
-        let staying = |s: &Arc<ReplicaSet>| s.status.available_replicas.min(s.replicas());
-        let available = self.all.iter().map(staying).fold(0, i32::saturating_add);
+        let staying_pods = |s: &Arc<ReplicaSet>| s.status.available_replicas.min(s.replicas());
+        let available = self.all.iter().map(staying_pods).fold(0, i32::saturating_add);
         let mut remaining = (available - min_available).max(0);
         for (_, size) in &mut sizes {
             let removed = (*size).min(remaining);
             *size -= removed;
             remaining -= removed;
         }
-        let mut any = false;
+        let mut has_scaled = false;
         for (set, size) in sizes {
             if size != set.replicas() {
-                any |= self.scale_to(&set, size);
+                has_scaled |= self.scale_to(&set, size);
             }
         }
-        any
+        has_scaled
     }
 
     fn recreate(mut self, has_old_pods: impl Fn(Option<&ReplicaSet>) -> bool) -> DeploymentPlan {
-        if self.new.is_some() && self.sync_new_replica_set(false) {
+        if self.new.is_some() && self.sync_new_replica_set(/* create */ false) {
             return DeploymentPlan {
                 commands: self.commands,
                 requeue_after_seconds: None,
@@ -332,7 +332,7 @@ impl Rollout<'_> {
             return self.finish_rollout();
         }
         if self.new.is_none() {
-            self.sync_new_replica_set(true);
+            self.sync_new_replica_set(/* create */ true);
             return DeploymentPlan {
                 commands: self.commands,
                 requeue_after_seconds: None,
@@ -346,7 +346,7 @@ impl Rollout<'_> {
 
     /// Applies a change of `spec.replicas`, also during a rollout. A paused Deployment is only scaled.
     fn scale(mut self) -> DeploymentPlan {
-        if self.sync_new_replica_set(false) {
+        if self.sync_new_replica_set(/* create */ false) {
             return DeploymentPlan {
                 commands: self.commands,
                 requeue_after_seconds: None,
@@ -356,8 +356,8 @@ impl Rollout<'_> {
         if self.d.spec.paused {
             self.clean_up_history();
         }
-        let s = status::calculate_status(self.d, self.all, self.new.as_deref(), self.now);
-        self.finish(s, None)
+        let new_status = status::calculate_status(self.d, self.all, self.new.as_deref(), self.now);
+        self.finish(new_status, None)
     }
 
     fn scale_proportionally(&mut self) {
@@ -368,16 +368,16 @@ impl Rollout<'_> {
             .filter(|s| s.replicas() > 0)
             .cloned()
             .collect();
-        let only = match active.as_slice() {
+        let single_set = match active.as_slice() {
             [] => self
                 .new
                 .clone()
                 .or_else(|| self.old.iter().max_by_key(|s| revision(s)).cloned()),
-            [one] => Some(one.clone()),
+            [active_set] => Some(active_set.clone()),
             _ => None,
         };
-        if let Some(only) = only {
-            self.scale_to(&only, desired);
+        if let Some(single_set) = single_set {
+            self.scale_to(&single_set, desired);
             return;
         }
         if let Some(new) = &self.new {
@@ -423,8 +423,8 @@ impl Rollout<'_> {
     }
 
     fn clean_up_when_complete(&mut self) {
-        let s = status::calculate_status(self.d, self.all, self.new.as_deref(), self.now);
-        if status::is_complete(self.d, &s) {
+        let new_status = status::calculate_status(self.d, self.all, self.new.as_deref(), self.now);
+        if status::is_complete(self.d, &new_status) {
             self.clean_up_history();
         }
     }

@@ -102,18 +102,18 @@ pub(super) fn missing_replica_set_annotations(
         .annotations
         .iter()
         .filter(|(k, v)| !NOT_COPIED.contains(&k.as_str()) && current.get(*k) != Some(*v));
-    let mut out: BTreeMap<String, String> = copied.map(|(k, v)| (k.clone(), v.clone())).collect();
+    let mut missing: BTreeMap<String, String> = copied.map(|(k, v)| (k.clone(), v.clone())).collect();
     let previous = set.map_or(0, revision);
     if previous < revision_now {
-        out.insert(REVISION.into(), revision_now.to_string());
+        missing.insert(REVISION.into(), revision_now.to_string());
         if set.is_some_and(|s| s.metadata.annotations.contains_key(REVISION)) {
-            out.insert(
+            missing.insert(
                 REVISION_HISTORY.into(),
                 with_history(current.get(REVISION_HISTORY), previous),
             );
         }
     }
-    out
+    missing
 }
 
 fn with_history(history: Option<&String>, revision: i64) -> String {

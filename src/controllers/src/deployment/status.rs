@@ -46,12 +46,12 @@ pub(super) fn deadline(deployment: &Deployment) -> Option<i32> {
 /// The status with current counts and the condition `Available`.
 pub(super) fn calculate_status(
     deployment: &Deployment,
-    all: &[Arc<ReplicaSet>],
+    sets: &[Arc<ReplicaSet>],
     new: Option<&ReplicaSet>,
     now: Timestamp,
 ) -> DeploymentStatus {
     let sum = |count_in: &dyn Fn(&ReplicaSet) -> i32| {
-        all.iter().map(|s| count_in(s)).fold(0, i32::saturating_add)
+        sets.iter().map(|s| count_in(s)).fold(0, i32::saturating_add)
     };
     let available = sum(&|s| s.status.available_replicas);
     let mut conditions = deployment.status.conditions.clone();
@@ -119,11 +119,11 @@ fn seconds_left(deployment: &Deployment, status: &DeploymentStatus, now: Timesta
 /// The status during a rollout, and the seconds until the progress deadline has to be checked.
 pub(super) fn rollout(
     deployment: &Deployment,
-    all: &[Arc<ReplicaSet>],
+    sets: &[Arc<ReplicaSet>],
     new: Option<&ReplicaSet>,
     now: Timestamp,
 ) -> (DeploymentStatus, Option<i64>) {
-    let mut s = calculate_status(deployment, all, new, now);
+    let mut s = calculate_status(deployment, sets, new, now);
     let subject = new.map_or_else(
         || format!("Deployment {:?}", deployment.metadata.name),
         |n| format!("ReplicaSet {:?}", n.metadata.name),
@@ -154,7 +154,7 @@ pub(super) fn rollout(
             }
             conditions::remove(&mut s.conditions, PROGRESSING);
             s.conditions.push(c);
-        } else if seconds_left(deployment, &s, now).is_some_and(|left| left < 0) {
+        } else if seconds_left(deployment, &s, now).is_some_and(|remaining| remaining < 0) {
             let text = format!("{subject} has timed out progressing.");
             conditions::set(
                 &mut s.conditions,
@@ -164,7 +164,7 @@ pub(super) fn rollout(
     }
     let failure = new
         .into_iter()
-        .chain(all.iter().map(|s| &**s))
+        .chain(sets.iter().map(|set| &**set))
         .find_map(|s| conditions::find(&s.status.conditions, REPLICA_FAILURE).cloned());
     match failure {
         Some(c) => {
@@ -173,12 +173,12 @@ pub(super) fn rollout(
         }
         None => conditions::remove(&mut s.conditions, REPLICA_FAILURE),
     }
-    let left = if is_complete(deployment, &s) {
+    let remaining = if is_complete(deployment, &s) {
         None
     } else {
         seconds_left(deployment, &s, now)
     };
-    (s, left.map(|l| l.max(0) + 1))
+    (s, remaining.map(|l| l.max(0) + 1))
 }
 
 #[cfg(test)]

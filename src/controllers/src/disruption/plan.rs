@@ -41,22 +41,22 @@ pub(super) fn plan(
     expected: Result<i32, String>,
     now: Timestamp,
 ) -> DisruptionPlan {
-    let mut new = budget.status.clone();
-    if !new.is_object() {
-        new = json!({});
+    let mut status = budget.status.clone();
+    if !status.is_object() {
+        status = json!({});
     }
     let expected = match expected {
         Ok(n) => n,
         Err(why) => {
-            new["disruptionsAllowed"] = 0.into();
-            disruption::set_condition(&mut new, Some(&why), now);
+            status["disruptionsAllowed"] = 0.into();
+            disruption::set_condition(&mut status, Some(&why), now);
             return DisruptionPlan {
-                patch: changes(&budget.status, new),
+                patch: changes(&budget.status, status),
                 ..DisruptionPlan::default()
             };
         }
     };
-    let mut out = DisruptionPlan::default();
+    let mut result = DisruptionPlan::default();
     let mut disrupted: BTreeMap<&str, &str> = BTreeMap::new();
     let mut healthy = 0;
     for pod in pods.iter().filter(|p| !p.metadata.is_deleting()) {
@@ -69,14 +69,15 @@ pub(super) fn plan(
                 let remaining = due.duration_since(now).unsigned_abs();
                 // One second later the timeout has passed for certain.
                 let remaining = remaining + Duration::from_secs(1);
-                out.requeue_after = Some(out.requeue_after.map_or(remaining, |a| a.min(remaining)));
+                result.requeue_after = Some(result.requeue_after.map_or(remaining, |a| a.min(remaining)));
                 continue;
             }
-            Some(_) => out.not_deleted.push(pod.clone()),
+            Some(_) => result.not_deleted.push(pod.clone()),
             None => {}
         }
         healthy += i32::from(pod.ready);
     }
+    // `true`: percentages are rounded up.
     let desired = match (&budget.spec.max_unavailable, &budget.spec.min_available) {
         (Some(max_unavailable), _) => {
             (expected - scaled_value(Some(max_unavailable), expected, true)).max(0)
@@ -95,33 +96,33 @@ pub(super) fn plan(
         ("expectedPods", expected),
         ("disruptionsAllowed", allowed),
     ] {
-        new[key] = n.into();
+        status[key] = n.into();
     }
-    new["observedGeneration"] = budget.metadata.generation.into();
-    new["disruptedPods"] = json!(disrupted);
-    disruption::set_condition(&mut new, None, now);
-    out.patch = changes(&budget.status, new);
-    out
+    status["observedGeneration"] = budget.metadata.generation.into();
+    status["disruptedPods"] = json!(disrupted);
+    disruption::set_condition(&mut status, None, now);
+    result.patch = changes(&budget.status, status);
+    result
 }
 
 /// The merge patch between two statuses, if they differ.
 fn changes(old: &Value, mut new: Value) -> Option<Value> {
-    let none = serde_json::Map::new();
+    let empty = serde_json::Map::new();
     let before = get(old, &["disruptedPods"]).and_then(Value::as_object);
-    let before = before.unwrap_or(&none);
+    let before = before.unwrap_or(&empty);
     let after = get(&new, &["disruptedPods"]).and_then(Value::as_object);
-    let same_pods = before == after.unwrap_or(&none);
-    let rest = |v: &Value| {
+    let same_pods = before == after.unwrap_or(&empty);
+    let other_fields = |v: &Value| {
         let mut v = v.as_object().cloned().unwrap_or_default();
         v.remove("disruptedPods");
         v
     };
-    if same_pods && rest(old) == rest(&new) {
+    if same_pods && other_fields(old) == other_fields(&new) {
         return None;
     }
     if let Some(pods) = new.get_mut("disruptedPods").and_then(Value::as_object_mut) {
-        for gone in before.keys() {
-            pods.entry(gone.clone()).or_insert(Value::Null);
+        for name in before.keys() {
+            pods.entry(name.clone()).or_insert(Value::Null);
         }
     }
     Some(json!({"status": new}))

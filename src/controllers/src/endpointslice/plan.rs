@@ -221,7 +221,7 @@ fn address<'a>(pod: &'a Pod, family: &str) -> Option<&'a str> {
 
 /// The ports of a Service on this pod, sorted. Named ports that the pod does not have are left out.
 pub fn ports(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
-    let one = |p: &ServicePort| {
+    let resolve = |p: &ServicePort| {
         let port = target_port(p, pod)?;
         Some(EndpointPort {
             name: Some(p.name.clone()),
@@ -230,7 +230,7 @@ pub fn ports(service: &Service, pod: &Pod) -> Vec<EndpointPort> {
             app_protocol: p.app_protocol.clone(),
         })
     };
-    let mut out: Vec<_> = service.spec.ports.iter().filter_map(one).collect();
+    let mut out: Vec<_> = service.spec.ports.iter().filter_map(resolve).collect();
     out.sort();
     out
 }
@@ -271,7 +271,7 @@ fn endpoint(
     let terminating = pod.metadata.is_deleting();
     let serving = pod.ready;
     let ready = service.spec.publish_not_ready_addresses || (serving && !terminating);
-    let has_name = !pod.hostname.is_empty() && pod.subdomain == service.metadata.name;
+    let has_hostname = !pod.hostname.is_empty() && pod.subdomain == service.metadata.name;
     let conditions = EndpointConditions {
         ready: Some(ready),
         serving: Some(serving),
@@ -282,7 +282,7 @@ fn endpoint(
     Endpoint {
         addresses: vec![ip.to_owned()],
         conditions,
-        hostname: has_name.then(|| pod.hostname.clone()),
+        hostname: has_hostname.then(|| pod.hostname.clone()),
         hints: hints(service, node_name.as_ref(), zone.as_ref()).filter(|_| ready),
         node_name,
         target_ref: Some(TargetRef {
@@ -297,19 +297,19 @@ fn endpoint(
 
 /// The hints for the `trafficDistribution` of the Service. The service proxies follow them if all ready endpoints have them.
 fn hints(service: &Service, node: Option<&String>, zone: Option<&String>) -> Option<EndpointHints> {
-    let to_nodes = match service.spec.traffic_distribution.as_deref()? {
+    let prefers_node = match service.spec.traffic_distribution.as_deref()? {
         "PreferSameNode" => true,
         "PreferSameZone" | "PreferClose" => false,
         _ => return None,
     };
-    // The annotation has precedence, even while it results in no hints.
+    // The annotation for topology aware routing has precedence, even while it results in no hints.
     if topology::is_enabled(service) {
         return None;
     }
     let target = |name: &String| HintTarget { name: name.clone() };
     let hints = EndpointHints {
         for_zones: zone.map(target).into_iter().collect(),
-        for_nodes: node.filter(|_| to_nodes).map(target).into_iter().collect(),
+        for_nodes: node.filter(|_| prefers_node).map(target).into_iter().collect(),
     };
     Some(hints).filter(|h| *h != EndpointHints::default())
 }
@@ -324,9 +324,9 @@ pub fn group_endpoints_by_ports(
     service: &Service,
     pods: &[Arc<Pod>],
 ) -> BTreeMap<Vec<EndpointPort>, Vec<(Endpoint, bool)>> {
-    let mut out: BTreeMap<Vec<EndpointPort>, Vec<(Endpoint, bool)>> = BTreeMap::new();
+    let mut groups: BTreeMap<Vec<EndpointPort>, Vec<(Endpoint, bool)>> = BTreeMap::new();
     let family = families(service).into_iter().next().unwrap_or_default();
-    let mut observed: HashMap<String, ()> = HashMap::new();
+    let mut seen_uids: HashMap<String, ()> = HashMap::new();
     for pod in pods {
         let Some(ip) = address(pod, &family) else {
             continue;
@@ -335,13 +335,13 @@ pub fn group_endpoints_by_ports(
         if pod.metadata.is_deleting() && !service.spec.publish_not_ready_addresses {
             continue;
         }
-        if observed.insert(pod.metadata.uid.clone(), ()).is_none() {
+        if seen_uids.insert(pod.metadata.uid.clone(), ()).is_none() {
             let e = endpoint(service, pod, ip, &|_| None);
             let ready = e.conditions.ready == Some(true);
-            out.entry(ports(service, pod)).or_default().push((e, ready));
+            groups.entry(ports(service, pod)).or_default().push((e, ready));
         }
     }
-    out
+    groups
 }
 
 #[cfg(test)]

@@ -72,7 +72,7 @@ type Ready = (String, bool);
 
 /// Mirrors subsets to slices. Ports with the same addresses share a slice, even if they are in different subsets.
 pub(super) fn mirror_subsets(subsets: &[Value]) -> MirrorResult {
-    let mut out = MirrorResult::default();
+    let mut result = MirrorResult::default();
     // The addresses by port; the key is `None` for a subset without ports. An address is only ready if it is ready in each subset.
     let mut by_port: BTreeMap<Option<EndpointPort>, BTreeMap<String, Address<'_>>> =
         BTreeMap::new();
@@ -116,11 +116,11 @@ pub(super) fn mirror_subsets(subsets: &[Value]) -> MirrorResult {
         let mut capacity = SUBSET_ADDRESSES_MAX;
         for (_, address, ready) in addresses {
             let Ok(ip) = text(address, &["ip"]).parse::<IpAddr>() else {
-                out.invalid += 1;
+                result.invalid += 1;
                 continue;
             };
             if capacity == 0 {
-                out.skipped += 1;
+                result.skipped += 1;
                 continue;
             }
             capacity -= 1;
@@ -132,7 +132,7 @@ pub(super) fn mirror_subsets(subsets: &[Value]) -> MirrorResult {
             if !endpoints.is_empty() {
                 endpoints.sort();
                 let ports = ports.clone();
-                out.slices.push(SliceContent {
+                result.slices.push(SliceContent {
                     address_type,
                     ports,
                     endpoints,
@@ -140,32 +140,32 @@ pub(super) fn mirror_subsets(subsets: &[Value]) -> MirrorResult {
             }
         }
     }
-    out
+    result
 }
 
 fn port(p: &Value) -> EndpointPort {
-    let given = |key: &str| Some(text(p, &[key]).to_owned());
+    let field = |key: &str| Some(text(p, &[key]).to_owned());
     EndpointPort {
-        name: given("name"),
-        protocol: given("protocol"),
+        name: field("name"),
+        protocol: field("protocol"),
         port: p
             .get("port")
             .and_then(Value::as_i64)
             .and_then(|n| i32::try_from(n).ok()),
-        app_protocol: given("appProtocol").filter(|a| !a.is_empty()),
+        app_protocol: field("appProtocol").filter(|a| !a.is_empty()),
     }
 }
 
 fn endpoint(ip: IpAddr, address: &Value, ready: bool) -> Endpoint {
-    let given = |key: &str| Some(text(address, &[key]).to_owned()).filter(|t| !t.is_empty());
+    let field = |key: &str| Some(text(address, &[key]).to_owned()).filter(|t| !t.is_empty());
     Endpoint {
         addresses: vec![ip.to_string()],
         conditions: EndpointConditions {
             ready: Some(ready),
             ..EndpointConditions::default()
         },
-        hostname: given("hostname"),
-        node_name: given("nodeName"),
+        hostname: field("hostname"),
+        node_name: field("nodeName"),
         target_ref: address
             .get("targetRef")
             .and_then(|r| serde_json::from_value(r.clone()).ok()),
@@ -181,9 +181,9 @@ pub(super) fn plan(
     slices: &[Arc<EndpointSlice>],
 ) -> Vec<Command> {
     let mut current = slices.to_vec();
-    let mut take = |fits: &dyn Fn(&EndpointSlice) -> bool| {
-        let at = current.iter().position(|s| fits(s))?;
-        Some(current.remove(at))
+    let mut take_slice = |fits: &dyn Fn(&EndpointSlice) -> bool| {
+        let index = current.iter().position(|s| fits(s))?;
+        Some(current.remove(index))
     };
     let (mut commands, mut new) = (Vec::new(), Vec::new());
     for slice in desired {
@@ -192,7 +192,7 @@ pub(super) fn plan(
             ports.sort();
             s.address_type == slice.address_type && ports == slice.ports
         };
-        match take(&same_ports) {
+        match take_slice(&same_ports) {
             Some(old) if is_current(endpoints, &slice, &old) => {}
             Some(old) => commands.push(Command::Update(old, slice)),
             None => new.push(slice),
@@ -200,7 +200,7 @@ pub(super) fn plan(
     }
     // A slice with obsolete ports is reused for new ports, so that clients see one change instead of two.
     for slice in new {
-        commands.push(match take(&|s| s.address_type == slice.address_type) {
+        commands.push(match take_slice(&|s| s.address_type == slice.address_type) {
             Some(old) => Command::Update(old, slice),
             None => Command::Create(slice),
         });
@@ -212,9 +212,9 @@ pub(super) fn plan(
 fn is_current(endpoints: &Endpoints, slice: &SliceContent, old: &EndpointSlice) -> bool {
     let mut current = old.endpoints.clone();
     current.sort();
-    let owned = old.metadata.controller().map(|o| o.uid.as_str());
+    let owner_uid = old.metadata.controller().map(|o| o.uid.as_str());
     current == slice.endpoints
-        && owned == Some(endpoints.metadata.uid.as_str())
+        && owner_uid == Some(endpoints.metadata.uid.as_str())
         && old.metadata.labels == labels(endpoints)
         && old.metadata.annotations == annotations(endpoints)
 }
