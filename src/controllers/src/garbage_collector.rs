@@ -58,24 +58,24 @@ pub fn start(context: &ControllerContext) {
     let (graph, queue): (Arc<Mutex<OwnerGraph>>, WorkQueue<String>) = Default::default();
     let informers = monitored_resources().map(|r| (r, monitor(context, r, &graph, &queue)));
     let informers: Informers = Arc::new(Mutex::new(informers.collect()));
-    let (all, g, q, cx) = (
+    let (monitored, g, q, cx) = (
         informers.clone(),
         graph.clone(),
         queue.clone(),
         context.clone(),
     );
-    let followed = WatchedVersions::default();
+    let watched = WatchedVersions::default();
     custom_resources::definitions(context).add_event_handler(move |e| {
         if matches!(e, Event::Deleted(_)) {
             return;
         }
         let served = e.object().resources();
         // The informer stays when the definition is deleted, and is empty then.
-        if let Some(r) = followed.change(&served) {
+        if let Some(r) = watched.change(&served) {
             let informer = monitor(&cx, r, &g, &q);
-            let mut all = all.lock();
-            all.retain(|(known, _)| (known.group, known.plural) != (r.group, r.plural));
-            all.push((r, informer));
+            let mut monitored = monitored.lock();
+            monitored.retain(|(other, _)| (other.group, other.plural) != (r.group, r.plural));
+            monitored.push((r, informer));
         }
         let affected = g.lock().set_versions(&served);
         affected.into_iter().for_each(|uid| q.add(uid));
@@ -101,26 +101,26 @@ fn monitor_extensions(
     let (context, graph, queue) = (context.clone(), graph.clone(), queue.clone());
     let tasks = context.tasks.clone();
     tasks.spawn_transient("extension resources", async move {
-        let followed = WatchedVersions::default();
-        let mut known = ServedVersions::new();
+        let watched = WatchedVersions::default();
+        let mut previous = ServedVersions::new();
         while !context.tasks.token().is_cancelled() {
-            let mut all = ServedVersions::new();
+            let mut discovered = ServedVersions::new();
             let resources = context.api.extension_resources().resources.into_iter();
             for r in resources.filter(|r| is_monitored(r)) {
-                all.entry((r.group, r.plural)).or_default().push(r);
+                discovered.entry((r.group, r.plural)).or_default().push(r);
             }
-            for (name, served) in &all {
-                if let Some(r) = followed.change(served) {
+            for (name, served) in &discovered {
+                if let Some(r) = watched.change(served) {
                     let informer = Informer::default();
                     observe(&informer, r, &graph, &queue);
                     informer.run(&context.tasks, &context.api, r, optional());
                 }
-                if known.get(name) != Some(served) {
+                if previous.get(name) != Some(served) {
                     let affected = graph.lock().set_versions(served);
                     affected.into_iter().for_each(|uid| queue.add(uid));
                 }
             }
-            known = all;
+            previous = discovered;
             tokio::select! {
                 () = context.tasks.token().cancelled() => return,
                 () = tokio::time::sleep(EXTENSIONS_INTERVAL) => {}
@@ -203,12 +203,12 @@ impl Reconciler<String> for GarbageCollector {
             match command {
                 Command::LookUpOwners(owners) => {
                     for owner in owners {
-                        let set = if self.exists(&node, &owner).await? {
+                        let uids = if self.exists(&node, &owner).await? {
                             &mut existing
                         } else {
                             &mut absent
                         };
-                        set.insert(owner.uid);
+                        uids.insert(owner.uid);
                     }
                 }
                 // Both commands apply to the dependents that exist now. A dependent that is missing from the graph would later be deleted,
@@ -248,7 +248,7 @@ impl GarbageCollector {
                 "ownerRef [{}/{}, namespace: {namespace}, name: {}, uid: {}] does not exist in namespace {namespace:?}",
                 o.api_version, o.kind, o.name, o.uid
             );
-            let about = ObjectRef {
+            let object_ref = ObjectRef {
                 api_version: node.resource.api_version(),
                 kind: node.resource.kind,
                 namespace: namespace.clone(),
@@ -257,7 +257,7 @@ impl GarbageCollector {
                 field_path: String::new(),
             };
             self.recorder
-                .warning(about, "OwnerRefInvalidNamespace", message);
+                .warning(object_ref, "OwnerRefInvalidNamespace", message);
         }
     }
 
@@ -289,8 +289,8 @@ impl GarbageCollector {
                 Ok(())
             }
             Command::OrphanDependents(uids) => {
-                for some in uids.chunks(ORPHANINGS_MAX) {
-                    let results = join_all(some.iter().map(|uid| self.orphan(uid, node))).await;
+                for batch in uids.chunks(ORPHANINGS_MAX) {
+                    let results = join_all(batch.iter().map(|uid| self.orphan(uid, node))).await;
                     results.into_iter().collect::<Result<(), _>>()?;
                 }
                 self.remove_finalizer(node, ORPHAN).await
@@ -378,11 +378,11 @@ impl GarbageCollector {
     ) -> Result<(), CallError> {
         let mut metadata = precondition(meta);
         metadata[field] = value;
-        let at = (node.namespace.as_str(), node.name.as_str());
+        let object_key = (node.namespace.as_str(), node.name.as_str());
         let patch = json!({ "metadata": metadata });
         let result = self
             .client
-            .patch(node.resource, at, "", PatchKind::Merge, &patch)
+            .patch(node.resource, object_key, "", PatchKind::Merge, &patch)
             .await;
         if let Err(e) = &result {
             tracing::debug!(

@@ -103,9 +103,9 @@ impl Reconciler<Key> for HorizontalController {
             };
             _ = reader.pods().await;
         } else if let Err(e) = self.autoscale(key, &hpa).await {
-            let about = ObjectRef::new(self.resource, &hpa.metadata);
+            let object_ref = ObjectRef::new(self.resource, &hpa.metadata);
             let why = e.to_string();
-            self.recorder.warning(about, "FailedUpdateStatus", why);
+            self.recorder.warning(object_ref, "FailedUpdateStatus", why);
             let error = chain(&e);
             tracing::debug!(?key, error, "failed to update the status of an autoscaler");
         }
@@ -143,18 +143,18 @@ impl HorizontalController {
         let mut plan = plan.decide(hpa, replicas, measured, &mut history);
         if let Some(rescale) = plan.rescale.take() {
             let (size, reason) = (rescale.replicas, rescale.reason);
-            let about = ObjectRef::new(self.resource, &hpa.metadata);
+            let object_ref = ObjectRef::new(self.resource, &hpa.metadata);
             let target = (&*key.0, &*hpa.spec.scale_target_ref.name);
             match scale.write(&self.client, target, size).await {
                 Ok(()) => {
                     let text = format!("New size: {size}; reason: {reason}");
-                    self.recorder.normal(about, "SuccessfulRescale", text);
+                    self.recorder.normal(object_ref, "SuccessfulRescale", text);
                     plan.scaled();
                     history.scaled(replicas.spec, size, self.context.clock.now());
                 }
                 Err(e) => {
                     let text = format!("New size: {size}; reason: {reason}; error: {e}");
-                    self.recorder.warning(about, "FailedRescale", text);
+                    self.recorder.warning(object_ref, "FailedRescale", text);
                     plan.record_rescale_failure(hpa, &e.to_string());
                 }
             }
@@ -223,8 +223,8 @@ impl HorizontalController {
         };
         let mut metrics = Vec::new();
         for metric in &hpa.spec.metrics {
-            let described = self.described(metric);
-            metrics.push(reader.measure(metric, &usage, described).await);
+            let described_resource = self.described(metric);
+            metrics.push(reader.measure(metric, &usage, described_resource).await);
         }
         Ok(TargetMeasurements { pods, metrics })
     }
@@ -263,8 +263,8 @@ impl HorizontalController {
         plan: &ScalingPlan,
     ) -> Result<(), CallError> {
         for (reason, message) in &plan.warnings {
-            let about = ObjectRef::new(self.resource, &hpa.metadata);
-            self.recorder.warning(about, reason, message.as_str());
+            let object_ref = ObjectRef::new(self.resource, &hpa.metadata);
+            self.recorder.warning(object_ref, reason, message.as_str());
         }
         let Some(patch) = plan.patch(hpa) else {
             return Ok(());

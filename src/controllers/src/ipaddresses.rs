@@ -122,13 +122,13 @@ pub fn plan(ip: &str, service: Option<&Service>, object: Option<&IpAddress>) -> 
     let managed_by = object.metadata.labels.get(MANAGED_BY.0);
     let is_managed = managed_by.is_some_and(|v| v == MANAGED_BY.1);
     let parent = &object.spec.parent_ref;
-    let is_right = service.is_some_and(|s| {
+    let refers_to_service = service.is_some_and(|s| {
         (&*parent.group, &*parent.resource) == ("", "services")
             && (&parent.namespace, &parent.name) == (&s.metadata.namespace, &s.metadata.name)
     });
-    let is_free = !object.metadata.is_deleting();
+    let is_deletable = !object.metadata.is_deleting();
     // An IPAddress of another owner can only conflict with a Service if it was created after the Service.
-    ((is_managed || service.is_some()) && !is_right && is_free).then_some(Command::Delete)
+    ((is_managed || service.is_some()) && !refers_to_service && is_deletable).then_some(Command::Delete)
 }
 
 #[async_trait]

@@ -97,7 +97,7 @@ impl Reconciler<Key> for JobController {
         if job.is_managed_externally() || job.finished().is_some() {
             return Ok(Action::AwaitChange);
         }
-        let pods = self.claim_pods(&job).await?;
+        let pod_count = self.claim_pods(&job).await?;
         // The outcome is written before pods are deleted, because deleted pods count as failed and could change the outcome.
         let job = if self.decide(&job, |_, outcome| outcome.is_some()) {
             self.count_pods(job).await?
@@ -107,8 +107,8 @@ impl Reconciler<Key> for JobController {
         let Some(job) = job.filter(|j| j.finished().is_none()) else {
             return Ok(Action::AwaitChange);
         };
-        let plan = self.decide(&job, |pods, outcome| {
-            plan::plan_pods(pods, outcome, self.context.clock.now())
+        let plan = self.decide(&job, |pod_count, outcome| {
+            plan::plan_pods(pod_count, outcome, self.context.clock.now())
         });
         let reaches_burst_limit = plan
             .command
@@ -119,14 +119,14 @@ impl Reconciler<Key> for JobController {
             None => Ok(()),
         };
         self.count_pods(job).await?;
-        let is_ending = match result {
+        let namespace_terminates = match result {
             Err(e) if !is_namespace_terminating(&e) => return Err(e),
             result => result.is_err(),
         };
         // If the command reached the limit of pods per reconciliation, more pods remain, so the next reconciliation follows at once instead
         // of after an interval.
-        if !reaches_burst_limit || is_ending {
-            self.intervals.begin(key, pods);
+        if !reaches_burst_limit || namespace_terminates {
+            self.intervals.begin(key, pod_count);
         }
         Ok(plan
             .requeue_after
@@ -217,12 +217,12 @@ impl JobController {
 
     /// Records events for the changes in the status of a Job.
     fn report(&self, job: &Job, tracking: &JobStatusUpdate) {
-        let about = || ObjectRef::new(known::jobs(), &job.metadata);
+        let job_ref = || ObjectRef::new(known::jobs(), &job.metadata);
         if tracking.suspension_changed {
             if job.spec.suspend {
-                self.recorder.normal(about(), "Suspended", "Job suspended");
+                self.recorder.normal(job_ref(), "Suspended", "Job suspended");
             } else {
-                self.recorder.normal(about(), "Resumed", "Job resumed");
+                self.recorder.normal(job_ref(), "Resumed", "Job resumed");
             }
         }
         match job.finished() {
@@ -234,11 +234,11 @@ impl JobController {
                     .is_some_and(|wanted| succeeded > wanted)
                 {
                     let text = "Too many succeeded pods running after completion count reached";
-                    self.recorder.warning(about(), "TooManySucceededPods", text);
+                    self.recorder.warning(job_ref(), "TooManySucceededPods", text);
                 }
-                self.recorder.normal(about(), "Completed", "Job completed");
+                self.recorder.normal(job_ref(), "Completed", "Job completed");
             }
-            Some(c) => self.recorder.warning(about(), &c.reason, &*c.message),
+            Some(c) => self.recorder.warning(job_ref(), &c.reason, &*c.message),
             None => {}
         }
     }

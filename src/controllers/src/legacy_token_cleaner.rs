@@ -99,19 +99,19 @@ impl Reconciler<()> for LegacyTokenCleaner {
 
     async fn reconcile(&self, (): &()) -> Result<Action, CallError> {
         tokio::join!(self.secrets.wait_for_sync(), self.accounts.wait_for_sync());
-        let again = Ok(Action::RequeueAfter(INTERVAL));
+        let requeue = Ok(Action::RequeueAfter(INTERVAL));
         let now = self.clock.now();
         let old_before = date_of(now - UNUSED_MIN);
         let (namespace, name) = TRACKING;
         let tracking: Value = match self.client.get(known::configmaps(), namespace, name).await {
             Ok(map) => map,
-            Err(e) if e.is_not_found() => return again,
+            Err(e) if e.is_not_found() => return requeue,
             Err(e) => return Err(e),
         };
         // Uses before the first full day were not recorded.
         let since = object::text(&tracking, &["data", "since"]);
         if !is_date(since) || since >= old_before.as_str() {
-            return again;
+            return requeue;
         }
         for secret in self.secrets.list() {
             let m = &secret.metadata;
@@ -135,7 +135,7 @@ impl Reconciler<()> for LegacyTokenCleaner {
                 patch_if_unchanged(&self.client, &self.secrets, r, &*secret, "", patch).await?;
             }
         }
-        again
+        requeue
     }
 }
 

@@ -1,5 +1,5 @@
 //! The local volume controller: requests kubelets to copy the data source of a new local PersistentVolume into its directory, and to remove
-//! the directory of a deleted volume. Requests and answers are Node annotations ([`kontiki_api::local_volumes`]). Patches Nodes and
+//! the directory of a deleted volume. Requests and results are Node annotations ([`kontiki_api::local_volumes`]). Patches Nodes and
 //! PersistentVolumes.
 
 use std::sync::Arc;
@@ -70,10 +70,10 @@ enum VolumeStep<'a> {
     Release,
 }
 
-/// Plans the next step for a volume. `answers` is `None` if the node has left the cluster, so that its directories are unreachable.
+/// Plans the next step for a volume. `results` is `None` if the node has left the cluster, so that its directories are unreachable.
 fn plan<'a>(
     volume: &'a PersistentVolume,
-    answers: Option<&'a DirectoryResults>,
+    results: Option<&'a DirectoryResults>,
 ) -> Option<VolumeStep<'a>> {
     let m = &volume.metadata;
     if m.is_deleting() {
@@ -82,7 +82,7 @@ fn plan<'a>(
             return None;
         }
         let is_retained = volume.spec.persistent_volume_reclaim_policy == "Retain";
-        let is_done = is_retained || answers.is_none_or(|a| a.discarded.contains(&m.name));
+        let is_done = is_retained || results.is_none_or(|a| a.discarded.contains(&m.name));
         return Some(if is_done {
             VolumeStep::Release
         } else {
@@ -90,7 +90,7 @@ fn plan<'a>(
         });
     }
     let source = m.annotations.get(COPY_OF)?;
-    Some(match answers?.copied.get(&m.name) {
+    Some(match results?.copied.get(&m.name) {
         Some(CopyResult::Done) => VolumeStep::Publish,
         Some(CopyResult::Failed(why)) => VolumeStep::Copy(source, Some(why)),
         None => VolumeStep::Copy(source, None),
@@ -106,11 +106,11 @@ impl Reconciler<String> for LocalVolumeController {
     async fn reconcile(&self, name: &String) -> Result<Action, CallError> {
         tokio::join!(self.volumes.wait_for_sync(), self.nodes.wait_for_sync());
         let node = self.nodes.get("", name);
-        let answers = node.as_deref().map(DirectoryResults::from_node);
+        let results = node.as_deref().map(DirectoryResults::from_node);
         let mut requests = DirectoryRequests::default();
         for volume in self.volumes.by_index(BY_NODE, name) {
             let directory = volume.metadata.name.clone();
-            let metadata = match plan(&volume, answers.as_ref()) {
+            let metadata = match plan(&volume, results.as_ref()) {
                 None => continue,
                 Some(VolumeStep::Publish) => json!({"annotations": {COPY_OF: null}}),
                 Some(VolumeStep::Release) => json!({"finalizers": null}),
@@ -152,9 +152,9 @@ impl LocalVolumeController {
             uid: claim.uid,
             ..ObjectMeta::default()
         };
-        let about = ObjectRef::new(known::persistentvolumeclaims(), &claim);
+        let claim_ref = ObjectRef::new(known::persistentvolumeclaims(), &claim);
         let text = format!("failed to provision volume: {why}");
-        self.recorder.warning(about, "ProvisioningFailed", text);
+        self.recorder.warning(claim_ref, "ProvisioningFailed", text);
     }
 }
 

@@ -42,8 +42,8 @@ impl DirectoryRequests {
         copies.extend(self.copies.into_iter().take(REQUESTS_MAX));
         let others =
             names(annotations.get(DISCARD_REQUESTS)).filter(|name| !name.starts_with(prefix));
-        let own = self.discards.iter().map(String::as_str).take(REQUESTS_MAX);
-        let discards = Vec::from_iter(others.chain(own).collect::<BTreeSet<&str>>()).join(",");
+        let requested = self.discards.iter().map(String::as_str).take(REQUESTS_MAX);
+        let discards = Vec::from_iter(others.chain(requested).collect::<BTreeSet<&str>>()).join(",");
         let wanted = BTreeMap::from([
             (COPY_REQUESTS, local_volumes::annotation(&copies)),
             (

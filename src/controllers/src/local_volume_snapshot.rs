@@ -85,7 +85,7 @@ pub fn start(context: &ControllerContext) {
         "metadata": {"name": CLASS, "annotations": {IS_DEFAULT_CLASS: "true"}},
         "driver": PROVISIONER, "deletionPolicy": "Delete",
     });
-    let (api, tasks, all) = (&context.api, &context.tasks, Selection::default);
+    let (api, tasks, select_all) = (&context.api, &context.tasks, Selection::default);
     DEFINITIONS.install(
         context.client(NAME),
         (VolumeSnapshotClass::resource(), class),
@@ -94,9 +94,9 @@ pub fn start(context: &ControllerContext) {
     // The informers of the snapshot resources are not shared: a master waits for all shared informers before it starts the controllers, and
     // the definitions may not exist yet.
     let informers = SnapshotInformers {
-        snapshots: Informer::start(tasks, api, VolumeSnapshot::resource(), all()),
-        contents: Informer::start(tasks, api, VolumeSnapshotContent::resource(), all()),
-        classes: Informer::start(tasks, api, VolumeSnapshotClass::resource(), all()),
+        snapshots: Informer::start(tasks, api, VolumeSnapshot::resource(), select_all()),
+        contents: Informer::start(tasks, api, VolumeSnapshotContent::resource(), select_all()),
+        classes: Informer::start(tasks, api, VolumeSnapshotClass::resource(), select_all()),
         claims: context.informer(known::persistentvolumeclaims()),
         volumes: context.informer(known::persistentvolumes()),
         nodes: context.informer(known::nodes()),
@@ -118,13 +118,13 @@ fn has_finalizer(meta: &ObjectMeta) -> bool {
 
 /// The patch that adds the controller's finalizer.
 fn add_finalizer(meta: &ObjectMeta) -> Value {
-    let all: Vec<&str> = meta
+    let finalizers: Vec<&str> = meta
         .finalizers
         .iter()
         .map(String::as_str)
         .chain([FINALIZER])
         .collect();
-    json!({"metadata": {"finalizers": all}})
+    json!({"metadata": {"finalizers": finalizers}})
 }
 
 /// The patch that removes these finalizers.
@@ -196,18 +196,18 @@ impl Reconciler<SnapshotKey> for SnapshotController {
     }
 
     async fn reconcile(&self, key: &SnapshotKey) -> Result<Action, CallError> {
-        let i = &self.informers;
+        let caches = &self.informers;
         tokio::join!(
-            i.snapshots.wait_for_sync(),
-            i.contents.wait_for_sync(),
-            i.classes.wait_for_sync(),
-            i.claims.wait_for_sync(),
-            i.volumes.wait_for_sync(),
-            i.nodes.wait_for_sync()
+            caches.snapshots.wait_for_sync(),
+            caches.contents.wait_for_sync(),
+            caches.classes.wait_for_sync(),
+            caches.claims.wait_for_sync(),
+            caches.volumes.wait_for_sync(),
+            caches.nodes.wait_for_sync()
         );
         match key {
             SnapshotKey::Snapshot((namespace, name)) => {
-                if let Some(snapshot) = i.snapshots.get(namespace, name) {
+                if let Some(snapshot) = caches.snapshots.get(namespace, name) {
                     self.sync_snapshot(&snapshot).await?;
                 }
             }
@@ -221,14 +221,14 @@ impl Reconciler<SnapshotKey> for SnapshotController {
 impl SnapshotController {
     /// Executes one step. The watch event of its write triggers the next step.
     async fn sync_snapshot(&self, snapshot: &VolumeSnapshot) -> Result<(), CallError> {
-        let (i, client, m) = (&self.informers, &self.client, &snapshot.metadata);
+        let (caches, client, m) = (&self.informers, &self.client, &snapshot.metadata);
         let claim = snapshot.spec.source.persistent_volume_claim_name.as_ref();
-        let claim = claim.and_then(|name| i.claims.get(&m.namespace, name));
+        let claim = claim.and_then(|name| caches.claims.get(&m.namespace, name));
         let volume = claim
             .as_ref()
-            .and_then(|c| i.volumes.get("", &c.spec.volume_name));
-        let content = i.contents.get("", &snapshot.content_name());
-        let is_restored = |c: &Arc<PersistentVolumeClaim>| {
+            .and_then(|c| caches.volumes.get("", &c.spec.volume_name));
+        let content = caches.contents.get("", &snapshot.content_name());
+        let restores_from_snapshot = |c: &Arc<PersistentVolumeClaim>| {
             let source = c.copied_source().filter(|s| s.is_snapshot());
             c.status.phase == "Pending" && source.is_some_and(|s| s.name == m.name)
         };
@@ -237,32 +237,32 @@ impl SnapshotController {
             content: content.as_deref(),
             claim: claim.as_deref(),
             volume: volume.as_deref(),
-            classes: &i.classes.list(),
+            classes: &caches.classes.list(),
             is_being_restored: m.is_deleting()
-                && i.claims.in_namespace(&m.namespace).iter().any(is_restored),
+                && caches.claims.in_namespace(&m.namespace).iter().any(restores_from_snapshot),
             now: self.clock.now(),
         };
         let (snapshots, contents) = (
             VolumeSnapshot::resource(),
             VolumeSnapshotContent::resource(),
         );
-        let about = || ObjectRef::new(snapshots, m);
+        let object_ref = || ObjectRef::new(snapshots, m);
         match snapshot::plan(&input) {
             None => {}
-            Some(SnapshotStep::Wait(reason, text)) => self.recorder.normal(about(), reason, text),
+            Some(SnapshotStep::Wait(reason, text)) => self.recorder.normal(object_ref(), reason, text),
             Some(SnapshotStep::Patch(patch)) => {
-                patch_if_unchanged(client, &i.snapshots, snapshots, snapshot, "", patch).await?;
+                patch_if_unchanged(client, &caches.snapshots, snapshots, snapshot, "", patch).await?;
             }
             Some(SnapshotStep::SetStatus(status)) => {
                 let patch = json!({ "status": status });
-                patch_if_unchanged(client, &i.snapshots, snapshots, snapshot, "status", patch)
+                patch_if_unchanged(client, &caches.snapshots, snapshots, snapshot, "status", patch)
                     .await?;
                 if let Some(why) = status["error"]["message"].as_str() {
                     self.recorder
-                        .warning(about(), "SnapshotCreationFailed", why);
+                        .warning(object_ref(), "SnapshotCreationFailed", why);
                 } else if status["readyToUse"] == true {
                     let text = format!("Snapshot {} is ready to use.", m.key());
-                    self.recorder.normal(about(), "SnapshotReady", text);
+                    self.recorder.normal(object_ref(), "SnapshotReady", text);
                 }
             }
             Some(SnapshotStep::ProtectClaim(claim)) => {
@@ -270,18 +270,18 @@ impl SnapshotController {
                     known::persistentvolumeclaims(),
                     add_finalizer(&claim.metadata),
                 );
-                patch_if_unchanged(client, &i.claims, r, claim, "", patch).await?;
+                patch_if_unchanged(client, &caches.claims, r, claim, "", patch).await?;
             }
             Some(SnapshotStep::CreateContent(content)) => {
                 match client.create(contents, "", &content).await {
-                    Ok(created) => i.contents.observe_write(&created),
+                    Ok(created) => caches.contents.observe_write(&created),
                     Err(e) if e.is_already_exists() => {}
                     Err(e) => return Err(e),
                 }
             }
             Some(SnapshotStep::BindContent(content)) => {
                 let patch = json!({"spec": {"volumeSnapshotRef": {"uid": m.uid}}});
-                patch_if_unchanged(client, &i.contents, contents, content, "", patch).await?;
+                patch_if_unchanged(client, &caches.contents, contents, content, "", patch).await?;
             }
             Some(SnapshotStep::DeleteContent(content)) => {
                 delete_if_unchanged(client, contents, &content.metadata).await?;
@@ -292,47 +292,47 @@ impl SnapshotController {
 
     /// Removes the finalizer of a claim that has no pending snapshot.
     async fn sync_claim(&self, namespace: &str, name: &str) -> Result<(), CallError> {
-        let i = &self.informers;
-        let Some(claim) = i
+        let caches = &self.informers;
+        let Some(claim) = caches
             .claims
             .get(namespace, name)
             .filter(|c| has_finalizer(&c.metadata))
         else {
             return Ok(());
         };
-        let is_taken_of = |s: &Arc<VolumeSnapshot>| {
+        let is_pending = |s: &Arc<VolumeSnapshot>| {
             s.spec.source.persistent_volume_claim_name.as_deref() == Some(name)
                 && has_finalizer(&s.metadata)
                 && !s.metadata.is_deleting()
                 && s.status.ready_to_use != Some(true)
         };
-        if !i.snapshots.in_namespace(namespace).iter().any(is_taken_of) {
+        if !caches.snapshots.in_namespace(namespace).iter().any(is_pending) {
             let patch = remove_finalizers(&claim.metadata, &[FINALIZER]);
             let r = known::persistentvolumeclaims();
-            patch_if_unchanged(&self.client, &i.claims, r, &*claim, "", patch).await?;
+            patch_if_unchanged(&self.client, &caches.claims, r, &*claim, "", patch).await?;
         }
         Ok(())
     }
 
     async fn sync_node(&self, name: &str) -> Result<(), CallError> {
-        let i = &self.informers;
-        let node = i.nodes.get("", name);
-        let answers = node.as_deref().map(DirectoryResults::from_node);
+        let caches = &self.informers;
+        let node = caches.nodes.get("", name);
+        let results = node.as_deref().map(DirectoryResults::from_node);
         let mut requests = DirectoryRequests::default();
-        for content in i.contents.by_index(BY_NODE, name) {
+        for content in caches.contents.by_index(BY_NODE, name) {
             let r = &content.spec.volume_snapshot_ref;
-            let snapshot = i.snapshots.get(&r.namespace, &r.name);
+            let snapshot = caches.snapshots.get(&r.namespace, &r.name);
             let is_used =
                 snapshot.is_some_and(|s| content.is_bound_to(&s) && !s.metadata.is_deleting());
-            let size = |volume: &str| i.volumes.get("", volume)?.capacity().map(Quantity::units);
-            for step in content::plan(&content, is_used, answers.as_ref(), size, self.clock.now()) {
+            let size = |volume: &str| caches.volumes.get("", volume)?.capacity().map(Quantity::units);
+            for step in content::plan(&content, is_used, results.as_ref(), size, self.clock.now()) {
                 let (subresource, patch) = match step {
                     ContentStep::Patch(patch) => ("", patch),
                     ContentStep::SetStatus(status) => ("status", json!({ "status": status })),
                     ContentStep::Copy { source, target } => {
                         requests
                             .copies
-                            .insert(target, directory_copy_request(&source, &i.volumes));
+                            .insert(target, directory_copy_request(&source, &caches.volumes));
                         continue;
                     }
                     ContentStep::Discard(directory) => {
@@ -341,14 +341,14 @@ impl SnapshotController {
                     }
                 };
                 let r = VolumeSnapshotContent::resource();
-                patch_if_unchanged(&self.client, &i.contents, r, &*content, subresource, patch)
+                patch_if_unchanged(&self.client, &caches.contents, r, &*content, subresource, patch)
                     .await?;
             }
         }
         match node {
             Some(node) => {
                 requests
-                    .write(&self.client, &i.nodes, &node, SNAPSHOT_PREFIX)
+                    .write(&self.client, &caches.nodes, &node, SNAPSHOT_PREFIX)
                     .await
             }
             None => Ok(()),

@@ -75,8 +75,8 @@ impl ManagedEndpointSlices {
     /// Replaces a slice. A resourceVersion in `new` is a precondition.
     pub(crate) async fn update(&self, old: &EndpointSlice, new: &Value) -> Result<(), CallError> {
         let (r, m) = (known::endpointslices(), &old.metadata);
-        let at = (m.namespace.as_str(), m.name.as_str());
-        let updated = self.client.update(r, at, "", new).await?;
+        let slice_key = (m.namespace.as_str(), m.name.as_str());
+        let updated = self.client.update(r, slice_key, "", new).await?;
         self.informer.observe_write(&updated);
         Ok(())
     }

@@ -55,11 +55,11 @@ pub fn start(context: &ControllerContext) {
         }
     });
     // The other objects are deleted only after the last pod is gone.
-    let (q, all) = (queue.clone(), namespaces.clone());
+    let (q, namespace_cache) = (queue.clone(), namespaces.clone());
     let pods = context.informer::<Pod>(known::pods());
     pods.add_event_handler(move |e| {
         if let Event::Deleted(pod) = e {
-            let namespace = all.get("", &pod.metadata.namespace);
+            let namespace = namespace_cache.get("", &pod.metadata.namespace);
             if namespace.is_some_and(|n| n.metadata.is_deleting()) {
                 q.add(pod.metadata.namespace.clone());
             }
@@ -89,7 +89,7 @@ pub struct RemainingContent {
     pub undiscovered: Vec<String>,
     /// Resources that could not be listed or deleted, with the error.
     pub failures: Vec<String>,
-    /// Numbers of objects by resource and group, as in `pods.`.
+    /// Numbers of objects by `RESOURCE.GROUP`, as in `jobs.batch`, or `pods.` for the core group.
     pub counts: BTreeMap<String, usize>,
     /// Numbers of objects by finalizer.
     pub finalizers: BTreeMap<String, usize>,
@@ -109,10 +109,10 @@ fn discovery_failure(unknown: &[String]) -> String {
 
 /// The conditions of a namespace that is being deleted, with upstream's texts.
 pub fn plan(old: &[Condition], remains: &RemainingContent, now: Timestamp) -> Vec<Condition> {
-    let list = |counts_by_name: &BTreeMap<String, usize>, word: &str| {
+    let list = |counts_by_name: &BTreeMap<String, usize>, verb: &str| {
         let parts = counts_by_name
             .iter()
-            .map(|(what, n)| format!("{what} {word} {n} resource instances"));
+            .map(|(name, n)| format!("{name} {verb} {n} resource instances"));
         parts.collect::<Vec<_>>().join(", ")
     };
     let failed = !remains.failures.is_empty();
@@ -120,6 +120,7 @@ pub fn plan(old: &[Condition], remains: &RemainingContent, now: Timestamp) -> Ve
         list(&remains.counts, "has"),
         list(&remains.finalizers, "in"),
     );
+    // Each row: type, whether the problem exists, reason without and with the problem, message with and without the problem.
     let rows = [
         (
             "NamespaceDeletionDiscoveryFailure",
@@ -166,22 +167,22 @@ pub fn plan(old: &[Condition], remains: &RemainingContent, now: Timestamp) -> Ve
             "All content-preserving finalizers finished",
         ),
     ];
-    let mut out = old.to_vec();
-    for (kind, bad, good_reason, bad_reason, bad_text, good_text) in rows {
-        let (status, reason, message) = if bad {
+    let mut conditions = old.to_vec();
+    for (kind, is_problem, good_reason, bad_reason, bad_text, good_text) in rows {
+        let (status, reason, message) = if is_problem {
             ("True", bad_reason, bad_text)
         } else {
             ("False", good_reason, good_text.into())
         };
-        let at = out.iter().position(|c| c.kind == kind);
-        let at = at.unwrap_or_else(|| {
-            out.push(Condition {
+        let index = conditions.iter().position(|c| c.kind == kind);
+        let index = index.unwrap_or_else(|| {
+            conditions.push(Condition {
                 kind: kind.into(),
                 ..Condition::default()
             });
-            out.len() - 1
+            conditions.len() - 1
         });
-        let condition = &mut out[at];
+        let condition = &mut conditions[index];
         if condition.status != status {
             condition.last_transition_time = Some(object::time_text(now));
         }
@@ -189,7 +190,7 @@ pub fn plan(old: &[Condition], remains: &RemainingContent, now: Timestamp) -> Ve
         condition.reason = reason.into();
         condition.message = message;
     }
-    out
+    conditions
 }
 
 #[async_trait]
@@ -251,9 +252,9 @@ impl Reconciler<String> for NamespaceController {
             body["metadata"]["uid"] = json!(metadata.uid);
             body["metadata"]["resourceVersion"] = json!(metadata.resource_version);
             body["spec"] = json!({"finalizers": finalizers});
-            let place = ("", key.as_str());
+            let object_key = ("", key.as_str());
             self.client
-                .update(known::namespaces(), place, "finalize", &body)
+                .update(known::namespaces(), object_key, "finalize", &body)
                 .await
         };
         match finalize.await {
@@ -308,17 +309,17 @@ impl NamespaceController {
             }
         };
         let undeleted: Vec<&ObjectMeta> = found.iter().filter(|m| !m.is_deleting()).collect();
-        for some in undeleted.chunks(DELETIONS_MAX) {
-            let deletions = some.iter().map(|m| self.delete(r, m));
+        for batch in undeleted.chunks(DELETIONS_MAX) {
+            let deletions = batch.iter().map(|m| self.delete(r, m));
             let results = join_all(deletions).await;
             let errors = results.into_iter().filter_map(Result::err);
             let failures = errors.map(|e| format!("{}: {e}", r.group_resource()));
             remains.failures.extend(failures);
         }
         // Objects with finalizers and pods in their grace period still exist.
-        let left = match self.list(r, namespace).await {
-            Ok(left) if left.is_empty() => return,
-            Ok(left) => left,
+        let remaining = match self.list(r, namespace).await {
+            Ok(remaining) if remaining.is_empty() => return,
+            Ok(remaining) => remaining,
             Err(e) => {
                 return remains
                     .failures
@@ -326,8 +327,8 @@ impl NamespaceController {
             }
         };
         let resource = format!("{}.{}", r.plural, r.group);
-        remains.counts.insert(resource, left.len());
-        for f in left.into_iter().flat_map(|m| m.finalizers) {
+        remains.counts.insert(resource, remaining.len());
+        for f in remaining.into_iter().flat_map(|m| m.finalizers) {
             *remains.finalizers.entry(f).or_default() += 1;
         }
     }

@@ -86,8 +86,8 @@ pub fn parse_cluster_cidr(cidr: &str) -> Option<DualStack<IpNet>> {
 /// The cluster CIDRs in which a node has no range yet.
 fn missing(node: &NodeView, cluster_cidr: DualStack<IpNet>) -> impl Iterator<Item = IpNet> {
     cluster_cidr.into_iter().filter(|cluster| {
-        let mut own = node.spec.pod_cidrs.iter().chain([&node.spec.pod_cidr]);
-        !own.any(|range| cluster.family().parse::<IpNet>(range).is_some())
+        let mut node_ranges = node.spec.pod_cidrs.iter().chain([&node.spec.pod_cidr]);
+        !node_ranges.any(|range| cluster.family().parse::<IpNet>(range).is_some())
     })
 }
 
@@ -127,13 +127,13 @@ impl Reconciler<()> for NodeIpamController {
 
     async fn reconcile(&self, (): &()) -> Result<Action, CallError> {
         self.nodes.wait_for_sync().await;
-        let all = self.nodes.list();
-        let waiting: Vec<&NodeView> = all
+        let all_nodes = self.nodes.list();
+        let waiting: Vec<&NodeView> = all_nodes
             .iter()
             .map(|n| &**n)
             .filter(|n| needs_range(n, self.cluster_cidr))
             .collect();
-        let allocated = all
+        let allocated = all_nodes
             .iter()
             .flat_map(|n| n.spec.pod_cidrs.iter().chain([&n.spec.pod_cidr]));
         let allocated: Vec<IpNet> = allocated.filter_map(|c| c.parse().ok()).collect();
@@ -164,12 +164,12 @@ impl Reconciler<()> for NodeIpamController {
             return Ok(Action::AwaitChange);
         }
         for node in &unserved {
-            let about = ObjectRef::new(known::nodes(), &node.metadata);
+            let node_ref = ObjectRef::new(known::nodes(), &node.metadata);
             let text = format!(
                 "Node {} status is now: CIDRNotAvailable",
                 node.metadata.name
             );
-            self.recorder.normal(about, "CIDRNotAvailable", text);
+            self.recorder.normal(node_ref, "CIDRNotAvailable", text);
         }
         tracing::warn!(nodes = unserved.len(), cluster_cidr = %self.cluster_cidr, "the cluster CIDR has no free range for some nodes");
         Ok(Action::RequeueAfter(RETRY_INTERVAL))

@@ -73,8 +73,8 @@ impl NodeHealth {
 
     /// The time until a node without a further heartbeat counts as lost.
     fn grace_left(&self, node: &str) -> Duration {
-        let silent = self.heartbeats.get(node).map(Instant::elapsed);
-        NODE_MONITOR_GRACE_PERIOD.saturating_sub(silent.unwrap_or_default())
+        let since_heartbeat = self.heartbeats.get(node).map(Instant::elapsed);
+        NODE_MONITOR_GRACE_PERIOD.saturating_sub(since_heartbeat.unwrap_or_default())
     }
 
     /// Whether a node gets or keeps the taint that evicts its pods.
@@ -215,8 +215,8 @@ impl NodeLifecycleController {
     async fn mark_pods_not_ready(&self, node: &NodeView) -> Result<(), CallError> {
         let pods = pods_on_node(&self.pods, &node.metadata.name);
         for pod in pods.iter().filter(|p| p.ready) {
-            let at = (pod.metadata.namespace.as_str(), pod.metadata.name.as_str());
-            let current: Value = match self.client.get(known::pods(), at.0, at.1).await {
+            let pod_key = (pod.metadata.namespace.as_str(), pod.metadata.name.as_str());
+            let current: Value = match self.client.get(known::pods(), pod_key.0, pod_key.1).await {
                 Err(e) if e.is_not_found() => continue,
                 result => result?,
             };
@@ -235,7 +235,7 @@ impl NodeLifecycleController {
             let patch = json!({"metadata": metadata, "status": {"conditions": conditions}});
             match self
                 .client
-                .patch(known::pods(), at, "status", PatchKind::Merge, &patch)
+                .patch(known::pods(), pod_key, "status", PatchKind::Merge, &patch)
                 .await
             {
                 Ok(written) => self.pods.observe_write(&written),

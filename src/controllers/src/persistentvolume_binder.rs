@@ -34,6 +34,9 @@ const PROVISIONED_BY: &str = "pv.kubernetes.io/provisioned-by";
 const NO_PROVISIONER: &str = "kubernetes.io/no-provisioner";
 /// How often a claim that waits for its data source is reconciled.
 const SOURCE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// The two types of events, as values of `is_warning`.
+const WARNING: bool = true;
+const NORMAL: bool = false;
 
 struct VolumeBinder {
     claims: Informer<PersistentVolumeClaim>,
@@ -133,11 +136,11 @@ impl Reconciler<Key> for VolumeBinder {
 
 impl VolumeBinder {
     fn event(&self, claim: &PersistentVolumeClaim, is_warning: bool, reason: &str, text: &str) {
-        let about = ObjectRef::new(known::persistentvolumeclaims(), &claim.metadata);
+        let claim_ref = ObjectRef::new(known::persistentvolumeclaims(), &claim.metadata);
         if is_warning {
-            self.recorder.warning(about, reason, text);
+            self.recorder.warning(claim_ref, reason, text);
         } else {
-            self.recorder.normal(about, reason, text);
+            self.recorder.normal(claim_ref, reason, text);
         }
     }
 
@@ -149,10 +152,10 @@ impl VolumeBinder {
             return Ok(());
         }
         let class = self.classes.get("", claim.class());
-        let delayed = class.as_ref().is_some_and(|c| c.waits_for_first_consumer());
+        let binds_late = class.as_ref().is_some_and(|c| c.waits_for_first_consumer());
         let volume = if claim.spec.volume_name.is_empty() {
             let node = claim.selected_node().and_then(|n| self.nodes.get("", n));
-            if delayed && node.is_none() {
+            if binds_late && node.is_none() {
                 // Only a volume that was reserved for the claim can be bound before its pod has a node.
                 find_volume(claim, None, &self.volumes.list()).filter(|v| v.is_reserved_for(claim))
             } else {
@@ -160,12 +163,12 @@ impl VolumeBinder {
                 find_volume(claim, node, &self.volumes.list())
             }
         } else {
-            let named = self.volumes.get("", &claim.spec.volume_name);
-            let refusal = named.as_ref().and_then(|v| named_volume_refusal(v, claim));
+            let named_volume = self.volumes.get("", &claim.spec.volume_name);
+            let refusal = named_volume.as_ref().and_then(|v| named_volume_refusal(v, claim));
             if let Some((reason, text)) = &refusal {
-                self.event(claim, true, reason, text);
+                self.event(claim, WARNING, reason, text);
             }
-            named.filter(|_| refusal.is_none())
+            named_volume.filter(|_| refusal.is_none())
         };
         if let Some(volume) = volume {
             return self.bind(claim, &volume).await;
@@ -187,19 +190,19 @@ impl VolumeBinder {
                 }
                 let text =
                     "no persistent volumes available for this claim and no storage class is set";
-                self.event(claim, false, "FailedBinding", text);
+                self.event(claim, NORMAL, "FailedBinding", text);
             }
             None => {
                 let text = format!("storageclass.storage.k8s.io {:?} not found", claim.class());
-                self.event(claim, true, "ProvisioningFailed", &text);
+                self.event(claim, WARNING, "ProvisioningFailed", &text);
             }
             Some(class) if class.provisioner == local_volumes::PROVISIONER => {
                 self.provision(claim, &class).await?;
             }
-            Some(_) if delayed && claim.selected_node().is_none() => self.await_consumer(claim),
+            Some(_) if binds_late && claim.selected_node().is_none() => self.await_consumer(claim),
             Some(class) if class.provisioner == NO_PROVISIONER => {
                 let text = "no volume plugin matched name: kubernetes.io/no-provisioner";
-                self.event(claim, true, "ProvisioningFailed", text);
+                self.event(claim, WARNING, "ProvisioningFailed", text);
             }
             Some(class) => self.await_provisioner(claim, &class.provisioner).await?,
         }
@@ -208,7 +211,7 @@ impl VolumeBinder {
 
     fn await_consumer(&self, claim: &PersistentVolumeClaim) {
         let text = "waiting for first consumer to be created before binding";
-        self.event(claim, false, "WaitForFirstConsumer", text);
+        self.event(claim, NORMAL, "WaitForFirstConsumer", text);
     }
 
     /// A bound claim stays bound to its volume. If the volume is lost, the claim's phase becomes `Lost`.
@@ -234,7 +237,7 @@ impl VolumeBinder {
         if claim.status.phase != "Lost" {
             self.set_claim_status(claim, &json!({"phase": "Lost"}))
                 .await?;
-            self.event(claim, true, reason, text);
+            self.event(claim, WARNING, reason, text);
         }
         Ok(())
     }
@@ -303,19 +306,19 @@ impl VolumeBinder {
         let (namespace, name) = (&reference.namespace, &reference.name);
         let claim = self.claims.get(namespace, name);
         if let Some(claim) = claim.filter(|c| c.metadata.uid == reference.uid) {
-            let bound = &claim.spec.volume_name;
-            if *bound == volume.metadata.name {
+            let bound_name = &claim.spec.volume_name;
+            if *bound_name == volume.metadata.name {
                 return self.set_volume_phase(volume, "Bound").await;
             }
             let is_provisioned = volume.metadata.annotations.contains_key(PROVISIONED_BY);
-            if !bound.is_empty()
+            if !bound_name.is_empty()
                 && is_provisioned
                 && volume.spec.persistent_volume_reclaim_policy == "Delete"
             {
                 // The volume was provisioned for a claim that has been bound to another volume in the meantime.
                 return self.reclaim(volume).await;
             }
-            if !bound.is_empty() {
+            if !bound_name.is_empty() {
                 // The claim is bound to another volume, so this volume becomes available again.
                 let by_controller = volume
                     .metadata

@@ -75,9 +75,9 @@ impl Reconciler<Key> for VolumeExpander {
         let annotations = &volume.metadata.annotations;
         let provisioner = annotations.get("pv.kubernetes.io/provisioned-by");
         if provisioner.is_none_or(|p| p != local_volumes::PROVISIONER) {
-            let about = ObjectRef::new(known::persistentvolumeclaims(), &claim.metadata);
+            let claim_ref = ObjectRef::new(known::persistentvolumeclaims(), &claim.metadata);
             let text = "waiting for an external controller to expand this PVC";
-            self.recorder.normal(about, "ExternalExpanding", text);
+            self.recorder.normal(claim_ref, "ExternalExpanding", text);
             return Ok(Action::AwaitChange);
         }
         let size = claim.spec.resources.requests.get("storage");

@@ -95,12 +95,12 @@ pub fn start(context: &ControllerContext) {
                     tokio::join!(pods.wait_for_sync(), nodes.wait_for_sync());
                     let nodes = nodes.list();
                     let names = nodes.iter().map(|n| n.metadata.name.as_str()).collect();
-                    let all = pods.list();
+                    let all_pods = pods.list();
                     let deleted;
-                    (deleted, missing) = plan(&all, &names, &missing, clock.now());
-                    let stranded = stranded(&all, &nodes);
-                    for some in [deleted, stranded].concat().chunks(DELETIONS_MAX) {
-                        let deletions = some.iter().map(|pod| {
+                    (deleted, missing) = plan(&all_pods, &names, &missing, clock.now());
+                    let stranded = stranded(&all_pods, &nodes);
+                    for batch in [deleted, stranded].concat().chunks(DELETIONS_MAX) {
+                        let deletions = batch.iter().map(|pod| {
                             let is_orphaned = missing.contains_key(&pod.node_name);
                             delete(&client, pod, is_orphaned, clock.now())
                         });

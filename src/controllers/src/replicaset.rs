@@ -116,13 +116,13 @@ impl Reconciler<Key> for ReplicaSetController {
         let reaches_burst_limit = plan.commands.iter().any(Command::reaches_burst_limit);
         let failure = self.execute(&set, plan.commands).await.err();
         self.write_status(&set, failure.as_ref()).await?;
-        let is_ending = match failure {
+        let namespace_terminates = match failure {
             Some(e) if !is_namespace_terminating(&e) => return Err(e),
             failure => failure.is_some(),
         };
         // If a command reached the limit of pods per reconciliation, more pods remain, so the next reconciliation follows at once instead
         // of after an interval.
-        if !reaches_burst_limit || is_ending {
+        if !reaches_burst_limit || namespace_terminates {
             self.intervals.begin(key, owned.len());
         }
         Ok(plan

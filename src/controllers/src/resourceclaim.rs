@@ -153,13 +153,13 @@ impl Reconciler<QueueKey> for ResourceClaimController {
         "resourceclaim"
     }
 
-    async fn reconcile(&self, subject: &QueueKey) -> Result<Action, CallError> {
+    async fn reconcile(&self, queue_key: &QueueKey) -> Result<Action, CallError> {
         tokio::join!(
             self.pods.wait_for_sync(),
             self.claims.wait_for_sync(),
             self.templates.wait_for_sync()
         );
-        match subject {
+        match queue_key {
             QueueKey::Pod(key) => {
                 if let Some(pod) = self.pods.get(&key.0, &key.1).filter(|p| p.is_active()) {
                     self.create_claims(&pod).await?;
@@ -226,18 +226,18 @@ impl ResourceClaimController {
         if let Some(claim) = owned.iter().find(|c| is_for_entry(&c.metadata)) {
             return Ok(Some(claim.metadata.name.clone()));
         }
-        let failed = |why: String| {
+        let report_failure = |why: String| {
             let text = format!("PodResourceClaim {}: {why}", entry.name);
-            let about = ObjectRef::new(known::pods(), m);
+            let pod_ref = ObjectRef::new(known::pods(), m);
             self.recorder
-                .warning(about, "FailedResourceClaimCreation", text);
+                .warning(pod_ref, "FailedResourceClaimCreation", text);
         };
         let name = entry
             .resource_claim_template_name
             .as_deref()
             .unwrap_or_default();
         let Some(template) = self.templates.get(&m.namespace, name) else {
-            failed(format!(
+            report_failure(format!(
                 "resource claim template {name:?}: resourceclaimtemplate.resource.k8s.io {name:?} not found"
             ));
             return Ok(None);
@@ -247,7 +247,7 @@ impl ResourceClaimController {
             .client
             .create(known::resourceclaims(), &m.namespace, &claim)
             .await;
-        let created = created.inspect_err(|e| failed(format!("create ResourceClaim: {e}")))?;
+        let created = created.inspect_err(|e| report_failure(format!("create ResourceClaim: {e}")))?;
         self.claims.observe_write(&created);
         Ok(Some(kontiki_api::object::name(&created).to_owned()))
     }

@@ -58,17 +58,17 @@ pub fn start(context: &ControllerContext) {
     let quotas = context.informer::<ResourceQuota>(resource);
     let definitions = custom_resources::definitions(context);
     let queue: WorkQueue<Key> = WorkQueue::default();
-    let (q, all) = (queue.clone(), definitions.clone());
+    let (q, crds) = (queue.clone(), definitions.clone());
     quotas.add_event_handler(move |e| {
         // A change of the status by the API server is a charge, after which the quota needs no recount.
         let is_charged_by_server =
-            matches!(e, Event::Updated { old, new } if old.spec == new.spec && is_counted(new, &all));
+            matches!(e, Event::Updated { old, new } if old.spec == new.spec && is_counted(new, &crds));
         if !is_charged_by_server {
             q.add(key_of(&e.object().metadata));
         }
     });
     let pods = context.informer::<Pod>(known::pods());
-    let (q, all) = (queue.clone(), quotas.clone());
+    let (q, quota_cache) = (queue.clone(), quotas.clone());
     pods.add_event_handler(move |e| {
         let changed = match e {
             Event::Added(_) => false,
@@ -78,7 +78,7 @@ pub fn start(context: &ControllerContext) {
             Event::Deleted(_) => true,
         };
         if changed {
-            enqueue_quotas(&q, &all, known::pods(), &e.object().metadata.namespace);
+            enqueue_quotas(&q, &quota_cache, known::pods(), &e.object().metadata.namespace);
         }
     });
     let resources = monitored_resources();
@@ -87,8 +87,8 @@ pub fn start(context: &ControllerContext) {
     {
         follow(context, r, &queue, &quotas);
     }
-    let (q, all, cx) = (queue.clone(), quotas.clone(), context.clone());
-    let followed = WatchedVersions::default();
+    let (q, quota_cache, cx) = (queue.clone(), quotas.clone(), context.clone());
+    let watched = WatchedVersions::default();
     definitions.add_event_handler(move |e| {
         let resources = e.object().resources();
         let Some(r) = resources
@@ -98,10 +98,10 @@ pub fn start(context: &ControllerContext) {
             return;
         };
         // The informer stays when the definition is deleted, and is empty then.
-        if let Some(r) = followed.change(&resources) {
-            follow(&cx, r, &q, &all);
+        if let Some(r) = watched.change(&resources) {
+            follow(&cx, r, &q, &quota_cache);
         }
-        for quota in all.list().iter().filter(|quota| limits(quota, r)) {
+        for quota in quota_cache.list().iter().filter(|quota| limits(quota, r)) {
             q.add(key_of(&quota.metadata));
         }
     });
@@ -131,11 +131,11 @@ fn follow(
     queue: &WorkQueue<Key>,
     quotas: &Informer<ResourceQuota>,
 ) {
-    let (q, all) = (queue.clone(), quotas.clone());
-    let varies = has_amounts(resource);
+    let (q, quota_cache) = (queue.clone(), quotas.clone());
+    let usage_can_change = has_amounts(resource);
     metadata_informer(context, resource).add_event_handler(move |e| {
-        if matches!(e, Event::Deleted(_)) || varies && matches!(e, Event::Updated { .. }) {
-            enqueue_quotas(&q, &all, resource, &e.object().metadata().namespace);
+        if matches!(e, Event::Deleted(_)) || usage_can_change && matches!(e, Event::Updated { .. }) {
+            enqueue_quotas(&q, &quota_cache, resource, &e.object().metadata().namespace);
         }
     });
 }
@@ -205,10 +205,10 @@ impl Reconciler<Key> for ResourceQuotaController {
                 "used": map_patch(&quota.status, "used", &used),
             });
             let patch = json!({"metadata": precondition(&quota.metadata), "status": status});
-            let at = (key.0.as_str(), key.1.as_str());
+            let quota_key = (key.0.as_str(), key.1.as_str());
             let written = self
                 .client
-                .patch(self.resource, at, "status", PatchKind::Merge, &patch);
+                .patch(self.resource, quota_key, "status", PatchKind::Merge, &patch);
             match written.await {
                 Err(e) if e.is_not_found() => return Ok(Action::AwaitChange),
                 result => drop(result?),
@@ -243,14 +243,14 @@ impl ResourceQuotaController {
     ) -> Result<(ResourceList, usize), CallError> {
         let scopes = quota::scopes(&q.spec);
         let now = self.context.clock.now();
-        let (mut out, mut all) = (ResourceList::new(), 0);
+        let (mut used, mut object_count) = (ResourceList::new(), 0);
         for r in counted_resources(&self.definitions) {
             let tracked: Vec<&String> = hard.keys().filter(|n| quota::tracks(r, n)).collect();
             if tracked.is_empty() {
                 continue;
             }
             for name in &tracked {
-                out.entry((*name).clone()).or_insert(Quantity::ZERO);
+                used.entry((*name).clone()).or_insert(Quantity::ZERO);
             }
             let params = ListParams {
                 namespace: q.metadata.namespace.clone(),
@@ -262,13 +262,13 @@ impl ResourceQuotaController {
                     [] => self.list::<IgnoredAny>(r, params).await?.len(),
                     _ => 0,
                 };
-                all += n;
+                object_count += n;
                 let n = Quantity::from_units(i64::try_from(n).unwrap_or(i64::MAX));
-                out.extend(tracked.into_iter().map(|name| (name.clone(), n)));
+                used.extend(tracked.into_iter().map(|name| (name.clone(), n)));
                 continue;
             }
             let objects: Vec<Value> = self.list(r, params).await?;
-            all += objects.len();
+            object_count += objects.len();
             let has_extended = tracked.iter().any(|n| quota::is_extended_request(n));
             let devices = if has_extended && r.plural == "resourceclaims" && !objects.is_empty() {
                 Some(
@@ -285,10 +285,10 @@ impl ResourceQuotaController {
                 let mut usage = quota::usage(r, o, now);
                 usage.extend(devices.iter().flat_map(|d| d.usage(o, now)));
                 usage.retain(|name, _| tracked.contains(&name));
-                resource_list::add(&mut out, &usage);
+                resource_list::add(&mut used, &usage);
             }
         }
-        Ok((out, all))
+        Ok((used, object_count))
     }
 
     /// Reads the objects that decide which extended resources the ResourceClaims of a namespace use.

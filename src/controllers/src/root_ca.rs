@@ -128,8 +128,8 @@ impl Reconciler<String> for RootCaPublisher {
             }
         };
         match result {
-            Ok(answer) => {
-                self.maps.observe_write(&answer);
+            Ok(written) => {
+                self.maps.observe_write(&written);
                 Ok(Action::AwaitChange)
             }
             Err(e) if e.is_already_exists() || is_namespace_terminating(&e) => {

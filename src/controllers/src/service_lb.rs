@@ -154,9 +154,9 @@ impl Reconciler<Key> for ServiceLbController {
             LoadBalancerPlan::default()
         };
         if let Some(error) = &plan.error {
-            let about = ObjectRef::new(known::services(), &service.metadata);
+            let service_ref = ObjectRef::new(known::services(), &service.metadata);
             self.recorder
-                .warning(about, "SyncLoadBalancerFailed", error.clone());
+                .warning(service_ref, "SyncLoadBalancerFailed", error.clone());
         }
         self.execute(&service, &plan).await?;
         Ok(Action::AwaitChange)
@@ -175,7 +175,7 @@ impl ServiceLbController {
     async fn execute(&self, service: &Service, plan: &LoadBalancerPlan) -> Result<(), CallError> {
         let r = known::services();
         let m = &service.metadata;
-        let at = (m.namespace.as_str(), m.name.as_str());
+        let service_key = (m.namespace.as_str(), m.name.as_str());
         let mut metadata = precondition(m);
         // The annotation is written first, so that the node announces the address before clients see it.
         let announced_by = m.annotations.get(ANNOUNCED_BY);
@@ -185,7 +185,7 @@ impl ServiceLbController {
             let patch = json!({"metadata": changed});
             let written = self
                 .client
-                .patch(r, at, "", PatchKind::Merge, &patch)
+                .patch(r, service_key, "", PatchKind::Merge, &patch)
                 .await?;
             metadata["resourceVersion"] = written["metadata"]["resourceVersion"].clone();
             self.services.observe_write(&written);
@@ -206,7 +206,7 @@ impl ServiceLbController {
         let patch = json!({"metadata": metadata, "status": {"loadBalancer": status}});
         let written = self
             .client
-            .patch(r, at, "status", PatchKind::Merge, &patch)
+            .patch(r, service_key, "status", PatchKind::Merge, &patch)
             .await?;
         self.services.observe_write(&written);
         Ok(())

@@ -84,8 +84,8 @@ impl Reconciler<String> for ServiceAccountsController {
             .create(known::serviceaccounts(), key, &account)
             .await
         {
-            Ok(answer) => {
-                self.accounts.observe_write(&answer);
+            Ok(created) => {
+                self.accounts.observe_write(&created);
                 Ok(Action::AwaitChange)
             }
             Err(e) if e.is_already_exists() || is_namespace_terminating(&e) => {

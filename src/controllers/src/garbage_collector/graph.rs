@@ -135,12 +135,12 @@ impl OwnerGraph {
     /// Adds or updates an object. Returns the uids of the objects to check.
     pub fn set(&mut self, node: ObjectNode) -> Vec<String> {
         let uid = node.uid.clone();
-        let before = self
+        let old_owners = self
             .nodes
             .get(&uid)
-            .map(|i| i.owners.clone())
+            .map(|n| n.owners.clone())
             .unwrap_or_default();
-        for o in &before {
+        for o in &old_owners {
             self.unlink(&o.uid, &uid);
         }
         for o in &node.owners {
@@ -159,12 +159,12 @@ impl OwnerGraph {
             affected.push(uid.clone());
         }
         // An owner in foreground deletion may not have to wait for this object any more.
-        for o in before.iter().filter(|o| !node.blocks(&o.uid)) {
+        for o in old_owners.iter().filter(|o| !node.blocks(&o.uid)) {
             affected.extend(
                 self.nodes
                     .get(&o.uid)
-                    .filter(|i| i.waits_for_dependents())
-                    .map(|i| i.uid.clone()),
+                    .filter(|n| n.waits_for_dependents())
+                    .map(|n| n.uid.clone()),
             );
         }
         self.nodes.insert(uid, node);
@@ -189,8 +189,8 @@ impl OwnerGraph {
             affected.extend(
                 self.nodes
                     .get(&o.uid)
-                    .filter(|i| i.waits_for_dependents())
-                    .map(|i| i.uid.clone()),
+                    .filter(|n| n.waits_for_dependents())
+                    .map(|n| n.uid.clone()),
             );
         }
         affected
@@ -230,8 +230,8 @@ impl OwnerGraph {
 
     /// Whether an object in foreground deletion waits, directly or through its dependents, for `target`.
     fn waits_for(&self, from: &ObjectNode, target: &str) -> bool {
-        let (mut seen, mut next) = (HashSet::new(), vec![from]);
-        while let Some(node) = next.pop() {
+        let (mut seen, mut stack) = (HashSet::new(), vec![from]);
+        while let Some(node) = stack.pop() {
             if !node.waits_for_dependents() || !seen.insert(&node.uid) {
                 continue;
             }
@@ -242,7 +242,7 @@ impl OwnerGraph {
                 if d.uid == target {
                     return true;
                 }
-                next.push(d);
+                stack.push(d);
             }
         }
         false
@@ -296,22 +296,22 @@ impl OwnerGraph {
             if blocking.all(|d| self.waits_for(d, uid)) {
                 return Some(Command::RemoveFinalizer(FOREGROUND));
             }
-            let left = self
+            let undeleted = self
                 .dependents_of(uid)
                 .filter(|d| !d.is_deleting)
                 .map(|d| d.uid.clone())
                 .collect::<Vec<_>>();
-            return (!left.is_empty()).then_some(Command::EnqueueDependents(left));
+            return (!undeleted.is_empty()).then_some(Command::EnqueueDependents(undeleted));
         }
         if node.is_deleting || node.owners.is_empty() {
             return None;
         }
-        let (mut any_existing, mut waiting, mut gone, mut unknown) =
+        let (mut any_existing, mut waiting, mut absent_owners, mut unknown) =
             (false, BTreeSet::new(), BTreeSet::new(), Vec::new());
         for o in &node.owners {
             match self.owner_state(node, o, existing, absent) {
                 OwnerState::Exists => any_existing = true,
-                OwnerState::Absent => drop(gone.insert(o.uid.clone())),
+                OwnerState::Absent => drop(absent_owners.insert(o.uid.clone())),
                 OwnerState::WaitingForDependents => drop(waiting.insert(o.uid.clone())),
                 OwnerState::Unknown => unknown.push(o.clone()),
             }
@@ -320,15 +320,15 @@ impl OwnerGraph {
             return Some(Command::LookUpOwners(unknown));
         }
         if any_existing {
-            gone.append(&mut waiting);
-            return (!gone.is_empty()).then_some(Command::RemoveOwners(gone));
+            absent_owners.append(&mut waiting);
+            return (!absent_owners.is_empty()).then_some(Command::RemoveOwners(absent_owners));
         }
         let has_dependents = self.dependents_of(uid).next().is_some();
-        let has = |f: &str| node.finalizers.iter().any(|x| x == f);
+        let has_finalizer = |f: &str| node.finalizers.iter().any(|x| x == f);
         Some(Command::Delete(
-            if !waiting.is_empty() && has_dependents || has(FOREGROUND) {
+            if !waiting.is_empty() && has_dependents || has_finalizer(FOREGROUND) {
                 "Foreground"
-            } else if has(ORPHAN) {
+            } else if has_finalizer(ORPHAN) {
                 "Orphan"
             } else {
                 "Background"

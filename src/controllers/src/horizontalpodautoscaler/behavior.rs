@@ -103,7 +103,7 @@ impl History {
         now: Timestamp,
     ) -> LimitedProposal {
         let (min, max) = (spec.min_replicas.unwrap_or(1), spec.max_replicas);
-        let (stable, why) = match &spec.behavior {
+        let (stabilized_size, why) = match &spec.behavior {
             None => {
                 let window = DOWNSCALE_STABILIZATION_SECONDS;
                 let highest = self.extreme(window, proposed, i32::max, now);
@@ -114,52 +114,52 @@ impl History {
         add(&mut self.proposed, proposed, now);
         let (replicas, limit) = match &spec.behavior {
             None => {
-                let fastest = current
+                let rate_limit = current
                     .saturating_mul(SCALE_UP_FACTOR)
                     .max(SCALE_UP_REPLICAS_MIN);
-                let (most, why) = if max > fastest {
-                    (fastest, TOO_FAST_UP)
+                let (most, why) = if max > rate_limit {
+                    (rate_limit, TOO_FAST_UP)
                 } else {
                     (max, TOO_MANY)
                 };
-                match stable {
+                match stabilized_size {
                     n if n < min => (min, TOO_FEW),
                     n if n > most => (most, why),
                     n => (n, WITHIN_RANGE),
                 }
             }
-            Some(behavior) if stable > current => {
-                let fastest = self.most(current, &behavior.scale_up, now).max(current);
-                let (most, why) = if max > fastest {
-                    (fastest, TOO_FAST_UP)
+            Some(behavior) if stabilized_size > current => {
+                let rate_limit = self.most(current, &behavior.scale_up, now).max(current);
+                let (most, why) = if max > rate_limit {
+                    (rate_limit, TOO_FAST_UP)
                 } else {
                     (max, TOO_MANY)
                 };
-                if stable > most {
+                if stabilized_size > most {
                     (most, why)
                 } else {
-                    (stable, WITHIN_RANGE)
+                    (stabilized_size, WITHIN_RANGE)
                 }
             }
-            Some(behavior) if stable < current => {
-                let fastest = self.fewest(current, &behavior.scale_down, now).min(current);
-                let (fewest, why) = if min < fastest {
-                    (fastest, TOO_FAST_DOWN)
+            Some(behavior) if stabilized_size < current => {
+                let rate_limit = self.fewest(current, &behavior.scale_down, now).min(current);
+                let (fewest, why) = if min < rate_limit {
+                    (rate_limit, TOO_FAST_DOWN)
                 } else {
                     (min, TOO_FEW)
                 };
-                if stable < fewest {
+                if stabilized_size < fewest {
                     (fewest, why)
                 } else {
-                    (stable, WITHIN_RANGE)
+                    (stabilized_size, WITHIN_RANGE)
                 }
             }
-            Some(_) => (stable, WITHIN_RANGE),
+            Some(_) => (stabilized_size, WITHIN_RANGE),
         };
         LimitedProposal {
             replicas,
-            stabilized: if stable == proposed { READY } else { why },
-            is_limited: replicas != stable,
+            stabilized: if stabilized_size == proposed { READY } else { why },
+            is_limited: replicas != stabilized_size,
             limit,
         }
     }
@@ -188,10 +188,10 @@ impl History {
     ) -> (i32, ReasonAndMessage) {
         let window =
             |rules: &ScalingRules, default| rules.stabilization_window_seconds.unwrap_or(default);
-        let up = window(&behavior.scale_up, 0);
-        let down = window(&behavior.scale_down, DOWNSCALE_STABILIZATION_SECONDS);
-        let lowest = self.extreme(up, proposed, i32::min, now);
-        let highest = self.extreme(down, proposed, i32::max, now);
+        let up_seconds = window(&behavior.scale_up, 0);
+        let down_seconds = window(&behavior.scale_down, DOWNSCALE_STABILIZATION_SECONDS);
+        let lowest = self.extreme(up_seconds, proposed, i32::min, now);
+        let highest = self.extreme(down_seconds, proposed, i32::max, now);
         let why = if proposed >= current {
             UP_STABILIZED
         } else {

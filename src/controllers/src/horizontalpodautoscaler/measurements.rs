@@ -96,15 +96,15 @@ impl MetricsReader<'_> {
             query,
             body: Bytes::new(),
         };
-        let answer = self.api.call(request).await?;
-        serde_json::from_slice(&answer).map_err(|e| CallError::Malformed(e.to_string()))
+        let response = self.api.call(request).await?;
+        serde_json::from_slice(&response).map_err(|e| CallError::Malformed(e.to_string()))
     }
 
     /// The metrics of the target's pods for all resources.
     pub(super) async fn pods(&self) -> Result<Value, String> {
         let query = vec![("labelSelector", self.selector.to_owned())];
-        let answer = self.get(*POD_METRICS, String::new(), query).await;
-        answer.map_err(|e| {
+        let response = self.get(*POD_METRICS, String::new(), query).await;
+        response.map_err(|e| {
             let why = describe(&e, "pods.metrics.k8s.io");
             format!("unable to fetch metrics from resource metrics API: {why}")
         })
@@ -188,11 +188,11 @@ impl MetricsReader<'_> {
         query: Vec<(&'static str, String)>,
     ) -> Result<Value, String> {
         let [newest, older] = *CUSTOM;
-        let mut answer = self.get(newest, self.path(path), query.clone()).await;
-        if answer.as_ref().is_err_and(is_not_served) {
-            answer = self.get(older, self.path(path), query).await;
+        let mut response = self.get(newest, self.path(path), query.clone()).await;
+        if response.as_ref().is_err_and(is_not_served) {
+            response = self.get(older, self.path(path), query).await;
         }
-        answer.map_err(|e| {
+        response.map_err(|e| {
             let why = if is_not_served(&e) {
                 "no custom metrics API (custom.metrics.k8s.io) registered".to_owned()
             } else {
@@ -204,12 +204,12 @@ impl MetricsReader<'_> {
 
     async fn external(&self, metric: &str, selector: String) -> Result<Vec<i64>, String> {
         let query = vec![("labelSelector", selector)];
-        let answer = self.get(*EXTERNAL, self.path(&[metric]), query).await;
-        let answer = answer.map_err(|e| {
+        let response = self.get(*EXTERNAL, self.path(&[metric]), query).await;
+        let response = response.map_err(|e| {
             let why = describe(&e, &format!("{metric}.external.metrics.k8s.io"));
             format!("unable to fetch metrics from external metrics API: {why}")
         })?;
-        let items = list(&answer, &["items"]).iter();
+        let items = list(&response, &["items"]).iter();
         let values: Vec<i64> = items.map(|i| millis(&i["value"]).unwrap_or(0)).collect();
         if values.is_empty() {
             return Err("no metrics returned from external metrics API".into());
@@ -226,8 +226,8 @@ const ESCAPED: &percent_encoding::AsciiSet = &NON_ALPHANUMERIC
     .remove(b'~');
 
 /// The usage of a resource by pod, for all containers or the named container. Omits pods with a container that lacks the metric.
-fn pod_metrics(answer: &Value, resource: &str, container: &str) -> Result<PodMetrics, String> {
-    let items = list(answer, &["items"]);
+fn pod_metrics(response: &Value, resource: &str, container: &str) -> Result<PodMetrics, String> {
+    let items = list(response, &["items"]);
     if items.is_empty() {
         return Err("no metrics returned from resource metrics API".into());
     }
@@ -251,8 +251,8 @@ fn pod_metrics(answer: &Value, resource: &str, container: &str) -> Result<PodMet
 }
 
 /// A custom metric by pod.
-fn custom_pod_metrics(answer: &Value) -> Result<PodMetrics, String> {
-    let items = list(answer, &["items"]);
+fn custom_pod_metrics(response: &Value) -> Result<PodMetrics, String> {
+    let items = list(response, &["items"]);
     if items.is_empty() {
         return Err("no metrics returned from custom metrics API".into());
     }

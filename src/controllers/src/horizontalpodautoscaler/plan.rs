@@ -78,7 +78,7 @@ pub(super) struct ScalingPlan {
 pub(super) enum ScalingBasis {
     /// A user has scaled the target to zero, which disables autoscaling.
     Disabled,
-    /// The target's replicas are below `minReplicas` or above `maxReplicas`.
+    /// The target's replicas are below `minReplicas` or above `maxReplicas`. The fields are that limit and the reason for the rescale.
     Bounds(i32, &'static str),
     Metrics,
 }
@@ -100,9 +100,9 @@ pub(super) fn basis(hpa: &HorizontalPodAutoscaler, current: i32) -> ScalingBasis
 
 fn tolerances(hpa: &HorizontalPodAutoscaler) -> Tolerances {
     let tolerance_of = |rules: fn(&ScalingBehavior) -> &ScalingRules| {
-        let stated = hpa.spec.behavior.as_ref().map(rules);
-        let stated = stated.and_then(|rules| millis(&rules.tolerance));
-        stated.map_or(TOLERANCE, |milli| milli as f64 / 1000.0)
+        let configured = hpa.spec.behavior.as_ref().map(rules);
+        let configured = configured.and_then(|rules| millis(&rules.tolerance));
+        configured.map_or(TOLERANCE, |milli| milli as f64 / 1000.0)
     };
     Tolerances {
         down: tolerance_of(|b| &b.scale_down),
@@ -128,9 +128,10 @@ impl ScalingPlan {
         }
     }
 
+    /// Sets the condition of this type to the status `True` or `False`.
     fn set(&mut self, kind: &str, is_true: bool, reason: &str, message: impl Into<String>) {
-        let known = self.conditions.iter().position(|c| c.kind == kind);
-        let at = known.unwrap_or_else(|| {
+        let existing = self.conditions.iter().position(|c| c.kind == kind);
+        let index = existing.unwrap_or_else(|| {
             let new = Condition {
                 kind: kind.into(),
                 ..Condition::default()
@@ -138,7 +139,7 @@ impl ScalingPlan {
             self.conditions.push(new);
             self.conditions.len() - 1
         });
-        let condition = &mut self.conditions[at];
+        let condition = &mut self.conditions[index];
         let status = if is_true { "True" } else { "False" };
         if condition.status != status {
             condition.last_transition_time = Some(time_text(self.now));
@@ -238,8 +239,8 @@ impl ScalingPlan {
             match context.propose(metric, measured) {
                 Ok(proposal) => {
                     statuses.push(proposal.status);
-                    let known = highest.as_ref().map_or(0, |(replicas, _)| *replicas);
-                    if known == 0 || proposal.replicas > known {
+                    let highest_so_far = highest.as_ref().map_or(0, |(replicas, _)| *replicas);
+                    if highest_so_far == 0 || proposal.replicas > highest_so_far {
                         highest = Some((proposal.replicas, proposal.name));
                     }
                 }
@@ -262,10 +263,10 @@ impl ScalingPlan {
                 first.cause
             );
             self.set(SCALING_ACTIVE, false, first.reason, message);
-            let (failed, all) = (failures.len(), hpa.spec.metrics.len());
+            let (failed, total) = (failures.len(), hpa.spec.metrics.len());
             let summary = &first.summary;
             let message = format!(
-                "invalid metrics ({failed} invalid out of {all}), first error is: {summary}"
+                "invalid metrics ({failed} invalid out of {total}), first error is: {summary}"
             );
             self.warnings.push((FAILED, message));
             return None;

@@ -98,12 +98,12 @@ impl MeasuredPod {
         let (Some(ready), Some(started)) = (self.ready(), self.status.start_time) else {
             return true;
         };
-        let changed = ready.last_transition_time.unwrap_or(Timestamp::UNIX_EPOCH);
+        let ready_changed = ready.last_transition_time.unwrap_or(Timestamp::UNIX_EPOCH);
         let is_unready = ready.status == "False";
         if now.duration_since(started) < CPU_INITIALIZATION_PERIOD {
-            return is_unready || metric.measured.duration_since(changed) < metric.window;
+            return is_unready || metric.measured.duration_since(ready_changed) < metric.window;
         }
-        is_unready && changed.duration_since(started) < INITIAL_READINESS_DELAY
+        is_unready && ready_changed.duration_since(started) < INITIAL_READINESS_DELAY
     }
 
     /// The request for a resource in thousandths: of the named container, or of the whole pod if `container` is empty.
@@ -129,8 +129,8 @@ impl MeasuredPod {
                     let name = &c.name;
                     format!("missing request for {resource} in container {name} of Pod {pod}")
                 };
-                let own = request_in(&c.resources.requests).ok_or_else(missing)?;
-                request = request.saturating_add(own);
+                let amount = request_in(&c.resources.requests).ok_or_else(missing)?;
+                request = request.saturating_add(amount);
             }
         }
         let unknown = || format!("container {container} not found in Pod {pod}");
@@ -238,12 +238,12 @@ impl PodTarget<'_> {
                 })
             }
             PodTarget::Utilization { percent, .. } => {
-                let known = metrics.iter();
-                let known: Vec<(i64, i64)> = known
+                let samples = metrics.iter();
+                let samples: Vec<(i64, i64)> = samples
                     .filter_map(|(pod, m)| Some((m.milli_value, *requests.get(pod)?)))
                     .collect();
-                let used: i64 = known.iter().map(|(used, _)| used).sum();
-                let requested: i64 = known.iter().map(|(_, requested)| requested).sum();
+                let used: i64 = samples.iter().map(|(used, _)| used).sum();
+                let requested: i64 = samples.iter().map(|(_, requested)| requested).sum();
                 if requested == 0 {
                     return Err("no metrics returned matched known pods".into());
                 }
@@ -252,7 +252,7 @@ impl PodTarget<'_> {
                 Ok(Usage {
                     ratio: f64::from(utilization) / f64::from(percent),
                     utilization: Some(utilization),
-                    average_milli_value: used / i64::try_from(known.len()).unwrap_or(1).max(1),
+                    average_milli_value: used / i64::try_from(samples.len()).unwrap_or(1).max(1),
                 })
             }
         }
@@ -317,9 +317,9 @@ pub(super) fn replicas(
     let (is_above, is_below) = (usage.ratio > 1.0, usage.ratio < 1.0);
     let counts_unready = is_above && !unready.is_empty();
     if !counts_unready && missing.is_empty() {
-        let is_near = tolerances.include(usage.ratio);
+        let is_tolerated = tolerances.include(usage.ratio);
         let wanted = (usage.ratio * f64::from(ready)).ceil() as i32;
-        return Ok(proposal(if is_near { current } else { wanted }));
+        return Ok(proposal(if is_tolerated { current } else { wanted }));
     }
     // Pods without metrics get an assumed usage that dampens the change.
     let mut assume = |name: &String, milli_value: i64| {
@@ -346,6 +346,6 @@ pub(super) fn replicas(
     let wanted = (ratio * metrics.len() as f64).ceil() as i32;
     let is_reversed = is_below && ratio > 1.0 || is_above && ratio < 1.0;
     let is_opposite = ratio < 1.0 && wanted > current || ratio > 1.0 && wanted < current;
-    let stays = tolerances.include(ratio) || is_reversed || is_opposite;
-    Ok(proposal(if stays { current } else { wanted }))
+    let keeps_current = tolerances.include(ratio) || is_reversed || is_opposite;
+    Ok(proposal(if keeps_current { current } else { wanted }))
 }

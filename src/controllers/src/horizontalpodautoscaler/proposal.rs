@@ -277,9 +277,9 @@ impl ProposalContext<'_> {
         let object = &source["describedObject"];
         let kind = text(object, &["kind"]);
         let target = |key: &str| get(source, &["target", key]).and_then(millis);
-        let is_of = |kind: &str| text(source, &["target", "type"]) == kind;
-        let value = target("value").filter(|_| is_of("Value"));
-        let average = target("averageValue").filter(|_| is_of("AverageValue"));
+        let has_target_type = |kind: &str| text(source, &["target", "type"]) == kind;
+        let value = target("value").filter(|_| has_target_type("Value"));
+        let average = target("averageValue").filter(|_| has_target_type("AverageValue"));
         if value.or(average).is_none() {
             let why = "invalid object metric source: neither a value target nor an average value target was set";
             return Err(why.into());
@@ -378,8 +378,8 @@ impl ProposalContext<'_> {
     fn by_average(&self, usage: i64, target: i64) -> (i32, i64) {
         let (usage, target) = (usage as f64, target as f64);
         let current = f64::from(self.status_replicas);
-        let is_near = self.tolerances.include(usage / (target * current));
-        let replicas = if is_near {
+        let is_tolerated = self.tolerances.include(usage / (target * current));
+        let replicas = if is_tolerated {
             self.status_replicas
         } else {
             to_replicas(usage / target)

@@ -60,8 +60,8 @@ impl Scale {
             query: Vec::new(),
             body: Bytes::new(),
         };
-        let answer = client.api().call(request).await?;
-        let object = serde_json::from_slice(&answer);
+        let response = client.api().call(request).await?;
+        let object = serde_json::from_slice(&response);
         let object = object.map_err(|e| CallError::Malformed(e.to_string()))?;
         Ok(Scale { resource, object })
     }

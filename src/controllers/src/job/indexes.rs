@@ -24,7 +24,7 @@ impl Indexes {
         let mut merged: Vec<(i32, i32)> = Vec::with_capacity(intervals.len());
         for (first, last) in intervals {
             match merged.last_mut() {
-                Some(end) if first <= end.1.saturating_add(1) => end.1 = end.1.max(last),
+                Some(previous) if first <= previous.1.saturating_add(1) => previous.1 = previous.1.max(last),
                 _ => merged.push((first, last)),
             }
         }

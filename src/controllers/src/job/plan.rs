@@ -160,15 +160,15 @@ fn deadline(job: &Job, now: Timestamp) -> Option<Duration> {
     // A Job without a start time gets one with this plan.
     let started = job.status.start_time.as_deref();
     let started: Timestamp = started.map_or(Ok(now), str::parse).ok()?;
-    let passed = now.duration_since(started).as_secs();
-    let left = u64::try_from(seconds.saturating_sub(passed)).unwrap_or(0);
-    Some(Duration::from_secs(left))
+    let elapsed = now.duration_since(started).as_secs();
+    let remaining = u64::try_from(seconds.saturating_sub(elapsed)).unwrap_or(0);
+    Some(Duration::from_secs(remaining))
 }
 
 /// Plans the creation or deletion of pods.
 pub(super) fn plan_pods(pods: &JobPods<'_>, outcome: Option<&Outcome>, now: Timestamp) -> PodPlan {
     let job = pods.job;
-    let with = |command: Command| PodPlan {
+    let plan_of = |command: Command| PodPlan {
         command: Some(command),
         requeue_after: None,
     };
@@ -176,7 +176,7 @@ pub(super) fn plan_pods(pods: &JobPods<'_>, outcome: Option<&Outcome>, now: Time
         return if pods.active.is_empty() {
             PodPlan::default()
         } else {
-            with(Command::Delete(pods.active.clone()))
+            plan_of(Command::Delete(pods.active.clone()))
         };
     }
     if job.metadata.is_deleting() {
@@ -195,7 +195,7 @@ pub(super) fn plan_pods(pods: &JobPods<'_>, outcome: Option<&Outcome>, now: Time
     let mut discarded = surplus_pods(pods, surplus, now);
     if !discarded.is_empty() {
         discarded.truncate(BURST);
-        return with(Command::Discard(discarded));
+        return plan_of(Command::Discard(discarded));
     }
     let deadline = deadline(job, now);
     let terminating = if pods.replaces_only_terminated_pods() {
@@ -233,8 +233,8 @@ fn surplus_pods(pods: &JobPods<'_>, surplus: usize, now: Timestamp) -> Vec<Arc<P
         sort_for_deletion(&mut ranked, &[], now);
         kept = ranked;
     }
-    let more = surplus.saturating_sub(discarded.len());
-    discarded.extend(kept.into_iter().take(more));
+    let still_surplus = surplus.saturating_sub(discarded.len());
+    discarded.extend(kept.into_iter().take(still_surplus));
     discarded
 }
 
@@ -324,17 +324,17 @@ pub(super) fn track(
         }
         None => {}
         Some(outcome) => {
-            let [certain, last] = outcome.conditions();
+            let [interim_kind, final_kind] = outcome.conditions();
             let text = (&*outcome.reason, &*outcome.message);
-            set_condition(&mut status.conditions, (certain, "True"), text, &time);
+            set_condition(&mut status.conditions, (interim_kind, "True"), text, &time);
             let uncounted = status.uncounted_terminated_pods.iter();
-            let is_counted = uncounted
+            let none_uncounted = uncounted
                 .flat_map(|u| u.succeeded.iter().chain(&u.failed))
                 .next()
                 .is_none();
-            let is_over = pods.active.is_empty() && pods.terminating == 0;
-            if counted.is_empty() && is_counted && is_over {
-                set_condition(&mut status.conditions, (last, "True"), text, &time);
+            let has_no_live_pods = pods.active.is_empty() && pods.terminating == 0;
+            if counted.is_empty() && none_uncounted && has_no_live_pods {
+                set_condition(&mut status.conditions, (final_kind, "True"), text, &time);
                 if outcome.is_success {
                     status.completion_time = Some(time);
                 }
@@ -395,8 +395,8 @@ fn count(pods: &JobPods<'_>, outcome: Option<&Outcome>, status: &mut JobStatus) 
                 .and_then(|i| pods.failed_pods_to_replace.get(&i))
                 .is_some_and(|p| p.metadata.uid == pod.metadata.uid)
         };
-        let is_over = job.metadata.is_deleting() || outcome.is_some() || has_succeeded;
-        if !is_over && (!is_failed || waits_for_replacement()) {
+        let is_final = job.metadata.is_deleting() || outcome.is_some() || has_succeeded;
+        if !is_final && (!is_failed || waits_for_replacement()) {
             continue;
         }
         counted.push(pod.clone());

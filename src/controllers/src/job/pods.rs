@@ -108,13 +108,13 @@ impl<'a> JobPods<'a> {
             return;
         }
         let completions = self.completions();
-        let before = Indexes::parse(&status.completed_indexes, completions);
-        self.succeeded_indexes = before.union(&new_succeeded.into_iter().collect());
+        let recorded = Indexes::parse(&status.completed_indexes, completions);
+        self.succeeded_indexes = recorded.union(&new_succeeded.into_iter().collect());
         self.succeeded = self.succeeded_indexes.len();
         if self.job.spec.backoff_limit_per_index.is_some() {
-            let before = status.failed_indexes.as_deref().unwrap_or_default();
-            let before = Indexes::parse(before, completions);
-            self.failed_indexes = Some(before.union(&failed_indexes.into_iter().collect()));
+            let recorded = status.failed_indexes.as_deref().unwrap_or_default();
+            let recorded = Indexes::parse(recorded, completions);
+            self.failed_indexes = Some(recorded.union(&failed_indexes.into_iter().collect()));
             self.find_pods_to_replace();
         }
     }
@@ -134,7 +134,7 @@ impl<'a> JobPods<'a> {
             {
                 continue;
             }
-            let age = |p: &Pod| {
+            let recency = |p: &Pod| {
                 (
                     index_failures(p),
                     p.job.as_ref().and_then(|j| j.finished_at),
@@ -144,7 +144,7 @@ impl<'a> JobPods<'a> {
                 .failed_pods_to_replace
                 .entry(index)
                 .or_insert_with(|| pod.clone());
-            if age(last) <= age(pod) {
+            if recency(last) <= recency(pod) {
                 *last = pod.clone();
             }
         }

@@ -62,21 +62,21 @@ pub(super) fn node_of(content: &VolumeSnapshotContent) -> &str {
     location(content).map_or("", |l| l.node)
 }
 
-/// Plans the next steps. `is_used` is true if the content's snapshot exists and is not being deleted. `answers` are the results that the
-/// kubelet has reported, or `None` if the node has left the cluster. `size_bytes` returns the capacity of a volume.
+/// Plans the next steps. `is_used` is true if the content's snapshot exists and is not being deleted. `results` are the copies and removals
+/// that the kubelet has reported, or `None` if the node has left the cluster. `size_bytes` returns the capacity of a volume.
 pub(super) fn plan(
     content: &VolumeSnapshotContent,
     is_used: bool,
-    answers: Option<&DirectoryResults>,
+    results: Option<&DirectoryResults>,
     size_bytes: impl Fn(&str) -> Option<i64>,
     now: Timestamp,
 ) -> Vec<ContentStep> {
     let (m, location) = (&content.metadata, location(content));
     if m.is_deleting() && !is_used {
-        let left = location.zip(answers).filter(|(l, a)| {
+        let undiscarded = location.zip(results).filter(|(l, a)| {
             content.spec.deletion_policy == "Delete" && !a.discarded.contains(&l.directory)
         });
-        return vec![match left {
+        return vec![match undiscarded {
             Some((l, _)) => ContentStep::Discard(l.directory),
             None => ContentStep::Patch(remove_finalizers(m, &[FINALIZER, UPSTREAM_FINALIZER])),
         }];
@@ -107,10 +107,10 @@ pub(super) fn plan(
             "the handle must have the form NODE/DIRECTORY and name a local volume or snapshot",
         );
     };
-    let Some(answers) = answers else {
+    let Some(results) = results else {
         return failure(&format!("the node {node} does not exist"));
     };
-    let (source, mut steps) = match (source, answers.copied.get(&directory)) {
+    let (source, mut steps) = match (source, results.copied.get(&directory)) {
         (Some(source), None) => (source, Vec::new()),
         (Some(source), Some(CopyResult::Failed(why))) => (source, failure(why)),
         (None, _) | (_, Some(CopyResult::Done)) => {

@@ -49,11 +49,11 @@ pub(super) fn plan<'a>(input: &SnapshotInput<'a>) -> Option<SnapshotStep<'a>> {
     if m.is_deleting() {
         return plan_deletion(input);
     }
-    let named = snapshot.spec.volume_snapshot_class_name.as_ref();
+    let class_name = snapshot.spec.volume_snapshot_class_name.as_ref();
     let class = input
         .classes
         .iter()
-        .find(|c| Some(&c.metadata.name) == named);
+        .find(|c| Some(&c.metadata.name) == class_name);
     let is_local = match (input.content, class) {
         (Some(content), _) => content.is_local(),
         (None, Some(class)) => class.driver == PROVISIONER,
@@ -75,13 +75,13 @@ pub(super) fn plan<'a>(input: &SnapshotInput<'a>) -> Option<SnapshotStep<'a>> {
     step.unwrap_or_else(|message| {
         // Upstream's controller writes different error texts for the same causes. Replacing them would make both controllers write in a
         // loop.
-        let is_foreign = m
+        let has_upstream_finalizer = m
             .finalizers
             .iter()
             .any(|f| f.starts_with("snapshot.storage.kubernetes.io/"));
-        let known = snapshot.status.error.as_ref();
-        let is_new = known.is_none_or(|e| {
-            e.message != message && !is_foreign && !e.message.starts_with("Failed to ")
+        let old_error = snapshot.status.error.as_ref();
+        let is_new = old_error.is_none_or(|e| {
+            e.message != message && !has_upstream_finalizer && !e.message.starts_with("Failed to ")
         });
         let error = json!({"message": message, "time": time_text(input.now)});
         is_new.then(|| SnapshotStep::SetStatus(json!({"readyToUse": false, "error": error})))
@@ -185,10 +185,10 @@ fn plan_status<'a>(
     if !content.is_bound_to(input.snapshot) {
         return Ok(Some(SnapshotStep::BindContent(content)));
     }
-    let (shown, status) = (&input.snapshot.status, &content.status);
+    let (old_status, status) = (&input.snapshot.status, &content.status);
     let is_ready = status.ready_to_use == Some(true);
-    if shown.bound_volume_snapshot_content_name.as_ref() == Some(name)
-        && (shown.ready_to_use, &shown.error) == (Some(is_ready), &status.error)
+    if old_status.bound_volume_snapshot_content_name.as_ref() == Some(name)
+        && (old_status.ready_to_use, &old_status.error) == (Some(is_ready), &status.error)
     {
         return Ok(None);
     }

@@ -33,10 +33,10 @@ const HEARTBEAT_CONDITIONS: [&str; 4] = ["Ready", "MemoryPressure", "DiskPressur
 
 /// The conditions of a node without heartbeats. `None` if they are `Unknown` already.
 pub fn conditions_without_heartbeat(node: &NodeView, now: Timestamp) -> Option<Vec<NodeCondition>> {
-    let mut out = node.status.conditions.clone();
+    let mut conditions = node.status.conditions.clone();
     let time = Some(time_text(now));
     for kind in HEARTBEAT_CONDITIONS {
-        match out.iter_mut().find(|c| c.kind == kind) {
+        match conditions.iter_mut().find(|c| c.kind == kind) {
             Some(c) if c.status == "Unknown" => {}
             Some(c) => {
                 c.status = "Unknown".into();
@@ -44,7 +44,7 @@ pub fn conditions_without_heartbeat(node: &NodeView, now: Timestamp) -> Option<V
                 c.message = "Kubelet stopped posting node status.".into();
                 c.last_transition_time.clone_from(&time);
             }
-            None => out.push(NodeCondition {
+            None => conditions.push(NodeCondition {
                 kind: kind.into(),
                 status: "Unknown".into(),
                 reason: "NodeStatusNeverUpdated".into(),
@@ -55,7 +55,7 @@ pub fn conditions_without_heartbeat(node: &NodeView, now: Timestamp) -> Option<V
             }),
         }
     }
-    (out != node.status.conditions).then_some(out)
+    (conditions != node.status.conditions).then_some(conditions)
 }
 
 /// Whether this is one of the `NoExecute` taints that this controller sets on nodes that are not ready.
@@ -83,22 +83,22 @@ pub fn taints(node: &NodeView, may_evict: bool, now: Timestamp) -> Option<Vec<Ta
     if node.spec.unschedulable {
         desired.push((UNSCHEDULABLE, NO_SCHEDULE));
     }
-    let is_ours = |t: &Taint| {
+    let is_managed = |t: &Taint| {
         let by_condition =
             TAINT_BY_CONDITION.iter().any(|(_, _, k)| *k == t.key) || t.key == UNSCHEDULABLE;
         (by_condition && t.effect == NO_SCHEDULE) || is_eviction_taint(t)
     };
-    let mut out: Vec<Taint> = node
+    let mut updated: Vec<Taint> = node
         .spec
         .taints
         .iter()
-        .filter(|t| !is_ours(t) || desired.contains(&(t.key.as_str(), t.effect.as_str())))
+        .filter(|t| !is_managed(t) || desired.contains(&(t.key.as_str(), t.effect.as_str())))
         .cloned()
         .collect();
     for (key, effect) in desired {
-        if !out.iter().any(|t| t.key == key && t.effect == effect) {
+        if !updated.iter().any(|t| t.key == key && t.effect == effect) {
             let (key, effect) = (key.to_owned(), effect.to_owned());
-            out.push(Taint {
+            updated.push(Taint {
                 key,
                 effect,
                 value: String::new(),
@@ -106,7 +106,7 @@ pub fn taints(node: &NodeView, may_evict: bool, now: Timestamp) -> Option<Vec<Ta
             });
         }
     }
-    (out != node.spec.taints).then_some(out)
+    (updated != node.spec.taints).then_some(updated)
 }
 
 #[cfg(test)]

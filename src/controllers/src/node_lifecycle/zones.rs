@@ -66,16 +66,16 @@ impl Zones {
     /// Replaces the old state of a node with its new one.
     pub(super) fn update(&mut self, old: Option<&NodeView>, new: Option<&NodeView>) {
         // The new state is applied first, so that a zone with one node keeps the time of its last eviction.
-        for (node, n) in [(new, 1), (old, -1)] {
+        for (node, delta) in [(new, 1), (old, -1)] {
             let Some(node) = node else { continue };
             let name = zone_of(node);
             let zone = self.0.entry(name.clone()).or_default();
-            zone.nodes += n;
+            zone.nodes += delta;
             if !node.metadata.labels.contains_key(EXCLUDE_LABEL) {
                 if node.is_ready() {
-                    zone.ready += n;
+                    zone.ready += delta;
                 } else {
-                    zone.not_ready += n;
+                    zone.not_ready += delta;
                 }
             }
             if zone.nodes == 0 {

@@ -3,7 +3,7 @@
 use kontiki_reconcile::CallError;
 use serde_json::{Value, json};
 
-use super::VolumeBinder;
+use super::{NORMAL, VolumeBinder};
 use crate::views::PersistentVolumeClaim;
 
 /// The annotations of a claim that name the provisioner of its volume.
@@ -34,7 +34,7 @@ impl VolumeBinder {
         let text = format!(
             "Waiting for a volume to be created either by the external provisioner '{provisioner}' or manually by the system administrator. If volume creation is delayed, please verify that the provisioner is running and correctly registered."
         );
-        self.event(claim, false, "ExternalProvisioning", &text);
+        self.event(claim, NORMAL, "ExternalProvisioning", &text);
         Ok(())
     }
 }

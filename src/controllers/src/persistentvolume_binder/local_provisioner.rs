@@ -6,7 +6,7 @@ use kontiki_reconcile::CallError;
 use kontiki_reconcile::volumes::SELECTED_NODE;
 use serde_json::json;
 
-use super::{PROVISIONED_BY, VolumeBinder};
+use super::{NORMAL, PROVISIONED_BY, VolumeBinder, WARNING};
 use crate::local_volume_requests::VOLUME_NODE;
 use crate::views::{PersistentVolumeClaim, StorageClass};
 
@@ -32,26 +32,26 @@ impl VolumeBinder {
         claim: &PersistentVolumeClaim,
         class: &StorageClass,
     ) -> Result<(), CallError> {
-        let failed = |text: &str| self.event(claim, true, "ProvisioningFailed", text);
+        let report_failure = |text: &str| self.event(claim, WARNING, "ProvisioningFailed", text);
         let spec = &claim.spec;
         if spec.volume_mode.as_deref() == Some("Block") {
-            failed("local volumes have a file system; they cannot be block devices");
+            report_failure("local volumes have a file system; they cannot be block devices");
             return Ok(());
         }
         if spec.access_modes.iter().any(|m| m.ends_with("Many")) {
-            failed(
+            report_failure(
                 "local volumes are on one node; accessModes can be ReadWriteOnce or ReadWriteOncePod",
             );
             return Ok(());
         }
         if spec.selector.is_some() {
-            failed(
+            report_failure(
                 "claim.Spec.Selector is not supported for dynamic provisioning on local volumes",
             );
             return Ok(());
         }
         if !spec.volume_attributes_class_name.is_empty() {
-            failed("local volumes have no attributes; volumeAttributesClassName must be empty");
+            report_failure("local volumes have no attributes; volumeAttributesClassName must be empty");
             return Ok(());
         }
         let source = match (claim.copied_source(), &spec.data_source) {
@@ -61,7 +61,7 @@ impl VolumeBinder {
             },
             (None, Some(_)) => {
                 let text = "Assuming an external populator will provision the volume";
-                self.event(claim, false, "Provisioning", text);
+                self.event(claim, NORMAL, "Provisioning", text);
                 return Ok(());
             }
             (None, None) => None,
@@ -72,7 +72,7 @@ impl VolumeBinder {
                 return Ok(());
             }
             let name = &class.metadata.name;
-            failed(&format!(
+            report_failure(&format!(
                 "the storage class {name} has to have volumeBindingMode: WaitForFirstConsumer, as a local volume is created on the node of its pod"
             ));
             return Ok(());
@@ -83,7 +83,7 @@ impl VolumeBinder {
             Some((directory, n.metadata.labels.get(HOSTNAME)?))
         });
         let Some((directory, hostname)) = directory else {
-            failed(&format!(
+            report_failure(&format!(
                 "the node {node} has no directory for local volumes"
             ));
             // Removing the annotation makes the scheduler select another node.
@@ -129,12 +129,12 @@ impl VolumeBinder {
                 // The watch event of the volume triggers the copy of its data, if any, and the binding of the claim.
                 self.volumes.observe_write(&created);
                 let text = format!("Successfully provisioned volume {name}");
-                self.event(claim, false, "ProvisioningSucceeded", &text);
+                self.event(claim, NORMAL, "ProvisioningSucceeded", &text);
                 Ok(())
             }
             Err(e) if e.is_already_exists() => Ok(()),
             Err(e) => {
-                failed(&format!("failed to provision volume: {e}"));
+                report_failure(&format!("failed to provision volume: {e}"));
                 Err(e)
             }
         }

@@ -7,7 +7,7 @@ use kontiki_reconcile::CallError;
 use kontiki_reconcile::volumes::{DataSource, SELECTED_NODE};
 use serde_json::json;
 
-use super::VolumeBinder;
+use super::{VolumeBinder, WARNING};
 use crate::local_volume_requests::node_of;
 use crate::views::{PersistentVolumeClaim, VolumeSnapshot, VolumeSnapshotContent, split_handle};
 
@@ -49,16 +49,16 @@ impl VolumeBinder {
                 "failed to provision volume: the {} {} {why}",
                 source.kind, source.name
             );
-            self.event(claim, true, "ProvisioningFailed", &text);
+            self.event(claim, WARNING, "ProvisioningFailed", &text);
         });
         let node = found.as_ref().ok().map(|s| s.node.as_str());
         let selected = claim.selected_node();
-        let shown = claim
+        let annotated = claim
             .metadata
             .annotations
             .get(SOURCE_NODE)
             .map(String::as_str);
-        if shown != node || (selected.is_some() && selected != node) {
+        if annotated != node || (selected.is_some() && selected != node) {
             // Removing the selected node makes the scheduler place the pod again.
             let annotations =
                 json!({SOURCE_NODE: node, SELECTED_NODE: selected.filter(|_| selected == node)});

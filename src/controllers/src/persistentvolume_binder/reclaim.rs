@@ -43,8 +43,8 @@ impl VolumeBinder {
                 self.patch_volume(volume, "status", patch).await?;
                 self.recorder.warning(ObjectRef::new(r, m), reason, message);
             }
-            // An external provisioner reports with the phase `Failed` that it cannot delete the volume. The event of this write
-            // triggers the deletion.
+            // The phase `Failed` is kept: with it, an external provisioner reports that it cannot delete the volume. The watch event of the
+            // write below triggers the deletion.
             _ if !matches!(&*volume.status.phase, "Released" | "Failed") => {
                 self.set_volume_phase(volume, "Released").await?;
             }

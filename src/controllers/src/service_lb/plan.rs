@@ -93,9 +93,9 @@ fn other_services<'a>(
     service: &'a Service,
     cluster: &'a LoadBalancerCluster,
 ) -> impl Iterator<Item = &'a Service> {
-    let me = &service.metadata;
+    let metadata = &service.metadata;
     let all = cluster.services.iter().map(|s| &**s);
-    all.filter(move |s| is_managed(s) && age_order(&s.metadata) != age_order(me))
+    all.filter(move |s| is_managed(s) && age_order(&s.metadata) != age_order(metadata))
 }
 
 /// Assigns the addresses of the nodes to a Service. Each port of these addresses belongs to at most one Service or host process.
@@ -116,9 +116,9 @@ fn from_nodes(
                 port.port
             ));
         }
-        let same = |s: &&Service| s.spec.ports.iter().any(|p| p == port);
-        let mut first = other_services(service, cluster).filter(same);
-        if let Some(owner) = first.find(|s| age_order(&s.metadata) < age_order(&service.metadata)) {
+        let uses_port = |s: &&Service| s.spec.ports.iter().any(|p| p == port);
+        let mut rivals = other_services(service, cluster).filter(uses_port);
+        if let Some(owner) = rivals.find(|s| age_order(&s.metadata) < age_order(&service.metadata)) {
             return LoadBalancerPlan::error(format!(
                 "port {}/{protocol} on the nodes is already used by the Service {}; use another port, or configure an address pool (--load-balancer-pool)",
                 port.port,
@@ -160,19 +160,19 @@ fn from_pool(
             "the pool {pools} has no {families} addresses; add a range to --load-balancer-pool"
         ));
     }
-    let older = |s: &Service| age_order(&s.metadata) < age_order(&service.metadata);
+    let is_older = |s: &Service| age_order(&s.metadata) < age_order(&service.metadata);
     let mut taken: BTreeMap<IpAddr, &Service> = BTreeMap::new();
     for other in other_services(service, cluster) {
         taken.extend(addresses(other).into_iter().map(|ip| (ip, other)));
     }
     let is_free =
-        |pool: IpNet, ip: &IpAddr| pool.contains(ip) && taken.get(ip).is_none_or(|s| !older(s));
-    let text = &service.spec.load_balancer_ip;
-    let requested: Option<IpAddr> = text.parse().ok();
+        |pool: IpNet, ip: &IpAddr| pool.contains(ip) && taken.get(ip).is_none_or(|s| !is_older(s));
+    let requested_text = &service.spec.load_balancer_ip;
+    let requested: Option<IpAddr> = requested_text.parse().ok();
     let requested = requested.filter(|ip| usable.iter().any(|pool| is_free(*pool, ip)));
-    if requested.is_none() && !text.is_empty() {
+    if requested.is_none() && !requested_text.is_empty() {
         return LoadBalancerPlan::error(format!(
-            "loadBalancerIP {text} is not a free address of the pool {pools}"
+            "loadBalancerIP {requested_text} is not a free address of the pool {pools}"
         ));
     }
     let mut ingress = Vec::new();
@@ -180,11 +180,11 @@ fn from_pool(
         let mut preferred = requested.into_iter().chain(addresses(service));
         // The first IPv6 address of a network is the anycast address of its routers.
         let is_anycast = |a: &IpAddr| a.is_ipv6() && ip::number(*a).trailing_zeros() >= 64;
-        let next = || {
+        let first_unused = || {
             pool.hosts()
                 .find(|a| !taken.contains_key(a) && !is_anycast(a))
         };
-        let Some(ip) = preferred.find(|ip| is_free(pool, ip)).or_else(next) else {
+        let Some(ip) = preferred.find(|ip| is_free(pool, ip)).or_else(first_unused) else {
             return LoadBalancerPlan::error(format!("all addresses of the pool {pool} are in use"));
         };
         ingress.push(ip);
