@@ -182,14 +182,14 @@ impl TokensController {
         let m = &secret.metadata;
         let (ca, namespace) = (STANDARD.encode(&self.ca_pem), STANDARD.encode(&m.namespace));
         let mut data = serde_json::Map::new();
-        let has = |key: &str| secret.data.get(key).is_some_and(|v| !v.is_empty());
+        let has_value = |key: &str| secret.data.get(key).is_some_and(|v| !v.is_empty());
         if !self.ca_pem.is_empty() && secret.data.get("ca.crt") != Some(&ca) {
             data.insert("ca.crt".into(), ca.into());
         }
-        if !has("namespace") {
+        if !has_value("namespace") {
             data.insert("namespace".into(), namespace.into());
         }
-        if !has("token") {
+        if !has_value("token") {
             let request = TokenRequest {
                 namespace: &m.namespace,
                 secret: &m.name,
@@ -216,8 +216,8 @@ impl TokensController {
             if !account.lists(secret) {
                 continue;
             }
-            let left: Vec<&Value> = account.secrets.iter().filter(|s| !is_secret(s)).collect();
-            let (r, patch) = (known::serviceaccounts(), json!({ "secrets": left }));
+            let remaining: Vec<&Value> = account.secrets.iter().filter(|s| !is_secret(s)).collect();
+            let (r, patch) = (known::serviceaccounts(), json!({ "secrets": remaining }));
             patch_if_unchanged(&self.client, &self.accounts, r, &*account, "", patch).await?;
         }
         Ok(())

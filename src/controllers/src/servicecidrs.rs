@@ -92,11 +92,11 @@ pub fn start(context: &ControllerContext) {
             deleted.for_each(|c| q.add(c.metadata.name.clone()));
         }
     };
-    let (q, add) = (queue.clone(), add_deleted.clone());
+    let (q, enqueue_deleted) = (queue.clone(), add_deleted.clone());
     cidrs.add_event_handler(move |e| {
         q.add(e.object().metadata.name.clone());
         if matches!(e, Event::Added(_)) {
-            add();
+            enqueue_deleted();
         }
     });
     services.add_event_handler(move |e| {
@@ -150,7 +150,7 @@ pub fn plan(
         };
         (!current.is_some_and(is_same)).then_some(Command::Report(condition))
     };
-    let Some(deleted) = m.deletion_timestamp.as_ref() else {
+    let Some(deleted_at) = m.deletion_timestamp.as_ref() else {
         if !is_protected {
             return Some(Command::Protect);
         }
@@ -168,10 +168,10 @@ pub fn plan(
             "There are still IPAddresses referencing the ServiceCIDR, please remove them or create a new ServiceCIDR",
         );
     }
-    let deleted: Timestamp = deleted.parse().unwrap_or(now);
-    let age = Duration::try_from(now.duration_since(deleted)).unwrap_or_default();
+    let deleted_at: Timestamp = deleted_at.parse().unwrap_or(now);
+    let age = Duration::try_from(now.duration_since(deleted_at)).unwrap_or_default();
     Some(match DELETION_GRACE_PERIOD.checked_sub(age) {
-        Some(left) if !left.is_zero() => Command::Wait(left),
+        Some(remaining) if !remaining.is_zero() => Command::Wait(remaining),
         _ => Command::Release,
     })
 }
@@ -193,7 +193,7 @@ impl Reconciler<String> for ServiceCidrController {
         let finalizers = cidr.metadata.finalizers.iter().map(String::as_str);
         let (subresource, patch) = match command {
             None => return Ok(Action::AwaitChange),
-            Some(Command::Wait(left)) => return Ok(Action::RequeueAfter(left)),
+            Some(Command::Wait(delay)) => return Ok(Action::RequeueAfter(delay)),
             Some(Command::Protect) => {
                 let finalizers: Vec<&str> = finalizers.chain([FINALIZER]).collect();
                 ("", json!({"metadata": {"finalizers": finalizers}}))

@@ -101,8 +101,8 @@ fn check_usages(csr: &CertificateSigningRequest, wanted: [Usage; 2]) -> Result<(
 fn check_client_usages(usages: &[String]) -> Result<(), String> {
     let optional = [Usage::DigitalSignature, Usage::KeyEncipherment].map(Usage::as_str);
     let client = Usage::ClientAuth.as_str();
-    let foreign = |u: &&String| *u != client && !optional.contains(&u.as_str());
-    if let Some(u) = usages.iter().find(foreign) {
+    let is_invalid = |u: &&String| *u != client && !optional.contains(&u.as_str());
+    if let Some(u) = usages.iter().find(is_invalid) {
         return Err(format!("invalid usage for client certificate: {u}"));
     }
     if !usages.iter().any(|u| u == client) {

@@ -141,13 +141,13 @@ impl Reconciler<Key> for StatefulSetController {
             };
             plan(&set, &observed, self.context.clock.now())
         };
-        let executed = self.execute_all(&set, &plan.commands).await;
+        let result = self.execute_all(&set, &plan.commands).await;
         let status = plan.status;
         if status != set.status {
             let (r, patch) = (statefulsets(), json!({ "status": status }));
             patch_if_unchanged(&self.client, &self.sets, r, &*set, "status", patch).await?;
         }
-        executed?;
+        result?;
         self.intervals.begin(key, pods.len());
         let mut live: BTreeSet<&str> = pods.iter().map(|p| revision_of(p)).collect();
         live.extend([
@@ -272,16 +272,16 @@ impl StatefulSetController {
 
     /// Records an event about a pod, with upstream's reasons and texts.
     fn record(&self, owner: Owner<'_>, verb: &str, pod: &str, error: Option<&CallError>) {
-        let (about, set) = (owner.object_ref(), &owner.metadata.name);
+        let (set_ref, set) = (owner.object_ref(), &owner.metadata.name);
         match error {
             None => {
                 let text = format!("{verb} Pod {pod} in StatefulSet {set} successful");
                 self.recorder
-                    .normal(about, &format!("Successful{verb}"), text);
+                    .normal(set_ref, &format!("Successful{verb}"), text);
             }
             Some(e) => {
                 let text = format!("{verb} Pod {pod} in StatefulSet {set} failed error: {e}");
-                self.recorder.warning(about, &format!("Failed{verb}"), text);
+                self.recorder.warning(set_ref, &format!("Failed{verb}"), text);
             }
         }
     }

@@ -123,22 +123,22 @@ pub fn plan(
             .and_then(|a| a.parse::<Timestamp>().ok())
             .unwrap_or_else(|| observed(taint));
         let start = pod.scheduled_since.map_or(added, |s| s.max(added));
-        let passed = now.as_second() - start.as_second();
-        let left = seconds.max(0).saturating_sub(passed);
-        seconds_left = Some(seconds_left.map_or(left, |l| l.min(left)));
+        let elapsed = now.as_second() - start.as_second();
+        let remaining = seconds.max(0).saturating_sub(elapsed);
+        seconds_left = Some(seconds_left.map_or(remaining, |l| l.min(remaining)));
     }
     match seconds_left {
         None => Eviction::Never,
-        Some(left) if left <= 0 => Eviction::Now,
-        Some(left) => Eviction::After(Duration::from_secs(u64::try_from(left).unwrap_or(0))),
+        Some(remaining) if remaining <= 0 => Eviction::Now,
+        Some(remaining) => Eviction::After(Duration::from_secs(u64::try_from(remaining).unwrap_or(0))),
     }
 }
 
 impl TaintEvictionController {
     /// Records when new taints on the node of a pod were first observed, and drops the entries of removed taints.
     fn observe_taints(&self, pod: &Key, taints: &[Taint], now: Timestamp) -> ObservedTaints {
-        let mut all = self.tainted_since.lock();
-        let old = all.remove(pod).unwrap_or_default();
+        let mut by_pod = self.tainted_since.lock();
+        let old = by_pod.remove(pod).unwrap_or_default();
         let current = taints.iter().filter(|t| t.effect == NO_EXECUTE);
         let observed: ObservedTaints = current
             .map(taint_key)
@@ -147,7 +147,7 @@ impl TaintEvictionController {
                 (key, since)
             })
             .collect();
-        all.insert(pod.clone(), observed.clone());
+        by_pod.insert(pod.clone(), observed.clone());
         observed
     }
 
@@ -155,9 +155,9 @@ impl TaintEvictionController {
     fn cancel_eviction(&self, pod: &Key) {
         self.tainted_since.lock().remove(pod);
         let scheduled = self.scheduled.lock().remove(pod);
-        if let Some(about) = scheduled {
+        if let Some(pod_ref) = scheduled {
             let text = format!("Cancelling deletion of Pod {}/{}", pod.0, pod.1);
-            self.recorder.normal(about, "TaintManagerEviction", text);
+            self.recorder.normal(pod_ref, "TaintManagerEviction", text);
         }
     }
 }
@@ -171,8 +171,8 @@ impl Reconciler<Key> for TaintEvictionController {
     async fn reconcile(&self, key: &Key) -> Result<Action, CallError> {
         tokio::join!(self.nodes.wait_for_sync(), self.pods.wait_for_sync());
         let pod = self.pods.get(&key.0, &key.1).filter(|p| p.is_active());
-        let placed = pod.and_then(|pod| Some((self.nodes.get("", &pod.node_name)?, pod)));
-        let Some((node, pod)) = placed else {
+        let node_and_pod = pod.and_then(|pod| Some((self.nodes.get("", &pod.node_name)?, pod)));
+        let Some((node, pod)) = node_and_pod else {
             self.cancel_eviction(key);
             return Ok(Action::AwaitChange);
         };
@@ -185,8 +185,8 @@ impl Reconciler<Key> for TaintEvictionController {
                 Ok(Action::AwaitChange)
             }
             Eviction::After(time) => {
-                let about = ObjectRef::new(known::pods(), &pod.metadata);
-                self.scheduled.lock().insert(key.clone(), about);
+                let pod_ref = ObjectRef::new(known::pods(), &pod.metadata);
+                self.scheduled.lock().insert(key.clone(), pod_ref);
                 Ok(Action::RequeueAfter(time))
             }
             Eviction::Now => {
@@ -200,9 +200,9 @@ impl Reconciler<Key> for TaintEvictionController {
                 );
                 let status = json!({"conditions": [condition]});
                 merge_pod_status(&self.client, &pod.metadata, &status).await?;
-                let about = ObjectRef::new(known::pods(), &pod.metadata);
+                let pod_ref = ObjectRef::new(known::pods(), &pod.metadata);
                 let text = format!("Marking for deletion Pod {}/{}", key.0, key.1);
-                self.recorder.normal(about, "TaintManagerEviction", text);
+                self.recorder.normal(pod_ref, "TaintManagerEviction", text);
                 delete_if_unchanged(&self.client, known::pods(), &pod.metadata).await?;
                 self.tainted_since.lock().remove(key);
                 Ok(Action::AwaitChange)

@@ -54,8 +54,8 @@ fn plan(expiration: Expiration, now: Timestamp) -> Command {
         Expiration::Never => Command::Keep,
         e if e.is_past(now) => Command::Delete,
         Expiration::At(t) => {
-            let left = Duration::try_from(t.duration_since(now)).unwrap_or_default();
-            Command::RecheckAfter(left.min(RECHECK_INTERVAL_MAX))
+            let delay = Duration::try_from(t.duration_since(now)).unwrap_or_default();
+            Command::RecheckAfter(delay.min(RECHECK_INTERVAL_MAX))
         }
         Expiration::Unreadable => Command::Delete,
     }
@@ -74,7 +74,7 @@ impl Reconciler<String> for TokenCleaner {
         };
         match plan(token.expiration(), self.clock.now()) {
             Command::Keep => return Ok(Action::AwaitChange),
-            Command::RecheckAfter(left) => return Ok(Action::RequeueAfter(left)),
+            Command::RecheckAfter(delay) => return Ok(Action::RequeueAfter(delay)),
             Command::Delete => {}
         }
         delete_if_unchanged(&self.client, known::secrets(), &token.metadata).await?;

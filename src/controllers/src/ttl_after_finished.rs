@@ -45,8 +45,8 @@ fn time_left(job: &Job, now: Timestamp) -> Option<Duration> {
     let ttl = job.spec.ttl_seconds_after_finished?;
     let finished = job.finished()?.last_transition_time.as_deref()?;
     let finished: Timestamp = finished.parse().ok()?;
-    let left = ttl.saturating_sub(now.duration_since(finished).as_secs());
-    (!job.metadata.is_deleting()).then(|| Duration::from_secs(u64::try_from(left).unwrap_or(0)))
+    let seconds_left = ttl.saturating_sub(now.duration_since(finished).as_secs());
+    (!job.metadata.is_deleting()).then(|| Duration::from_secs(u64::try_from(seconds_left).unwrap_or(0)))
 }
 
 #[async_trait]
@@ -75,7 +75,7 @@ impl Reconciler<Key> for TtlController {
                     _ => Ok(Action::AwaitChange),
                 }
             }
-            Some(left) => Ok(Action::RequeueAfter(left)),
+            Some(delay) => Ok(Action::RequeueAfter(delay)),
         }
     }
 }

@@ -82,9 +82,9 @@ impl PolicyStatusController {
     async fn definitions_of(&self, policy: &Value) -> Result<Vec<Value>, CallError> {
         let groups = type_checked_api_groups(policy);
         let all = self.definitions.list().into_iter();
-        let named = all.filter(|d| groups.contains(d.group()));
+        let in_groups = all.filter(|d| groups.contains(d.group()));
         let mut definitions = Vec::new();
-        for definition in named.take(DEFINITIONS_MAX) {
+        for definition in in_groups.take(DEFINITIONS_MAX) {
             let (resource, name) = (custom_resources::resource(), &definition.metadata().name);
             match self.client.get(resource, "", name).await {
                 Ok(definition) => definitions.push(definition),

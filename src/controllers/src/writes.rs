@@ -28,9 +28,9 @@ pub(crate) async fn patch_if_unchanged<V: View>(
     let metadata = object::map_mut(&mut patch, &["metadata"]);
     metadata.insert("uid".into(), m.uid.as_str().into());
     metadata.insert("resourceVersion".into(), m.resource_version.as_str().into());
-    let at = (m.namespace.as_str(), m.name.as_str());
+    let object_key = (m.namespace.as_str(), m.name.as_str());
     match client
-        .patch(resource, at, subresource, PatchKind::Merge, &patch)
+        .patch(resource, object_key, subresource, PatchKind::Merge, &patch)
         .await
     {
         Ok(written) => {
@@ -42,7 +42,7 @@ pub(crate) async fn patch_if_unchanged<V: View>(
     }
 }
 
-/// Deletes an object if it still exists with this uid.
+/// Deletes an object if it still exists with this uid. The resourceVersion is not a precondition.
 ///
 /// # Errors
 /// The API refuses the deletion.
@@ -84,9 +84,9 @@ pub(crate) async fn merge_pod_status(
     status: &Value,
 ) -> Result<(), CallError> {
     let patch = json!({"metadata": precondition(pod), "status": status});
-    let at = (pod.namespace.as_str(), pod.name.as_str());
+    let object_key = (pod.namespace.as_str(), pod.name.as_str());
     match client
-        .patch(known::pods(), at, "status", PatchKind::Strategic, &patch)
+        .patch(known::pods(), object_key, "status", PatchKind::Strategic, &patch)
         .await
     {
         Err(e) if !e.is_not_found() => Err(e),

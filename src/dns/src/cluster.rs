@@ -81,18 +81,18 @@ impl Default for ClusterCache {
 impl ClusterCache {
     /// Keeps the caches current until the task group stops.
     pub(crate) fn follow(&self, tasks: &Tasks, api: &Arc<dyn Api>) {
-        let all = Selection::default();
+        let everything = Selection::default();
         self.services
-            .run(tasks, api, known::services(), all.clone());
+            .run(tasks, api, known::services(), everything.clone());
         self.slices
-            .run(tasks, api, known::endpointslices(), all.clone());
-        self.namespaces.run(tasks, api, known::namespaces(), all);
-        let one = Selection {
+            .run(tasks, api, known::endpointslices(), everything.clone());
+        self.namespaces.run(tasks, api, known::namespaces(), everything);
+        let settings_only = Selection {
             namespace: CONFIG_NAMESPACE.into(),
             field_selector: format!("metadata.name={CONFIG_NAME}"),
             ..Selection::default()
         };
-        self.config.run(tasks, api, known::configmaps(), one);
+        self.config.run(tasks, api, known::configmaps(), settings_only);
     }
 
     /// Waits until Services, EndpointSlices and Namespaces are synced.
@@ -139,8 +139,8 @@ impl ClusterCache {
             let Some(service) = service.filter(|s| s.is_headless()) else {
                 continue;
             };
-            let here = slice.endpoints.iter().filter(|e| is_published(&service, e));
-            for e in here.filter(|e| address(e) == Some(ip)) {
+            let published = slice.endpoints.iter().filter(|e| is_published(&service, e));
+            for e in published.filter(|e| address(e) == Some(ip)) {
                 found.push((service.clone(), label(e, ip)));
             }
         }

@@ -27,6 +27,7 @@ pub struct DnsConfig {
 impl DnsConfig {
     /// The defaults: kubeadm's domain and ranges, the host's `resolv.conf`.
     pub fn new(listen: Vec<SocketAddr>) -> DnsConfig {
+        // The range `a.b.0.0/prefix`.
         let net = |a, b, prefix| IpNet::new_assert(IpAddr::from([a, b, 0, 0]), prefix);
         DnsConfig {
             listen,

@@ -71,6 +71,7 @@ impl Configurator {
         loop {
             let is_synced = config.has_synced();
             self.apply(&mut active).await;
+            // `pause` becomes `CHECK_INTERVAL` when `SYNC_TIMEOUT` has passed without the ConfigMap.
             if is_synced || pause == CHECK_INTERVAL {
                 self.configured.send_replace(true);
             }
@@ -90,8 +91,8 @@ impl Configurator {
         if version != active.resource_version {
             active.resource_version = version;
             let data = map.as_ref().map(|m| &m.data);
-            let none = Default::default();
-            match DnsSettings::read(data.unwrap_or(&none), &self.cluster_domain) {
+            let empty = Default::default();
+            match DnsSettings::read(data.unwrap_or(&empty), &self.cluster_domain) {
                 Ok(new) => settings = Some(new).filter(|new| *new != active.settings),
                 Err(e) => self.report_invalid(map.as_deref(), &e).await,
             }
@@ -106,8 +107,8 @@ impl Configurator {
         }
         active.settings = settings.unwrap_or_else(|| std::mem::take(&mut active.settings));
         active.host_resolvers = host_resolvers;
-        let before = self.forwarder.routes();
-        let routes = ForwardRoutes::new(&active.settings, &active.host_resolvers, &before);
+        let old_routes = self.forwarder.routes();
+        let routes = ForwardRoutes::new(&active.settings, &active.host_resolvers, &old_routes);
         tracing::info!(routes = %routes, "resolvers of names outside of the cluster");
         self.forwarder.set_routes(routes);
     }

@@ -71,8 +71,8 @@ impl Dns {
             cluster_domain: domain.clone(),
             forwarder: forwarder.clone(),
             host_resolvers: match config.upstreams {
-                none if none.is_empty() => HostResolvers::File(ResolvConf::new(config.resolv_conf)),
-                some => HostResolvers::List(some),
+                unset if unset.is_empty() => HostResolvers::File(ResolvConf::new(config.resolv_conf)),
+                list => HostResolvers::List(list),
             },
             own_addresses: addresses.clone(),
             configured,

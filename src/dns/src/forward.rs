@@ -68,13 +68,13 @@ impl Forwarder {
 
     /// Replaces the routes, clears the cache, and checks the health of new resolvers.
     pub(crate) fn set_routes(&self, routes: ForwardRoutes) {
-        let before = std::mem::replace(&mut *self.routes.write(), Arc::new(routes));
+        let previous = std::mem::replace(&mut *self.routes.write(), Arc::new(routes));
         self.in_flight.lock().clear();
         self.cache.clear();
         self.metrics.cache_size(self.cache.counts(), 0);
-        let before = before.upstreams();
+        let previous = previous.upstreams();
         for new in self.routes().upstreams() {
-            if !before.iter().any(|b| Arc::ptr_eq(b, &new)) {
+            if !previous.iter().any(|b| Arc::ptr_eq(b, &new)) {
                 self.monitor(&new);
             }
         }
@@ -100,18 +100,18 @@ impl Forwarder {
             Some(cached) if !cached.is_stale => return Ok(cached),
             stale => stale,
         };
-        let running = self.start(question);
-        let outcome = match (running, &stale) {
+        let query = self.start(question);
+        let outcome = match (query, &stale) {
             (Err(e), _) => Err(e),
-            (Ok(running), None) => running.await,
-            (Ok(running), Some(_)) => {
+            (Ok(query), None) => query.await,
+            (Ok(query), Some(_)) => {
                 let limit = if self.routes().of(&question.name).is_healthy() {
                     STALE_TIMEOUT
                 } else {
                     Duration::ZERO
                 };
-                let timely = tokio::time::timeout(limit, running).await;
-                timely.unwrap_or(Err(ForwardError::NoAnswer))
+                let result = tokio::time::timeout(limit, query).await;
+                result.unwrap_or(Err(ForwardError::NoAnswer))
             }
         };
         match stale {

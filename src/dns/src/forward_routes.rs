@@ -56,33 +56,33 @@ impl ForwardRoutes {
     pub(crate) fn new(
         settings: &DnsSettings,
         host: &[SocketAddr],
-        before: &ForwardRoutes,
+        previous: &ForwardRoutes,
     ) -> ForwardRoutes {
-        let mut known = before.upstreams();
+        let mut known = previous.upstreams();
         let mut upstreams = |addresses: &[SocketAddr]| {
-            let mut one = |address: &SocketAddr| {
-                let same = known.iter().find(|u| u.address == *address).cloned();
-                same.unwrap_or_else(|| {
+            let mut upstream_at = |address: &SocketAddr| {
+                let existing = known.iter().find(|u| u.address == *address).cloned();
+                existing.unwrap_or_else(|| {
                     let new = Upstream::new(*address);
                     known.push(new.clone());
                     new
                 })
             };
-            addresses.iter().map(&mut one).collect()
+            addresses.iter().map(&mut upstream_at).collect()
         };
         let mut stubs: Vec<Arc<ForwardRoute>> = Vec::new();
         for (domain, addresses) in &settings.stub_domains {
             stubs.push(Arc::new(route(domain.clone(), upstreams(addresses))));
         }
         stubs.sort_by_key(|r| std::cmp::Reverse(r.domain.num_labels()));
-        let rest = if settings.upstreams.is_empty() {
+        let default_addresses = if settings.upstreams.is_empty() {
             host
         } else {
             &settings.upstreams
         };
         ForwardRoutes {
             stubs,
-            default: Arc::new(route(Name::root(), upstreams(rest))),
+            default: Arc::new(route(Name::root(), upstreams(default_addresses))),
             hosts: settings.hosts.clone(),
         }
     }

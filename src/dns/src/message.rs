@@ -160,8 +160,8 @@ fn aged(record: &Record, age_seconds: u32, question: &Name) -> Record {
 /// Rotates the addresses at the end of an answer. Clients take the first one, so this spreads their load.
 fn rotate_addresses(answers: &mut [Record], rotation: usize) {
     let is_address = |r: &Record| matches!(r.data, RData::A(_) | RData::AAAA(_));
-    let others = answers.iter().rposition(|r| !is_address(r));
-    let addresses = &mut answers[others.map_or(0, |at| at + 1)..];
+    let last_other = answers.iter().rposition(|r| !is_address(r));
+    let addresses = &mut answers[last_other.map_or(0, |at| at + 1)..];
     if addresses.len() > 1 {
         addresses.rotate_left(rotation % addresses.len());
     }
@@ -191,16 +191,16 @@ pub(crate) fn encode(message: &Message, limit_bytes: u16) -> Result<Vec<u8>, Pro
     let header = encoder.place::<Header>()?;
     encoder.emit_all(message.queries.iter())?;
     let question = message.queries.first().map(Query::name);
-    let (answers, mut whole) = emit(&mut encoder, &message.answers, question)?;
+    let (answers, mut all_fit) = emit(&mut encoder, &message.answers, question)?;
     let (mut authorities, mut additionals) = (0, 0);
-    if whole {
-        (authorities, whole) = emit(&mut encoder, &message.authorities, question)?;
+    if all_fit {
+        (authorities, all_fit) = emit(&mut encoder, &message.authorities, question)?;
     }
-    if whole {
+    if all_fit {
         (additionals, _) = emit(&mut encoder, &message.additionals, question)?;
     }
     let mut metadata = message.metadata;
-    metadata.truncation |= !whole;
+    metadata.truncation |= !all_fit;
     if let Some(edns) = &message.edns {
         encoder.set_max_size(limit_bytes);
         let mut edns = edns.clone();
@@ -227,13 +227,13 @@ fn emit(
     question: Option<&Name>,
 ) -> Result<(u16, bool), ProtoError> {
     let records: Vec<Compact<'_>> = records.iter().map(|r| Compact(r, question)).collect();
-    let (count, whole) = match encoder.emit_all(records.iter()) {
+    let (count, all_fit) = match encoder.emit_all(records.iter()) {
         Ok(count) => (count, true),
         Err(ProtoError::NotAllRecordsWritten { count, .. }) => (count, false),
         Err(e) => return Err(e),
     };
     let count = u16::try_from(count).map_err(|_| ProtoError::Message("too many records"))?;
-    Ok((count, whole))
+    Ok((count, all_fit))
 }
 
 /// A record, and the name of the question. Most records have that name, and are then encoded with a pointer to it, without searching

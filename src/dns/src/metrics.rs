@@ -225,8 +225,8 @@ impl DnsMetrics {
         if stats.dnssec_ok {
             self.do_requests.get_or_create(&zone_labels).inc();
         }
-        let took = stats.started.elapsed().as_secs_f64();
-        self.durations.get_or_create(&zone_labels).observe(took);
+        let elapsed = stats.started.elapsed().as_secs_f64();
+        self.durations.get_or_create(&zone_labels).observe(elapsed);
         let size_labels = SizeLabels {
             server,
             zone: zone.clone(),
@@ -273,10 +273,10 @@ impl DnsMetrics {
     }
 
     /// Sets the total and the negative number of cached answers, and counts evictions.
-    pub(crate) fn cache_size(&self, (all, denials): (usize, usize), evicted: usize) {
+    pub(crate) fn cache_size(&self, (total, denials): (usize, usize), evicted: usize) {
         let labels = CacheLabels { server: SERVER };
         let count = |n: usize| i64::try_from(n).unwrap_or(i64::MAX);
-        for (is_negative_answer, n) in [(false, all - denials), (true, denials)] {
+        for (is_negative_answer, n) in [(false, total - denials), (true, denials)] {
             let gauge = self
                 .cache_entries
                 .get_or_create(&cache_type(is_negative_answer));
@@ -303,7 +303,7 @@ impl DnsMetrics {
         &self,
         to: SocketAddr,
         code: ResponseCode,
-        took: Duration,
+        elapsed: Duration,
     ) {
         let labels = ProxyLabels {
             proxy_name: PROXY,
@@ -311,7 +311,7 @@ impl DnsMetrics {
             rcode: code_name(code),
         };
         let histogram = self.proxy_durations.get_or_create(&labels);
-        histogram.observe(took.as_secs_f64());
+        histogram.observe(elapsed.as_secs_f64());
     }
 
     pub(crate) fn count_failed_health_check(&self, to: SocketAddr) {

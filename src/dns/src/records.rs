@@ -103,6 +103,7 @@ impl Zone {
         LookupResult::Authoritative(self.finish(query.name, &query.name.trim_to(2), query, found))
     }
 
+    /// Answers a forward lookup (a name at or below the domain, as opposed to a reverse name), following aliases within the cluster.
     fn forward(&self, cluster: &ClusterCache, query: &RecordQuery<'_>) -> ZoneAnswer {
         let mut aliases = Vec::new();
         let mut name = query.name.clone();
@@ -171,23 +172,23 @@ impl Zone {
         if let Some(s) = cluster.service_by_ip(ip) {
             return self.service_name(&s).into_iter().collect();
         }
-        let below = |(s, label): (Arc<ServiceView>, String)| {
+        let endpoint_name = |(s, label): (Arc<ServiceView>, String)| {
             let service = self.service_name(&s)?;
             service.prepend_label(label.as_str()).ok()
         };
         let hosts = cluster.endpoint_hosts_by_ip(ip);
-        let mut names: Vec<Name> = hosts.into_iter().filter_map(below).collect();
+        let mut names: Vec<Name> = hosts.into_iter().filter_map(endpoint_name).collect();
         names.sort_unstable();
         names.dedup();
         names
     }
 
     fn server_name(&self) -> Name {
-        let below = |n: &Name, label| {
+        let prepend = |n: &Name, label| {
             n.prepend_label(label)
                 .expect("the domain is short enough for two more labels")
         };
-        below(&below(&self.domain, "dns"), "ns")
+        prepend(&prepend(&self.domain, "dns"), "ns")
     }
 
     fn soa(&self) -> RData {
@@ -195,6 +196,7 @@ impl Zone {
             .domain
             .prepend_label("hostmaster")
             .expect("the domain is short enough for another label");
+        // The numbers are the serial, and the refresh, retry and expire times in seconds. No secondary server reads them.
         RData::SOA(SOA::new(
             self.server_name(),
             mail,
@@ -238,8 +240,8 @@ impl Zone {
             let soa = Record::from_rdata(origin.clone(), NEGATIVE_TTL_SECONDS, self.soa());
             answer.authorities.push(soa);
         } else if matches!(query.kind, RecordType::SRV | RecordType::NS) {
-            let each = addresses.into_iter();
-            answer.additionals = each
+            let pairs = addresses.into_iter();
+            answer.additionals = pairs
                 .map(|(n, ip)| self.record(&n, RData::from(ip)))
                 .collect();
         }

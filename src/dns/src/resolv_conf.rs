@@ -54,11 +54,11 @@ fn address(text: &str) -> Option<SocketAddr> {
     let Some((ip, link)) = text.split_once('%') else {
         return Some(SocketAddr::new(text.parse::<IpAddr>().ok()?, DNS_PORT));
     };
-    let number = || {
+    let ifindex = || {
         let file = format!("/sys/class/net/{link}/ifindex");
         std::fs::read_to_string(file).ok()?.trim().parse().ok()
     };
-    let scope = link.parse().ok().or_else(number)?;
+    let scope = link.parse().ok().or_else(ifindex)?;
     Some(SocketAddrV6::new(ip.parse().ok()?, DNS_PORT, 0, scope).into())
 }
 

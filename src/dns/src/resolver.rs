@@ -86,9 +86,9 @@ impl Resolver {
             }
             LookupResult::Authoritative(_) => None,
             LookupResult::NotInZone => {
-                let fixed = self.static_answer(request, name);
+                let static_hit = self.static_answer(request, name);
                 let cached = || self.forwarder.cached(&question(request, name));
-                Some(message::forwarded_answer(request, &fixed.or_else(cached)?))
+                Some(message::forwarded_answer(request, &static_hit.or_else(cached)?))
             }
         }
     }
@@ -141,8 +141,8 @@ impl Resolver {
         request: &DnsRequest,
         name: &Name,
     ) -> Result<CachedAnswer, ForwardError> {
-        if let Some(fixed) = self.static_answer(request, name) {
-            return Ok(fixed);
+        if let Some(static_hit) = self.static_answer(request, name) {
+            return Ok(static_hit);
         }
         let result = self.forwarder.resolve(&question(request, name)).await;
         result.inspect_err(|e| tracing::debug!(%name, error = %e, "a name could not be looked up"))

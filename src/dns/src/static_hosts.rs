@@ -29,20 +29,20 @@ impl StaticHosts {
     /// Parses lines of an address and its names.
     pub(crate) fn read(text: &str, cluster_domain: &Name) -> Result<StaticHosts, HostsError> {
         let mut hosts = StaticHosts::default();
-        for (at, line) in (1..).zip(text.lines()) {
+        for (line_number, line) in (1..).zip(text.lines()) {
             let line = line.split('#').next().unwrap_or_default();
             let mut words = line.split_whitespace();
             let Some(first) = words.next() else { continue };
-            let ip: IpAddr = first.parse().map_err(|_| HostsError::Line(at))?;
+            let ip: IpAddr = first.parse().map_err(|_| HostsError::Line(line_number))?;
             let mut names = words.peekable();
             if names.peek().is_none() {
-                return Err(HostsError::Line(at));
+                return Err(HostsError::Line(line_number));
             }
             for name in names {
-                let name = Name::from_ascii(name).map_err(|_| HostsError::Line(at))?;
+                let name = Name::from_ascii(name).map_err(|_| HostsError::Line(line_number))?;
                 let name = fully_qualified(name.to_lowercase());
                 if cluster_domain.zone_of(&name) {
-                    return Err(HostsError::OwnDomain(at, cluster_domain.clone()));
+                    return Err(HostsError::OwnDomain(line_number, cluster_domain.clone()));
                 }
                 hosts.names.entry(ip).or_insert_with(|| name.clone());
                 hosts.addresses.entry(name).or_default().push(ip);
@@ -58,10 +58,10 @@ impl StaticHosts {
             _ if self.addresses.is_empty() => None,
             RecordType::A | RecordType::AAAA => {
                 let all = self.addresses.get(name)?;
-                let own = all
+                let of_family = all
                     .iter()
                     .filter(|ip| ip.is_ipv4() == (kind == RecordType::A));
-                Some(own.map(|ip| RData::from(*ip)).collect())
+                Some(of_family.map(|ip| RData::from(*ip)).collect())
             }
             RecordType::PTR => {
                 let name = self.names.get(&reverse(name)?)?;

@@ -101,12 +101,12 @@ impl Upstream {
 
     /// Whether a requested name is the check name of this resolver. If so, the resolver is marked as looping.
     pub(crate) fn detect_loop(&self, name: &Name) -> bool {
-        let is_own = *name == self.check_name;
-        if is_own {
+        let is_check_name = *name == self.check_name;
+        if is_check_name {
             self.has_looped.store(true, Ordering::Relaxed);
             *self.health.lock() = UpstreamHealth::Loops;
         }
-        is_own
+        is_check_name
     }
 
     /// Checks the resolver until it is healthy or no longer in use. Returns at once if another task is checking it.
@@ -173,9 +173,9 @@ impl Upstream {
     async fn query_now(&self, question: &Question) -> Result<Message, UpstreamError> {
         let answer = self.exchange(&request(question)).await?;
         if lacks_edns(&answer) {
-            let mut plain = request(question);
-            plain.edns = None;
-            return usable(self.exchange(&plain).await?);
+            let mut without_edns = request(question);
+            without_edns.edns = None;
+            return usable(self.exchange(&without_edns).await?);
         }
         usable(answer)
     }
@@ -183,13 +183,13 @@ impl Upstream {
     /// Sends a request over UDP, and again over TCP if the answer is truncated.
     async fn exchange(&self, request: &Message) -> Result<Message, UpstreamError> {
         let bytes = request.to_vec().map_err(|_| UpstreamError::Malformed)?;
-        let any: SocketAddr = if self.address.is_ipv4() {
+        let local_address: SocketAddr = if self.address.is_ipv4() {
             ([0, 0, 0, 0], 0).into()
         } else {
             ([0u16; 8], 0).into()
         };
         // A new socket for each query: together with the ID, its random port protects against forged answers.
-        let socket = UdpSocket::bind(any).await?;
+        let socket = UdpSocket::bind(local_address).await?;
         socket.connect(self.address).await?;
         socket.send(&bytes).await?;
         let mut buffer = vec![0; ANSWER_BYTES_MAX];
@@ -213,8 +213,8 @@ impl Upstream {
     ) -> Result<Message, UpstreamError> {
         let mut stream = TcpStream::connect(self.address).await?;
         let length = u16::try_from(bytes.len()).map_err(|_| UpstreamError::Malformed)?;
-        let whole = [&length.to_be_bytes()[..], bytes].concat();
-        stream.write_all(&whole).await?;
+        let framed = [&length.to_be_bytes()[..], bytes].concat();
+        stream.write_all(&framed).await?;
         let length = stream.read_u16().await?;
         let mut buffer = vec![0; length.into()];
         stream.read_exact(&mut buffer).await?;
@@ -258,11 +258,11 @@ fn matches(request: &Message, answer: &Message) -> bool {
 
 /// Whether the resolver does not support EDNS (RFC 6891, section 7).
 fn lacks_edns(answer: &Message) -> bool {
-    let cannot = matches!(
+    let is_rejected = matches!(
         answer.metadata.response_code,
         ResponseCode::FormErr | ResponseCode::NotImp
     );
-    cannot && answer.edns.is_none()
+    is_rejected && answer.edns.is_none()
 }
 
 /// Turns error codes into errors, so that another resolver is tried.

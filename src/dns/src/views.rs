@@ -174,11 +174,11 @@ impl EndpointSliceView {
 impl PortView {
     /// Whether the port uses the protocol of an SRV name (`tcp` for `_tcp`); the API's default is TCP.
     pub(crate) fn has_protocol(&self, protocol: &str) -> bool {
-        let own = if self.protocol.is_empty() {
+        let port_protocol = if self.protocol.is_empty() {
             "TCP"
         } else {
             &self.protocol
         };
-        own.eq_ignore_ascii_case(protocol)
+        port_protocol.eq_ignore_ascii_case(protocol)
     }
 }

@@ -51,7 +51,8 @@ enum Matches {
     Nodes,
 }
 
-/// Name, precedence, priority level, distinguisher, subjects and matched requests.
+/// Name, precedence, priority level, distinguisher, subjects and matched requests. A subject is `user NAME`, `group NAME`, or `account
+/// NAMESPACE` for all service accounts of a namespace.
 type Schema = (
     &'static str,
     u32,
@@ -158,9 +159,9 @@ pub fn objects() -> impl Iterator<Item = DefaultObject> {
     let limited = LEVELS.iter().map(|(name, shares, lendable, queues)| {
         let response = match queues {
             None => json!({"type": "Reject"}),
-            Some((queues, hand)) => json!({
+            Some((queues, hand_size)) => json!({
                 "type": "Queue",
-                "queuing": {"queues": queues, "handSize": hand, "queueLengthLimit": QUEUE_LENGTH},
+                "queuing": {"queues": queues, "handSize": hand_size, "queueLengthLimit": QUEUE_LENGTH},
             }),
         };
         let limited = json!({"nominalConcurrencyShares": shares, "lendablePercent": lendable, "limitResponse": response});
@@ -222,7 +223,8 @@ fn object(plural: &'static str, name: &str, spec: &Value) -> DefaultObject {
     DefaultObject { plural, object }
 }
 
-fn schema((name, precedence, level, by, subjects, matches): &Schema) -> DefaultObject {
+fn schema((name, precedence, level, distinguisher, subjects, matches): &Schema) -> DefaultObject {
+    // The last argument of `resources` is `clusterScope`: whether the rule also matches requests without a namespace.
     let mut rule = match matches {
         Matches::Everything => json!({
             "resourceRules": [resources("*", &["*"], &["*"], true)],
@@ -245,16 +247,16 @@ fn schema((name, precedence, level, by, subjects, matches): &Schema) -> DefaultO
         "matchingPrecedence": precedence,
         "rules": [rule],
     });
-    if !by.is_empty() {
-        spec["distinguisherMethod"] = json!({"type": by});
+    if !distinguisher.is_empty() {
+        spec["distinguisherMethod"] = json!({"type": distinguisher});
     }
     object(FLOW_SCHEMAS, name, &spec)
 }
 
-fn resources(group: &str, resources: &[&str], verbs: &[&str], cluster: bool) -> Value {
+fn resources(group: &str, resources: &[&str], verbs: &[&str], cluster_scope: bool) -> Value {
     let mut rule =
         json!({"apiGroups": [group], "resources": resources, "verbs": verbs, "namespaces": ["*"]});
-    if cluster {
+    if cluster_scope {
         rule["clusterScope"] = true.into();
     }
     rule

@@ -167,7 +167,7 @@ impl<R> Level<R> {
     ) -> impl Iterator<Item = (Option<u32>, Option<usize>, &ScheduledRequest<R>)> {
         let waiting = self.queues.iter().flat_map(|(index, q)| {
             let requests = q.waiting.iter().enumerate();
-            requests.map(|(place, r)| (Some(*index), Some(place), r))
+            requests.map(|(position, r)| (Some(*index), Some(position), r))
         });
         let executing = self.executing.values().map(|r| (r.queue, None, r));
         waiting.chain(executing)
@@ -187,19 +187,19 @@ impl<R> Level<R> {
             LimitResponse::Queue { hand_size, .. } => hand_size,
             LimitResponse::Exempt | LimitResponse::Reject => 1,
         };
-        let part = (self.limits.nominal * REQUEST_SEATS_PERCENT).div_ceil(100);
-        seats.clamp(1, part.min(self.limits.nominal / hand_size).max(1))
+        let share = (self.limits.nominal * REQUEST_SEATS_PERCENT).div_ceil(100);
+        seats.clamp(1, share.min(self.limits.nominal / hand_size).max(1))
     }
 
     /// Whether a request can start while the other levels have `spare` seats to lend.
     pub(crate) fn can_start(&self, seats: u32, spare: u32) -> bool {
-        let (now, own) = (self.counts.seats_in_use, self.limits.nominal);
-        let then = now + seats;
+        let (in_use, nominal) = (self.counts.seats_in_use, self.limits.nominal);
+        let needed = in_use + seats;
         self.config.response == LimitResponse::Exempt
-            || then <= own
+            || needed <= nominal
             // An idle level starts even a request that needs more seats than the level has.
-            || now == 0
-            || then <= self.limits.upper && then - now.max(own) <= spare
+            || in_use == 0
+            || needed <= self.limits.upper && needed - in_use.max(nominal) <= spare
     }
 
     /// Returns the least loaded of the flow's queues, or `None` if that queue is full.
@@ -212,6 +212,7 @@ impl<R> Level<R> {
         else {
             return None;
         };
+        // The index of a queue, and its load: the seats that are waited for, then the seats in use.
         let mut best: Option<(u32, (u32, u32))> = None;
         deal(flow_hash, queues, hand_size, |index| {
             let queue = self.queues.get(&index);
@@ -279,9 +280,9 @@ impl<R> Level<R> {
 
     /// The waiting request that is next.
     pub(crate) fn next(&self) -> Option<NextRequest> {
-        let firsts = self.queues.iter();
-        let firsts = firsts.filter_map(|(index, q)| q.next().map(|(start, r)| (start, r, *index)));
-        let next = firsts.min_by(|(a, x, _), (b, y, _)| a.total_cmp(b).then(x.id.cmp(&y.id)));
+        let heads = self.queues.iter();
+        let heads = heads.filter_map(|(index, q)| q.next().map(|(start, r)| (start, r, *index)));
+        let next = heads.min_by(|(a, x, _), (b, y, _)| a.total_cmp(b).then(x.id.cmp(&y.id)));
         next.map(|(_, request, queue)| NextRequest {
             queue,
             id: request.id,
@@ -324,8 +325,8 @@ impl<R> Level<R> {
         self.counts.seats_in_use -= request.seats;
         if let Some(index) = request.queue {
             let queue = self.queues.get_mut(&index).expect("the queue has requests");
-            let took = now.saturating_sub(request.started.unwrap_or(now));
-            queue.next_start += f64::from(request.seats) * (took.as_secs_f64() - EXPECTED_SECONDS);
+            let elapsed = now.saturating_sub(request.started.unwrap_or(now));
+            queue.next_start += f64::from(request.seats) * (elapsed.as_secs_f64() - EXPECTED_SECONDS);
             queue.executing -= 1;
             queue.seats_in_use -= request.seats;
             self.remove_idle_queue(index);
@@ -341,10 +342,10 @@ impl<R> Level<R> {
         let Some(queue) = self.queues.get_mut(&index) else {
             return false;
         };
-        let Some(place) = queue.waiting.iter().position(|r| r.id == id) else {
+        let Some(position) = queue.waiting.iter().position(|r| r.id == id) else {
             return false;
         };
-        let request = queue.waiting.remove(place).expect("it is there");
+        let request = queue.waiting.remove(position).expect("it is there");
         queue.seats_waiting -= request.seats;
         self.counts.waiting -= 1;
         self.counts.seats_waiting -= request.seats;

@@ -13,7 +13,7 @@ use crate::defaults::{
 /// A write of the leader.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
-    /// Creates a missing default object.
+    /// Creates a missing default object. Here and below, the first field is the plural name of the object's kind.
     Create(&'static str, Value),
     /// Updates a default object, with the resourceVersion that was read as precondition.
     Update(&'static str, Value),
@@ -57,7 +57,7 @@ pub fn plan(schemas: &[&Value], levels: &[&Value], now: &str) -> Vec<Change> {
     changes
 }
 
-/// The value of the annotation, if it is a boolean.
+/// The value of the annotation `autoupdate-spec`, if it is a boolean.
 fn autoupdate(object: &Value) -> Option<bool> {
     match text(object, &["metadata", "annotations", AUTOUPDATE]) {
         "1" | "t" | "T" | "TRUE" | "true" | "True" => Some(true),
@@ -71,9 +71,9 @@ fn revise(plural: &str, current: &Value, default: &Value) -> Option<Value> {
     let is_mandatory = defaults::is_mandatory(name(default));
     // Without a valid annotation, an object that was never changed is updated automatically.
     let is_unchanged = || int(current, &["metadata", "generation"]) == Some(1);
-    let follows = is_mandatory || autoupdate(current).unwrap_or_else(is_unchanged);
+    let is_auto_updated = is_mandatory || autoupdate(current).unwrap_or_else(is_unchanged);
     let mut revised = current.clone();
-    if follows {
+    if is_auto_updated {
         revised["spec"] = default["spec"].clone();
         if plural == PRIORITY_LEVELS && name(default) == EXEMPT {
             // The operator may configure the seats of the exempt level.
@@ -82,8 +82,8 @@ fn revise(plural: &str, current: &Value, default: &Value) -> Option<Value> {
             }
         }
     }
-    if autoupdate(current) != Some(follows) {
-        revised["metadata"]["annotations"][AUTOUPDATE] = follows.to_string().into();
+    if autoupdate(current) != Some(is_auto_updated) {
+        revised["metadata"]["annotations"][AUTOUPDATE] = is_auto_updated.to_string().into();
     }
     (revised != *current).then_some(revised)
 }
@@ -91,17 +91,17 @@ fn revise(plural: &str, current: &Value, default: &Value) -> Option<Value> {
 /// The write that sets the `Dangling` condition of a FlowSchema, unless it is up to date.
 fn dangling(schema: &Value, levels: &[&Value], now: &str) -> Option<Change> {
     let level = text(schema, &["spec", "priorityLevelConfiguration", "name"]);
-    let named =
+    let prefix =
         format!("This FlowSchema references the PriorityLevelConfiguration object named {level:?}");
     // A default level that is missing is created in the same round.
     let exists = levels.iter().any(|l| name(l) == level) || defaults::has_level(level);
     let (status, reason, message) = if exists {
-        ("False", "Found", format!("{named} and it exists"))
+        ("False", "Found", format!("{prefix} and it exists"))
     } else {
         (
             "True",
             "NotFound",
-            format!("{named} but there is no such object"),
+            format!("{prefix} but there is no such object"),
         )
     };
     let is_current = |c: &Value| {

@@ -105,7 +105,7 @@ pub enum LimitResponse {
 impl PriorityLevel {
     /// Reads a valid object.
     pub fn new(object: &Value) -> PriorityLevel {
-        let (part, response) = match get(object, &["spec", "limited"]) {
+        let (settings, response) = match get(object, &["spec", "limited"]) {
             Some(limited) if text(object, &["spec", "type"]) == "Limited" => {
                 (limited, limit_response(limited))
             }
@@ -114,7 +114,7 @@ impl PriorityLevel {
                 LimitResponse::Exempt,
             ),
         };
-        let number = |key: &str| int(part, &[key]).and_then(|n| u32::try_from(n).ok());
+        let number = |key: &str| int(settings, &[key]).and_then(|n| u32::try_from(n).ok());
         PriorityLevel {
             name: name(object).into(),
             uid: uid(object).to_owned(),

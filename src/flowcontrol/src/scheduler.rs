@@ -86,11 +86,11 @@ impl<R> Scheduler<R> {
             let nominal = nominal.div_ceil(shares.max(1));
             let percent = |p: u32| to_seats((nominal * u64::from(p) + 50) / 100);
             let nominal = to_seats(nominal);
-            let borrowed = config.borrowing_limit_percent.map_or(self.seats, percent);
+            let borrowing_limit = config.borrowing_limit_percent.map_or(self.seats, percent);
             level.limits = SeatLimits {
                 nominal,
                 lendable: percent(config.lendable_percent),
-                upper: nominal.saturating_add(borrowed),
+                upper: nominal.saturating_add(borrowing_limit),
             };
         }
     }
@@ -116,15 +116,15 @@ impl<R> Scheduler<R> {
 
     /// The seats that a level could use now.
     pub fn current_limit(&self, level: &Level<R>) -> u32 {
-        let own = level.limits.nominal.max(level.counts.seats_in_use);
+        let held = level.limits.nominal.max(level.counts.seats_in_use);
         let free = level
             .limits
             .nominal
             .saturating_sub(level.counts.seats_in_use);
-        let others = self
+        let borrowable = self
             .spare_seats()
             .saturating_sub(free.min(level.limits.lendable));
-        own.saturating_add(others).min(level.limits.upper.max(own))
+        held.saturating_add(borrowable).min(level.limits.upper.max(held))
     }
 
     /// Starts a request, or lets it wait in a queue of its flow. Requests for a level that was just removed go to `catch-all`.
@@ -233,10 +233,10 @@ impl<R> Scheduler<R> {
         let levels = self.levels.values_mut();
         levels
             .map(|l| {
-                let now = l.counts.seats_in_use + l.counts.seats_waiting;
+                let demand = l.counts.seats_in_use + l.counts.seats_waiting;
                 (
                     l.config.name.clone(),
-                    std::mem::replace(&mut l.peak_seats, now),
+                    std::mem::replace(&mut l.peak_seats, demand),
                 )
             })
             .collect()

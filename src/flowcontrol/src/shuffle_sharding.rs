@@ -9,17 +9,17 @@ pub(crate) fn deal(mut hash: u64, queues: u32, hand_size: u32, mut visit: impl F
     // The queues dealt so far, in ascending order.
     let mut dealt = [0_u32; HAND_SIZE_MAX as usize];
     for n in 0..hand_size {
-        let left = u64::from(queues - n);
-        let mut card = u32::try_from(hash % left).expect("it is less than the number of queues");
-        hash /= left;
+        let undealt = u64::from(queues - n);
+        let mut card = u32::try_from(hash % undealt).expect("it is less than the number of queues");
+        hash /= undealt;
         // `card` is an index among the remaining queues, so queues that were already dealt are skipped.
-        let (n, mut at) = (n as usize, 0);
-        while at < n && dealt[at] <= card {
+        let (n, mut position) = (n as usize, 0);
+        while position < n && dealt[position] <= card {
             card += 1;
-            at += 1;
+            position += 1;
         }
-        dealt.copy_within(at..n, at + 1);
-        dealt[at] = card;
+        dealt.copy_within(position..n, position + 1);
+        dealt[position] = card;
         visit(card);
     }
 }

@@ -166,7 +166,7 @@ impl BackendRef {
 
 /// The ready endpoints of a port; if there are none, the terminating endpoints that are still serving.
 fn endpoints(port: &str, is_udp: bool, slices: &[Arc<EndpointSliceView>]) -> Vec<SocketAddr> {
-    let with = |is_wanted: fn(&EndpointView) -> bool| {
+    let select = |is_wanted: fn(&EndpointView) -> bool| {
         let mut found = BTreeSet::new();
         // A name such as `127.0.0.1` is valid in a slice of names, and would lead requests to the node itself.
         for slice in slices.iter().filter(|slice| slice.address_type != "FQDN") {
@@ -185,9 +185,9 @@ fn endpoints(port: &str, is_udp: bool, slices: &[Arc<EndpointSliceView>]) -> Vec
         }
         found.into_iter().take(ENDPOINTS_MAX).collect::<Vec<_>>()
     };
-    let ready = with(|e| e.conditions.ready != Some(false));
+    let ready = select(|e| e.conditions.ready != Some(false));
     if ready.is_empty() {
-        return with(|e| e.conditions.serving == Some(true));
+        return select(|e| e.conditions.serving == Some(true));
     }
     ready
 }

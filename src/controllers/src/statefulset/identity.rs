@@ -120,9 +120,9 @@ pub(super) fn new_pod(set: &StatefulSet, revision: &ControllerRevision, ordinal:
         volumes.push(json!({"name": object::name(template), "persistentVolumeClaim": claim}));
     }
     let is_replaced = |v: &Value| volumes.iter().any(|c| c["name"] == v["name"]);
-    let own = object::list(&pod, &["spec", "volumes"]).iter();
-    let own: Vec<Value> = own.filter(|v| !is_replaced(v)).cloned().collect();
-    volumes.extend(own);
+    let other_volumes = object::list(&pod, &["spec", "volumes"]).iter();
+    let other_volumes: Vec<Value> = other_volumes.filter(|v| !is_replaced(v)).cloned().collect();
+    volumes.extend(other_volumes);
     let spec = object::map_mut(&mut pod, &["spec"]);
     spec.insert("hostname".into(), name.into());
     spec.insert("subdomain".into(), json!(set.spec.service_name));

@@ -175,6 +175,7 @@ impl Planner<'_> {
         let start = i64::from(self.set.spec.ordinals.start);
         let end = start + i64::from(self.set.replicas());
         let mut replicas: BTreeMap<i64, Arc<Pod>> = BTreeMap::new();
+        // Upstream's word for the pods whose ordinals are out of range, which a scale-down deletes.
         let mut condemned: BTreeMap<i64, Arc<Pod>> = BTreeMap::new();
         for pod in self.observed.pods {
             if let Some(ordinal) = ordinal(&self.set.metadata, &pod.metadata) {
@@ -202,7 +203,8 @@ impl Planner<'_> {
             };
         }
         for (ordinal, pod) in &condemned {
-            self.sync_claim_owners(*ordinal, &pod.metadata, true);
+            let is_scaled_down = true;
+            self.sync_claim_owners(*ordinal, &pod.metadata, is_scaled_down);
         }
         let is_available = |p: &&Arc<Pod>| self.is_available(p);
         let first_unavailable = (start..end)
@@ -227,11 +229,11 @@ impl Planner<'_> {
     fn create(&mut self, ordinal: i64) -> Flow {
         let claim_names = claim_names(self.set, ordinal);
         let name = identity::pod_name(&self.set.metadata, ordinal);
-        let missing = ObjectMeta {
+        let pod_metadata = ObjectMeta {
             name,
             ..ObjectMeta::default()
         };
-        let pod = Owner::new(known::pods(), &missing);
+        let pod = Owner::new(known::pods(), &pod_metadata);
         let is_unusable =
             |c: &Meta| c.metadata.is_deleting() || retention::is_stale(&c.metadata, &pod);
         let mut existing = claim_names.iter().filter_map(|n| (self.observed.claim)(n));
@@ -260,6 +262,7 @@ impl Planner<'_> {
     }
 
     fn plan_replica(&mut self, ordinal: i64, pod: &Arc<Pod>) -> Flow {
+        let is_scaled_down = false;
         let is_terminating = self.is_terminating(pod);
         if pod.is_terminated() {
             // Pods are restarted whatever their exit code was: it may be due to an eviction or a reboot.
@@ -274,7 +277,7 @@ impl Planner<'_> {
                 let pod = pod.metadata.name.clone();
                 self.commands.push(Command::CreateClaims { pod, claims });
             }
-            self.sync_claim_owners(ordinal, &pod.metadata, false);
+            self.sync_claim_owners(ordinal, &pod.metadata, is_scaled_down);
         }
         if self.is_monotonic && !(Self::is_ready(pod) && self.is_available(pod)) {
             return BLOCKED;
@@ -285,7 +288,7 @@ impl Planner<'_> {
                 .push(Command::SetIdentity(pod.clone(), labels));
         }
         if !matches!(pod.phase.as_str(), "Pending" | "") {
-            self.sync_claim_owners(ordinal, &pod.metadata, false);
+            self.sync_claim_owners(ordinal, &pod.metadata, is_scaled_down);
         }
         CONTINUE
     }
@@ -324,6 +327,7 @@ impl Planner<'_> {
         };
         let mut deleted = Vec::new();
         if rolling.max_unavailable.is_some() {
+            // `false`: a percentage is rounded down.
             let max = scaled_value(rolling.max_unavailable.as_ref(), self.set.replicas(), false);
             let available = replicas.values().filter(|p| is_available(p)).count();
             let desired = usize::try_from(self.set.replicas()).unwrap_or(0);

@@ -45,9 +45,9 @@ pub(super) fn plan(
         return None;
     }
     let (when_scaled, when_deleted) = (policy.when_scaled == DELETE, policy.when_deleted == DELETE);
-    let is_ours = |r: &OwnerReference| refers_to(r, &set) || refers_to(r, &pod);
-    let (ours, mut others): (Vec<_>, Vec<_>) =
-        claim.owner_references.iter().cloned().partition(is_ours);
+    let is_managed = |r: &OwnerReference| refers_to(r, &set) || refers_to(r, &pod);
+    let (managed, mut others): (Vec<_>, Vec<_>) =
+        claim.owner_references.iter().cloned().partition(is_managed);
     let has_conflict =
         (when_scaled || when_deleted) && others.iter().any(|r| r.controller == Some(true));
     let owner = if has_conflict {
@@ -58,8 +58,8 @@ pub(super) fn plan(
         Some(set).filter(|_| when_deleted)
     };
     let references: Vec<_> = owner.iter().map(Owner::controller_ref).collect();
-    let is_current = ours.len() == references.len()
-        && ours
+    let is_current = managed.len() == references.len()
+        && managed
             .iter()
             .zip(&references)
             .all(|(a, b)| a.uid == b.uid && a.controller == b.controller);

@@ -240,8 +240,8 @@ fn usage_hash(spec: &RawSpec, status: &RawStatus) -> u64 {
 
 /// Extracts the fields that the Job controller reads, if a Job owns or tracks the pod.
 fn job_pod(meta: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<Box<JobPod>> {
-    let is_counted = meta.finalizers.iter().any(|f| f == TRACKING_FINALIZER);
-    if !is_counted && meta.controller().is_none_or(|o| o.kind != "Job") {
+    let is_tracked = meta.finalizers.iter().any(|f| f == TRACKING_FINALIZER);
+    if !is_tracked && meta.controller().is_none_or(|o| o.kind != "Job") {
         return None;
     }
     let number = |key: &str| {
@@ -283,12 +283,12 @@ fn finished_at(meta: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<
         sidecars.any(|c| c.name == status.name)
     };
     let containers = status.container_statuses.iter();
-    let all: Option<Vec<Timestamp>> = containers
+    let finish_times: Option<Vec<Timestamp>> = containers
         .chain(status.init_container_statuses.iter().filter(is_sidecar))
         .map(|c| c.state.terminated.as_ref()?.finished_at)
         .collect();
     let time = |text: &Option<String>| text.as_deref()?.parse::<Timestamp>().ok();
-    all.and_then(|times| times.into_iter().max())
+    finish_times.and_then(|times| times.into_iter().max())
         .or_else(|| {
             let mut conditions = status.conditions.iter();
             let ready = conditions.find(|c| c.kind == "Ready" && c.status == "False")?;
@@ -305,8 +305,8 @@ fn finished_at(meta: &ObjectMeta, spec: &RawSpec, status: &RawStatus) -> Option<
 }
 
 impl From<RawPod> for Pod {
-    fn from(t: RawPod) -> Pod {
-        let (mut metadata, spec, status) = (t.metadata, t.spec, t.status);
+    fn from(raw: RawPod) -> Pod {
+        let (mut metadata, spec, status) = (raw.metadata, raw.spec, raw.status);
         let job = job_pod(&metadata, &spec, &status);
         let usage_hash = usage_hash(&spec, &status);
         let deletion_cost = metadata

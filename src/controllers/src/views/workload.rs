@@ -57,7 +57,7 @@ fn any_selector<'de, D: Deserializer<'de>>(d: D) -> Result<Option<LabelSelector>
         Labels(BTreeMap<String, String>),
         Selector(LabelSelector),
     }
-    Ok(Option::deserialize(d)?.map(|text| match text {
+    Ok(Option::deserialize(d)?.map(|raw| match raw {
         RawSelector::Labels(match_labels) => LabelSelector {
             match_labels,
             ..LabelSelector::default()

@@ -68,8 +68,8 @@ impl Forwarder {
             Err(_) => {
                 self.monitor(upstream);
                 let rest = ATTEMPT_DEADLINE - ATTEMPT_INTERVAL;
-                let late = tokio::time::timeout(rest, query).await;
-                late.unwrap_or(Err(UpstreamError::Silent))
+                let late_result = tokio::time::timeout(rest, query).await;
+                late_result.unwrap_or(Err(UpstreamError::Silent))
             }
         };
         let code = match &result {
@@ -92,11 +92,11 @@ impl Forwarder {
 
 /// The healthy resolvers first, otherwise in the configured order. Resolvers that forward to this server are left out.
 fn order(upstreams: &[Arc<Upstream>]) -> Vec<Arc<Upstream>> {
-    let mut all: Vec<(UpstreamHealth, &Arc<Upstream>)> =
+    let mut by_health: Vec<(UpstreamHealth, &Arc<Upstream>)> =
         upstreams.iter().map(|u| (u.health(), u)).collect();
-    all.retain(|(health, _)| *health != UpstreamHealth::Loops);
-    all.sort_by_key(|(health, _)| *health);
-    all.into_iter().map(|(_, u)| u.clone()).collect()
+    by_health.retain(|(health, _)| *health != UpstreamHealth::Loops);
+    by_health.sort_by_key(|(health, _)| *health);
+    by_health.into_iter().map(|(_, u)| u.clone()).collect()
 }
 
 fn failure(code: ResponseCode) -> Message {

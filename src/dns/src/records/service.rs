@@ -15,12 +15,12 @@ const WEIGHTS_SUM: usize = 100;
 
 impl Zone {
     pub(super) fn service_name(&self, service: &ServiceView) -> Option<Name> {
-        let below = |n: Name, label: &str| n.prepend_label(label).ok();
-        let namespace = below(
+        let prepend = |n: Name, label: &str| n.prepend_label(label).ok();
+        let namespace = prepend(
             self.domain.prepend_label("svc").ok()?,
             &service.metadata.namespace,
         )?;
-        below(namespace, &service.metadata.name)
+        prepend(namespace, &service.metadata.name)
     }
 
     /// Looks up a service's name or a name below it.
@@ -57,12 +57,12 @@ impl Zone {
                 ZoneLookup::WithAddresses(data, addresses)
             }
             ([label], _) if label.starts_with('_') => {
-                let known = service
+                let has_protocol = service
                     .spec
                     .ports
                     .iter()
                     .any(|p| p.has_protocol(&label[1..]));
-                if known {
+                if has_protocol {
                     ZoneLookup::Data(Vec::new())
                 } else {
                     ZoneLookup::NotFound
@@ -70,12 +70,12 @@ impl Zone {
             }
             // Endpoints have names below every service, though the specification requires them only below headless ones.
             ([label], _) => {
-                let all = cluster.hosts(service);
-                let mut own = all.iter().filter(|h| h.label == *label).peekable();
-                if own.peek().is_none() {
+                let all_hosts = cluster.hosts(service);
+                let mut labelled = all_hosts.iter().filter(|h| h.label == *label).peekable();
+                if labelled.peek().is_none() {
                     return ZoneLookup::NotFound;
                 }
-                ZoneLookup::Data(query.addresses(own.map(|h| h.ip)))
+                ZoneLookup::Data(query.addresses(labelled.map(|h| h.ip)))
             }
             ([port, protocol], _) if port.starts_with('_') && protocol.starts_with('_') => {
                 let (port, protocol) = (&port[1..], &protocol[1..]);
@@ -103,23 +103,23 @@ impl Zone {
         query: &RecordQuery<'_>,
         matches: impl Fn(&PortView) -> bool,
     ) -> (Vec<RData>, Vec<(Name, IpAddr)>) {
-        let Some(own) = self.service_name(service) else {
+        let Some(service_name) = self.service_name(service) else {
             return (Vec::new(), Vec::new());
         };
         let matches = |p: &&PortView| p.port > 0 && matches(p);
         // The label of the endpoint, which is empty for the service itself, and the port.
         let mut targets: Vec<(&str, u16)> = match hosts {
             Some(hosts) => {
-                let each = |h: &'_ EndpointHost| -> Vec<u16> {
+                let ports_of = |h: &'_ EndpointHost| -> Vec<u16> {
                     h.ports.iter().filter(matches).map(|p| p.port).collect()
                 };
-                let all = hosts.iter().map(|h| (h.label.as_str(), each(h)));
+                let all = hosts.iter().map(|h| (h.label.as_str(), ports_of(h)));
                 all.flat_map(|(l, ports)| ports.into_iter().map(move |p| (l, p)))
                     .collect()
             }
             None => {
-                let own = service.spec.ports.iter().filter(matches);
-                own.map(|p| ("", p.port)).collect()
+                let matching = service.spec.ports.iter().filter(matches);
+                matching.map(|p| ("", p.port)).collect()
             }
         };
         targets.sort_unstable();
@@ -127,8 +127,8 @@ impl Zone {
         let weight = u16::try_from((WEIGHTS_SUM / targets.len().max(1)).max(1)).unwrap_or(1);
         query.arrange(&mut targets);
         let name = |label: &str| match label {
-            "" => Some(own.clone()),
-            label => own.prepend_label(label).ok(),
+            "" => Some(service_name.clone()),
+            label => service_name.prepend_label(label).ok(),
         };
         let srv = |(label, port): &(&str, u16)| {
             Some(RData::SRV(SRV::new(0, weight, *port, name(label)?)))
@@ -142,7 +142,7 @@ impl Zone {
                     .filter_map(|h| Some((name(&h.label)?, h.ip)))
                     .collect()
             }
-            None => service.ips().map(|ip| (own.clone(), ip)).collect(),
+            None => service.ips().map(|ip| (service_name.clone(), ip)).collect(),
         };
         (data, addresses)
     }
@@ -164,12 +164,12 @@ impl RecordQuery<'_> {
     }
 
     /// Rotates the records and truncates them to the limit.
-    fn arrange<T>(&self, all: &mut Vec<T>) {
-        if !all.is_empty() {
-            let first = self.rotation % all.len();
-            all.rotate_left(first);
+    fn arrange<T>(&self, records: &mut Vec<T>) {
+        if !records.is_empty() {
+            let first = self.rotation % records.len();
+            records.rotate_left(first);
         }
-        all.truncate(self.records_max);
+        records.truncate(self.records_max);
     }
 }
 

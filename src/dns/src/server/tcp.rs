@@ -34,23 +34,23 @@ struct Connection(Connections, IpAddr);
 impl Connections {
     /// Counts a new connection, if the limits allow it.
     fn admit(&self, from: IpAddr) -> Option<Connection> {
-        let mut all = self.0.lock();
-        let own = all.get(&from).copied().unwrap_or_default();
-        if own >= CONNECTIONS_PER_CLIENT_MAX || all.values().sum::<usize>() >= CONNECTIONS_MAX {
+        let mut counts = self.0.lock();
+        let count = counts.get(&from).copied().unwrap_or_default();
+        if count >= CONNECTIONS_PER_CLIENT_MAX || counts.values().sum::<usize>() >= CONNECTIONS_MAX {
             return None;
         }
-        all.insert(from, own + 1);
+        counts.insert(from, count + 1);
         Some(Connection(self.clone(), from))
     }
 }
 
 impl Drop for Connection {
     fn drop(&mut self) {
-        let mut all = self.0.0.lock();
-        match all.get_mut(&self.1) {
-            Some(own) if *own > 1 => *own -= 1,
+        let mut counts = self.0.0.lock();
+        match counts.get_mut(&self.1) {
+            Some(count) if *count > 1 => *count -= 1,
             _ => {
-                all.remove(&self.1);
+                counts.remove(&self.1);
             }
         }
     }
@@ -100,8 +100,8 @@ impl Server {
             let Some(answer) = answer else { return Ok(()) };
             let length = u16::try_from(answer.len()).map_err(std::io::Error::other)?;
             // Length and message are sent in one write, because many clients cannot handle a length that arrives alone.
-            let whole = [&length.to_be_bytes()[..], &answer].concat();
-            timeout(TIMEOUT, stream.write_all(&whole)).await??;
+            let framed = [&length.to_be_bytes()[..], &answer].concat();
+            timeout(TIMEOUT, stream.write_all(&framed)).await??;
         }
         Ok(())
     }

@@ -62,17 +62,17 @@ impl Server {
 
     async fn send(
         &self,
-        to: &IncomingRequest,
+        incoming: &IncomingRequest,
         request: Option<&DnsRequest>,
         answer: &Message,
         socket: &UdpSocket,
     ) {
         let limit = request.map_or(UDP_BYTES_MAX, |r| message::udp_limit_bytes(&r.message));
-        let Some(bytes) = self.encode(to, request, answer, limit) else {
+        let Some(bytes) = self.encode(incoming, request, answer, limit) else {
             return;
         };
-        if let Err(e) = socket.send_to(&bytes, to.peer).await {
-            tracing::debug!(error = chain(&e), peer = %to.peer, "an answer could not be sent");
+        if let Err(e) = socket.send_to(&bytes, incoming.peer).await {
+            tracing::debug!(error = chain(&e), peer = %incoming.peer, "an answer could not be sent");
         }
     }
 }
