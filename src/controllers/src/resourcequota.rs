@@ -164,11 +164,11 @@ fn enqueue_quotas(
 /// Whether the status has the limits of the spec, and a usage for each of them.
 fn is_counted(q: &ResourceQuota, definitions: &Informer<CustomResourceDefinition>) -> bool {
     let hard = resource_list::read(get(&q.spec, &["hard"]));
-    let known = resource_list::read(get(&q.status, &["hard"]));
+    let status_hard = resource_list::read(get(&q.status, &["hard"]));
     let used = resource_list::read(get(&q.status, &["used"]));
     let mut missing = hard.keys().filter(|n| !used.contains_key(*n)).peekable();
-    if hard != known || missing.peek().is_none() {
-        return hard == known;
+    if hard != status_hard || missing.peek().is_none() {
+        return hard == status_hard;
     }
     let resources = counted_resources(definitions);
     !missing.any(|n| resources.iter().any(|r| quota::tracks(r, n)))
@@ -197,8 +197,8 @@ impl Reconciler<Key> for ResourceQuotaController {
         let (counted, objects) = self.count(&quota, &hard).await?;
         used.extend(counted);
         self.intervals.begin(key, objects);
-        let known = resource_list::read(get(&quota.status, &["hard"]));
-        let is_new = known != hard || quota.status.get("hard").is_none();
+        let status_hard = resource_list::read(get(&quota.status, &["hard"]));
+        let is_new = status_hard != hard || quota.status.get("hard").is_none();
         if is_new || resource_list::read(get(&quota.status, &["used"])) != used {
             let status = json!({
                 "hard": map_patch(&quota.status, "hard", &hard),

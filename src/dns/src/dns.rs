@@ -96,9 +96,9 @@ impl Dns {
         let resolver = Resolver::new(zone, cluster.clone(), forwarder, readiness);
         let server = Server::new(resolver, metrics, tasks.clone());
         for s in sockets {
-            let at = s.address;
-            tasks.spawn(format!("dns-tcp-{at}"), server.clone().serve_tcp(s.tcp));
-            tasks.spawn(format!("dns-udp-{at}"), server.clone().serve_udp(s.udp));
+            let listen_address = s.address;
+            tasks.spawn(format!("dns-tcp-{listen_address}"), server.clone().serve_tcp(s.tcp));
+            tasks.spawn(format!("dns-udp-{listen_address}"), server.clone().serve_udp(s.udp));
         }
         tracing::info!(?addresses, domain = config.domain, "cluster DNS listens");
         Ok(Dns { addresses, cluster })

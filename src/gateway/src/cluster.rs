@@ -75,14 +75,15 @@ struct RootInformers {
 }
 
 impl RootInformers {
+    /// Whether there is an Ingress or a Gateway of a class that this gateway serves.
     fn exists(&self) -> bool {
         let classes = ServedClasses::of(&self.classes.list());
-        let is_own = |g: &GatewayView| {
+        let is_served = |g: &GatewayView| {
             let class = self.gateway_classes.get("", &g.spec.gateway_class_name);
             class.is_some_and(|c| c.spec.controller_name == CONTROLLER)
         };
         self.ingresses.list().iter().any(|i| classes.includes(i))
-            || self.gateways.list().iter().any(|g| is_own(g))
+            || self.gateways.list().iter().any(|g| is_served(g))
     }
 }
 
@@ -206,15 +207,15 @@ impl PlanUpdater {
         track(&roots.gateway_classes, changes, |_| Some(Change::Gateways));
         // Status-only changes count too, because the leader compares the status with the one that it computes.
         track(&roots.gateways, changes, |_| Some(Change::Gateways));
-        let all = Selection::default;
+        let select_all = Selection::default;
         let (api, tasks) = (&self.api, &self.tasks);
         let classes = &roots.gateway_classes;
-        classes.run(tasks, api, gateway_api::gateway_classes(), all());
+        classes.run(tasks, api, gateway_api::gateway_classes(), select_all());
         roots
             .gateways
-            .run(tasks, api, gateway_api::gateways(), all());
-        roots.classes.run(tasks, api, ingress_classes(), all());
-        roots.ingresses.run(tasks, api, ingresses(), all());
+            .run(tasks, api, gateway_api::gateways(), select_all());
+        roots.classes.run(tasks, api, ingress_classes(), select_all());
+        roots.ingresses.run(tasks, api, ingresses(), select_all());
         tokio::join!(
             roots.classes.wait_for_sync(),
             roots.ingresses.wait_for_sync(),
@@ -271,9 +272,9 @@ impl PlanUpdater {
             }
             _ => None,
         });
-        let all = Selection::default;
-        services.run(tasks, &self.api, known::services(), all());
-        slices.run(tasks, &self.api, endpoint_slices(), all());
+        let select_all = Selection::default;
+        services.run(tasks, &self.api, known::services(), select_all());
+        slices.run(tasks, &self.api, endpoint_slices(), select_all());
         let namespaces = Informer::<NamespaceView>::default();
         track(&namespaces, changes, |e| {
             let is_same = |old: &NamespaceView, new: &NamespaceView| {
@@ -282,21 +283,21 @@ impl PlanUpdater {
             let is_unchanged = matches!(e, Event::Updated { old, new } if is_same(old, new));
             (!is_unchanged).then_some(Change::Namespaces)
         });
-        namespaces.run(tasks, &self.api, known::namespaces(), all());
+        namespaces.run(tasks, &self.api, known::namespaces(), select_all());
         let grants = Informer::<ReferenceGrantView>::default();
         track(&grants, changes, |_| Some(Change::Gateways));
-        grants.run(tasks, &self.api, gateway_api::reference_grants(), all());
+        grants.run(tasks, &self.api, gateway_api::reference_grants(), select_all());
         let tls_policies = Informer::<BackendTlsPolicyView>::default();
         track(&tls_policies, changes, |_| Some(Change::TlsPolicies));
         let resource = gateway_api::backend_tls_policies();
-        tls_policies.run(tasks, &self.api, resource, all());
+        tls_policies.run(tasks, &self.api, resource, select_all());
         let routes = RouteKind::ALL.map(|kind| {
             let informer = Informer::<RouteView>::default();
             track(&informer, changes, move |e| {
                 let name = ObjectName::of(&e.object().metadata);
                 Some(Change::Route((kind, name)))
             });
-            informer.run(tasks, &self.api, gateway_api::route_resource(kind), all());
+            informer.run(tasks, &self.api, gateway_api::route_resource(kind), select_all());
             (kind, informer)
         });
         tokio::join!(
@@ -345,10 +346,10 @@ impl PlanUpdater {
         loop {
             pending.extend(changes.take().0);
             let mut is_changed = plan.update(&pending, &cluster, self.clock.now());
-            let mut read = cluster.secrets.follow(&plan.secrets()).await;
-            read.extend(cluster.config_maps.follow(plan.config_maps()).await);
-            if !read.is_empty() {
-                is_changed |= plan.update(&read, &cluster, self.clock.now());
+            let mut newly_read = cluster.secrets.follow(&plan.secrets()).await;
+            newly_read.extend(cluster.config_maps.follow(plan.config_maps()).await);
+            if !newly_read.is_empty() {
+                is_changed |= plan.update(&newly_read, &cluster, self.clock.now());
             }
             let update = PlanUpdate {
                 plan: &plan,

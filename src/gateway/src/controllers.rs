@@ -42,15 +42,16 @@ impl GatewayControllers {
         tasks: &Tasks,
     ) -> Result<GatewayControllers, kontiki_pki::Error> {
         definitions::start(api, tasks);
-        ingress_class::start(api, true, tasks);
+        let is_served = true;
+        ingress_class::start(api, is_served, tasks);
         gateway_class::start(api, clock, tasks);
         let nodes = Informer::<NodeView>::default();
         ingress_status::start(api, &nodes, [http_port, https_port], tasks);
         let changes: Arc<ChangeTracker<Change>> = Arc::default();
-        let changed = changes.clone();
+        let tracker = changes.clone();
         nodes.add_event_handler(move |e| {
             if !matches!(e, Event::Updated { old, new } if old.gateway_addresses() == new.gateway_addresses()) {
-                changed.add(Change::Nodes);
+                tracker.add(Change::Nodes);
             }
         });
         nodes.run(tasks, api, known::nodes(), Selection::default());
@@ -80,7 +81,7 @@ impl GatewayControllers {
                 },
             };
             async move {
-                let _ends = watches.token().clone().drop_guard();
+                let _cancel_on_drop = watches.token().clone().drop_guard();
                 tokio::select! {
                     () = watches.token().cancelled() => {}
                     () = updater.run(observer) => {}
@@ -93,8 +94,10 @@ impl GatewayControllers {
     /// Starts the cleanup controllers for a disabled gateway: they unset its IngressClass as the default, and remove the addresses of its
     /// Ingresses.
     pub fn start_cleanup(api: &Arc<dyn Api>, tasks: &Tasks) {
-        ingress_class::start(api, false, tasks);
+        let is_served = false;
+        ingress_class::start(api, is_served, tasks);
         let nodes = Informer::<NodeView>::default();
+        // No node serves port 0, so the Ingresses lose their addresses.
         ingress_status::start(api, &nodes, [0, 0], tasks);
         nodes.run(tasks, api, known::nodes(), Selection::default());
     }

@@ -80,7 +80,7 @@ impl Gateway {
                 refused: BTreeSet::new(),
             };
             async move {
-                let _ends = watches.token().clone().drop_guard();
+                let _cancel_on_drop = watches.token().clone().drop_guard();
                 tokio::select! {
                     () = watches.token().cancelled() => {}
                     () = updater.run(observer) => {}
@@ -135,10 +135,10 @@ impl PlanObserver for NodeObserver {
 impl NodeGateway {
     fn report_refused(&self, port: u16) {
         tracing::warn!(port, "a gateway port is in use by another process");
-        let about = ObjectRef::node(&self.node_name);
+        let node_ref = ObjectRef::node(&self.node_name);
         let message =
             format!("the gateway cannot listen on port {port}, which is in use by another process");
-        self.events.warning(about, "GatewayPortInUse", message);
+        self.events.warning(node_ref, "GatewayPortInUse", message);
     }
 }
 

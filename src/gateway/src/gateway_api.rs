@@ -54,6 +54,7 @@ pub fn reference_grants() -> &'static Resource {
     resource("v1beta1", "referencegrants", "ReferenceGrant", true)
 }
 
+/// A resource of the Gateway API. The last argument is false for cluster-scoped resources.
 fn resource(
     version: &'static str,
     plural: &'static str,

@@ -191,11 +191,11 @@ impl Translation<'_> {
             let certificate = self.certificate(&name);
             let mut entries = self.ingress.spec.tls.iter();
             let has_tls = entries.any(|tls| names_host(tls, &name));
-            let all = self.plan.hosts.entry(name).or_default();
-            all.routes.extend(host.routes.iter().cloned());
-            all.fallback = all.fallback.take().or_else(|| host.fallback.clone());
-            all.certificate = certificate;
-            all.has_tls = has_tls;
+            let merged = self.plan.hosts.entry(name).or_default();
+            merged.routes.extend(host.routes.iter().cloned());
+            merged.fallback = merged.fallback.take().or_else(|| host.fallback.clone());
+            merged.certificate = certificate;
+            merged.has_tls = has_tls;
         }
     }
 
@@ -308,8 +308,8 @@ impl Translation<'_> {
                     ..HeaderChanges::default()
                 })
             };
-            let all = [cors.headers.clone(), cors.preflight_headers].concat();
-            let answer = vec![changes(all), Filter::Respond(204)];
+            let all_headers = [cors.headers.clone(), cors.preflight_headers].concat();
+            let answer = vec![changes(all_headers), Filter::Respond(204)];
             out.push(self.route(matches, answer, Vec::new()));
             filters.push(changes(cors.headers));
         }
@@ -413,6 +413,6 @@ fn covers(wildcard: &str, hostname: &str) -> bool {
 
 /// Whether the name is a hostname, a wildcard, or empty for all.
 fn is_hostname(name: &str) -> bool {
-    let plain = name.strip_prefix("*.").unwrap_or(name);
-    name.is_empty() || kontiki_api::names::dns1123_subdomain(plain).is_empty()
+    let domain = name.strip_prefix("*.").unwrap_or(name);
+    name.is_empty() || kontiki_api::names::dns1123_subdomain(domain).is_empty()
 }

@@ -148,10 +148,10 @@ impl GatewayPlan {
             out.extend(backend.check(service.as_deref()).err());
         }
         let host_conflicts = plan.hosts.keys().filter_map(|h| self.host_problems.get(h));
-        let own = host_conflicts
+        let conflicts = host_conflicts
             .flatten()
             .filter(|(object, _)| object == name);
-        out.extend(own.map(|(_, problem)| problem.clone()));
+        out.extend(conflicts.map(|(_, problem)| problem.clone()));
         out.sort();
         out.dedup();
         out
@@ -326,16 +326,16 @@ impl GatewayPlan {
                 self.release_backend(backend);
             }
             for host in old.hosts.into_keys() {
-                if let Some(all) = self.by_host.get_mut(&host) {
-                    all.remove(name);
+                if let Some(ingress_names) = self.by_host.get_mut(&host) {
+                    ingress_names.remove(name);
                 }
                 hosts.insert(host);
             }
         }
         if let Some(new) = new {
             for host in new.hosts.keys() {
-                let all = self.by_host.entry(host.clone()).or_default();
-                all.insert(name.clone());
+                let ingress_names = self.by_host.entry(host.clone()).or_default();
+                ingress_names.insert(name.clone());
                 hosts.insert(host.clone());
             }
             self.ingresses.insert(name.clone(), new);
@@ -378,6 +378,7 @@ impl GatewayPlan {
 
     /// Resolves the backends of a Service again. Returns whether one has changed.
     fn resolve_backends(&mut self, service: &ObjectName, objects: &dyn Objects) -> bool {
+        // The smallest key that a backend of this Service can have.
         let first = BackendRef {
             service: service.clone(),
             port: PortRef::Number(0),
@@ -386,9 +387,9 @@ impl GatewayPlan {
             cookie: None,
         };
         let from = self.backends.range(first..).map(|(backend, _)| backend);
-        let own = from.take_while(|b| b.service == *service);
-        let own: Vec<BackendRef> = own.cloned().collect();
-        let changed = own.iter().map(|b| self.resolve_backend(b, objects));
+        let of_service = from.take_while(|b| b.service == *service);
+        let of_service: Vec<BackendRef> = of_service.cloned().collect();
+        let changed = of_service.iter().map(|b| self.resolve_backend(b, objects));
         changed.fold(false, |any, is_changed| any | is_changed)
     }
 
@@ -414,11 +415,11 @@ impl GatewayPlan {
         };
         let ingress_hosts = ingress::virtual_hosts(&parts, &for_all, self.options.https_port);
         let has_parts = !parts.is_empty();
-        let is_of_ingresses = has_parts || (host.is_empty() && !self.ingresses.is_empty());
+        let serves_ingresses = has_parts || (host.is_empty() && !self.ingresses.is_empty());
         let mut problems = ingress_hosts.problems;
         let has_certificate = ingress_hosts.certificate.is_some();
         let mut ports: BTreeMap<u16, VirtualHostParts> = BTreeMap::new();
-        if is_of_ingresses {
+        if serves_ingresses {
             let certificate = ingress_hosts.certificate;
             let default = || self.options.default_certificate.clone();
             let certificate = certificate.or_else(|| host.is_empty().then(default));
@@ -441,18 +442,18 @@ impl GatewayPlan {
                 *wider = found.wildcard_routes;
             }
         }
-        let mut known: BTreeSet<u16> = self.config.listeners.keys().copied().collect();
-        known.extend([self.options.http_port, self.options.https_port]);
-        for port in known.into_iter().filter(|port| !ports.contains_key(port)) {
+        let mut known_ports: BTreeSet<u16> = self.config.listeners.keys().copied().collect();
+        known_ports.extend([self.options.http_port, self.options.https_port]);
+        for port in known_ports.into_iter().filter(|port| !ports.contains_key(port)) {
             let hostname = host.to_owned();
             self.config.hosts.remove(&HostKey { port, hostname });
         }
         for (port, (tls, routes, wider)) in ports {
             let (mut routes, conflicts) = ordered(routes);
-            let own = conflicts
+            let ingress_conflicts = conflicts
                 .into_iter()
                 .filter(|c| c.source.starts_with("Ingress "));
-            problems.extend(own.map(|c| {
+            problems.extend(ingress_conflicts.map(|c| {
                 let message = format!(
                     "path {} of host {host:?} is taken by {}, which is older",
                     c.path, c.shadowed_by

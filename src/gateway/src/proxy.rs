@@ -218,8 +218,8 @@ impl Proxy {
     pub async fn drain(&self) {
         self.shared.is_draining.store(true, Ordering::Relaxed);
         self.shared.draining.cancel();
-        let all = u32::try_from(CONNECTIONS_MAX).expect("it is far smaller");
+        let all_slots = u32::try_from(CONNECTIONS_MAX).expect("it is far smaller");
         // A timeout also completes the drain.
-        let _ = tokio::time::timeout(DRAIN_TIMEOUT, self.shared.slots.acquire_many(all)).await;
+        let _ = tokio::time::timeout(DRAIN_TIMEOUT, self.shared.slots.acquire_many(all_slots)).await;
     }
 }

@@ -261,12 +261,12 @@ impl Supervisor {
             .collect();
         let mut changes = ListenerChanges::default();
         for (port, protocol) in listeners {
-            let known = self.sockets.get(port);
-            if known.is_some() && old.get(port) == Some(protocol) {
+            let bound = self.sockets.get(port);
+            if bound.is_some() && old.get(port) == Some(protocol) {
                 continue;
             }
             // The same TCP socket can serve any TCP-based protocol.
-            let same = known
+            let reusable = bound
                 .filter(|_| is_udp(old.get(port)) == is_udp(Some(protocol)))
                 .cloned();
             let inherited = &mut self.inherited;
@@ -274,7 +274,7 @@ impl Supervisor {
                 Some(socket) => Ok(Arc::new(socket)),
                 None => sockets::bind(*port, *protocol).map(Arc::new),
             };
-            match same.map_or_else(bind, Ok) {
+            match reusable.map_or_else(bind, Ok) {
                 Ok(socket) => {
                     self.sockets.insert(*port, socket.clone());
                     let change = Change::Listen {

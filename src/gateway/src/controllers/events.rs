@@ -36,14 +36,14 @@ impl ProblemEventReporter {
             if problems.is_empty() {
                 continue;
             }
-            let known = self.reported.get(name).map(Vec::as_slice);
-            let known = known.unwrap_or_default();
+            let reported = self.reported.get(name).map(Vec::as_slice);
+            let reported = reported.unwrap_or_default();
             if let Some(ingress) = objects.ingress(name) {
-                let about = ObjectRef::new(ingresses(), &ingress.metadata);
-                for problem in problems.iter().filter(|p| !known.contains(p)) {
+                let object_ref = ObjectRef::new(ingresses(), &ingress.metadata);
+                for problem in problems.iter().filter(|p| !reported.contains(p)) {
                     let message = problem.message.clone();
                     self.recorder
-                        .warning(about.clone(), problem.reason, message);
+                        .warning(object_ref.clone(), problem.reason, message);
                 }
             }
             current.insert(name.clone(), problems);
@@ -65,9 +65,9 @@ impl ProblemEventReporter {
         for (name, message) in current.difference(&self.reported_certificates) {
             let mut all = objects.gateways().into_iter();
             if let Some(gateway) = all.find(|g| ObjectName::of(&g.metadata) == *name) {
-                let about = ObjectRef::new(gateways(), &gateway.metadata);
+                let object_ref = ObjectRef::new(gateways(), &gateway.metadata);
                 self.recorder
-                    .warning(about, "InvalidCertificate", message.clone());
+                    .warning(object_ref, "InvalidCertificate", message.clone());
             }
         }
         self.reported_certificates = current;

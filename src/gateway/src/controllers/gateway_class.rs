@@ -54,15 +54,15 @@ impl Reconciler<String> for ClassController {
             return Ok(Action::AwaitChange);
         };
         let meta = &class.metadata;
-        let present = class.status.get("conditions").and_then(Value::as_array);
-        let present = present.map(Vec::as_slice).unwrap_or_default();
+        let current = class.status.get("conditions").and_then(Value::as_array);
+        let current = current.map(Vec::as_slice).unwrap_or_default();
         let accepted = Condition::new_true("Accepted", "Accepted");
-        let accepted = accepted.write(present, meta.generation, self.clock.now());
-        if present.contains(&accepted) {
+        let accepted = accepted.write(current, meta.generation, self.clock.now());
+        if current.contains(&accepted) {
             return Ok(Action::AwaitChange);
         }
         // Other controllers may own conditions of other types.
-        let others = present.iter().filter(|c| text(c, &["type"]) != "Accepted");
+        let others = current.iter().filter(|c| text(c, &["type"]) != "Accepted");
         let conditions: Vec<Value> = others.cloned().chain([accepted]).collect();
         let metadata = json!({"uid": meta.uid, "resourceVersion": meta.resource_version});
         let patch = json!({"metadata": metadata, "status": {"conditions": conditions}});

@@ -83,8 +83,8 @@ impl GatewayStatus {
         }
         let metadata = json!({"uid": meta.uid, "resourceVersion": meta.resource_version});
         let patch = json!({"metadata": metadata, "status": status});
-        let at = (meta.namespace.as_str(), meta.name.as_str());
-        let written = self.client.patch(r, at, "status", PatchKind::Merge, &patch);
+        let object_key = (meta.namespace.as_str(), meta.name.as_str());
+        let written = self.client.patch(r, object_key, "status", PatchKind::Merge, &patch);
         if let Err(e) = written.await {
             tracing::debug!(
                 resource = r.plural,
@@ -125,24 +125,24 @@ fn policy_status(
             let message = failed.message.clone();
             conditions[0] = Condition::new_false("Accepted", "NoValidCACertificate", message);
         }
-        let at = usize::from(failed.kind == "ResolvedRefs");
-        conditions[at] = failed;
+        let index = usize::from(failed.kind == "ResolvedRefs");
+        conditions[index] = failed;
     }
-    let present = policy.status.get("ancestors").and_then(Value::as_array);
-    let present = present.map(Vec::as_slice).unwrap_or_default();
+    let current = policy.status.get("ancestors").and_then(Value::as_array);
+    let current = current.map(Vec::as_slice).unwrap_or_default();
     let is_own = |a: &&Value| a["controllerName"] == CONTROLLER;
-    let others = present.iter().filter(|a| !is_own(a)).cloned();
-    let own = gateways.into_iter().map(|gateway| {
+    let others = current.iter().filter(|a| !is_own(a)).cloned();
+    let own_entries = gateways.into_iter().map(|gateway| {
         let (namespace, name) = (&gateway.namespace, &gateway.name);
         let ancestor =
             json!({"group": GROUP, "kind": "Gateway", "namespace": namespace, "name": name});
-        let mut old = present.iter().filter(is_own);
+        let mut old = current.iter().filter(is_own);
         let old = old.find(|a| a["ancestorRef"] == ancestor);
         let old = old.map(conditions_of).unwrap_or_default();
         let conditions = write_all(&conditions, old, policy.metadata.generation, now);
         json!({"ancestorRef": ancestor, "controllerName": CONTROLLER, "conditions": conditions})
     });
-    json!({"ancestors": others.chain(own).take(ANCESTORS_MAX).collect::<Vec<_>>()})
+    json!({"ancestors": others.chain(own_entries).take(ANCESTORS_MAX).collect::<Vec<_>>()})
 }
 
 /// The message that explains why no node serves all ports of a Gateway.
@@ -207,12 +207,12 @@ fn gateway_status(
         let kinds: Vec<Value> = kinds
             .map(|k| json!({"group": GROUP, "kind": k.name()}))
             .collect();
-        let at = (name.clone(), listener.name.clone());
+        let listener_key = (name.clone(), listener.name.clone());
         let routes = plan.gateways().routes().values();
         json!({
             "name": listener.name,
             "supportedKinds": kinds,
-            "attachedRoutes": routes.filter(|r| r.listeners.contains(&at)).count(),
+            "attachedRoutes": routes.filter(|r| r.listeners.contains(&listener_key)).count(),
             "conditions": write_all(&listener.conditions, old, generation, now),
         })
     });

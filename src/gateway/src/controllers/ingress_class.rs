@@ -46,15 +46,16 @@ enum ClassWrite {
     Patch(Value),
 }
 
-/// Decides the next write. An administrator's `false` is kept. A missing annotation means that the class deferred to another default.
+/// Decides the next write. If an administrator has set the default-class annotation to `false`, it is kept. A missing annotation means that
+/// the class deferred to another default.
 fn plan(classes: &[Arc<IngressClassView>], is_served: bool) -> Option<ClassWrite> {
     let mut others = classes.iter().filter(|c| c.metadata.name != CLASS);
-    let gives_way = !is_served || others.any(|c| is_default(c));
-    let Some(own) = classes.iter().find(|c| c.metadata.name == CLASS) else {
+    let must_not_be_default = !is_served || others.any(|c| is_default(c));
+    let Some(own_class) = classes.iter().find(|c| c.metadata.name == CLASS) else {
         if !is_served {
             return None;
         }
-        let is_default = (!gives_way).then_some("true");
+        let is_default = (!must_not_be_default).then_some("true");
         let annotations = is_default.map(|v| json!({DEFAULT_CLASS_ANNOTATION: v}));
         return Some(ClassWrite::Create(json!({
             "apiVersion": "networking.k8s.io/v1",
@@ -63,18 +64,18 @@ fn plan(classes: &[Arc<IngressClassView>], is_served: bool) -> Option<ClassWrite
             "spec": {"controller": CONTROLLER},
         })));
     };
-    if own.spec.controller != CONTROLLER {
+    if own_class.spec.controller != CONTROLLER {
         return None;
     }
-    let present = own.metadata.annotations.get(DEFAULT_CLASS_ANNOTATION);
-    let wanted = match (present.map(String::as_str), gives_way) {
+    let current = own_class.metadata.annotations.get(DEFAULT_CLASS_ANNOTATION);
+    let wanted = match (current.map(String::as_str), must_not_be_default) {
         (Some("true"), true) => None,
         (None, false) => Some("true"),
         _ => return None,
     };
     let annotations = json!({DEFAULT_CLASS_ANNOTATION: wanted});
     let metadata =
-        json!({"resourceVersion": own.metadata.resource_version, "annotations": annotations});
+        json!({"resourceVersion": own_class.metadata.resource_version, "annotations": annotations});
     Some(ClassWrite::Patch(json!({"metadata": metadata})))
 }
 

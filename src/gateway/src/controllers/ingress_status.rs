@@ -38,17 +38,17 @@ pub(super) fn start(
     tasks: &Tasks,
 ) {
     let queue: WorkQueue<ObjectName> = WorkQueue::default();
-    let all = Informer::<IngressView>::default();
+    let informer = Informer::<IngressView>::default();
     let q = queue.clone();
-    all.add_event_handler(move |e| {
+    informer.add_event_handler(move |e| {
         if !matches!(e, Event::Deleted(_)) {
             q.add(ObjectName::of(&e.object().metadata));
         }
     });
     let enqueue_all = {
-        let (q, all) = (queue.clone(), all.clone());
+        let (q, informer) = (queue.clone(), informer.clone());
         move || {
-            for ingress in all.list() {
+            for ingress in informer.list() {
                 q.add(ObjectName::of(&ingress.metadata));
             }
         }
@@ -61,11 +61,11 @@ pub(super) fn start(
             enqueue_all();
         }
     });
-    all.run(tasks, api, ingresses(), Selection::default());
+    informer.run(tasks, api, ingresses(), Selection::default());
     classes.run(tasks, api, ingress_classes(), Selection::default());
     let controller = StatusController {
         classes,
-        ingresses: all,
+        ingresses: informer,
         nodes: nodes.clone(),
         ports,
         client: Client::new(api.clone(), COMPONENT),
@@ -116,8 +116,8 @@ impl Reconciler<ObjectName> for StatusController {
             return Ok(Action::AwaitChange);
         }
         let wanted = load_balancer(&self.nodes.list(), self.ports);
-        let present = &ingress.status.load_balancer;
-        if present.get("ingress") == wanted.get("ingress") {
+        let current = &ingress.status.load_balancer;
+        if current.get("ingress") == wanted.get("ingress") {
             return Ok(Action::AwaitChange);
         }
         // A merge patch with `null` removes the addresses.
@@ -125,9 +125,9 @@ impl Reconciler<ObjectName> for StatusController {
             "metadata": {"uid": metadata.uid, "resourceVersion": metadata.resource_version},
             "status": {"loadBalancer": {"ingress": wanted.get("ingress")}},
         });
-        let at = (metadata.namespace.as_str(), metadata.name.as_str());
+        let ingress_key = (metadata.namespace.as_str(), metadata.name.as_str());
         let (r, kind) = (ingresses(), PatchKind::Merge);
-        match self.client.patch(r, at, "status", kind, &patch).await {
+        match self.client.patch(r, ingress_key, "status", kind, &patch).await {
             Ok(written) => self.ingresses.observe_write(&written),
             Err(e) if e.is_not_found() => {}
             Err(e) => return Err(e),

@@ -36,10 +36,10 @@ pub fn settings(
     let found = policies.iter().filter_map(|policy| {
         let mut targets = policy.spec.target_refs.iter().filter(targets_backend);
         // A policy for the port takes precedence over a policy for the whole Service; then the older policy wins.
-        let is_wide = targets.next()?.section_name.is_none();
+        let is_for_all_ports = targets.next()?.section_name.is_none();
         let metadata = &policy.metadata;
         Some((
-            (is_wide, &metadata.creation_timestamp, &metadata.name),
+            (is_for_all_ports, &metadata.creation_timestamp, &metadata.name),
             policy,
         ))
     });
@@ -67,19 +67,19 @@ pub fn config_maps(policies: &[Arc<BackendTlsPolicyView>]) -> BTreeSet<ObjectNam
 /// The policy is not valid; the error is the false condition for its status.
 pub fn read(policy: &BackendTlsPolicyView, objects: &dyn Objects) -> Result<BackendTls, Condition> {
     let validation = &policy.spec.validation;
-    let no = |reason, message: String| Err(Condition::new_false("ResolvedRefs", reason, message));
+    let unresolved = |reason, message: String| Err(Condition::new_false("ResolvedRefs", reason, message));
     let mut ca_pem = String::new();
     for reference in &validation.ca_certificate_refs {
         let kind = reference.kind.as_deref().unwrap_or_default();
         if kind != "ConfigMap" {
-            return no(
+            return unresolved(
                 "InvalidKind",
                 format!("{kind} {} is no ConfigMap", reference.name),
             );
         }
         let name = ObjectName::new(&policy.metadata.namespace, &reference.name);
         let ReferencedObjectState::Found(found) = objects.config_map(&name) else {
-            return no(
+            return unresolved(
                 "InvalidCACertificateRef",
                 format!("ConfigMap {name} does not exist"),
             );
@@ -91,7 +91,7 @@ pub fn read(policy: &BackendTlsPolicyView, objects: &dyn Objects) -> Result<Back
             .unwrap_or_default();
         if CertificateDer::from_pem_slice(pem.as_bytes()).is_err() {
             let message = format!("ConfigMap {name} has no PEM certificate in {CA_KEY}");
-            return no("InvalidCACertificateRef", message);
+            return unresolved("InvalidCACertificateRef", message);
         }
         ca_pem.push_str(pem);
         ca_pem.push('\n');

@@ -123,12 +123,12 @@ impl Listeners {
         now: Timestamp,
     ) -> Listeners {
         let classes = objects.gateway_classes();
-        let own = classes
+        let served_classes = classes
             .iter()
             .filter(|c| c.spec.controller_name == CONTROLLER);
-        let own: BTreeSet<&str> = own.map(|c| c.metadata.name.as_str()).collect();
+        let served_classes: BTreeSet<&str> = served_classes.map(|c| c.metadata.name.as_str()).collect();
         let mut gateways = objects.gateways();
-        gateways.retain(|g| own.contains(g.spec.gateway_class_name.as_str()));
+        gateways.retain(|g| served_classes.contains(g.spec.gateway_class_name.as_str()));
         let age = |g: &Arc<GatewayView>| {
             let created = g.metadata.creation_timestamp.clone();
             (created, ObjectName::of(&g.metadata))
@@ -310,8 +310,8 @@ fn route_kinds(
     }
     let (mut kinds, mut invalid) = (Vec::new(), None);
     for wanted in &view.allowed_routes.kinds {
-        let is_own = wanted.group.as_deref().unwrap_or(GROUP) == GROUP;
-        let found = supported.iter().find(|k| is_own && k.name() == wanted.kind);
+        let is_gateway_api = wanted.group.as_deref().unwrap_or(GROUP) == GROUP;
+        let found = supported.iter().find(|k| is_gateway_api && k.name() == wanted.kind);
         match found {
             Some(kind) => kinds.push(*kind),
             None => invalid = Some(wanted.kind.clone()),

@@ -64,41 +64,41 @@ pub fn attach(
     objects: &dyn Objects,
 ) -> RoutePlan {
     let name = ObjectName::of(&view.metadata);
-    let mut out = RoutePlan {
+    let mut plan = RoutePlan {
         created: view.metadata.creation_timestamp.clone().unwrap_or_default(),
         ..RoutePlan::default()
     };
     let mut parents = Vec::new();
-    for written in &view.spec.parent_refs {
-        let Ok(reference) = Reference::deserialize(written) else {
+    for raw_parent in &view.spec.parent_refs {
+        let Ok(reference) = Reference::deserialize(raw_parent) else {
             continue;
         };
         if let Some(gateway) = gateway_of(&reference, &name, listeners) {
-            parents.push((written, reference, gateway));
+            parents.push((raw_parent, reference, gateway));
         }
     }
     if parents.is_empty() {
-        return out;
+        return plan;
     }
     let mut rules = Rules::new(kind, &name, objects);
     match kind {
-        RouteKind::Http | RouteKind::Grpc => out.http = rules.http(view),
-        RouteKind::Tls | RouteKind::Tcp | RouteKind::Udp => out.stream = rules.stream(view),
+        RouteKind::Http | RouteKind::Grpc => plan.http = rules.http(view),
+        RouteKind::Tls | RouteKind::Tcp | RouteKind::Udp => plan.stream = rules.stream(view),
     }
-    for (written, reference, gateway) in parents {
+    for (raw_parent, reference, gateway) in parents {
         let accepted = match rules.refused.clone() {
             Some(refused) => Err(refused),
-            None => out.attach_to(kind, view, &reference, &gateway, listeners, objects),
+            None => plan.attach_to(kind, view, &reference, &gateway, listeners, objects),
         };
         let accepted = accepted.err();
         let accepted = accepted.unwrap_or_else(|| Condition::new_true("Accepted", "Accepted"));
-        out.parents.push(ParentStatus {
-            parent: written.clone(),
+        plan.parents.push(ParentStatus {
+            parent: raw_parent.clone(),
             conditions: vec![accepted, rules.resolved.clone()],
         });
     }
-    out.backends = rules.backends;
-    out
+    plan.backends = rules.backends;
+    plan
 }
 
 /// The Gateway of a parent reference, if the nodes serve it.
@@ -126,7 +126,7 @@ impl RoutePlan {
         listeners: &Listeners,
         objects: &dyn Objects,
     ) -> Result<(), Condition> {
-        let no = |reason, message: &str| Err(Condition::new_false("Accepted", reason, message));
+        let refuse = |reason, message: &str| Err(Condition::new_false("Accepted", reason, message));
         let mut found: Vec<&Listener> = listeners.all.iter().collect();
         found.retain(|l| {
             l.gateway == *gateway
@@ -137,12 +137,12 @@ impl RoutePlan {
                 && reference.port.is_none_or(|port| l.port == port)
         });
         if found.is_empty() {
-            return no("NoMatchingParent", "the Gateway has no such listener");
+            return refuse("NoMatchingParent", "the Gateway has no such listener");
         }
         let namespace = &view.metadata.namespace;
         found.retain(|l| l.kinds.contains(&kind) && l.allows(namespace, objects));
         if found.is_empty() {
-            return no(
+            return refuse(
                 "NotAllowedByListeners",
                 "no listener allows this kind of route from this namespace",
             );
@@ -154,8 +154,8 @@ impl RoutePlan {
                 continue;
             }
             is_attached = true;
-            let at = (listener.gateway.clone(), listener.name.clone());
-            self.listeners.insert(at);
+            let listener_key = (listener.gateway.clone(), listener.name.clone());
+            self.listeners.insert(listener_key);
             if listener.is_usable() {
                 self.attachments
                     .extend(hostnames.into_iter().map(|hostname| Attachment {
@@ -168,7 +168,7 @@ impl RoutePlan {
         if is_attached {
             return Ok(());
         }
-        no(
+        refuse(
             "NoMatchingListenerHostname",
             "no listener hostname matches the route's hostnames",
         )
@@ -176,11 +176,11 @@ impl RoutePlan {
 
     /// Returns `status.parents`: the current entries of other controllers, followed by this controller's entries.
     pub fn status(&self, view: &RouteView, now: Timestamp) -> Vec<Value> {
-        let present = &view.status.parents;
+        let current = &view.status.parents;
         let is_own = |p: &&Value| text(p, &["controllerName"]) == CONTROLLER;
-        let others = present.iter().filter(|p| !is_own(p)).cloned();
-        let own = self.parents.iter().map(|parent| {
-            let old = present.iter().filter(is_own);
+        let others = current.iter().filter(|p| !is_own(p)).cloned();
+        let own_entries = self.parents.iter().map(|parent| {
+            let old = current.iter().filter(is_own);
             let mut old = old.filter(|p| p["parentRef"] == parent.parent);
             let old = old.next().and_then(|p| p["conditions"].as_array());
             let old = old.map(Vec::as_slice).unwrap_or_default();
@@ -190,7 +190,7 @@ impl RoutePlan {
                 "conditions": write_all(&parent.conditions, old, view.metadata.generation, now),
             })
         });
-        others.chain(own).collect()
+        others.chain(own_entries).collect()
     }
 }
 

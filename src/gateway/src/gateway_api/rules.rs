@@ -57,9 +57,9 @@ impl<'a> Rules<'a> {
         let mut out = Vec::new();
         for (i, rule) in view.spec.rules.iter().enumerate() {
             let route = self.rule(rule);
-            let all = [MatchView::default()];
+            let match_all = [MatchView::default()];
             let matches: &[MatchView] = if rule.matches.is_empty() {
-                &all
+                &match_all
             } else {
                 rule.matches.as_slice()
             };
@@ -161,7 +161,7 @@ impl<'a> Rules<'a> {
         reference: &Reference,
         cookie: Option<&str>,
     ) -> Result<String, Condition> {
-        let no = |reason, message: String| Condition::new_false("ResolvedRefs", reason, message);
+        let unresolved = |reason, message: String| Condition::new_false("ResolvedRefs", reason, message);
         let kind = reference.kind.as_deref().unwrap_or("Service");
         let group = reference.group.as_deref().unwrap_or_default();
         if (group, kind) != ("", "Service") {
@@ -169,7 +169,7 @@ impl<'a> Rules<'a> {
                 "{kind} {} is not a supported backend; only Services are",
                 reference.name
             );
-            return Err(no("InvalidKind", message));
+            return Err(unresolved("InvalidKind", message));
         }
         let namespace = reference.namespace.as_ref();
         let namespace = namespace.unwrap_or(&self.name.namespace);
@@ -177,11 +177,11 @@ impl<'a> Rules<'a> {
         let from = (self.kind.name(), self.name.namespace.as_str());
         if !may_refer(from, ("Service", &service), self.objects) {
             let message = format!("no ReferenceGrant allows Service {service}");
-            return Err(no("RefNotPermitted", message));
+            return Err(unresolved("RefNotPermitted", message));
         }
         let Some(port) = reference.port else {
             let message = format!("the reference to Service {service} has no port");
-            return Err(no("BackendNotFound", message));
+            return Err(unresolved("BackendNotFound", message));
         };
         let is_grpc = self.kind == RouteKind::Grpc;
         let backend = BackendRef {
@@ -200,7 +200,7 @@ impl<'a> Rules<'a> {
         let service = self.objects.service(&backend.service);
         match backend.check(service.as_deref()) {
             Ok(_) => Ok(backend.name()),
-            Err(problem) => Err(no("BackendNotFound", problem.message)),
+            Err(problem) => Err(unresolved("BackendNotFound", problem.message)),
         }
     }
 
@@ -259,6 +259,7 @@ impl<'a> Rules<'a> {
         Some(RequestMatch {
             path,
             method,
+            // `true`: these are headers, whose names are case-insensitive.
             headers: self.values(&view.headers, true)?,
             query: self.values(&view.query_params, false)?,
         })
@@ -273,9 +274,9 @@ impl<'a> Rules<'a> {
             Some("Exact") => Some(PathMatch::Exact(value)),
             Some("RegularExpression") => self.pattern(value).map(PathMatch::Regex),
             _ => {
-                let whole = value.trim_end_matches('/');
-                let whole = if whole.is_empty() { "/" } else { whole };
-                Some(PathMatch::Prefix(whole.to_owned()))
+                let prefix = value.trim_end_matches('/');
+                let prefix = if prefix.is_empty() { "/" } else { prefix };
+                Some(PathMatch::Prefix(prefix.to_owned()))
             }
         }
     }

@@ -81,9 +81,9 @@ impl GatewayState {
         }
         let old = self.routes.remove(id).unwrap_or_default();
         for Attachment { hostname, .. } in &old.attachments {
-            if let Some(all) = self.by_host.get_mut(hostname) {
-                all.remove(id);
-                if all.is_empty() {
+            if let Some(route_ids) = self.by_host.get_mut(hostname) {
+                route_ids.remove(id);
+                if route_ids.is_empty() {
                     self.by_host.remove(hostname);
                 }
             }
@@ -92,8 +92,8 @@ impl GatewayState {
         let backends = new.as_ref().map(|route| route.backends.clone());
         if let Some(new) = new {
             for Attachment { hostname, .. } in &new.attachments {
-                let all = self.by_host.entry(hostname.clone()).or_default();
-                all.insert(id.clone());
+                let route_ids = self.by_host.entry(hostname.clone()).or_default();
+                route_ids.insert(id.clone());
                 hosts.insert(hostname.clone());
             }
             self.routes.insert(id.clone(), new);
@@ -127,17 +127,17 @@ impl GatewayState {
         let attached = |name: &str| {
             let ids = self.by_host.get(name).into_iter().flatten();
             let found = ids.filter_map(|id| self.routes.get_key_value(id));
-            let at = Attachment {
+            let attachment = Attachment {
                 port,
                 listener: listener.hostname.clone(),
                 hostname: name.to_owned(),
             };
-            let mut found: Vec<_> = found.filter(|(_, r)| r.attachments.contains(&at)).collect();
+            let mut found: Vec<_> = found.filter(|(_, r)| r.attachments.contains(&attachment)).collect();
             found.sort_by_key(|(id, route)| (&route.created, *id));
             found
         };
-        let own = attached(hostname);
-        if own.is_empty() && listener.hostname != hostname {
+        let exact = attached(hostname);
+        if exact.is_empty() && listener.hostname != hostname {
             return None;
         }
         let http = |found: &[(&RouteId, &RoutePlan)]| -> Vec<RankedRoute> {
@@ -147,20 +147,21 @@ impl GatewayState {
         let wider = wider.map(|name| http(&attached(&name)));
         let tls = match listener.mode {
             Some(ListenerMode::TlsPassthrough) => {
-                let first = own.first().map(|(_, r)| r.stream.clone());
+                let first = exact.first().map(|(_, r)| r.stream.clone());
                 Some(TlsMode::Passthrough(first.unwrap_or_default()))
             }
             _ => listener.certificate.clone().map(TlsMode::Terminate),
         };
         Some(ListenerHost {
             tls,
-            routes: http(&own),
+            routes: http(&exact),
             wildcard_routes: wider.filter(|routes| !routes.is_empty()).collect(),
         })
     }
 
     /// The backends of each TCP and UDP port, which come from the oldest attached route.
     pub fn streams(&self) -> BTreeMap<u16, Vec<WeightedBackend>> {
+        // The keys are ordered by kind, and TCP and UDP are the last two kinds.
         let first = (RouteKind::Tcp, ObjectName::default());
         let mut routes: Vec<_> = self.routes.range(first..).collect();
         routes.sort_by_key(|(id, route)| (&route.created, *id));

@@ -61,16 +61,16 @@ impl Canary {
         });
         let total = self.weight_total.max(1);
         let weight = self.weight.min(total);
-        let share = |all: &[WeightedBackend], weight: u32| {
-            let all = all.iter().cloned();
-            all.map(|b| WeightedBackend { weight, ..b })
+        let share = |group: &[WeightedBackend], weight: u32| {
+            let group = group.iter().cloned();
+            group.map(|b| WeightedBackend { weight, ..b })
                 .collect::<Vec<_>>()
         };
-        let mut rest = main.clone();
+        let mut weighted = main.clone();
         if weight > 0 {
-            rest.backends = share(&main.backends, total - weight);
-            rest.backends.extend(share(backends, weight));
+            weighted.backends = share(&main.backends, total - weight);
+            weighted.backends.extend(share(backends, weight));
         }
-        selected.chain([rest]).collect()
+        selected.chain([weighted]).collect()
     }
 }

@@ -21,10 +21,10 @@ pub struct ServedClasses {
 impl ServedClasses {
     /// Selects the classes that this gateway serves.
     pub fn of(classes: &[Arc<IngressClassView>]) -> ServedClasses {
-        let own = classes.iter().filter(|c| c.spec.controller == CONTROLLER);
+        let served = classes.iter().filter(|c| c.spec.controller == CONTROLLER);
         ServedClasses {
-            names: own.clone().map(|c| c.metadata.name.clone()).collect(),
-            has_default: own.clone().any(|c| is_default(c)),
+            names: served.clone().map(|c| c.metadata.name.clone()).collect(),
+            has_default: served.clone().any(|c| is_default(c)),
         }
     }
 

@@ -79,8 +79,8 @@ fn fallback<'a>(
     parts: &[(&ObjectName, &'a IngressHost)],
     for_all: &[(&ObjectName, &'a IngressHost)],
 ) -> Option<&'a IngressRoute> {
-    let takes_all = |r: &&IngressRoute| r.ranked.route.matches == RequestMatch::default();
-    if mains.iter().any(takes_all) {
+    let matches_all = |r: &&IngressRoute| r.ranked.route.matches == RequestMatch::default();
+    if mains.iter().any(matches_all) {
         return None;
     }
     let mut all = parts.iter().chain(for_all);
@@ -88,9 +88,9 @@ fn fallback<'a>(
 }
 
 impl IngressVirtualHosts {
-    fn add(&mut self, from: &IngressRoute, route: HttpRoute, https_port: u16) {
-        let precedence = from.ranked.precedence.with_conditions(&route.matches);
-        let is_redirected = match from.https_redirect {
+    fn add(&mut self, ingress_route: &IngressRoute, route: HttpRoute, https_port: u16) {
+        let precedence = ingress_route.ranked.precedence.with_conditions(&route.matches);
+        let is_redirected = match ingress_route.https_redirect {
             HttpsRedirect::Never => false,
             // The redirect stays when the certificate expires, so that passwords are never sent in plain text.
             HttpsRedirect::WithCertificate => self.has_tls || self.certificate.is_some(),
@@ -99,14 +99,14 @@ impl IngressVirtualHosts {
         let (PathMatch::Exact(path) | PathMatch::Prefix(path) | PathMatch::Regex(path)) =
             &route.matches.path;
         let mut http = route.clone();
-        if from.https_redirect == HttpsRedirect::Always {
+        if ingress_route.https_redirect == HttpsRedirect::Always {
             // The client of a proxy that terminates TLS already uses HTTPS, so a redirect would loop.
             let mut forwarded = route.clone();
             let scheme = ValueMatch::Exact("https".into());
             let headers = &mut forwarded.matches.headers;
             headers.push((FORWARDED_SCHEME_HEADER.into(), scheme));
             self.http.push(RankedRoute {
-                precedence: from.ranked.precedence.with_conditions(&forwarded.matches),
+                precedence: ingress_route.ranked.precedence.with_conditions(&forwarded.matches),
                 route: forwarded,
             });
         }

@@ -29,9 +29,9 @@ pub(super) fn condition(path: &str, path_type: &str, settings: &Settings) -> Opt
     if path_type == "Exact" {
         return Some(PathMatch::Exact(path.to_owned()));
     }
-    let whole = path.trim_end_matches('/');
-    let whole = if whole.is_empty() { "/" } else { whole };
-    Some(PathMatch::Prefix(whole.to_owned()))
+    let prefix = path.trim_end_matches('/');
+    let prefix = if prefix.is_empty() { "/" } else { prefix };
+    Some(PathMatch::Prefix(prefix.to_owned()))
 }
 
 /// The rewrite for requests that match this path, if any.

@@ -112,6 +112,7 @@ pub struct Settings {
 
 /// Reads annotations, and records which of them were recognized.
 struct AnnotationReader<'a> {
+    /// The annotations that have not been read yet, by their names without the prefix.
     left: BTreeMap<&'a str, &'a str>,
     problems: Vec<Problem>,
 }
@@ -144,10 +145,10 @@ impl<'a> AnnotationReader<'a> {
 impl Settings {
     /// Parses the annotations of an Ingress. The problems list the annotations that have no effect.
     pub fn read(annotations: &BTreeMap<String, String>) -> (Settings, Vec<Problem>) {
-        let own = annotations.iter();
-        let own = own.filter_map(|(k, v)| Some((k.strip_prefix(PREFIX)?, v.as_str())));
+        let nginx_annotations = annotations.iter();
+        let nginx_annotations = nginx_annotations.filter_map(|(k, v)| Some((k.strip_prefix(PREFIX)?, v.as_str())));
         let mut r = AnnotationReader {
-            left: own.collect(),
+            left: nginx_annotations.collect(),
             problems: Vec::new(),
         };
         let (sources, is_denied) = sources(&mut r);
@@ -232,7 +233,7 @@ fn protocol(text: &str) -> Option<ProtocolChoice> {
 
 /// The allowed ranges, and whether they are invalid.
 fn sources(reader: &mut AnnotationReader<'_>) -> (Option<Vec<IpNet>>, bool) {
-    let mut all = None;
+    let mut allowed = None;
     for name in ["whitelist-source-range", "allowlist-source-range"] {
         let Some(text) = reader.take(name).filter(|t| !t.is_empty()) else {
             continue;
@@ -245,9 +246,9 @@ fn sources(reader: &mut AnnotationReader<'_>) -> (Option<Vec<IpNet>>, bool) {
             reader.invalid(name, text);
             return (None, true);
         };
-        all = Some(ranges);
+        allowed = Some(ranges);
     }
-    (all, false)
+    (allowed, false)
 }
 
 /// Whether there are restrictions that are not supported.
@@ -265,6 +266,7 @@ fn unsupported_restrictions(reader: &mut AnnotationReader<'_>) -> bool {
     is_denied
 }
 
+/// The settings of basic authentication, and whether they are invalid.
 fn auth(reader: &mut AnnotationReader<'_>) -> (Option<AuthSettings>, bool) {
     let kind = reader.take("auth-type");
     let secret = reader.take("auth-secret");
@@ -323,20 +325,20 @@ fn cors(reader: &mut AnnotationReader<'_>) -> Option<CorsSettings> {
         return None;
     }
     let header = |name: &str, value: &str| (name.to_owned(), value.to_owned());
-    let mut all = vec![header("access-control-allow-origin", origin)];
+    let mut response_headers = vec![header("access-control-allow-origin", origin)];
     // Browsers refuse credentials if the allowed origin is `*`.
     if credentials && origin != "*" {
-        all.push(header("access-control-allow-credentials", "true"));
+        response_headers.push(header("access-control-allow-credentials", "true"));
     }
     if let Some(exposed) = exposed {
-        all.push(header("access-control-expose-headers", exposed));
+        response_headers.push(header("access-control-expose-headers", exposed));
     }
     let methods = methods.unwrap_or("GET, PUT, POST, DELETE, PATCH, OPTIONS");
     let headers = headers.unwrap_or(
         "DNT,Keep-Alive,User-Agent,X-Requested-With,If-Modified-Since,Cache-Control,Content-Type,Range,Authorization",
     );
     Some(CorsSettings {
-        headers: all,
+        headers: response_headers,
         preflight_headers: vec![
             header("access-control-allow-methods", methods),
             header("access-control-allow-headers", headers),
@@ -393,9 +395,9 @@ fn redirect(reader: &mut AnnotationReader<'_>) -> Option<Redirect> {
         reader.parsed("temporal-redirect", url),
         reader.parsed("temporal-redirect-code", code).unwrap_or(302),
     );
-    let all = [temporal, permanent].into_iter();
-    let mut all = all.filter_map(|(to, status)| Some(Redirect { status, ..to? }));
-    all.next()
+    let redirects = [temporal, permanent].into_iter();
+    let mut redirects = redirects.filter_map(|(to, status)| Some(Redirect { status, ..to? }));
+    redirects.next()
 }
 
 /// Parses a redirect URL. If it ends with `$request_uri`, the path of the request is kept.

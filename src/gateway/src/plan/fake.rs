@@ -265,17 +265,17 @@ fn describe(route: &HttpRoute, path: &str) -> String {
     for filter in &route.filters {
         let text = match filter {
             Filter::Redirect(r) => {
-                let to = |p: &Option<String>| p.clone().unwrap_or_else(|| "*".into());
+                let target = |p: &Option<String>| p.clone().unwrap_or_else(|| "*".into());
                 let path = match &r.path {
                     Some(PathRewrite::Full(full)) => full.clone(),
                     _ => path.to_owned(),
                 };
-                return format!("{} {}://{}{path}", r.status, to(&r.scheme), to(&r.hostname));
+                return format!("{} {}://{}{path}", r.status, target(&r.scheme), target(&r.hostname));
             }
-            Filter::Rewrite { hostname, path: to } => {
+            Filter::Rewrite { hostname, path: target } => {
                 let hostname = hostname.iter().map(|h| format!("host={h} "));
                 let hostname: String = hostname.collect();
-                match (to, &route.matches.path) {
+                match (target, &route.matches.path) {
                     (Some(PathRewrite::Template(t)), PathMatch::Regex(pattern)) => {
                         let template = t.replace('$', "$$").replace("$$", "$");
                         let regex = Regex::new(&format!("^(?:{pattern})")).expect("it was checked");

@@ -145,7 +145,7 @@ impl EndpointSet {
         if !tried.contains(&best.address) && !best.is_avoided() {
             return Some(best.activate());
         }
-        let mut left: Vec<&Arc<Endpoint>> = self
+        let mut untried: Vec<&Arc<Endpoint>> = self
             .endpoints
             .iter()
             .filter(|e| !tried.contains(&e.address))
@@ -155,7 +155,7 @@ impl EndpointSet {
         if !healthy.is_empty() {
             left = healthy;
         }
-        let chosen = left.get(random.random_range(0..left.len().max(1)))?;
+        let chosen = untried.get(random.random_range(0..untried.len().max(1)))?;
         Some(chosen.activate())
     }
 
@@ -219,6 +219,7 @@ fn fnv1a(bytes: &[u8]) -> u64 {
 /// The weighted backends of a route, or of a stream.
 #[derive(Debug)]
 pub(crate) struct WeightedChoice<T> {
+    /// Each item with the sum of the weights up to and including its own.
     items: Vec<(u64, T)>,
     total: u64,
 }
@@ -243,10 +244,10 @@ impl<T> WeightedChoice<T> {
         if let [(_, only)] = &*self.items {
             return Some(only);
         }
-        let at = rand::rng().random_range(0..self.total.max(1));
+        let point = rand::rng().random_range(0..self.total.max(1));
         self.items
             .iter()
-            .find(|(end, _)| at < *end)
+            .find(|(end, _)| point < *end)
             .map(|(_, item)| item)
     }
 }

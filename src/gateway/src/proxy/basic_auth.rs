@@ -75,15 +75,15 @@ impl BasicAuth {
         if self.known.lock().contains(&key) {
             return true;
         }
-        let is_right = kontiki_base::compute(|| verify(password, hash));
-        if is_right {
+        let is_valid = kontiki_base::compute(|| verify(password, hash));
+        if is_valid {
             let mut known = self.known.lock();
             if known.len() >= KNOWN_PASSWORDS_MAX {
                 known.clear();
             }
             known.insert(key);
         }
-        is_right
+        is_valid
     }
 }
 

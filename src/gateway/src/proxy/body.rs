@@ -123,7 +123,7 @@ impl Body for RequestStream {
             && let Some(data) = frame.data_ref()
         {
             match this.allowed_bytes.checked_sub(data.len() as u64) {
-                Some(left) => this.allowed_bytes = left,
+                Some(remaining) => this.allowed_bytes = remaining,
                 None => return Poll::Ready(Some(Err(BodyError::TooLarge))),
             }
         }

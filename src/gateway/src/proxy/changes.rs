@@ -82,15 +82,15 @@ pub fn difference(old: &GatewayConfig, new: &GatewayConfig) -> Vec<Change> {
 fn changed<K: Ord, V: PartialEq>(
     old: &BTreeMap<K, V>,
     new: &BTreeMap<K, V>,
-    mut found: impl FnMut(&K, Option<&V>),
+    mut on_change: impl FnMut(&K, Option<&V>),
 ) {
     for (key, value) in new {
         if old.get(key) != Some(value) {
-            found(key, Some(value));
+            on_change(key, Some(value));
         }
     }
     for key in old.keys().filter(|key| !new.contains_key(key)) {
-        found(key, None);
+        on_change(key, None);
     }
 }
 

@@ -134,7 +134,8 @@ impl Http1Connection {
         connector: &Connector,
         address: SocketAddr,
     ) -> Result<Box<Http1Connection>, ConnectError> {
-        let stream = connector.connect(address, false).await?;
+        let with_http2 = false;
+        let stream = connector.connect(address, with_http2).await?;
         let mut builder = http1::Builder::new();
         builder
             .max_buf_size(BUFFER_BYTES_MAX)
@@ -255,8 +256,8 @@ impl Pool {
     ) -> Result<(Box<Http1Connection>, bool), ConnectError> {
         loop {
             // This is not in the loop condition, where the lock would be held for the whole iteration.
-            let unused = self.http1.lock().pop();
-            let Some(mut connection) = unused else {
+            let idle = self.http1.lock().pop();
+            let Some(mut connection) = idle else {
                 // Boxed, so that the state of a TLS handshake is not a part of the future of every request.
                 let opened = Box::pin(Http1Connection::open(connector, address)).await?;
                 return Ok((opened, false));
@@ -274,9 +275,9 @@ impl Pool {
             return;
         }
         connection.idle_since = Instant::now();
-        let mut unused = self.http1.lock();
-        if unused.len() < IDLE_CONNECTIONS_MAX {
-            unused.push(connection);
+        let mut idle = self.http1.lock();
+        if idle.len() < IDLE_CONNECTIONS_MAX {
+            idle.push(connection);
         }
     }
 
@@ -309,7 +310,8 @@ impl Pool {
         if let Some(stream) = self.open_stream() {
             return Ok(stream);
         }
-        let transport = connector.connect(address, true).await?;
+        let with_http2 = true;
+        let transport = connector.connect(address, with_http2).await?;
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())

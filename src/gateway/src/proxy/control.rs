@@ -50,13 +50,13 @@ pub(crate) fn send(
     let mut sent = 0;
     if let Some(socket) = socket {
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let mut beside = SendAncillaryBuffer::new(&mut space);
+        let mut ancillary = SendAncillaryBuffer::new(&mut space);
         let sockets = [socket.as_fd()];
-        beside.push(SendAncillaryMessage::ScmRights(&sockets));
+        ancillary.push(SendAncillaryMessage::ScmRights(&sockets));
         sent = sendmsg(
             connection,
             &[IoSlice::new(&line)],
-            &mut beside,
+            &mut ancillary,
             SendFlags::NOSIGNAL,
         )?;
     }
@@ -110,16 +110,16 @@ impl Receiver {
     }
 
     fn receive(&mut self) -> Result<usize> {
-        let known = self.read.len();
-        self.read.resize(known + READ_BYTES, 0);
+        let filled = self.read.len();
+        self.read.resize(filled + READ_BYTES, 0);
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
-        let mut beside = RecvAncillaryBuffer::new(&mut space);
+        let mut ancillary = RecvAncillaryBuffer::new(&mut space);
         let received = loop {
-            let mut parts = [IoSliceMut::new(&mut self.read[known..])];
+            let mut parts = [IoSliceMut::new(&mut self.read[filled..])];
             match recvmsg(
                 &self.connection,
                 &mut parts,
-                &mut beside,
+                &mut ancillary,
                 RecvFlags::CMSG_CLOEXEC,
             ) {
                 Err(rustix::io::Errno::INTR) => {}
@@ -127,9 +127,9 @@ impl Receiver {
             }
         };
         let count = received.as_ref().map_or(0, |r| r.bytes);
-        self.read.truncate(known + count);
+        self.read.truncate(filled + count);
         received?;
-        for message in beside.drain() {
+        for message in ancillary.drain() {
             if let RecvAncillaryMessage::ScmRights(sockets) = message {
                 self.sockets.extend(sockets);
             }

@@ -80,12 +80,12 @@ async fn open(
     let backend = shared.streams.read().get(&port)?.choose()?.clone();
     let active = backend.endpoints().choose(&[])?;
     let endpoint = active.0.address;
-    let own: SocketAddr = if endpoint.is_ipv4() {
+    let local_address: SocketAddr = if endpoint.is_ipv4() {
         ([0; 4], 0).into()
     } else {
         ([0_u16; 8], 0).into()
     };
-    let socket = Arc::new(UdpSocket::bind(own).await.ok()?);
+    let socket = Arc::new(UdpSocket::bind(local_address).await.ok()?);
     socket.connect(endpoint).await.ok()?;
     let session = Session {
         socket: socket.clone(),

@@ -239,12 +239,12 @@ fn rewritten(
 }
 
 fn location(redirect: &Redirect, request: &FilteredRequest<'_>, pattern: &PathPattern) -> String {
-    let own_scheme = if request.client.is_tls {
+    let request_scheme = if request.client.is_tls {
         "https"
     } else {
         "http"
     };
-    let scheme = redirect.scheme.as_deref().unwrap_or(own_scheme);
+    let scheme = redirect.scheme.as_deref().unwrap_or(request_scheme);
     let well_known = if scheme == "https" { 443 } else { 80 };
     let default_port = if redirect.scheme.is_some() {
         well_known

@@ -102,8 +102,8 @@ pub(crate) async fn respond(
         None => routed.forward(head, body, &mut record).await,
         Some(deadline) => {
             let forwarding = routed.forward(head, body, &mut record);
-            let in_time = tokio::time::timeout_at(deadline, forwarding).await;
-            in_time.unwrap_or_else(|_| Err(StatusCode::GATEWAY_TIMEOUT.into()))
+            let result = tokio::time::timeout_at(deadline, forwarding).await;
+            result.unwrap_or_else(|_| Err(StatusCode::GATEWAY_TIMEOUT.into()))
         }
     };
     let (mut head, body) = match forwarded {

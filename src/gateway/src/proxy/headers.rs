@@ -64,7 +64,7 @@ impl ClientHeaders {
         client: IpAddr,
     ) {
         let reported =
-            |name: HeaderName, own: &HeaderValue| headers.get(name).unwrap_or(own).clone();
+            |name: HeaderName, fallback: &HeaderValue| headers.get(name).unwrap_or(fallback).clone();
         let original = ClientHeaders {
             address: value(&client.to_string()),
             port: reported(FORWARDED_PORT, &self.port),

@@ -62,9 +62,9 @@ pub(crate) async fn accept(
     closed: CancellationToken,
 ) {
     let mut backoff = Backoff::new(ACCEPT_DELAY_INITIAL, ACCEPT_DELAY_MAX);
-    let mut late = 0;
-    while late < ACCEPTED_LATE_MAX {
-        late += usize::from(closed.is_cancelled());
+    let mut accepted_late = 0;
+    while accepted_late < ACCEPTED_LATE_MAX {
+        accepted_late += usize::from(closed.is_cancelled());
         let slot = tokio::select! {
             slot = shared.slots.clone().acquire_owned() => slot,
             () = closed.cancelled() => return,
@@ -140,7 +140,7 @@ async fn serve(
 
 async fn serve_plain(shared: Arc<Shared>, client: Arc<Client>, mut stream: TcpStream) {
     let mut read = BytesMut::with_capacity(FIRST_READ_BYTES);
-    let first = async {
+    let read_preface = async {
         // Bytes that differ from the preface belong to HTTP/1.1.
         while read.len() < HTTP2_PREFACE.len() && HTTP2_PREFACE.starts_with(&read) {
             if stream.read_buf(&mut read).await? == 0 {
@@ -149,7 +149,7 @@ async fn serve_plain(shared: Arc<Shared>, client: Arc<Client>, mut stream: TcpSt
         }
         Ok(())
     };
-    if !matches!(timeout(HEAD_TIMEOUT, first).await, Ok(Ok(()))) {
+    if !matches!(timeout(HEAD_TIMEOUT, read_preface).await, Ok(Ok(()))) {
         return;
     }
     let is_http2 = read.starts_with(HTTP2_PREFACE);
@@ -197,16 +197,16 @@ async fn serve_http(
     transport: Transport,
     is_http2: bool,
 ) {
-    let (all, connected) = (shared.clone(), client.clone());
+    let (proxy, peer) = (shared.clone(), client.clone());
     let activity = is_http2.then(Arc::<Activity>::default);
-    let counted = activity.clone();
+    let request_counter = activity.clone();
     let service = service_fn(move |request| {
-        let (all, connected) = (all.clone(), connected.clone());
-        let active = counted.as_ref().map(Activity::begin);
+        let (proxy, peer) = (proxy.clone(), peer.clone());
+        let active = request_counter.as_ref().map(Activity::begin);
         async move {
-            let mut response = respond(&all, &connected, request).await;
+            let mut response = respond(&proxy, &peer, request).await;
             response.body_mut().keep_active(active);
-            let is_last = !is_http2 && all.is_draining.load(Ordering::Relaxed);
+            let is_last = !is_http2 && proxy.is_draining.load(Ordering::Relaxed);
             if is_last && response.status() != StatusCode::SWITCHING_PROTOCOLS {
                 let close = HeaderValue::from_static("close");
                 response.headers_mut().insert(CONNECTION, close);

@@ -11,11 +11,11 @@ use crate::config::PathRewrite;
 /// bypass the filters of `/admin`. An escaped slash is kept, because rewritten paths need it.
 fn normalize(path: &str) -> Cow<'_, str> {
     let bytes = path.as_bytes();
-    let is_plain = bytes.iter().enumerate().all(|(i, b)| match b {
+    let is_normal = bytes.iter().enumerate().all(|(i, b)| match b {
         b'/' => !matches!(bytes.get(i + 1), Some(b'/' | b'.')),
         b => is_literal(*b),
     });
-    if is_plain && path.starts_with('/') {
+    if is_normal && path.starts_with('/') {
         return Cow::Borrowed(path);
     }
     let escaped = normalize_escapes(bytes);
@@ -87,9 +87,9 @@ fn normalize_escapes(bytes: &[u8]) -> String {
             is_escape = true;
             rest = after;
         }
-        let stays = matches!(decoded, b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~')
+        let is_unescaped = matches!(decoded, b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~')
             || (!is_escape && is_literal(decoded));
-        if stays {
+        if is_unescaped {
             text.push(decoded as char);
         } else {
             // Writing to a String does not fail.

@@ -200,20 +200,20 @@ impl PathIndex {
             .collect();
         sorted.sort_unstable();
         let mut nodes: Vec<PrefixNode> = Vec::new();
-        let mut open: Vec<usize> = Vec::new();
+        let mut ancestors: Vec<usize> = Vec::new();
         for (text, pattern) in sorted {
             if let Some(last) = nodes.last_mut().filter(|n| n.text == text) {
                 last.patterns.push(pattern);
                 continue;
             }
-            while open
+            while ancestors
                 .last()
                 .is_some_and(|i| !text.starts_with(&nodes[*i].text))
             {
-                open.pop();
+                ancestors.pop();
             }
-            let parent = open.last().copied();
-            open.push(nodes.len());
+            let parent = ancestors.last().copied();
+            ancestors.push(nodes.len());
             nodes.push(PrefixNode {
                 text,
                 parent,
@@ -234,11 +234,11 @@ impl PathIndex {
         };
         let mut first = None;
         // Every prefix of the path is either the last node that does not sort after the path, or an ancestor of that node.
-        let mut at = self
+        let mut node_index = self
             .nodes
             .partition_point(|n| n.text.as_str() <= path)
             .checked_sub(1);
-        while let Some(node) = at.map(|i| &self.nodes[i]) {
+        while let Some(node) = node_index.map(|i| &self.nodes[i]) {
             if path.starts_with(&node.text) {
                 let found = first;
                 let mut earlier = node
@@ -248,7 +248,7 @@ impl PathIndex {
                     .take_while(move |p| found.is_none_or(|f| *p < f));
                 first = earlier.find(|p| matches(*p)).or(found);
             }
-            at = node.parent;
+            node_index = node.parent;
         }
         first
     }

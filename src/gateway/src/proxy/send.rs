@@ -171,7 +171,7 @@ pub(crate) async fn send(
     let default_timeout = (!with_http2).then_some(RESPONSE_TIMEOUT);
     let timeout = policy.timeout.or(default_timeout);
     let mut next = endpoints.endpoint_for_cookie(&head.headers);
-    let named = next.as_ref().map(|active| active.0.address);
+    let cookie_endpoint = next.as_ref().map(|active| active.0.address);
     next = next.or_else(|| endpoints.choose(&[]));
     // An endpoint that does not respond may still have processed the request.
     let is_idempotent = head.method.is_idempotent();
@@ -179,7 +179,7 @@ pub(crate) async fn send(
     let outgoing = OutgoingRequest::new(head, body, host, with_http2, is_tls, needs_copy);
     let mut outgoing = outgoing.ok_or(StatusCode::BAD_REQUEST)?;
     let mut tried: Vec<SocketAddr> = Vec::new();
-    let (mut retries_left, mut unreached) = (policy.retries, 0);
+    let (mut retries_left, mut unreached_count) = (policy.retries, 0);
     loop {
         let Some(active) = next.take() else {
             return Err(StatusCode::SERVICE_UNAVAILABLE);
@@ -191,7 +191,7 @@ pub(crate) async fn send(
             Ok(mut received) => {
                 let status = received.response.status().as_u16();
                 if retries_left == 0 || !policy.statuses.contains(&status) || !outgoing.restore() {
-                    let cookie = endpoints.cookie.as_ref().filter(|_| named != Some(address));
+                    let cookie = endpoints.cookie.as_ref().filter(|_| cookie_endpoint != Some(address));
                     received.cookie = cookie
                         .and_then(|name| affinity_cookie(name, &received.active.0.cookie_value));
                     return Ok(received);
@@ -214,8 +214,8 @@ pub(crate) async fn send(
             | Failure::Lost {
                 is_unsent_or_stale: true,
                 ..
-            } if unreached + 1 < ENDPOINTS_TRIED_MAX => {
-                unreached += 1;
+            } if unreached_count + 1 < ENDPOINTS_TRIED_MAX => {
+                unreached_count += 1;
                 true
             }
             Failure::Connect(_) => false,
@@ -232,8 +232,8 @@ pub(crate) async fn send(
                 can_repeat
             }
         };
-        let is_unseen = outgoing.request.is_some();
-        if !can_repeat || !(is_unseen || is_idempotent && outgoing.restore()) {
+        let is_unsent = outgoing.request.is_some();
+        if !can_repeat || !(is_unsent || is_idempotent && outgoing.restore()) {
             return Err(status);
         }
         if !matches!(
@@ -330,7 +330,7 @@ async fn within<T>(
     let Some(timeout) = timeout else {
         return Ok(response.await);
     };
-    let (mut response, mut left) = (pin!(response), timeout);
+    let (mut response, mut remaining) = (pin!(response), timeout);
     loop {
         let Some(deadline) = Instant::now().checked_add(left) else {
             return Ok(response.await);
@@ -346,8 +346,8 @@ async fn within<T>(
             .ok_or(Failure::Timeout)?
             .load(Ordering::Relaxed);
         let waited = Duration::from_millis(uptime_ms().saturating_sub(last_chunk_ms));
-        left = timeout.saturating_sub(waited);
-        if left.is_zero() {
+        remaining = timeout.saturating_sub(waited);
+        if remaining.is_zero() {
             return Err(Failure::Timeout);
         }
     }

@@ -137,11 +137,11 @@ pub(crate) async fn read_client_hello(stream: &mut TcpStream) -> std::io::Result
     let mut read = BytesMut::with_capacity(2048);
     let mut acceptor = Acceptor::default();
     while read.len() < CLIENT_HELLO_BYTES_MAX {
-        let known = read.len();
+        let old_len = read.len();
         if stream.read_buf(&mut read).await? == 0 {
             return Err(std::io::ErrorKind::UnexpectedEof.into());
         }
-        let mut new = &read[known..];
+        let mut new = &read[old_len..];
         while !new.is_empty() {
             acceptor.read_tls(&mut new)?;
             let accepted = acceptor

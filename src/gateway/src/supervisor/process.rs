@@ -41,7 +41,7 @@ impl Process {
             return Err(Error::other("the gateway command is empty"));
         };
         fs::create_dir_all(GatewayProxyOptions::root(&options.run_dir))?;
-        let (connection, theirs) = UnixStream::pair()?;
+        let (connection, child_end) = UnixStream::pair()?;
         connection.set_read_timeout(Some(CONFIRMATION_TIMEOUT))?;
         connection.set_write_timeout(Some(CONFIRMATION_TIMEOUT))?;
         let mut command = Command::new(program);
@@ -51,7 +51,7 @@ impl Process {
         }
         let child = command
             .args(arguments)
-            .stdin(Stdio::from(OwnedFd::from(theirs)))
+            .stdin(Stdio::from(OwnedFd::from(child_end)))
             // A separate process group, so that signals to the agent's group do not reach the proxy.
             .process_group(0)
             .kill_on_drop(false)

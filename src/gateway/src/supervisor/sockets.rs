@@ -38,7 +38,8 @@ pub(super) fn bind(port: u16, protocol: ListenerProtocol) -> Result<OwnedFd> {
 /// # Errors
 /// The address is in use.
 pub(super) fn bind_metrics(address: SocketAddr) -> Result<OwnedFd> {
-    Ok(bind_address(address, false)?)
+    let is_udp = false;
+    Ok(bind_address(address, is_udp)?)
 }
 
 fn bind_address(address: SocketAddr, is_udp: bool) -> std::result::Result<OwnedFd, Errno> {

@@ -49,8 +49,8 @@ impl Rules<'_> {
                 let per_million = match (&mirror.percent, &mirror.fraction) {
                     (Some(percent), _) => u64::from(*percent) * 10_000,
                     (None, Some(fraction)) => {
-                        let whole = u64::from(fraction.denominator.unwrap_or(100).max(1));
-                        u64::from(fraction.numerator) * 1_000_000 / whole
+                        let denominator = u64::from(fraction.denominator.unwrap_or(100).max(1));
+                        u64::from(fraction.numerator) * 1_000_000 / denominator
                     }
                     (None, None) => 1_000_000,
                 };
