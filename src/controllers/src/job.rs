@@ -107,8 +107,8 @@ impl Reconciler<Key> for JobController {
         let Some(job) = job.filter(|j| j.finished().is_none()) else {
             return Ok(Action::AwaitChange);
         };
-        let plan = self.decide(&job, |pod_count, outcome| {
-            plan::plan_pods(pod_count, outcome, self.context.clock.now())
+        let plan = self.decide(&job, |pods, outcome| {
+            plan::plan_pods(pods, outcome, self.context.clock.now())
         });
         let reaches_burst_limit = plan
             .command

@@ -82,13 +82,13 @@ pub fn plan(
     let new = find_new_replica_set(d, sets).cloned();
     let mut old: Vec<_> = sets
         .iter()
-        .filter(|new_status| {
+        .filter(|s| {
             new.as_ref()
-                .is_none_or(|n| n.metadata.uid != new_status.metadata.uid)
+                .is_none_or(|n| n.metadata.uid != s.metadata.uid)
         })
         .cloned()
         .collect();
-    old.sort_by_key(|new_status| age(new_status));
+    old.sort_by_key(|s| age(s));
     let rollout = Rollout {
         d,
         all: sets,
