@@ -391,7 +391,7 @@ impl Cgroups for FakeCgroups {
 
     fn children(&self, path: &str) -> Vec<String> {
         let groups = self.groups.lock();
-        let below = |p: &String| {
+        let child_name = |p: &String| {
             Some(
                 Path::new(p)
                     .strip_prefix(path)
@@ -404,7 +404,7 @@ impl Cgroups for FakeCgroups {
         };
         let mut names: Vec<String> = groups
             .keys()
-            .filter_map(below)
+            .filter_map(child_name)
             .filter(|n| !n.is_empty())
             .collect();
         names.dedup();

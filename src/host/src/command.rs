@@ -64,7 +64,7 @@ impl Program {
     /// The program is missing, cannot be run, exceeds the timeout, or fails.
     pub async fn run(self, args: &[&str], input: &[u8]) -> Result<Vec<u8>, CommandError> {
         let program = self.name;
-        let io = |source| CommandError::Io { program, source };
+        let io_error = |source| CommandError::Io { program, source };
         let mut child = Command::new(self.path())
             .args(args)
             .stdin(Stdio::piped())
@@ -77,18 +77,18 @@ impl Program {
                     program,
                     package: self.package,
                 },
-                _ => io(e),
+                _ => io_error(e),
             })?;
         let mut stdin = child.stdin.take().expect("standard input is piped");
-        let feed = async move {
+        let write_input = async move {
             // A program that exits without reading its input reports the reason on standard error, which is the better message.
             let _ = stdin.write_all(input).await;
         };
-        let both = async { tokio::join!(feed, child.wait_with_output()).1 };
-        let output = tokio::time::timeout(TIMEOUT, both)
+        let finished = async { tokio::join!(write_input, child.wait_with_output()).1 };
+        let output = tokio::time::timeout(TIMEOUT, finished)
             .await
             .map_err(|_| CommandError::Timeout { program })?
-            .map_err(io)?;
+            .map_err(io_error)?;
         if output.status.success() {
             return Ok(output.stdout);
         }

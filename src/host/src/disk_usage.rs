@@ -80,18 +80,18 @@ pub fn disk_usage(root: &Path) -> io::Result<DiskUsage> {
         }
         levels.pop();
         let Some(parent) = levels.last() else { break };
-        let Ok(up) = open(&current, c"..") else { break };
-        if !fstat(&up).is_ok_and(|s| (s.st_dev, s.st_ino) == parent.identity) {
+        let Ok(parent_dir) = open(&current, c"..") else { break };
+        if !fstat(&parent_dir).is_ok_and(|s| (s.st_dev, s.st_ino) == parent.identity) {
             break;
         }
-        current = up;
+        current = parent_dir;
     }
     Ok(walk.usage)
 }
 
-fn open(at: impl std::os::fd::AsFd, name: impl rustix::path::Arg) -> rustix::io::Result<OwnedFd> {
+fn open(parent: impl std::os::fd::AsFd, name: impl rustix::path::Arg) -> rustix::io::Result<OwnedFd> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    openat(at, name, flags, Mode::empty())
+    openat(parent, name, flags, Mode::empty())
 }
 
 struct Walk {

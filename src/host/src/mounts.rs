@@ -202,6 +202,7 @@ fn failed(what: &'static str, path: &Path, source: std::io::Error) -> MountError
 
 /// The mount points at and below `dir` in the text of a `mountinfo`, the deepest and latest first.
 fn mount_points(mountinfo: &[u8], dir: &Path) -> Vec<PathBuf> {
+    // The fifth field of a line is the mount point.
     let mut found: Vec<PathBuf> = mountinfo
         .split(|b| *b == b'\n')
         .filter_map(|line| line.split(|b| *b == b' ').nth(4))

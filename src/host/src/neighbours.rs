@@ -125,22 +125,22 @@ impl Neighbours for PacketNeighbours {
 
     /// The thread has to be in the network namespace of the link.
     fn probe(&self, link: &Link, address: IpAddr, timeout: Duration) -> io::Result<Option<Mac>> {
-        let question = match address {
+        let request = match address {
             IpAddr::V4(ip) => arp::probe(link.mac, ip),
             IpAddr::V6(ip) => ndp::probe(ip),
         };
         let socket = open()?;
-        let any = LinkAddress::new(link.index, question.protocol, Mac::default());
-        net::bind(&socket, &any)?;
-        send(&socket, link, &question)?;
+        let bind_address = LinkAddress::new(link.index, request.protocol, Mac::default());
+        net::bind(&socket, &bind_address)?;
+        send(&socket, link, &request)?;
         let deadline = Instant::now() + timeout;
         let mut packet = [0; PACKET_BYTES_MAX];
         loop {
-            let left = deadline.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            if remaining.is_zero() {
                 return Ok(None);
             }
-            set_socket_timeout(&socket, Timeout::Recv, Some(left))?;
+            set_socket_timeout(&socket, Timeout::Recv, Some(remaining))?;
             let length = match net::recv(&socket, &mut packet, RecvFlags::empty()) {
                 Ok((length, _)) => length,
                 Err(rustix::io::Errno::AGAIN | rustix::io::Errno::INTR) => continue,

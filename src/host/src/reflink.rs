@@ -66,9 +66,9 @@ pub fn reflink_tree(
     copy.directory(&from, &to, Path::new(""))
 }
 
-fn open_dir(at: impl AsFd, name: impl rustix::path::Arg) -> Result<OwnedFd, Errno> {
+fn open_dir(parent: impl AsFd, name: impl rustix::path::Arg) -> Result<OwnedFd, Errno> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-    fs::openat(at, name, flags, Mode::empty())
+    fs::openat(parent, name, flags, Mode::empty())
 }
 
 struct TreeCopy {
@@ -97,15 +97,15 @@ impl TreeCopy {
                 return Err(ReflinkError::Deadline);
             }
             let path = path.join(OsStr::from_bytes(name.to_bytes()));
-            let found = fs::statat(from, name, AtFlags::SYMLINK_NOFOLLOW)?;
-            match FileType::from_raw_mode(found.st_mode) {
+            let stat = fs::statat(from, name, AtFlags::SYMLINK_NOFOLLOW)?;
+            match FileType::from_raw_mode(stat.st_mode) {
                 FileType::Directory => {
                     fs::mkdirat(to, name, Mode::RWXU)?;
                     self.directory(&open_dir(from, name)?, &open_dir(to, name)?, &path)?;
                 }
-                _ if self.link(to, name, &found, &path)? => {}
+                _ if self.link(to, name, &stat, &path)? => {}
                 FileType::RegularFile => self.file(from, to, name)?,
-                _ => special_file(from, to, name, &found)?,
+                _ => special_file(from, to, name, &stat)?,
             }
         }
         // The attributes are copied last, because new entries change the times and would inherit a default ACL.
@@ -117,15 +117,15 @@ impl TreeCopy {
         &mut self,
         to: &OwnedFd,
         name: &CStr,
-        found: &Stat,
+        stat: &Stat,
         path: &Path,
     ) -> Result<bool, Errno> {
-        if let Some(first) = self.linked.get(&found.st_ino) {
+        if let Some(first) = self.linked.get(&stat.st_ino) {
             fs::linkat(&self.root, first, to, name, AtFlags::empty())?;
             return Ok(true);
         }
-        if found.st_nlink > 1 && self.linked.len() < LINKED_FILES_MAX {
-            self.linked.insert(found.st_ino, path.to_owned());
+        if stat.st_nlink > 1 && self.linked.len() < LINKED_FILES_MAX {
+            self.linked.insert(stat.st_ino, path.to_owned());
         }
         Ok(false)
     }
@@ -145,54 +145,54 @@ impl TreeCopy {
 
     /// Copies the attributes. The owner is set first, because changing it clears setuid bits and capabilities.
     fn attributes(&mut self, from: &OwnedFd, to: &OwnedFd) -> Result<(), ReflinkError> {
-        let found = fs::fstat(from)?;
-        let (user, group) = owner(&found);
+        let stat = fs::fstat(from)?;
+        let (user, group) = owner(&stat);
         fs::fchown(to, user, group)?;
-        let listed = fs::flistxattr(from, &mut self.names[..])?;
-        let names = self.names[..listed].split(|b| *b == 0);
+        let names_len = fs::flistxattr(from, &mut self.names[..])?;
+        let names = self.names[..names_len].split(|b| *b == 0);
         for name in names.filter(|name| !name.is_empty()) {
             let bytes = fs::fgetxattr(from, name, &mut self.value[..])?;
             fs::fsetxattr(to, name, &self.value[..bytes], XattrFlags::empty())?;
         }
-        fs::fchmod(to, Mode::from_raw_mode(found.st_mode))?;
-        Ok(fs::futimens(to, &times(&found))?)
+        fs::fchmod(to, Mode::from_raw_mode(stat.st_mode))?;
+        Ok(fs::futimens(to, &times(&stat))?)
     }
 }
 
 /// Copies a symbolic link, FIFO, socket or device.
-fn special_file(from: &OwnedFd, to: &OwnedFd, name: &CStr, found: &Stat) -> Result<(), Errno> {
-    let kind = FileType::from_raw_mode(found.st_mode);
+fn special_file(from: &OwnedFd, to: &OwnedFd, name: &CStr, stat: &Stat) -> Result<(), Errno> {
+    let kind = FileType::from_raw_mode(stat.st_mode);
     if kind == FileType::Symlink {
         fs::symlinkat(fs::readlinkat(from, name, Vec::new())?, to, name)?;
     } else {
-        fs::mknodat(to, name, kind, Mode::empty(), found.st_rdev)?;
+        fs::mknodat(to, name, kind, Mode::empty(), stat.st_rdev)?;
         fs::chmodat(
             to,
             name,
-            Mode::from_raw_mode(found.st_mode),
+            Mode::from_raw_mode(stat.st_mode),
             AtFlags::empty(),
         )?;
     }
-    let (user, group) = owner(found);
+    let (user, group) = owner(stat);
     fs::chownat(to, name, user, group, AtFlags::SYMLINK_NOFOLLOW)?;
-    fs::utimensat(to, name, &times(found), AtFlags::SYMLINK_NOFOLLOW)
+    fs::utimensat(to, name, &times(stat), AtFlags::SYMLINK_NOFOLLOW)
 }
 
-fn owner(found: &Stat) -> (Option<Uid>, Option<Gid>) {
+fn owner(stat: &Stat) -> (Option<Uid>, Option<Gid>) {
     (
-        Some(Uid::from_raw(found.st_uid)),
-        Some(Gid::from_raw(found.st_gid)),
+        Some(Uid::from_raw(stat.st_uid)),
+        Some(Gid::from_raw(stat.st_gid)),
     )
 }
 
-fn times(found: &Stat) -> Timestamps {
+fn times(stat: &Stat) -> Timestamps {
     let time = |tv_sec, nanos| Timespec {
         tv_sec,
         tv_nsec: i64::try_from(nanos).unwrap_or(0),
     };
     Timestamps {
-        last_access: time(found.st_atime, found.st_atime_nsec),
-        last_modification: time(found.st_mtime, found.st_mtime_nsec),
+        last_access: time(stat.st_atime, stat.st_atime_nsec),
+        last_modification: time(stat.st_mtime, stat.st_mtime_nsec),
     }
 }
 

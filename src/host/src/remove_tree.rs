@@ -19,29 +19,29 @@ use rustix::io::Errno;
 /// The directory does not exist, or an entry cannot be removed. The remaining entries are then left in place.
 pub fn remove_tree(root: &Path) -> io::Result<()> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let top = openat(CWD, root, flags, Mode::empty())?;
+    let root_dir = openat(CWD, root, flags, Mode::empty())?;
     let mut serial = 0_u64;
     let mut pending: Vec<OsString> = Vec::new();
-    empty(&top, |name| {
+    empty(&root_dir, |name| {
         pending.push(name.to_owned());
         Ok(())
     })?;
     while let Some(name) = pending.pop() {
-        let dir = openat(&top, &name, flags | OFlags::NOFOLLOW, Mode::empty())?;
+        let dir = openat(&root_dir, &name, flags | OFlags::NOFOLLOW, Mode::empty())?;
         empty(&dir, |nested| {
-            let up = loop {
+            let new_name = loop {
                 serial += 1;
-                let up = format!("..removed-{serial}");
+                let new_name = format!("..removed-{serial}");
                 // An earlier removal may have been interrupted.
-                if statat(&top, &up, AtFlags::SYMLINK_NOFOLLOW).is_err() {
-                    break up;
+                if statat(&root_dir, &new_name, AtFlags::SYMLINK_NOFOLLOW).is_err() {
+                    break new_name;
                 }
             };
-            renameat(&dir, nested, &top, &up)?;
-            pending.push(up.into());
+            renameat(&dir, nested, &root_dir, &new_name)?;
+            pending.push(new_name.into());
             Ok(())
         })?;
-        unlinkat(&top, &name, AtFlags::REMOVEDIR)?;
+        unlinkat(&root_dir, &name, AtFlags::REMOVEDIR)?;
     }
     fs::remove_dir(root)
 }

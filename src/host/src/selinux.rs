@@ -46,6 +46,7 @@ pub fn supports_labels(path: &Path) -> io::Result<bool> {
 fn has_seclabel(mountinfo: &[u8], path: &Path) -> bool {
     let mounts = mountinfo.split(|b| *b == b'\n').filter_map(|line| {
         let mut fields = line.split(|b| *b == b' ');
+        // The fifth field is the mount point, and the last one has the options of the file system.
         let point = PathBuf::from(OsStr::from_bytes(&unescape(fields.nth(4)?)));
         Some((point, fields.next_back()?))
     });

@@ -35,6 +35,7 @@ impl Batch {
         batch
     }
 
+    /// Encodes one command. `is_last` marks the last message of the batch, the only one that asks for an acknowledgement.
     fn command(&mut self, index: usize, command: &Command, is_last: bool) {
         const NONE: &[Errno] = &[];
         let mut push = |id, is_last, ignored_errors, body: &dyn Fn(&mut Writer)| {

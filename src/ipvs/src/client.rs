@@ -34,6 +34,7 @@ const LIST_ATTEMPTS_MAX: usize = 10;
 #[derive(Clone, Debug)]
 pub struct Ipvs {
     connection: Arc<Mutex<Connection>>,
+    /// The ID and version of the generic netlink family of IPVS.
     family: (u16, u8),
 }
 
@@ -166,38 +167,38 @@ impl Ipvs {
     /// list of several parts is therefore read until two results in a row agree.
     async fn list<T, K: Hash + Eq>(
         &self,
-        what: &(dyn Display + Sync),
+        operation: &(dyn Display + Sync),
         command: u8,
         body: impl Fn(&mut Writer),
         read: impl Fn(Value<'_>) -> Result<T, Malformed>,
         key: impl Fn(&T) -> K,
     ) -> Result<Vec<T>, Error> {
-        let mut before: Option<HashSet<K>> = None;
+        let mut previous_keys: Option<HashSet<K>> = None;
         for _ in 0..LIST_ATTEMPTS_MAX {
-            let mut all = Vec::new();
+            let mut entries = Vec::new();
             let summary = {
                 let mut connection = self.connection.lock().await;
                 let read = |element: Value<'_>| {
-                    all.push(read(element)?);
+                    entries.push(read(element)?);
                     Ok(())
                 };
                 connection
                     .list(self.family, command, &body, read)
                     .await
-                    .map_err(|error| to_error(error, what, None))?
+                    .map_err(|error| to_error(error, operation, None))?
             };
             if summary.parts <= 1 && !summary.interrupted {
-                return Ok(all);
+                return Ok(entries);
             }
-            let keys: HashSet<K> = all.iter().map(&key).collect();
-            let is_consistent = keys.len() == all.len() && !summary.interrupted;
-            if is_consistent && before.as_ref() == Some(&keys) {
-                return Ok(all);
+            let keys: HashSet<K> = entries.iter().map(&key).collect();
+            let is_consistent = keys.len() == entries.len() && !summary.interrupted;
+            if is_consistent && previous_keys.as_ref() == Some(&keys) {
+                return Ok(entries);
             }
-            before = is_consistent.then_some(keys);
+            previous_keys = is_consistent.then_some(keys);
         }
         Err(Error::ConcurrentChanges {
-            operation: what.to_string(),
+            operation: operation.to_string(),
         })
     }
 

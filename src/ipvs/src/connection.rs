@@ -14,6 +14,7 @@ use crate::wire::{Body, Malformed, Value, Writer, frames};
 
 /// The generic netlink controller, which maps names of families to their IDs.
 pub(crate) mod control {
+    /// The controller's own family ID and version.
     pub(super) const FAMILY: (u16, u8) = (0x10, 2);
     pub(crate) const GET_FAMILY: u8 = 3;
     pub(super) const ATTR_FAMILY_ID: u16 = 1;
@@ -58,6 +59,7 @@ pub(crate) struct RequestBatch {
     writer: Writer,
     family: u16,
     version: u8,
+    /// The sequence number of the first message.
     first: u32,
     count: u32,
 }

@@ -9,7 +9,7 @@ use crate::connection::{Connection, ExchangeError};
 use crate::socket::Socket;
 use crate::wire::{Value, Writer};
 
-/// The version that requests state for their family.
+/// The family version that is sent in every request.
 const VERSION: u8 = 1;
 
 /// Encodes an attribute with its padding.

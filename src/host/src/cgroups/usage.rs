@@ -123,9 +123,9 @@ impl KernelCgroups {
     /// Returns the PID of any process directly in the cgroup, excluding its children.
     pub(super) fn read_process(&self, path: &str) -> Option<u32> {
         self.directories(path).iter().find_map(|dir| {
-            let all = fs::read_to_string(dir.join("cgroup.procs")).ok()?;
+            let procs = fs::read_to_string(dir.join("cgroup.procs")).ok()?;
             // 0 stands for a process of another PID namespace.
-            let mut pids = all.lines().filter_map(|l| u32::from_str(l).ok());
+            let mut pids = procs.lines().filter_map(|l| u32::from_str(l).ok());
             pids.find(|pid| *pid > 0)
         })
     }
@@ -169,8 +169,8 @@ fn io_v2(text: &str) -> BTreeMap<String, IoUsage> {
     let device = |line: &str| {
         let (device, values) = line.split_once(' ')?;
         let value = |name: &str| {
-            let mut all = values.split(' ').filter_map(|v| v.split_once('='));
-            let found = all.find(|(n, _)| *n == name);
+            let mut pairs = values.split(' ').filter_map(|v| v.split_once('='));
+            let found = pairs.find(|(n, _)| *n == name);
             found.and_then(|(_, v)| v.parse().ok()).unwrap_or(0)
         };
         let usage = IoUsage {

@@ -218,13 +218,13 @@ impl Links for RtLinks {
 
     async fn ensure_bridge(&self, name: &str) -> Result<(), LinkError> {
         if self.message(name).await?.is_none() {
-            let made = self
+            let created = self
                 .handle
                 .link()
                 .add(LinkBridge::new(name).build())
                 .execute()
                 .await;
-            ignore_errors(made, &[EEXIST]).map_err(failed("create bridge", name))?;
+            ignore_errors(created, &[EEXIST]).map_err(failed("create bridge", name))?;
         }
         let link = self
             .message(name)
@@ -288,11 +288,11 @@ impl Links for RtLinks {
         lifetime: Duration,
     ) -> Result<(), LinkError> {
         let index = self.index(link).await?;
-        let single = IpNet::from(address);
+        let host_prefix = IpNet::from(address);
         let mut request = self
             .handle
             .address()
-            .add(index, address, single.prefix_len());
+            .add(index, address, host_prefix.prefix_len());
         addresses::make_temporary(request.message_mut(), lifetime);
         let result = request.replace().execute().await;
         result.map_err(failed("add address", format!("{address} to {link}")))

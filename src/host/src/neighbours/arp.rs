@@ -40,6 +40,7 @@ pub(super) fn probe(mac: Mac, address: Ipv4Addr) -> NeighbourPacket {
 
 /// The sender of a packet, if it has this address.
 pub(super) fn owner(packet: &[u8], address: Ipv4Addr) -> Option<Mac> {
+    // The sender follows the two bytes of the operation.
     let sender = packet.strip_prefix(&HEADER)?.get(2..)?;
     let (mac, rest) = sender.split_first_chunk::<6>()?;
     rest.starts_with(&address.octets()).then_some(Mac(*mac))

@@ -52,6 +52,7 @@ fn packet(
     let sum = checksum(source, destination, &message).to_be_bytes();
     message[2..4].copy_from_slice(&sum);
     let length = u16::try_from(message.len()).expect("messages are short");
+    // The IPv6 header: version 6, without traffic class and flow label.
     let mut content = vec![0x60, 0, 0, 0];
     content.extend(length.to_be_bytes());
     content.extend([ICMPV6, HOP_LIMIT]);
@@ -77,6 +78,7 @@ pub(super) fn announcement(mac: Mac, address: Ipv6Addr) -> NeighbourPacket {
 /// A solicitation without a source address. The owner of the address replies to all neighbours.
 pub(super) fn probe(address: Ipv6Addr) -> NeighbourPacket {
     let [.., a, b, c] = address.octets();
+    // The solicited-node multicast group of the address (RFC 4291, 2.7.1).
     let group = Ipv6Addr::new(
         0xff02,
         0,
@@ -93,10 +95,12 @@ pub(super) fn probe(address: Ipv6Addr) -> NeighbourPacket {
 
 /// The neighbour that advertises this address.
 pub(super) fn owner(packet: &[u8], address: Ipv6Addr) -> Option<Mac> {
+    // Byte 6 of the IPv6 header is the next header.
     if packet.get(6) != Some(&ICMPV6) {
         return None;
     }
     let message = packet.get(HEADER_BYTES..)?.strip_prefix(&[ADVERTISEMENT])?;
+    // Code, checksum and flags take 7 bytes. The target address follows.
     let option = message.get(7..)?.strip_prefix(&address.octets())?;
     let mac = option.strip_prefix(&TARGET_MAC)?.first_chunk::<6>()?;
     Some(Mac(*mac))

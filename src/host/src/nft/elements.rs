@@ -173,21 +173,22 @@ fn interval_end(key: &[Field]) -> Option<SetElementAttribute> {
 }
 
 fn attributes(element: &Element, with_value: bool) -> ListAttribute<SetElementAttribute> {
-    let mut all = vec![SetElementAttribute::Key(data(&element.key))];
-    all.extend(interval_end(&element.key));
+    let mut list = vec![SetElementAttribute::Key(data(&element.key))];
+    list.extend(interval_end(&element.key));
     let verdict = |v| SetElementAttribute::Data(DataAttribute::Verdict(v));
     match &element.value {
-        Value::Fields(fields) if with_value => all.push(SetElementAttribute::Data(data(fields))),
-        Value::Goto(chain) if with_value => all.push(verdict(vec![
+        Value::Fields(fields) if with_value => list.push(SetElementAttribute::Data(data(fields))),
+        Value::Goto(chain) if with_value => list.push(verdict(vec![
             VerdictAttribute::Code(VerdictCode::Goto),
             VerdictAttribute::Chain(chain.clone()),
         ])),
         Value::Drop if with_value => {
-            all.push(verdict(vec![VerdictAttribute::Code(VerdictCode::Other(0))]));
+            // 0 is `NF_DROP`.
+            list.push(verdict(vec![VerdictAttribute::Code(VerdictCode::Other(0))]));
         }
         _ => {}
     }
-    ListAttribute::Element(all)
+    ListAttribute::Element(list)
 }
 
 /// The netlink batch that deletes and then adds these elements of a table atomically.
@@ -201,39 +202,39 @@ fn batch(family: IpFamily, table: &str, delete: &[Element], add: &[Element]) -> 
         let mut message = NetlinkMessage::from(message);
         message.header.flags = NLM_F_REQUEST | flags;
         message.finalize();
-        let at = out.len();
-        out.resize(at + message.buffer_len(), 0);
-        message.serialize(&mut out[at..]);
+        let start = out.len();
+        out.resize(start + message.buffer_len(), 0);
+        message.serialize(&mut out[start..]);
     };
     let batch_message = |inner: ControlMessage| {
         let family = NetfilterProtoFamily::Unspec;
         NetfilterMessage::new(NetfilterHeader::new(family, 0, SUBSYSTEM), inner)
     };
     put(0, batch_message(ControlMessage::BatchBegin));
-    let all = [(delete, false), (add, true)];
-    let parts: Vec<(&[Element], bool)> = all
+    let changes = [(delete, false), (add, true)];
+    let parts: Vec<(&[Element], bool)> = changes
         .iter()
-        .flat_map(|(elements, adds)| {
+        .flat_map(|(elements, is_add)| {
             elements
                 .chunk_by(|a, b| a.set == b.set)
                 .flat_map(|same| same.chunks(ELEMENTS_PER_MESSAGE))
-                .map(|chunk| (chunk, *adds))
+                .map(|chunk| (chunk, *is_add))
         })
         .collect();
-    for (i, (chunk, adds)) in parts.iter().enumerate() {
+    for (i, (chunk, is_add)) in parts.iter().enumerate() {
         let list = SetElementMessage {
             attributes: vec![
                 SetElementList::Table(table.to_owned()),
                 SetElementList::Set(chunk[0].set.to_string()),
-                SetElementList::Elements(chunk.iter().map(|e| attributes(e, *adds)).collect()),
+                SetElementList::Elements(chunk.iter().map(|e| attributes(e, *is_add)).collect()),
             ],
         };
-        let message = if *adds {
+        let message = if *is_add {
             NfTablesMessage::NewSetElement(list)
         } else {
             NfTablesMessage::DeleteSetElement(list)
         };
-        let create = if *adds { NLM_F_CREATE } else { 0 };
+        let create = if *is_add { NLM_F_CREATE } else { 0 };
         // The kernel acknowledges only messages with this flag. The last message is acknowledged for the whole batch.
         let ack = if i + 1 == parts.len() { NLM_F_ACK } else { 0 };
         let header = NetfilterHeader::new(family, 0, 0);

@@ -174,10 +174,10 @@ impl FakeTable {
 fn execute(tables: &mut Tables, line: &str) -> Result<(), String> {
     let mut words = line.splitn(6, ' ');
     let mut word = || words.next().unwrap_or_default();
-    let (verb, what, family, table) = (word(), word(), word(), word());
+    let (verb, kind, family, table) = (word(), word(), word(), word());
     let (name, rest) = (word(), word());
     let key = format!("{family} {table}");
-    if what == "table" {
+    if kind == "table" {
         match verb {
             "add" => drop(tables.entry(key).or_default()),
             "delete" if tables.remove(&key).is_some() => {}
@@ -186,23 +186,23 @@ fn execute(tables: &mut Tables, line: &str) -> Result<(), String> {
         }
         return Ok(());
     }
-    let t = tables
+    let objects = tables
         .get_mut(&key)
         .ok_or_else(|| format!("table {key}: No such file or directory"))?;
-    match (verb, what) {
+    match (verb, kind) {
         ("add", "rule") => {
-            t.check_references(rest)?;
-            let chain = t
+            objects.check_references(rest)?;
+            let chain = objects
                 .chains
                 .get_mut(name)
                 .ok_or_else(|| format!("chain {name}: No such file or directory"))?;
             chain.push(rest.to_owned());
             Ok(())
         }
-        ("add" | "delete", "element") => t.elements(verb == "add", name, rest),
-        ("add", _) => t.declare(what, name, rest),
-        ("flush", _) => t.flush(what, name),
-        ("delete", _) => t.delete(what, name),
+        ("add" | "delete", "element") => objects.elements(verb == "add", name, rest),
+        ("add", _) => objects.declare(kind, name, rest),
+        ("flush", _) => objects.flush(kind, name),
+        ("delete", _) => objects.delete(kind, name),
         _ => Err(format!("syntax error: {line}")),
     }
 }

@@ -111,19 +111,19 @@ impl Table {
         service_key: &ServiceKey,
         destination: Destination,
     ) -> Result<(), Errno> {
-        let all = &mut self
+        let entries = &mut self
             .services
             .get_mut(service_key)
             .ok_or(Errno::SRCH)?
             .destinations;
         check_destination(service_key, &destination)?;
-        if all
+        if entries
             .iter()
             .any(|d| d.destination.address == destination.address)
         {
             return Err(Errno::EXIST);
         }
-        all.push(DestinationEntry {
+        entries.push(DestinationEntry {
             destination,
             active_connections: 0,
             inactive_connections: 0,

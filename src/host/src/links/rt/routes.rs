@@ -35,27 +35,27 @@ fn from_route_address(address: &RouteAddress) -> Option<IpAddr> {
 
 /// Converts a route to a message; `link` is the index of its link, if it has one.
 pub(super) fn message(route: &Route, link: Option<u32>) -> RouteMessage {
-    let mut b = RouteMessageBuilder::<IpAddr>::new().protocol(route.protocol.into());
+    let mut builder = RouteMessageBuilder::<IpAddr>::new().protocol(route.protocol.into());
     if let Some(index) = link {
-        b = b.output_interface(index);
+        builder = builder.output_interface(index);
     }
-    b = match (route.kind, route.gateway) {
-        (RouteKind::Local, _) => b
+    builder = match (route.kind, route.gateway) {
+        (RouteKind::Local, _) => builder
             .kind(RouteType::Local)
             .scope(RouteScope::Host)
             .table_id(TABLE_LOCAL),
-        (RouteKind::Unreachable, _) => b.kind(RouteType::Unreachable).table_id(route.table),
-        (RouteKind::Unicast, None) => b.scope(RouteScope::Link).table_id(route.table),
-        (RouteKind::Unicast, Some(_)) => b.table_id(route.table),
+        (RouteKind::Unreachable, _) => builder.kind(RouteType::Unreachable).table_id(route.table),
+        (RouteKind::Unicast, None) => builder.scope(RouteScope::Link).table_id(route.table),
+        (RouteKind::Unicast, Some(_)) => builder.table_id(route.table),
     };
     if route.onlink {
-        b = b.onlink();
+        builder = builder.onlink();
     }
 
     if route.metric > 0 {
-        b = b.priority(route.metric);
+        builder = builder.priority(route.metric);
     }
-    let mut message = b.build();
+    let mut message = builder.build();
     message.header.address_family = address_family(route.destination.family());
     message.header.destination_prefix_length = route.destination.prefix_len();
     let destination = to_route_address(route.destination.network());
@@ -136,6 +136,7 @@ pub(super) fn rule(message: &RuleMessage) -> Option<RoutingRule> {
             RuleAttribute::Source(s) => source = Some(*s),
             RuleAttribute::Priority(p) => priority = *p,
             RuleAttribute::Table(t) => table = *t,
+            // These select no packets. `u32::MAX` means that the attribute is not set.
             RuleAttribute::SuppressPrefixLen(u32::MAX) | RuleAttribute::Protocol(_) => {}
             _ => return None,
         }

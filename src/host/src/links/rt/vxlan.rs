@@ -142,16 +142,16 @@ impl RtLinks {
 impl Vxlans for RtLinks {
     async fn ensure_vxlan(&self, vxlan: &Vxlan) -> Result<(), LinkError> {
         let mut found = self.message(&vxlan.name).await?;
-        if let Some(m) = &found {
-            if !is_a(m, &InfoKind::Vxlan) {
+        if let Some(link) = &found {
+            if !is_a(link, &InfoKind::Vxlan) {
                 return Err(LinkError::NotAVxlan(vxlan.name.clone()));
             }
-            if !has_fixed_attributes(m, vxlan) {
+            if !has_fixed_attributes(link, vxlan) {
                 self.remove_link(&vxlan.name).await?;
                 found = None;
             }
         }
-        let Some(m) = found else {
+        let Some(link) = found else {
             let new = LinkVxlan::new(&vxlan.name, vxlan.vni);
             let new = match vxlan.local {
                 IpAddr::V4(ip) => new.local(ip),
@@ -166,22 +166,22 @@ impl Vxlans for RtLinks {
                 .mtu(vxlan.mtu_bytes)
                 .up()
                 .build();
-            let made = self.handle.link().add(new).execute().await;
-            made.map_err(failed("create VXLAN link", &*vxlan.name))?;
+            let created = self.handle.link().add(new).execute().await;
+            created.map_err(failed("create VXLAN link", &*vxlan.name))?;
             if let Err(error) = disable_gro(&vxlan.name).await {
                 tracing::debug!(%error, "generic receive offload of the VXLAN link stays enabled");
             }
             return Ok(());
         };
-        if mac_of(&m) != Some(vxlan.mac) || mtu_of(&m) != vxlan.mtu_bytes {
-            let change = LinkUnspec::new_with_index(m.header.index)
+        if mac_of(&link) != Some(vxlan.mac) || mtu_of(&link) != vxlan.mtu_bytes {
+            let change = LinkUnspec::new_with_index(link.header.index)
                 .address(vxlan.mac.0.to_vec())
                 .mtu(vxlan.mtu_bytes)
                 .build();
             let changed = self.handle.link().set(change).execute().await;
             changed.map_err(failed("change VXLAN link", &*vxlan.name))?;
         }
-        self.set_up(&m).await
+        self.set_up(&link).await
     }
 
     async fn forwarding(&self, link: &str) -> Result<BTreeMap<Mac, IpAddr>, LinkError> {
