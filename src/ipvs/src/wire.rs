@@ -75,8 +75,8 @@ impl Writer {
         let mut header = NlaBuffer::new(&mut self.0[start..]);
         header.set_length(length);
         header.set_kind(kind);
-        let padding = self.0.len().next_multiple_of(ALIGNMENT);
-        self.0.resize(padding, 0);
+        let padded_len = self.0.len().next_multiple_of(ALIGNMENT);
+        self.0.resize(padded_len, 0);
     }
 
     /// Writes an attribute.

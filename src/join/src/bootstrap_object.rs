@@ -115,10 +115,10 @@ async fn apply_one(client: &Client, object: &BootstrapObject) -> Result<(), Call
     let ApplyMode::Reconcile(field) = object.mode else {
         return Ok(());
     };
-    let at = (object.namespace, kontiki_api::object::name(&object.object));
+    let key = (object.namespace, kontiki_api::object::name(&object.object));
     let patch = json!({ field: object.object[field] });
     client
-        .patch(object.resource, at, "", PatchKind::Merge, &patch)
+        .patch(object.resource, key, "", PatchKind::Merge, &patch)
         .await
         .map(drop)
 }

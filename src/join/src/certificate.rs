@@ -84,12 +84,12 @@ pub async fn request(
     profile: &Profile,
     timeout: Option<Duration>,
 ) -> Result<Identity, CertificateError> {
-    let asked = rotation::request(profile)?;
+    let pending = rotation::request(profile)?;
     let resource = known::certificatesigningrequests();
-    let made = client
-        .create(resource, "", &object(purpose, &asked))
+    let created = client
+        .create(resource, "", &object(purpose, &pending))
         .await?;
-    let name = kontiki_api::object::name(&made).to_owned();
+    let name = kontiki_api::object::name(&created).to_owned();
     let start = tokio::time::Instant::now();
     let mut is_logged = false;
     loop {
@@ -97,7 +97,7 @@ pub async fn request(
         tokio::time::sleep(interval.clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
         let csr: CsrView = client.get(resource, "", &name).await?;
         if let Some(pem) = csr.certificate()? {
-            return Ok(asked.complete(&pem)?);
+            return Ok(pending.complete(&pem)?);
         }
         let waited = start.elapsed();
         if timeout.is_some_and(|t| waited > t) {
@@ -111,13 +111,13 @@ pub async fn request(
     }
 }
 
-fn object(purpose: Purpose, asked: &PendingIdentity) -> Value {
+fn object(purpose: Purpose, pending: &PendingIdentity) -> Value {
     let resource = known::certificatesigningrequests();
     json!({
         "apiVersion": resource.api_version(), "kind": resource.kind,
         "metadata": {"generateName": "csr-"},
         "spec": {
-            "request": STANDARD.encode(&asked.request_pem),
+            "request": STANDARD.encode(&pending.request_pem),
             "signerName": purpose.signer(),
             "usages": purpose.usages(),
         },

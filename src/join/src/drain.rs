@@ -159,8 +159,8 @@ async fn evict(client: &Client, pod: &PodView) -> Result<(), CallError> {
         "metadata": {"name": metadata.name, "namespace": metadata.namespace},
         "deleteOptions": {"preconditions": {"uid": metadata.uid}},
     });
-    let at = (metadata.namespace.as_str(), metadata.name.as_str());
-    let evicted = client.create_subresource(known::pods(), at, "eviction", &eviction);
+    let key = (metadata.namespace.as_str(), metadata.name.as_str());
+    let evicted = client.create_subresource(known::pods(), key, "eviction", &eviction);
     match evicted.await {
         Err(e) if e.is_not_found() || e.is_conflict() => Ok(()),
         // A PodDisruptionBudget currently blocks the eviction.

@@ -121,14 +121,14 @@ fn roles() -> Vec<BootstrapObject> {
         subject("Group", "system:nodes"),
     );
     let anonymous = subject("User", "system:anonymous");
-    let csr = |what: &str| format!("system:certificates.k8s.io:certificatesigningrequests:{what}");
+    let csr_role = |subresource: &str| format!("system:certificates.k8s.io:certificatesigningrequests:{subresource}");
     let get_config_map = |name: &str| {
         let mut rule = rule("", "configmaps", &["get"]);
         rule["resourceNames"] = json!([name]);
         json!([rule])
     };
     let get_nodes = json!([rule("", "nodes", &["get"])]);
-    let mut all = vec![role("", "kubeadm:get-nodes", &get_nodes)];
+    let mut objects = vec![role("", "kubeadm:get-nodes", &get_nodes)];
     for (name, role, subject) in [
         (
             "kubeadm:kubelet-bootstrap",
@@ -137,17 +137,17 @@ fn roles() -> Vec<BootstrapObject> {
         ),
         (
             "kubeadm:node-autoapprove-bootstrap",
-            csr("nodeclient"),
+            csr_role("nodeclient"),
             &tokens,
         ),
         (
             "kubeadm:node-autoapprove-certificate-rotation",
-            csr("selfnodeclient"),
+            csr_role("selfnodeclient"),
             &nodes,
         ),
         ("kubeadm:get-nodes", "kubeadm:get-nodes".to_owned(), &tokens),
     ] {
-        all.push(binding("", name, &role, &json!([subject])));
+        objects.push(binding("", name, &role, &json!([subject])));
     }
     for (namespace, name, map, subjects) in [
         (
@@ -169,10 +169,10 @@ fn roles() -> Vec<BootstrapObject> {
             json!([anonymous]),
         ),
     ] {
-        all.push(role(namespace, name, &get_config_map(map)));
-        all.push(binding(namespace, name, name, &subjects));
+        objects.push(role(namespace, name, &get_config_map(map)));
+        objects.push(binding(namespace, name, name, &subjects));
     }
-    all
+    objects
 }
 
 #[derive(Deserialize)]
@@ -229,16 +229,16 @@ pub fn read(cluster: &Value, kubelet: &Value) -> Result<ClusterConfiguration, St
     let pod_network = pod_network(cluster)?;
     let cluster: ClusterConfigurationText = parse(cluster, KUBEADM_CONFIG, CLUSTER_KEY)?;
     let kubelet: KubeletConfigurationText = parse(kubelet, KUBELET_CONFIG, KUBELET_KEY)?;
-    let range = |what: &str, list: &str| -> Result<DualStack<IpNet>, String> {
+    let range = |field: &str, list: &str| -> Result<DualStack<IpNet>, String> {
         list.parse()
-            .map_err(|e| format!("{what} of {KUBEADM_CONFIG} is {list:?}: {e}"))
+            .map_err(|e| format!("{field} of {KUBEADM_CONFIG} is {list:?}: {e}"))
     };
     let args = &cluster.api_server.extra_args;
-    let listed = args.as_array().and_then(|all| {
+    let from_list = args.as_array().and_then(|all| {
         let found = all.iter().find(|a| a["name"] == NODE_PORTS_FLAG);
         found.map(|a| &a["value"])
     });
-    let node_ports = listed.or_else(|| args.get(NODE_PORTS_FLAG));
+    let node_ports = from_list.or_else(|| args.get(NODE_PORTS_FLAG));
     Ok(ClusterConfiguration {
         service_subnet: range("serviceSubnet", &cluster.networking.service_subnet)?,
         pod_subnet: range("podSubnet", &cluster.networking.pod_subnet)?,

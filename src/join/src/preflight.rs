@@ -44,14 +44,14 @@ pub enum PreflightError {
     },
 }
 
-/// Checks whether a machine of version `own` may join, and reads the cluster's configuration. Changes nothing.
+/// Checks whether a machine with `own_version` may join, and reads the cluster's configuration. Changes nothing.
 ///
 /// # Errors
 /// [`PreflightError`]
 pub async fn run(
     remote: &RestClient,
     client: &Client,
-    own: &str,
+    own_version: &str,
 ) -> Result<ClusterConfiguration, PreflightError> {
     #[derive(Deserialize)]
     #[serde(rename_all = "camelCase")]
@@ -68,7 +68,7 @@ pub async fn run(
     );
     let version: Version =
         serde_json::from_slice(&version?.body).map_err(|e| CallError::Malformed(e.to_string()))?;
-    check_version(own, &version.git_version)?;
+    check_version(own_version, &version.git_version)?;
     let refused = |e: CallError| match e.refusal().map(ApiError::reason) {
         Some(Reason::Forbidden) => PreflightError::Forbidden,
         _ => PreflightError::Call(e),

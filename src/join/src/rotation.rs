@@ -91,7 +91,7 @@ enum RotationStep {
 fn plan(current: Option<&Identity>, now: Timestamp) -> RotationStep {
     let due = current.and_then(|i| rotation::renew_at(&i.cert_pem).ok());
     match due.map(|due| Duration::try_from(due.duration_since(now)).unwrap_or_default()) {
-        Some(left) if !left.is_zero() => RotationStep::Wait(left.min(CHECK_INTERVAL_MAX)),
+        Some(remaining) if !remaining.is_zero() => RotationStep::Wait(remaining.min(CHECK_INTERVAL_MAX)),
         _ => RotationStep::Renew,
     }
 }
@@ -109,7 +109,7 @@ async fn rotate(
             is_saved = save(certificate, identity);
         }
         let delay = match plan(current.as_ref(), clock.now()) {
-            RotationStep::Wait(left) => left,
+            RotationStep::Wait(remaining) => remaining,
             RotationStep::Renew => match renew(certificate, client).await {
                 Ok(identity) => {
                     is_saved = save(certificate, &identity);
@@ -126,12 +126,12 @@ async fn rotate(
                     backoff.next_delay()
                 }
                 Err(e) => {
-                    let end = current
+                    let validity = current
                         .as_ref()
                         .and_then(|i| Validity::of(&i.cert_pem).ok());
                     tracing::warn!(
                         purpose = ?certificate.purpose,
-                        valid_until = end.map(|v| v.not_after.to_string()),
+                        valid_until = validity.map(|v| v.not_after.to_string()),
                         error = chain(&e),
                         "a certificate is not renewed yet, trying again"
                     );
@@ -153,14 +153,16 @@ async fn renew(
         what: "certificate",
         why: chain(&*e),
     })?;
-    let end = Validity::of(&identity.cert_pem)?.not_after;
-    tracing::info!(purpose = ?certificate.purpose, valid_until = %end, "this node has a new certificate");
+    let not_after = Validity::of(&identity.cert_pem)?.not_after;
+    tracing::info!(purpose = ?certificate.purpose, valid_until = %not_after, "this node has a new certificate");
     Ok(identity)
 }
 
-/// A full disk does not prevent the use of the certificate; it is saved later, for the next start.
+/// Returns whether the certificate was saved, as a secret file. A full disk does not prevent its use; it is saved later, for the next
+/// start.
 fn save(certificate: &RotatedCertificate, identity: &Identity) -> bool {
-    match files::write(&certificate.path, &identity.to_pem(), true) {
+    let is_secret = true;
+    match files::write(&certificate.path, &identity.to_pem(), is_secret) {
         Ok(()) => true,
         Err(e) => {
             tracing::warn!(

@@ -53,16 +53,16 @@ fn client(path: &Path) -> Result<RestClient, SetupError> {
 }
 
 /// The kubeconfig of a command, by precedence: `--kubeconfig`, `--config-dir`, `KUBECONFIG`, the default configuration directory.
-pub(crate) fn kubeconfig(option: Option<&Path>, config_dir: Option<&Path>) -> PathBuf {
-    choose(option, config_dir, std::env::var_os("KUBECONFIG"))
+pub(crate) fn kubeconfig(flag: Option<&Path>, config_dir: Option<&Path>) -> PathBuf {
+    choose(flag, config_dir, std::env::var_os("KUBECONFIG"))
 }
 
 fn choose(
-    option: Option<&Path>,
+    flag: Option<&Path>,
     config_dir: Option<&Path>,
     environment: Option<OsString>,
 ) -> PathBuf {
-    if let Some(path) = option {
+    if let Some(path) = flag {
         return path.to_owned();
     }
     if let Some(dir) = config_dir {

@@ -133,9 +133,9 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
         "this machine is not a worker yet: join it with the command that `kontiki token create --print-join-command` on a master prints",
     )?;
     let remote = joined.rest_client()?;
-    let (c, r) = (config.clone(), remote.clone());
-    remote.follow_masters(tasks, move |all| {
-        if let Err(e) = save_masters(&c, all, r.cluster()) {
+    let (own_config, client) = (config.clone(), remote.clone());
+    remote.follow_masters(tasks, move |masters| {
+        if let Err(e) = save_masters(&own_config, masters, client.cluster()) {
             tracing::warn!(
                 error = format!("{e:#}"),
                 "the list of masters is not saved for the next start"
@@ -179,9 +179,9 @@ fn start_rotation(
     tasks: &Tasks,
 ) -> Result<()> {
     let node = node_identity(config);
-    let (r, ca, s) = (remote.clone(), ca_pem.to_owned(), serving.clone());
+    let (r, ca, server_cert) = (remote.clone(), ca_pem.to_owned(), serving.clone());
     let install_client: Install = Arc::new(move |i| Ok(r.replace_identity(&ca, i)?));
-    let install_server: Install = Arc::new(move |i| Ok(s.replace(i)?));
+    let install_server: Install = Arc::new(move |i| Ok(server_cert.replace(i)?));
     for (purpose, profile, path, install) in [
         (
             Purpose::Client,

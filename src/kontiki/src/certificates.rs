@@ -142,7 +142,8 @@ impl MasterCertificates {
         let write = |file: &str, url: &str| {
             let text = kubeconfig::with_identity("kontiki", url, ca_pem, user, &admin);
             let path = config.config_dir.join(file);
-            files::write(&path, &text, true).with_context(|| format!("cannot write {file}"))
+            let is_secret = true;
+            files::write(&path, &text, is_secret).with_context(|| format!("cannot write {file}"))
         };
         let (local, virtual_url) = (local_url(config), virtual_url(config));
         if virtual_url.is_some() {
@@ -155,14 +156,14 @@ impl MasterCertificates {
 
     /// Renews the certificates periodically until the task group stops.
     pub(crate) fn start_renewal(self: &Arc<Self>, config: &Config, tasks: &Tasks) {
-        let (me, config, token) = (self.clone(), config.clone(), tasks.token().clone());
+        let (certificates, config, token) = (self.clone(), config.clone(), tasks.token().clone());
         tasks.spawn("certificates", async move {
             loop {
                 tokio::select! {
                     () = token.cancelled() => return,
                     () = tokio::time::sleep(RENEWAL_CHECK_INTERVAL) => {}
                 }
-                if let Err(e) = me.renew(&config) {
+                if let Err(e) = certificates.renew(&config) {
                     let error = format!("{e:#}");
                     tracing::warn!(error, "the certificates of this master cannot be renewed");
                 }

@@ -32,19 +32,19 @@ const WORKER_THREADS_MAX: usize = 8;
 /// # Errors
 /// The error of the subcommand, with its causes.
 pub(crate) fn run(args: Args) -> Result<()> {
-    if let Command::Init(i) = &args.command {
+    if let Command::Init(init) = &args.command {
         // Process 1 must not fail, so it runs without an async runtime.
-        return crate::init::run(i);
+        return crate::init::run(init);
     }
-    if let Command::GatewayProxy(g) = &args.command {
+    if let Command::GatewayProxy(proxy) = &args.command {
         // The proxy drops its privileges while it has one thread, so it starts the async runtime itself.
         logging::init(LOG_LEVEL_DEFAULT, logging::Format::Text)?;
         let options = ProcessOptions {
-            root: g.root.clone(),
-            access_log: g.access_log,
+            root: proxy.root.clone(),
+            access_log: proxy.access_log,
             trusted_proxies: TrustedProxies {
-                ranges: g.trusted_proxies.clone(),
-                use_proxy_protocol: g.proxy_protocol,
+                ranges: proxy.trusted_proxies.clone(),
+                use_proxy_protocol: proxy.proxy_protocol,
             },
         };
         return Ok(kontiki_gateway::proxy::process::run(&options)?);
@@ -91,16 +91,16 @@ async fn dispatch(command: Command) -> Result<()> {
             let (_, config) = member_config(node).await?;
             lifecycle::run_server(&config, RunDirLock::acquire(&config)?).await
         }
-        Command::Join(mut j) => {
-            let (options, config) = member_config(std::mem::take(&mut j.node)).await?;
-            let target = join::JoinTarget::read(&j)?;
+        Command::Join(mut join_args) => {
+            let (options, config) = member_config(std::mem::take(&mut join_args.node)).await?;
+            let target = join::JoinTarget::read(&join_args)?;
             let lock = RunDirLock::acquire(&config)?;
-            if !j.server {
+            if !join_args.server {
                 let config = join::worker::join(&target, options, config).await?;
                 return lifecycle::run_agent(&config, lock).await;
             }
             let config = join::server::join(&target, options, config).await?;
-            if j.worker {
+            if join_args.worker {
                 lifecycle::run_up(&config, lock).await
             } else {
                 lifecycle::run_server(&config, lock).await
@@ -161,9 +161,9 @@ async fn teardown_config(node: args::NodeArgs) -> Result<Config> {
     let record = MembershipRecord::read(&config::data_dir(&options))
         .ok()
         .flatten();
-    let member_options =
+    let cluster_config =
         record.and_then(|r| Config::resolve(r.settings.add_to(options.clone()), &host).ok());
-    member_options.map_or_else(|| Config::resolve(options, &host), Ok)
+    cluster_config.map_or_else(|| Config::resolve(options, &host), Ok)
 }
 
 /// Like [`node_config`], with the settings of this node's cluster as defaults. Also returns the explicit options.
@@ -246,10 +246,10 @@ async fn snapshots(command: args::SnapshotCommand) -> Result<()> {
             let config = node_config(std::mem::take(&mut read.node)).await?;
             snapshot::verify(&read, &config).await
         }
-        args::SnapshotCommand::Restore(mut a) => {
-            let (options, config) = member_config(std::mem::take(&mut a.read.node)).await?;
+        args::SnapshotCommand::Restore(mut restore) => {
+            let (options, config) = member_config(std::mem::take(&mut restore.read.node)).await?;
             let _lock = RunDirLock::acquire(&config)?;
-            snapshot::restore::restore(&a, &options, &config).await
+            snapshot::restore::restore(&restore, &options, &config).await
         }
     }
 }
@@ -286,21 +286,21 @@ async fn token(command: &args::TokenCommand) -> Result<()> {
     use kontiki_cli::token::{self, Role, TokenSpec};
     let out = &mut crate::output::stdout();
     match command {
-        args::TokenCommand::Create(c) => {
+        args::TokenCommand::Create(create) => {
             let spec = TokenSpec {
-                role: if c.role == "server" {
+                role: if create.role == "server" {
                     Role::Server
                 } else {
                     Role::Worker
                 },
-                ttl: token::ttl(&c.ttl).map_err(|e| anyhow::anyhow!("--ttl {e}"))?,
-                description: c.description.clone(),
+                ttl: token::ttl(&create.ttl).map_err(|e| anyhow::anyhow!("--ttl {e}"))?,
+                description: create.description.clone(),
             };
-            let client = c.access.connect()?;
-            if !c.print_join_command {
+            let client = create.access.connect()?;
+            if !create.print_join_command {
                 return token::create(&client, &spec, out).await;
             }
-            let kubeconfig = Kubeconfig::read(&c.access.path())?;
+            let kubeconfig = Kubeconfig::read(&create.access.path())?;
             token::create_command(&client, &kubeconfig.ca_pem, &spec, out).await
         }
         args::TokenCommand::List(l) => token::list(&l.access.connect()?, out).await,

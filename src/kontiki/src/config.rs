@@ -189,11 +189,12 @@ impl Config {
             node_ips,
         } = Addresses::resolve(&options, host)?;
         let (node_ip, services) = (node_ips.primary(), service_cidr.primary());
+        // The default is the tenth address of the Service range, as in kubeadm.
         let cluster_dns = options.cluster_dns.unwrap_or_else(|| ip::nth(services, 10));
         if !services.contains(&cluster_dns) {
             bail!("--cluster-dns {cluster_dns} is not in the Service range {services}");
         }
-        let is_own = |network: &IpNet| node_ips.into_iter().any(|ip| ip == network.addr());
+        let has_node_ip = |network: &IpNet| node_ips.into_iter().any(|ip| ip == network.addr());
         // A socket on `::` accepts IPv4, too.
         let any_address = node_ips
             .families()
@@ -306,7 +307,7 @@ impl Config {
             node_name,
             node_ip,
             secondary_node_ip: node_ips.secondary(),
-            node_networks: host.networks.iter().copied().filter(is_own).collect(),
+            node_networks: host.networks.iter().copied().filter(has_node_ip).collect(),
             node_labels: parse_list("--node-labels", options.node_labels, label, "KEY=VALUE")?,
             node_taints: parse_list(
                 "--register-with-taints",

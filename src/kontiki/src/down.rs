@@ -70,9 +70,9 @@ async fn remove_from_kernel(config: &Config, keep: Keep) -> Vec<String> {
     GatewayProxy::remove(&config.run_dir);
     let runtime = worker::containerd_config(config);
     let mut failures = Vec::new();
-    let mut check = |what: &str, result: Result<()>| {
+    let mut check = |step: &str, result: Result<()>| {
         if let Err(e) = result {
-            failures.push(format!("{what}: {e:#}"));
+            failures.push(format!("{step}: {e:#}"));
         }
     };
     if runtime.root.exists() || runtime.external {

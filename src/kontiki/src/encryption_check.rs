@@ -61,15 +61,15 @@ async fn published_mode(client: &Client) -> Option<NetworkMode> {
 }
 
 /// The warning if only one side uses WireGuard. The other modes may differ between nodes on purpose.
-fn mismatch(own: NetworkMode, masters: NetworkMode) -> Option<String> {
-    let consequence = match (own, masters) {
+fn mismatch(node_mode: NetworkMode, masters: NetworkMode) -> Option<String> {
+    let consequence = match (node_mode, masters) {
         (NetworkMode::WireGuard, NetworkMode::WireGuard) => return None,
         (_, NetworkMode::WireGuard) => "its packets are not encrypted, and its pods",
         (NetworkMode::WireGuard, _) => "its pods",
         _ => return None,
     };
     Some(format!(
-        "the masters have the pod network mode {masters}, but this node has {own}: {consequence} cannot reach those of nodes in mode \
+        "the masters have the pod network mode {masters}, but this node has {node_mode}: {consequence} cannot reach those of nodes in mode \
          {masters}; restart this node with --pod-network-mode {masters} (podNetworkMode in its configuration)"
     ))
 }

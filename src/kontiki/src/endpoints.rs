@@ -77,18 +77,18 @@ impl Endpoints for KontikiEndpoints {
             }
             ("DELETE", ["members", member]) => {
                 let members = self.members().await?;
-                let m = find(&members, member)?;
+                let removed = find(&members, member)?;
                 self.membership
-                    .remove(m.id)
+                    .remove(removed.id)
                     .await
                     .map_err(|e| api_error(&e))?;
                 tracing::info!(
-                    name = m.member.name,
-                    address = m.member.address,
+                    name = removed.member.name,
+                    address = removed.member.address,
                     by = call.user,
                     "a master was removed"
                 );
-                Ok(EndpointResponse::json(&json!({"removed": to_json(m)})))
+                Ok(EndpointResponse::json(&json!({"removed": to_json(removed)})))
             }
             ("GET", ["snapshot"]) => match &self.snapshots {
                 Some(source) => {
@@ -203,8 +203,8 @@ fn find<'a>(members: &'a [MemberStatus], name_or_id: &str) -> Result<&'a MemberS
                 let member = name_or_id.to_owned();
                 api_error(&ClusterError::NotFound { member })
             }),
-        more => {
-            let ids: Vec<String> = more.iter().map(|m| hex(m.id)).collect();
+        several => {
+            let ids: Vec<String> = several.iter().map(|m| hex(m.id)).collect();
             let message = format!(
                 "there are {} members {name_or_id:?}; name one by its id: {}",
                 ids.len(),

@@ -26,32 +26,32 @@ pub(crate) struct HostFacts {
 impl HostFacts {
     /// Reads the properties of this host. Addresses on links that Kontiki creates are ignored.
     pub(crate) async fn read(pod_bridge: Option<&str>) -> HostFacts {
-        let own_links = [
+        let kontiki_links = [
             pod_bridge.unwrap_or("kontiki0"),
             kontiki_network::VXLAN_LINK,
             kontiki_network::WIREGUARD_LINK,
             kontiki_proxy::SERVICE_INTERFACE,
             "lo",
         ];
-        let (own, others): (Vec<_>, Vec<_>) = link_addresses()
+        let (kontiki_addresses, others): (Vec<_>, Vec<_>) = link_addresses()
             .await
             .into_iter()
-            .partition(|(link, _)| own_links.contains(&link.as_str()));
+            .partition(|(link, _)| kontiki_links.contains(&link.as_str()));
         let mut networks: Vec<IpNet> = others.into_iter().map(|(_, net)| net).collect();
         networks.retain(|net| {
             let (ip, family) = (net.addr(), net.family());
             // The IPv6 address of a load balancer is assigned both to the link for Service addresses and to the node's own link.
-            let is_balancer = family == IpFamily::V6 && own.iter().any(|(_, a)| a == net);
+            let is_balancer = family == IpFamily::V6 && kontiki_addresses.iter().any(|(_, a)| a == net);
             !ip.is_loopback() && !family.link_local().contains(&ip) && !is_balancer
         });
         let address = |family: IpFamily| {
-            let mut all = networks
+            let mut candidates = networks
                 .iter()
                 .map(IpNet::addr)
                 .filter(|a| a.family() == family);
             let default_route_address =
-                default_route_source(family).filter(|source| all.clone().any(|a| a == *source));
-            default_route_address.or_else(|| all.next())
+                default_route_source(family).filter(|source| candidates.clone().any(|a| a == *source));
+            default_route_address.or_else(|| candidates.next())
         };
         let addresses = IpFamily::ALL.into_iter().filter_map(address).collect();
         let cni_bin_dir = CNI_BIN_DIRS

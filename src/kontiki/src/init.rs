@@ -85,7 +85,7 @@ async fn run_worker() -> Result<()> {
         () = bootloader::supervise_trial(&console) => MachineAction::Reboot,
         never = run_node(&api, &console, &tasks) => match never {},
     };
-    let (health, end) = match action {
+    let (health, power_action) = match action {
         MachineAction::Shutdown => ("shutting down", PowerAction::PowerOff),
         MachineAction::Reboot => ("rebooting", PowerAction::Reboot),
         MachineAction::Reset => ("resetting", PowerAction::Reboot),
@@ -99,7 +99,7 @@ async fn run_worker() -> Result<()> {
             tracing::error!(?reset, "the node was not removed completely");
         }
     }
-    end.exit()
+    power_action.exit()
 }
 
 /// Applies the machine config and runs the node, with retries. A new config restarts the node.
@@ -124,12 +124,12 @@ async fn run_node(api: &Arc<MachineApi>, console: &Console, tasks: &Tasks) -> In
     }
 }
 
-/// Configures the machine and starts the node. `tasks` belong to this attempt; the machine API is in `all` and outlives it.
+/// Configures the machine and starts the node. `tasks` belong to this attempt; the machine API is in `machine_tasks` and outlives it.
 async fn start(
     api: &Arc<MachineApi>,
     console: &Console,
     tasks: &Tasks,
-    all: &Tasks,
+    machine_tasks: &Tasks,
 ) -> Result<Infallible> {
     let links: Arc<dyn Links> = Arc::new(RtLinks::open(tasks)?);
     console.update(|s| s.health = "loading the machine config".into());
@@ -140,7 +140,7 @@ async fn start(
         }
         Err(e) => cached_config(e).await?,
     };
-    api.set_config(&config, all).await;
+    api.set_config(&config, machine_tasks).await;
     console.update(|s| {
         s.role = role(&config).into();
         s.health = "preparing the disk".into();
@@ -149,7 +149,7 @@ async fn start(
     state_disk::prepare(disk.as_deref()).await?;
     identity::set_machine_id().context("cannot set the machine ID")?;
     let config = config_store::ConfigStore::default().resolve(config)?;
-    api.set_config(&config, all).await;
+    api.set_config(&config, machine_tasks).await;
     for (name, value) in &config.kernel.sysctls {
         ProcSys::default().set(&name.replace('.', "/"), value)?;
     }
@@ -190,7 +190,7 @@ async fn start(
     loop {
         tokio::select! {
             never = &mut health => match never {},
-            () = tokio::time::sleep(CERTIFICATE_CHECK_INTERVAL) => api.serve(all).await,
+            () = tokio::time::sleep(CERTIFICATE_CHECK_INTERVAL) => api.serve(machine_tasks).await,
             changed = changes.changed() => {
                 changed.context("the network configuration has stopped")?;
                 let addresses = addresses(&changes.borrow_and_update());
@@ -201,15 +201,15 @@ async fn start(
 }
 
 /// Returns the machine config cached by the last start, for when no source provides one any more. An invalid config is an error.
-async fn cached_config(why: anyhow::Error) -> Result<MachineConfig> {
-    let is_missing = match why.downcast_ref::<SourceError>() {
+async fn cached_config(error: anyhow::Error) -> Result<MachineConfig> {
+    let is_missing = match error.downcast_ref::<SourceError>() {
         Some(e) => matches!(e, SourceError::NotFound),
-        None => why.downcast_ref::<io::Error>().is_some(),
+        None => error.downcast_ref::<io::Error>().is_some(),
     };
     if !is_missing || state_disk::prepare(None).await.is_err() {
-        return Err(why);
+        return Err(error);
     }
-    let config = config_store::ConfigStore::default().current().ok_or(why)?;
+    let config = config_store::ConfigStore::default().current().ok_or(error)?;
     tracing::warn!("there is no machine config; using that of the last start");
     Ok(config)
 }
@@ -259,11 +259,11 @@ fn run_program(launch: LaunchSpec, console: &Console, tasks: &Tasks) {
             }
             program
         };
-        let ended = |why: String| {
+        let on_exit = |why: String| {
             tracing::error!(why, "the node's program exited, restarting it");
             console.update(|s| s.error = Some(why));
         };
-        supervisor::supervise(command, &ProgramLog::new(LOG_FILE), &token, ended).await;
+        supervisor::supervise(command, &ProgramLog::new(LOG_FILE), &token, on_exit).await;
     });
 }
 
@@ -276,7 +276,7 @@ fn role(config: &MachineConfig) -> &'static str {
 }
 
 fn hostname(config: &MachineConfig, link_statuses: &LinkStatuses, mac: Mac) -> String {
-    let by_dhcp = || link_statuses.values().find_map(|g| g.hostname.clone());
+    let by_dhcp = || link_statuses.values().find_map(|link| link.hostname.clone());
     let name = config.node.name.clone().or_else(by_dhcp);
     let name = name.unwrap_or_else(|| identity::default_hostname(mac));
     // The hostname from DHCP can be fully qualified.
@@ -284,7 +284,7 @@ fn hostname(config: &MachineConfig, link_statuses: &LinkStatuses, mac: Mac) -> S
 }
 
 fn addresses(link_statuses: &LinkStatuses) -> Vec<std::net::IpAddr> {
-    let all = link_statuses.values().flat_map(|g| &g.addresses);
+    let all = link_statuses.values().flat_map(|link| &link.addresses);
     all.map(ipnet::IpNet::addr).collect()
 }
 
@@ -292,7 +292,7 @@ fn addresses(link_statuses: &LinkStatuses) -> Vec<std::net::IpAddr> {
 fn time_servers(config: &MachineConfig, link_statuses: &LinkStatuses) -> Vec<String> {
     let dhcp_servers: Vec<String> = link_statuses
         .values()
-        .flat_map(|g| &g.ntp)
+        .flat_map(|link| &link.ntp)
         .map(ToString::to_string)
         .collect();
     if config.time == TimeConfig::default() && !dhcp_servers.is_empty() {

@@ -96,9 +96,9 @@ async fn renew(client: &Client, name: &str, holder: &str, now: &str) -> Result<(
         Some(old) => {
             let revision = object::text(&old, &["metadata", "resourceVersion"]);
             let patch = json!({"metadata": {"resourceVersion": revision}, "spec": spec});
-            let at = (NAMESPACE, name);
+            let key = (NAMESPACE, name);
             let patched = client
-                .patch(resource, at, "", PatchKind::Merge, &patch)
+                .patch(resource, key, "", PatchKind::Merge, &patch)
                 .await;
             patched.map(drop)
         }

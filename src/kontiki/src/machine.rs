@@ -79,15 +79,15 @@ fn read(path: &Path) -> Result<MachineConfig> {
 }
 
 fn validate(paths: &[PathBuf]) -> Result<String> {
-    let (mut out, mut wrong) = (String::new(), Vec::new());
+    let (mut out, mut errors) = (String::new(), Vec::new());
     for path in paths {
         match read(path) {
             Ok(_) => writeln!(out, "{}: valid", path.display())?,
-            Err(e) => wrong.push(format!("{e:#}")),
+            Err(e) => errors.push(format!("{e:#}")),
         }
     }
-    if !wrong.is_empty() {
-        bail!(wrong.join("\n"));
+    if !errors.is_empty() {
+        bail!(errors.join("\n"));
     }
     Ok(out)
 }
@@ -111,9 +111,9 @@ pub(crate) fn check(text: &str) -> Result<MachineConfig> {
 /// The key pair is not usable, or has another pin.
 pub(crate) fn check_ca(pair: &KeyPair, pin: Option<&str>) -> Result<()> {
     let ca = Ca::from_pem(&pair.certificate, pair.key.expose()).context("cluster.init.ca")?;
-    let own = ca.pin()?;
-    if let Some(wanted) = pin.filter(|w| w.to_lowercase() != own) {
-        bail!("cluster.caPin: {wanted} is not the pin of `cluster.init.ca`, which is {own}");
+    let actual = ca.pin()?;
+    if let Some(wanted) = pin.filter(|w| w.to_lowercase() != actual) {
+        bail!("cluster.caPin: {wanted} is not the pin of `cluster.init.ca`, which is {actual}");
     }
     Ok(())
 }

@@ -123,9 +123,9 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
         certificates.pki.keys().clone(),
         ClusterSettings::of(config).for_snapshot(),
     );
-    let newest = encrypted.clone();
+    let key_source = encrypted.clone();
     // The section of a snapshot that holds the cluster's keys and settings.
-    let section = move || ClusterSection::encode(&keys, &settings, newest.newest_key().as_ref());
+    let section = move || ClusterSection::encode(&keys, &settings, key_source.newest_key().as_ref());
     let snapshots = Arc::new(SnapshotSource::new(store.clone(), section));
     let endpoints = KontikiEndpoints {
         membership: store.clone(),
@@ -196,13 +196,13 @@ pub(crate) async fn start(config: &Config, metrics: &Metrics, tasks: &Tasks) -> 
         .local_addresses
         .first()
         .map_or(0, SocketAddr::port);
-    let own = masters::Master {
+    let this_master = masters::Master {
         name: config.node_name.clone(),
         member: Some(store.node_id()),
         address: SocketAddr::new(config.advertise_address, port),
     };
     // Registers this master as an endpoint of the Service `kubernetes`.
-    let registration = Registration::start(&own, &api, Arc::new(SystemClock), tasks);
+    let registration = Registration::start(&this_master, &api, Arc::new(SystemClock), tasks);
     let shutdown = Arc::new(GracefulShutdown {
         apiserver,
         registration,

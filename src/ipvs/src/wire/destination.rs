@@ -68,8 +68,8 @@ fn checksum(flags: u16) -> TunnelChecksum {
 }
 
 /// Reads the key of a destination. Kernels before 3.18 omit its family, which then is the service's.
-pub(crate) fn read_key(attributes: Value<'_>, service: Family) -> Result<SocketAddr, Malformed> {
-    let (mut af, mut addr, mut port) = (service, None, None);
+pub(crate) fn read_key(attributes: Value<'_>, service_family: Family) -> Result<SocketAddr, Malformed> {
+    let (mut af, mut addr, mut port) = (service_family, None, None);
     for a in attributes.attributes() {
         let (kind, value) = a?;
         match kind {
@@ -86,23 +86,23 @@ pub(crate) fn read_key(attributes: Value<'_>, service: Family) -> Result<SocketA
 }
 
 /// Reads a destination.
-pub(crate) fn read(attributes: Value<'_>, service: Family) -> Result<Destination, Malformed> {
-    let mut d = Destination::new(read_key(attributes, service)?);
+pub(crate) fn read(attributes: Value<'_>, service_family: Family) -> Result<Destination, Malformed> {
+    let mut destination = Destination::new(read_key(attributes, service_family)?);
     let (mut method, mut kind, mut port, mut flags) = (MASQ, IPIP, 0, 0);
     for a in attributes.attributes() {
         let (id, value) = a?;
         match id {
             ids::FWD_METHOD => method = value.u32("a forwarding method")?,
-            ids::WEIGHT => d.weight = value.u32("a weight")?,
-            ids::U_THRESH => d.upper_threshold = value.u32("an upper threshold")?,
-            ids::L_THRESH => d.lower_threshold = value.u32("a lower threshold")?,
+            ids::WEIGHT => destination.weight = value.u32("a weight")?,
+            ids::U_THRESH => destination.upper_threshold = value.u32("an upper threshold")?,
+            ids::L_THRESH => destination.lower_threshold = value.u32("a lower threshold")?,
             ids::TUN_TYPE => [kind] = value.array("a tunnel's type")?,
             ids::TUN_PORT => port = u16::from_be_bytes(value.array("a tunnel's port")?),
             ids::TUN_FLAGS => flags = value.u16("a tunnel's flags")?,
             _ => {}
         }
     }
-    d.forwarding = match method {
+    destination.forwarding = match method {
         MASQ => Forwarding::Masquerade,
         LOCALNODE => Forwarding::Local,
         DROUTE => Forwarding::Direct,
@@ -120,5 +120,5 @@ pub(crate) fn read(attributes: Value<'_>, service: Family) -> Result<Destination
         }),
         _ => return Err(Malformed("a forwarding method is unknown")),
     };
-    Ok(d)
+    Ok(destination)
 }

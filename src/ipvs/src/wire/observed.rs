@@ -34,25 +34,25 @@ pub(crate) fn read_destination(
 }
 
 /// Reads the 64-bit counters, or before Linux 4.1 the 32-bit ones, which overflow.
-fn read_stats(attributes: Value<'_>, wide: u16, narrow: u16) -> Result<Stats, Malformed> {
-    let found = match attributes.find(wide)? {
+fn read_stats(attributes: Value<'_>, kind_64: u16, kind_32: u16) -> Result<Stats, Malformed> {
+    let found = match attributes.find(kind_64)? {
         Some(found) => Some(found),
-        None => attributes.find(narrow)?,
+        None => attributes.find(kind_32)?,
     };
-    let mut s = Stats::default();
+    let mut counters = Stats::default();
     for a in found.unwrap_or(Value(&[])).attributes() {
         let (kind, value) = a?;
         let field = match kind {
-            stats::CONNS => &mut s.connections,
-            stats::INPKTS => &mut s.packets_in,
-            stats::OUTPKTS => &mut s.packets_out,
-            stats::INBYTES => &mut s.bytes_in,
-            stats::OUTBYTES => &mut s.bytes_out,
-            stats::CPS => &mut s.connections_per_s,
-            stats::INPPS => &mut s.packets_in_per_s,
-            stats::OUTPPS => &mut s.packets_out_per_s,
-            stats::INBPS => &mut s.bytes_in_per_s,
-            stats::OUTBPS => &mut s.bytes_out_per_s,
+            stats::CONNS => &mut counters.connections,
+            stats::INPKTS => &mut counters.packets_in,
+            stats::OUTPKTS => &mut counters.packets_out,
+            stats::INBYTES => &mut counters.bytes_in,
+            stats::OUTBYTES => &mut counters.bytes_out,
+            stats::CPS => &mut counters.connections_per_s,
+            stats::INPPS => &mut counters.packets_in_per_s,
+            stats::OUTPPS => &mut counters.packets_out_per_s,
+            stats::INBPS => &mut counters.bytes_in_per_s,
+            stats::OUTBPS => &mut counters.bytes_out_per_s,
             _ => continue,
         };
         *field = match value.0.len() {
@@ -60,7 +60,7 @@ fn read_stats(attributes: Value<'_>, wide: u16, narrow: u16) -> Result<Stats, Ma
             _ => u64::from_ne_bytes(value.array("a counter")?),
         };
     }
-    Ok(s)
+    Ok(counters)
 }
 
 /// Writes the timeouts that are not zero; the kernel keeps the others.
@@ -78,18 +78,18 @@ pub(crate) fn write_timeouts(writer: &mut Writer, timeouts: &Timeouts) {
 }
 
 pub(crate) fn read_timeouts(attributes: Value<'_>) -> Result<Timeouts, Malformed> {
-    let mut t = Timeouts::default();
+    let mut timeouts = Timeouts::default();
     for a in attributes.attributes() {
         let (kind, value) = a?;
         let field = match kind {
-            command_attr::TIMEOUT_TCP => &mut t.tcp,
-            command_attr::TIMEOUT_TCP_FIN => &mut t.tcp_fin,
-            command_attr::TIMEOUT_UDP => &mut t.udp,
+            command_attr::TIMEOUT_TCP => &mut timeouts.tcp,
+            command_attr::TIMEOUT_TCP_FIN => &mut timeouts.tcp_fin,
+            command_attr::TIMEOUT_UDP => &mut timeouts.udp,
             _ => continue,
         };
         *field = Duration::from_secs(value.u32("a timeout")?.into());
     }
-    Ok(t)
+    Ok(timeouts)
 }
 
 pub(crate) fn read_info(attributes: Value<'_>) -> Result<Info, Malformed> {

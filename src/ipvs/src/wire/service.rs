@@ -66,8 +66,8 @@ fn protocol(number: u16) -> Result<Protocol, Malformed> {
 
 /// Whole seconds, rounded up, because 0 has a special meaning.
 pub(crate) fn seconds(time: Duration) -> u32 {
-    let whole = time.as_secs() + u64::from(time.subsec_nanos() > 0);
-    u32::try_from(whole).unwrap_or(u32::MAX)
+    let rounded_up = time.as_secs() + u64::from(time.subsec_nanos() > 0);
+    u32::try_from(rounded_up).unwrap_or(u32::MAX)
 }
 
 /// Writes the key of a service.
@@ -93,8 +93,8 @@ pub(crate) fn write(writer: &mut Writer, service: &Service) {
     if service.persistence.is_some() {
         flags |= ids::F_PERSISTENT;
     }
-    let both: Vec<u8> = [flags.to_ne_bytes(), mask.to_ne_bytes()].concat();
-    writer.attribute(ids::FLAGS, &both);
+    let flags_and_mask: Vec<u8> = [flags.to_ne_bytes(), mask.to_ne_bytes()].concat();
+    writer.attribute(ids::FLAGS, &flags_and_mask);
     let family = service.key.family();
     let (timeout, prefix_len) = match &service.persistence {
         Some(p) => (seconds(p.timeout), p.prefix_len),

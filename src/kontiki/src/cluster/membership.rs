@@ -100,7 +100,8 @@ impl MembershipRecord {
     /// The file cannot be written.
     pub(crate) fn write(&self, data_dir: &Path) -> Result<()> {
         let text = serde_json::to_string_pretty(self)?;
-        files::write(&path(data_dir), &format!("{text}\n"), false)?;
+        let is_secret = false;
+        files::write(&path(data_dir), &format!("{text}\n"), is_secret)?;
         Ok(())
     }
 

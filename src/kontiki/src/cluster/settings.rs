@@ -139,12 +139,12 @@ impl ClusterSettings {
     /// The requested settings that differ, as `clusterCidr is 10.1.0.0/16 and not 10.2.0.0/16`.
     pub(crate) fn conflicts(&self, requested: &Map<String, Value>) -> Vec<String> {
         let text = |v: &Value| v.as_str().map_or_else(|| v.to_string(), str::to_owned);
-        let own = self.to_map();
+        let actual = self.to_map();
         requested
             .iter()
-            .filter_map(|(key, value)| match own.get(key) {
-                Some(own) if own == value => None,
-                Some(own) => Some(format!("{key} is {} and not {}", text(own), text(value))),
+            .filter_map(|(key, value)| match actual.get(key) {
+                Some(actual) if actual == value => None,
+                Some(actual) => Some(format!("{key} is {} and not {}", text(actual), text(value))),
                 None => Some(format!("{key} is not known here")),
             })
             .collect()

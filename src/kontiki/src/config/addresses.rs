@@ -122,11 +122,11 @@ fn node_ips(
         bail!("--node-ip {address} is not an address at which other nodes reach this one");
     }
     let find = |family: IpFamily| {
-        let mut all = given
+        let mut candidates = given
             .into_iter()
             .flatten()
             .chain(host.addresses.iter().copied());
-        all.find(|a| a.family() == family).with_context(|| {
+        candidates.find(|a| a.family() == family).with_context(|| {
             format!("no {family} address was found for this node; pass one with --node-ip")
         })
     };
@@ -149,11 +149,11 @@ impl Config {
     ) -> DualStack<T> {
         self.service_cidr.map(|services| {
             let family = services.family();
-            let both = self
+            let ip_and_pods = self
                 .node_ips()
                 .get(family)
                 .zip(self.cluster_cidr.get(family));
-            let (node_ip, pods) = both.expect("the families were validated");
+            let (node_ip, pods) = ip_and_pods.expect("the families were validated");
             convert(node_ip, services, pods)
         })
     }

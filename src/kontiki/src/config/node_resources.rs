@@ -152,7 +152,7 @@ fn shutdown_groups(options: &Options) -> Result<ShutdownGroups> {
     let flag = "--shutdown-grace-period-by-pod-priority";
     let texts = options.shutdown_grace_period_by_pod_priority.clone();
     let by_priority = parse_list(flag, texts, group, "0=60s")?;
-    let all = period(
+    let total = period(
         "--shutdown-grace-period",
         options.shutdown_grace_period.as_ref(),
         Duration::ZERO,
@@ -160,13 +160,13 @@ fn shutdown_groups(options: &Options) -> Result<ShutdownGroups> {
     let flag = "--shutdown-grace-period-critical-pods";
     let text = options.shutdown_grace_period_critical_pods.as_ref();
     let critical = period(flag, text, Duration::ZERO)?;
-    if critical > all {
+    if critical > total {
         bail!("{flag} is a part of --shutdown-grace-period, and cannot be longer");
     }
-    if !by_priority.is_empty() || all.is_zero() {
+    if !by_priority.is_empty() || total.is_zero() {
         return Ok(by_priority);
     }
-    Ok([(0, all - critical), (CRITICAL_PRIORITY, critical)]
+    Ok([(0, total - critical), (CRITICAL_PRIORITY, critical)]
         .map(|(priority, grace_period)| ShutdownGroup {
             priority,
             grace_period,
@@ -214,6 +214,7 @@ fn unallocatable_memory_bytes(
     eviction: &EvictionConfig,
 ) -> Option<i64> {
     let threshold = |capacity| eviction.hard_threshold(Signal::MemoryAvailable, capacity);
+    // A threshold that is the same for two capacities is a quantity, not a percentage.
     (threshold(0) == threshold(1 << 40)).then(|| reserved.memory_bytes.saturating_add(threshold(0)))
 }
 

@@ -13,14 +13,14 @@ use super::parse::parse_list;
 fn choice<T: Copy + Default>(
     flag: &str,
     text: Option<&str>,
-    all: &[T],
+    choices: &[T],
     name: fn(T) -> &'static str,
 ) -> Result<T> {
     let Some(text) = text else {
         return Ok(T::default());
     };
-    let names: Vec<&str> = all.iter().copied().map(name).collect();
-    let found = all.iter().copied().find(|c| name(*c) == text);
+    let names: Vec<&str> = choices.iter().copied().map(name).collect();
+    let found = choices.iter().copied().find(|c| name(*c) == text);
     found.with_context(|| {
         format!(
             "{flag} {text:?} is not valid: expected {}",
@@ -64,12 +64,12 @@ pub(super) fn resolve(
     match unallocatable_bytes {
         _ if !has_static_memory_policy && reserved_memory_bytes.is_empty() => {}
         _ if !has_static_memory_policy => bail!("{flag} requires --memory-manager-policy Static"),
-        Some(kept) if kept == sum => {}
-        Some(kept) => bail!(
+        Some(expected) if expected == sum => {}
+        Some(expected) => bail!(
             "{flag} adds up to {}, and has to be the {} of --kube-reserved, --system-reserved and the memory.available of --eviction-hard, \
              as in 0:memory={1}",
             Quantity::from_bytes(sum),
-            Quantity::from_bytes(kept)
+            Quantity::from_bytes(expected)
         ),
         None => bail!(
             "--memory-manager-policy Static requires a quantity for memory.available of --eviction-hard, not a percentage"

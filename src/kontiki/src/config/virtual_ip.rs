@@ -14,9 +14,9 @@ pub(super) fn check(config: &Config) -> Result<()> {
     let Some(ip) = config.api_virtual_ip else {
         return Ok(());
     };
-    let choose = "choose a free address in the network of the masters";
+    let hint = "choose a free address in the network of the masters";
     if ip.is_loopback() || ip.is_multicast() || ip == Ipv4Addr::BROADCAST {
-        bail!("--api-virtual-ip {ip} is a loopback, multicast or broadcast address; {choose}");
+        bail!("--api-virtual-ip {ip} is a loopback, multicast or broadcast address; {hint}");
     }
     if [
         config.node_ip,
@@ -25,22 +25,22 @@ pub(super) fn check(config: &Config) -> Result<()> {
     ]
     .contains(&ip)
     {
-        bail!("--api-virtual-ip {ip} is the address of this node; {choose}");
+        bail!("--api-virtual-ip {ip} is the address of this node; {hint}");
     }
     if ip.is_ipv4() != config.node_ip.is_ipv4() {
         let family = if ip.is_ipv4() { "IPv4" } else { "IPv6" };
         bail!(
-            "--api-virtual-ip {ip} is an {family} address, and the node's address {} is not; {choose}",
+            "--api-virtual-ip {ip} is an {family} address, and the node's address {} is not; {hint}",
             config.node_ip
         );
     }
-    for (ranges, of) in [
+    for (ranges, users) in [
         (config.service_cidr, "Services"),
         (config.cluster_cidr, "pods"),
     ] {
         let range = ranges.primary();
         if range.contains(&ip) {
-            bail!("--api-virtual-ip {ip} is in {range}, the range of {of}; {choose}");
+            bail!("--api-virtual-ip {ip} is in {range}, the range of {users}; {hint}");
         }
     }
     if let Some(pool) = config
@@ -50,14 +50,14 @@ pub(super) fn check(config: &Config) -> Result<()> {
         .find(|p| p.contains(&ip))
     {
         bail!(
-            "--api-virtual-ip {ip} is in --load-balancer-pool {pool}, so a Service could get it; {choose} and outside of the pool"
+            "--api-virtual-ip {ip} is in --load-balancer-pool {pool}, so a Service could get it; {hint} and outside of the pool"
         );
     }
     let bound = config.bind_address;
     if !bound.is_unspecified() || bound.is_ipv4() && ip.is_ipv6() {
-        let all = if ip.is_ipv4() { "0.0.0.0" } else { "::" };
+        let wildcard = if ip.is_ipv4() { "0.0.0.0" } else { "::" };
         bail!(
-            "the API server listens on {bound}, and not on --api-virtual-ip {ip}; set --bind-address {all}"
+            "the API server listens on {bound}, and not on --api-virtual-ip {ip}; set --bind-address {wildcard}"
         );
     }
     Ok(())

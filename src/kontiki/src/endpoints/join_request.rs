@@ -121,9 +121,9 @@ pub(super) fn check(
     settings: &ClusterSettings,
     version: &str,
 ) -> Result<Vec<String>, ApiError> {
-    if let Some(e) = kontiki_api::names::dns1123_subdomain(&request.name).first() {
+    if let Some(error) = kontiki_api::names::dns1123_subdomain(&request.name).first() {
         return Err(ApiError::bad_request(format!(
-            "the name {:?} is not valid: {e}",
+            "the name {:?} is not valid: {error}",
             request.name
         )));
     }
@@ -146,39 +146,39 @@ pub(super) fn check(
             conflicts.join("; ")
         )));
     }
-    let is_same_machine = |m: &MemberStatus| request.node_id.as_deref() == Some(hex(m.id).as_str());
-    for m in members.iter().filter(|m| m.healthy && !is_same_machine(m)) {
-        let (name, address) = (&m.member.name, &m.member.address);
-        let (by_name, by_address) = (*name == request.name, *address == request.peer_address);
-        if !by_name && !by_address {
+    let is_same_machine = |member: &MemberStatus| request.node_id.as_deref() == Some(hex(member.id).as_str());
+    for member in members.iter().filter(|member| member.healthy && !is_same_machine(member)) {
+        let (name, address) = (&member.member.name, &member.member.address);
+        let (same_name, same_address) = (*name == request.name, *address == request.peer_address);
+        if !same_name && !same_address {
             continue;
         }
-        let id = hex(m.id);
-        let mut e = ApiError::new(
+        let id = hex(member.id);
+        let mut error = ApiError::new(
             Reason::Conflict,
             format!(
                 "{} at {} cannot join: a master {name} at {address} ({id}) is a running member; choose another {}, or stop that one \
                  and remove it with `kontiki members remove {id}`",
                 request.name,
                 request.peer_address,
-                if by_name {
+                if same_name {
                     "--node-name"
                 } else {
                     "--peer-address"
                 },
             ),
         );
-        if by_name && by_address {
+        if same_name && same_address {
             // The machine listens at this address itself, so the old master has stopped and is about to be detected as unhealthy.
-            e.0.retry_after_seconds = REPLACE_RETRY_SECONDS;
+            error.0.retry_after_seconds = REPLACE_RETRY_SECONDS;
         }
-        return Err(e);
+        return Err(error);
     }
     let mut others: Vec<&MemberStatus> = members
         .iter()
-        .filter(|m| m.member.address != request.peer_address)
+        .filter(|member| member.member.address != request.peer_address)
         .collect();
-    others.sort_by_key(|m| (!m.healthy, !m.leader, m.role, m.id));
+    others.sort_by_key(|member| (!member.healthy, !member.leader, member.role, member.id));
     if others.is_empty() {
         let message = format!(
             "the only member has the address {} itself",
@@ -186,7 +186,7 @@ pub(super) fn check(
         );
         return Err(ApiError::bad_request(message));
     }
-    Ok(others.iter().map(|m| m.member.address.clone()).collect())
+    Ok(others.iter().map(|member| member.member.address.clone()).collect())
 }
 
 /// Whether masters with these versions, as in `v1.36.2+kontiki0.1.0`, may form a cluster.

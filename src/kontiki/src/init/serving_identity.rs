@@ -29,10 +29,10 @@ fn kubelet_identity(pki_dir: &Path, ca_pem: &str) -> Option<Identity> {
         Some(Identity { cert_pem, key_pem })
     };
     let identity = worker_identity().or_else(master_identity)?;
-    let is_ours = ca::pin(&read("ca.crt")?).ok()? == ca::pin(ca_pem).ok()?;
+    let is_same_ca = ca::pin(&read("ca.crt")?).ok()? == ca::pin(ca_pem).ok()?;
     let names = ca::subject_alt_names(&identity.cert_pem).ok()?;
     let is_valid = Validity::of(&identity.cert_pem).ok()?.not_after > Timestamp::now();
-    let is_usable = is_ours && is_valid && names.dns_names.iter().any(|n| n == MACHINE_NAME);
+    let is_usable = is_same_ca && is_valid && names.dns_names.iter().any(|n| n == MACHINE_NAME);
     is_usable.then_some(identity)
 }
 

@@ -61,16 +61,16 @@ async fn discover_with_retries(target: &JoinTarget) -> Result<String, DiscoveryE
 
 /// Forwards all connections. They are closed when the future is dropped.
 async fn forward(listener: &TcpListener, to: SocketAddr) -> Infallible {
-    let mut open = JoinSet::new();
+    let mut connections = JoinSet::new();
     loop {
         tokio::select! {
-            client = listener.accept(), if open.len() < CONNECTIONS_MAX => {
+            client = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
                 let Ok((mut client, _)) = client else {
                     // File descriptors or memory are exhausted.
                     tokio::time::sleep(RETRY_DELAY_INITIAL).await;
                     continue;
                 };
-                open.spawn(async move {
+                connections.spawn(async move {
                     let mut server = TcpStream::connect(to).await?;
                     let (mut from_client, mut to_client) = client.split();
                     let (mut from_server, mut to_server) = server.split();
@@ -81,7 +81,7 @@ async fn forward(listener: &TcpListener, to: SocketAddr) -> Infallible {
                     }
                 });
             }
-            Some(_) = open.join_next() => {}
+            Some(_) = connections.join_next() => {}
         }
     }
 }

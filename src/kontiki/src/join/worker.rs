@@ -119,11 +119,11 @@ fn write(
     target: &JoinTarget,
     remote: &RestClient,
 ) -> Result<()> {
-    let file = |path: &Path, text: &str, secret| {
-        files::write(path, text, secret).context("the certificate cannot be saved")
+    let write_file = |path: &Path, text: &str, is_secret| {
+        files::write(path, text, is_secret).context("the certificate cannot be saved")
     };
-    file(&agent::ca_path(config), ca_pem, false)?;
-    file(&agent::client_path(config), &identity.to_pem(), true)?;
+    write_file(&agent::ca_path(config), ca_pem, false)?;
+    write_file(&agent::client_path(config), &identity.to_pem(), true)?;
     let stage = Stage::Worker {
         node: config.node_name.clone(),
         masters: target.masters.clone(),

@@ -41,26 +41,26 @@ pub(super) async fn run(args: &Bootstrap, out: &mut impl Write) -> Result<()> {
         )
     })?;
     let path = args.access.path();
-    let access = Kubeconfig::read(&path)?;
-    let remote = RestClient::new(&access.clone().into())?;
+    let kubeconfig = Kubeconfig::read(&path)?;
+    let remote = RestClient::new(&kubeconfig.clone().into())?;
     if answers(&remote).await {
         bail!(
             "a cluster answers at {}: it is already bootstrapped",
-            access.server
+            kubeconfig.server
         );
     }
     // While a master waits for its cluster, it forwards the API server's port to its machine API.
-    let server = access.server.trim_start_matches("https://");
+    let server = kubeconfig.server.trim_start_matches("https://");
     let node = args.node.as_deref().unwrap_or(server.trim_end_matches('/'));
-    let identity = super::remote::client_identity(&access, &path)?;
-    let mut machine = MachineClient::connect(node, &access.ca_pem, &identity).await?;
+    let identity = super::remote::client_identity(&kubeconfig, &path)?;
+    let mut machine = MachineClient::connect(node, &kubeconfig.ca_pem, &identity).await?;
     machine.bootstrap(&init).await?;
     let started_at = Instant::now();
     while !answers(&remote).await {
         ensure!(
             started_at.elapsed() < START_TIMEOUT,
             "the machine is bootstrapped, but no API server answers at {} yet: `kontiki machine status` or its console say why",
-            access.server
+            kubeconfig.server
         );
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -137,29 +137,29 @@ pub(super) fn run(args: &MachineInit) -> Result<String> {
     } else {
         Lifetime::SameAsCa
     })?;
-    let (server, mut all) = if args.terraform {
+    let (server, mut outputs) = if args.terraform {
         let text = format!("{:#}\n", secrets.terraform()?);
-        let what = "the machines' secrets, which terraform reads from here";
+        let purpose = "the machines' secrets, which terraform reads from here";
         // The address is only known after `terraform apply`, whose output has the command to set it.
         (
             "https://127.0.0.1:6443".to_owned(),
-            vec![(TERRAFORM, what, text)],
+            vec![(TERRAFORM, purpose, text)],
         )
     } else {
         let configs = secrets.machine_configs(&args.endpoint, args.pods_on_masters)?;
         let [master, worker] = configs.map(|c| c.to_yaml());
         kontiki_machine::parse(&worker)?;
-        let all = vec![
+        let outputs = vec![
             ("master.yaml", "each master", master),
             ("worker.yaml", "each worker", worker),
         ];
-        (format!("https://{}", args.endpoint[0]), all)
+        (format!("https://{}", args.endpoint[0]), outputs)
     };
     let (bootstrap, admin) = (
         secrets.bootstrap().to_yaml(),
         secrets.admin_kubeconfig(&server)?,
     );
-    all.extend([
+    outputs.extend([
         (
             BOOTSTRAP,
             "the cluster's initial secrets, for `kontiki machine bootstrap`",
@@ -167,7 +167,7 @@ pub(super) fn run(args: &MachineInit) -> Result<String> {
         ),
         ("admin.kubeconfig", "the administrator's access", admin),
     ]);
-    if let Some((name, ..)) = all
+    if let Some((name, ..)) = outputs
         .iter()
         .find(|(name, ..)| args.output.join(name).exists())
     {
@@ -177,10 +177,11 @@ pub(super) fn run(args: &MachineInit) -> Result<String> {
         );
     }
     let mut out = String::new();
-    for (name, what, text) in all {
+    for (name, purpose, text) in outputs {
         let path = args.output.join(name);
-        files::write(&path, &text, true)?;
-        writeln!(out, "{}: {what}", path.display())?;
+        let is_secret = true;
+        files::write(&path, &text, is_secret)?;
+        writeln!(out, "{}: {purpose}", path.display())?;
     }
     Ok(out)
 }

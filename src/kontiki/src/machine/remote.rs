@@ -124,14 +124,14 @@ pub(crate) async fn run(command: &RemoteCommand, out: &mut impl Write) -> Result
         RemoteCommand::Upgrade(u) => &u.machines,
     };
     let path = machines.access.path();
-    let access = Kubeconfig::read(&path)?;
-    let identity = client_identity(&access, &path)?;
+    let kubeconfig = Kubeconfig::read(&path)?;
+    let identity = client_identity(&kubeconfig, &path)?;
     let mut failed = Vec::new();
     for node in &machines.nodes {
         if machines.nodes.len() > 1 {
             writeln!(out, "{node}:")?;
         }
-        if let Err(e) = run_on(node, &access.ca_pem, &identity, command, out).await {
+        if let Err(e) = run_on(node, &kubeconfig.ca_pem, &identity, command, out).await {
             failed.push(format!("{node}: {e:#}"));
             if matches!(command, RemoteCommand::Upgrade(_)) {
                 failed.push("The remaining machines were not changed.".into());
@@ -149,8 +149,8 @@ pub(crate) async fn run(command: &RemoteCommand, out: &mut impl Write) -> Result
 ///
 /// # Errors
 /// The kubeconfig has no client certificate.
-pub(super) fn client_identity(access: &Kubeconfig, path: &Path) -> Result<Identity> {
-    access.identity.clone().with_context(|| {
+pub(super) fn client_identity(kubeconfig: &Kubeconfig, path: &Path) -> Result<Identity> {
+    kubeconfig.identity.clone().with_context(|| {
         format!(
             "{} has no client certificate, which machines require",
             path.display()
@@ -195,9 +195,9 @@ async fn run_on(
             let before = machine.status().await?;
             machine.upgrade(&u.image).await?;
             writeln!(out, "has the new version, and boots it")?;
-            let back = async || connect().await?.status().await;
-            let now = until_ready(&before, back).await?;
-            writeln!(out, "ready with {}", now.version)?;
+            let poll_status = async || connect().await?.status().await;
+            let after = until_ready(&before, poll_status).await?;
+            writeln!(out, "ready with {}", after.version)?;
         }
         RemoteCommand::Reboot(_) => machine.start_action(MachineAction::Reboot).await?,
         RemoteCommand::Shutdown(_) => machine.start_action(MachineAction::Shutdown).await?,
@@ -215,17 +215,17 @@ async fn until_ready(
     while start.elapsed() < UPGRADE_TIMEOUT {
         tokio::time::sleep(POLL_INTERVAL).await;
         // The machine does not respond while it boots.
-        let Ok(now) = status().await else { continue };
-        if now.boot_id == before.boot_id {
+        let Ok(current) = status().await else { continue };
+        if current.boot_id == before.boot_id {
             continue;
         }
-        if now.slot == before.slot {
+        if current.slot == before.slot {
             bail!(
                 "the new version did not start, or its node was not ready in time: the machine has rolled back to its previous version"
             );
         }
-        if now.health == console::READY {
-            return Ok(now);
+        if current.health == console::READY {
+            return Ok(current);
         }
     }
     bail!(
@@ -237,7 +237,7 @@ async fn until_ready(
 /// Formats the status, without empty fields.
 fn format_status(status: &StatusResponse) -> String {
     let free =
-        |available: u64, all: u64| format!("{} of {} MiB available", available / MIB, all / MIB);
+        |available: u64, all: u64| format!("{} of {} MiB available", available / MIB, total / MIB);
     let lines = [
         ("version", status.version.clone()),
         ("slot", status.slot.clone()),
@@ -260,7 +260,7 @@ fn format_status(status: &StatusResponse) -> String {
     ];
     let known = lines.into_iter().filter(|(_, text)| !text.is_empty());
     known
-        .map(|(what, text)| format!("{what:<8} {text}\n"))
+        .map(|(label, text)| format!("{label:<8} {text}\n"))
         .collect()
 }
 

@@ -31,10 +31,10 @@ pub(crate) struct Renew {
 }
 
 pub(super) async fn run(args: &Renew, out: &mut impl Write) -> Result<()> {
-    let shown = args.filename.display();
-    let text = files::read(&args.filename)?.with_context(|| format!("there is no {shown}"))?;
+    let file = args.filename.display();
+    let text = files::read(&args.filename)?.with_context(|| format!("there is no {file}"))?;
     let mut variables: Value =
-        serde_json::from_str(&text).with_context(|| format!("{shown} is not valid"))?;
+        serde_json::from_str(&text).with_context(|| format!("{file} is not valid"))?;
     let ttl = token::ttl(&args.ttl).map_err(|e| anyhow!("--ttl {e}"))?;
     let ttl = Some(ttl.context("--ttl 0: a token that terraform hands to machines has to expire")?);
     let remote = args.access.connect()?;
@@ -42,7 +42,7 @@ pub(super) async fn run(args: &Renew, out: &mut impl Write) -> Result<()> {
         let secret = variables
             .get_mut("secrets")
             .and_then(|s| s.get_mut(name))
-            .with_context(|| format!("{shown} has no secrets.{name}"))?;
+            .with_context(|| format!("{file} has no secrets.{name}"))?;
         let spec = TokenSpec {
             role,
             ttl,
@@ -50,10 +50,11 @@ pub(super) async fn run(args: &Renew, out: &mut impl Write) -> Result<()> {
         };
         *secret = token::create_token(&remote, &spec).await?.text().into();
     }
-    files::write(&args.filename, &format!("{variables:#}\n"), true)?;
+    let is_secret = true;
+    files::write(&args.filename, &format!("{variables:#}\n"), is_secret)?;
     writeln!(
         out,
-        "{shown}: machines that `terraform apply` makes from now on can join for {}",
+        "{file}: machines that `terraform apply` makes from now on can join for {}",
         args.ttl
     )?;
     Ok(())
