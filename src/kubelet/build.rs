@@ -2,7 +2,7 @@
 //! fakes need.
 
 fn main() {
-    let runtime = [
+    let client_files = [
         "cri.proto",
         "containerd_events.proto",
         "containerd_snapshots.proto",
@@ -13,21 +13,21 @@ fn main() {
         "plugin_registration.proto",
     ];
     // The kubelet itself serves some or all services of these files.
-    let served = ["device_plugin.proto", "pod_resources.proto"];
-    for f in runtime.iter().chain(&served).chain(&["health.proto"]) {
+    let served_files = ["device_plugin.proto", "pod_resources.proto"];
+    for f in client_files.iter().chain(&served_files).chain(&["health.proto"]) {
         println!("cargo::rerun-if-changed=proto/{f}");
     }
     let compile = |files: &[&str]| protox::compile(files, ["proto"]).expect("the files compile");
     tonic_prost_build::configure()
         .build_server(false)
-        .compile_fds(compile(&[&runtime[..], &["health.proto"]].concat()))
+        .compile_fds(compile(&[&client_files[..], &["health.proto"]].concat()))
         .expect("code can be generated");
     tonic_prost_build::configure()
         .type_attribute(
             ".v1beta1",
             "#[derive(serde::Serialize, serde::Deserialize)]",
         )
-        .compile_fds(compile(&served))
+        .compile_fds(compile(&served_files))
         .expect("code can be generated");
     let out_dir = std::env::var_os("OUT_DIR").expect("cargo sets it");
     let servers = std::path::Path::new(&out_dir).join("servers");
@@ -43,6 +43,6 @@ fn main() {
         .extern_path(".v1alpha1", "crate::dra::health::v1alpha1")
         .extern_path(".pluginregistration", "crate::plugin_watcher::v1")
         .out_dir(servers)
-        .compile_fds(compile(&runtime))
+        .compile_fds(compile(&client_files))
         .expect("code can be generated");
 }

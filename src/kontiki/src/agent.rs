@@ -179,8 +179,8 @@ fn start_rotation(
     tasks: &Tasks,
 ) -> Result<()> {
     let node = node_identity(config);
-    let (r, ca, server_cert) = (remote.clone(), ca_pem.to_owned(), serving.clone());
-    let install_client: Install = Arc::new(move |i| Ok(r.replace_identity(&ca, i)?));
+    let (rest_client, ca, server_cert) = (remote.clone(), ca_pem.to_owned(), serving.clone());
+    let install_client: Install = Arc::new(move |i| Ok(rest_client.replace_identity(&ca, i)?));
     let install_server: Install = Arc::new(move |i| Ok(server_cert.replace(i)?));
     for (purpose, profile, path, install) in [
         (

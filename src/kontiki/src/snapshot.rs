@@ -56,7 +56,7 @@ pub(crate) async fn save(
         online(kubeconfig).await?
     };
     let name = name(&header);
-    let shown = args.output.as_ref().map_or_else(
+    let location = args.output.as_ref().map_or_else(
         || format!("{destination}/{name}"),
         |f| f.display().to_string(),
     );
@@ -74,11 +74,11 @@ pub(crate) async fn save(
         Some(file) => read_file(file).await?,
         None => destination.read(&name.to_string()).await?,
     };
-    let (summary, key) = verified(chunks).await.with_context(|| shown.clone())?;
+    let (summary, key) = verified(chunks).await.with_context(|| location.clone())?;
     let mut out = crate::output::stdout();
     writeln!(
         out,
-        "{shown}: {} keys at revision {}, {}, taken and checked in {:.1} s",
+        "{location}: {} keys at revision {}, {}, taken and checked in {:.1} s",
         summary.records,
         summary.header.revision,
         size(summary.file_bytes),
@@ -143,10 +143,10 @@ async fn offline(config: &Config) -> Result<(BackupHeader, Chunks)> {
     let section = ClusterSection::encode(pki.keys(), &record.settings, keys.first())?;
     let store = StoppedStore::open(&cluster::store_path(config))
         .context("a snapshot is taken from the disk only while the master does not run")?;
-    let behind = store.unapplied_entries()?;
-    if behind > 0 {
+    let unapplied = store.unapplied_entries()?;
+    if unapplied > 0 {
         tracing::warn!(
-            entries = behind,
+            entries = unapplied,
             "the last entries of the log are not in this snapshot, because the master had not applied them"
         );
     }
@@ -200,13 +200,13 @@ pub(crate) async fn list(config: &Config) -> Result<()> {
 /// # Errors
 /// The snapshot is damaged; the message says where.
 pub(crate) async fn verify(args: &args::SnapshotReadArgs, config: &Config) -> Result<()> {
-    let (shown, chunks) = find(&args.snapshot, config).await?;
-    let (summary, key) = verified(chunks).await.with_context(|| shown.clone())?;
+    let (location, chunks) = find(&args.snapshot, config).await?;
+    let (summary, key) = verified(chunks).await.with_context(|| location.clone())?;
     let header = &summary.header;
     let taken = name(header).time;
     let mut out = crate::output::stdout();
-    writeln!(out, "{shown} is whole")?;
-    for (what, value) in [
+    writeln!(out, "{location} is whole")?;
+    for (label, value) in [
         ("cluster", header.cluster.clone()),
         ("revision", header.revision.to_string()),
         ("taken", format!("{taken} by {}", header.program)),
@@ -229,7 +229,7 @@ pub(crate) async fn verify(args: &args::SnapshotReadArgs, config: &Config) -> Re
         ),
         ("sha256", summary.sha256.clone()),
     ] {
-        writeln!(out, "  {what}: {value}")?;
+        writeln!(out, "  {label}: {value}")?;
     }
     Ok(())
 }

@@ -169,9 +169,9 @@ impl VirtualIp {
 
     /// Warns if the address is outside the subnets of the link, which most likely means that it is mistyped.
     async fn check_network(&self) {
-        let all = self.host.links.addresses().await.unwrap_or_default();
-        let own = all.iter().find(|(_, a)| a.addr() == self.node_ip);
-        if let Some((_, network)) = own
+        let addresses = self.host.links.addresses().await.unwrap_or_default();
+        let node_address = addresses.iter().find(|(_, a)| a.addr() == self.node_ip);
+        if let Some((_, network)) = node_address
             && !network.contains(&self.address)
         {
             let (address, network) = (self.address, network.trunc());
@@ -182,10 +182,10 @@ impl VirtualIp {
     /// The link with the address of the node.
     async fn link(&self) -> Result<Link> {
         let links = &self.host.links;
-        let all = links.addresses().await?;
-        let own = all.into_iter().find(|(_, a)| a.addr() == self.node_ip);
+        let addresses = links.addresses().await?;
+        let node_address = addresses.into_iter().find(|(_, a)| a.addr() == self.node_ip);
         let (name, _) =
-            own.with_context(|| format!("no link has the node's address {}", self.node_ip))?;
+            node_address.with_context(|| format!("no link has the node's address {}", self.node_ip))?;
         let link = links.link(&name).await?;
         link.with_context(|| format!("the link {name} is gone"))
     }

@@ -49,20 +49,20 @@ impl KubeletTls {
 
 /// The configuration of containerd.
 pub(crate) fn containerd_config(config: &Config) -> ContainerdConfig {
-    let mut c = ContainerdConfig::new(&config.data_dir, &config.run_dir);
-    c.cni_bin_dir.clone_from(&config.cni_bin_dir);
-    c.registries = config.registries_dir();
+    let mut runtime = ContainerdConfig::new(&config.data_dir, &config.run_dir);
+    runtime.cni_bin_dir.clone_from(&config.cni_bin_dir);
+    runtime.registries = config.registries_dir();
     if config.pod_network.is_none() {
-        c.cni_conf_dir = EXTERNAL_CNI_CONF_DIR.into();
+        runtime.cni_conf_dir = EXTERNAL_CNI_CONF_DIR.into();
     }
     if let Some(binary) = &config.containerd {
-        c.binary.clone_from(binary);
+        runtime.binary.clone_from(binary);
     }
     if let Some(socket) = &config.runtime_endpoint {
-        c.socket.clone_from(socket);
-        c.external = true;
+        runtime.socket.clone_from(socket);
+        runtime.external = true;
     }
-    c
+    runtime
 }
 
 /// The configuration of Kontiki's pod network. With `--cni none` it is used to remove the network.

@@ -39,7 +39,7 @@ fn shortages(
     machine: &MachineInfo,
 ) -> impl Iterator<Item = Shortage<'static>> {
     let active = active_beside(pod, others);
-    let sum = |of: fn(&Pod) -> i64| active.iter().map(|p| of(p)).sum::<i64>();
+    let sum = |request_of: fn(&Pod) -> i64| active.iter().map(|p| request_of(p)).sum::<i64>();
     let checks = [
         (
             "pods",
@@ -74,15 +74,15 @@ fn shortages(
 fn huge_pages_rejection(pod: &Pod, active: &[&Pod], machine: &MachineInfo) -> Option<StatusReason> {
     let mut requests = huge_pages::requests(pod).into_iter();
     requests.find_map(|(page_bytes, requested)| {
-        let of = |p: &&Pod| huge_pages::requests(p).remove(&page_bytes);
+        let request_of = |p: &&Pod| huge_pages::requests(p).remove(&page_bytes);
         let name = huge_pages::resource_name(page_bytes);
-        let s = Shortage {
+        let shortage = Shortage {
             resource: &name,
             requested,
-            used: active.iter().filter_map(of).fold(0, i64::saturating_add),
+            used: active.iter().filter_map(request_of).fold(0, i64::saturating_add),
             capacity: machine.huge_pages.0.get(&page_bytes).copied().unwrap_or(0),
         };
-        (requested > 0 && requested > s.capacity - s.used).then(|| s.rejection())
+        (requested > 0 && requested > shortage.capacity - shortage.used).then(|| shortage.rejection())
     })
 }
 

@@ -93,8 +93,8 @@ pub fn container_resize(
         return ContainerResize::None;
     };
     let limit =
-        |own: &Resources, pod_level: Option<&Resources>, resource: &str| -> Option<Quantity> {
-            own.limit(resource).or_else(|| pod_level?.limit(resource))
+        |container_level: &Resources, pod_level: Option<&Resources>, resource: &str| -> Option<Quantity> {
+            container_level.limit(resource).or_else(|| pod_level?.limit(resource))
         };
     let mut out = ContainerResize::None;
     for r in RESIZABLE_RESOURCES {
@@ -226,11 +226,11 @@ impl Allocations {
         pods: &[Arc<Pod>],
         reject: impl FnOnce(&[Arc<Pod>]) -> Option<E>,
     ) -> Option<E> {
-        let mut all = self.0.lock();
-        let rejection = reject(&all.allocated_pods(pods));
+        let mut table = self.0.lock();
+        let rejection = reject(&table.allocated_pods(pods));
         if rejection.is_none() {
             let uid = pod.metadata.uid.clone();
-            all.by_uid.insert(uid, Allocation::of(pod));
+            table.by_uid.insert(uid, Allocation::of(pod));
         }
         rejection
     }
@@ -249,8 +249,8 @@ impl Allocations {
 
     /// Writes the allocation of a pod to disk for the next start of the kubelet.
     pub(crate) fn save(&self, uid: &str, pod_dir: &Path) {
-        let all = self.0.lock();
-        let Some(allocation) = all.by_uid.get(uid) else {
+        let table = self.0.lock();
+        let Some(allocation) = table.by_uid.get(uid) else {
             return;
         };
         let text = serde_json::to_vec(allocation).expect("a value is written to memory");
@@ -276,23 +276,23 @@ impl Allocations {
         pods: impl FnOnce() -> Vec<Arc<Pod>>,
         reject: impl FnOnce(&[Arc<Pod>]) -> Option<E>,
     ) -> ResizeOutcome<E> {
-        let mut all = self.0.lock();
+        let mut table = self.0.lock();
         let uid = &pod.metadata.uid;
-        let Some(a) = all.by_uid.get_mut(uid) else {
+        let Some(a) = table.by_uid.get_mut(uid) else {
             return ResizeOutcome::Unchanged;
         };
         let requested = PodResources::of(pod);
         if a.admitted.equals(&requested) {
             a.admitted = requested;
-            all.pending_resizes.remove(uid);
+            table.pending_resizes.remove(uid);
             return ResizeOutcome::Unchanged;
         }
-        if let Some(rejection) = reject(&all.allocated_pods(&pods())) {
-            all.pending_resizes.insert(uid.clone());
+        if let Some(rejection) = reject(&table.allocated_pods(&pods())) {
+            table.pending_resizes.insert(uid.clone());
             return ResizeOutcome::Rejected(rejection);
         }
-        all.pending_resizes.remove(uid);
-        if let Some(a) = all.by_uid.get_mut(uid) {
+        table.pending_resizes.remove(uid);
+        if let Some(a) = table.by_uid.get_mut(uid) {
             a.admitted = requested;
         }
         ResizeOutcome::Granted
@@ -305,8 +305,8 @@ impl Allocations {
 
     /// The applied resources of a pod.
     pub(crate) fn applied(&self, uid: &str) -> PodResources {
-        let all = self.0.lock();
-        all.by_uid
+        let table = self.0.lock();
+        table.by_uid
             .get(uid)
             .map(|a| a.applied.clone())
             .unwrap_or_default()
@@ -329,9 +329,9 @@ impl Allocations {
 
     /// Removes the allocation of a finished pod.
     pub(crate) fn remove(&self, uid: &str) {
-        let mut all = self.0.lock();
-        all.by_uid.remove(uid);
-        all.pending_resizes.remove(uid);
+        let mut table = self.0.lock();
+        table.by_uid.remove(uid);
+        table.pending_resizes.remove(uid);
     }
 }
 

@@ -47,8 +47,8 @@ impl CpuManager {
     /// Creates a manager that reserves `reserved_millis` millicores for the system.
     pub(crate) fn new(topology: CpuTopology, reserved_millis: i64) -> CpuManager {
         let cpus = topology.cpus();
-        let whole = (reserved_millis.max(0) + MILLIS_PER_CPU - 1) / MILLIS_PER_CPU;
-        let count = usize::try_from(whole).map_or(cpus.len(), |n| n.min(cpus.len()));
+        let whole_cpus = (reserved_millis.max(0) + MILLIS_PER_CPU - 1) / MILLIS_PER_CPU;
+        let count = usize::try_from(whole_cpus).map_or(cpus.len(), |n| n.min(cpus.len()));
         // The reserved CPUs are chosen from all CPUs, so the choice is the same after every restart.
         let reserved = topology.take(&cpus, count).unwrap_or_default();
         CpuManager { topology, reserved }
@@ -77,11 +77,11 @@ impl CpuManager {
 impl CpuPool<'_> {
     /// Returns topology hints for the sets of NUMA nodes that have `count` available CPUs. `machine` is the set of all NUMA nodes.
     pub(crate) fn hints(&self, machine: NumaMask, count: usize) -> Vec<Hint> {
-        let on = |cpus: &CpuSet| cpus.iter().map(|c| self.topology.numa_node(*c)).collect();
+        let nodes_of = |cpus: &CpuSet| cpus.iter().map(|c| self.topology.numa_node(*c)).collect();
         let units = ResourceNumaAffinity {
-            all: on(&self.topology.cpus()),
-            free: on(&self.free),
-            reusable: on(&self.reusable),
+            all: nodes_of(&self.topology.cpus()),
+            free: nodes_of(&self.free),
+            reusable: nodes_of(&self.reusable),
         };
         units.hints(machine, count)
     }
@@ -98,12 +98,12 @@ impl CpuPool<'_> {
     ) -> Result<CpuSet, String> {
         let available = &self.free | &self.reusable;
         let mut aligned = available.clone();
-        let position = |cpu: &u32| self.topology.numa_node(*cpu);
-        aligned.retain(|cpu| hint.nodes.is_none_or(|n| n.contains(position(cpu))));
+        let node_of = |cpu: &u32| self.topology.numa_node(*cpu);
+        aligned.retain(|cpu| hint.nodes.is_none_or(|n| n.contains(node_of(cpu))));
         let choose = || {
-            let near = self.topology.take(&aligned, count.min(aligned.len()))?;
-            let others = &available - &near;
-            Some(&near | &self.topology.take(&others, count - near.len())?)
+            let preferred = self.topology.take(&aligned, count.min(aligned.len()))?;
+            let others = &available - &preferred;
+            Some(&preferred | &self.topology.take(&others, count - preferred.len())?)
         };
         let chosen = choose().ok_or_else(|| {
             let available = available.len();

@@ -170,8 +170,8 @@ impl DeviceManager {
         registration: &CancellationToken,
         change: impl FnOnce(&mut DeviceResource),
     ) {
-        let mut all = self.resources.lock();
-        if let Some(resource) = all.get_mut(name).filter(|_| !registration.is_cancelled()) {
+        let mut resources = self.resources.lock();
+        if let Some(resource) = resources.get_mut(name).filter(|_| !registration.is_cancelled()) {
             change(resource);
             self.changes.send_replace(());
         }

@@ -29,13 +29,13 @@ fn parse_resolv_conf(resolv_conf: &str) -> cri::DnsConfig {
             Some("nameserver") => out.servers.extend(words.next().map(str::to_owned)),
             // Some libraries do not accept a trailing dot. A lone dot is the root domain.
             Some("search") => {
-                let plain = |w: &str| {
+                let without_dot = |w: &str| {
                     w.strip_suffix('.')
                         .filter(|w| !w.is_empty())
                         .map(str::to_owned)
                 };
                 out.searches = words
-                    .map(|w| plain(w).unwrap_or_else(|| w.to_owned()))
+                    .map(|w| without_dot(w).unwrap_or_else(|| w.to_owned()))
                     .collect();
             }
             Some("options") => out.options = words.map(str::to_owned).collect(),
@@ -48,15 +48,15 @@ fn parse_resolv_conf(resolv_conf: &str) -> cri::DnsConfig {
 /// The resolver configuration of the pod's policy.
 fn by_policy(pod: &Pod, node_dns: &NodeDns<'_>) -> cri::DnsConfig {
     let policy = pod.spec.dns_policy.as_deref().unwrap_or("ClusterFirst");
-    let cluster = match policy {
+    let uses_cluster_dns = match policy {
         "None" => return cri::DnsConfig::default(),
         "ClusterFirst" => !pod.spec.host_network,
         "ClusterFirstWithHostNet" => true,
         _ => false,
     };
-    let node = parse_resolv_conf(node_dns.resolv_conf);
-    if !cluster || node_dns.cluster_dns.is_empty() {
-        return node;
+    let node_config = parse_resolv_conf(node_dns.resolv_conf);
+    if !uses_cluster_dns || node_dns.cluster_dns.is_empty() {
+        return node_config;
     }
     let domain = node_dns.cluster_domain;
     let mut searches = vec![
@@ -64,7 +64,7 @@ fn by_policy(pod: &Pod, node_dns: &NodeDns<'_>) -> cri::DnsConfig {
         format!("svc.{domain}"),
         domain.to_owned(),
     ];
-    extend_unique(&mut searches, &node.searches);
+    extend_unique(&mut searches, &node_config.searches);
     cri::DnsConfig {
         servers: node_dns.cluster_dns.iter().map(IpAddr::to_string).collect(),
         searches,
@@ -81,15 +81,15 @@ fn extend_unique(to: &mut Vec<String>, from: &[String]) {
 }
 
 /// Adds the pod's `dnsConfig`, whose options replace existing options of the same name.
-fn add_pod_config(out: &mut cri::DnsConfig, own: &DnsConfig) {
-    extend_unique(&mut out.servers, &own.nameservers);
-    extend_unique(&mut out.searches, &own.searches);
-    for o in &own.options {
-        let text = match o.value.as_deref() {
-            Some(value) if !value.is_empty() => format!("{}:{value}", o.name),
-            _ => o.name.clone(),
+fn add_pod_config(out: &mut cri::DnsConfig, pod_config: &DnsConfig) {
+    extend_unique(&mut out.servers, &pod_config.nameservers);
+    extend_unique(&mut out.searches, &pod_config.searches);
+    for option in &pod_config.options {
+        let text = match option.value.as_deref() {
+            Some(value) if !value.is_empty() => format!("{}:{value}", option.name),
+            _ => option.name.clone(),
         };
-        let same = |old: &String| old.split(':').next() == Some(o.name.as_str());
+        let same = |old: &String| old.split(':').next() == Some(option.name.as_str());
         out.options.retain(|old| !same(old));
         out.options.push(text);
     }
@@ -121,8 +121,8 @@ fn apply_limits(config: &mut cri::DnsConfig) -> Vec<String> {
 
 fn unlimited_config(pod: &Pod, node_dns: &NodeDns<'_>) -> cri::DnsConfig {
     let mut out = by_policy(pod, node_dns);
-    if let Some(own) = &pod.spec.dns_config {
-        add_pod_config(&mut out, own);
+    if let Some(pod_config) = &pod.spec.dns_config {
+        add_pod_config(&mut out, pod_config);
     }
     out
 }

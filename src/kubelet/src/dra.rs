@@ -209,16 +209,16 @@ impl DraManager {
         claim: &ClaimRecord,
     ) -> Result<Option<Vec<PreparedDevice>>, String> {
         let mut records = self.records.lock();
-        let all = || records.values().flatten();
-        if let Some(conflict) = all().find_map(|other| conflict(claim, other)) {
+        let all_claims = || records.values().flatten();
+        if let Some(conflict) = all_claims().find_map(|other| conflict(claim, other)) {
             return Err(conflict);
         }
         let current =
-            all().find(|other| other.uid == claim.uid && other.is_prepared_since_kubelet_start);
+            all_claims().find(|other| other.uid == claim.uid && other.is_prepared_since_kubelet_start);
         let current = current.and_then(|other| other.prepared.clone());
-        let own = records.entry(pod_uid.to_owned()).or_default();
-        own.retain(|other| other.uid != claim.uid);
-        own.push(claim.clone());
+        let pod_claims = records.entry(pod_uid.to_owned()).or_default();
+        pod_claims.retain(|other| other.uid != claim.uid);
+        pod_claims.push(claim.clone());
         Ok(current)
     }
 
@@ -263,8 +263,8 @@ impl DraManager {
     /// Returns whether the pod is the last user of a claim. If so, later pods have to prepare the claim again, even if unpreparing fails.
     fn begin_unprepare(&self, pod_uid: &str, claim_uid: &str) -> bool {
         let mut records = self.records.lock();
-        let own = records.get_mut(pod_uid).into_iter().flatten();
-        own.filter(|c| c.uid == claim_uid)
+        let pod_claims = records.get_mut(pod_uid).into_iter().flatten();
+        pod_claims.filter(|c| c.uid == claim_uid)
             .for_each(|c| c.is_prepared_since_kubelet_start = false);
         let others = records.iter().filter(|(uid, _)| *uid != pod_uid);
         !others
@@ -300,21 +300,21 @@ impl DraManager {
         pod: &Pod,
         container: &Container,
     ) -> Result<BTreeMap<String, Vec<PreparedDevice>>, String> {
-        let mut all: BTreeMap<String, Vec<PreparedDevice>> = BTreeMap::new();
-        let own = container.resources.claims.iter();
-        let own = own.map(|used| (text(used, &["name"]), text(used, &["request"])));
+        let mut by_claim: BTreeMap<String, Vec<PreparedDevice>> = BTreeMap::new();
+        let declared = container.resources.claims.iter();
+        let declared = declared.map(|used| (text(used, &["name"]), text(used, &["request"])));
         let extended = pod.status.extended_resource_claim_status.iter();
         let extended = extended
             .flat_map(|s| &s.request_mappings)
             .filter(|m| m.container_name == container.name);
         // The scheduler can create a claim for a pod's extended resources. That claim is not in `spec.resourceClaims`, so its entry name is
         // empty.
-        for (name, request) in own.chain(extended.map(|m| ("", m.request_name.as_str()))) {
+        for (name, request) in declared.chain(extended.map(|m| ("", m.request_name.as_str()))) {
             if let Some((claim, devices)) = self.devices_for(pod, name, request)? {
-                all.entry(claim).or_default().extend(devices);
+                by_claim.entry(claim).or_default().extend(devices);
             }
         }
-        Ok(all)
+        Ok(by_claim)
     }
 
     /// Returns the name of the claim that an entry of `spec.resourceClaims` refers to, with its devices for one request, or for all if the

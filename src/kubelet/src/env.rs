@@ -119,14 +119,14 @@ pub fn service_variables<'a>(
     services: impl Iterator<Item = &'a Service>,
 ) -> BTreeMap<String, String> {
     let mut out = BTreeMap::new();
-    for s in services {
-        let ip = match s.spec.cluster_ip.as_deref() {
+    for service in services {
+        let ip = match service.spec.cluster_ip.as_deref() {
             None | Some("" | "None") => continue,
             Some(ip) => ip,
         };
         let upper = |t: &str| t.to_uppercase().replace('-', "_");
-        let name = upper(&s.metadata.name);
-        let Some(first) = s.spec.ports.first() else {
+        let name = upper(&service.metadata.name);
+        let Some(first) = service.spec.ports.first() else {
             continue;
         };
         let host = if ip.contains(':') {
@@ -141,7 +141,7 @@ pub fn service_variables<'a>(
         out.insert(format!("{name}_SERVICE_HOST"), ip.to_owned());
         out.insert(format!("{name}_SERVICE_PORT"), first.port.to_string());
         out.insert(format!("{name}_PORT"), url(first));
-        for p in &s.spec.ports {
+        for p in &service.spec.ports {
             if let Some(port_name) = p.name.as_deref().filter(|n| !n.is_empty()) {
                 out.insert(
                     format!("{name}_SERVICE_PORT_{}", upper(port_name)),
@@ -276,7 +276,7 @@ fn referenced_value(
             .map_err(EnvError::Field);
     }
     if let Some(r) = &source.resource_field_ref {
-        let of = r
+        let target = r
             .container_name
             .as_deref()
             .and_then(|n| pod.container(n))
@@ -285,11 +285,11 @@ fn referenced_value(
             .divisor
             .as_ref()
             .map_or(Quantity::ZERO, crate::pod::JsonQuantity::quantity);
-        return resource_value(of, &r.resource, divisor, context)
+        return resource_value(target, &r.resource, divisor, context)
             .map(Some)
             .map_err(EnvError::Field);
     }
-    let keyed = |kind: &'static str, r: &KeyRef, data: Option<&crate::config_cache::ConfigData>| {
+    let key_value = |kind: &'static str, r: &KeyRef, data: Option<&crate::config_cache::ConfigData>| {
         let optional = r.optional == Some(true);
         match data {
             None if optional => Ok(None),
@@ -321,10 +321,10 @@ fn referenced_value(
         }
     };
     if let Some(r) = &source.config_map_key_ref {
-        return keyed("ConfigMap", r, objects.config_map(&r.name));
+        return key_value("ConfigMap", r, objects.config_map(&r.name));
     }
     if let Some(r) = &source.secret_key_ref {
-        return keyed("Secret", r, objects.secret(&r.name));
+        return key_value("Secret", r, objects.secret(&r.name));
     }
     Ok(Some(String::new()))
 }

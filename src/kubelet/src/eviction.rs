@@ -83,9 +83,9 @@ impl EvictionManager {
                     let evicted = self.synchronize().await;
                     self.wait_for_clean_up(&evicted).await;
                     // containerd frees the space of a removed container with a delay, so the next pod must not be evicted immediately.
-                    let is_disk_alone =
+                    let is_only_disk =
                         self.workers.0.health.borrow().pressure == [Pressure::Disk].into();
-                    if evicted.is_empty() || is_disk_alone {
+                    if evicted.is_empty() || is_only_disk {
                         tokio::time::sleep(INTERVAL).await;
                     }
                 }
@@ -155,12 +155,12 @@ impl EvictionManager {
             signal = threshold.signal.name(),
             "the node is low on a resource"
         );
-        let about = ObjectRef::node(&self.workers.0.config.node_name);
+        let node_ref = ObjectRef::node(&self.workers.0.config.node_name);
         let message = format!("Attempting to reclaim {resource}");
         self.workers
             .0
             .recorder
-            .warning(about, "EvictionThresholdMet", message);
+            .warning(node_ref, "EvictionThresholdMet", message);
         if self
             .reclaim(threshold.signal, node.has_dedicated_image_fs)
             .await
@@ -187,7 +187,8 @@ impl EvictionManager {
         }
         let thresholds = &self.workers.0.config.eviction.thresholds;
         let observations = self.observe().await.observations;
-        met(thresholds, &observations, true).is_empty()
+        let must_reclaim = true;
+        met(thresholds, &observations, must_reclaim).is_empty()
     }
 
     /// Evicts the pod that ranks first for a resource.
@@ -235,7 +236,8 @@ impl EvictionManager {
             config.eviction.max_pod_grace_seconds
         };
         let message = message::node_low_on_resource(resource, observed, &containers);
-        self.evict(&pod, signal.name(), message, grace_seconds, true);
+        let is_disruption = true;
+        self.evict(&pod, signal.name(), message, grace_seconds, is_disruption);
         vec![pod.metadata.uid.clone()]
     }
 
@@ -258,24 +260,24 @@ impl EvictionManager {
         active: &[ActivePod],
         has_dedicated_image_fs: bool,
     ) -> Vec<String> {
-        let has_storage_limits = |p: &&ActivePod| local_storage::has_storage_limits(&p.pod);
+        let has_storage_limits = |active_pod: &&ActivePod| local_storage::has_storage_limits(&active_pod.pod);
         let limited: Vec<&ActivePod> = active.iter().filter(has_storage_limits).collect();
         self.next_measurements
-            .retain(|uid, _| limited.iter().any(|p| p.pod.metadata.uid == *uid));
+            .retain(|uid, _| limited.iter().any(|active_pod| active_pod.pod.metadata.uid == *uid));
         let mut evicted = Vec::new();
-        for p in limited {
-            let uid = &p.pod.metadata.uid;
+        for active_pod in limited {
+            let uid = &active_pod.pod.metadata.uid;
             let started = Instant::now();
             let next = self.next_measurements.get(uid);
-            if next.is_some_and(|at| *at > started) || p.pod.is_critical() {
+            if next.is_some_and(|at| *at > started) || active_pod.pod.is_critical() {
                 continue;
             }
             let mut meter = self.meter(has_dedicated_image_fs);
-            if crate::pod::resources::storage_limit(&p.pod).is_some() {
-                let sandbox = p.observed.ready_sandbox().map(|s| s.id.clone());
+            if crate::pod::resources::storage_limit(&active_pod.pod).is_some() {
+                let sandbox = active_pod.observed.ready_sandbox().map(|s| s.id.clone());
                 meter.layers = WritableLayerUsage::read(&self.workers.0.runtime, sandbox).await;
             }
-            let active = p.clone();
+            let active = active_pod.clone();
             let measured = tokio::task::spawn_blocking(move || {
                 local_storage::violation(
                     &active.pod,
@@ -288,7 +290,8 @@ impl EvictionManager {
             self.next_measurements
                 .insert(uid.clone(), Instant::now() + pause);
             if let Some(Violation { signal, message }) = violation {
-                self.evict(&p.pod, signal, message, GRACE_SECONDS_AT_ONCE, false);
+                let is_disruption = false;
+                self.evict(&active_pod.pod, signal, message, GRACE_SECONDS_AT_ONCE, is_disruption);
                 evicted.push(uid.clone());
             }
         }
@@ -311,15 +314,15 @@ impl EvictionManager {
             .warning(events::pod(pod), reason, message.clone());
         let label = SignalLabel { eviction_signal };
         self.workers.0.metrics.evictions.get_or_create(&label).inc();
-        let why = StatusReason {
+        let status_reason = StatusReason {
             reason: reason.into(),
             message,
         };
-        let how = ForcedTermination {
+        let termination = ForcedTermination {
             grace_seconds,
             is_disruption,
         };
-        self.workers.terminate(&pod.metadata.uid, why, how);
+        self.workers.terminate(&pod.metadata.uid, status_reason, termination);
     }
 }
 

@@ -95,8 +95,8 @@ fn free_address(
     all.find(|address| !used.contains(address)).unwrap_or(pods)
 }
 
-fn found<T>(what: Option<T>) -> Result<T, Status> {
-    what.ok_or_else(|| Status::not_found("no such sandbox or container"))
+fn found<T>(entry: Option<T>) -> Result<T, Status> {
+    entry.ok_or_else(|| Status::not_found("no such sandbox or container"))
 }
 
 impl FakeRuntime {
@@ -217,6 +217,7 @@ impl RuntimeState {
         let (sandbox, _) = found(self.sandboxes.get_mut(id))?;
         sandbox.set_state(v1::PodSandboxState::SandboxNotready);
         for c in self.containers.values_mut().filter(|c| c.sandbox_id == id) {
+            // 137 is the exit code after SIGKILL.
             let code = c.exit.map_or(137, |(code, _)| code);
             c.exit = Some((code, 0));
         }

@@ -68,10 +68,10 @@ impl<'a> ImageReference<'a> {
             ));
         }
         let (registry, rest) = split_registry(image);
-        let stated = rest.split(':').next().unwrap_or_default();
-        if stated.chars().any(char::is_uppercase) {
+        let repository_name = rest.split(':').next().unwrap_or_default();
+        if repository_name.chars().any(char::is_uppercase) {
             return Err(format!(
-                "invalid reference format: repository name ({stated}) must be lowercase"
+                "invalid reference format: repository name ({repository_name}) must be lowercase"
             ));
         }
         let invalid = || Err("invalid reference format".to_owned());
@@ -83,7 +83,7 @@ impl<'a> ImageReference<'a> {
             Some((path, tag)) => (path, Some(tag)),
             None => (rest, None),
         };
-        let has_digest = digest.is_none_or(|digest| {
+        let is_digest_valid = digest.is_none_or(|digest| {
             let parts = digest.split_once(':');
             let mut known = DIGEST_ALGORITHMS.iter();
             parts
@@ -92,7 +92,7 @@ impl<'a> ImageReference<'a> {
         let is_valid = is_registry(registry)
             && path.split('/').all(is_path_component)
             && tag.is_none_or(is_tag)
-            && has_digest;
+            && is_digest_valid;
         if !is_valid {
             return invalid();
         }
@@ -191,9 +191,9 @@ pub fn is_pull_failure(reason: &str) -> bool {
 /// Returns a container's waiting reason and message for a failed pull. `error` is the runtime's own message, and `call_error` is the text
 /// of the whole gRPC error.
 pub fn pull_failure(image: &str, error: &str, call_error: &str) -> (&'static str, String) {
-    for (reason, words) in PULL_REASONS {
+    for (reason, explanation) in PULL_REASONS {
         if let Some(details) = error.strip_prefix(reason) {
-            let message = format!("image pull failed for {image} because {words}{details}");
+            let message = format!("image pull failed for {image} because {explanation}{details}");
             return (reason, message);
         }
     }

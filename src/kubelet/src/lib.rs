@@ -200,8 +200,8 @@ impl Kubelet {
         let local_volumes_dir = config.root_dir.join(LOCAL_VOLUMES_DIR);
         // CSI and DRA drivers create their sockets in these directories.
         let plugins = ["plugins", "plugins_registry"].map(|d| config.root_dir.join(d));
-        let own = [&pods_dir, &local_volumes_dir, &config.pod_logs_dir];
-        for path in own.into_iter().chain(&plugins) {
+        let own_dirs = [&pods_dir, &local_volumes_dir, &config.pod_logs_dir];
+        for path in own_dirs.into_iter().chain(&plugins) {
             std::fs::create_dir_all(path).map_err(|source| Error::Directory {
                 path: path.clone(),
                 source,

@@ -86,11 +86,11 @@ fn follow(config: &Config, directories: Directories, client: Client, tasks: &Tas
     let queue: WorkQueue<String> = WorkQueue::default();
     let q = queue.clone();
     node.add_event_handler(move |e| q.add(e.object().metadata.name.clone()));
-    let own = Selection {
+    let this_node = Selection {
         field_selector: format!("metadata.name={}", config.node_name),
         ..Selection::default()
     };
-    node.run(tasks, client.api(), known::nodes(), own);
+    node.run(tasks, client.api(), known::nodes(), this_node);
     let requests = LocalVolumeRequests {
         directories: Arc::new(directories),
         cgroup_root: config.cgroup_root.clone(),
@@ -154,10 +154,10 @@ impl Reconciler<String> for LocalVolumeRequests {
             .any(|(key, value)| annotations.get(*key) != value.as_ref())
         {
             let patch = json!({"metadata": {"uid": node.metadata.uid, "annotations": answers}});
-            let at = ("", name.as_str());
+            let node_key = ("", name.as_str());
             let written = self
                 .client
-                .patch(known::nodes(), at, "", PatchKind::Merge, &patch);
+                .patch(known::nodes(), node_key, "", PatchKind::Merge, &patch);
             self.node.observe_write(&written.await?);
         }
         Ok(if is_complete {

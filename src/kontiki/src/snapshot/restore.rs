@@ -32,9 +32,9 @@ pub(crate) async fn restore(
     refuse_running(config).await?;
     check_empty(&store)?;
     // The whole snapshot is verified before anything is written.
-    let (shown, chunks) = find(&args.read.snapshot, config).await?;
-    let own_keys = certificates::encryption_key_file(config);
-    let key_file = args.encryption_key.clone().unwrap_or(own_keys);
+    let (location, chunks) = find(&args.read.snapshot, config).await?;
+    let default_key_file = certificates::encryption_key_file(config);
+    let key_file = args.encryption_key.clone().unwrap_or(default_key_file);
     let (sender, section) = oneshot::channel();
     transfer::verify(chunks, move |bytes| {
         let section = bytes.map(|b| ClusterSection::decode(b, &key_file));
@@ -44,9 +44,9 @@ pub(crate) async fn restore(
             .map_err(|_| anyhow::anyhow!("the restore was cancelled"))
     })
     .await
-    .with_context(|| shown.clone())?;
+    .with_context(|| location.clone())?;
     let Some(section) = section.await? else {
-        bail!("{shown} does not hold the cluster's keys: it was not taken by `kontiki snapshot`");
+        bail!("{location} does not hold the cluster's keys: it was not taken by `kontiki snapshot`");
     };
     let requested = ClusterSettings::requested(options, config);
     let conflicts = section.settings.conflicts(&requested);
@@ -75,7 +75,7 @@ pub(crate) async fn restore(
         Ok(restore_store(BackupReader::open(input)?, &store, member)?)
     })
     .await
-    .with_context(|| shown.clone())?;
+    .with_context(|| location.clone())?;
     let summary = &restored.summary;
     let mut out = crate::output::stdout();
     writeln!(

@@ -122,11 +122,11 @@ fn subordinate_ids(path: &Path) -> Result<Option<(u32, u32)>, IdPoolError> {
         Err(e) => return Err(IdPoolError::Read(path.to_owned(), e)),
     };
     let fields = text.lines().filter_map(|l| l.trim().split_once(':'));
-    let mut own = fields.filter(|(user, _)| *user == USER).map(|(_, ids)| {
+    let mut entries = fields.filter(|(user, _)| *user == USER).map(|(_, ids)| {
         let (first, count) = ids.split_once(':')?;
         first.parse().ok().zip(count.parse().ok())
     });
-    match (own.next(), own.next()) {
+    match (entries.next(), entries.next()) {
         (None, _) => Ok(None),
         (Some(Some(ids)), None) => Ok(Some(ids)),
         _ => Err(IdPoolError::Format(path.to_owned())),

@@ -256,15 +256,15 @@ fn signal(name: &str) -> Result<Signal, ThresholdError> {
     }
 }
 
-fn value(signal: &str, text: &str, what: &str) -> Result<ThresholdValue, ThresholdError> {
+fn value(signal: &str, text: &str, setting: &str) -> Result<ThresholdValue, ThresholdError> {
     if let Some(percentage) = text.strip_suffix('%') {
         let Ok(percentage) = percentage.parse::<f32>() else {
             return error(format!(
-                "eviction {what} {signal}: {text:?} is no percentage"
+                "eviction {setting} {signal}: {text:?} is no percentage"
             ));
         };
         let share = percentage / 100.0;
-        let problem = if share > 1.0 {
+        let bound = if share > 1.0 {
             "<= 100%"
         } else if share >= 0.0 {
             return Ok(ThresholdValue::Share(share));
@@ -272,15 +272,15 @@ fn value(signal: &str, text: &str, what: &str) -> Result<ThresholdValue, Thresho
             ">= 0%"
         };
         return error(format!(
-            "eviction percentage {what} {signal} must be {problem}: {text}"
+            "eviction percentage {setting} {signal} must be {bound}: {text}"
         ));
     }
     match text.parse::<Quantity>() {
         Ok(q) if q.is_negative() => {
-            error(format!("eviction {what} {signal} must be positive: {text}"))
+            error(format!("eviction {setting} {signal} must be positive: {text}"))
         }
         Ok(q) => Ok(ThresholdValue::Quantity(q.units())),
-        Err(e) => error(format!("eviction {what} {signal}: {e}")),
+        Err(e) => error(format!("eviction {setting} {signal}: {e}")),
     }
 }
 

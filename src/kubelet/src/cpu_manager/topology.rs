@@ -118,28 +118,28 @@ impl CpuTopology {
 
     /// Selects CPUs within one NUMA node, which must have enough free CPUs.
     fn take_cores(&self, free: &CpuSet, count: usize) -> CpuSet {
-        let mut all: BTreeMap<CpuPosition, CpuSet> = BTreeMap::new();
-        for (cpu, at) in &self.0 {
-            all.entry(*at).or_default().insert(*cpu);
+        let mut by_core: BTreeMap<CpuPosition, CpuSet> = BTreeMap::new();
+        for (cpu, position) in &self.0 {
+            by_core.entry(*position).or_default().insert(*cpu);
         }
-        let cores = all.into_values().map(|core| {
+        let cores = by_core.into_values().map(|core| {
             let free_threads: CpuSet = core.intersection(free).copied().collect();
             (free_threads.len() == core.len(), free_threads)
         });
-        let (whole, broken): (Vec<_>, Vec<_>) = cores.partition(|(is_whole, _)| *is_whole);
+        let (free_cores, partly_used): (Vec<_>, Vec<_>) = cores.partition(|(is_whole, _)| *is_whole);
         let mut taken = CpuSet::new();
-        let mut left = Vec::new();
-        for (_, core) in whole {
+        let mut unused_cores = Vec::new();
+        for (_, core) in free_cores {
             if taken.len() + core.len() <= count {
                 taken.extend(core);
             } else {
-                left.push(core);
+                unused_cores.push(core);
             }
         }
-        let broken = broken.into_iter().map(|(_, threads)| threads);
-        let single = broken.chain(left).flatten();
+        let partly_used = partly_used.into_iter().map(|(_, threads)| threads);
+        let spare_threads = partly_used.chain(unused_cores).flatten();
         let missing = count - taken.len();
-        taken.extend(single.take(missing));
+        taken.extend(spare_threads.take(missing));
         taken
     }
 }

@@ -54,11 +54,11 @@ impl DevicePool {
     /// Returns topology hints for the sets of NUMA nodes that have `count` devices; `None` if the plugin reports no NUMA nodes. `machine`
     /// is the set of all NUMA nodes.
     pub(crate) fn hints(&self, machine: NumaMask, count: usize) -> Option<Vec<Hint>> {
-        let on = |ids: &DeviceIds| ids.iter().map(|id| self.position(id)).collect();
+        let nodes_of = |ids: &DeviceIds| ids.iter().map(|id| self.position(id)).collect();
         let units = ResourceNumaAffinity {
             all: self.devices.values().map(|d| d.nodes).collect(),
-            free: on(&self.free),
-            reusable: on(&self.reusable),
+            free: nodes_of(&self.free),
+            reusable: nodes_of(&self.reusable),
         };
         let has_topology = units.all.iter().any(|nodes| !nodes.is_empty());
         has_topology.then(|| units.hints(machine, count))

@@ -104,16 +104,16 @@ impl DeviceManager {
         registration: &CancellationToken,
         registration_socket: Option<&Path>,
     ) -> Result<(), String> {
-        let mut all = self.resources.lock();
-        if all.len() >= PLUGIN_RESOURCES_MAX && !all.contains_key(name) {
-            all.retain(|_, r| !r.is_expired());
-            if all.len() >= PLUGIN_RESOURCES_MAX {
+        let mut resources = self.resources.lock();
+        if resources.len() >= PLUGIN_RESOURCES_MAX && !resources.contains_key(name) {
+            resources.retain(|_, r| !r.is_expired());
+            if resources.len() >= PLUGIN_RESOURCES_MAX {
                 return Err(format!(
                     "the node already has the maximum of {PLUGIN_RESOURCES_MAX} device plugin resources"
                 ));
             }
         }
-        let resource = all
+        let resource = resources
             .entry(name.to_owned())
             .or_insert_with(DeviceResource::unregistered);
         resource.registration.cancel();
@@ -153,10 +153,10 @@ impl Registration for Registrar {
         &self,
         request: Request<api::RegisterRequest>,
     ) -> Result<Response<api::Empty>, Status> {
-        let r = request.into_inner();
-        let (manager, name) = (&self.0, &r.resource_name);
-        let endpoint = Path::new(r.endpoint.trim_start_matches('/'));
-        let registered = match validate(name, &[r.version]) {
+        let params = request.into_inner();
+        let (manager, name) = (&self.0, &params.resource_name);
+        let endpoint = Path::new(params.endpoint.trim_start_matches('/'));
+        let registered = match validate(name, &[params.version]) {
             Ok(()) if endpoint.components().any(|c| c == Component::ParentDir) => Err(format!(
                 "the endpoint {endpoint:?} is not in the directory of the kubelet's socket"
             )),
@@ -186,9 +186,9 @@ impl PluginHandler for Registrar {
     }
 
     async fn register(&self, plugin: PluginInfo) -> Result<(), RegistrationError> {
-        let (name, by) = (&plugin.name, Some(&*plugin.registration_socket));
+        let (name, via_socket) = (&plugin.name, Some(&*plugin.registration_socket));
         validate(name, &plugin.supported_versions).map_err(RegistrationError::Invalid)?;
-        let registered = self.0.register(name, &plugin.endpoint, by).await;
+        let registered = self.0.register(name, &plugin.endpoint, via_socket).await;
         registered.map_err(RegistrationError::Failed)
     }
 

@@ -135,20 +135,20 @@ impl DraDrivers {
 
     async fn wipe(&self, driver: &str) -> Result<(), CallError> {
         let slices = self.slices().await?;
-        for m in slices
+        for metadata in slices
             .iter()
             .filter(|s| s.spec.driver == driver)
             .map(|s| &s.metadata)
         {
-            let options = DeleteOptions::for_uid(&m.uid).at_revision(&m.resource_version);
+            let options = DeleteOptions::for_uid(&metadata.uid).at_revision(&metadata.resource_version);
             let deleted = self
                 .client
-                .delete(known::resourceslices(), "", &m.name, &options);
+                .delete(known::resourceslices(), "", &metadata.name, &options);
             match deleted.await {
                 Err(e) if !e.is_not_found() => return Err(e),
                 _ => tracing::info!(
                     driver,
-                    slice = m.name,
+                    slice = metadata.name,
                     "deleted the ResourceSlice of a DRA driver that is gone"
                 ),
             }
@@ -194,9 +194,9 @@ impl PluginHandler for DraDrivers {
                 plugin.endpoint.display()
             )));
         };
-        let mut all = self.registrations.lock();
-        all.retain(|r| r.registration_socket != plugin.registration_socket);
-        all.push(Registration {
+        let mut registrations = self.registrations.lock();
+        registrations.retain(|r| r.registration_socket != plugin.registration_socket);
+        registrations.push(Registration {
             name: name.clone(),
             driver: DraDriver {
                 socket: plugin.endpoint,
@@ -209,12 +209,12 @@ impl PluginHandler for DraDrivers {
     }
 
     async fn unregister(&self, registration_socket: &Path) -> Result<(), CallError> {
-        let mut all = self.registrations.lock();
-        if let Some(at) = all
+        let mut registrations = self.registrations.lock();
+        if let Some(at) = registrations
             .iter()
             .position(|r| r.registration_socket == registration_socket)
         {
-            let driver = all.remove(at).name;
+            let driver = registrations.remove(at).name;
             tracing::info!(driver, "a DRA driver has unregistered");
             self.queue.add(DriverCheck::Driver(driver));
         }

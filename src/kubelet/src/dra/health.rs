@@ -77,15 +77,15 @@ impl DeviceHealth {
             return;
         }
         drivers.insert(driver.to_owned(), Reports::new());
-        let (me, driver, token) = (self.clone(), driver.to_owned(), tasks.token().clone());
+        let (health, driver, token) = (self.clone(), driver.to_owned(), tasks.token().clone());
         tasks.spawn_transient("dra-health", async move {
-            let follow = Box::pin(me.follow(&driver, socket));
+            let follow = Box::pin(health.follow(&driver, socket));
             if let Some(Err(error)) = token.run_until_cancelled(follow).await {
                 tracing::debug!(driver, %error, "a DRA driver does not report the health of its devices");
             }
-            let reports = me.drivers.lock().remove(&driver);
+            let reports = health.drivers.lock().remove(&driver);
             if reports.is_some_and(|r| !r.is_empty()) {
-                me.changed.send_replace(());
+                health.changed.send_replace(());
             }
         });
     }

@@ -22,14 +22,14 @@ pub(super) fn value(volume: &Path, path: &str, key: &str) -> io::Result<Option<S
 fn read(volume: &Path, path: &str) -> io::Result<String> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let root = rustix::fs::open(volume, flags | OFlags::DIRECTORY, Mode::empty())?;
-    let how = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
-    let found = File::from(rustix::fs::openat2(root, path, flags, Mode::empty(), how)?);
-    if !found.metadata()?.is_file() {
+    let resolve_flags = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+    let path_fd = File::from(rustix::fs::openat2(root, path, flags, Mode::empty(), resolve_flags)?);
+    if !path_fd.metadata()?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
     let file = File::open(format!(
         "/proc/self/fd/{}",
-        std::os::fd::AsRawFd::as_raw_fd(&found)
+        std::os::fd::AsRawFd::as_raw_fd(&path_fd)
     ))?;
     let mut bytes = Vec::new();
     if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)? as u64 > FILE_BYTES_MAX {

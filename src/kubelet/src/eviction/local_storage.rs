@@ -71,10 +71,10 @@ pub fn violation(
     let exceeds = |used: DiskUsage, limit: Quantity| {
         i64::try_from(used.bytes).unwrap_or(i64::MAX) > limit.units()
     };
-    let of =
-        |all: &HashMap<String, DiskUsage>, name: &str| all.get(name).copied().unwrap_or_default();
+    let usage_of =
+        |by_name: &HashMap<String, DiskUsage>, name: &str| by_name.get(name).copied().unwrap_or_default();
     for (name, volume) in disk_volumes(pod) {
-        if let Some(limit) = size_limit(volume).filter(|l| exceeds(of(&usage.volumes, name), *l)) {
+        if let Some(limit) = size_limit(volume).filter(|l| exceeds(usage_of(&usage.volumes, name), *l)) {
             return Some(Violation {
                 signal: "emptydirfs.limit",
                 message: format!(
@@ -95,9 +95,9 @@ pub fn violation(
         let layer = if has_dedicated_image_fs {
             DiskUsage::default()
         } else {
-            of(&usage.layers, &c.name)
+            usage_of(&usage.layers, &c.name)
         };
-        of(&usage.logs, &c.name) + layer
+        usage_of(&usage.logs, &c.name) + layer
     };
     pod.spec.containers.iter().find_map(|c| {
         let limit = c.resources.limit(EPHEMERAL_STORAGE)?;

@@ -66,6 +66,7 @@ impl ThresholdTracker {
         now: Instant,
     ) -> Assessment {
         let mut current = met(thresholds, observations, false);
+        // A threshold that is being enforced stays met until its minimum reclaim is reached.
         for t in met(&self.thresholds_to_enforce, observations, true) {
             if !current.contains(&t) {
                 current.push(t);

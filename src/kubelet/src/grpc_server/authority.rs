@@ -74,6 +74,7 @@ impl ParserState {
 
     fn after_first(byte: u8) -> ParserState {
         // The bits of the index, and whether a value follows it.
+        // The ranges are an indexed field, a literal that is indexed, a table size update, and other literals (RFC 7541, 6).
         let (bits, has_value) = match byte {
             0x80.. => (0x7f, false),
             0x40.. => (0x3f, true),
@@ -160,24 +161,24 @@ impl Rewriter {
             self.preface_read += 1;
             return;
         }
-        let at = self.frame_read;
-        if let Some(header_byte) = self.header.get_mut(at) {
+        let offset = self.frame_read;
+        if let Some(header_byte) = self.header.get_mut(offset) {
             *header_byte = *byte;
             self.padding_bytes = 0;
         }
         let [high, middle, low, kind, flags, ..] = self.header;
         let end = FRAME_HEADER_BYTES + u32::from_be_bytes([0, high, middle, low]) as usize;
-        let has = |flag: u8| kind == HEADERS && flags & flag != 0;
-        if has(FLAG_PADDED) && at == FRAME_HEADER_BYTES {
+        let has_flag = |flag: u8| kind == HEADERS && flags & flag != 0;
+        if has_flag(FLAG_PADDED) && offset == FRAME_HEADER_BYTES {
             self.padding_bytes = usize::from(*byte);
         }
-        let block = FRAME_HEADER_BYTES
-            + usize::from(has(FLAG_PADDED))
-            + usize::from(has(FLAG_PRIORITY)) * PRIORITY_BYTES;
-        if matches!(kind, HEADERS | CONTINUATION) && at >= block && at + self.padding_bytes < end {
+        let block_start = FRAME_HEADER_BYTES
+            + usize::from(has_flag(FLAG_PADDED))
+            + usize::from(has_flag(FLAG_PRIORITY)) * PRIORITY_BYTES;
+        if matches!(kind, HEADERS | CONTINUATION) && offset >= block_start && offset + self.padding_bytes < end {
             self.next = self.next.advance(byte);
         }
-        self.frame_read = (at + 1) % end;
+        self.frame_read = (offset + 1) % end;
     }
 }
 
