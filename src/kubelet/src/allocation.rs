@@ -97,16 +97,16 @@ pub fn container_resize(
             container_level.limit(resource).or_else(|| pod_level?.limit(resource))
         };
     let mut out = ContainerResize::None;
-    for r in RESIZABLE_RESOURCES {
-        let limits_differ = limit(&container.resources, pod.spec.resources.as_ref(), r)
-            != limit(old, applied.pod.as_ref(), r);
-        if !limits_differ && !container.resources.differs(old, r) {
+    for name in RESIZABLE_RESOURCES {
+        let limits_differ = limit(&container.resources, pod.spec.resources.as_ref(), name)
+            != limit(old, applied.pod.as_ref(), name);
+        if !limits_differ && !container.resources.differs(old, name) {
             continue;
         }
         let policy = container
             .resize_policy
             .iter()
-            .find(|p| p.resource_name == r);
+            .find(|p| p.resource_name == name);
         if policy.is_some_and(|p| p.restart_policy == "RestartContainer") {
             return ContainerResize::Restart;
         }

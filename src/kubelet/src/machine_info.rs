@@ -94,19 +94,19 @@ impl MachineInfo {
 
     /// The allocatable memory: the capacity minus the reservations and the hard eviction threshold.
     pub fn allocatable_memory_bytes(&self, config: &Config) -> i64 {
-        let kept = config
+        let threshold = config
             .eviction
             .hard_threshold(Signal::MemoryAvailable, self.memory_bytes);
-        (self.memory_bytes - self.huge_pages.total_bytes() - config.reserved.memory_bytes - kept)
+        (self.memory_bytes - self.huge_pages.total_bytes() - config.reserved.memory_bytes - threshold)
             .max(0)
     }
 
     /// The local storage that pods can request.
     pub fn allocatable_storage_bytes(&self, config: &Config) -> i64 {
-        let kept = config
+        let threshold = config
             .eviction
             .hard_threshold(Signal::NodeFsAvailable, self.disk_bytes);
-        (self.disk_bytes - config.reserved.storage_bytes - kept).max(0)
+        (self.disk_bytes - config.reserved.storage_bytes - threshold).max(0)
     }
 
     /// The PID limit of one pod, so that a fork bomb cannot starve other pods.

@@ -104,10 +104,10 @@ impl MemoryPool<'_> {
         let total =
             |mask: NumaMask| -> i64 { mask.nodes().filter_map(|n| self.allocatable.get(&n)).sum() };
         let satisfies = |mask: NumaMask| {
-            let of = |all: &BTreeMap<NumaMask, i64>| all.get(&mask).copied().unwrap_or(0);
+            let bytes_in = |by_nodes: &BTreeMap<NumaMask, i64>| by_nodes.get(&mask).copied().unwrap_or(0);
             let mut groups = self.used_bytes.keys();
             groups.all(|g| *g == mask || !g.overlaps(mask))
-                && total(mask) - of(&self.used_bytes) + of(&self.reusable_bytes) >= bytes
+                && total(mask) - bytes_in(&self.used_bytes) + bytes_in(&self.reusable_bytes) >= bytes
         };
         let nodes = NumaMask::of(self.allocatable.keys().copied());
         hints(nodes, |mask| total(mask) >= bytes, satisfies)
@@ -143,7 +143,7 @@ impl MemoryPool<'_> {
             }
             (None, Some(_)) => Err("find NUMA nodes to extend the current topology hint"),
         };
-        let nodes = nodes.map_err(|what| format!("[memorymanager] failed to {what}"))?;
+        let nodes = nodes.map_err(|step| format!("[memorymanager] failed to {step}"))?;
         let reusable = self.reusable_bytes.entry(nodes).or_default();
         let reused_bytes = bytes.min(*reusable);
         *reusable += if is_init { bytes } else { 0 } - reused_bytes;

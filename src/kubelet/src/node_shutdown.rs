@@ -46,15 +46,15 @@ pub(crate) async fn run(workers: &PodWorkers, token: &CancellationToken) {
         let grace_seconds = i64::try_from(group.grace_period.as_secs()).unwrap_or(i64::MAX);
         let uids: Vec<&str> = pods.iter().map(|p| &*p.pod.metadata.uid).collect();
         for uid in &uids {
-            let why = StatusReason {
+            let status_reason = StatusReason {
                 reason: "Terminated".into(),
                 message: MESSAGE.into(),
             };
-            let how = ForcedTermination {
+            let termination = ForcedTermination {
                 grace_seconds,
                 is_disruption: true,
             };
-            workers.terminate(uid, why, how);
+            workers.terminate(uid, status_reason, termination);
         }
         let deadline = Instant::now() + group.grace_period;
         while !uids.iter().all(|u| workers.has_reported_final_status(u))

@@ -119,7 +119,7 @@ fn status(
     kubelet_port: u16,
 ) -> Value {
     let resources = |cpu_millis: i64, memory_bytes: i64, disk: i64| {
-        let mut all = json!({
+        let mut amounts = json!({
             "cpu": Quantity::from_millis(cpu_millis).to_string(),
             "memory": format!("{}Ki", memory_bytes / 1024),
             "ephemeral-storage": disk.to_string(),
@@ -127,9 +127,9 @@ fn status(
         });
         for (page_bytes, bytes) in &machine.huge_pages.0 {
             let name = huge_pages::resource_name(*page_bytes);
-            all[name] = Quantity::from_bytes(*bytes).to_string().into();
+            amounts[name] = Quantity::from_bytes(*bytes).to_string().into();
         }
-        all
+        amounts
     };
     let images: Vec<Value> = runtime
         .images
@@ -215,25 +215,25 @@ fn conditions(
         ),
         Some(error) => ("Ready", false, "KubeletNotReady", error),
     };
-    let own = [
+    let kubelet_conditions = [
         pressure(Pressure::Memory),
         pressure(Pressure::Disk),
         pressure(Pressure::Pid),
         ready,
     ];
     let now = time_text(now);
-    let mut out: Vec<Condition> = own
+    let mut out: Vec<Condition> = kubelet_conditions
         .into_iter()
-        .map(|(kind, on, reason, message)| {
-            let status = if on { "True" } else { "False" };
-            let same = previous
+        .map(|(kind, is_true, reason, message)| {
+            let status = if is_true { "True" } else { "False" };
+            let unchanged = previous
                 .iter()
                 .find(|c| c.kind == kind && c.status == status);
             Condition {
                 kind: kind.to_owned(),
                 status: status.to_owned(),
                 last_heartbeat_time: Some(now.clone()),
-                last_transition_time: same
+                last_transition_time: unchanged
                     .and_then(|c| c.last_transition_time.clone())
                     .or_else(|| Some(now.clone())),
                 reason: Some(reason.to_owned()),
@@ -316,8 +316,8 @@ fn record_pressure(node: &NodeContext, previous: &NodeHealth, current: &NodeHeal
         let reason = reason.replace("Kubelet", "Node");
         let name = &node.config.node_name;
         let message = format!("Node {name} status is now: {reason}");
-        let about = ObjectRef::node(name);
-        node.recorder.normal(about, &reason, message);
+        let node_ref = ObjectRef::node(name);
+        node.recorder.normal(node_ref, &reason, message);
     }
 }
 
@@ -332,9 +332,9 @@ async fn report_periodically(node: &NodeContext, kubelet_port: u16) {
     if crate::swap::can_swap_memory_volumes(&node.machine) {
         let message = "The tmpfs noswap option is not supported. Memory-backed volumes (e.g. secrets, emptyDirs, etc.) \
                        might be swapped to disk and should no longer be considered secure.";
-        let about = ObjectRef::node(&node.config.node_name);
+        let node_ref = ObjectRef::node(&node.config.node_name);
         node.recorder
-            .warning(about, "PossibleMemoryBackedVolumesOnDisk", message);
+            .warning(node_ref, "PossibleMemoryBackedVolumesOnDisk", message);
     }
     loop {
         let info = read_runtime(&node.runtime).await;
@@ -364,8 +364,8 @@ async fn report_periodically(node: &NodeContext, kubelet_port: u16) {
                 let name = &node.config.node_name;
                 tracing::info!(node = name, "the node is ready");
                 let message = format!("Node {name} status is now: NodeReady");
-                let about = ObjectRef::node(name);
-                node.recorder.normal(about, "NodeReady", message);
+                let node_ref = ObjectRef::node(name);
+                node.recorder.normal(node_ref, "NodeReady", message);
             }
             reported = Some((info, Instant::now()));
             must_report = false;
@@ -391,36 +391,36 @@ async fn report(
     devices: &BTreeMap<String, DeviceCount>,
     kubelet_port: u16,
 ) -> Result<(), CallError> {
-    let (c, r) = (&context.config, known::nodes());
-    let node = match context.client.get::<NodeView>(r, "", &c.node_name).await {
+    let (config, nodes) = (&context.config, known::nodes());
+    let node = match context.client.get::<NodeView>(nodes, "", &config.node_name).await {
         Ok(n) => n,
         Err(e) if e.is_not_found() => {
-            let taints: Vec<Value> = c
+            let taints: Vec<Value> = config
                 .node_taints
                 .iter()
                 .map(|(key, value, effect)| json!({"key": key, "value": value, "effect": effect}))
                 .collect();
             let annotations: BTreeMap<&String, &String> =
-                c.node_annotations.iter().map(|(k, v)| (k, v)).collect();
+                config.node_annotations.iter().map(|(k, v)| (k, v)).collect();
             let mut object = json!({
                 "apiVersion": "v1",
                 "kind": "Node",
-                "metadata": {"name": c.node_name, "labels": labels(c, &context.machine), "annotations": annotations},
+                "metadata": {"name": config.node_name, "labels": labels(config, &context.machine), "annotations": annotations},
                 "spec": {},
             });
             if !taints.is_empty() {
                 object["spec"]["taints"] = taints.into();
             }
-            match context.client.create(r, "", &object).await {
-                Ok(_) => tracing::info!(node = c.node_name, "the node is registered"),
+            match context.client.create(nodes, "", &object).await {
+                Ok(_) => tracing::info!(node = config.node_name, "the node is registered"),
                 Err(e) if e.is_already_exists() => {}
                 Err(e) => return Err(e),
             }
-            context.client.get::<NodeView>(r, "", &c.node_name).await?
+            context.client.get::<NodeView>(nodes, "", &config.node_name).await?
         }
         Err(e) => return Err(e),
     };
-    let missing: BTreeMap<String, String> = labels(c, &context.machine)
+    let missing: BTreeMap<String, String> = labels(config, &context.machine)
         .into_iter()
         .filter(|(k, v)| node.metadata.labels.get(k) != Some(v))
         .collect();
@@ -429,12 +429,12 @@ async fn report(
         let patch = json!({"metadata": {"labels": missing}});
         let response = context
             .client
-            .patch(r, ("", &c.node_name), "", PatchKind::Merge, &patch)
+            .patch(nodes, ("", &config.node_name), "", PatchKind::Merge, &patch)
             .await?;
         kontiki_api::object::text(&response, &["metadata", "resourceVersion"])
             .clone_into(&mut resource_version);
     }
-    let mut status = status(c, &context.machine, runtime, kubelet_port);
+    let mut status = status(config, &context.machine, runtime, kubelet_port);
     if let Some((handlers, features)) = runtime.features.clone() {
         status["runtimeHandlers"] = handlers;
         status["features"] = features;
@@ -453,7 +453,7 @@ async fn report(
     let patch = json!({"metadata": {"resourceVersion": resource_version}, "status": status});
     context
         .client
-        .patch(r, ("", &c.node_name), "status", PatchKind::Merge, &patch)
+        .patch(nodes, ("", &config.node_name), "status", PatchKind::Merge, &patch)
         .await
         .map(drop)
 }

@@ -79,11 +79,11 @@ pub(crate) fn start(
     on_relist: impl Fn(Relist) + Send + Sync + 'static,
 ) {
     let events = Arc::new(EventState::default());
-    let (r, e, token) = (runtime.clone(), events.clone(), tasks.token().clone());
+    let (client, event_state, token) = (runtime.clone(), events.clone(), tasks.token().clone());
     tasks.spawn("pleg-events", async move {
         tokio::select! {
             () = token.cancelled() => {}
-            () = read_events(&r, &e) => {}
+            () = read_events(&client, &event_state) => {}
         }
     });
     let (runtime, metrics, token) = (runtime.clone(), metrics.clone(), tasks.token().clone());

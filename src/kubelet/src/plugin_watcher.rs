@@ -103,7 +103,7 @@ pub(crate) fn rpc_error(status: &Status) -> String {
     format!("rpc error: code = {code:?} desc = {message}")
 }
 
-/// Identifies a socket file, to detect that a restarted plugin has recreated it.
+/// Device, inode and the nanoseconds of the change time of a socket file, to detect that a restarted plugin has recreated it.
 type SocketId = (u64, u64, i64);
 
 /// The sockets in a directory.

@@ -41,14 +41,14 @@ fn remaining<'a>(
     requirements: &[Requirement],
     pods: impl Iterator<Item = &'a Arc<Pod>>,
 ) -> Vec<Requirement> {
-    let mut left = requirements.to_vec();
+    let mut unmet = requirements.to_vec();
     for pod in pods {
-        for r in &mut left {
+        for r in &mut unmet {
             r.amount -= request_of(pod, r.resource);
         }
     }
-    left.retain(|r| r.amount > 0);
-    left
+    unmet.retain(|r| r.amount > 0);
+    unmet
 }
 
 /// Scores how much is still missing after preempting a pod: the sum of the squared missing fractions of each resource.
@@ -87,8 +87,8 @@ pub(crate) fn victims(
     others: &[Arc<Pod>],
     requirements: &[Requirement],
 ) -> Result<Vec<Arc<Pod>>, String> {
-    let possible = others.iter().filter(|o| can_preempt(pod, o));
-    let missing = remaining(requirements, possible.clone());
+    let candidates = others.iter().filter(|o| can_preempt(pod, o));
+    let missing = remaining(requirements, candidates.clone());
     if !missing.is_empty() {
         let missing_text: String = missing
             .iter()
@@ -98,22 +98,22 @@ pub(crate) fn victims(
             "preemption: error finding a set of pods to preempt: no set of running pods found to reclaim resources: [{missing_text}]"
         ));
     }
-    let of = |qos| -> Vec<Arc<Pod>> {
-        let in_class = possible.clone().filter(|p| Qos::of(p) == qos);
+    let pods_in = |qos| -> Vec<Arc<Pod>> {
+        let in_class = candidates.clone().filter(|p| Qos::of(p) == qos);
         in_class.cloned().collect()
     };
     let [best_effort, burstable, guaranteed] =
-        [Qos::BestEffort, Qos::Burstable, Qos::Guaranteed].map(of);
+        [Qos::BestEffort, Qos::Burstable, Qos::Guaranteed].map(pods_in);
     // From each QoS class, selects as many pods as are needed if all pods of the lower classes are preempted.
     let others = best_effort.iter().chain(&burstable);
     let guaranteed = choose(guaranteed, remaining(requirements, others));
     let others = best_effort.iter().chain(&guaranteed);
     let burstable = choose(burstable, remaining(requirements, others));
     let others = burstable.iter().chain(&guaranteed);
-    let mut all = choose(best_effort, remaining(requirements, others));
-    all.extend(burstable);
-    all.extend(guaranteed);
-    Ok(all)
+    let mut chosen = choose(best_effort, remaining(requirements, others));
+    chosen.extend(burstable);
+    chosen.extend(guaranteed);
+    Ok(chosen)
 }
 
 #[cfg(test)]

@@ -110,10 +110,10 @@ async fn exec(
         .exec_sync(target.id, &e.command, timeout)
         .await;
     match response {
-        Ok(a) if a.exit_code == 0 => Ok(()),
-        Ok(a) => {
-            let mut out = a.stdout;
-            out.extend(a.stderr);
+        Ok(output) if output.exit_code == 0 => Ok(()),
+        Ok(output) => {
+            let mut out = output.stdout;
+            out.extend(output.stderr);
             out.truncate(RESPONSE_BYTES_MAX);
             Err(ActionError::Failed(
                 String::from_utf8_lossy(&out).into_owned(),

@@ -69,13 +69,13 @@ pub(crate) struct PulledImages {
     records: Mutex<Records>,
 }
 
-fn hash(a: &AuthConfig) -> String {
+fn hash(auth: &AuthConfig) -> String {
     let mut hash = Sha256::new();
     for part in [
-        &a.username,
-        &a.password,
-        &a.identity_token,
-        &a.registry_token,
+        &auth.username,
+        &auth.password,
+        &auth.identity_token,
+        &auth.registry_token,
     ] {
         hash.update(part.len().to_le_bytes());
         hash.update(part);

@@ -50,10 +50,10 @@ pub fn for_image<'a>(
         } else {
             continue;
         };
-        for (server, a) in parsed.unwrap_or_default() {
+        for (server, entry) in parsed.unwrap_or_default() {
             let prefix = image_prefix(&server);
             if matches(&prefix, image) {
-                found.push((prefix, auth_config(a)));
+                found.push((prefix, auth_config(entry)));
             }
         }
     }
@@ -111,9 +111,9 @@ fn image_prefix(server: &str) -> String {
     }
 }
 
-fn auth_config(a: DockerAuth) -> cri::AuthConfig {
+fn auth_config(entry: DockerAuth) -> cri::AuthConfig {
     let decoded = BASE64
-        .decode(&a.auth)
+        .decode(&entry.auth)
         .ok()
         .and_then(|b| String::from_utf8(b).ok());
     let (user, password) = decoded
@@ -121,21 +121,21 @@ fn auth_config(a: DockerAuth) -> cri::AuthConfig {
         .and_then(|d| d.split_once(':'))
         .unwrap_or_default();
     cri::AuthConfig {
-        username: if a.username.is_empty() {
+        username: if entry.username.is_empty() {
             user.to_owned()
         } else {
-            a.username
+            entry.username
         },
-        password: if a.password.is_empty() {
+        password: if entry.password.is_empty() {
             password.trim_end_matches('\0').to_owned()
         } else {
-            a.password
+            entry.password
         },
         auth: String::new(),
         // The address stays empty, because containerd would otherwise not use the credentials for the registry's mirrors.
         server_address: String::new(),
-        identity_token: a.identitytoken,
-        registry_token: a.registrytoken,
+        identity_token: entry.identitytoken,
+        registry_token: entry.registrytoken,
     }
 }
 

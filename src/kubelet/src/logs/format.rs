@@ -100,6 +100,7 @@ pub(super) struct Formatter {
     /// Whether the last line of stdout and of stderr was partial.
     is_partial: [bool; 2],
     reached_since: bool,
+    /// The bytes that remain of `limit_bytes`.
     left: Option<u64>,
 }
 
@@ -129,10 +130,10 @@ impl Formatter {
                 (&bytes[..at], &bytes[at + 1..])
             });
             bytes = rest;
-            if let Some(o) = self.overlong {
-                self.append_if(o.is_selected, piece, out);
+            if let Some(overlong) = self.overlong {
+                self.append_if(overlong.is_selected, piece, out);
                 if newline.is_some() {
-                    self.append_if(o.is_selected && o.full, b"\n", out);
+                    self.append_if(overlong.is_selected && overlong.full, b"\n", out);
                     self.overlong = None;
                 }
                 continue;
@@ -161,23 +162,24 @@ impl Formatter {
         self.overlong = None;
     }
 
-    fn line(&mut self, line: &[u8], ended: bool, out: &mut Vec<u8>) -> Overlong {
-        let hidden = Overlong {
+    /// Appends the output for a line of the file, or for its start. Returns how the rest of an overlong line is treated.
+    fn line(&mut self, line: &[u8], has_newline: bool, out: &mut Vec<u8>) -> Overlong {
+        let skipped = Overlong {
             is_selected: false,
             full: false,
         };
         let Some(line) = parse(line) else {
-            return hidden;
+            return skipped;
         };
         if self.options.stream.is_some_and(|s| s != line.stream) {
-            return hidden;
+            return skipped;
         }
         if !self.reached_since {
             let Ok(time) = line.time.parse::<Timestamp>() else {
-                return hidden;
+                return skipped;
             };
             if self.options.since.is_some_and(|since| time < since) {
-                return hidden;
+                return skipped;
             }
             self.reached_since = true;
         }
@@ -187,7 +189,7 @@ impl Formatter {
             self.show(format!("{} ", fixed_width(line.time)).as_bytes(), out);
         }
         self.show(line.text, out);
-        if ended && line.full {
+        if has_newline && line.full {
             self.show(b"\n", out);
         }
         Overlong {

@@ -187,8 +187,8 @@ async fn rotate_all(
     runtime: &Runtime,
     pods: &dyn PodLister,
 ) -> Result<Duration, RuntimeError> {
-    let scanned = root.to_owned();
-    let dirs = match tokio::task::spawn_blocking(move || scan(&scanned, SystemTime::now())).await {
+    let scan_root = root.to_owned();
+    let dirs = match tokio::task::spawn_blocking(move || scan(&scan_root, SystemTime::now())).await {
         Ok(Ok(dirs)) => dirs,
         Ok(Err(e)) => {
             tracing::warn!(dir = %root.display(), error = %e, "cannot list the logs");
@@ -201,9 +201,9 @@ async fn rotate_all(
     if !may_have_commands(&dirs, uids.as_ref(), limits) {
         return Ok(INTERVAL);
     }
-    let (known, sandboxes) = list_runtime(runtime).await?;
+    let (containers, sandboxes) = list_runtime(runtime).await?;
     let mut interval = INTERVAL;
-    for command in plan(&dirs, &known, &sandboxes, uids.as_ref(), limits) {
+    for command in plan(&dirs, &containers, &sandboxes, uids.as_ref(), limits) {
         let is_rotation = matches!(command, LogCommand::Rotate { .. });
         if execute(runtime, root, command).await && is_rotation {
             interval = INTERVAL_AFTER_ROTATION;

@@ -66,8 +66,8 @@ fn start_by_blocks<F: Read + Seek>(
         prepend(&mut head, piece);
         block_end = block_start;
     }
-    let beyond = ends_line(&head, stream, counted == 0) && counted == lines;
-    Ok(if beyond { line_end } else { 0 })
+    let skips_first_line = ends_line(&head, stream, counted == 0) && counted == lines;
+    Ok(if skips_first_line { line_end } else { 0 })
 }
 
 #[cfg(test)]

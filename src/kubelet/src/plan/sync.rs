@@ -236,13 +236,13 @@ fn sync_container(
         ContainerState::Created | ContainerState::Exited => {
             if status.should_be_restarted(input.pod, container) {
                 let finished_at = status.finished_at.unwrap_or(status.created_at);
-                let at = CrashBackoff::restart_at(
+                let restart_at = CrashBackoff::restart_at(
                     input.state.crash_backoff(&container.name),
                     finished_at,
                     input.now,
                 );
-                if at > input.now && status.has_crashed() {
-                    plan.wake(at);
+                if restart_at > input.now && status.has_crashed() {
+                    plan.wake(restart_at);
                 } else {
                     start(input, plan, sandbox, container);
                 }
@@ -261,9 +261,9 @@ fn stop_if_outdated(
 ) {
     let (name, grace) = (&container.name, input.pod.grace_seconds());
     let failed = input.probes.get(&status.id).and_then(|r| r.failed);
-    let (message, grace, reason) = if let Some((probe, own_grace)) = failed {
+    let (message, grace, reason) = if let Some((probe, probe_grace)) = failed {
         let message = format!("Container {name} failed {probe} probe, will be restarted");
-        let grace = own_grace.unwrap_or(grace);
+        let grace = probe_grace.unwrap_or(grace);
         (message, grace, RestartReason::ProbeFailed)
     } else if status.hash != hash(container) {
         let message = format!("Container {name} definition changed, will be restarted");

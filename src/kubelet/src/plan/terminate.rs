@@ -106,11 +106,11 @@ fn stop_containers(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, since: Times
     } else {
         input.pod.grace_seconds()
     };
-    let most = input
+    let grace_max = input
         .state
         .termination
         .map_or(i64::MAX, |t| t.grace_seconds);
-    let grace = grace.min(most);
+    let grace = grace.min(grace_max);
     let message = |c: &ContainerStatus| format!("Stopping container {}", c.name);
     let position = |c: &ContainerStatus| sidecars.iter().position(|n| *n == c.name);
     let (running_sidecars, others): (Vec<&ContainerStatus>, Vec<&ContainerStatus>) = input
@@ -124,7 +124,7 @@ fn stop_containers(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, since: Times
         return;
     }
     let elapsed = input.now.duration_since(since).as_secs();
-    let left = (grace - elapsed)
+    let remaining = (grace - elapsed)
         .max(SIDECAR_GRACE_SECONDS_MIN)
         .min(grace.max(0));
     if let Some(c) = running_sidecars.iter().max_by_key(|c| position(c))
@@ -132,6 +132,6 @@ fn stop_containers(input: &PlanInput<'_>, plan: &mut PodWorkerPlan, since: Times
             .stopping_grace_seconds(&c.name)
             .is_none_or(|seconds| seconds > grace.max(0))
     {
-        plan.push_stop(input, c, left, message(c), None);
+        plan.push_stop(input, c, remaining, message(c), None);
     }
 }

@@ -92,14 +92,14 @@ impl Qos {
             Some("BestEffort") => return Qos::BestEffort,
             _ => {}
         }
-        let (mut any, mut guaranteed) = (false, true);
+        let (mut has_resources, mut guaranteed) = (false, true);
         let mut count = |resources: &Resources| {
             for r in RESIZABLE_RESOURCES {
                 let (request, limit) = (
                     resources.request(r).filter(|q| !q.is_zero()),
                     resources.limit(r),
                 );
-                any |= request.is_some() || limit.is_some();
+                has_resources |= request.is_some() || limit.is_some();
                 guaranteed &= limit.is_some() && request == limit;
             }
         };
@@ -107,7 +107,7 @@ impl Qos {
             Some(pod_level) => count(pod_level),
             None => pod.all_containers().for_each(|c| count(&c.resources)),
         }
-        match (any, guaranteed) {
+        match (has_resources, guaranteed) {
             (false, _) => Qos::BestEffort,
             (true, true) => Qos::Guaranteed,
             (true, false) => Qos::Burstable,
@@ -257,13 +257,13 @@ pub fn pod_limits(pod: &Pod) -> CgroupLimits {
 
 /// The higher of two limits for each resource. Unlimited is highest.
 pub fn max_limits(a: &CgroupLimits, b: &CgroupLimits) -> CgroupLimits {
-    let most = |a: Option<u64>, b: Option<u64>| Some(a?.max(b?));
+    let higher = |a: Option<u64>, b: Option<u64>| Some(a?.max(b?));
     CgroupLimits {
         cpu_shares: a.cpu_shares.max(b.cpu_shares),
-        cpu_quota_us: most(a.cpu_quota_us, b.cpu_quota_us),
+        cpu_quota_us: higher(a.cpu_quota_us, b.cpu_quota_us),
         cpu_period_us: a.cpu_period_us,
-        memory_max_bytes: most(a.memory_max_bytes, b.memory_max_bytes),
-        pids_max: most(a.pids_max, b.pids_max),
+        memory_max_bytes: higher(a.memory_max_bytes, b.memory_max_bytes),
+        pids_max: higher(a.pids_max, b.pids_max),
         huge_pages_max_bytes: a.huge_pages_max_bytes.clone(),
     }
 }
@@ -286,12 +286,12 @@ pub fn container_resources(
     node_memory_bytes: i64,
 ) -> cri::LinuxContainerResources {
     let limit = container_limit(pod, container, "cpu").map(Quantity::millis);
-    let own = container
+    let explicit_request = container
         .resources
         .requests
         .get("cpu")
         .map(JsonQuantity::quantity);
-    let request = own.map(Quantity::millis).or(limit).unwrap_or(0);
+    let request = explicit_request.map(Quantity::millis).or(limit).unwrap_or(0);
     let quota = limit.map_or(0, quota_of_millis);
     cri::LinuxContainerResources {
         cpu_shares: milli_cpu_to_shares(request),
@@ -319,12 +319,12 @@ pub fn sandbox_resources(
     };
     let cpu = overhead(pod, "cpu").map(Quantity::millis);
     let memory = overhead(pod, "memory").map(Quantity::units);
-    let whole = resources(
+    let without_overhead = resources(
         Some(cpu_request_millis(pod) - cpu.unwrap_or(0)),
         pod_limit(pod, "cpu", Quantity::millis).map(|n| n - cpu.unwrap_or(0)),
         pod_limit(pod, "memory", Quantity::units).map(|n| n - memory.unwrap_or(0)),
     );
-    (whole, resources(cpu, cpu, memory))
+    (without_overhead, resources(cpu, cpu, memory))
 }
 
 /// The `oom_score_adj` of a container, by upstream's rules.
@@ -352,7 +352,7 @@ fn oom_score_adj(pod: &Pod, container: &Container, node_memory_bytes: i64) -> i6
 /// Returns each container's share of the pod-level memory request that exceeds the containers' own requests.
 fn unassigned_memory_bytes(pod: &Pod) -> i64 {
     let pod_level = pod.spec.resources.as_ref();
-    let Some(whole) = pod_level.and_then(|r| r.request("memory")) else {
+    let Some(requested) = pod_level.and_then(|r| r.request("memory")) else {
         return 0;
     };
     let containers_sum =
@@ -365,7 +365,7 @@ fn unassigned_memory_bytes(pod: &Pod) -> i64 {
             .filter(|c| c.is_sidecar())
             .count();
     let count = i64::try_from(containers.max(1)).unwrap_or(i64::MAX);
-    (whole.units() - containers_sum).max(0) / count
+    (requested.units() - containers_sum).max(0) / count
 }
 
 #[cfg(test)]

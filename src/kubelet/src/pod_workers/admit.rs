@@ -86,7 +86,7 @@ impl PodWorkers {
             let dir = inner.volumes.pod_dir(&pod.metadata.uid);
             return inner.allocations.restore(pod, &dir);
         }
-        let insecure = || {
+        let security_rejection = || {
             security::admission::rejection(
                 pod,
                 &inner.config,
@@ -94,10 +94,10 @@ impl PodWorkers {
                 &state.runtime.features,
             )
         };
-        let unhealthy = inner.health.borrow().rejection(pod).or_else(insecure);
+        let early_rejection = inner.health.borrow().rejection(pod).or_else(security_rejection);
         let mut victims = Vec::new();
         let reject = |others: &[Arc<Pod>]| {
-            unhealthy
+            early_rejection
                 .or_else(|| admission::rejection(pod, others, &inner.config, &inner.machine))
                 .or(misplacement)
                 .or_else(|| {

@@ -131,8 +131,8 @@ impl PodWorkers {
                 Err(AssignError::AwaitsPlugin { resource, until }) => {
                     if awaited != resource {
                         let message = format!("Waiting for the device plugin of {resource}");
-                        let (about, reason) = (events::pod(pod), "WaitingForDevicePlugin");
-                        self.0.recorder.warning(about, reason, message);
+                        let (pod_ref, reason) = (events::pod(pod), "WaitingForDevicePlugin");
+                        self.0.recorder.warning(pod_ref, reason, message);
                         awaited = resource;
                     }
                     until

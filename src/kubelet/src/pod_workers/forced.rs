@@ -56,15 +56,15 @@ impl PodWorkers {
     }
 
     /// Fails a pod and stops its containers.
-    pub(crate) fn terminate(&self, uid: &str, why: StatusReason, how: ForcedTermination) {
+    pub(crate) fn terminate(&self, uid: &str, reason: StatusReason, termination: ForcedTermination) {
         let Some(state) = self.0.states.get(uid) else {
             return;
         };
         let mut locked_state = state.lock();
         if locked_state.failure.is_none() {
-            locked_state.failure = Some(why);
+            locked_state.failure = Some(reason);
         }
-        locked_state.termination = Some(how);
+        locked_state.termination = Some(termination);
         locked_state.terminating.cancel();
         drop(locked_state);
         self.0.queue.add(uid.to_owned());
@@ -81,15 +81,15 @@ impl PodWorkers {
                 let (reason, message) = (preemption::REASON, preemption::MESSAGE);
                 let recorder = &workers.0.recorder;
                 recorder.warning(events::pod(&pod), reason, message);
-                let why = StatusReason {
+                let status_reason = StatusReason {
                     reason: reason.to_owned(),
                     message: message.to_owned(),
                 };
-                let how = ForcedTermination {
+                let termination = ForcedTermination {
                     grace_seconds: i64::MAX,
                     is_disruption: true,
                 };
-                workers.terminate(&pod.metadata.uid, why, how);
+                workers.terminate(&pod.metadata.uid, status_reason, termination);
             }
         });
     }

@@ -53,11 +53,11 @@ fn next_step(uid: Option<&str>, mirror: Option<&Pod>) -> MirrorStep {
 
 /// Whether the mirror pod's status still matches the static pod's, meaning that no other component has changed it.
 fn is_unchanged(mirror: &PodStatus, status: &PodStatus) -> bool {
-    let has = |wanted: &Condition| {
+    let is_mirrored = |wanted: &Condition| {
         let mut all = mirror.conditions.iter();
         all.any(|c| c.kind == wanted.kind && c.status == wanted.status)
     };
-    mirror.phase == status.phase && status.conditions.iter().all(has)
+    mirror.phase == status.phase && status.conditions.iter().all(is_mirrored)
 }
 
 #[derive(Deserialize)]

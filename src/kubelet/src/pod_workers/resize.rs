@@ -86,8 +86,8 @@ impl PodWorkers {
         }
         if state.resize.started_generation.take().is_some() {
             let message = format!("Pod resize completed: {}", summary(pod, None));
-            let about = events::pod(pod);
-            self.0.recorder.normal(about, "ResizeCompleted", message);
+            let pod_ref = events::pod(pod);
+            self.0.recorder.normal(pod_ref, "ResizeCompleted", message);
         }
         None
     }
@@ -96,8 +96,8 @@ impl PodWorkers {
 /// Returns the resources of a pod's containers in the format of upstream's events.
 fn summary(pod: &Pod, error: Option<&str>) -> Value {
     let list = |containers: &[Container]| -> Vec<Value> {
-        let one = |c: &Container| json!({"name": c.name, "resources": c.resources});
-        containers.iter().map(one).collect()
+        let entry = |c: &Container| json!({"name": c.name, "resources": c.resources});
+        containers.iter().map(entry).collect()
     };
     let mut out = json!({
         "containers": list(&pod.spec.containers),

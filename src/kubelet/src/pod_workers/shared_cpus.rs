@@ -40,18 +40,18 @@ impl PodWorkers {
 
     /// Updates the containers whose cpuset should differ from the entry in `moved`. Returns the cpusets of all containers.
     async fn move_containers(&self, moved: &HashMap<String, String>) -> HashMap<String, String> {
-        let mut now = HashMap::new();
+        let mut cpusets = HashMap::new();
         for active in self.active_pods() {
             for container in active.observed.running() {
                 let uid = &active.pod.metadata.uid;
-                let (list, is_shared) = self.0.assignments.cpus_of(uid, &container.name);
+                let (cpuset, is_shared) = self.0.assignments.cpus_of(uid, &container.name);
                 let id = &container.id;
-                if !is_shared || moved.get(id) == Some(&list) {
-                    now.insert(id.clone(), list);
+                if !is_shared || moved.get(id) == Some(&cpuset) {
+                    cpusets.insert(id.clone(), cpuset);
                     continue;
                 }
                 let linux = cri::LinuxContainerResources {
-                    cpuset_cpus: list.clone(),
+                    cpuset_cpus: cpuset.clone(),
                     ..cri::LinuxContainerResources::default()
                 };
                 let request = cri::UpdateContainerResourcesRequest {
@@ -60,7 +60,7 @@ impl PodWorkers {
                 };
                 match self.0.runtime.update_container_resources(request).await {
                     Ok(_) => {
-                        now.insert(id.clone(), list);
+                        cpusets.insert(id.clone(), cpuset);
                     }
                     Err(e) => {
                         let (pod, error) = (active.pod.key(), chain(&e));
@@ -69,6 +69,6 @@ impl PodWorkers {
                 }
             }
         }
-        now
+        cpusets
     }
 }

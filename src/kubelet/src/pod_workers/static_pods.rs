@@ -82,8 +82,8 @@ impl PodWorkers {
                     let (path, error) = (manifest.path.display(), manifest.error);
                     tracing::error!(manifest = %path, error, "a static pod has no valid manifest");
                     let message = format!("Error validating the pod of {path}, ignoring: {error}");
-                    let about = ObjectRef::node(&inner.config.node_name);
-                    inner.recorder.warning(about, "FailedValidation", message);
+                    let node_ref = ObjectRef::node(&inner.config.node_name);
+                    inner.recorder.warning(node_ref, "FailedValidation", message);
                 }
             }
             Err(e) => {

@@ -29,23 +29,23 @@ impl PodWorkers {
     /// Changes the reason of containers that wait for the next image pull to `ImagePullBackOff`.
     pub(super) fn back_off_image_pulls(&self, state: &mut PodState, pod: &Pod, now: Timestamp) {
         for (name, c) in &mut state.containers {
-            let Some(f) = &mut c.start else { continue };
+            let Some(start) = &mut c.start else { continue };
             let is_waiting =
-                after(f.failure.at, ERR_IMAGE_PULL_SHOWN_FOR) <= now && f.failure.retry_at > now;
-            let Some(image) = &f.image else { continue };
-            if !is_waiting || !is_pull_failure(&f.reason.reason) {
+                after(start.failure.at, ERR_IMAGE_PULL_SHOWN_FOR) <= now && start.failure.retry_at > now;
+            let Some(image) = &start.image else { continue };
+            if !is_waiting || !is_pull_failure(&start.reason.reason) {
                 continue;
             }
-            let about = || events::container(pod, name);
+            let object_ref = || events::container(pod, name);
             let recorder = &self.0.recorder;
             let message = format!("Back-off pulling image \"{image}\"");
-            recorder.normal(about(), "BackOff", message.clone());
-            recorder.warning(about(), "Failed", "Error: ImagePullBackOff");
+            recorder.normal(object_ref(), "BackOff", message.clone());
+            recorder.warning(object_ref(), "Failed", "Error: ImagePullBackOff");
             let StatusReason {
                 reason,
                 message: error,
-            } = &f.reason;
-            f.reason = StatusReason {
+            } = &start.reason;
+            start.reason = StatusReason {
                 message: format!("{message}: {reason}: {error}"),
                 reason: "ImagePullBackOff".into(),
             };
@@ -88,8 +88,8 @@ impl PodWorkers {
                     "Back-off restarting failed container {} in pod {}_{}({})",
                     c.name, metadata.name, metadata.namespace, metadata.uid
                 );
-                let about = events::container(pod, &c.name);
-                self.0.recorder.warning(about, "BackOff", message);
+                let object_ref = events::container(pod, &c.name);
+                self.0.recorder.warning(object_ref, "BackOff", message);
             }
             out.insert(c.name.clone(), restart_at);
         }
@@ -132,7 +132,7 @@ impl PodWorkers {
                 let mut locked_state = state.lock();
                 let reported = &mut locked_state.status;
                 reported.is_writing = false;
-                let failures = reported.backoff.take();
+                let previous = reported.backoff.take();
                 match &result {
                     Ok(_) => {
                         reported.written = Some(status);
@@ -141,7 +141,7 @@ impl PodWorkers {
                     Err(e) if e.is_not_found() => {}
                     Err(e) => {
                         let new = || Backoff::new(RETRY_DELAY_INITIAL, RETRY_DELAY_MAX);
-                        let backoff = reported.backoff.insert(failures.unwrap_or_else(new));
+                        let backoff = reported.backoff.insert(previous.unwrap_or_else(new));
                         delay = backoff.next_delay();
                         if !e.is_conflict() {
                             let error = chain(e);

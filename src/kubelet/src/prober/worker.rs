@@ -161,11 +161,11 @@ impl ProbeWorker {
             };
             let started = Instant::now();
             let result = run_action(&target, action, timeout).await;
-            let about = || events::container(&self.pod, &self.container.name);
+            let object_ref = || events::container(&self.pod, &self.container.name);
             // As upstream, the result is discarded: an outage of the runtime must not restart healthy containers.
             if let Err(ActionError::NotExecuted(e)) = &result {
                 let message = format!("{kind} probe errored and resulted in unknown state: {e}");
-                self.prober.recorder.warning(about(), "Unhealthy", message);
+                self.prober.recorder.warning(object_ref(), "Unhealthy", message);
                 continue;
             }
             self.prober.metrics.record(
@@ -177,7 +177,7 @@ impl ProbeWorker {
             );
             if let Err(e) = &result {
                 let message = format!("{kind} probe failed: {e}");
-                self.prober.recorder.warning(about(), "Unhealthy", message);
+                self.prober.recorder.warning(object_ref(), "Unhealthy", message);
             }
             if let Some(success) = counter.add(result.is_ok()) {
                 self.prober.update(&self.id, |r| update(r, success));

@@ -38,27 +38,27 @@ impl PodWorkers {
     }
 
     async fn try_clean_up(&self, pod: &Pod, is_deleted: bool) -> Result<(), String> {
-        let (i, m) = (&self.0, &pod.metadata);
+        let (inner, metadata) = (&self.0, &pod.metadata);
         // The pod's directory is removed last: a restarted kubelet finds the leftovers of a pod through its directory.
-        let groups = resources::pod_cgroup_candidates(&i.config.cgroup_root, &m.uid);
-        let removed = groups.iter().try_for_each(|g| i.cgroups.remove(g));
+        let groups = resources::pod_cgroup_candidates(&inner.config.cgroup_root, &metadata.uid);
+        let removed = groups.iter().try_for_each(|g| inner.cgroups.remove(g));
         removed.map_err(|e| chain(&e))?;
         let mut dirs = Vec::new();
         if is_deleted {
-            let root = &i.config.pod_logs_dir;
+            let root = &inner.config.pod_logs_dir;
             // A pod that is known only from its leftover files has no name.
-            if m.name.is_empty() {
-                dirs.extend(logs::find_pod_log_dir(root, &m.uid));
+            if metadata.name.is_empty() {
+                dirs.extend(logs::find_pod_log_dir(root, &metadata.uid));
             } else {
-                dirs.push(logs::pod_log_dir(root, &m.namespace, &m.name, &m.uid));
+                dirs.push(logs::pod_log_dir(root, &metadata.namespace, &metadata.name, &metadata.uid));
             }
-            dirs.push(i.volumes.pod_dir(&m.uid));
+            dirs.push(inner.volumes.pod_dir(&metadata.uid));
         } else {
-            dirs.extend(i.volumes.volume_dirs(&m.uid));
+            dirs.extend(inner.volumes.volume_dirs(&metadata.uid));
         }
-        let torn_down = i.volumes.tear_down(&m.uid, dirs).await;
+        let torn_down = inner.volumes.tear_down(&metadata.uid, dirs).await;
         torn_down.map_err(|e| chain(&e))?;
-        i.user_namespaces.release(&m.uid).map_err(|e| chain(&e))
+        inner.user_namespaces.release(&metadata.uid).map_err(|e| chain(&e))
     }
 
     pub(super) async fn delete_pod(&self, state: &Mutex<PodState>, pod: &Pod) {

@@ -33,10 +33,10 @@ impl PodWorkers {
         pod: &Pod,
         container: &Container,
     ) -> Result<ContainerImages, StartError> {
-        let about = events::container(pod, &container.name);
+        let object_ref = events::container(pod, &container.name);
         let policy = PullPolicy::of(container.image_pull_policy.as_deref(), &container.image);
         let own = self
-            .ensure_image(pod, &about, &container.image, policy)
+            .ensure_image(pod, &object_ref, &container.image, policy)
             .await?;
         let mut volume_images = Vec::new();
         for v in &pod.spec.volumes {
@@ -47,8 +47,8 @@ impl PodWorkers {
                 continue;
             }
             let policy = PullPolicy::of(source.pull_policy.as_deref(), &source.reference);
-            let (about, image) = (events::pod(pod), &source.reference);
-            let image = self.ensure_image(pod, &about, image, policy).await?;
+            let (object_ref, image) = (events::pod(pod), &source.reference);
+            let image = self.ensure_image(pod, &object_ref, image, policy).await?;
             volume_images.push((v.name.clone(), image));
         }
         Ok(ContainerImages { own, volume_images })
@@ -76,7 +76,7 @@ impl PodWorkers {
     async fn ensure_image(
         &self,
         pod: &Pod,
-        about: &ObjectRef,
+        object_ref: &ObjectRef,
         image: &str,
         policy: PullPolicy,
     ) -> Result<cri::Image, StartError> {
@@ -84,7 +84,7 @@ impl PodWorkers {
         let failed = |event, reason, message: String| {
             inner
                 .recorder
-                .warning(about.clone(), event, message.clone());
+                .warning(object_ref.clone(), event, message.clone());
             StartError::new(reason, message).for_image(image)
         };
         let parsed = ImageReference::parse(image).map_err(|e| {
@@ -129,7 +129,7 @@ impl PodWorkers {
             let message = format!(
                 "Container image \"{image}\" already present on machine and can be accessed by the pod"
             );
-            inner.recorder.normal(about.clone(), "Pulled", message);
+            inner.recorder.normal(object_ref.clone(), "Pulled", message);
             return Ok(found);
         }
         if policy == PullPolicy::Never {
@@ -140,10 +140,10 @@ impl PodWorkers {
             return Err(failed(reason, reason, message));
         }
         let message = format!("Pulling image \"{image}\"");
-        inner.recorder.normal(about.clone(), "Pulling", message);
-        self.pull(about, named, credentials).await.map_err(|e| {
+        inner.recorder.normal(object_ref.clone(), "Pulling", message);
+        self.pull(object_ref, named, credentials).await.map_err(|e| {
             let message = format!("Failed to pull image \"{image}\": {}", e.text);
-            inner.recorder.warning(about.clone(), "Failed", message);
+            inner.recorder.warning(object_ref.clone(), "Failed", message);
             let (reason, message) = pull_failure(image, &e.message, &e.text);
             StartError::new(reason, message).for_image(image)
         })
@@ -152,7 +152,7 @@ impl PodWorkers {
     /// Pulls an image with each of the credentials, until one is accepted.
     async fn pull(
         &self,
-        about: &ObjectRef,
+        object_ref: &ObjectRef,
         image: NamedImage<'_>,
         mut credentials: Vec<PullCredentials>,
     ) -> Result<cri::Image, PullError> {
@@ -162,11 +162,11 @@ impl PodWorkers {
         }
         let waiting_since = Instant::now();
         let _permit = inner.image_pulls.acquire().await;
-        let since = Instant::now();
+        let pulling_since = Instant::now();
         let pull = inner.pulled_images.begin_pull(image);
         let mut errors: Vec<RuntimeError> = Vec::new();
-        for used in credentials {
-            let auth = match &used {
+        for attempt in credentials {
+            let auth = match &attempt {
                 PullCredentials::None => None,
                 PullCredentials::Node(auth) | PullCredentials::Pod(auth) => Some(auth.clone()),
             };
@@ -177,15 +177,15 @@ impl PodWorkers {
             let found = inner.runtime.image(image.reference).await;
             let found = found.map_err(|e| PullError::new(&[e]))?;
             let found = found.ok_or_else(|| PullError::of("the pulled image cannot be found"))?;
-            self.record_pull(pull, &found, &used).await;
+            self.record_pull(pull, &found, &attempt).await;
             let message = format!(
                 "Successfully pulled image \"{}\" in {} ({} including waiting). Image size: {} bytes.",
                 image.reference,
-                go_duration(since.elapsed()),
+                go_duration(pulling_since.elapsed()),
                 go_duration(waiting_since.elapsed()),
                 found.size
             );
-            inner.recorder.normal(about.clone(), "Pulled", message);
+            inner.recorder.normal(object_ref.clone(), "Pulled", message);
             return Ok(found);
         }
         if matches!(inner.runtime.image(image.reference).await, Ok(None)) {
@@ -198,7 +198,7 @@ impl PodWorkers {
         &self,
         pull: RecordedPull<'_>,
         found: &cri::Image,
-        used: &PullCredentials,
+        credentials: &PullCredentials,
     ) {
         let inner = &self.0;
         let listed = inner.runtime.list_images(cri::ListImagesRequest::default());
@@ -206,7 +206,7 @@ impl PodWorkers {
             Ok(listed) => {
                 let ids = listed.images.into_iter().map(|i| i.id);
                 let present: BTreeSet<String> = ids.chain([found.id.clone()]).collect();
-                pull.finish(&found.id, used, &present);
+                pull.finish(&found.id, credentials, &present);
             }
             Err(e) => {
                 tracing::warn!(error = chain(&e), "cannot list the images");

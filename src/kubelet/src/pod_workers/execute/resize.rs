@@ -118,9 +118,9 @@ impl PodWorkers {
             (None, _) => false,
         };
         let applied_limit = |c: &Container| {
-            let own = applied.containers.get(&c.name);
+            let resources = applied.containers.get(&c.name);
             let pod_level = applied.pod.as_ref().and_then(|r| r.limit("memory"));
-            own.and_then(|r| r.limit("memory"))
+            resources.and_then(|r| r.limit("memory"))
                 .or(pod_level)
                 .map(Quantity::units)
         };

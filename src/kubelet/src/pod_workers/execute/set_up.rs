@@ -41,8 +41,8 @@ impl PodWorkers {
                 };
             }
             Err(message) => {
-                let about = events::pod(pod);
-                self.0.recorder.warning(about, "FailedMount", message);
+                let pod_ref = events::pod(pod);
+                self.0.recorder.warning(pod_ref, "FailedMount", message);
             }
         }
     }
@@ -67,8 +67,8 @@ impl PodWorkers {
         }
         self.create_cgroup(state, pod)?;
         inner.allocations.save(&metadata.uid, &pod_dir);
-        let used = without_unused_volumes(pod);
-        let references = ConfigReferences::from_volumes(&used);
+        let trimmed_pod = without_unused_volumes(pod);
+        let references = ConfigReferences::from_volumes(&trimmed_pod);
         let objects = inner
             .config_cache
             .get(&metadata.namespace, &references, CONFIG_AGE_MAX)
@@ -84,7 +84,7 @@ impl PodWorkers {
             downward: &downward,
             terminating: &terminating,
         };
-        let set_up = inner.volumes.set_up(&used, inputs).await;
+        let set_up = inner.volumes.set_up(&trimmed_pod, inputs).await;
         set_up.map_err(|e| chain(&e))
     }
 
@@ -109,12 +109,12 @@ impl PodWorkers {
             let applied = inner.allocations.applied(&pod.metadata.uid).applied_to(pod);
             limits = resources::max_limits(&limits, &resources::pod_limits(&applied));
         }
-        let all = CgroupLimits {
+        let all_limits = CgroupLimits {
             huge_pages_max_bytes: inner.machine.huge_pages.pod_limits(pod),
             pids_max: inner.machine.pod_pids_max(&inner.config),
             ..limits.clone()
         };
-        apply(&group, &all)?;
+        apply(&group, &all_limits)?;
         self.update_burstable_cgroup(pod);
         state.lock().cgroup_limits = Some(limits);
         Ok(())

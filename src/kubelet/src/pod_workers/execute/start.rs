@@ -92,7 +92,7 @@ impl PodWorkers {
         planned: PlannedStart,
     ) {
         let inner = &self.0;
-        let Some(c) = pod.container(name) else {
+        let Some(container) = pod.container(name) else {
             return;
         };
         let terminating = state.lock().terminating.clone();
@@ -100,11 +100,11 @@ impl PodWorkers {
             biased;
             () = terminating.cancelled() => return,
             // The future is boxed because it is large.
-            images = Box::pin(self.pull_images(pod, c)) => images,
+            images = Box::pin(self.pull_images(pod, container)) => images,
         };
         // The start is not cancelled from here on, because the runtime would keep a half-created container.
         let result = match images {
-            Ok(images) => self.create_and_start(state, pod, c, planned, images).await,
+            Ok(images) => self.create_and_start(state, pod, container, planned, images).await,
             Err(e) => Err(e),
         };
         match result {
@@ -159,7 +159,7 @@ impl PodWorkers {
         planned: PlannedStart,
         images: ContainerImages,
     ) -> Result<(), StartError> {
-        let (i, attempt) = (&self.0, planned.attempt);
+        let (inner, attempt) = (&self.0, planned.attempt);
         // Read before the new container exists: its predecessor decides whether this start counts as a restart after a crash.
         let (sandbox_attempt, ip, crashed_at) = {
             let locked_state = state.lock();
@@ -182,8 +182,8 @@ impl PodWorkers {
             .run_container_options(state, pod, container)
             .await
             .map_err(config_error)?;
-        assigned.add_to_inputs(&mut inputs, &i.config.root_dir);
-        let mut config = container_config::config(pod, container, attempt, inputs, &i.config)
+        assigned.add_to_inputs(&mut inputs, &inner.config.root_dir);
+        let mut config = container_config::config(pod, container, attempt, inputs, &inner.config)
             .map_err(|e| config_error(e.to_string()))?;
         let claimed = self.cdi_devices_from_claims(pod, container).await;
         config.cdi_devices.extend(claimed.map_err(config_error)?);
@@ -193,8 +193,8 @@ impl PodWorkers {
                 .annotations
                 .insert(RESTART_ROUND_ANNOTATION.into(), planned.round.to_string());
         }
-        let resolv_conf = fs::read_to_string(&i.config.resolv_conf).unwrap_or_default();
-        let mut sandbox = sandbox_config::config(pod, sandbox_attempt, &i.config, &resolv_conf);
+        let resolv_conf = fs::read_to_string(&inner.config.resolv_conf).unwrap_or_default();
+        let mut sandbox = sandbox_config::config(pod, sandbox_attempt, &inner.config, &resolv_conf);
         let completed =
             self.apply_runtime_features(state, pod, container, &mut config, &mut sandbox);
         completed.await.map_err(config_error)?;
@@ -204,14 +204,14 @@ impl PodWorkers {
             sandbox_config: Some(sandbox),
         };
         let uid = &pod.metadata.uid;
-        i.allocations.set_applied(uid, container);
-        i.allocations.save(uid, &i.volumes.pod_dir(uid));
-        let created = i.runtime.create_container(request).await;
+        inner.allocations.set_applied(uid, container);
+        inner.allocations.save(uid, &inner.volumes.pod_dir(uid));
+        let created = inner.runtime.create_container(request).await;
         let created = created.map_err(|e| StartError::new("CreateContainerError", e.cause()))?;
         let id = created.container_id;
-        let about = || events::container(pod, &container.name);
+        let object_ref = || events::container(pod, &container.name);
         let message = format!("Created container: {}", container.name);
-        i.recorder.normal(about(), "Created", message);
+        inner.recorder.normal(object_ref(), "Created", message);
         // The crash is recorded before the start and the postStart hook, because a failure in either counts as a crash too.
         if let Some(finished_at) = crashed_at {
             let mut locked_state = state.lock();
@@ -219,16 +219,16 @@ impl PodWorkers {
                 .containers
                 .entry(container.name.clone())
                 .or_default();
-            let next = CrashBackoff::next(failures.crashes.as_ref(), finished_at, i.clock.now());
+            let next = CrashBackoff::next(failures.crashes.as_ref(), finished_at, inner.clock.now());
             failures.crashes = Some(next);
         }
         let request = cri::StartContainerRequest {
             container_id: id.clone(),
         };
-        let started = i.runtime.start_container(request).await;
+        let started = inner.runtime.start_container(request).await;
         started.map_err(|e| StartError::new("RunContainerError", e.cause()))?;
         let message = format!("Started container {}", container.name);
-        i.recorder.normal(about(), "Started", message);
+        inner.recorder.normal(object_ref(), "Started", message);
         let Some(hook) = container
             .lifecycle
             .as_ref()
@@ -237,7 +237,7 @@ impl PodWorkers {
             return Ok(());
         };
         let target = ProbeTarget {
-            runtime: &i.runtime,
+            runtime: &inner.runtime,
             container,
             id: &id,
             ip: &ip,
@@ -250,7 +250,7 @@ impl PodWorkers {
             return Ok(());
         };
         let (reason, message) = ("FailedPostStartHook", format!("PostStartHook failed: {e}"));
-        i.recorder.warning(about(), reason, message.clone());
+        inner.recorder.warning(object_ref(), reason, message.clone());
         self.stop(
             state,
             pod,

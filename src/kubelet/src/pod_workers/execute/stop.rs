@@ -39,8 +39,8 @@ impl PodWorkers {
         message: &str,
     ) {
         let inner = &self.0;
-        let about = || events::container(pod, name);
-        inner.recorder.normal(about(), "Killing", message);
+        let object_ref = || events::container(pod, name);
+        inner.recorder.normal(object_ref(), "Killing", message);
         let started = Instant::now();
         let grace = Duration::from_secs(u64::try_from(grace_seconds).unwrap_or(0));
         let container = pod.container(name).filter(|_| !grace.is_zero());
@@ -62,16 +62,16 @@ impl PodWorkers {
                 let message = format!("PreStopHook failed: {e}");
                 inner
                     .recorder
-                    .warning(about(), "FailedPreStopHook", message);
+                    .warning(object_ref(), "FailedPreStopHook", message);
             }
         }
         let elapsed = i64::try_from(started.elapsed().as_secs()).unwrap_or(i64::MAX);
-        let left = if grace_seconds == 0 {
+        let remaining = if grace_seconds == 0 {
             0
         } else {
             (grace_seconds - elapsed).max(SIGTERM_GRACE_SECONDS_MIN)
         };
-        if let Err(e) = inner.runtime.stop_container(id.to_owned(), left).await
+        if let Err(e) = inner.runtime.stop_container(id.to_owned(), remaining).await
             && !e.is_not_found()
         {
             tracing::warn!(
