@@ -35,29 +35,29 @@ pub(crate) fn mark_containers_of_earlier_rounds(pod: &Pod, observed: &mut PodRun
 
 /// Whether a round has ended, and the next one has no container yet.
 pub(crate) fn is_restarting_all_containers(observed: &PodRuntimeStatus) -> bool {
-    let all = || observed.containers.iter();
-    let ended = all()
+    let containers = || observed.containers.iter();
+    let ended_round = containers()
         .filter(|s| s.is_from_earlier_restart_round)
         .map(|s| s.round)
         .max();
-    ended.is_some_and(|ended| all().all(|s| s.round <= ended))
+    ended_round.is_some_and(|ended_round| containers().all(|s| s.round <= ended_round))
 }
 
-fn spec_of<'a>(pod: &'a Pod, s: &ContainerStatus) -> Option<&'a Container> {
-    pod.all_containers().find(|c| c.name == s.name)
+fn spec_of<'a>(pod: &'a Pod, status: &ContainerStatus) -> Option<&'a Container> {
+    pod.all_containers().find(|c| c.name == status.name)
 }
 
-fn matches_rule(container: &Container, s: &ContainerStatus) -> bool {
-    let rule = container.restart_rule(s.exit_code);
-    s.state == ContainerState::Exited && rule.is_some_and(RestartRule::restarts_all_containers)
+fn matches_rule(container: &Container, status: &ContainerStatus) -> bool {
+    let rule = container.restart_rule(status.exit_code);
+    status.state == ContainerState::Exited && rule.is_some_and(RestartRule::restarts_all_containers)
 }
 
 /// Whether the exit of a container begins the next round. The kubelet stops the sidecars of a completed pod, and those exits do not.
-fn ends_round(pod: &Pod, observed: &PodRuntimeStatus, s: &ContainerStatus) -> bool {
-    spec_of(pod, s).is_some_and(|c| {
-        let is_late =
-            || completed_at(pod, observed, s.round).is_some_and(|at| Some(at) <= s.finished_at);
-        matches_rule(c, s) && !(c.is_sidecar() && is_late())
+fn ends_round(pod: &Pod, observed: &PodRuntimeStatus, status: &ContainerStatus) -> bool {
+    spec_of(pod, status).is_some_and(|c| {
+        let exited_after_completion =
+            || completed_at(pod, observed, status.round).is_some_and(|at| Some(at) <= status.finished_at);
+        matches_rule(c, status) && !(c.is_sidecar() && exited_after_completion())
     })
 }
 

@@ -31,11 +31,11 @@ impl PodRuntimeFeatures {
     /// Returns the features of a handler. An empty name is the default handler, and `None` means that the RuntimeClass is missing.
     pub(crate) fn of(status: &cri::StatusResponse, handler: Option<&str>) -> PodRuntimeFeatures {
         let mut handlers = status.runtime_handlers.iter();
-        let own = handlers.find(|h| Some(h.name.as_str()) == handler);
-        let own = own.and_then(|h| h.features).unwrap_or_default();
+        let supported = handlers.find(|h| Some(h.name.as_str()) == handler);
+        let supported = supported.and_then(|h| h.features).unwrap_or_default();
         PodRuntimeFeatures {
-            user_namespaces: own.user_namespaces,
-            recursive_read_only: own.recursive_read_only_mounts,
+            user_namespaces: supported.user_namespaces,
+            recursive_read_only: supported.recursive_read_only_mounts,
             supplemental_groups_policy: status
                 .features
                 .is_some_and(|f| f.supplemental_groups_policy),

@@ -211,14 +211,14 @@ pub async fn read(
         })
         .await?;
     let mut out = PodRuntimeStatus::default();
-    for s in sandboxes.items {
-        let ready = s.state() == cri::PodSandboxState::SandboxReady;
-        let attempt = s.metadata.as_ref().map_or(0, |m| m.attempt);
-        let ips = match cache.sandbox_ips.get(&s.id) {
+    for sandbox in sandboxes.items {
+        let ready = sandbox.state() == cri::PodSandboxState::SandboxReady;
+        let attempt = sandbox.metadata.as_ref().map_or(0, |m| m.attempt);
+        let ips = match cache.sandbox_ips.get(&sandbox.id) {
             _ if host_network => node_ips.iter().map(ToString::to_string).collect(),
             Some(ips) => ips.clone(),
             None if ready => {
-                let mut ips = sandbox_ips(runtime, &s.id).await?;
+                let mut ips = sandbox_ips(runtime, &sandbox.id).await?;
                 let is_ipv6_first = node_ips.first().is_some_and(std::net::IpAddr::is_ipv6);
                 ips.sort_by_key(|ip| ip.contains(':') != is_ipv6_first);
                 ips
@@ -226,23 +226,23 @@ pub async fn read(
             None => Vec::new(),
         };
         if !ips.is_empty() {
-            cache.sandbox_ips.insert(s.id.clone(), ips.clone());
+            cache.sandbox_ips.insert(sandbox.id.clone(), ips.clone());
         }
         out.sandboxes.push(SandboxStatus {
             ready,
             attempt,
             ips,
-            created_at: time(s.created_at).unwrap_or_default(),
-            id: s.id,
+            created_at: time(sandbox.created_at).unwrap_or_default(),
+            id: sandbox.id,
         });
     }
-    for c in containers.containers {
-        if let Some(exited) = cache.exited_containers.get(&c.id) {
+    for container in containers.containers {
+        if let Some(exited) = cache.exited_containers.get(&container.id) {
             out.containers.push(exited.clone());
             continue;
         }
         let request = cri::ContainerStatusRequest {
-            container_id: c.id.clone(),
+            container_id: container.id.clone(),
             verbose: false,
         };
         let status = match runtime.container_status(request).await {
@@ -252,7 +252,7 @@ pub async fn read(
             Err(e) => return Err(e),
         };
         let Some(status) = status else { continue };
-        let found = container_status(c.pod_sandbox_id, status);
+        let found = container_status(container.pod_sandbox_id, status);
         if found.state == ContainerState::Exited {
             cache
                 .exited_containers
@@ -262,14 +262,14 @@ pub async fn read(
     }
     cache
         .exited_containers
-        .retain(|id, _| out.containers.iter().any(|c| c.id == *id));
+        .retain(|id, _| out.containers.iter().any(|container| container.id == *id));
     cache
         .sandbox_ips
-        .retain(|id, _| out.sandboxes.iter().any(|s| s.id == *id));
+        .retain(|id, _| out.sandboxes.iter().any(|sandbox| sandbox.id == *id));
     out.sandboxes
-        .sort_by_key(|s| std::cmp::Reverse((s.attempt, s.created_at)));
+        .sort_by_key(|sandbox| std::cmp::Reverse((sandbox.attempt, sandbox.created_at)));
     out.containers
-        .sort_by_key(|c| std::cmp::Reverse((c.attempt, c.created_at)));
+        .sort_by_key(|container| std::cmp::Reverse((container.attempt, container.created_at)));
     Ok(out)
 }
 
@@ -283,11 +283,11 @@ async fn sandbox_ips(runtime: &Runtime, id: &str) -> Result<Vec<String>, Runtime
         Err(e) if e.is_not_found() => None,
         Err(e) => return Err(e),
     };
-    let Some(n) = network else {
+    let Some(addresses) = network else {
         return Ok(Vec::new());
     };
-    let all = std::iter::once(n.ip).chain(n.additional_ips.into_iter().map(|a| a.ip));
-    Ok(all.filter(|ip| !ip.is_empty()).collect())
+    let ips = std::iter::once(addresses.ip).chain(addresses.additional_ips.into_iter().map(|a| a.ip));
+    Ok(ips.filter(|ip| !ip.is_empty()).collect())
 }
 
 fn container_status(sandbox_id: String, status: cri::ContainerStatus) -> ContainerStatus {

@@ -47,7 +47,7 @@ fn namespace_mode(shared_with_node: bool, otherwise: cri::NamespaceMode) -> i32 
 /// The namespaces of a pod's sandbox and of each of its containers.
 pub fn namespaces(pod: &Pod) -> cri::NamespaceOption {
     let spec = &pod.spec;
-    let own = if spec.share_process_namespace {
+    let pid_mode = if spec.share_process_namespace {
         cri::NamespaceMode::Pod
     } else {
         cri::NamespaceMode::Container
@@ -55,21 +55,21 @@ pub fn namespaces(pod: &Pod) -> cri::NamespaceOption {
     cri::NamespaceOption {
         network: namespace_mode(spec.host_network, cri::NamespaceMode::Pod),
         ipc: namespace_mode(spec.host_ipc, cri::NamespaceMode::Pod),
-        pid: namespace_mode(spec.host_pid, own),
+        pid: namespace_mode(spec.host_pid, pid_mode),
         target_id: String::new(),
         userns_options: None,
     }
 }
 
-fn profile(p: Option<&SecurityProfile>, seccomp_dir: &Path) -> Option<cri::SecurityProfile> {
-    let p = p?;
-    let (kind, localhost_ref) = match p.kind.as_str() {
+fn profile(requested: Option<&SecurityProfile>, seccomp_dir: &Path) -> Option<cri::SecurityProfile> {
+    let requested = requested?;
+    let (kind, localhost_ref) = match requested.kind.as_str() {
         "RuntimeDefault" => (
             cri::security_profile::ProfileType::RuntimeDefault,
             String::new(),
         ),
         "Localhost" => {
-            let file = seccomp_dir.join(p.localhost_profile.as_deref().unwrap_or_default());
+            let file = seccomp_dir.join(requested.localhost_profile.as_deref().unwrap_or_default());
             (
                 cri::security_profile::ProfileType::Localhost,
                 file.to_string_lossy().into_owned(),
@@ -145,7 +145,7 @@ pub fn sandbox(pod: &Pod, seccomp_dir: &Path) -> cri::LinuxSandboxSecurityContex
         seccomp: Some(
             profile(pod_context.seccomp_profile.as_ref(), seccomp_dir).unwrap_or(
                 cri::SecurityProfile {
-                    profile_type: 0,
+                    profile_type: 0, // RuntimeDefault
                     localhost_ref: String::new(),
                 },
             ),
@@ -165,52 +165,52 @@ pub fn container(
     seccomp_dir: &Path,
 ) -> Result<cri::LinuxContainerSecurityContext, SecurityError> {
     let pod_context = pod.spec.security_context.clone().unwrap_or_default();
-    let own = container.security_context.clone().unwrap_or_default();
-    let run_as_user = own.run_as_user.or(pod_context.run_as_user);
-    let run_as_group = own.run_as_group.or(pod_context.run_as_group);
-    if own.run_as_non_root.or(pod_context.run_as_non_root) == Some(true) {
+    let context = container.security_context.clone().unwrap_or_default();
+    let run_as_user = context.run_as_user.or(pod_context.run_as_user);
+    let run_as_group = context.run_as_group.or(pod_context.run_as_group);
+    if context.run_as_non_root.or(pod_context.run_as_non_root) == Some(true) {
         check_not_root(pod, container, run_as_user, image)?;
     }
     // The runtime accepts a group only together with a user, so the image's user is set if the pod has none.
     let image_user = image.uid.as_ref().map_or(0, |u| u.value);
-    let by_name = run_as_user.is_none() && !image.username.is_empty();
+    let has_named_user = run_as_user.is_none() && !image.username.is_empty();
     let user = match (run_as_user, run_as_group) {
-        (None, Some(_)) if !by_name => Some(image_user),
+        (None, Some(_)) if !has_named_user => Some(image_user),
         (user, _) => user,
     };
-    let seccomp = own
+    let seccomp = context
         .seccomp_profile
         .as_ref()
         .or(pod_context.seccomp_profile.as_ref());
-    let apparmor = own
+    let apparmor = context
         .app_armor_profile
         .as_ref()
         .or(pod_context.app_armor_profile.as_ref());
     let (masked_paths, readonly_paths) =
-        proc_mount::protected_paths(&own, &machine.thermal_throttle_paths);
+        proc_mount::protected_paths(&context, &machine.thermal_throttle_paths);
     Ok(cri::LinuxContainerSecurityContext {
-        capabilities: own.capabilities.as_ref().map(|c| cri::Capability {
+        capabilities: context.capabilities.as_ref().map(|c| cri::Capability {
             add_capabilities: c.add.clone(),
             drop_capabilities: c.drop.clone(),
         }),
-        privileged: own.privileged == Some(true),
+        privileged: context.privileged == Some(true),
         namespace_options: Some(namespaces(pod)),
         selinux_options: selinux(
-            own.se_linux_options
+            context.se_linux_options
                 .as_ref()
                 .or(pod_context.se_linux_options.as_ref()),
         ),
         run_as_user: int(user),
-        run_as_username: if by_name && run_as_group.is_some() {
+        run_as_username: if has_named_user && run_as_group.is_some() {
             image.username.clone()
         } else {
             String::new()
         },
         run_as_group: int(run_as_group),
-        readonly_rootfs: own.read_only_root_filesystem == Some(true),
+        readonly_rootfs: context.read_only_root_filesystem == Some(true),
         supplemental_groups: groups(pod),
         supplemental_groups_policy: groups_policy(pod).into(),
-        no_new_privs: forbids_new_privileges(&own),
+        no_new_privs: forbids_new_privileges(&context),
         masked_paths,
         readonly_paths,
         seccomp: Some(profile(seccomp, seccomp_dir).unwrap_or_else(unconfined)),

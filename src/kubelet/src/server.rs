@@ -198,7 +198,7 @@ impl Server {
         };
         let (_, session) = stream.get_ref();
         let peer = Peer::of(session.peer_certificates());
-        let h2 = session.alpn_protocol() == Some(b"h2");
+        let is_http2 = session.alpn_protocol() == Some(b"h2");
         let has_access = Arc::new(AtomicBool::new(
             peer.user_at(jiff::Timestamp::now()).is_some(),
         ));
@@ -209,7 +209,7 @@ impl Server {
         });
         let io = TokioIo::new(stream);
         let served = async {
-            if !h2 {
+            if !is_http2 {
                 let http1 = hyper::server::conn::http1::Builder::new()
                     .timer(TokioTimer::new())
                     .header_read_timeout(HEADER_TIMEOUT)
@@ -228,7 +228,7 @@ impl Server {
             streams.0.lock().abort_all();
             ended
         };
-        let is_anonymous = async {
+        let anonymous_timeout = async {
             tokio::time::sleep(ANONYMOUS_CONNECTION_TIMEOUT).await;
             if has_access.load(Ordering::Relaxed) {
                 std::future::pending::<()>().await;
@@ -236,7 +236,7 @@ impl Server {
         };
         let ended = tokio::select! {
             ended = served => ended,
-            () = is_anonymous => Ok(()),
+            () = anonymous_timeout => Ok(()),
         };
         if let Err(e) = ended
             && !token.is_cancelled()

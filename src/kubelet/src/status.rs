@@ -80,10 +80,10 @@ pub fn compute(input: &StatusInput<'_>) -> Value {
         .map(|c| ephemeral_status(input, c))
         .collect();
     let phase = phase(input);
-    let mut s = Map::new();
-    s.insert("phase".into(), phase.into());
-    s.insert("qosClass".into(), Qos::of(input.pod).as_str().into());
-    s.insert(
+    let mut pod_status = Map::new();
+    pod_status.insert("phase".into(), phase.into());
+    pod_status.insert("qosClass".into(), Qos::of(input.pod).as_str().into());
+    pod_status.insert(
         "observedGeneration".into(),
         input.pod.metadata.generation.into(),
     );
@@ -93,22 +93,22 @@ pub fn compute(input: &StatusInput<'_>) -> Value {
         .start_time
         .clone()
         .unwrap_or_else(|| time_text(input.now));
-    s.insert("startTime".into(), start.into());
-    s.insert("hostIP".into(), json!(input.host_ips.first()));
-    s.insert(
+    pod_status.insert("startTime".into(), start.into());
+    pod_status.insert("hostIP".into(), json!(input.host_ips.first()));
+    pod_status.insert(
         "hostIPs".into(),
         input.host_ips.iter().map(|ip| json!({"ip": ip})).collect(),
     );
     let ips = input.observed().ips();
     // Without a sandbox the pod has no addresses, and the merge patch then keeps the previous addresses.
     if let Some(first) = ips.first() {
-        s.insert("podIP".into(), first.as_str().into());
-        s.insert(
+        pod_status.insert("podIP".into(), first.as_str().into());
+        pod_status.insert(
             "podIPs".into(),
             ips.iter().map(|ip| json!({"ip": ip})).collect(),
         );
     }
-    s.insert(
+    pod_status.insert(
         "conditions".into(),
         json!(conditions(input, phase, &init, &main)),
     );
@@ -116,19 +116,19 @@ pub fn compute(input: &StatusInput<'_>) -> Value {
     // rejection.
     let is_rejected = phase == "Failed" && !has_created_containers(input);
     if !init.is_empty() && !is_rejected {
-        s.insert("initContainerStatuses".into(), init.into());
+        pod_status.insert("initContainerStatuses".into(), init.into());
     }
     if !is_rejected {
-        s.insert("containerStatuses".into(), main.into());
+        pod_status.insert("containerStatuses".into(), main.into());
     }
     if let Some(allocated) = &spec.resources {
         let mut pod_level = json!({});
         let applied = input.applied.pod.as_ref().unwrap_or(allocated);
         resources(&mut pod_level, allocated, applied);
-        s.extend(pod_level.as_object().cloned().unwrap_or_default());
+        pod_status.extend(pod_level.as_object().cloned().unwrap_or_default());
     }
     if !ephemeral.is_empty() {
-        s.insert("ephemeralContainerStatuses".into(), ephemeral.into());
+        pod_status.insert("ephemeralContainerStatuses".into(), ephemeral.into());
     }
     let (reason, message): (Value, Value) = match &input.state.failure {
         Some(f) => (f.reason.clone().into(), f.message.clone().into()),
@@ -139,10 +139,10 @@ pub fn compute(input: &StatusInput<'_>) -> Value {
     };
     for (k, v) in [("reason", reason), ("message", message)] {
         if !v.is_null() {
-            s.insert(k.into(), v);
+            pod_status.insert(k.into(), v);
         }
     }
-    Value::Object(s)
+    Value::Object(pod_status)
 }
 
 /// Whether the pod has or had a container.
@@ -209,7 +209,7 @@ fn phase_of_containers(input: &StatusInput<'_>) -> &'static str {
     if init_failed && is_stopped {
         return "Failed";
     }
-    let all: Vec<&ContainerStatus> = latest.iter().flatten().copied().collect();
+    let existing: Vec<&ContainerStatus> = latest.iter().flatten().copied().collect();
     let is_started = |c: &&&ContainerStatus| c.state != ContainerState::Created;
     if !latest.is_empty() && spec.containers.iter().all(is_completed) {
         // The phase changes when the sidecars have exited too.
@@ -220,13 +220,13 @@ fn phase_of_containers(input: &StatusInput<'_>) -> &'static str {
             .containers
             .iter()
             .filter_map(|c| input.vanished_exit_code(c));
-        return if all.iter().all(|c| c.exit_code == 0) && vanished.all(|code| code == 0) {
+        return if existing.iter().all(|c| c.exit_code == 0) && vanished.all(|code| code == 0) {
             "Succeeded"
         } else {
             "Failed"
         };
     }
-    let all_started = !latest.is_empty() && all.iter().filter(is_started).count() == latest.len();
+    let all_started = !latest.is_empty() && existing.iter().filter(is_started).count() == latest.len();
     let was_running = input.pod.status.phase.as_deref() == Some("Running");
     if all_started || was_running {
         "Running"
@@ -294,12 +294,12 @@ fn ephemeral_status(input: &StatusInput<'_>, container: &Container) -> Value {
     // as lost (`ContainerStatusUnknown`).
     let written = input.pod.container_status(&container.name);
     if input.observed().latest(&container.name).is_none()
-        && let Some(w) = written.filter(|w| w.was_created())
+        && let Some(recorded) = written.filter(|recorded| recorded.was_created())
     {
-        let id = w.container_id.as_deref().unwrap_or_default();
+        let id = recorded.container_id.as_deref().unwrap_or_default();
         status["containerID"] = id.into();
-        status["state"] = if w.state["terminated"].is_object() {
-            w.state.clone()
+        status["state"] = if recorded.state["terminated"].is_object() {
+            recorded.state.clone()
         } else {
             lost(id)
         };
@@ -331,7 +331,7 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
         .restart_at
         .get(&container.name)
         .filter(|at| **at > input.now);
-    let mut last = previous.map_or_else(|| json!({}), |p| terminated(input, p));
+    let mut last_state = previous.map_or_else(|| json!({}), |p| terminated(input, p));
     let probes = latest
         .and_then(|s| input.probes.get(&s.id))
         .cloned()
@@ -339,7 +339,7 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
     let mut state = match latest {
         None => vanished.map_or_else(
             || waiting(input, container),
-            |w| lost(w.container_id.as_deref().unwrap_or_default()),
+            |recorded| lost(recorded.container_id.as_deref().unwrap_or_default()),
         ),
         Some(s) if s.state == ContainerState::Running => running(s),
         Some(s) if s.state == ContainerState::Unknown => lost(&runtime_id(&s.id)),
@@ -351,7 +351,7 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
             let delay = at
                 .duration_since(s.finished_at.unwrap_or(input.now))
                 .as_secs();
-            last = state;
+            last_state = state;
             state = json!({"waiting": {
                 "reason": "CrashLoopBackOff",
                 "message": format!("back-off {delay}s restarting failed container={} pod={}_{}({})",
@@ -360,20 +360,20 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
         } else if input.state.start_failure(&container.name).is_some()
             && s.should_be_restarted(input.pod, container)
         {
-            last = state;
+            last_state = state;
             state = waiting(input, container);
         } else if s.is_from_earlier_restart_round && !input.pod.metadata.is_deleting() {
-            last = state;
+            last_state = state;
             state = json!({"waiting": {"reason": "RestartingAllContainers"}});
         }
     }
-    if last.as_object().is_none_or(Map::is_empty)
+    if last_state.as_object().is_none_or(Map::is_empty)
         && vanished.is_none()
-        && let Some(w) = written
+        && let Some(recorded) = written
     {
-        let known = lost::last_state(latest, w);
+        let known = lost::last_state(latest, recorded);
         if known.is_object() {
-            last = known;
+            last_state = known;
         }
     }
     let is_running = latest.is_some_and(|s| s.state == ContainerState::Running);
@@ -391,9 +391,9 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
         "imageID": latest.map(|s| s.image_ref.as_str()).unwrap_or_default(),
         "ready": ready,
         "started": is_running && (is_init || probes.started),
-        "restartCount": latest.map_or_else(|| written.map_or(0, |w| w.restart_count), |s| s.attempt),
+        "restartCount": latest.map_or_else(|| written.map_or(0, |recorded| recorded.restart_count), |s| s.attempt),
         "state": state,
-        "lastState": last,
+        "lastState": last_state,
     });
     if !container.volume_mounts.is_empty() {
         let features = &input.state.runtime.features;
@@ -415,9 +415,9 @@ fn container_status(input: &StatusInput<'_>, container: &Container, is_init: boo
             &container.resources,
             applied.unwrap_or(&container.resources),
         );
-    } else if let Some(w) = written.filter(|w| w.was_created()) {
+    } else if let Some(recorded) = written.filter(|recorded| recorded.was_created()) {
         // The old ID is kept so that the next container continues the restart count.
-        out["containerID"] = w.container_id.as_deref().into();
+        out["containerID"] = recorded.container_id.as_deref().into();
     }
     out
 }

@@ -24,22 +24,22 @@ pub fn read(
     known: &mut HashMap<String, String>,
     config: &Config,
 ) {
-    known.retain(|id, _| observed.containers.iter().any(|c| c.id == *id));
-    for c in observed
+    known.retain(|id, _| observed.containers.iter().any(|container| container.id == *id));
+    for container in observed
         .containers
         .iter()
-        .filter(|c| c.state == ContainerState::Exited)
+        .filter(|container| container.state == ContainerState::Exited)
     {
-        if known.contains_key(&c.id) {
+        if known.contains_key(&container.id) {
             continue;
         }
-        let mut text = c
+        let mut text = container
             .termination_message_file
             .as_deref()
             .map(|f| tail(Path::new(f), MESSAGE_BYTES_MAX))
             .unwrap_or_default();
-        if text.is_empty() && c.falls_back_to_logs_on_error && c.exit_code != 0 {
-            let log = if c.log_path.is_empty() {
+        if text.is_empty() && container.falls_back_to_logs_on_error && container.exit_code != 0 {
+            let log = if container.log_path.is_empty() {
                 let metadata = &pod.metadata;
                 logs::pod_log_dir(
                     &config.pod_logs_dir,
@@ -47,13 +47,13 @@ pub fn read(
                     &metadata.name,
                     &metadata.uid,
                 )
-                .join(logs::container_log_path(&c.name, c.attempt))
+                .join(logs::container_log_path(&container.name, container.attempt))
             } else {
-                Path::new(&c.log_path).to_owned()
+                Path::new(&container.log_path).to_owned()
             };
             text = end_of_log(&tail(&log, LOG_BYTES_MAX * 2));
         }
-        known.insert(c.id.clone(), String::from_utf8_lossy(&text).into_owned());
+        known.insert(container.id.clone(), String::from_utf8_lossy(&text).into_owned());
     }
 }
 

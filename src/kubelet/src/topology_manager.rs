@@ -76,8 +76,8 @@ impl ResourceNumaAffinity {
     pub(crate) fn hints(&self, machine: NumaMask, count: usize) -> Vec<Hint> {
         let within =
             |units: &[NumaMask], mask: NumaMask| units.iter().filter(|u| u.overlaps(mask)).count();
-        let with_units = NumaMask::of(self.all.iter().flat_map(|u| u.nodes()));
-        let nodes = Some(with_units.intersection(machine)).filter(|n| !n.is_empty());
+        let nodes_with_units = NumaMask::of(self.all.iter().flat_map(|u| u.nodes()));
+        let nodes = Some(nodes_with_units.intersection(machine)).filter(|n| !n.is_empty());
         let reusable = within(&self.reusable, machine);
         hints(
             nodes.unwrap_or(machine),

@@ -93,10 +93,10 @@ fn free_range(pool: IdPool, used: &[IdRange], uid: &str) -> Option<IdRange> {
     let digest = Sha256::digest(uid);
     let start = u32::from_be_bytes([digest[0], digest[1], digest[2], digest[3]]);
     let count = pool.ids_per_pod();
-    let mut all = pool
+    let mut ranges = pool
         .range_starts_from(start)
         .map(|first| IdRange { first, count });
-    all.find(|range| !used.iter().any(|u| u.overlaps(*range)))
+    ranges.find(|range| !used.iter().any(|u| u.overlaps(*range)))
 }
 
 /// The ranges of all pods of the node.
@@ -121,10 +121,10 @@ impl UserNamespaces {
         if let Some(range) = read(&dir)? {
             return Ok(range);
         }
-        let unlisted = |e| UserNamespaceError::File("list", self.pods_dir.clone(), e);
+        let list_error = |e| UserNamespaceError::File("list", self.pods_dir.clone(), e);
         let mut used = Vec::new();
-        for entry in fs::read_dir(&self.pods_dir).map_err(unlisted)? {
-            used.extend(read(&entry.map_err(unlisted)?.path())?);
+        for entry in fs::read_dir(&self.pods_dir).map_err(list_error)? {
+            used.extend(read(&entry.map_err(list_error)?.path())?);
         }
         let range = free_range(*pool, &used, uid).ok_or(UserNamespaceError::Exhausted)?;
         write(&dir, range).map_err(|e| UserNamespaceError::File("write", dir.join(FILE), e))?;

@@ -188,7 +188,7 @@ pub trait VolumePlugin: Send + Sync + 'static {
     /// is called again after failures, kubelet restarts and reboots, and when API objects change.
     async fn set_up(
         &self,
-        c: &VolumeContext<'_>,
+        context: &VolumeContext<'_>,
         source: &Self::Source,
     ) -> Result<PathBuf, VolumeError>;
 
@@ -572,7 +572,7 @@ fn ensure_tmpfs(
     // Devices are compared instead of listing mounts, because this runs at each refresh and the list grows with the number of pods.
     let device = |path: &Path| fs::metadata(path).map(|found| found.dev());
     let is_other_device =
-        matches!((device(dir), device(&dir.join(".."))), (Ok(own), Ok(parent)) if own != parent);
+        matches!((device(dir), device(&dir.join(".."))), (Ok(device_id), Ok(parent)) if device_id != parent);
     if !is_other_device && !mounts.is_mounted(dir)? {
         mounts.tmpfs(dir, size_bytes, group)?;
     }

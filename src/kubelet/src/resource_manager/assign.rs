@@ -135,8 +135,8 @@ impl ResourceManager {
             (resource, (plugin, DevicePool::new(devices, &ids)))
         });
         Ok(Pools {
-            cpus: self.cpus.as_ref().map(|all| all.pool(&cpus)),
-            memory: self.memory.as_ref().map(|all| MemoryPool::new(all, blocks)),
+            cpus: self.cpus.as_ref().map(|machine| machine.pool(&cpus)),
+            memory: self.memory.as_ref().map(|machine| MemoryPool::new(machine, blocks)),
             devices: devices.collect(),
         })
     }
@@ -148,18 +148,18 @@ impl ResourceManager {
         pod: &Pod,
         container: Option<&Container>,
     ) -> Result<Hint, AssignError> {
-        let (policy, machine) = (self.topology.policy, self.numa_nodes);
+        let (policy, numa_nodes) = (self.topology.policy, self.numa_nodes);
         if policy == TopologyPolicy::None {
             return Ok(Hint::default());
         }
-        let request = |of: &dyn Fn(&Container) -> i64| match container {
-            Some(c) => of(c),
-            None => aggregate_over_containers(pod, |c| Some(of(c))),
+        let request = |request_of: &dyn Fn(&Container) -> i64| match container {
+            Some(c) => request_of(c),
+            None => aggregate_over_containers(pod, |c| Some(request_of(c))),
         };
         let mut hints = Vec::new();
         let cpus = count(request(&|c| self.cpu_request(pod, c)));
         if let (Some(pool), Some(cpus)) = (&pools.cpus, cpus) {
-            hints.push(pool.hints(machine, cpus));
+            hints.push(pool.hints(numa_nodes, cpus));
         }
         let bytes = request(&|c| self.memory_request(pod, c));
         if let Some(pool) = pools.memory.as_ref().filter(|_| bytes > 0) {
@@ -169,9 +169,9 @@ impl ResourceManager {
         }
         for (resource, (_, pool)) in &pools.devices {
             let devices = count(request(&|c| device_request(pod, c, resource)));
-            hints.extend(devices.and_then(|n| pool.hints(machine, n)));
+            hints.extend(devices.and_then(|n| pool.hints(numa_nodes, n)));
         }
-        merge(policy, machine, hints).ok_or_else(|| {
+        merge(policy, numa_nodes, hints).ok_or_else(|| {
             AssignError::Shortage(StatusReason {
                 reason: "TopologyAffinityError".into(),
                 message: "Resources cannot be allocated with Topology locality".into(),
@@ -186,8 +186,8 @@ impl ResourceManager {
             TopologyScope::Container => None,
         };
         let mut out = PodAssignment::default();
-        for (at, c) in pod.all_containers().enumerate() {
-            let is_init = at < pod.spec.init_containers.len() && !c.is_sidecar();
+        for (index, c) in pod.all_containers().enumerate() {
+            let is_init = index < pod.spec.init_containers.len() && !c.is_sidecar();
             let hint = pod_hint.map_or_else(|| self.align(&pools, pod, Some(c)), Ok)?;
             let chosen = self.choose_for(&mut pools, pod, c, hint, is_init).await?;
             out.containers.insert(c.name.clone(), chosen);

@@ -76,13 +76,13 @@ impl RunContainerOptions {
 }
 
 impl ResourceManager {
-    /// Returns the CPUs of a container as a cpuset list (`0-3,8`), and whether they are shared. The list is empty without the static
-    /// policy.
+    /// Returns the CPUs of a container as a cpuset list (`0-3,8`), and whether they are shared. The list is empty without the static CPU
+    /// manager policy.
     pub(crate) fn cpus_of(&self, uid: &str, container: &str) -> (String, bool) {
         let pods = self.pods.lock();
-        let own = pods.get(uid).and_then(|p| p.containers.get(container));
-        if let Some(own) = own.filter(|c| !c.cpus.is_empty()) {
-            return (format_cpuset(&own.cpus), false);
+        let assignment = pods.get(uid).and_then(|p| p.containers.get(container));
+        if let Some(assignment) = assignment.filter(|c| !c.cpus.is_empty()) {
+            return (format_cpuset(&assignment.cpus), false);
         }
         let containers = pods.values().flat_map(|p| p.containers.values());
         let assigned: CpuSet = containers.flat_map(|c| &c.cpus).copied().collect();
@@ -144,7 +144,7 @@ impl ResourceManager {
                 let resources: Vec<Value> = devices.ids.iter().map(health).collect();
                 let entry = json!({"name": name, "resources": resources});
                 match &mut container["allocatedResourcesStatus"] {
-                    Value::Array(all) => all.push(entry),
+                    Value::Array(entries) => entries.push(entry),
                     none => *none = json!([entry]),
                 }
             }

@@ -30,10 +30,10 @@ const READ_ONLY: [&str; 5] = [
 
 /// Returns the masked and the read-only paths of a container. Both are empty if it is privileged or has `procMount: Unmasked`.
 pub(super) fn protected_paths(
-    own: &SecurityContext,
+    context: &SecurityContext,
     thermal_throttle_paths: &[String],
 ) -> (Vec<String>, Vec<String>) {
-    if own.privileged == Some(true) || own.proc_mount.as_deref() == Some("Unmasked") {
+    if context.privileged == Some(true) || context.proc_mount.as_deref() == Some("Unmasked") {
         return (Vec::new(), Vec::new());
     }
     let masked = MASKED.map(str::to_owned).into_iter();

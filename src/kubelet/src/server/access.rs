@@ -77,7 +77,7 @@ impl AccessControl {
         };
         let verb = if is_stream { "create" } else { verb(method) };
         let subresources = subresources(path);
-        let what = || {
+        let attributes = || {
             format!(
                 "(user={}, verb={verb}, resource=nodes, subresource(s)=[{}])",
                 user.name,
@@ -90,12 +90,12 @@ impl AccessControl {
                 Ok(false) => {}
                 Err(e) => {
                     tracing::warn!(error = %e, "a request to the kubelet cannot be authorized");
-                    let message = format!("Authorization error {}", what());
+                    let message = format!("Authorization error {}", attributes());
                     return Err(ApiError::new(Reason::InternalError, message));
                 }
             }
         }
-        let message = format!("Forbidden {}", what());
+        let message = format!("Forbidden {}", attributes());
         Err(ApiError::new(Reason::Forbidden, message))
     }
 

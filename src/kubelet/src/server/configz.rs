@@ -16,16 +16,16 @@ fn value(v: ThresholdValue) -> String {
     }
 }
 
-/// The thresholds that `of` has a value for, by signal.
+/// The thresholds that `value_of` returns a value for, by signal.
 fn thresholds(
-    all: &[Threshold],
-    of: impl Fn(&Threshold) -> Option<String>,
+    thresholds_in_use: &[Threshold],
+    value_of: impl Fn(&Threshold) -> Option<String>,
 ) -> BTreeMap<&'static str, String> {
-    let configured = all
+    let configured = thresholds_in_use
         .iter()
         .filter(|t| t.signal != Signal::AllocatableMemoryAvailable);
     configured
-        .filter_map(|t| Some((t.signal.name(), of(t)?)))
+        .filter_map(|t| Some((t.signal.name(), value_of(t)?)))
         .collect()
 }
 
@@ -33,7 +33,7 @@ fn thresholds(
 pub(super) fn configuration(config: &Config) -> Value {
     let eviction = &config.eviction;
     let all = &eviction.thresholds;
-    let soft = |t: &Threshold| !t.is_hard();
+    let is_soft = |t: &Threshold| !t.is_hard();
     let reserved = &config.reserved;
     let groups = config.shutdown_groups.iter().map(
         |g| json!({"priority": g.priority, "shutdownGracePeriodSeconds": g.grace_period.as_secs()}),
@@ -55,8 +55,8 @@ pub(super) fn configuration(config: &Config) -> Value {
         "cpuManagerPolicy": if config.has_static_cpu_policy { "static" } else { "none" },
         "enforceNodeAllocatable": ["pods"],
         "evictionHard": thresholds(all, |t| t.is_hard().then(|| value(t.value))),
-        "evictionSoft": thresholds(all, |t| soft(t).then(|| value(t.value))),
-        "evictionSoftGracePeriod": thresholds(all, |t| soft(t).then(|| go_duration(t.grace_period))),
+        "evictionSoft": thresholds(all, |t| is_soft(t).then(|| value(t.value))),
+        "evictionSoftGracePeriod": thresholds(all, |t| is_soft(t).then(|| go_duration(t.grace_period))),
         "evictionMinimumReclaim": thresholds(all, |t| t.min_reclaim.map(value)),
         "evictionPressureTransitionPeriod": go_duration(eviction.pressure_transition_period),
         "evictionMaxPodGracePeriod": eviction.max_pod_grace_seconds,

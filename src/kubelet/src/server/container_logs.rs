@@ -160,8 +160,8 @@ pub(super) async fn handle(
     let is_named = |p: &&Arc<Pod>| p.metadata.namespace == namespace && p.metadata.name == name;
     let pod = pods.iter().flatten().find(is_named).map(|p| &**p);
     let found = container_ref.containers(&state.runtime).await?;
-    let none = || not_found(&container_ref, previous, pod, pods.is_some());
-    let container = select(&found, previous, pod, container_ref.container).ok_or_else(none)?;
+    let no_log = || not_found(&container_ref, previous, pod, pods.is_some());
+    let container = select(&found, previous, pod, container_ref.container).ok_or_else(no_log)?;
     let request = cri::ContainerStatusRequest {
         container_id: container.id.clone(),
         verbose: false,
@@ -171,8 +171,8 @@ pub(super) async fn handle(
             .status
             .map(|s| s.log_path)
             .filter(|p| !p.is_empty())
-            .ok_or_else(none)?,
-        Err(e) if e.is_not_found() => return Err(none()),
+            .ok_or_else(no_log)?,
+        Err(e) if e.is_not_found() => return Err(no_log()),
         Err(e) => return Err(runtime_error(&e)),
     };
     let opened = Reader::open(
@@ -184,7 +184,7 @@ pub(super) async fn handle(
     let reader = match opened {
         Ok(r) => r,
         // The container was created but not started.
-        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Err(none()),
+        Err(e) if e.kind() == std::io::ErrorKind::NotFound => return Err(no_log()),
         Err(e) => {
             return Err(ApiError::internal(format!(
                 "the log of container {:?} cannot be read: {e}",

@@ -53,10 +53,10 @@ impl CgroupSample {
     fn new(
         scope: CgroupScope,
         [id, image, name]: [&str; 3],
-        of: &HashMap<String, String>,
+        cri_labels: &HashMap<String, String>,
         usage: CgroupUsage,
     ) -> CgroupSample {
-        let label = |k: &str| of.get(k).map(|v| escape_label_value(v)).unwrap_or_default();
+        let label = |k: &str| cri_labels.get(k).map(|v| escape_label_value(v)).unwrap_or_default();
         let container = match scope {
             CgroupScope::Container => label(CONTAINER_NAME_LABEL),
             _ => String::new(),
@@ -148,7 +148,7 @@ impl StatsSources {
         sandboxes: Vec<cri::PodSandbox>,
         containers: Vec<cri::Container>,
     ) -> Vec<CgroupSample> {
-        let none = HashMap::new();
+        let no_labels = HashMap::new();
         let mut out = Vec::new();
         let pods_root = pods_cgroup(&self.cgroup_root);
         let classes = ["", "/burstable", "/besteffort"].map(|c| format!("{pods_root}{c}"));
@@ -164,14 +164,14 @@ impl StatsSources {
             out.push(CgroupSample::new(
                 CgroupScope::Node,
                 [&id, "", ""],
-                &none,
+                &no_labels,
                 usage,
             ));
         }
-        let mut pods: HashMap<String, String> = HashMap::new();
-        let mut group_of = |labels: &HashMap<String, String>, out: &mut Vec<CgroupSample>| {
+        let mut pod_cgroups: HashMap<String, String> = HashMap::new();
+        let mut sample_pod_cgroup = |labels: &HashMap<String, String>, out: &mut Vec<CgroupSample>| {
             let uid = labels.get(POD_UID_LABEL)?;
-            if let Some(known) = pods.get(uid) {
+            if let Some(known) = pod_cgroups.get(uid) {
                 return Some(known.clone());
             }
             let mut candidates = pod_cgroup_candidates(&self.cgroup_root, uid).into_iter();
@@ -183,14 +183,14 @@ impl StatsSources {
                 labels,
                 usage,
             ));
-            pods.insert(uid.clone(), id.clone());
+            pod_cgroups.insert(uid.clone(), id.clone());
             Some(id)
         };
         for s in sandboxes {
-            let Some(pod) = group_of(&s.labels, &mut out) else {
+            let Some(pod_cgroup) = sample_pod_cgroup(&s.labels, &mut out) else {
                 continue;
             };
-            let id = format!("{pod}/{}", s.id);
+            let id = format!("{pod_cgroup}/{}", s.id);
             if let Some(usage) = self.cgroups.usage(&id) {
                 let process = self.cgroups.process(&id);
                 let names = [&*id, "pause", &*s.id];
@@ -202,10 +202,10 @@ impl StatsSources {
             }
         }
         for c in containers {
-            let Some(pod) = group_of(&c.labels, &mut out) else {
+            let Some(pod_cgroup) = sample_pod_cgroup(&c.labels, &mut out) else {
                 continue;
             };
-            let id = format!("{pod}/{}", c.id);
+            let id = format!("{pod_cgroup}/{}", c.id);
             if let Some(usage) = self.cgroups.usage(&id) {
                 let image = c.image.as_ref().map_or("", |i| {
                     if i.user_specified_image.is_empty() {

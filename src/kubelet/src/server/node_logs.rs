@@ -45,8 +45,8 @@ fn open(dir: &Path, path: &str) -> io::Result<File> {
     let path = if path.is_empty() { "." } else { path };
     // A pipe would block without a writer.
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    let how = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
-    let opened: OwnedFd = rustix::fs::openat2(root, path, flags, Mode::empty(), how)?;
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
+    let opened: OwnedFd = rustix::fs::openat2(root, path, flags, Mode::empty(), resolve)?;
     Ok(File::from(opened))
 }
 
@@ -121,10 +121,10 @@ pub(super) async fn handle(
             return Err(ApiError::bad_request(message));
         }
         [] => {}
-        [one] if one.contains('/') => {
-            return open(dir, one)
+        [file_path] if file_path.contains('/') => {
+            return open(dir, file_path)
                 .map(file)
-                .map_err(|e| ApiError::bad_request(format!("query: Invalid value: {one:?}: {e}")));
+                .map_err(|e| ApiError::bad_request(format!("query: Invalid value: {file_path:?}: {e}")));
         }
         _ => return services(dir, &queried, query).await,
     }
@@ -223,19 +223,19 @@ async fn services(
     if let Ok(mut journal) = command.spawn()
         && let Some(mut output) = journal.stdout.take()
     {
-        let mut first = vec![0; BLOCK_BYTES];
-        let read = timeout_at(deadline, output.read(&mut first)).await;
-        first.truncate(read.unwrap_or(Ok(0)).unwrap_or(0));
-        if !first.is_empty() && !first.starts_with(b"-- No entries --") {
-            let all = io::Cursor::new(first).chain(output);
+        let mut first_block = vec![0; BLOCK_BYTES];
+        let read = timeout_at(deadline, output.read(&mut first_block)).await;
+        first_block.truncate(read.unwrap_or(Ok(0)).unwrap_or(0));
+        if !first_block.is_empty() && !first_block.starts_with(b"-- No entries --") {
+            let log = io::Cursor::new(first_block).chain(output);
             return Ok(response::content(
                 "text/plain;charset=UTF-8",
-                streamed(all, Some(journal), Some(deadline)),
+                streamed(log, Some(journal), Some(deadline)),
             ));
         }
     }
-    let own = services.contains(&"kubelet").then_some(OWN_SERVICE);
-    let names = services.iter().copied().chain(own);
+    let own_service = services.contains(&"kubelet").then_some(OWN_SERVICE);
+    let names = services.iter().copied().chain(own_service);
     let mut files = names.flat_map(|s| [s.to_owned(), format!("{s}.log"), format!("{s}/{s}.log")]);
     let found = files.find_map(|path| {
         let opened = open(dir, &path).ok()?;

@@ -54,8 +54,8 @@ impl RequestedStreams {
 
     /// The channel of a stream.
     fn channel(self, stream: u32) -> Option<u8> {
-        let at = usize::try_from(stream.checked_sub(1)? / 2).ok()?;
-        self.list().get(at).map(|(channel, _)| *channel)
+        let index = usize::try_from(stream.checked_sub(1)? / 2).ok()?;
+        self.list().get(index).map(|(channel, _)| *channel)
     }
 
     /// The stream of a channel that clients can write to.
@@ -63,13 +63,13 @@ impl RequestedStreams {
         if !matches!(channel, channels::STDIN | channels::RESIZE) {
             return None;
         }
-        let at = self.list().iter().position(|(c, _)| *c == channel)?;
-        Some(stream_id(at))
+        let index = self.list().iter().position(|(c, _)| *c == channel)?;
+        Some(stream_id(index))
     }
 }
 
-fn stream_id(at: usize) -> u32 {
-    u32::try_from(2 * at + 1).expect("there are few streams")
+fn stream_id(index: usize) -> u32 {
+    u32::try_from(2 * index + 1).expect("there are few streams")
 }
 
 /// Closes a WebSocket with its closing handshake.
@@ -97,9 +97,9 @@ pub(super) async fn run(
 ) {
     let (mut to_runtime, mut from_runtime) = runtime.split();
     let (mut to_client, mut from_client) = client.split();
-    for (at, (_, name)) in streams.list().into_iter().enumerate() {
+    for (index, (_, name)) in streams.list().into_iter().enumerate() {
         let open = Frame::Open {
-            stream: stream_id(at),
+            stream: stream_id(index),
             headers: vec![("streamtype", name.to_owned())],
         };
         if to_runtime.send(open).await.is_err() {
@@ -107,12 +107,12 @@ pub(super) async fn run(
         }
     }
     // An empty message signals to the client that the streams are open.
-    let lowest = match streams {
+    let first_channel = match streams {
         RequestedStreams { stdout: true, .. } => channels::STDOUT,
         RequestedStreams { stderr: true, .. } => channels::STDERR,
         _ => channels::ERROR,
     };
-    if to_client.send(protocol.message(lowest, b"")).await.is_err() {
+    if to_client.send(protocol.message(first_channel, b"")).await.is_err() {
         return;
     }
     let (pings, pinged) = mpsc::channel(PINGS_MAX);
@@ -195,8 +195,8 @@ async fn forward_output(
             Some(Ok(Frame::Data { stream, data, .. })) if !data.is_empty() => {
                 let channel = streams.channel(stream);
                 if channel == Some(channels::ERROR) {
-                    let left = STATUS_BYTES_MAX - status.len();
-                    status.extend_from_slice(&data[..data.len().min(left)]);
+                    let room_bytes = STATUS_BYTES_MAX - status.len();
+                    status.extend_from_slice(&data[..data.len().min(room_bytes)]);
                 } else if let Some(c @ (channels::STDOUT | channels::STDERR)) = channel
                     && to.send(protocol.message(c, &data)).await.is_err()
                 {

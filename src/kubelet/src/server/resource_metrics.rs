@@ -27,45 +27,45 @@ pub(super) fn encode(groups: &[CgroupSample], node_usage: &NodeUsage) -> String 
         text.write_fmt(line)
             .expect("writing to a String does not fail");
     };
-    let at = node_usage.measured_nanos / 1_000_000;
+    let time_ms = node_usage.measured_nanos / 1_000_000;
     let node_values = [
         seconds(node_usage.cpu_nanos).to_string(),
         node_usage.working_set_bytes().to_string(),
         node_usage.swap_bytes.to_string(),
     ];
-    let of = |scope| groups.iter().filter(move |g| g.scope == scope);
+    let groups_in = |scope| groups.iter().filter(move |g| g.scope == scope);
     for ((name, kind, value), node_values) in METRICS.into_iter().zip(node_values) {
         write(format_args!(
-            "# TYPE node_{name} {kind}\nnode_{name} {node_values} {at}\n"
+            "# TYPE node_{name} {kind}\nnode_{name} {node_values} {time_ms}\n"
         ));
         write(format_args!("# TYPE container_{name} {kind}\n"));
-        for g in of(CgroupScope::Container) {
+        for g in groups_in(CgroupScope::Container) {
             let [c, ns, p] = &g.owner;
             write(format_args!(
-                "container_{name}{{container=\"{c}\",namespace=\"{ns}\",pod=\"{p}\"}} {} {at}\n",
+                "container_{name}{{container=\"{c}\",namespace=\"{ns}\",pod=\"{p}\"}} {} {time_ms}\n",
                 value(g)
             ));
         }
         write(format_args!("# TYPE pod_{name} {kind}\n"));
-        for g in of(CgroupScope::Pod) {
+        for g in groups_in(CgroupScope::Pod) {
             let [_, ns, p] = &g.owner;
             write(format_args!(
-                "pod_{name}{{namespace=\"{ns}\",pod=\"{p}\"}} {} {at}\n",
+                "pod_{name}{{namespace=\"{ns}\",pod=\"{p}\"}} {} {time_ms}\n",
                 value(g)
             ));
         }
     }
     write(format_args!("# TYPE container_swap_limit_bytes gauge\n"));
-    for g in of(CgroupScope::Container) {
+    for g in groups_in(CgroupScope::Container) {
         let [c, ns, p] = &g.owner;
         if let Some(limit) = g.usage.swap_limit_bytes {
             write(format_args!(
-                "container_swap_limit_bytes{{container=\"{c}\",namespace=\"{ns}\",pod=\"{p}\"}} {limit} {at}\n"
+                "container_swap_limit_bytes{{container=\"{c}\",namespace=\"{ns}\",pod=\"{p}\"}} {limit} {time_ms}\n"
             ));
         }
     }
     write(format_args!("# TYPE container_start_time_seconds gauge\n"));
-    for g in of(CgroupScope::Container) {
+    for g in groups_in(CgroupScope::Container) {
         let [c, ns, p] = &g.owner;
         let nanos = u64::try_from(g.created_nanos.unwrap_or(0)).unwrap_or(0);
         write(format_args!(

@@ -232,8 +232,8 @@ async fn dispatch(
 /// `/stats/summary`. With `only_cpu_and_memory` no directory is read.
 async fn summary(state: &ServerState, query: &Query) -> Result<Value, ApiError> {
     let usage = stats::usage(&state.runtime).await?;
-    let node_values = stats::NodeUsage::read(&state.node.root_dir);
-    let mut summary = stats::summary(&state.node_name, &usage, &node_values);
+    let node_usage = stats::NodeUsage::read(&state.node.root_dir);
+    let mut summary = stats::summary(&state.node_name, &usage, &node_usage);
     let groups = state.node.read(&state.runtime).await?;
     summary_details::add_cgroup_stats(&mut summary, &state.node, &groups);
     if query.flag("only_cpu_and_memory") {

@@ -78,18 +78,18 @@ fn put_text(out: &mut BytesMut, text: &str) {
 impl Codec {
     /// The next part of the connection's zlib stream of headers.
     fn header_block(&mut self, headers: &[(&'static str, String)]) -> BytesMut {
-        let mut plain = BytesMut::new();
-        plain.put_u32(u32::try_from(headers.len()).expect("there are few headers"));
+        let mut uncompressed = BytesMut::new();
+        uncompressed.put_u32(u32::try_from(headers.len()).expect("there are few headers"));
         for (name, value) in headers {
-            put_text(&mut plain, name);
-            put_text(&mut plain, value);
+            put_text(&mut uncompressed, name);
+            put_text(&mut uncompressed, value);
         }
         let mut block = BytesMut::new();
         if !std::mem::replace(&mut self.has_sent_headers, true) {
             block.put_slice(&ZLIB_HEADER);
         }
         // The empty block at the end flushes the peer's decompressor.
-        for stored in plain.chunks(usize::from(u16::MAX)).chain([&[][..]]) {
+        for stored in uncompressed.chunks(usize::from(u16::MAX)).chain([&[][..]]) {
             let length = u16::try_from(stored.len()).expect("a chunk's length fits");
             block.put_u8(0);
             block.put_u16_le(length);
@@ -155,8 +155,8 @@ impl Decoder for Codec {
         let Some(mut head) = bytes.get(..HEADER_BYTES) else {
             return Ok(None);
         };
-        let (first, second) = (head.get_u32(), head.get_u32());
-        let (flags, length) = ((second >> 24) as u8, (second & 0xff_ffff) as usize);
+        let (first_word, second_word) = (head.get_u32(), head.get_u32());
+        let (flags, length) = ((second_word >> 24) as u8, (second_word & 0xff_ffff) as usize);
         if length > FRAME_BYTES_MAX {
             return Err(invalid("a SPDY frame is too large"));
         }
@@ -166,14 +166,14 @@ impl Decoder for Codec {
         }
         bytes.advance(HEADER_BYTES);
         let mut payload = bytes.split_to(length).freeze();
-        if first & !STREAM_MASK == 0 {
+        if first_word & !STREAM_MASK == 0 {
             return Ok(Some(Frame::Data {
-                stream: first,
+                stream: first_word,
                 last: flags & FLAG_FIN != 0,
                 data: payload,
             }));
         }
-        if first >> 16 != u32::from(CONTROL) {
+        if first_word >> 16 != u32::from(CONTROL) {
             return Err(invalid("unsupported version of SPDY"));
         }
         let mut number = || {
@@ -181,7 +181,7 @@ impl Decoder for Codec {
                 .try_get_u32()
                 .map_err(|_| invalid("a SPDY frame is too short"))
         };
-        Ok(Some(match (first & 0xffff) as u16 {
+        Ok(Some(match (first_word & 0xffff) as u16 {
             RST_STREAM => Frame::Reset {
                 stream: number()? & STREAM_MASK,
             },

@@ -55,12 +55,12 @@ pub(super) fn pod_list(pods: &[Arc<Pod>]) -> Value {
 
 /// The `PodList` of pods with running containers.
 pub(super) async fn running_pods(runtime: &Runtime) -> Result<Value, ApiError> {
-    let all = runtime
+    let response = runtime
         .list_containers(cri::ListContainersRequest::default())
         .await
         .map_err(|e| runtime_error(&e))?;
     let mut pods: BTreeMap<[String; 3], Vec<Value>> = BTreeMap::new();
-    for c in all
+    for c in response
         .containers
         .iter()
         .filter(|c| c.state() == cri::ContainerState::ContainerRunning)
@@ -140,7 +140,7 @@ pub(super) async fn usage(runtime: &Runtime) -> Result<Vec<ContainerUsage>, ApiE
         .into_iter()
         .map(|c| (c.id, c.created_at))
         .collect();
-    let mut all: Vec<ContainerUsage> = stats
+    let mut usages: Vec<ContainerUsage> = stats
         .stats
         .into_iter()
         .filter_map(|s| {
@@ -148,7 +148,7 @@ pub(super) async fn usage(runtime: &Runtime) -> Result<Vec<ContainerUsage>, ApiE
             container_usage(s, started)
         })
         .collect();
-    all.sort_by(|a, b| {
+    usages.sort_by(|a, b| {
         (&a.namespace, &a.pod, &a.uid, &a.container).cmp(&(
             &b.namespace,
             &b.pod,
@@ -156,7 +156,7 @@ pub(super) async fn usage(runtime: &Runtime) -> Result<Vec<ContainerUsage>, ApiE
             &b.container,
         ))
     });
-    Ok(all)
+    Ok(usages)
 }
 
 /// The resource usage of the node.
@@ -250,8 +250,8 @@ fn timed(nanos: i64, pairs: &[(&str, Option<u64>)]) -> Value {
     v
 }
 
-fn sum(all: &[&ContainerUsage], of: impl Fn(&ContainerUsage) -> Option<u64>) -> Option<u64> {
-    all.iter().map(|u| of(u)).sum()
+fn sum(containers: &[&ContainerUsage], value_of: impl Fn(&ContainerUsage) -> Option<u64>) -> Option<u64> {
+    containers.iter().map(|u| value_of(u)).sum()
 }
 
 fn by_pod(usage: &[ContainerUsage]) -> BTreeMap<[&str; 3], Vec<&ContainerUsage>> {
@@ -277,17 +277,17 @@ pub(super) fn summary(node_name: &str, usage: &[ContainerUsage], node_usage: &No
             "rootfs": timed(u.measured_nanos, &[("usedBytes", u.rootfs_bytes), ("inodesUsed", u.rootfs_inodes)]),
         })
     };
-    let pod = |([namespace, name, uid], all): ([&str; 3], Vec<&ContainerUsage>)| {
-        let measured = all.iter().map(|u| u.measured_nanos).max().unwrap_or(0);
+    let pod = |([namespace, name, uid], members): ([&str; 3], Vec<&ContainerUsage>)| {
+        let measured = members.iter().map(|u| u.measured_nanos).max().unwrap_or(0);
         json!({
             "podRef": {"name": name, "namespace": namespace, "uid": uid},
-            "startTime": time(all.iter().map(|u| u.started_nanos).min().unwrap_or(0)),
-            "containers": all.iter().map(container).collect::<Vec<_>>(),
+            "startTime": time(members.iter().map(|u| u.started_nanos).min().unwrap_or(0)),
+            "containers": members.iter().map(container).collect::<Vec<_>>(),
             "cpu": timed(measured, &[
-                ("usageNanoCores", sum(&all, |u| u.cpu_nano_cores)), ("usageCoreNanoSeconds", sum(&all, |u| u.cpu_nanos)),
+                ("usageNanoCores", sum(&members, |u| u.cpu_nano_cores)), ("usageCoreNanoSeconds", sum(&members, |u| u.cpu_nanos)),
             ]),
             "memory": timed(measured, &[
-                ("workingSetBytes", sum(&all, |u| u.working_set_bytes)), ("usageBytes", sum(&all, |u| u.usage_bytes)),
+                ("workingSetBytes", sum(&members, |u| u.working_set_bytes)), ("usageBytes", sum(&members, |u| u.usage_bytes)),
             ]),
         })
     };

@@ -262,12 +262,12 @@ pub(super) async fn handle(
     } else {
         requested_streams(query)?
     };
-    let full = || ApiError::too_many_requests("too many streams are open on this node", 1);
+    let too_many = || ApiError::too_many_requests("too many streams are open on this node", 1);
     let permit = state
         .streams
         .clone()
         .try_acquire_owned()
-        .map_err(|_| full())?;
+        .map_err(|_| too_many())?;
     let (framing, key) = match &upgrade {
         Upgrade::Spdy => (None, None),
         Upgrade::WebSocket { key, offered } => (Some(choose_framing(kind, offered)?), Some(key)),

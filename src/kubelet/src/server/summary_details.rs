@@ -36,33 +36,33 @@ fn items<'a>(v: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value>
 /// Adds the swap, network and process statistics of the cgroups.
 pub(super) fn add_cgroup_stats(summary: &mut Value, node: &StatsSources, groups: &[CgroupSample]) {
     let time = summary["node"]["memory"]["time"].clone();
-    let (used, all) = (node.host.memory().swap_used_bytes, node.machine.swap_bytes);
-    summary["node"]["swap"] = swap(&time, used, u64::try_from(all).ok());
+    let (used, total) = (node.host.memory().swap_used_bytes, node.machine.swap_bytes);
+    summary["node"]["swap"] = swap(&time, used, u64::try_from(total).ok());
     let processes = node.host.processes();
     summary["node"]["rlimit"] =
         json!({"time": time, "maxpid": processes.max, "curproc": processes.running});
-    let swap_of = |g: &CgroupSample| swap(&time, g.usage.swap_bytes, g.usage.swap_limit_bytes);
+    let swap_of = |group: &CgroupSample| swap(&time, group.usage.swap_bytes, group.usage.swap_limit_bytes);
     for pod in items(summary, "pods") {
         let [namespace, name] = ["namespace", "name"].map(|k| text(pod, &["podRef", k]).to_owned());
-        for g in groups
+        for group in groups
             .iter()
-            .filter(|g| g.owner[1] == namespace && g.owner[2] == name)
+            .filter(|group| group.owner[1] == namespace && group.owner[2] == name)
         {
-            match (g.scope, g.interfaces.first()) {
+            match (group.scope, group.interfaces.first()) {
                 (CgroupScope::Pod, _) => {
-                    pod["swap"] = swap_of(g);
-                    pod["process_stats"] = json!({"process_count": g.usage.tasks});
+                    pod["swap"] = swap_of(group);
+                    pod["process_stats"] = json!({"process_count": group.usage.tasks});
                 }
                 (CgroupScope::Sandbox, Some(first)) => {
-                    let default = g.interfaces.iter().find(|i| i.name == "eth0");
+                    let default = group.interfaces.iter().find(|i| i.name == "eth0");
                     let mut network = interface(default.unwrap_or(first));
                     network["time"] = time.clone();
-                    network["interfaces"] = g.interfaces.iter().map(interface).collect();
+                    network["interfaces"] = group.interfaces.iter().map(interface).collect();
                     pod["network"] = network;
                 }
                 (CgroupScope::Container, _) => {
-                    for c in items(pod, "containers").filter(|c| c["name"] == g.owner[0]) {
-                        c["swap"] = swap_of(g);
+                    for c in items(pod, "containers").filter(|c| c["name"] == group.owner[0]) {
+                        c["swap"] = swap_of(group);
                     }
                 }
                 _ => {}

@@ -155,9 +155,9 @@ fn identify(pod: &mut Value, uid: &str, source: ManifestSource<'_>) {
         annotations.insert(name.into(), value.into());
     }
     let mut tolerations = list(pod, &["spec", "tolerations"]).to_vec();
-    let all = json!({"operator": "Exists", "effect": "NoExecute"});
-    if !tolerations.contains(&all) {
-        tolerations.push(all);
+    let no_execute = json!({"operator": "Exists", "effect": "NoExecute"});
+    if !tolerations.contains(&no_execute) {
+        tolerations.push(no_execute);
     }
     map_mut(pod, &[]).insert("metadata".into(), metadata);
     let spec = map_mut(pod, &["spec"]);
@@ -179,14 +179,14 @@ fn complete_and_validate(pod: &mut Value, source: ManifestSource<'_>) -> Result<
         objects: &NoObjects,
     };
     strategy.prepare_for_create(&cx, pod);
-    let at = |field: &str, errors: Vec<String>| {
+    let field_errors = |field: &str, errors: Vec<String>| {
         let field = field.to_owned();
         errors.into_iter().map(move |e| format!("{field}: {e}"))
     };
     // The name and the namespace become parts of paths on this node.
     let name = strategy.validate_name(object::name(pod), false);
-    let mut errors: Vec<String> = at("metadata.name", name).collect();
-    errors.extend(at("metadata.namespace", names::dns1123_label(&namespace)));
+    let mut errors: Vec<String> = field_errors("metadata.name", name).collect();
+    errors.extend(field_errors("metadata.namespace", names::dns1123_label(&namespace)));
     errors.extend(strategy.validate(&cx, pod).iter().map(ToString::to_string));
     if !errors.is_empty() {
         return Err(ManifestError::Invalid(errors.join(", ")));

@@ -50,7 +50,7 @@ impl ManifestFiles {
     ) -> io::Result<Vec<InvalidManifest>> {
         let paths = paths(dir)?;
         self.0.retain(|path, _| paths.contains(path));
-        let mut taken: BTreeMap<PodKey, PathBuf> = BTreeMap::new();
+        let mut defined_in: BTreeMap<PodKey, PathBuf> = BTreeMap::new();
         let mut invalid = Vec::new();
         for (i, path) in paths.into_iter().enumerate() {
             let source = ManifestSource {
@@ -63,7 +63,7 @@ impl ManifestFiles {
             } else {
                 Err(format!("the directory has more than {FILES_MAX} files"))
             };
-            let result = result.and_then(|pod| match taken.get(&key_of(&pod.pod.metadata)) {
+            let result = result.and_then(|pod| match defined_in.get(&key_of(&pod.pod.metadata)) {
                 Some(other) => Err(format!(
                     "{} already defines a pod with this name",
                     other.display()
@@ -84,7 +84,7 @@ impl ManifestFiles {
                 }
             }
             if let Some(pod) = &file.pod {
-                taken.entry(key_of(&pod.pod.metadata)).or_insert(path);
+                defined_in.entry(key_of(&pod.pod.metadata)).or_insert(path);
             }
         }
         Ok(invalid)

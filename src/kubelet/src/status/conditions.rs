@@ -22,8 +22,8 @@ pub(super) fn conditions(
 ) -> Vec<Condition> {
     let spec = &input.pod.spec;
     let is_completed = matches!(phase, "Succeeded" | "Failed");
-    let names_without = |of: &[Value], holds: &dyn Fn(&Value) -> bool| -> Vec<String> {
-        of.iter()
+    let names_without = |statuses: &[Value], holds: &dyn Fn(&Value) -> bool| -> Vec<String> {
+        statuses.iter()
             .filter(|s| !holds(s))
             .map(|s| kontiki_api::object::text(s, &["name"]).to_owned())
             .collect()
@@ -42,14 +42,14 @@ pub(super) fn conditions(
     };
     let listed = |names: &[String]| format!("[{}]", names.join(" "));
     let mut out = Vec::new();
-    let mut add = |kind: &str, ok: bool, reason: Option<&str>, message: Option<String>| {
-        let reason = if ok && !is_completed {
+    let mut add = |kind: &str, is_true: bool, reason: Option<&str>, message: Option<String>| {
+        let reason = if is_true && !is_completed {
             None
         } else {
             reason.map(str::to_owned)
         };
-        let message = if ok { None } else { message };
-        out.push(condition(input, kind, ok, reason, message));
+        let message = if is_true { None } else { message };
+        out.push(condition(input, kind, is_true, reason, message));
     };
     let has_sandbox = input.observed().ready_sandbox().is_some();
     add(
@@ -87,7 +87,7 @@ pub(super) fn conditions(
     };
     let message =
         (!is_completed).then(|| format!("containers with unready status: {}", listed(&unready)));
-    let gates: Vec<&str> = spec
+    let unmet_gates: Vec<&str> = spec
         .readiness_gates
         .iter()
         .map(|g| g.condition_type.as_str())
@@ -100,9 +100,9 @@ pub(super) fn conditions(
                 .any(|c| c.kind == *g && c.status == "True")
         })
         .collect();
-    let ready = containers_ready && gates.is_empty();
+    let ready = containers_ready && unmet_gates.is_empty();
     let (ready_reason, ready_message) = if containers_ready && !ready {
-        let missing = gates.iter().map(|g| format!("corresponding condition of pod readiness gate \"{g}\" does not exist or is not True."));
+        let missing = unmet_gates.iter().map(|g| format!("corresponding condition of pod readiness gate \"{g}\" does not exist or is not True."));
         (
             "ReadinessGatesNotReady",
             Some(missing.collect::<Vec<_>>().join(", ")),
@@ -133,7 +133,7 @@ pub(super) fn conditions(
         ));
     }
 
-    let own: Vec<String> = out
+    let kubelet_types: Vec<String> = out
         .iter()
         .map(|c: &Condition| c.kind.clone())
         .chain([PENDING.to_owned(), IN_PROGRESS.to_owned()])
@@ -144,7 +144,7 @@ pub(super) fn conditions(
             .status
             .conditions
             .iter()
-            .filter(|c| !own.contains(&c.kind))
+            .filter(|c| !kubelet_types.contains(&c.kind))
             .cloned(),
     );
     out
@@ -190,11 +190,11 @@ fn resize(input: &StatusInput<'_>) -> Vec<Condition> {
 fn condition(
     input: &StatusInput<'_>,
     kind: &str,
-    ok: bool,
+    is_true: bool,
     reason: Option<String>,
     message: Option<String>,
 ) -> Condition {
-    let status = if ok { "True" } else { "False" };
+    let status = if is_true { "True" } else { "False" };
     let previous = input.pod.status.conditions.iter().find(|c| c.kind == kind);
     let since = previous
         .filter(|c| c.status == status)

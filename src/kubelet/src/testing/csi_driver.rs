@@ -63,7 +63,7 @@ impl FakeDriver {
         FakeDriver::serve_with(root, Arc::default(), SeededFaults::new(0))
     }
 
-    /// The same with the mounts of a node, and with faults in the calls that change something.
+    /// Like [`FakeDriver::serve`], with the mounts of a node, and with faults in the calls that change something.
     pub(crate) fn serve_with(
         root: &Path,
         mounts: Arc<FakeMounts>,
@@ -161,9 +161,9 @@ impl FakeDriver {
     }
 
     fn unstage(&self, request: &v1::NodeUnstageVolumeRequest) {
-        let (mut s, volume) = (self.state.lock(), &request.volume_id);
-        if s.targets.values().any(|id| id == volume) {
-            s.violations
+        let (mut state, volume) = (self.state.lock(), &request.volume_id);
+        if state.targets.values().any(|id| id == volume) {
+            state.violations
                 .push(format!("{volume} was unstaged while it was published"));
         }
         let staging = self.path(&request.staging_target_path);

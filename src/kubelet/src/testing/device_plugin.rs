@@ -36,8 +36,8 @@ pub(crate) struct FakePlugin {
 impl FakePlugin {
     /// Serves healthy devices `d0`, `d1` and so on, on these NUMA nodes, until the test's async runtime stops.
     pub(crate) fn serve(root_dir: &Path, nodes: &[i64]) -> FakePlugin {
-        let device = |(at, id): (usize, &i64)| api::Device {
-            id: format!("d{at}"),
+        let device = |(index, id): (usize, &i64)| api::Device {
+            id: format!("d{index}"),
             health: "Healthy".to_owned(),
             topology: Some(api::TopologyInfo {
                 nodes: vec![api::NumaNode { id: *id }],

@@ -125,7 +125,7 @@ impl SeededFaults {
     }
 }
 
-/// A gRPC service whose calls all have faults.
+/// A gRPC service whose calls all pass through [`SeededFaults`].
 #[derive(Clone)]
 pub(crate) struct FaultyService<S> {
     pub(crate) service: S,

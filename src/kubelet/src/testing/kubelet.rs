@@ -88,13 +88,13 @@ impl TestKubelet {
     }
 
     /// Waits until the status of a pod matches.
-    pub(crate) async fn wait(&self, name: &str, what: &str, good: impl Fn(&Value) -> bool) {
+    pub(crate) async fn wait(&self, name: &str, description: &str, is_expected: impl Fn(&Value) -> bool) {
         let wanted = |pods: &[Value]| {
             let has_name = |p: &&Value| p["metadata"]["name"] == name;
             pods.iter()
                 .find(has_name)
-                .is_some_and(|p| good(&p["status"]))
+                .is_some_and(|p| is_expected(&p["status"]))
         };
-        self.api.wait_for(known::pods(), what, wanted).await;
+        self.api.wait_for(known::pods(), description, wanted).await;
     }
 }

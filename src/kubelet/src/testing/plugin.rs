@@ -37,10 +37,10 @@ where
 }
 
 /// Waits for a condition that no event reports.
-pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
+pub(crate) async fn until(description: &str, holds: impl Fn() -> bool) {
     let deadline = tokio::time::Instant::now() + Duration::from_secs(60);
     while !holds() {
-        assert!(tokio::time::Instant::now() < deadline, "{what}");
+        assert!(tokio::time::Instant::now() < deadline, "{description}");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
 }

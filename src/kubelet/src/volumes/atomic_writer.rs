@@ -117,9 +117,9 @@ fn write_files(dir: &Path, files: &VolumeFiles, group: Option<u32>) -> Result<()
         set_owner(d, None, group, 0o755 | group.map_or(0, |_| GROUP_DIR_MODE))?;
     }
     for (path, file) in files {
-        let at = dir.join(path);
-        fs::write(&at, &file.content).map_err(file_error("write", &at))?;
-        set_owner(&at, file.user, group, mode(file, group))?;
+        let file_path = dir.join(path);
+        fs::write(&file_path, &file.content).map_err(file_error("write", &file_path))?;
+        set_owner(&file_path, file.user, group, mode(file, group))?;
     }
     Ok(())
 }
@@ -160,12 +160,12 @@ fn retain(dir: &Path, is_kept: impl Fn(&str) -> bool) -> Result<(), VolumeError>
 /// Whether a directory has exactly these files.
 fn is_current(dir: &Path, files: &VolumeFiles, group: Option<u32>) -> bool {
     let is_same = |(path, file): (&String, &VolumeFile)| {
-        let at = dir.join(path);
-        fs::metadata(&at).is_ok_and(|m| {
+        let file_path = dir.join(path);
+        fs::metadata(&file_path).is_ok_and(|m| {
             m.permissions().mode() & 0o7777 == mode(file, group)
                 && file.user.is_none_or(|u| m.uid() == u)
                 && group.is_none_or(|g| m.gid() == g)
-        }) && fs::read(&at).is_ok_and(|c| c == file.content)
+        }) && fs::read(&file_path).is_ok_and(|c| c == file.content)
     };
     dir.is_dir() && files.iter().all(is_same) && count_files(dir) == files.len()
 }

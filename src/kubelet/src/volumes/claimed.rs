@@ -328,11 +328,11 @@ impl Volumes {
         bound: &BoundClaim,
         status: Value,
     ) -> Result<(), VolumeError> {
-        let (r, m) = (known::persistentvolumeclaims(), &bound.claim.metadata);
-        let mut patch = json!({"metadata": {"resourceVersion": m.resource_version}});
+        let (resource, metadata) = (known::persistentvolumeclaims(), &bound.claim.metadata);
+        let mut patch = json!({"metadata": {"resourceVersion": metadata.resource_version}});
         patch["status"] = status;
-        let at = (&*m.namespace, &*m.name);
-        let patched = self.client.patch(r, at, "status", PatchKind::Merge, &patch);
+        let key = (&*metadata.namespace, &*metadata.name);
+        let patched = self.client.patch(resource, key, "status", PatchKind::Merge, &patch);
         let patched = patched.await.map(drop);
         patched.map_err(|e| VolumeError::Api("the status of the claim", e))
     }
@@ -372,11 +372,11 @@ impl Volumes {
         text: &str,
     ) {
         let claim = ObjectRef::new(known::persistentvolumeclaims(), &bound.claim.metadata);
-        for about in [events::pod(pod), claim] {
+        for object in [events::pod(pod), claim] {
             if is_warning {
-                self.recorder.warning(about, reason, text);
+                self.recorder.warning(object, reason, text);
             } else {
-                self.recorder.normal(about, reason, text);
+                self.recorder.normal(object, reason, text);
             }
         }
     }

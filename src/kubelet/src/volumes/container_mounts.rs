@@ -21,24 +21,24 @@ pub(super) fn mounts(
     host_mounts: &dyn Mounts,
 ) -> Result<Vec<cri::Mount>, VolumeError> {
     let mut out = Vec::new();
-    for (index, m) in container.volume_mounts.iter().enumerate() {
+    for (index, mount) in container.volume_mounts.iter().enumerate() {
         let base = paths
-            .get(&m.name)
-            .ok_or_else(|| VolumeError::Missing(format!("volume {:?} is not mounted", m.name)))?;
-        let volume = pod.spec.volumes.iter().find(|v| v.name == m.name);
+            .get(&mount.name)
+            .ok_or_else(|| VolumeError::Missing(format!("volume {:?} is not mounted", mount.name)))?;
+        let volume = pod.spec.volumes.iter().find(|v| v.name == mount.name);
         let source = volume.map(|v| &v.source);
-        let host_path = match sub_path(m, env)? {
+        let host_path = match sub_path(mount, env)? {
             None => base.clone(),
             Some(sub_path) => {
                 let target = subpath_dir
-                    .join(&m.name)
+                    .join(&mount.name)
                     .join(&container.name)
                     .join(index.to_string());
                 // A read-only mount gets its directory too, unless the volume itself must not be written to.
                 let create = source.is_none_or(|s| s.projects_api_objects() || !s.is_read_only());
                 let bound = subpath::bind(base, &sub_path, &target, create, host_mounts);
                 bound.map_err(|e| {
-                    let (volume, container, cause) = (&m.name, &container.name, kontiki_base::chain(&e));
+                    let (volume, container, cause) = (&mount.name, &container.name, kontiki_base::chain(&e));
                     VolumeError::Invalid(format!(
                         "failed to prepare subPath for volumeMount {volume:?} of container {container:?}: {cause}"
                     ))
@@ -46,10 +46,10 @@ pub(super) fn mounts(
             }
         };
         out.push(cri::Mount {
-            container_path: absolute(&m.mount_path),
+            container_path: absolute(&mount.mount_path),
             host_path: host_path.to_string_lossy().into_owned(),
-            readonly: m.read_only || source.is_some_and(VolumeSource::is_read_only),
-            propagation: propagation(m).into(),
+            readonly: mount.read_only || source.is_some_and(VolumeSource::is_read_only),
+            propagation: propagation(mount).into(),
             ..cri::Mount::default()
         });
     }

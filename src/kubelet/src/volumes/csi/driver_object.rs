@@ -96,11 +96,11 @@ impl DriverOptions {
             "File" => true,
             "ReadWriteOnceWithFSType" => {
                 let modes = &volume.access_modes;
-                let is_once = volume.is_ephemeral
+                let is_single_node = volume.is_ephemeral
                     || modes
                         .iter()
                         .any(|m| matches!(&**m, "ReadWriteOnce" | "ReadWriteOncePod"));
-                is_once && !volume.source.fs_type.is_empty()
+                is_single_node && !volume.source.fs_type.is_empty()
             }
             _ => false,
         }

@@ -36,9 +36,9 @@ impl CsiPlugin {
 
     /// Returns the CSINode of this node, creating it if necessary.
     pub(super) async fn ensure_csi_node(&self) -> Result<Value, CallError> {
-        let (r, name) = (csi_nodes(), &self.node_name);
+        let (resource, name) = (csi_nodes(), &self.node_name);
         let node = self.node().await?;
-        match self.client.get::<Value>(r, "", name).await {
+        match self.client.get::<Value>(resource, "", name).await {
             Ok(found) => {
                 let owners = list(&found, &["metadata", "ownerReferences"]);
                 if owners.iter().any(|o| text(o, &["uid"]) == node.uid) {
@@ -47,18 +47,18 @@ impl CsiPlugin {
                 // The CSINode belongs to an earlier Node of the same name.
                 let uid = text(&found, &["metadata", "uid"]);
                 let options = DeleteOptions::for_uid(uid);
-                self.client.delete(r, "", name, &options).await?;
+                self.client.delete(resource, "", name, &options).await?;
             }
             Err(e) if e.is_not_found() => {}
             Err(e) => return Err(e),
         }
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.uid});
         let object = json!({
-            "apiVersion": r.api_version(), "kind": r.kind,
+            "apiVersion": resource.api_version(), "kind": resource.kind,
             "metadata": {"name": name, "ownerReferences": [owner]},
             "spec": {"drivers": []},
         });
-        self.client.create(r, "", &object).await
+        self.client.create(resource, "", &object).await
     }
 
     /// Publishes a driver's node information for the scheduler and the driver's controllers.
@@ -125,8 +125,8 @@ impl CsiPlugin {
         let patch = json!({"metadata": {
             "resourceVersion": node.resource_version, "annotations": {NODE_IDS: ids}, "labels": labels,
         }});
-        let (r, at) = (known::nodes(), ("", &*self.node_name));
-        let patched = self.client.patch(r, at, "", PatchKind::Merge, &patch);
+        let (resource, at) = (known::nodes(), ("", &*self.node_name));
+        let patched = self.client.patch(resource, at, "", PatchKind::Merge, &patch);
         patched.await.map(drop)
     }
 
@@ -140,10 +140,10 @@ impl CsiPlugin {
         }
         let version = text(&csi_node, &["metadata", "resourceVersion"]);
         let patch = json!({"metadata": {"resourceVersion": version}, "spec": {"drivers": drivers}});
-        let at = ("", &*self.node_name);
+        let key = ("", &*self.node_name);
         let patched = self
             .client
-            .patch(csi_nodes(), at, "", PatchKind::Merge, &patch);
+            .patch(csi_nodes(), key, "", PatchKind::Merge, &patch);
         patched.await.map(drop)
     }
 }
