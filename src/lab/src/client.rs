@@ -225,8 +225,8 @@ fn namespaced_pid(pid: u32) -> Option<u32> {
         .split_whitespace()
         .filter_map(|n| n.parse().ok())
         .collect();
-    let own = numbers.iter().position(|n| *n == pid)?;
-    numbers.get(own + 1).copied()
+    let level = numbers.iter().position(|n| *n == pid)?;
+    numbers.get(level + 1).copied()
 }
 
 /// A process and all of its descendants that are visible in this PID namespace.
@@ -237,13 +237,13 @@ pub(crate) fn process_tree(pid: u32) -> Vec<u32> {
         .filter_map(|p| Some((p, crate::process::ProcessStat::of(p)?.parent)))
         .collect();
     loop {
-        let (more, rest): (Vec<_>, Vec<_>) = all
+        let (descendants, rest): (Vec<_>, Vec<_>) = all
             .into_iter()
             .partition(|(_, parent)| found.contains(parent));
-        if more.is_empty() {
+        if descendants.is_empty() {
             return found;
         }
-        found.extend(more.iter().map(|(p, _)| *p));
+        found.extend(descendants.iter().map(|(p, _)| *p));
         all = rest;
     }
 }

@@ -50,9 +50,10 @@ impl ClusterAccess {
     }
 }
 
-pub(crate) fn keys(what: &str, source: impl std::error::Error + Send + Sync + 'static) -> Error {
+/// Wraps an error of an operation on the keys or certificates of the cluster.
+pub(crate) fn keys(operation: &str, source: impl std::error::Error + Send + Sync + 'static) -> Error {
     Error::Keys {
-        what: what.to_owned(),
+        what: operation.to_owned(),
         source: Box::new(source),
     }
 }
@@ -89,7 +90,7 @@ pub(crate) fn is_removed_master(node: &NodeConfig, masters: &[MasterView]) -> bo
     node.role == NodeRole::Master && node.has_joined && !masters.is_empty() && !is_member
 }
 
-/// Whether there is no Node of this name, because its worker has left.
+/// Whether the API has no Node of this name, which means that the worker has left the cluster.
 pub(crate) async fn is_node_deleted(client: &RestClient, name: &str) -> bool {
     let path = format!("/api/v1/nodes/{name}");
     let call = client.raw(Method::GET, &path, "", Bytes::new());

@@ -36,12 +36,12 @@ pub(crate) async fn create(image: &Path, mib: u64) -> Result<(), Error> {
         .open(&temporary)
         .and_then(|f| f.set_len(mib << 20))
         .map_err(Error::file("create the disk image", &temporary))?;
-    let shown = temporary.display().to_string();
+    let path = temporary.display().to_string();
     // A small journal, lazy initialization, no blocks reserved for root.
     let options = "nodiscard,lazy_itable_init=1,lazy_journal_init=1";
     MKFS.run(
         &[
-            "-q", "-F", "-m", "0", "-J", "size=16", "-E", options, &shown,
+            "-q", "-F", "-m", "0", "-J", "size=16", "-E", options, &path,
         ],
         b"",
     )

@@ -74,19 +74,19 @@ fn remove_cgroups(config: &LabConfig) -> Result<(), Error> {
 }
 
 fn remove_files(dir: &LabDir, config: &LabConfig) -> Result<(), Error> {
-    let file = |path: &Path| match std::fs::remove_file(path) {
+    let remove_file = |path: &Path| match std::fs::remove_file(path) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(Error::file("remove", path)(e)),
         _ => Ok(()),
     };
-    let directory = |path: &Path| match std::fs::remove_dir(path) {
+    let remove_dir = |path: &Path| match std::fs::remove_dir(path) {
         Err(e) if e.kind() != std::io::ErrorKind::NotFound => Err(Error::file("remove", path)(e)),
         _ => Ok(()),
     };
-    for m in &config.nodes {
-        file(&dir.node_log(&m.name))?;
-        file(&dir.node_disk(&m.name))?;
-        file(&dir.node_disk(&m.name).with_extension("new"))?;
-        directory(&dir.node_dir(&m.name))?;
+    for node in &config.nodes {
+        remove_file(&dir.node_log(&node.name))?;
+        remove_file(&dir.node_disk(&node.name))?;
+        remove_file(&dir.node_disk(&node.name).with_extension("new"))?;
+        remove_dir(&dir.node_dir(&node.name))?;
     }
     let fake_nodes = dir.node_dir(fake_nodes::NAME);
     match std::fs::remove_dir_all(&fake_nodes) {
@@ -95,9 +95,9 @@ fn remove_files(dir: &LabDir, config: &LabConfig) -> Result<(), Error> {
         }
         _ => {}
     }
-    directory(&dir.nodes_dir())?;
+    remove_dir(&dir.nodes_dir())?;
     for path in dir.files() {
-        file(&path)?;
+        remove_file(&path)?;
     }
     // The directory is kept if there are other files.
     let _not_empty = std::fs::remove_dir(dir.path());

@@ -57,8 +57,8 @@ fn start_process(
     numbers: &RangeInclusive<u32>,
 ) -> Result<Child, Error> {
     let (first, last) = (numbers.start().to_string(), numbers.end().to_string());
-    let (own, log) = (dir.node_dir(NAME).join(&first), log(dir));
-    std::fs::create_dir_all(&own).map_err(Error::file("make", &own))?;
+    let (data_dir, log) = (dir.node_dir(NAME).join(&first), log(dir));
+    std::fs::create_dir_all(&data_dir).map_err(Error::file("make", &data_dir))?;
     let out = File::options()
         .create(true)
         .append(true)
@@ -77,7 +77,7 @@ fn start_process(
         .arg("--kubeconfig")
         .arg(dir.kubeconfig())
         .arg("--data-dir")
-        .arg(own)
+        .arg(data_dir)
         .stdin(Stdio::null())
         .stdout(out)
         .stderr(errors)

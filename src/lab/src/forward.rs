@@ -73,7 +73,7 @@ impl Backend {
         }
     }
 
-    /// The priority of this backend, and the token that closes connections; `None` if it is down.
+    /// The priority of this backend (the lowest is tried first), and the token that closes connections; `None` if it is down.
     fn usable(&self) -> Option<(u8, CancellationToken)> {
         match &*self.state.lock() {
             BackendState::Down => None,

@@ -6,18 +6,18 @@ use crate::topology::NodeConfig;
 /// Describes a node's faults, such as `cut from master-2 (in)`, or `cut (both)` if it is cut from all other nodes.
 pub(crate) fn describe(
     node: &NodeConfig,
-    all: &[&NodeConfig],
+    nodes: &[&NodeConfig],
     dropped: &DroppedFrames,
 ) -> Vec<String> {
-    let own = node.switch_port();
-    let others: Vec<_> = all
+    let node_port = node.switch_port();
+    let others: Vec<_> = nodes
         .iter()
-        .filter(|m| m.name != node.name)
-        .map(|m| {
-            let port = m.switch_port();
-            let inward = dropped.contains(&(port.clone(), own.clone()));
-            let outward = dropped.contains(&(own.clone(), port));
-            (m.name.as_str(), direction(inward, outward))
+        .filter(|other| other.name != node.name)
+        .map(|other| {
+            let port = other.switch_port();
+            let inward = dropped.contains(&(port.clone(), node_port.clone()));
+            let outward = dropped.contains(&(node_port.clone(), port));
+            (other.name.as_str(), direction(inward, outward))
         })
         .collect();
     match others.first() {

@@ -204,10 +204,10 @@ impl LabNode {
             return Err(failed()(std::io::Error::other("it ended")));
         }
         connected?;
-        let at = PathBuf::from(format!("/proc/{pid}/root{MOUNT_POINT}"));
-        let disk = MountedFilesystem::open(&at).map_err(Error::file("open", &at))?;
+        let mount_point = PathBuf::from(format!("/proc/{pid}/root{MOUNT_POINT}"));
+        let disk = MountedFilesystem::open(&mount_point).map_err(Error::file("open", &mount_point))?;
         disk.remove_filler(FILLER_FILE)
-            .map_err(Error::file("empty", &at))?;
+            .map_err(Error::file("empty", &mount_point))?;
         let line = format!("{CONNECTED_MESSAGE}\n");
         stdin.write_all(line.as_bytes()).await.map_err(failed())?;
         Ok((disk, stdin))
@@ -225,19 +225,19 @@ impl LabNode {
 
     /// Waits until the processes have ended, and discards writes that were not synced.
     pub(crate) async fn wait_killed(&mut self) -> Result<(), Error> {
-        let Some(mut r) = self.running.take() else {
+        let Some(mut running) = self.running.take() else {
             return Ok(());
         };
         let name = self.config.name.clone();
-        let killed = tokio::time::timeout(Duration::from_secs(KILL_TIMEOUT_SECONDS), r.init.wait());
+        let killed = tokio::time::timeout(Duration::from_secs(KILL_TIMEOUT_SECONDS), running.init.wait());
         let result = match killed.await {
-            Ok(_) => r
+            Ok(_) => running
                 .disk
                 .cut_power()
                 .map_err(Error::system(format!("cut the power of {name}'s disk"))),
             Err(_) => Err(self.timeout_error("was killed but did not exit", KILL_TIMEOUT_SECONDS)),
         };
-        drop(r);
+        drop(running);
         self.set_off();
         switch::disconnect(&self.config).await;
         result
@@ -321,12 +321,12 @@ impl LabNode {
     pub(crate) fn remove_faults(&mut self) -> Result<(), Error> {
         self.resume();
         let name = self.config.name.clone();
-        let Some(r) = &mut self.running else {
+        let Some(running) = &mut self.running else {
             return Ok(());
         };
-        r.slow = None;
-        if std::mem::take(&mut r.full) {
-            r.disk
+        running.slow = None;
+        if std::mem::take(&mut running.full) {
+            running.disk
                 .remove_filler(FILLER_FILE)
                 .map_err(Error::system(format!(
                     "remove the filler file from the disk of {name}"

@@ -107,6 +107,7 @@ pub(crate) async fn create_token(master_pid: u32, role: NodeRole) -> Result<Stri
     })
 }
 
+/// Whether a line has the format of a bootstrap token: `[a-z0-9]{6}.[a-z0-9]{16}`.
 fn is_token(line: &str) -> bool {
     let is_part = |part: &str, len: usize| {
         part.len() == len

@@ -92,11 +92,11 @@ pub fn run_node() -> Result<(), Error> {
 }
 
 fn file_systems(spec: &NodeSpec) -> Result<(), Error> {
-    let at = |what: &'static str, path: &str| Error::file(what, Path::new(path));
+    let file_error = |what: &'static str, path: &str| Error::file(what, Path::new(path));
     // The image is mounted first, because the other mounts can hide its path.
     mount_image(&spec.image)?;
     mount("proc", "/proc", "proc", MountFlags::empty(), None)
-        .map_err(|e| at("mount", "/proc")(e.into()))?;
+        .map_err(|e| file_error("mount", "/proc")(e.into()))?;
     let disk = Path::new(MOUNT_POINT);
     for part in ["etc", "var"] {
         let (upper, work) = (disk.join(part), disk.join(format!(".{part}")));
@@ -117,7 +117,7 @@ fn file_systems(spec: &NodeSpec) -> Result<(), Error> {
             MountFlags::empty(),
             options.as_c_str(),
         )
-        .map_err(|e| at("mount an overlay on", &target)(e.into()))?;
+        .map_err(|e| file_error("mount an overlay on", &target)(e.into()))?;
     }
     // State and keys are directly on the disk, bypassing the overlay, so that fsync reaches the disk.
     for (dir, target) in [
@@ -129,7 +129,7 @@ fn file_systems(spec: &NodeSpec) -> Result<(), Error> {
         for dir in [source.as_path(), Path::new(target)] {
             std::fs::create_dir_all(dir).map_err(Error::file("make", dir))?;
         }
-        mount_bind(&source, target).map_err(|e| at("mount", target)(e.into()))?;
+        mount_bind(&source, target).map_err(|e| file_error("mount", target)(e.into()))?;
     }
     let no_servers = "# A lab has no route to any DNS server.\n".to_owned();
     for (path, content) in [
@@ -237,13 +237,13 @@ fn run_once(args: &[String]) -> std::io::Result<()> {
     loop {
         match rustix::process::wait(rustix::process::WaitOptions::empty()) {
             Ok(Some((ended, status))) if Some(ended.as_raw_nonzero().get()) == pid => {
-                let how = status.exit_status().map_or_else(
+                let cause = status.exit_status().map_or_else(
                     || format!("signal {}", status.terminating_signal().unwrap_or(0)),
                     |code| format!("exit code {code}"),
                 );
                 return writeln!(
                     std::io::stderr(),
-                    "kontiki lab: the program ended with {how}; restarting it"
+                    "kontiki lab: the program ended with {cause}; restarting it"
                 );
             }
             Ok(_) | Err(rustix::io::Errno::INTR) => {}

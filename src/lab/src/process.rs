@@ -78,6 +78,7 @@ impl Process {
 /// Fields of `/proc/PID/stat`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct ProcessStat {
+    /// The state of proc(5), such as `T` for stopped and `Z` for a zombie.
     pub(crate) state: char,
     pub(crate) parent: u32,
     pub(crate) started_ticks: u64,

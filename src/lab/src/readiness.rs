@@ -47,12 +47,12 @@ pub(crate) async fn wait(
 ) -> Result<(), Error> {
     let deadline = Instant::now() + Duration::from_secs(timeout_seconds);
     loop {
-        let Some((what, name)) = find_unready(controller, node).await? else {
+        let Some((unmet, name)) = find_unready(controller, node).await? else {
             return Ok(());
         };
         if Instant::now() > deadline {
             let controller = controller.lock().await;
-            return Err(controller.timeout_error(what, timeout_seconds, Some(&name)));
+            return Err(controller.timeout_error(unmet, timeout_seconds, Some(&name)));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
@@ -63,15 +63,15 @@ async fn find_unready(
     controller: &Mutex<LabController>,
     node: Option<&str>,
 ) -> Result<Option<(&'static str, String)>, Error> {
-    let (all, selected) = {
+    let (all_probes, selected) = {
         let mut controller = controller.lock().await;
         (controller.probes(None)?, controller.probes(node)?)
     };
-    for p in selected {
-        let name = p.node.name.clone();
-        if p.is_ready().await {
+    for probe in selected {
+        let name = probe.node.name.clone();
+        if probe.is_ready().await {
             controller.lock().await.record_joined(&[name])?;
-        } else if !p.is_removed(&masters(&all).await).await {
+        } else if !probe.is_removed(&masters(&all_probes).await).await {
             return Ok(Some(("is not ready", name)));
         } else if node.is_some() {
             return Err(Error::Refused(format!(
@@ -83,9 +83,9 @@ async fn find_unready(
         return Ok(None);
     }
     // A learner adds no fault tolerance, so the lab is not ready before its promotion.
-    let masters = masters(&all).await;
+    let masters = masters(&all_probes).await;
     let learner = if masters.is_empty() {
-        all.first().map(|p| p.node.name.as_str())
+        all_probes.first().map(|probe| probe.node.name.as_str())
     } else {
         cluster::next_learner_to_promote(&masters)
     };

@@ -23,17 +23,17 @@ pub(crate) fn dropped_frames(
     others: &[&NodeConfig],
     direction: Direction,
 ) -> DroppedFrames {
-    let own = node.switch_port();
+    let node_port = node.switch_port();
     let mut dropped = DroppedFrames::new();
     for other in others.iter().map(|m| m.switch_port()) {
-        if other == own {
+        if other == node_port {
             continue;
         }
         if direction != Direction::Out {
-            dropped.insert((other.clone(), own.clone()));
+            dropped.insert((other.clone(), node_port.clone()));
         }
         if direction != Direction::In {
-            dropped.insert((own.clone(), other));
+            dropped.insert((node_port.clone(), other));
         }
     }
     dropped

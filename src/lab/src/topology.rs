@@ -10,6 +10,7 @@ use crate::Error;
 
 /// The host part of the supervisor's address in the lab's networks.
 pub(crate) const SUPERVISOR_HOST_NUMBER: u8 = 1;
+/// The host parts of the addresses of the first master and the first worker.
 const MASTER_FIRST: u8 = 11;
 const WORKER_FIRST: u8 = 51;
 /// More masters make writes slower, without more fault tolerance.
@@ -75,6 +76,7 @@ impl NodeConfig {
         if address.is_ipv4() {
             last
         } else {
+            // The hexadecimal digits are read as decimal ones, which reverses `link_address`.
             last / 16 * 10 + last % 16
         }
     }
@@ -116,17 +118,17 @@ pub(crate) fn node_configs(
             "a lab has at most {WORKERS_MAX} workers, not {workers}"
         )));
     }
-    let of = |role: NodeRole, count: u32, first: u8| {
-        (1..=count).zip(first..).map(move |(n, last)| NodeConfig {
+    let nodes_of = |role: NodeRole, count: u32, first: u8| {
+        (1..=count).zip(first..).map(move |(n, host)| NodeConfig {
             name: format!("{role}-{n}"),
             role,
-            address: families.map(|family| link_address(family, last).addr()),
+            address: families.map(|family| link_address(family, host).addr()),
             port: 0,
             has_joined: false,
         })
     };
-    Ok(of(NodeRole::Master, masters, MASTER_FIRST)
-        .chain(of(NodeRole::Worker, workers, WORKER_FIRST))
+    Ok(nodes_of(NodeRole::Master, masters, MASTER_FIRST)
+        .chain(nodes_of(NodeRole::Worker, workers, WORKER_FIRST))
         .collect())
 }
 

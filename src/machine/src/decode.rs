@@ -105,9 +105,9 @@ impl PartialDocument {
 }
 
 fn descend<'a>(value: &'a mut Value, path: &[PathSegment]) -> Option<&'a mut Value> {
-    path.iter().try_fold(value, |at, segment| match segment {
-        PathSegment::Field(name) => at.get_mut(name),
-        PathSegment::Index(n) => at.get_mut(*n),
+    path.iter().try_fold(value, |current, segment| match segment {
+        PathSegment::Field(name) => current.get_mut(name),
+        PathSegment::Index(n) => current.get_mut(*n),
     })
 }
 
@@ -156,10 +156,10 @@ pub(crate) fn deserialize_collecting_errors<T: DeserializeOwned>(value: Value) -
         let message = error.inner().to_string();
         // Accept unquoted integers for strings. Other numbers are refused: their original notation is lost.
         if message.ends_with(", expected a string")
-            && let Some(at) = descend(&mut partial.value, &path)
-            && (at.is_i64() || at.is_u64())
+            && let Some(invalid) = descend(&mut partial.value, &path)
+            && (invalid.is_i64() || invalid.is_u64())
         {
-            *at = Value::String(at.to_string());
+            *invalid = Value::String(invalid.to_string());
             continue;
         }
         let (mut original, value) = partial.remove(&path);

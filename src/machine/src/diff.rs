@@ -174,11 +174,11 @@ fn adds_family(path: &str, old: Option<&Value>, new: Option<&Value>) -> bool {
 }
 
 fn required_action(path: &str) -> RequiredAction {
-    let is_below = |top: &str| {
-        path.strip_prefix(top)
+    let is_below = |parent: &str| {
+        path.strip_prefix(parent)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
     };
-    let known = REQUIRED_ACTIONS.iter().find(|(top, _)| is_below(top));
+    let known = REQUIRED_ACTIONS.iter().find(|(parent, _)| is_below(parent));
     // All other fields are options of the `kontiki` process.
     known.map_or(RequiredAction::Restart, |(_, action)| *action)
 }

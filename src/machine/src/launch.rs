@@ -176,16 +176,16 @@ impl MachineConfig {
 }
 
 /// The registry configuration of containerd and the credentials of the kubelet.
-fn registries(dir: &Path, all: &BTreeMap<String, RegistryConfig>) -> Vec<FileSpec> {
+fn registries(dir: &Path, configs: &BTreeMap<String, RegistryConfig>) -> Vec<FileSpec> {
     let mut files = Vec::new();
     let mut logins = BTreeMap::new();
-    for (name, r) in all {
+    for (name, config) in configs {
         let dir = dir.join(name);
-        if let (Some(user), Some(password)) = (&r.username, &r.password) {
+        if let (Some(user), Some(password)) = (&config.username, &config.password) {
             let login = json!({"username": user, "password": password.expose()});
             logins.insert(name.as_str(), login);
         }
-        let ca = r.ca.as_ref().map(|pem| {
+        let ca = config.ca.as_ref().map(|pem| {
             let path = dir.join("ca.crt");
             files.push(FileSpec::new(&path, MODE_PUBLIC, pem.as_str()));
             path
@@ -196,9 +196,9 @@ fn registries(dir: &Path, all: &BTreeMap<String, RegistryConfig>) -> Vec<FileSpe
             name
         };
         let registry = format!("https://{host}");
-        let servers = r.mirrors.iter().chain([&registry]);
+        let servers = config.mirrors.iter().chain([&registry]);
         let text: String = servers
-            .map(|s| host_entry(s, ca.as_deref(), r.skip_verify))
+            .map(|s| host_entry(s, ca.as_deref(), config.skip_verify))
             .collect();
         files.push(FileSpec::new(dir.join("hosts.toml"), MODE_PUBLIC, text));
     }

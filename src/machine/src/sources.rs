@@ -316,14 +316,14 @@ fn refuse_secrets(document: &Value) -> Result<(), FieldErrors> {
 
 /// Sets a field and replaces parents that are not objects.
 fn set_field(document: &mut Value, path: &[&str], value: Value) {
-    let mut at = document;
+    let mut current = document;
     for name in path {
-        if !at.is_object() {
-            *at = Value::Object(serde_json::Map::new());
+        if !current.is_object() {
+            *current = Value::Object(serde_json::Map::new());
         }
-        at = &mut at[*name];
+        current = &mut current[*name];
     }
-    *at = value;
+    *current = value;
 }
 
 /// The arguments of Kontiki on the kernel's command line.

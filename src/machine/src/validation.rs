@@ -200,7 +200,7 @@ fn join(role: Role, cluster: &ClusterConfig, errors: &mut ErrorList) {
     } else {
         ""
     };
-    for (name, is_missing, what) in [
+    for (name, is_missing, description) in [
         (
             "endpoints",
             cluster.endpoints.is_empty(),
@@ -220,7 +220,7 @@ fn join(role: Role, cluster: &ClusterConfig, errors: &mut ErrorList) {
         if is_missing {
             errors.add(
                 format!("cluster.{name}"),
-                format!("required: {what}; {command} prints it{alternative}"),
+                format!("required: {description}; {command} prints it{alternative}"),
             );
         }
     }
@@ -255,16 +255,16 @@ fn bootstrap(cluster: &ClusterConfig, init: &InitConfig, errors: &mut ErrorList)
     }
 }
 
-fn token(path: &str, t: &Secret, errors: &mut ErrorList) {
-    let is_plain = |s: &str, n: usize| {
+fn token(path: &str, value: &Secret, errors: &mut ErrorList) {
+    let is_part = |s: &str, n: usize| {
         s.len() == n
             && s.bytes()
                 .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit())
     };
-    let is_token = t
+    let is_token = value
         .expose()
         .split_once('.')
-        .is_some_and(|(id, secret)| is_plain(id, TOKEN_CHARS.0) && is_plain(secret, TOKEN_CHARS.1));
+        .is_some_and(|(id, secret)| is_part(id, TOKEN_CHARS.0) && is_part(secret, TOKEN_CHARS.1));
     if !is_token {
         errors.add(path, "not a token: the format is [a-z0-9]{6}.[a-z0-9]{16}");
     }
@@ -385,7 +385,7 @@ fn registry(name: &str, registry: &RegistryConfig, errors: &mut ErrorList) {
             );
         }
     }
-    for (one, other, missing) in [
+    for (is_set, is_other_set, missing) in [
         (
             registry.username.is_some(),
             registry.password.is_some(),
@@ -397,7 +397,7 @@ fn registry(name: &str, registry: &RegistryConfig, errors: &mut ErrorList) {
             "username",
         ),
     ] {
-        if one && !other {
+        if is_set && !is_other_set {
             errors.add(
                 format!("{path}.{missing}"),
                 "required: user name and password must be set together",
@@ -418,23 +418,23 @@ fn registry(name: &str, registry: &RegistryConfig, errors: &mut ErrorList) {
 fn files(files: &[FileConfig], errors: &mut ErrorList) {
     let mut seen = BTreeSet::new();
     for (i, file) in files.iter().enumerate() {
-        let (path, shown) = (format!("files[{i}].path"), file.path.display());
+        let (path, file_path) = (format!("files[{i}].path"), file.path.display());
         let below = |dirs: &[&str]| dirs.iter().any(|d| file.path.starts_with(d));
         if !is_normalized(&file.path) || !below(&WRITABLE) {
             errors.add(
                 path,
                 format!(
-                    "{shown} is not writable; use a path below {}",
+                    "{file_path} is not writable; use a path below {}",
                     WRITABLE.join(", ")
                 ),
             );
         } else if below(&RESERVED) {
             errors.add(
                 path,
-                format!("{shown} is managed by Kontiki; use the other fields of this document"),
+                format!("{file_path} is managed by Kontiki; use the other fields of this document"),
             );
         } else if !seen.insert(&file.path) {
-            errors.add(path, format!("duplicate path {shown}"));
+            errors.add(path, format!("duplicate path {file_path}"));
         }
     }
 }

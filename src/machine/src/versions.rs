@@ -53,7 +53,7 @@ pub(crate) fn upgrade(mut document: Value) -> Result<Value, FieldErrors> {
     }
     let version = fields.remove("apiVersion");
     let name = version.as_ref().and_then(Value::as_str).unwrap_or_default();
-    let Some(at) = VERSIONS.iter().position(|v| v.name == name) else {
+    let Some(index) = VERSIONS.iter().position(|v| v.name == name) else {
         let known = || VERSIONS.iter().map(|v| v.name);
         let message = match closest(name, known()) {
             _ if name.is_empty() => format!("required; {hint}"),
@@ -65,7 +65,7 @@ pub(crate) fn upgrade(mut document: Value) -> Result<Value, FieldErrors> {
         };
         return Err(FieldErrors::one("apiVersion", message));
     };
-    for version in &VERSIONS[at..] {
+    for version in &VERSIONS[index..] {
         (version.upgrade)(&mut document);
     }
     Ok(document)

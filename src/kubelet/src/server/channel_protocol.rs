@@ -42,6 +42,7 @@ const fn protocol(name: &'static str, version: Version, base64: bool) -> Channel
     }
 }
 
+/// The supported protocols: name, version, and whether the data is in base64.
 const PROTOCOLS: [ChannelProtocol; 5] = [
     protocol("v5.channel.k8s.io", Version::V5, false),
     protocol("v4.channel.k8s.io", Version::V4, false),

@@ -17,6 +17,7 @@ const FRAME_BYTES_MAX: usize = 1 << 20;
 /// The maximum size of a data frame to the runtime.
 const DATA_BYTES_MAX: usize = 32 << 10;
 const HEADER_BYTES: usize = 8;
+/// The first two bytes of a control frame: the control bit and version 3.
 const CONTROL: u16 = 0x8003;
 const FLAG_FIN: u8 = 1;
 const STREAM_MASK: u32 = 0x7fff_ffff;

@@ -142,8 +142,8 @@ fn identify(pod: &mut Value, uid: &str, source: ManifestSource<'_>) {
         "uid": uid,
     });
     for member in ["labels", "annotations"] {
-        if let Some(stated) = object::get(pod, &["metadata", member]) {
-            metadata[member] = stated.clone();
+        if let Some(entries) = object::get(pod, &["metadata", member]) {
+            metadata[member] = entries.clone();
         }
     }
     let annotations = map_mut(&mut metadata, &["annotations"]);

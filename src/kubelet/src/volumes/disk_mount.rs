@@ -53,10 +53,10 @@ const FS_TYPE_DEFAULT: &str = "ext4";
 /// The number of bytes at the start of a disk that must be zero before it is formatted.
 const PROBED_BYTES: u64 = 1 << 20;
 
-fn failed(what: &str, device: &Path, e: &CommandError) -> VolumeError {
+fn failed(operation: &str, device: &Path, e: &CommandError) -> VolumeError {
     let device = device.display();
     VolumeError::Invalid(format!(
-        "{what} {device} failed: {}",
+        "{operation} {device} failed: {}",
         kontiki_base::chain(e)
     ))
 }
@@ -76,13 +76,13 @@ pub(super) async fn mount(
     };
     let path = device.to_string_lossy();
     let probe = ["-p", "-s", "TYPE", "-s", "PTTYPE", "-o", "export", &path];
-    let is_unknown = match tools.run(BLKID, &probe).await {
+    let has_no_signature = match tools.run(BLKID, &probe).await {
         Ok(found) => !found.contains("TYPE="),
         // `blkid` fails without a message if it finds no signature.
         Err(CommandError::Failed { stderr, .. }) if stderr.is_empty() => true,
         Err(e) => return Err(failed("probing", device, &e)),
     };
-    if is_unknown && !options.iter().any(|o| o == "ro") {
+    if has_no_signature && !options.iter().any(|o| o == "ro") {
         create_file_system(tools, device, fs_type).await?;
     }
     let options = ["defaults"]

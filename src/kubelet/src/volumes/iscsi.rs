@@ -168,8 +168,8 @@ impl IscsiPlugin {
         if !dir.exists() {
             return Ok(());
         }
-        let own = self.records().into_iter();
-        for (record, disk) in own.filter(|(path, _)| path.starts_with(&dir)) {
+        let records = self.records().into_iter();
+        for (record, disk) in records.filter(|(path, _)| path.starts_with(&dir)) {
             let _locked = self.locks.lock(Path::new(&disk.iqn)).await;
             let name = record.file_name().unwrap_or_default().to_string_lossy();
             self.mounts.unmount(&self.pod_dir(pod_uid, &name))?;

@@ -15,10 +15,10 @@ impl PathLocks {
     /// Waits until no other operation uses the volume or directory with this path.
     pub(crate) async fn lock(&self, path: &Path) -> OwnedMutexGuard<()> {
         let lock = {
-            let mut all = self.0.lock();
+            let mut locks = self.0.lock();
             // Drops unused locks: guards and waiting callers hold a reference to theirs.
-            all.retain(|_, lock| Arc::strong_count(lock) > 1);
-            all.entry(path.to_owned()).or_default().clone()
+            locks.retain(|_, lock| Arc::strong_count(lock) > 1);
+            locks.entry(path.to_owned()).or_default().clone()
         };
         lock.lock_owned().await
     }

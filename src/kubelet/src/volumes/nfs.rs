@@ -80,18 +80,18 @@ impl NfsPlugin {
     ) -> Result<(), String> {
         let options = with_read_only(source, options);
         let (flags, mut nfs_options) = BindOptions::parse(&options);
-        let mut all = options.iter().flat_map(|o| o.split(','));
+        let mut each_option = options.iter().flat_map(|o| o.split(','));
         // A read-only file system stays read-only in every bind mount of the container runtime.
-        nfs_options.extend(all.rfind(|o| matches!(*o, "ro" | "rw")));
+        nfs_options.extend(each_option.rfind(|o| matches!(*o, "ro" | "rw")));
         let plan = MountPlan::new(&nfs_options)?;
         let (server, export) = (source.server.clone(), export(source));
         let create = async {
             let attempt = self.attempts.lock(dir).await;
             let (sender, receiver) = oneshot::channel();
-            // The runtime would wait for one of its own threads when the process exits.
+            // Not `spawn_blocking`: the async runtime would wait for such a thread when the process exits.
             let thread = std::thread::Builder::new().spawn(move || {
                 let _attempt = attempt;
-                let created = resolve(&server).and_then(|all| plan.create(&export, &all));
+                let created = resolve(&server).and_then(|each_option| plan.create(&export, &each_option));
                 let _abandoned = sender.send(created);
             });
             thread.map_err(|e| format!("cannot start a thread: {e}"))?;

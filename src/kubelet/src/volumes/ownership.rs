@@ -29,8 +29,8 @@ pub(super) fn common_run_as_user(pod: &Pod) -> Result<Option<u32>, VolumeError> 
         .as_ref()
         .and_then(|s| s.run_as_user);
     let mut users = pod.all_containers().map(|c| {
-        let own = c.security_context.as_ref().and_then(|s| s.run_as_user);
-        own.or(pod_level)
+        let container_level = c.security_context.as_ref().and_then(|s| s.run_as_user);
+        container_level.or(pod_level)
     });
     let first = users.next().flatten();
     let common = first.filter(|_| users.all(|u| u == first));
@@ -45,10 +45,10 @@ pub(super) async fn apply_fs_group(pod: &Pod, dir: &Path) -> Result<(), VolumeEr
     };
     let security = pod.spec.security_context.as_ref();
     let policy = security.and_then(|s| s.fs_group_change_policy.as_deref());
-    let is_root_enough = policy == Some("OnRootMismatch");
+    let is_on_root_mismatch = policy == Some("OnRootMismatch");
     let root = dir.to_owned();
     // A volume can have millions of files.
-    let change = move || change_group(&root, Gid::from_raw(group), is_root_enough);
+    let change = move || change_group(&root, Gid::from_raw(group), is_on_root_mismatch);
     let changed = tokio::task::spawn_blocking(change);
     let changed = blocking::join(changed).await;
     changed.map_err(file_error("change the group of", dir))
@@ -71,19 +71,19 @@ pub(super) async fn apply_fs_group_once(
 }
 
 /// Changes the group recursively. Running pods can modify the volume meanwhile, so no symlink is followed and no path leaves the volume.
-fn change_group(root: &Path, group: Gid, is_root_enough: bool) -> io::Result<()> {
+fn change_group(root: &Path, group: Gid, is_on_root_mismatch: bool) -> io::Result<()> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let root = rustix::fs::openat(CWD, root, flags, Mode::empty())?;
     let found = rustix::fs::fstat(&root)?;
     let is_root_done =
         found.st_gid == group.as_raw() && found.st_mode & DIRECTORY_MODE == DIRECTORY_MODE;
-    if is_root_enough && is_root_done {
+    if is_on_root_mismatch && is_root_done {
         return Ok(());
     }
-    let within = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
     let mut pending = vec![PathBuf::from(".")];
     while let Some(path) = pending.pop() {
-        let dir = match rustix::fs::openat2(&root, &path, flags, Mode::empty(), within) {
+        let dir = match rustix::fs::openat2(&root, &path, flags, Mode::empty(), resolve) {
             // A running pod may have removed the directory, or put a file or a link in its place.
             Err(rustix::io::Errno::NOENT | rustix::io::Errno::NOTDIR | rustix::io::Errno::LOOP) => {
                 continue;

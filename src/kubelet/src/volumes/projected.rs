@@ -147,8 +147,8 @@ impl ProjectedPlugin {
     ) -> Result<VolumeFiles, VolumeError> {
         let mode = volume.mode;
         let mut out = VolumeFiles::new();
-        for p in &volume.projections {
-            if let Some(m) = &p.config_map {
+        for projection in &volume.projections {
+            if let Some(m) = &projection.config_map {
                 let selection = KeySelection {
                     kind: "configmap",
                     name: &m.name,
@@ -158,7 +158,7 @@ impl ProjectedPlugin {
                 };
                 out.extend(selection.files(context.pod, context.objects.config_map(&m.name))?);
             }
-            if let Some(s) = &p.secret {
+            if let Some(s) = &projection.secret {
                 let selection = KeySelection {
                     kind: "secret",
                     name: &s.secret_name,
@@ -168,10 +168,10 @@ impl ProjectedPlugin {
                 };
                 out.extend(selection.files(context.pod, context.objects.secret(&s.secret_name))?);
             }
-            if let Some(d) = &p.downward_api {
+            if let Some(d) = &projection.downward_api {
                 out.extend(downward_api_files(context, d, mode)?);
             }
-            if let Some(t) = &p.service_account_token {
+            if let Some(t) = &projection.service_account_token {
                 out.insert(t.path.clone(), self.token_file(context, t, mode).await?);
             }
         }
@@ -224,18 +224,18 @@ impl KeySelection<'_> {
             return Ok(data.iter().map(|(k, v)| (k.clone(), file(v))).collect());
         }
         let mut out = VolumeFiles::new();
-        for i in self.items {
-            match data.get(&i.key) {
+        for item in self.items {
+            match data.get(&item.key) {
                 Some(v) => {
-                    let file = VolumeFile::new(v.clone(), i.mode.unwrap_or(self.mode));
-                    out.insert(i.path.clone(), file);
+                    let file = VolumeFile::new(v.clone(), item.mode.unwrap_or(self.mode));
+                    out.insert(item.path.clone(), file);
                 }
                 None if self.optional => {}
                 None => {
                     let ns = &pod.metadata.namespace;
                     return Err(VolumeError::Missing(format!(
                         "{kind} {ns}/{name} references non-existent key: {}",
-                        i.key
+                        item.key
                     )));
                 }
             }
@@ -250,10 +250,10 @@ fn downward_api_files(
     mode: u32,
 ) -> Result<VolumeFiles, VolumeError> {
     let mut out = VolumeFiles::new();
-    for f in &source.items {
-        let value = if let Some(field) = &f.field_ref {
+    for item in &source.items {
+        let value = if let Some(field) = &item.field_ref {
             field_value(context.pod, &field.field_path, context.downward)
-        } else if let Some(r) = &f.resource_field_ref {
+        } else if let Some(r) = &item.resource_field_ref {
             let name = r.container_name.as_deref().unwrap_or_default();
             let divisor = r
                 .divisor
@@ -269,8 +269,8 @@ fn downward_api_files(
             Ok(String::new())
         };
         let content = value.map_err(VolumeError::Invalid)?.into_bytes();
-        let file = VolumeFile::new(content, f.mode.unwrap_or(mode));
-        out.insert(f.path.clone(), file);
+        let file = VolumeFile::new(content, item.mode.unwrap_or(mode));
+        out.insert(item.path.clone(), file);
     }
     Ok(out)
 }

@@ -54,9 +54,9 @@ pub fn bind(
         }
         other => other.map_err(|e| file_error("open", &path)(e.into()))?,
     };
-    let kind = rustix::fs::fstat(&fd)
+    let stat = rustix::fs::fstat(&fd)
         .map_err(|e| file_error("read the attributes of", &path)(e.into()))?;
-    let is_dir = rustix::fs::FileType::from_raw_mode(kind.st_mode).is_dir();
+    let is_dir = rustix::fs::FileType::from_raw_mode(stat.st_mode).is_dir();
     if target.exists() && target.is_dir() != is_dir {
         // The path had the other type when an earlier container started.
         let removed = if is_dir {
@@ -83,9 +83,9 @@ pub fn bind(
     Ok(target.to_owned())
 }
 
-fn open(at: impl rustix::fd::AsFd, path: &Path) -> Result<OwnedFd, std::io::Error> {
+fn open(dir: impl rustix::fd::AsFd, path: &Path) -> Result<OwnedFd, std::io::Error> {
     Ok(rustix::fs::openat(
-        at,
+        dir,
         path,
         OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC,
         Mode::empty(),
@@ -93,24 +93,24 @@ fn open(at: impl rustix::fd::AsFd, path: &Path) -> Result<OwnedFd, std::io::Erro
 }
 
 fn open_below(root: &OwnedFd, sub: &str) -> Result<OwnedFd, rustix::io::Errno> {
-    let how = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
+    let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
     rustix::fs::openat2(
         root,
         sub,
         OFlags::PATH | OFlags::CLOEXEC,
         Mode::empty(),
-        how,
+        resolve,
     )
 }
 
 /// Creates the directories of a sub-path one by one, each relative to its open parent.
 fn create_below(root: OwnedFd, sub: &str, mode: Mode) -> Result<OwnedFd, rustix::io::Errno> {
-    let mut at = root;
+    let mut dir = root;
     for part in sub.split('/').filter(|p| !p.is_empty() && *p != ".") {
-        at = match open_below(&at, part) {
+        dir = match open_below(&dir, part) {
             Err(rustix::io::Errno::NOENT) => {
-                rustix::fs::mkdirat(&at, part, mode)?;
-                let created = open_below(&at, part)?;
+                rustix::fs::mkdirat(&dir, part, mode)?;
+                let created = open_below(&dir, part)?;
                 // `mkdirat` applies the umask.
                 let name = format!("/proc/self/fd/{}", created.as_raw_fd());
                 rustix::fs::chmodat(CWD, name, mode, AtFlags::empty())?;
@@ -119,7 +119,7 @@ fn create_below(root: OwnedFd, sub: &str, mode: Mode) -> Result<OwnedFd, rustix:
             other => other?,
         };
     }
-    Ok(at)
+    Ok(dir)
 }
 
 #[cfg(test)]

@@ -107,10 +107,10 @@ impl UsedClaims {
 
     /// Measures all claims, and keeps the result for [`UsedClaims::volume_stats`].
     pub(super) async fn measure(&self, csi: &CsiPlugin) -> Vec<(ClaimLabels, VolumeUsage)> {
-        let mut all = Vec::new();
+        let mut usages = Vec::new();
         for (labels, claim) in self.by_claim() {
             match self.usage(csi, &claim).await {
-                Ok(usage) => all.extend(usage.map(|usage| (labels, usage))),
+                Ok(usage) => usages.extend(usage.map(|usage| (labels, usage))),
                 Err(e) => {
                     let claim = labels.persistentvolumeclaim;
                     tracing::debug!(
@@ -121,8 +121,8 @@ impl UsedClaims {
                 }
             }
         }
-        *self.measured.lock() = (all.iter().cloned().collect(), Timestamp::now());
-        all
+        *self.measured.lock() = (usages.iter().cloned().collect(), Timestamp::now());
+        usages
     }
 
     async fn usage(
@@ -227,10 +227,10 @@ impl UsageMetrics {
     }
 
     /// Replaces all metric series with the usage of these claims.
-    fn set(&self, all: &[(ClaimLabels, VolumeUsage)]) {
+    fn set(&self, usages: &[(ClaimLabels, VolumeUsage)]) {
         for (family, value) in &self.0 {
             family.clear();
-            for (labels, usage) in all {
+            for (labels, usage) in usages {
                 family.get_or_create(labels).set(value(usage));
             }
         }

@@ -125,8 +125,8 @@ impl CsiPlugin {
         let patch = json!({"metadata": {
             "resourceVersion": node.resource_version, "annotations": {NODE_IDS: ids}, "labels": labels,
         }});
-        let (resource, at) = (known::nodes(), ("", &*self.node_name));
-        let patched = self.client.patch(resource, at, "", PatchKind::Merge, &patch);
+        let (resource, node_key) = (known::nodes(), ("", &*self.node_name));
+        let patched = self.client.patch(resource, node_key, "", PatchKind::Merge, &patch);
         patched.await.map(drop)
     }
 

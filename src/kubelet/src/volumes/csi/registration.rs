@@ -32,19 +32,19 @@ impl RegisteredDrivers {
     /// # Errors
     /// It is not registered.
     pub(super) fn get(&self, name: &str) -> Result<CsiDriverClient, DriverError> {
-        let all = self.0.lock();
-        let found = all.get(name).map(|r| r.driver.clone());
+        let drivers = self.0.lock();
+        let found = drivers.get(name).map(|r| r.driver.clone());
         found.ok_or_else(|| DriverError::NotRegistered(name.to_owned()))
     }
 
     /// Removes the driver that registered through this socket. Returns its name.
     fn remove(&self, registration_socket: &Path) -> Option<String> {
-        let mut all = self.0.lock();
-        let found = all
+        let mut drivers = self.0.lock();
+        let found = drivers
             .iter()
             .find(|(_, r)| r.registration_socket == registration_socket);
         let name = found.map(|(name, _)| name.clone())?;
-        all.remove(&name);
+        drivers.remove(&name);
         Some(name)
     }
 }
@@ -81,8 +81,8 @@ impl PluginHandler for CsiPlugin {
             let why = format!("{name:?} is not the name of a CSI driver");
             return Err(RegistrationError::Invalid(why));
         }
-        let is_first = |v: &String| v.trim_start_matches('v').split('.').next() == Some("1");
-        if !versions.iter().any(is_first) {
+        let is_version_1 = |v: &String| v.trim_start_matches('v').split('.').next() == Some("1");
+        if !versions.iter().any(is_version_1) {
             return Err(RegistrationError::Invalid(format!(
                 "validation failed for CSI Driver {name} at endpoint {}: None of the versions specified {versions:?} are supported",
                 plugin.endpoint.display()
@@ -100,7 +100,7 @@ impl PluginHandler for CsiPlugin {
             registration_socket: plugin.registration_socket,
         };
         self.drivers.0.lock().insert(name.clone(), registered);
-        // Unused volumes may have waited for the driver in order to be unstaged.
+        // Unused volumes may have waited for the driver in order to be unstaged. `released` is the queue for that.
         for (paths, _) in self.layout.all_staged_volumes() {
             self.released.add(paths);
         }

@@ -193,9 +193,9 @@ impl CsiPlugin {
             return Ok(());
         }
         let patch = json!({"status": {"volumesInUse": names}});
-        let (r, at) = (known::nodes(), ("", &*self.node_name));
+        let (resource, key) = (known::nodes(), ("", &*self.node_name));
         self.client
-            .patch(r, at, "status", PatchKind::Merge, &patch)
+            .patch(resource, key, "status", PatchKind::Merge, &patch)
             .await?;
         *reported = Some(names);
         Ok(())

@@ -115,11 +115,11 @@ impl IscsiDisk {
             &self.interface,
         ];
         let run =
-            async |of: &[&str], args: &[&str]| tools.run(ISCSIADM, &[of, args].concat()).await;
-        let set = async |of: &[&str], key: &str, value: &str| {
-            run(of, &["-o", "update", "-n", key, "-v", value]).await
+            async |record: &[&str], args: &[&str]| tools.run(ISCSIADM, &[record, args].concat()).await;
+        let set = async |record: &[&str], key: &str, value: &str| {
+            run(record, &["-o", "update", "-n", key, "-v", value]).await
         };
-        let failed = |what: &str, e: &CommandError| {
+        let failed = |operation: &str, e: &CommandError| {
             let output = match e {
                 CommandError::Failed { stderr, .. } => stderr,
                 CommandError::Missing { .. } => {
@@ -130,14 +130,14 @@ impl IscsiDisk {
                 _ => "",
             };
             VolumeError::Invalid(format!(
-                "failed to get any path for iscsi disk, last err seen:\niscsi: failed to {what} output: {output}, err {e}"
+                "failed to get any path for iscsi disk, last err seen:\niscsi: failed to {operation} output: {output}, err {e}"
             ))
         };
-        let set_chap = async |of: &[&str], prefix: &str| -> Result<(), CommandError> {
-            set(of, &format!("{prefix}.authmethod"), "CHAP").await?;
+        let set_chap = async |record: &[&str], prefix: &str| -> Result<(), CommandError> {
+            set(record, &format!("{prefix}.authmethod"), "CHAP").await?;
             for key in CHAP_KEYS.map(|key| format!("{prefix}.{key}")) {
                 if let Some(value) = secret.get(&key) {
-                    set(of, &key, value).await?;
+                    set(record, &key, value).await?;
                 }
             }
             Ok(())
