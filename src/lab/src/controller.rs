@@ -207,7 +207,8 @@ impl LabController {
             let masters = masters.filter(|n| n.role == NodeRole::Master);
             let masters: Vec<_> = masters.map(|n| (n.name.clone(), n.port)).collect();
             let text = kubeconfig::render(&access.admin, self.config.port, &masters);
-            kontiki_pki::files::write(&self.dir.kubeconfig(), &text, true)
+            let is_secret = true;
+            kontiki_pki::files::write(&self.dir.kubeconfig(), &text, is_secret)
                 .map_err(|e| cluster::keys("write the kubeconfig", e))?;
             self.access = Some(access);
             break;

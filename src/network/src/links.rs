@@ -64,6 +64,7 @@ pub(crate) async fn set_up(
         }
     }
     // The source addresses of the node's own packets to remote pods. They make the replies return through the tunnel.
+    // `reserved_address` is the address of a pod range that no pod gets.
     let sources = pod_cidr.map(|range| IpNet::from(reserved_address(range)));
     if let Some(link) = tunnel_link {
         for source in sources {

@@ -101,11 +101,11 @@ pub(crate) struct NetworkNode {
     pub(crate) address: Option<IpAddr>,
     /// The node's internal address in the family of tunnel packets.
     pub(crate) tunnel_address: Option<IpAddr>,
-    /// The node's mode; `None` until its agent has written the annotation.
+    /// The node's mode; `None` until that node has written the annotation.
     pub(crate) mode: Option<NetworkMode>,
-    /// The MTU of the node's pods; `None` until its agent has written the annotation.
+    /// The MTU of the node's pods; `None` until that node has written the annotation.
     pub(crate) mtu_bytes: Option<u32>,
-    /// The node's public key; `None` unless its agent has written the annotation in mode `wireguard`.
+    /// The node's public key; `None` unless that node has written the annotation in mode `wireguard`.
     pub(crate) wireguard_key: Option<WireGuardPublicKey>,
 }
 
@@ -117,12 +117,12 @@ impl NodeView {
 
     /// Whether this node and `other` are equal in all fields that the pod network uses.
     pub(crate) fn is_equivalent(&self, other: &NodeView) -> bool {
-        let (own, others) = (&self.metadata.annotations, &other.metadata.annotations);
+        let (annotations, other_annotations) = (&self.metadata.annotations, &other.metadata.annotations);
         (&self.spec, &self.status) == (&other.spec, &other.status)
             && self.metadata.creation_timestamp == other.metadata.creation_timestamp
             && [MODE_ANNOTATION, MTU_ANNOTATION, WIREGUARD_KEY_ANNOTATION]
                 .iter()
-                .all(|a| own.get(*a) == others.get(*a))
+                .all(|a| annotations.get(*a) == other_annotations.get(*a))
     }
 
     /// The node's pod range in this address family, if it has a valid one.
@@ -174,11 +174,11 @@ impl NodeView {
                 key.map(wireguard_key::format_public),
             ),
         ];
-        let missing: BTreeMap<&str, Option<String>> = desired
+        let changes: BTreeMap<&str, Option<String>> = desired
             .into_iter()
             .filter(|(name, value)| self.metadata.annotations.get(*name) != value.as_ref())
             .collect();
-        (!missing.is_empty()).then(|| json!({"metadata": {"annotations": missing}}))
+        (!changes.is_empty()).then(|| json!({"metadata": {"annotations": changes}}))
     }
 }
 

@@ -154,22 +154,22 @@ fn exclude_conflicts<'a>(
     excluded: &mut BTreeMap<String, ExclusionReason>,
 ) -> Vec<&'a NetworkNode> {
     let mut by_age: Vec<&NetworkNode> = nodes.iter().collect();
-    by_age.sort_by_key(|m| (&m.created, &m.name));
+    by_age.sort_by_key(|node| (&node.created, &node.name));
     let mut accepted: BTreeMap<IpAddr, &NetworkNode> = BTreeMap::new();
     let mut key_owners: BTreeMap<WireGuardPublicKey, &NetworkNode> = BTreeMap::new();
-    for m in by_age {
-        let range = m.pod_cidr;
+    for node in by_age {
+        let range = node.pod_cidr;
         if !cluster.contains(&range) {
-            excluded.insert(m.name.clone(), ExclusionReason::Outside { range, cluster });
+            excluded.insert(node.name.clone(), ExclusionReason::Outside { range, cluster });
             continue;
         }
         // A renamed machine has two Nodes with the same key and address, which are one peer.
-        let owner = m
+        let owner = node
             .wireguard_key
-            .map(|key| *key_owners.entry(key).or_insert(m));
-        if let Some(owner) = owner.filter(|owner| owner.tunnel_address != m.tunnel_address) {
+            .map(|key| *key_owners.entry(key).or_insert(node));
+        if let Some(owner) = owner.filter(|owner| owner.tunnel_address != node.tunnel_address) {
             let other = owner.name.clone();
-            excluded.insert(m.name.clone(), ExclusionReason::DuplicateKey { other });
+            excluded.insert(node.name.clone(), ExclusionReason::DuplicateKey { other });
             continue;
         }
         // Accepted ranges do not overlap, so only the last one that starts before the end of this range can conflict.
@@ -177,13 +177,13 @@ fn exclude_conflicts<'a>(
         match previous {
             Some((_, other)) if other.pod_cidr.broadcast() >= range.network() => {
                 let other = other.name.clone();
-                excluded.insert(m.name.clone(), ExclusionReason::Overlap { range, other });
+                excluded.insert(node.name.clone(), ExclusionReason::Overlap { range, other });
             }
-            _ => drop(accepted.insert(range.network(), m)),
+            _ => drop(accepted.insert(range.network(), node)),
         }
     }
     let mut accepted: Vec<&NetworkNode> = accepted.into_values().collect();
-    accepted.sort_by_key(|m| (&m.created, &m.name));
+    accepted.sort_by_key(|node| (&node.created, &node.name));
     accepted
 }
 
@@ -201,7 +201,7 @@ pub(crate) fn plan(
         return Err(reason);
     }
     let node_ip = local.underlay.address.addr();
-    let mut p = NetworkPlan {
+    let mut network_plan = NetworkPlan {
         vxlan: local.mode.has_vxlan().then(|| Vxlan {
             name: VXLAN_LINK.to_owned(),
             vni: VNI,
@@ -215,26 +215,26 @@ pub(crate) fn plan(
         encrypted_nodes: BTreeSet::new(),
         excluded,
     };
-    p.routing.add_route(unreachable_route(local.cluster_cidr));
+    network_plan.routing.add_route(unreachable_route(local.cluster_cidr));
     if local.mode != NetworkMode::HostGw {
-        p.routing.rules.push(RoutingRule {
+        network_plan.routing.rules.push(RoutingRule {
             priority: RULE_PRIORITY,
             source: local.pod_cidr,
             table: NODES_TABLE,
         });
     }
     // A newer Node with the address of an older one has replaced it, so WireGuard has to assign that address to the newer one.
-    for m in nodes.into_iter().rev().filter(|m| m.name != local.name) {
-        if let Err(reason) = p.connect(local, node_ip, m) {
-            p.excluded.insert(m.name.clone(), reason);
+    for other in nodes.into_iter().rev().filter(|other| other.name != local.name) {
+        if let Err(reason) = network_plan.connect(local, node_ip, other) {
+            network_plan.excluded.insert(other.name.clone(), reason);
         }
     }
     if local.mode == NetworkMode::WireGuard {
         for node in all_nodes.iter().filter(|node| node.name != local.name) {
-            p.reject_unencrypted(local, node);
+            network_plan.reject_unencrypted(local, node);
         }
     }
-    Ok(p)
+    Ok(network_plan)
 }
 
 /// Rejects packets to pod addresses without a node, instead of sending them to the default route.

@@ -215,8 +215,8 @@ impl Reconciler {
             // A recreated Node has no range until controllers allocate one. Until then running pods keep their network.
             return Ok(true);
         };
-        let c = self.config.clone();
-        let families = c.families.families();
+        let config = self.config.clone();
+        let families = config.families.families();
         let primary = node.pod_range(families.primary());
         let primary = primary.ok_or_else(|| NetworkError::PodCidr(node.pod_cidr().to_owned()))?;
         // The Node gets a range in an added address family only once the masters have that family. Until then its pods have one address.
@@ -224,10 +224,10 @@ impl Reconciler {
             primary,
             families.secondary().and_then(|f| node.pod_range(f)),
         );
-        let (mut underlays, mtu_bytes) = find_underlays(&c, &*self.host.links).await?;
+        let (mut underlays, mtu_bytes) = find_underlays(&config, &*self.host.links).await?;
         underlays.retain(|u| pod_cidr.has(u.address.family()));
         let mut plans = Vec::new();
-        for ((family, range), underlay) in c.families.into_iter().zip(pod_cidr).zip(&underlays) {
+        for ((family, range), underlay) in config.families.into_iter().zip(pod_cidr).zip(&underlays) {
             plans.push((
                 family,
                 range,
@@ -246,13 +246,13 @@ impl Reconciler {
             .map(Tunnel::Vxlan)
             .or(wireguard.map(Tunnel::WireGuard));
         let public_key =
-            links::set_up(&self.host, &c.bridge, tunnel.as_ref(), pod_cidr, &underlays).await?;
+            links::set_up(&self.host, &config.bridge, tunnel.as_ref(), pod_cidr, &underlays).await?;
         let (mut routing, mut excluded) = (RoutingState::default(), ExcludedNodes::new());
-        for family in c.families {
+        for family in config.families {
             routing.add_route(plan::unreachable_route(family.cluster_cidr));
         }
         for (family, range, plan) in plans {
-            let commands = masquerade::commands(&family, &c.bridge, range, &plan.direct_nodes);
+            let commands = masquerade::commands(&family, &config.bridge, range, &plan.direct_nodes);
             self.masquerade(family.family(), commands).await?;
             routing.extend(plan.routing);
             let nodes = plan.excluded.into_iter();
@@ -260,12 +260,12 @@ impl Reconciler {
         }
         let connected = routing_state::reconcile(&self.host, families, &routing).await;
         let network = CniConfig {
-            bridge: c.bridge,
+            bridge: config.bridge,
             pod_cidr,
             mtu_bytes,
-            ipam_dir: c.ipam_dir,
+            ipam_dir: config.ipam_dir,
         };
-        cni::write(&c.cni_conf_dir, &network)?;
+        cni::write(&config.cni_conf_dir, &network)?;
         self.set_status(NetworkStatus::Ready(pod_cidr));
         self.log_excluded(excluded);
         if let Err(e) = &connected {
@@ -283,23 +283,23 @@ impl Reconciler {
         underlay: &Underlay,
         mtu_bytes: u32,
     ) -> Result<NetworkPlan, NetworkError> {
-        let c = &self.config;
+        let config = &self.config;
         let routes = self.host.links.routes(family.family()).await?;
-        check_range(family.cluster_cidr, &c.bridge, &routes)?;
-        let tunnel_address = c.families.primary().node_ip;
+        check_range(family.cluster_cidr, &config.bridge, &routes)?;
+        let tunnel_address = config.families.primary().node_ip;
         let (nodes, masters) = (self.nodes.list(), self.masters.list());
         let nodes = nodes
             .iter()
             .filter_map(|n| n.network_node(family.family(), tunnel_address.family()));
         let nodes: Vec<NetworkNode> = nodes.collect();
         let local = LocalNode {
-            name: &c.node_name,
+            name: &config.node_name,
             pod_cidr,
             cluster_cidr: family.cluster_cidr,
             underlay,
             tunnel_address,
             masters: &masters.iter().flat_map(|m| m.addresses()).collect(),
-            mode: c.mode,
+            mode: config.mode,
             mtu_bytes,
         };
         plan::plan(&local, &nodes).map_err(|e| NetworkError::Refused(e.to_string()))
@@ -321,8 +321,8 @@ impl Reconciler {
     fn log_excluded(&mut self, excluded: ExcludedNodes) {
         for (key @ (node, family), reason) in &excluded {
             // New nodes have neither address nor key for a moment.
-            let is_new = matches!(reason, ExclusionReason::NoAddress | ExclusionReason::NoKey);
-            if self.excluded.get(key) != Some(reason) && !is_new {
+            let is_new_node = matches!(reason, ExclusionReason::NoAddress | ExclusionReason::NoKey);
+            if self.excluded.get(key) != Some(reason) && !is_new_node {
                 tracing::warn!(node, %family, %reason, "the pods of a node cannot be reached");
             }
         }
@@ -340,15 +340,15 @@ impl Reconciler {
             return true;
         };
         let name = ("", &*self.config.node_name);
-        let answer = self
+        let response = self
             .client
             .patch(known::nodes(), name, "", PatchKind::Merge, &patch)
             .await;
-        match &answer {
-            Ok(answer) => self.nodes.observe_write(answer),
+        match &response {
+            Ok(response) => self.nodes.observe_write(response),
             Err(e) => tracing::warn!(error = chain(e), "the Node cannot be annotated"),
         }
-        answer.is_ok()
+        response.is_ok()
     }
 }
 

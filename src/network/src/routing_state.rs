@@ -52,6 +52,7 @@ pub(crate) enum RoutingChange {
     RemovePeer(WireGuardPublicKey),
 }
 
+/// The desired entries that do not exist, or have another value.
 fn missing<K: Ord + Copy, V: PartialEq + Clone>(
     desired: &BTreeMap<K, V>,
     current: &BTreeMap<K, V>,
@@ -60,6 +61,7 @@ fn missing<K: Ord + Copy, V: PartialEq + Clone>(
     new.map(|(k, v)| (*k, v.clone())).collect()
 }
 
+/// The keys of the current entries that are not desired.
 fn left_over<K: Ord + Copy, V>(current: &BTreeMap<K, V>, desired: &BTreeMap<K, V>) -> Vec<K> {
     let old = current.keys().filter(|k| !desired.contains_key(k));
     old.copied().collect()
@@ -88,23 +90,23 @@ impl RoutingState {
         host: &HostNetwork,
         families: DualStack<IpFamily>,
     ) -> Result<RoutingState, LinkError> {
-        let mut t = RoutingState {
+        let mut state = RoutingState {
             fdb: host.vxlans.forwarding(VXLAN_LINK).await?,
             peers: host.wireguards.peers(WIREGUARD_LINK).await?,
             ..RoutingState::default()
         };
         for family in families {
-            t.neighbours
+            state.neighbours
                 .extend(host.vxlans.neighbours(VXLAN_LINK, family).await?);
             for r in host.links.routes(family).await? {
                 if r.protocol == PROTOCOL {
-                    t.add_route(r);
+                    state.add_route(r);
                 }
             }
             let rules = host.links.rules(family).await?.into_iter();
-            t.rules.extend(rules.filter(|r| r.table == NODES_TABLE));
+            state.rules.extend(rules.filter(|r| r.table == NODES_TABLE));
         }
-        Ok(t)
+        Ok(state)
     }
 
     /// The changes to the desired state. Neighbours, FDB entries and peers are added before the routes that use them, and removed after them.

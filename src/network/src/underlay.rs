@@ -69,8 +69,8 @@ impl Underlay {
     }
 
     /// Whether another node is on the same link.
-    pub(crate) fn is_on_link(&self, machine: IpAddr) -> bool {
-        self.link != LOOPBACK && self.address.contains(&machine)
+    pub(crate) fn is_on_link(&self, node_ip: IpAddr) -> bool {
+        self.link != LOOPBACK && self.address.contains(&node_ip)
     }
 
     /// The MTU for pods: the requested one, or the largest that the link allows. `tunnel` is the family of tunnel packets.

@@ -41,7 +41,8 @@ fn create(path: &Path) -> io::Result<WireGuardPrivateKey> {
     File::open("/dev/urandom")?.read_exact(&mut random)?;
     let key = WireGuardPrivateKey::new(random);
     let text = STANDARD.encode(key.bytes()) + "\n";
-    kontiki_pki::files::write(path, &text, true).map_err(io::Error::other)?;
+    let is_secret = true;
+    kontiki_pki::files::write(path, &text, is_secret).map_err(io::Error::other)?;
     Ok(key)
 }
 

@@ -68,11 +68,11 @@ impl Enforcer {
                 self.remove_table().await;
                 self.shared.activity.send_replace(Activity::Idle);
                 loop {
-                    let (_, number) = self.shared.changes.take();
+                    let (_, change_number) = self.shared.changes.take();
                     if !self.policies.is_empty() {
                         break;
                     }
-                    self.shared.programmed.send_replace(number);
+                    self.shared.programmed.send_replace(change_number);
                     self.shared.changes.changed().await;
                 }
                 self.shared.activity.send_replace(Activity::Starting);
@@ -167,7 +167,7 @@ impl Enforcement<'_> {
         }
         loop {
             let started = Instant::now();
-            let (changes, number) = shared.changes.take();
+            let (changes, change_number) = shared.changes.take();
             for change in &changes {
                 self.apply(change);
             }
@@ -183,7 +183,7 @@ impl Enforcement<'_> {
             }
             backoff.reset();
             tracing::debug!(changes = changes.len(), took = ?started.elapsed(), "network policies are enforced");
-            shared.programmed.send_replace(number);
+            shared.programmed.send_replace(change_number);
             let pods = self.objects.pods.clone();
             shared.activity.send_if_modified(|activity| {
                 let is_new = matches!(activity, Activity::Starting);
@@ -231,12 +231,12 @@ impl Enforcement<'_> {
             }
             ChangedObject::Node(name) => {
                 let node = objects.nodes.get("", name);
-                let is_own = *name == enforcer.config.node_name;
+                let is_local_node = *name == enforcer.config.node_name;
                 for (plan, options) in &mut self.plans {
                     plan.set_node(name, node.as_deref());
                     let range = node.as_ref().and_then(|n| n.pod_range(plan.family()));
                     // A recreated Node has no range for a moment.
-                    if is_own && range.is_some() && range != options.pod_range {
+                    if is_local_node && range.is_some() && range != options.pod_range {
                         options.pod_range = range;
                         self.table = TableState::Unknown;
                     }
@@ -247,13 +247,13 @@ impl Enforcement<'_> {
 
     /// The addresses of a new pod that the kubelet has passed to `admit_pod`, as long as they are not in the pod's status.
     fn assigned(&self, name: &ObjectName, pod: Option<&PodView>) -> Option<Vec<IpAddr>> {
-        let mut all = self.enforcer.shared.assigned.lock();
+        let mut by_pod = self.enforcer.shared.assigned.lock();
         let set = |ips: &[IpAddr]| ips.iter().copied().collect::<BTreeSet<_>>();
-        let is_known = |ips: &Vec<IpAddr>| pod.is_none_or(|p| set(&p.addresses) == set(ips));
-        if all.get(name).is_some_and(is_known) {
-            all.remove(name);
+        let is_obsolete = |ips: &Vec<IpAddr>| pod.is_none_or(|p| set(&p.addresses) == set(ips));
+        if by_pod.get(name).is_some_and(is_obsolete) {
+            by_pod.remove(name);
         }
-        all.get(name).cloned()
+        by_pod.get(name).cloned()
     }
 
     /// Programs the plan into the kernel.

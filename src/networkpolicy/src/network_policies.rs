@@ -47,17 +47,17 @@ impl NetworkPolicies {
         tasks: &Tasks,
     ) -> NetworkPolicies {
         let shared = Arc::new(Progress::default());
-        let (policies, changed) = (Informer::<PolicyView>::default(), shared.clone());
+        let (policies, handler_state) = (Informer::<PolicyView>::default(), shared.clone());
         policies.add_event_handler(move |e| {
             if !matches!(e, Event::Updated { old, new } if old.spec == new.spec) {
                 let metadata = &e.object().metadata;
                 let name = ObjectName::new(&metadata.namespace, &metadata.name);
-                changed.changes.add(ChangedObject::Policy(name));
+                handler_state.changes.add(ChangedObject::Policy(name));
             }
         });
         policies.run(tasks, api, resource(), Selection::default());
         let (group, api, nft) = (tasks.clone(), api.clone(), nft.clone());
-        let enforced = shared.clone();
+        let enforcer_state = shared.clone();
         tasks.spawn_restarting("network-policies", move || {
             let enforcer = Enforcer {
                 config: config.clone(),
@@ -65,7 +65,7 @@ impl NetworkPolicies {
                 nft: nft.clone(),
                 tasks: group.clone(),
                 policies: policies.clone(),
-                shared: enforced.clone(),
+                shared: enforcer_state.clone(),
             };
             let token = group.token().clone();
             async move {
@@ -101,15 +101,15 @@ impl NetworkPolicies {
         let mut programmed = shared.programmed.subscribe();
         loop {
             // The senders live as long as `self`, so that waiting cannot fail.
-            let now = activity
+            let started = activity
                 .wait_for(|a| !matches!(a, Activity::Starting))
                 .await;
-            let pods = match now.map(|a| a.clone()) {
+            let pods = match started.map(|a| a.clone()) {
                 Ok(Activity::Enforcing(pods)) => pods,
                 _ => return,
             };
             let is_current = |p: Arc<PodView>| p.metadata.uid == uid;
-            let in_force = async {
+            let enforced = async {
                 while !pods
                     .get(&name.namespace, &name.name)
                     .is_some_and(is_current)
@@ -118,11 +118,11 @@ impl NetworkPolicies {
                 }
                 let assigned = addresses.to_vec();
                 shared.assigned.lock().insert(name.clone(), assigned);
-                let number = shared.changes.add(ChangedObject::Pod(name.clone()));
-                let _ = programmed.wait_for(|done| *done >= number).await;
+                let change_number = shared.changes.add(ChangedObject::Pod(name.clone()));
+                let _ = programmed.wait_for(|done| *done >= change_number).await;
             };
             tokio::select! {
-                () = in_force => return,
+                () = enforced => return,
                 // The last policy was deleted, or the enforcer starts again.
                 _ = activity.changed() => {}
             }
@@ -135,9 +135,9 @@ impl NetworkPolicies {
         let _ = activity
             .wait_for(|a| !matches!(a, Activity::Starting))
             .await;
-        let number = self.0.changes.last();
+        let change_number = self.0.changes.last();
         let mut programmed = self.0.programmed.subscribe();
-        let _ = programmed.wait_for(|done| *done >= number).await;
+        let _ = programmed.wait_for(|done| *done >= change_number).await;
     }
 }
 

@@ -323,9 +323,9 @@ fn chain_spec<'a>(
 ) -> Option<Arc<ChainSpec>> {
     let (mut rules, mut names) = (MergedRules::default(), Vec::new());
     for (name, policy) in policies {
-        if let Some(more) = policy.rules(direction) {
+        if let Some(policy_rules) = policy.rules(direction) {
             names.push(name);
-            more.iter().for_each(|rule| rules.add(rule));
+            policy_rules.iter().for_each(|rule| rules.add(rule));
         }
     }
     if names.is_empty() || rules.allow_all() {

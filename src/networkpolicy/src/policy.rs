@@ -56,20 +56,20 @@ pub(crate) struct Policy {
 
 impl Policy {
     pub(crate) fn new(family: IpFamily, namespace: &str, spec: &PolicySpec) -> Policy {
-        let has = |name: &str, default: bool| match &*spec.policy_types {
+        let has_type = |name: &str, default: bool| match &*spec.policy_types {
             [] => default,
             types => types.iter().any(|t| t == name),
         };
-        let rules = |all: &[RuleView]| {
-            all.iter()
+        let rules = |views: &[RuleView]| {
+            views.iter()
                 .map(|r| Rule::new(family, namespace, r))
                 .collect()
         };
         Policy {
             // An invalid selector selects all pods, so that the namespace is not left unprotected.
             pods: selector(&spec.pod_selector).unwrap_or_default(),
-            egress: has("Egress", !spec.egress.is_empty()).then(|| rules(&spec.egress)),
-            ingress: has("Ingress", true).then(|| rules(&spec.ingress)),
+            egress: has_type("Egress", !spec.egress.is_empty()).then(|| rules(&spec.egress)),
+            ingress: has_type("Ingress", true).then(|| rules(&spec.ingress)),
         }
     }
 
@@ -171,9 +171,9 @@ fn block(family: IpFamily, ip_block: &IpBlock) -> Ranges {
         Some((ip::number(net.network()), ip::number(net.broadcast())))
     };
     let except: Option<Ranges> = ip_block.except.iter().map(numbers).collect();
-    let whole: Ranges = numbers(&ip_block.cidr).into_iter().collect();
+    let cidr: Ranges = numbers(&ip_block.cidr).into_iter().collect();
     except
-        .map(|except| whole.without(&except))
+        .map(|except| cidr.without(&except))
         .unwrap_or_default()
 }
 
@@ -197,13 +197,13 @@ impl PodPeer {
     /// `None` if a selector is invalid.
     fn new(namespace: &str, view: &PeerView) -> Option<PodPeer> {
         let selectors = (&view.namespace_selector, &view.pod_selector);
-        let own = view.namespace_selector.is_none().then_some(namespace);
+        let policy_namespace = view.namespace_selector.is_none().then_some(namespace);
         let namespaces = match &view.namespace_selector {
             Some(s) => NamespaceMatch::Labels(selector(s)?),
             None => NamespaceMatch::Own(namespace.to_owned()),
         };
         Some(PodPeer {
-            key: serde_json::to_string(&(own, selectors)).expect("labels are text"),
+            key: serde_json::to_string(&(policy_namespace, selectors)).expect("labels are text"),
             namespaces,
             pods: match &view.pod_selector {
                 Some(s) => selector(s)?,
@@ -272,8 +272,8 @@ impl MergedRules {
     /// through the tunnel between nodes.
     pub(crate) fn add_nodes(&mut self, nodes: &BTreeMap<String, NodeAddresses>) {
         for peers in self.0.values_mut().flatten() {
-            let has = |address: &IpAddr| peers.blocks.contains(ip::number(*address));
-            let in_blocks = nodes.values().filter(|n| n.addresses.iter().any(has));
+            let is_in_block = |address: &IpAddr| peers.blocks.contains(ip::number(*address));
+            let in_blocks = nodes.values().filter(|n| n.addresses.iter().any(is_in_block));
             let in_network = in_blocks.map(|n| ip::number(n.in_pod_network));
             let numbers: Ranges = in_network.map(|n| (n, n)).collect();
             peers.blocks.extend(&numbers);

@@ -36,7 +36,7 @@ pub(crate) enum Activity {
 pub(crate) struct Progress {
     pub(crate) changes: ChangeTracker<ChangedObject>,
     pub(crate) activity: watch::Sender<Activity>,
-    /// The number of the last change that has been programmed.
+    /// The number of the last change that has been programmed. `changes` numbers them in the order in which they are added.
     pub(crate) programmed: watch::Sender<u64>,
     /// The addresses of new pods that are not in their status yet.
     pub(crate) assigned: Mutex<HashMap<ObjectName, Vec<IpAddr>>>,

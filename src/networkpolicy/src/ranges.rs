@@ -51,15 +51,15 @@ impl Ranges {
                 next_hole += 1;
             }
             // The last of these holes can reach into the next range.
-            let mut rest = true;
+            let mut has_remainder = true;
             for hole in holes.0[next_hole..].iter().take_while(|h| h.0 <= last) {
                 if hole.0 > first {
                     out.push((first, hole.0 - 1));
                 }
-                rest = hole.1 < last;
+                has_remainder = hole.1 < last;
                 first = hole.1.saturating_add(1);
             }
-            if rest {
+            if has_remainder {
                 out.push((first, last));
             }
         }

@@ -38,8 +38,8 @@ pub fn set_kernel_arguments(arguments: &[String]) -> io::Result<bool> {
         Some(entries) => entries.set_kernel_arguments(arguments),
         None => {
             let command_line = fs::read_to_string("/proc/cmdline")?;
-            let has = |wanted: &String| command_line.split_whitespace().any(|a| a == wanted);
-            if !arguments.iter().all(has) {
+            let is_passed = |wanted: &String| command_line.split_whitespace().any(|a| a == wanted);
+            if !arguments.iter().all(is_passed) {
                 tracing::warn!(
                     arguments = arguments.join(" "),
                     "this machine does not boot from its own disk: pass these kernel arguments in its boot configuration"
@@ -172,7 +172,8 @@ impl BootEntries {
 
     /// Writes an entry atomically, for the case of a power failure.
     fn write(&self, file: &str, entry: &BootEntry) -> io::Result<()> {
-        let written = kontiki_pki::files::write(&self.entry(file), &entry.text(file), false);
+        let is_secret = false;
+        let written = kontiki_pki::files::write(&self.entry(file), &entry.text(file), is_secret);
         written.map_err(io::Error::other)
     }
 }

@@ -15,7 +15,7 @@ const SYNC_INTERVAL: Duration = Duration::from_secs(600);
 /// Smaller offsets are not corrected: every correction is a jump.
 const OFFSET_MIN: Duration = Duration::from_millis(50);
 
-/// The difference between the server's clock and this one.
+/// How far the server's clock is ahead of this one, or behind it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Offset {
     Ahead(Duration),
@@ -73,11 +73,11 @@ fn correct(offset: Offset, server: &str) {
         Offset::Behind(d) if d >= OFFSET_MIN => now.checked_sub(d),
         _ => return,
     };
-    let since = corrected.and_then(|t| t.duration_since(UNIX_EPOCH).ok());
-    let Some(since) = since else { return };
+    let since_epoch = corrected.and_then(|t| t.duration_since(UNIX_EPOCH).ok());
+    let Some(since_epoch) = since_epoch else { return };
     let time = Timespec {
-        tv_sec: since.as_secs().try_into().unwrap_or(i64::MAX),
-        tv_nsec: since.subsec_nanos().into(),
+        tv_sec: since_epoch.as_secs().try_into().unwrap_or(i64::MAX),
+        tv_nsec: since_epoch.subsec_nanos().into(),
     };
     match clock_settime(ClockId::Realtime, time) {
         Ok(()) => tracing::info!(server, off, "corrected the clock"),

@@ -23,8 +23,8 @@ pub struct FileError {
 /// # Errors
 /// A file cannot be written, or the directory cannot be cleared.
 pub fn write(launch: &LaunchSpec, root: &Path) -> Result<(), FileError> {
-    let below = |path: &Path| root.join(path.strip_prefix("/").unwrap_or(path));
-    let cleared = below(&launch.dir_to_clear);
+    let under_root = |path: &Path| root.join(path.strip_prefix("/").unwrap_or(path));
+    let cleared = under_root(&launch.dir_to_clear);
     match fs::remove_dir_all(&cleared) {
         Err(source) if source.kind() != io::ErrorKind::NotFound => {
             return Err(FileError {
@@ -35,7 +35,7 @@ pub fn write(launch: &LaunchSpec, root: &Path) -> Result<(), FileError> {
         _ => {}
     }
     for file in &launch.files {
-        let path = below(&file.path);
+        let path = under_root(&file.path);
         if !(file.keep_existing && path.exists()) {
             write_atomically(&path, file.content.expose().as_bytes(), file.mode)
                 .map_err(|source| FileError { path, source })?;

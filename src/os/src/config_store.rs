@@ -42,7 +42,8 @@ impl ConfigStore {
             path: self.dir.display().to_string(),
             source,
         })?;
-        secrets::write(path, text, true)
+        let is_secret = true;
+        secrets::write(path, text, is_secret)
     }
 
     /// Chooses between the source's config and a config that an administrator has applied: the applied config stays in use until the

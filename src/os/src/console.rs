@@ -36,12 +36,12 @@ pub struct MachineStatus {
 impl fmt::Display for MachineStatus {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let addresses: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
-        let known = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
+        let or_dash = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
         writeln!(f, "Kontiki {}", self.version)?;
-        writeln!(f, "  name     {}", known(&self.name))?;
-        writeln!(f, "  address  {}", known(&addresses.join(", ")))?;
-        writeln!(f, "  role     {}", known(&self.role))?;
-        writeln!(f, "  health   {}", known(&self.health))?;
+        writeln!(f, "  name     {}", or_dash(&self.name))?;
+        writeln!(f, "  address  {}", or_dash(&addresses.join(", ")))?;
+        writeln!(f, "  role     {}", or_dash(&self.role))?;
+        writeln!(f, "  health   {}", or_dash(&self.health))?;
         if let Some(error) = &self.error {
             writeln!(f, "  error    {error}")?;
         }

@@ -43,7 +43,8 @@ fn machine_id(file: &Path) -> io::Result<String> {
         return Ok(text);
     }
     let text = format!("{:0MACHINE_ID_DIGITS$x}\n", rand::random::<u128>());
-    kontiki_pki::files::write(file, &text, false).map_err(io::Error::other)?;
+    let is_secret = false;
+    kontiki_pki::files::write(file, &text, is_secret).map_err(io::Error::other)?;
     Ok(text)
 }
 

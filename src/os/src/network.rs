@@ -214,8 +214,8 @@ impl LinkManager {
                 .await?;
         }
         let addresses = wanted.addresses.clone();
-        self.status.send_modify(|all| {
-            all.entry(self.link.clone()).or_default().addresses = addresses;
+        self.status.send_modify(|statuses| {
+            statuses.entry(self.link.clone()).or_default().addresses = addresses;
         });
         Ok(())
     }

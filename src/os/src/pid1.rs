@@ -119,20 +119,20 @@ pub fn run(worker: &[&str]) -> io::Result<Infallible> {
 }
 
 fn mount_and_configure() -> io::Result<()> {
-    for (kind, at, options) in MOUNTS {
-        if !Path::new(at).exists() && Path::new(at).starts_with("/dev") {
-            std::fs::create_dir(at)?;
+    for (kind, mount_point, options) in MOUNTS {
+        if !Path::new(mount_point).exists() && Path::new(mount_point).starts_with("/dev") {
+            std::fs::create_dir(mount_point)?;
         }
         let flags = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
         // Programs run from below `/run` and `/tmp`, and `/dev/pts` contains devices.
-        let flags = match at {
+        let flags = match mount_point {
             "/run" | "/tmp" => MountFlags::NOSUID | MountFlags::NODEV,
             "/dev/pts" => MountFlags::NOSUID | MountFlags::NOEXEC,
             _ => flags,
         };
-        match mount(kind, at, kind, flags, options) {
-            Err(e) if !OPTIONAL_MOUNTS.contains(&at) => {
-                return Err(io::Error::other(format!("cannot mount {at}: {e}")));
+        match mount(kind, mount_point, kind, flags, options) {
+            Err(e) if !OPTIONAL_MOUNTS.contains(&mount_point) => {
+                return Err(io::Error::other(format!("cannot mount {mount_point}: {e}")));
             }
             _ => {}
         }
@@ -214,9 +214,9 @@ fn shut_down(action: PowerAction) -> io::Result<Infallible> {
         }
     }
     rustix::fs::sync();
-    for at in ["/etc/kontiki", "/var"] {
+    for dir in ["/etc/kontiki", "/var"] {
         for mount in KernelMounts
-            .mount_points_under(Path::new(at))
+            .mount_points_under(Path::new(dir))
             .unwrap_or_default()
         {
             if let Err(e) = KernelMounts.unmount(&mount) {

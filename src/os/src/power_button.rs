@@ -48,8 +48,8 @@ async fn pressed_on_device(device: &Path) -> std::io::Result<()> {
 }
 
 fn is_power_button_press(event: &[u8; EVENT_BYTES]) -> bool {
-    let number = |at: usize| u16::from_ne_bytes([event[at], event[at + 1]]);
-    // The value is zero for a release.
+    let number = |offset: usize| u16::from_ne_bytes([event[offset], event[offset + 1]]);
+    // Type, code and value are at the offsets 16, 18 and 20. The value is zero for a release.
     number(16) == EV_KEY && number(18) == KEY_POWER && number(20) != 0
 }
 

@@ -158,7 +158,7 @@ async fn mount_disk(wanted: Option<&str>, root: &Path) -> Result<(), StateDiskEr
     if partitions::grow(&device)? {
         tracing::info!(partition = %device.display(), "extended the state partition to the end of its disk");
     }
-    let read = |source| StateDiskError::Read {
+    let read_error = |source| StateDiskError::Read {
         device: device.clone(),
         source,
     };
@@ -166,7 +166,7 @@ async fn mount_disk(wanted: Option<&str>, root: &Path) -> Result<(), StateDiskEr
         device: device.clone(),
         source,
     };
-    let (content, size_bytes) = inspect(&device).map_err(read)?;
+    let (content, size_bytes) = inspect(&device).map_err(read_error)?;
     let path = device.to_string_lossy();
     match content {
         DiskContent::Empty if size_bytes < SIZE_BYTES_MIN => {
@@ -193,8 +193,8 @@ async fn mount_disk(wanted: Option<&str>, root: &Path) -> Result<(), StateDiskEr
         device: device.clone(),
         source: e.into(),
     })?;
-    if let DiskContent::Ext4 { size_bytes: used } = content
-        && used + (SIZE_BYTES_MIN >> 4) < size_bytes
+    if let DiskContent::Ext4 { size_bytes: file_system_bytes } = content
+        && file_system_bytes + (SIZE_BYTES_MIN >> 4) < size_bytes
     {
         tracing::info!(disk = %path, "the state disk has grown: extending its file system");
         // The node also works with the old size.
@@ -258,17 +258,17 @@ fn classify(start: &[u8]) -> DiskContent {
     const BLOCKS: usize = SUPERBLOCK + 4;
     const BLOCK_SIZE: usize = SUPERBLOCK + 24;
     const MAGIC: usize = SUPERBLOCK + 56;
-    let number = |at: usize| {
-        let bytes = start.get(at..at + 4)?;
+    let number = |offset: usize| {
+        let bytes = start.get(offset..offset + 4)?;
         Some(u32::from_le_bytes(bytes.try_into().ok()?))
     };
     if start.iter().all(|b| *b == 0) {
         return DiskContent::Empty;
     }
     match (number(MAGIC), number(BLOCKS), number(BLOCK_SIZE)) {
-        (Some(magic), Some(blocks), Some(size @ 0..=6)) if magic & 0xffff == 0xef53 => {
+        (Some(magic), Some(blocks), Some(log_block_size @ 0..=6)) if magic & 0xffff == 0xef53 => {
             DiskContent::Ext4 {
-                size_bytes: u64::from(blocks) << (10 + size),
+                size_bytes: u64::from(blocks) << (10 + log_block_size),
             }
         }
         _ => DiskContent::Foreign,

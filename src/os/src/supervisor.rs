@@ -96,14 +96,14 @@ pub async fn supervise(
 ) {
     let mut backoff = Backoff::new(RESTART_DELAY_INITIAL, RESTART_DELAY_MAX);
     while !token.is_cancelled() {
-        let since = Instant::now();
+        let started_at = Instant::now();
         match run(command(), log, token).await {
             Ok(_) if token.is_cancelled() => return,
             // The last line is usually the error with which the program exited.
             Ok(status) => on_exit(log.tail(1).pop().unwrap_or_else(|| status.to_string())),
             Err(e) => on_exit(format!("cannot run the program: {e}")),
         }
-        if since.elapsed() > BACKOFF_RESET_AFTER {
+        if started_at.elapsed() > BACKOFF_RESET_AFTER {
             backoff.reset();
         }
         tokio::select! {

@@ -335,8 +335,8 @@ pub struct SubjectAltNames {
 impl SubjectAltNames {
     fn of(certificate: &X509Certificate<'_>) -> SubjectAltNames {
         let mut request = csr::Pkcs10Request::default();
-        let all = certificate.subject_alternative_name().ok().flatten();
-        for name in all.iter().flat_map(|a| &a.value.general_names) {
+        let extension = certificate.subject_alternative_name().ok().flatten();
+        for name in extension.iter().flat_map(|a| &a.value.general_names) {
             request.add_name(name);
         }
         SubjectAltNames {
@@ -373,13 +373,13 @@ fn certificate_params(
     let mut params = CertificateParams::default();
     params.distinguished_name = name;
     let now = jiff::Timestamp::now().as_second();
-    let at = |seconds: i64| {
+    let time_at = |seconds: i64| {
         let t = std::time::UNIX_EPOCH
             + std::time::Duration::from_secs(u64::try_from(seconds).unwrap_or(0));
         t.into()
     };
-    params.not_before = at(now - BACKDATE_SECONDS);
-    params.not_after = at(now + days * 24 * 3600);
+    params.not_before = time_at(now - BACKDATE_SECONDS);
+    params.not_after = time_at(now + days * 24 * 3600);
     params
 }
 

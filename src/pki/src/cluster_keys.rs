@@ -163,8 +163,8 @@ impl ClusterKeys {
     pub fn load_or_create(dir: &Path) -> Result<ClusterKeys, Error> {
         complete_install(dir)?;
         let (mut keys, missing) = ClusterKeys::read(dir)?;
-        for (one, other) in [("ca.crt", "ca.key"), ("peer-ca.crt", "peer-ca.key")] {
-            for (present, absent) in [(one, other), (other, one)] {
+        for (cert, key) in [("ca.crt", "ca.key"), ("peer-ca.crt", "peer-ca.key")] {
+            for (present, absent) in [(cert, key), (key, cert)] {
                 if !missing.contains(&present) && missing.contains(&absent) {
                     return Err(Error::IncompletePair {
                         present: dir.join(present).display().to_string(),

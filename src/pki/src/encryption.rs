@@ -76,8 +76,8 @@ pub struct EncryptionKey {
 impl fmt::Debug for EncryptionKey {
     /// Omits the key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut shown = f.debug_struct("EncryptionKey");
-        shown.field("id", &self.id).finish_non_exhaustive()
+        let mut out = f.debug_struct("EncryptionKey");
+        out.field("id", &self.id).finish_non_exhaustive()
     }
 }
 
@@ -188,10 +188,10 @@ impl EncryptionKey {
         let (nonce, content) = encrypted.split_at_checked(NONCE_LEN).ok_or(DecryptError)?;
         let nonce = Nonce::try_assume_unique_for_key(nonce).map_err(|_| DecryptError)?;
         let mut content = content.to_vec();
-        let plain = self
+        let plaintext = self
             .cipher
             .open_in_place(nonce, Aad::from(purpose), &mut content);
-        let bytes = plain.map_err(|_| DecryptError)?.len();
+        let bytes = plaintext.map_err(|_| DecryptError)?.len();
         content.truncate(bytes);
         Ok(content)
     }
@@ -248,7 +248,8 @@ pub fn add_to_file(path: &Path, keys: &[EncryptionKey]) -> Result<bool, Error> {
     for key in &all {
         text += &format!("{FORMAT} {} {}\n", key.id, BASE64.encode(key.bytes));
     }
-    files::write(path, &text, true)?;
+    let is_secret = true;
+    files::write(path, &text, is_secret)?;
     Ok(true)
 }
 

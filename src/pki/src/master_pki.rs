@@ -101,6 +101,7 @@ impl Pki {
             }
         }
         let identity = ca.issue(profile)?;
+        // The last argument makes a file readable only by its owner.
         files::write(&key_path, &identity.key_pem, true)?;
         files::write(&cert_path, &identity.cert_pem, false)?;
         files::write(&profile_path, &expected, false)?;

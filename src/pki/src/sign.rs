@@ -85,14 +85,14 @@ impl Ca {
             what: "certificate signing request",
             why,
         };
-        let end = Validity::of(self.cert_pem())?.not_after;
-        if end <= policy.not_before {
+        let ca_not_after = Validity::of(self.cert_pem())?.not_after;
+        if ca_not_after <= policy.not_before {
             return Err(Error::Parse {
                 what: "CA",
-                why: format!("it expired at {end}"),
+                why: format!("it expired at {ca_not_after}"),
             });
         }
-        let mut params = self.template(policy, end)?;
+        let mut params = self.template(policy, ca_not_after)?;
         params.subject_alt_names = names(&request).map_err(issue)?;
         let template = params
             .signed_by(self.issuer().key(), self.issuer())
@@ -112,7 +112,7 @@ impl Ca {
     }
 
     /// The certificate without subject and key.
-    fn template(&self, policy: &SigningPolicy, end: Timestamp) -> Result<CertificateParams, Error> {
+    fn template(&self, policy: &SigningPolicy, ca_not_after: Timestamp) -> Result<CertificateParams, Error> {
         let mut serial = [0; SERIAL_BYTES];
         SystemRandom::new()
             .fill(&mut serial)
@@ -120,7 +120,7 @@ impl Ca {
         let mut params = CertificateParams::default();
         params.serial_number = Some(SerialNumber::from_slice(&serial));
         params.not_before = std::time::SystemTime::from(policy.not_before).into();
-        params.not_after = std::time::SystemTime::from(policy.not_after.min(end)).into();
+        params.not_after = std::time::SystemTime::from(policy.not_after.min(ca_not_after)).into();
         params.use_authority_key_identifier_extension = true;
         for usage in &policy.usages {
             match usage {

@@ -41,7 +41,7 @@ pub trait Backend: Send + Sync + 'static {
     /// The name for metrics and logs.
     fn name(&self) -> &'static str;
 
-    /// Whether the backend supports this scheduler. If not, it uses its default.
+    /// Whether the backend supports this scheduler, the algorithm that picks an endpoint for a connection. If not, it uses its default.
     fn supports(&self, scheduler: Scheduler) -> bool;
 
     /// Programs the rules that reject packets to unknown Services. Services that are programmed already are kept.

@@ -45,7 +45,7 @@ pub(crate) struct ElementStore {
 }
 
 impl ElementStore {
-    /// Adds, replaces or (with `None`) removes an element.
+    /// Adds, replaces or (with `None`) removes an element. `Some(None)` is an element of a set, `Some(Some(chain))` one of a map.
     pub(crate) fn put(&mut self, set: &Arc<str>, key: ElementKey, value: Option<Target>) {
         let elements = self.sets.entry(set.clone()).or_default();
         if elements.get(&key) == value.as_ref() {

@@ -41,8 +41,8 @@ pub(super) fn pods_map(direction: Direction) -> &'static str {
 /// A comment for a declaration, without characters that have a meaning in nft; empty without text.
 pub(super) fn comment(text: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || " -_./:=!(),".contains(c);
-    let plain = text.chars().map(|c| if is_plain(c) { c } else { '_' });
-    let short: String = plain.take(COMMENT_BYTES_MAX).collect();
+    let sanitized = text.chars().map(|c| if is_plain(c) { c } else { '_' });
+    let short: String = sanitized.take(COMMENT_BYTES_MAX).collect();
     if short.is_empty() {
         return short;
     }
@@ -83,7 +83,7 @@ pub(super) fn base_table_commands(family: IpFamily, options: &TableOptions) -> S
     let pair = format!("{HAIRPIN_SET} {{ type {address} . {address}; }}");
     command("add", "set", &pair);
     for direction in Direction::BOTH {
-        let (name, (own, _)) = (direction.name(), sides(direction));
+        let (name, (pod_field, _)) = (direction.name(), sides(direction));
         let pods = pods_map(direction);
         command(
             "add",
@@ -120,13 +120,13 @@ pub(super) fn base_table_commands(family: IpFamily, options: &TableOptions) -> S
         for rule in rules {
             command("add", "rule", &format!("{drop} {rule}"));
         }
-        command("add", "rule", &format!("{check} {ip} {own} vmap @{pods}"));
+        command("add", "rule", &format!("{check} {ip} {pod_field} vmap @{pods}"));
         if let Some(range) = options.pod_range {
             // The node has addresses in the range, too.
             command(
                 "add",
                 "rule",
-                &format!("{check} {ip} {own} {range} fib {own} type != local goto {drop}"),
+                &format!("{check} {ip} {pod_field} {range} fib {pod_field} type != local goto {drop}"),
             );
         }
         if (family, direction) == (IpFamily::V4, Direction::Ingress) {
@@ -185,7 +185,7 @@ pub(super) fn chain_rules(
     port_set: impl Fn(&(Protocol, String)) -> Arc<str>,
 ) -> Vec<String> {
     let (ip, name) = (nft::family_name(family), spec.direction.name());
-    let (_, other) = sides(spec.direction);
+    let (_, peer_field) = sides(spec.direction);
     let mut out = Vec::new();
     for (ports, peers) in &spec.rules.0 {
         let peers: Vec<String> = match peers {
@@ -195,7 +195,7 @@ pub(super) fn chain_rules(
                 let blocks = peers.blocks.text(|n| family.address(n).to_string());
                 let blocks = (!blocks.is_empty()).then(|| format!("{{ {} }}", blocks.join(", ")));
                 let both = pods.into_iter().chain(blocks);
-                both.map(|set| format!("{ip} {other} {set} ")).collect()
+                both.map(|set| format!("{ip} {peer_field} {set} ")).collect()
             }
         };
         let ports = match ports {

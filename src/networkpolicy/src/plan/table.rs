@@ -83,7 +83,7 @@ impl TableChanges {
     }
 }
 
-/// The part of the table that depends on policies.
+/// The part of the table that depends on policies. `elements.put` adds an element to a set with `Some(None)`, and removes it with `None`.
 #[derive(Debug, Default)]
 pub(crate) struct PolicyTable {
     pub(crate) family: IpFamily,
@@ -100,9 +100,9 @@ pub(crate) struct PolicyTable {
 }
 
 impl PolicyTable {
-    fn new_name(&mut self, what: &str) -> Arc<str> {
+    fn new_name(&mut self, prefix: &str) -> Arc<str> {
         self.next_number += 1;
-        let name: Arc<str> = format!("{what}-{}", self.next_number).into();
+        let name: Arc<str> = format!("{prefix}-{}", self.next_number).into();
         self.new.insert(name.clone());
         name
     }
@@ -294,15 +294,15 @@ impl PolicyTable {
 
 /// Decrements a reference count. At zero, removes the object and returns its name.
 fn release<K: Ord + std::borrow::Borrow<Q>, Q: Ord + ?Sized>(
-    all: &mut BTreeMap<K, SharedTableObject>,
+    objects: &mut BTreeMap<K, SharedTableObject>,
     key: &Q,
 ) -> Option<Arc<str>> {
-    let shared = all.get_mut(key)?;
+    let shared = objects.get_mut(key)?;
     shared.users -= 1;
     if shared.users > 0 {
         return None;
     }
-    all.remove(key).map(|s| s.name)
+    objects.remove(key).map(|s| s.name)
 }
 
 /// The ports of a pod with this protocol and name.

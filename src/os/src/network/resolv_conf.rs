@@ -38,9 +38,9 @@ pub(super) fn maintain(
 
 fn render(config: &NetworkConfig, links: &LinkStatuses) -> String {
     let mut seen = BTreeSet::new();
-    let all = links.values().flat_map(|g| &g.dns);
+    let dhcp_servers = links.values().flat_map(|g| &g.dns);
     let servers: Vec<&IpAddr> = if config.nameservers.is_empty() {
-        all.filter(|a| seen.insert(**a)).collect()
+        dhcp_servers.filter(|a| seen.insert(**a)).collect()
     } else {
         config.nameservers.iter().collect()
     };

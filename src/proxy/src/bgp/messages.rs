@@ -79,10 +79,10 @@ pub(super) fn negotiate(
     next_hop: IpAddr,
     open: &OpenMessage,
 ) -> Result<SessionTerms, NotificationMessage> {
-    let has = |matches: fn(&Capability) -> bool| open.capabilities.iter().any(matches);
+    let has_capability = |matches: fn(&Capability) -> bool| open.capabilities.iter().any(matches);
     // A router that names no family has IPv4.
     let has_family = open.capabilities.contains(&unicast(next_hop.family()))
-        || (next_hop.is_ipv4() && !has(|c| matches!(c, Capability::MultiProtocol { .. })));
+        || (next_hop.is_ipv4() && !has_capability(|c| matches!(c, Capability::MultiProtocol { .. })));
     let is_internal = peer.asn == local.asn;
     let subcode = if open.version != VERSION {
         open_subcode::UNSUPPORTED_VERSION
@@ -94,7 +94,7 @@ pub(super) fn negotiate(
         open_subcode::BAD_BGP_IDENTIFIER
     } else if matches!(open.hold_time, 1 | 2) {
         open_subcode::UNACCEPTABLE_HOLD_TIME
-    } else if !has_family || !has(|c| matches!(c, Capability::FourOctetAs { .. })) {
+    } else if !has_family || !has_capability(|c| matches!(c, Capability::FourOctetAs { .. })) {
         open_subcode::UNSUPPORTED_CAPABILITY
     } else {
         let seconds = open.hold_time.min(HOLD_TIME_SECONDS);
