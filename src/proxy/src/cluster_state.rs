@@ -78,11 +78,11 @@ impl ClusterState {
             .nodes
             .add_event_handler(move |e| node_changed(&recorder, &services, e));
         let all = Selection::default;
-        let own_node = Selection {
+        let local_node = Selection {
             field_selector: format!("metadata.name={}", config.node_name),
             ..all()
         };
-        state.nodes.run(tasks, api, known::nodes(), own_node);
+        state.nodes.run(tasks, api, known::nodes(), local_node);
         state.services.run(tasks, api, known::services(), all());
         let slices = known::endpointslices();
         state.slices.run(tasks, api, slices, all());
@@ -134,6 +134,7 @@ fn node_changed(
         )
     };
     let before = match event {
+        // Without a Node there was no zone and no exclusion.
         Event::Added(_) => (None, false),
         Event::Updated { old, .. } => topology(old),
         Event::Deleted(_) => return,

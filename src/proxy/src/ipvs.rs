@@ -114,10 +114,10 @@ impl IpvsBackend {
         for (key, desired) in services {
             let update = table::update(key, desired.as_ref(), current.get(&key));
             let ServiceUpdate {
-                commands: c,
+                commands: service_commands,
                 is_draining,
             } = update;
-            commands.extend(c);
+            commands.extend(service_commands);
             if is_draining {
                 self.draining.insert(key, desired);
             } else {
@@ -156,11 +156,11 @@ impl IpvsBackend {
             let service = self.ipvs.service(&key).await.map_err(failed(ACTION))?;
             if let Some(entry) = service {
                 let destinations = self.ipvs.destinations(&key).await;
-                let one = CurrentService {
+                let current_service = CurrentService {
                     service: entry.service,
                     destinations: destinations.map_err(failed(ACTION))?,
                 };
-                current.insert(key, one);
+                current.insert(key, current_service);
             }
         }
         Ok(current)
@@ -201,9 +201,9 @@ impl Backend for IpvsBackend {
         plan: &ProxyPlan,
         load_balancer_ips: &BTreeSet<IpAddr>,
     ) -> Result<(), BackendError> {
-        let all = self.ipvs.table().await;
-        let all = all.map_err(failed("read the services of IPVS"))?;
-        let cluster_services = all
+        let virtual_services = self.ipvs.table().await;
+        let virtual_services = virtual_services.map_err(failed("read the services of IPVS"))?;
+        let cluster_services = virtual_services
             .into_iter()
             .filter(|(entry, _)| is_cluster_service(&entry.service.key, self.service_cidr));
         let current: HashMap<ServiceKey, CurrentService> = cluster_services
@@ -281,8 +281,8 @@ pub(crate) async fn cleanup(service_cidr: IpNet) -> Result<(), BackendError> {
     }
     const ACTION: &str = "remove the services of IPVS";
     let ipvs = Ipvs::connect().await.map_err(failed(ACTION))?;
-    let all = ipvs.services().await.map_err(failed(ACTION))?;
-    let keys = all.iter().map(|entry| entry.service.key);
+    let virtual_services = ipvs.services().await.map_err(failed(ACTION))?;
+    let keys = virtual_services.iter().map(|entry| entry.service.key);
     let cluster_services = keys.filter(|key| is_cluster_service(key, service_cidr));
     let commands: Vec<Command> = cluster_services.map(Command::RemoveService).collect();
     let result = ipvs.run_all(&commands).await;

@@ -33,6 +33,7 @@ pub(crate) struct ProxyMetrics {
     queued: Gauge,
     synced: Gauge,
     no_local_endpoints: Family<[(&'static str, &'static str); 2], Gauge>,
+    /// The responses of `/healthz` and of `/livez`.
     health_responses: [Family<[(&'static str, String); 1], Counter>; 2],
     backend: Family<Labels, Gauge>,
 }

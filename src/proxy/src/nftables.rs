@@ -181,6 +181,7 @@ impl NftablesBackend {
         for (frontend, change) in changes {
             let mut old_and_new = [Elements::default(), Elements::default()];
             let mut affinity = [AffinityRules::default(), AffinityRules::default()];
+            // The old route is removed, and the new one is added.
             let routes = [(&change.old, false), (&change.new, true)];
             for (i, (route, is_added)) in routes.into_iter().enumerate() {
                 let Some(route) = route else { continue };
@@ -222,12 +223,12 @@ impl NftablesBackend {
     ) {
         let missing: Vec<EndpointChain> = self.endpoint_chains.keys().copied().collect();
         let missing = missing.into_iter().filter(|c| !existing.contains(c));
-        let mut are_added = false;
+        let mut has_added_chains = false;
         for endpoint_chain in missing {
-            are_added = true;
+            has_added_chains = true;
             add_endpoint_chain(&self.config, endpoint_chain, &mut update.before);
         }
-        if are_added {
+        if has_added_chains {
             let unused = self.endpoint_chains.iter().filter(|(_, n)| **n == 0);
             for (endpoint_chain, _) in unused {
                 update
@@ -273,26 +274,26 @@ impl NftablesBackend {
 
         self.endpoint_chains.clear();
         self.local_endpoints.clear();
-        let mut all = Vec::new();
+        let mut all_elements = Vec::new();
         let mut affinity = AffinityRules::default();
         for (frontend, route) in plan.routes() {
             let elements = elements::elements(&self.config, frontend, route);
             self.count(&elements, route, true);
-            all.extend(elements.all);
+            all_elements.extend(elements.all);
             let rules = affinity::rules(&self.config, frontend, route);
             affinity.chains.extend(rules.chains);
             affinity.sets.extend(rules.sets);
         }
-        all.extend(self.local_endpoints.keys().copied().map(hairpin));
-        all.extend(self.load_balancer_ips.iter().copied().map(load_balancer_ip));
-        all.sort_unstable();
+        all_elements.extend(self.local_endpoints.keys().copied().map(hairpin));
+        all_elements.extend(self.load_balancer_ips.iter().copied().map(load_balancer_ip));
+        all_elements.sort_unstable();
         let mut names: BTreeSet<String> = affinity.chains.keys().cloned().collect();
         for endpoint_chain in self.endpoint_chains.keys() {
             names.insert(endpoint_chain.to_string());
             add_endpoint_chain(&self.config, *endpoint_chain, &mut out);
         }
         add_affinity(&affinity, &mut out);
-        out.elements(&all);
+        out.elements(&all_elements);
 
         for name in old_chains.iter().filter(|n| !names.contains(**n)) {
             out.command("delete", "chain", name);
@@ -356,20 +357,20 @@ fn add_affinity(new: &AffinityRules, out: &mut NftScript) {
 /// Adds the differences of the affinity rules of a frontend.
 fn change_affinity(old: &AffinityRules, new: &AffinityRules, update: &mut TableUpdate) {
     let changed = |name: &String, rules: &Vec<String>| old.chains.get(name) != Some(rules);
-    let mut differs = AffinityRules {
+    let mut changed_rules = AffinityRules {
         chains: new.chains.clone(),
         sets: new.sets.clone(),
     };
-    differs.chains.retain(|name, rules| changed(name, rules));
-    differs.sets.retain(|name, _| !old.sets.contains_key(name));
-    for name in differs
+    changed_rules.chains.retain(|name, rules| changed(name, rules));
+    changed_rules.sets.retain(|name, _| !old.sets.contains_key(name));
+    for name in changed_rules
         .chains
         .keys()
         .filter(|n| old.chains.contains_key(*n))
     {
         update.before.command("flush", "chain", name);
     }
-    add_affinity(&differs, &mut update.before);
+    add_affinity(&changed_rules, &mut update.before);
     let removed = old.chains.keys().filter(|n| !new.chains.contains_key(*n));
     let removed: Vec<&String> = removed.collect();
     for verb in ["flush", "delete"] {

@@ -25,8 +25,8 @@ pub(crate) fn start(
     mode: &'static str,
 ) {
     let changed = Arc::new(Notify::new());
-    let c = changed.clone();
-    nodes.add_event_handler(move |_| c.notify_one());
+    let notify = changed.clone();
+    nodes.add_event_handler(move |_| notify.notify_one());
     let (nodes, client, name) = (nodes.clone(), client.clone(), node_name.to_owned());
     let token = tasks.token().clone();
     let annotate = async move {
@@ -38,9 +38,9 @@ pub(crate) fn start(
             };
             if nodes.get("", &name).is_some_and(|n| !is_current(&n)) {
                 let patch = json!({"metadata": {"annotations": {PROXY_MODE_ANNOTATION: mode}}});
-                let at = ("", &*name);
+                let key = ("", &*name);
                 let result = client
-                    .patch(known::nodes(), at, "", PatchKind::Merge, &patch)
+                    .patch(known::nodes(), key, "", PatchKind::Merge, &patch)
                     .await;
                 if let Err(e) = result {
                     tracing::debug!(error = %e, "the Node cannot be annotated with the proxy mode, trying again");

@@ -114,12 +114,12 @@ impl Proxier {
             .as_ref()
             .is_some_and(|n| n.is_excluded_from_load_balancers());
         let zone = node.and_then(|n| n.metadata.labels.get(ZONE_LABEL).cloned());
-        let topology = |f: &FamilyState| NodeTopology {
+        let topology = |family_state: &FamilyState| NodeTopology {
             node_name: self.config.node_name.clone(),
             zone: zone.clone(),
             is_excluded,
-            uses_bgp: self.config.uses_bgp(f.family()),
-            service_cidr: f.range.cidr,
+            uses_bgp: self.config.uses_bgp(family_state.family()),
+            service_cidr: family_state.range.cidr,
         };
         let topologies: Vec<NodeTopology> = self.families.iter().map(topology).collect();
         let mut changes = vec![RouteChanges::new(); self.families.len()];
@@ -127,7 +127,7 @@ impl Proxier {
             let service = self.state.services.get(&name.namespace, &name.name);
             let slices = self.state.slices.by_index(BY_SERVICE, &name.to_string());
             let mut health_checks: Vec<HealthCheck> = Vec::new();
-            for ((f, topology), changes) in
+            for ((family_state, topology), changes) in
                 self.families.iter_mut().zip(&topologies).zip(&mut changes)
             {
                 let planned: ServicePlan = service
@@ -135,8 +135,8 @@ impl Proxier {
                     .map(|s| plan::service(s, &slices, topology))
                     .unwrap_or_default();
                 health_checks.extend(planned.health_check);
-                f.load_balancer_ips.set_service(name, planned.announced_ips);
-                f.plan
+                family_state.load_balancer_ips.set_service(name, planned.announced_ips);
+                family_state.plan
                     .set(name, planned.created_seconds, planned.routes, changes);
             }
             // The families share the port, and a pod is an endpoint in both.
@@ -152,9 +152,9 @@ impl Proxier {
                 self.warn_about_conflicts(service, name);
             }
         }
-        for (f, changes) in self.families.iter().zip(&changes) {
+        for (family_state, changes) in self.families.iter().zip(&changes) {
             self.metrics
-                .update_no_local_endpoints_gauge(f.family(), changes);
+                .update_no_local_endpoints_gauge(family_state.family(), changes);
         }
         changes
     }

@@ -63,11 +63,11 @@ impl ProxyHealth {
 
     pub(crate) fn is_healthy(&self) -> bool {
         let now = self.clock.now();
-        let waits = |since: Timestamp| now.duration_since(since).unsigned_abs();
+        let age = |since: Timestamp| now.duration_since(since).unsigned_abs();
         let state = self.state.lock();
         state
             .pending_since
-            .is_none_or(|since| waits(since) < SYNC_TIMEOUT)
+            .is_none_or(|since| age(since) < SYNC_TIMEOUT)
     }
 
     /// Returns the result and response body of `/livez`, or of `/healthz` if `with_node` is set.
@@ -78,13 +78,13 @@ impl ProxyHealth {
         let is_ok = is_healthy && (state.is_eligible || !with_node);
         let updated = state.updated.to_string();
         // As upstream: a healthy proxy reports the current time, because clients check that `lastUpdated` is recent.
-        let shown = if is_ok {
+        let last_updated = if is_ok {
             now.to_string()
         } else {
             updated.clone()
         };
         let mut body = json!({
-            "lastUpdated": shown, "currentTime": now.to_string(), "healthy": is_healthy,
+            "lastUpdated": last_updated, "currentTime": now.to_string(), "healthy": is_healthy,
             "status": {},
         });
         for family in self.families {

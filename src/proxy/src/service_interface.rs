@@ -84,8 +84,8 @@ pub(crate) async fn ensure(
 }
 
 /// The name of the link that has this address.
-pub(crate) fn link_with_address(all: &[(String, IpNet)], ip: IpAddr) -> Option<String> {
-    let found = all.iter().find(|(_, address)| address.addr() == ip);
+pub(crate) fn link_with_address(addresses: &[(String, IpNet)], ip: IpAddr) -> Option<String> {
+    let found = addresses.iter().find(|(_, address)| address.addr() == ip);
     found.map(|(link, _)| link.clone())
 }
 
@@ -116,15 +116,15 @@ pub(crate) async fn retain(
     links: &dyn Links,
     keep: impl Fn(IpAddr) -> bool + Send + Sync,
 ) -> Result<(), LinkError> {
-    let all = links.addresses().await?;
+    let addresses = links.addresses().await?;
     let is_stale = |a: &IpNet| !keep(a.addr()) && !IpFamily::V6.link_local().contains(a);
-    for (link, stale) in &all {
+    for (link, stale) in &addresses {
         if link != SERVICE_INTERFACE || !is_stale(stale) {
             continue;
         }
-        for (other, address) in &all {
-            if other != link && address == stale && stale.family() == IpFamily::V6 {
-                links.remove_address(other, *stale).await?;
+        for (other_link, address) in &addresses {
+            if other_link != link && address == stale && stale.family() == IpFamily::V6 {
+                links.remove_address(other_link, *stale).await?;
             }
         }
         links.remove_address(link, *stale).await?;

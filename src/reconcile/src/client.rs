@@ -106,11 +106,11 @@ impl Client {
     /// The API refuses the call, or cannot be reached.
     pub async fn get<T: DeserializeOwned>(
         &self,
-        r: &'static Resource,
+        resource: &'static Resource,
         ns: &str,
         name: &str,
     ) -> Result<T, CallError> {
-        read(&self.call(Verb::Get, r, ns, name, "", Bytes::new()).await?)
+        read(&self.call(Verb::Get, resource, ns, name, "", Bytes::new()).await?)
     }
 
     /// Reads all objects, page by page. Objects that cannot be decoded are logged and left out.
@@ -119,18 +119,18 @@ impl Client {
     /// The API refuses the call, or cannot be reached.
     pub async fn list<T: DeserializeOwned>(
         &self,
-        r: &'static Resource,
-        mut p: ListParams,
+        resource: &'static Resource,
+        mut params: ListParams,
     ) -> Result<Vec<T>, CallError> {
-        p.limit = LIST_PAGE_OBJECTS;
+        params.limit = LIST_PAGE_OBJECTS;
         let mut out = Vec::new();
         loop {
-            let page = self.api.list(r, p.clone()).await?;
-            out.extend(page.items.iter().filter_map(|item| decode(r, item).ok()));
+            let page = self.api.list(resource, params.clone()).await?;
+            out.extend(page.items.iter().filter_map(|item| decode(resource, item).ok()));
             if page.continue_token.is_empty() {
                 return Ok(out);
             }
-            p.continue_token = page.continue_token;
+            params.continue_token = page.continue_token;
         }
     }
 
@@ -140,13 +140,13 @@ impl Client {
     /// The API refuses the call, or cannot be reached.
     pub async fn create(
         &self,
-        r: &'static Resource,
+        resource: &'static Resource,
         ns: &str,
         object: &impl Serialize,
     ) -> Result<Value, CallError> {
         read(
             &self
-                .call(Verb::Create, r, ns, "", "", write(object)?)
+                .call(Verb::Create, resource, ns, "", "", write(object)?)
                 .await?,
         )
     }
@@ -157,14 +157,14 @@ impl Client {
     /// The API refuses the call, or cannot be reached.
     pub async fn create_subresource(
         &self,
-        r: &'static Resource,
+        resource: &'static Resource,
         (ns, name): (&str, &str),
         subresource: &'static str,
         object: &impl Serialize,
     ) -> Result<Value, CallError> {
         read(
             &self
-                .call(Verb::Create, r, ns, name, subresource, write(object)?)
+                .call(Verb::Create, resource, ns, name, subresource, write(object)?)
                 .await?,
         )
     }
@@ -175,14 +175,14 @@ impl Client {
     /// The API refuses the call, or cannot be reached.
     pub async fn update(
         &self,
-        r: &'static Resource,
+        resource: &'static Resource,
         (ns, name): (&str, &str),
         subresource: &'static str,
         object: &impl Serialize,
     ) -> Result<Value, CallError> {
         read(
             &self
-                .call(Verb::Update, r, ns, name, subresource, write(object)?)
+                .call(Verb::Update, resource, ns, name, subresource, write(object)?)
                 .await?,
         )
     }
@@ -193,7 +193,7 @@ impl Client {
     /// The API refuses the call, or cannot be reached.
     pub async fn patch(
         &self,
-        r: &'static Resource,
+        resource: &'static Resource,
         (ns, name): (&str, &str),
         subresource: &'static str,
         kind: PatchKind,
@@ -201,7 +201,7 @@ impl Client {
     ) -> Result<Value, CallError> {
         read(
             &self
-                .call(Verb::Patch(kind), r, ns, name, subresource, write(patch)?)
+                .call(Verb::Patch(kind), resource, ns, name, subresource, write(patch)?)
                 .await?,
         )
     }
@@ -212,12 +212,12 @@ impl Client {
     /// The API refuses the call, or cannot be reached.
     pub async fn delete(
         &self,
-        r: &'static Resource,
+        resource: &'static Resource,
         ns: &str,
         name: &str,
         options: &DeleteOptions,
     ) -> Result<(), CallError> {
-        self.call(Verb::Delete, r, ns, name, "", write(options)?)
+        self.call(Verb::Delete, resource, ns, name, "", write(options)?)
             .await
             .map(drop)
     }

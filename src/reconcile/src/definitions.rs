@@ -97,8 +97,8 @@ impl DefinitionBundle {
                 Err(e) => return Err(e),
             };
             if present.is_none_or(|p| self.is_outdated(&p)) {
-                let (at, kind) = (("", name), PatchKind::Apply);
-                client.patch(resource, at, "", kind, &definition).await?;
+                let (key, kind) = (("", name), PatchKind::Apply);
+                client.patch(resource, key, "", kind, &definition).await?;
             }
         }
         Ok(())

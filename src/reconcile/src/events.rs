@@ -57,13 +57,13 @@ pub struct ObjectRef {
 
 impl ObjectRef {
     /// A reference to an object of this resource.
-    pub fn new(r: &Resource, m: &ObjectMeta) -> ObjectRef {
+    pub fn new(resource: &Resource, metadata: &ObjectMeta) -> ObjectRef {
         ObjectRef {
-            api_version: r.api_version(),
-            kind: r.kind,
-            namespace: m.namespace.clone(),
-            name: m.name.clone(),
-            uid: m.uid.clone(),
+            api_version: resource.api_version(),
+            kind: resource.kind,
+            namespace: metadata.namespace.clone(),
+            name: metadata.name.clone(),
+            uid: metadata.uid.clone(),
             field_path: String::new(),
         }
     }
@@ -235,12 +235,12 @@ impl EventWriter {
             "{}/{}/{}/{}",
             about.kind, about.namespace, about.name, about.uid
         );
-        let (left, since) = self.tokens.entry(key).or_insert((BURST_EVENTS_MAX, now));
+        let (tokens_left, refilled_at) = self.tokens.entry(key).or_insert((BURST_EVENTS_MAX, now));
         let refilled =
-            now.duration_since(*since).as_secs_f64().max(0.0) / REFILL_INTERVAL.as_secs_f64();
-        *left = (*left + refilled).min(BURST_EVENTS_MAX);
-        *since = now;
-        if *left < 1.0 {
+            now.duration_since(*refilled_at).as_secs_f64().max(0.0) / REFILL_INTERVAL.as_secs_f64();
+        *tokens_left = (*tokens_left + refilled).min(BURST_EVENTS_MAX);
+        *refilled_at = now;
+        if *tokens_left < 1.0 {
             let object = &about.name;
             tracing::debug!(
                 object,
@@ -248,7 +248,7 @@ impl EventWriter {
             );
             return false;
         }
-        *left -= 1.0;
+        *tokens_left -= 1.0;
         true
     }
 
@@ -293,17 +293,17 @@ impl EventWrite {
     }
 
     async fn try_execute(&self, client: &Client) -> Result<(String, u32), CallError> {
-        let r = known::events();
+        let resource = known::events();
         if let Some((name, count)) = &self.existing {
             let patch = json!({"count": count + 1, "lastTimestamp": self.object["lastTimestamp"]});
-            let at = (self.namespace.as_str(), name.as_str());
-            match client.patch(r, at, "", PatchKind::Merge, &patch).await {
+            let key = (self.namespace.as_str(), name.as_str());
+            match client.patch(resource, key, "", PatchKind::Merge, &patch).await {
                 // The Event has expired.
                 Err(e) if e.is_not_found() => {}
                 result => return result.map(|_| (name.clone(), count + 1)),
             }
         }
-        client.create(r, &self.namespace, &self.object).await?;
+        client.create(resource, &self.namespace, &self.object).await?;
         Ok((self.name.clone(), 1))
     }
 }

@@ -26,6 +26,7 @@ use crate::api::{
 
 /// Group, plural name, namespace, name.
 type Key = (&'static str, &'static str, String, String);
+/// Decides whether a request fails, like a reactor of the fake client in client-go.
 type Reactor = Box<dyn Fn(&Request) -> Option<CallError> + Send>;
 
 struct Change {
@@ -133,16 +134,16 @@ impl FakeApi {
 
     /// Stores an object, with a uid, a creation time and a generation if it has none, and returns it. An existing
     /// object is replaced with its status.
-    pub fn put(&self, r: &'static Resource, mut object: Value) -> Value {
-        let mut s = self.state.lock();
-        let key = key_of(r, read::namespace(&object), read::name(&object));
-        let old = s.objects.get(&key).cloned();
-        s.stamp_new(r, &mut object, &*self.clock, old.as_ref());
-        s.store(r, key, old, Some(object.clone()));
-        self.revision.send_replace(s.revision);
-        let stored = s
+    pub fn put(&self, resource: &'static Resource, mut object: Value) -> Value {
+        let mut state = self.state.lock();
+        let key = key_of(resource, read::namespace(&object), read::name(&object));
+        let old = state.objects.get(&key).cloned();
+        state.stamp_new(resource, &mut object, &*self.clock, old.as_ref());
+        state.store(resource, key, old, Some(object.clone()));
+        self.revision.send_replace(state.revision);
+        let stored = state
             .objects
-            .get(&key_of(r, read::namespace(&object), read::name(&object)));
+            .get(&key_of(resource, read::namespace(&object), read::name(&object)));
         stored.cloned().expect("it was just stored")
     }
 
@@ -181,36 +182,36 @@ impl FakeApi {
     /// The condition does not hold within ten seconds.
     pub async fn wait_for(
         &self,
-        r: &'static Resource,
-        what: &str,
+        resource: &'static Resource,
+        description: &str,
         done: impl Fn(&[Value]) -> bool,
     ) {
         let mut changes = self.revision.subscribe();
         let waited = tokio::time::timeout(Duration::from_secs(10), async {
-            while !done(&self.objects(r)) {
+            while !done(&self.objects(resource)) {
                 changes.changed().await.expect("the sender lives in self");
             }
         });
         if waited.await.is_err() {
-            let shown: Vec<String> = self.objects(r).iter().map(Value::to_string).collect();
+            let objects: Vec<String> = self.objects(resource).iter().map(Value::to_string).collect();
             panic!(
-                "{} never {what}; there are:\n{}",
-                r.plural,
-                shown.join("\n")
+                "{} never {description}; there are:\n{}",
+                resource.plural,
+                objects.join("\n")
             );
         }
     }
 
     fn execute(&self, request: &Request) -> Result<Value, CallError> {
-        let mut s = self.state.lock();
-        s.requests.push(request.clone());
-        if let Some(e) = s.reactor.as_ref().and_then(|reactor| reactor(request)) {
+        let mut state = self.state.lock();
+        state.requests.push(request.clone());
+        if let Some(e) = state.reactor.as_ref().and_then(|reactor| reactor(request)) {
             return Err(e);
         }
-        s.check_served(request.resource)?;
-        let answer = s.call(request, &*self.clock).map_err(CallError::Refused);
-        self.revision.send_replace(s.revision);
-        answer
+        state.check_served(request.resource)?;
+        let response = state.call(request, &*self.clock).map_err(CallError::Refused);
+        self.revision.send_replace(state.revision);
+        response
     }
 }
 
@@ -251,56 +252,56 @@ impl FakeState {
         });
     }
 
-    fn call(&mut self, q: &Request, clock: &dyn Clock) -> Result<Value, ApiError> {
-        let r = q.resource;
-        let body: Value = if q.body.is_empty() {
+    fn call(&mut self, request: &Request, clock: &dyn Clock) -> Result<Value, ApiError> {
+        let resource = request.resource;
+        let body: Value = if request.body.is_empty() {
             Value::Null
         } else {
-            serde_json::from_slice(&q.body).map_err(|e| ApiError::bad_request(e.to_string()))?
+            serde_json::from_slice(&request.body).map_err(|e| ApiError::bad_request(e.to_string()))?
         };
-        if q.verb == Verb::Create && q.subresource.is_empty() {
-            return self.create(r, &q.namespace, body, clock);
+        if request.verb == Verb::Create && request.subresource.is_empty() {
+            return self.create(resource, &request.namespace, body, clock);
         }
-        let key = key_of(r, &q.namespace, &q.name);
+        let key = key_of(resource, &request.namespace, &request.name);
         let old = self
             .objects
             .get(&key)
             .cloned()
-            .ok_or_else(|| ApiError::not_found(r, &q.name))?;
-        let changed = match q.verb {
+            .ok_or_else(|| ApiError::not_found(resource, &request.name))?;
+        let changed = match request.verb {
             Verb::Get => return Ok(old),
-            Verb::Delete => return self.delete(r, &key, old, &body, clock),
-            Verb::Create => object::bind(r, q.subresource, &old, &body)?,
+            Verb::Delete => return self.delete(resource, &key, old, &body, clock),
+            Verb::Create => object::bind(resource, request.subresource, &old, &body)?,
             Verb::Update => {
-                object::check_preconditions(r, &old, &body)?;
-                object::merge_subresource_update(q.subresource, &old, body)
+                object::check_preconditions(resource, &old, &body)?;
+                object::merge_subresource_update(request.subresource, &old, body)
             }
             Verb::Patch(kind) => {
                 if kind == PatchKind::Merge {
-                    object::check_preconditions(r, &old, &body)?;
+                    object::check_preconditions(resource, &old, &body)?;
                 }
-                let patched = object::patch(kind, &old, &q.body)?;
-                object::merge_subresource_update(q.subresource, &old, patched)
+                let patched = object::patch(kind, &old, &request.body)?;
+                object::merge_subresource_update(request.subresource, &old, patched)
             }
         };
         let changed = object::keep_system_fields(&old, changed);
         if changed == old {
             return Ok(old);
         }
-        let gone = object::is_ready_for_removal(r, &changed);
-        self.store(r, key.clone(), Some(old), (!gone).then(|| changed.clone()));
+        let is_removed = object::is_ready_for_removal(resource, &changed);
+        self.store(resource, key.clone(), Some(old), (!is_removed).then(|| changed.clone()));
         Ok(self.objects.get(&key).cloned().unwrap_or(changed))
     }
 
     fn create(
         &mut self,
-        r: &'static Resource,
+        resource: &'static Resource,
         namespace: &str,
         mut object: Value,
         clock: &dyn Clock,
     ) -> Result<Value, ApiError> {
         // Reviews are not stored. Without a status they allow nothing.
-        if r.plural.ends_with("reviews") {
+        if resource.plural.ends_with("reviews") {
             return Ok(object);
         }
         if read::name(&object).is_empty() {
@@ -310,38 +311,38 @@ impl FakeState {
             }
             object["metadata"]["name"] = kontiki_api::names::generate(base).into();
         }
-        if r.namespaced {
+        if resource.namespaced {
             object["metadata"]["namespace"] = namespace.into();
         }
-        let key = key_of(r, namespace, read::name(&object));
+        let key = key_of(resource, namespace, read::name(&object));
         if self.objects.contains_key(&key) {
-            return Err(ApiError::already_exists(r, read::name(&object)));
+            return Err(ApiError::already_exists(resource, read::name(&object)));
         }
-        self.stamp_new(r, &mut object, clock, None);
-        self.store(r, key.clone(), None, Some(object));
+        self.stamp_new(resource, &mut object, clock, None);
+        self.store(resource, key.clone(), None, Some(object));
         Ok(self.objects[&key].clone())
     }
 
     fn stamp_new(
         &mut self,
-        r: &'static Resource,
+        resource: &'static Resource,
         object: &mut Value,
         clock: &dyn Clock,
         old: Option<&Value>,
     ) {
         self.serial += 1;
         let serial = self.serial;
-        object["apiVersion"] = r.api_version().into();
-        object["kind"] = r.kind.into();
+        object["apiVersion"] = resource.api_version().into();
+        object["kind"] = resource.kind.into();
         let now = read::time_text(clock.now());
-        let m = read::map_mut(object, &["metadata"]);
+        let metadata = read::map_mut(object, &["metadata"]);
         let old_meta = old.map(|o| &o["metadata"]);
         let mut keep = |field: &str, fresh: Value| {
             let kept = old_meta
                 .map(|o| o[field].clone())
                 .filter(|v| !v.is_null())
                 .unwrap_or(fresh);
-            m.entry(field).or_insert(kept);
+            metadata.entry(field).or_insert(kept);
         };
         keep(
             "uid",
@@ -349,7 +350,7 @@ impl FakeState {
         );
         keep("creationTimestamp", now.into());
         keep("generation", 1.into());
-        if (r.group, r.plural) == ("", "namespaces") && object["spec"]["finalizers"].is_null() {
+        if (resource.group, resource.plural) == ("", "namespaces") && object["spec"]["finalizers"].is_null() {
             object["spec"]["finalizers"] = serde_json::json!(["kubernetes"]);
             object["status"]["phase"] = "Active".into();
         }
@@ -357,21 +358,21 @@ impl FakeState {
 
     fn delete(
         &mut self,
-        r: &'static Resource,
+        resource: &'static Resource,
         key: &Key,
         old: Value,
         options: &Value,
         clock: &dyn Clock,
     ) -> Result<Value, ApiError> {
         object::check_preconditions(
-            r,
+            resource,
             &old,
             &serde_json::json!({ "metadata": options["preconditions"] }),
         )?;
-        let marked = object::mark_deleted(r, &old, options, clock.now());
-        let gone = object::is_ready_for_removal(r, &marked);
-        if gone || marked != old {
-            self.store(r, key.clone(), Some(old), (!gone).then(|| marked.clone()));
+        let marked = object::mark_deleted(resource, &old, options, clock.now());
+        let is_removed = object::is_ready_for_removal(resource, &marked);
+        if is_removed || marked != old {
+            self.store(resource, key.clone(), Some(old), (!is_removed).then(|| marked.clone()));
         }
         Ok(self.objects.get(key).cloned().unwrap_or(marked))
     }
@@ -436,26 +437,26 @@ impl Api for FakeApi {
         self.execute(&request).map(|v| Bytes::from(v.to_string()))
     }
 
-    async fn list(&self, r: &'static Resource, p: ListParams) -> Result<ListPage, CallError> {
-        let filter = Filter::new(&p.namespace, &p.label_selector, &p.field_selector)?;
-        let s = self.state.lock();
-        s.check_served(r)?;
-        let start: usize = if p.continue_token.is_empty() {
+    async fn list(&self, resource: &'static Resource, params: ListParams) -> Result<ListPage, CallError> {
+        let filter = Filter::new(&params.namespace, &params.label_selector, &params.field_selector)?;
+        let state = self.state.lock();
+        state.check_served(resource)?;
+        let start: usize = if params.continue_token.is_empty() {
             0
         } else {
             let bad = |_| CallError::Refused(ApiError::bad_request("continue key is not valid"));
-            p.continue_token.parse().map_err(bad)?
+            params.continue_token.parse().map_err(bad)?
         };
-        let found: Vec<&Value> = s
+        let found: Vec<&Value> = state
             .objects
             .iter()
-            .filter(|(k, v)| (k.0, k.1) == (r.group, r.plural) && filter.matches(v))
+            .filter(|(k, v)| (k.0, k.1) == (resource.group, resource.plural) && filter.matches(v))
             .map(|(_, v)| v)
             .collect();
-        let end = if p.limit == 0 {
+        let end = if params.limit == 0 {
             found.len()
         } else {
-            found.len().min(start + p.limit)
+            found.len().min(start + params.limit)
         };
         let items = found[start.min(end)..end]
             .iter()
@@ -468,40 +469,40 @@ impl Api for FakeApi {
         };
         Ok(ListPage {
             items,
-            resource_version: s.revision.to_string(),
+            resource_version: state.revision.to_string(),
             continue_token,
         })
     }
 
-    async fn watch(&self, r: &'static Resource, p: WatchParams) -> Result<WatchStream, CallError> {
-        self.state.lock().check_served(r)?;
-        let filter = Filter::new(&p.namespace, &p.label_selector, &p.field_selector)?;
-        let after: u64 = p.resource_version.parse().map_err(|_| {
+    async fn watch(&self, resource: &'static Resource, params: WatchParams) -> Result<WatchStream, CallError> {
+        self.state.lock().check_served(resource)?;
+        let filter = Filter::new(&params.namespace, &params.label_selector, &params.field_selector)?;
+        let after: u64 = params.resource_version.parse().map_err(|_| {
             CallError::Refused(ApiError::new(
                 Reason::BadRequest,
                 "invalid resource version",
             ))
         })?;
-        let waits = (
+        let receivers = (
             self.revision.subscribe(),
             self.bookmark_requests.subscribe(),
         );
         // A bookmark that was requested between a list and this watch is sent, too.
         let answered_requests = 0;
-        let start = (self.state.clone(), waits, filter, after, answered_requests);
-        let batches = stream::unfold(Some(start), move |at| async move {
-            let (state, (mut changes, mut bookmark_requests), filter, after, answered) = at?;
+        let start = (self.state.clone(), receivers, filter, after, answered_requests);
+        let batches = stream::unfold(Some(start), move |position| async move {
+            let (state, (mut changes, mut bookmark_requests), filter, after, answered) = position?;
             loop {
                 // Read before the revision, so that the bookmark is not older than the request.
                 let requested = *bookmark_requests.borrow_and_update();
                 let (mut events, revision) = {
                     let s = state.lock();
-                    s.check_served(r).ok()?;
+                    s.check_served(resource).ok()?;
                     if after < s.compacted {
                         let e = WatchEvent::Error(ApiError::expired("too old resource version"));
                         return Some((stream::iter(vec![e]), None));
                     }
-                    s.events_after(r, &filter, after)
+                    s.events_after(resource, &filter, after)
                 };
                 if requested > answered {
                     events.push(WatchEvent::Bookmark(revision.to_string()));

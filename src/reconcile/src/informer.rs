@@ -104,11 +104,12 @@ struct Progress {
 impl Progress {
     fn advance_to(&mut self, revision: u64) {
         self.observed = self.observed.max(revision);
-        self.own_writes.retain(|_, own| *own > revision);
+        self.own_writes.retain(|_, written| *written > revision);
     }
 }
 
-/// A cache of a resource's objects, with indexes and event handlers. Clones share the same cache.
+/// A cache of a resource's objects, with indexes and event handlers. Clones share the same cache. The token is that of
+/// [`Informer::handlers_until`].
 pub struct Informer<V>(Arc<Inner<V>>, Option<CancellationToken>);
 
 impl<V> Clone for Informer<V> {
@@ -278,8 +279,8 @@ impl<V: View> Informer<V> {
 
     /// Applies the response of a write to the cache, so that the writer can read it without waiting for the watch. A response that is older
     /// than the cache, or is a `Status`, is ignored.
-    pub fn observe_write(&self, answer: &serde_json::Value) {
-        let Ok(view) = V::deserialize(answer) else {
+    pub fn observe_write(&self, response: &serde_json::Value) {
+        let Ok(view) = V::deserialize(response) else {
             return;
         };
         let revision = revision_of(view.metadata());
@@ -312,7 +313,7 @@ impl<V: View> Informer<V> {
         let mut progress = self.0.progress.lock();
         progress.observed = progress.observed.max(revision);
         match progress.own_writes.get(key) {
-            Some(own) if *own > revision => true,
+            Some(written) if *written > revision => true,
             Some(_) => {
                 progress.own_writes.remove(key);
                 false
@@ -323,11 +324,11 @@ impl<V: View> Informer<V> {
 
     fn apply_watched(&self, view: V) {
         let _delivery = self.0.delivery.lock();
-        let (m, revision) = (view.metadata(), revision_of(view.metadata()));
-        let key = (m.namespace.clone(), m.name.clone());
-        let current = self.get(&m.namespace, &m.name);
-        let known = current.is_some_and(|o| revision > 0 && revision_of(o.metadata()) == revision);
-        if !self.is_outdated(&key, revision) && !known {
+        let (metadata, revision) = (view.metadata(), revision_of(view.metadata()));
+        let key = (metadata.namespace.clone(), metadata.name.clone());
+        let current = self.get(&metadata.namespace, &metadata.name);
+        let is_cached = current.is_some_and(|o| revision > 0 && revision_of(o.metadata()) == revision);
+        if !self.is_outdated(&key, revision) && !is_cached {
             self.insert_locked(view);
         }
     }
@@ -400,9 +401,9 @@ impl<V: View> Informer<V> {
 
     fn notify_handlers(&self, event: &Event<V>) {
         let handlers: Vec<_> = {
-            let all = self.0.handlers.lock();
-            let due = all.iter().filter(|h| !h.has_ended());
-            due.map(|h| h.handler.clone()).collect()
+            let registered = self.0.handlers.lock();
+            let active = registered.iter().filter(|h| !h.has_ended());
+            active.map(|h| h.handler.clone()).collect()
         };
         for h in handlers {
             h(event);
@@ -413,9 +414,9 @@ impl<V: View> Informer<V> {
     fn advance_to(&self, revision: u64) {
         self.0.progress.lock().advance_to(revision);
         self.0.delivered.send_if_modified(|t| {
-            let further = revision > *t;
+            let is_newer = revision > *t;
             *t = revision.max(*t);
-            further
+            is_newer
         });
     }
 }

@@ -87,7 +87,7 @@ pub(super) fn conditions(
     };
     let message =
         (!is_completed).then(|| format!("containers with unready status: {}", listed(&unready)));
-    let unmet_gates: Vec<&str> = spec
+    let gates: Vec<&str> = spec
         .readiness_gates
         .iter()
         .map(|g| g.condition_type.as_str())
@@ -100,9 +100,9 @@ pub(super) fn conditions(
                 .any(|c| c.kind == *g && c.status == "True")
         })
         .collect();
-    let ready = containers_ready && unmet_gates.is_empty();
+    let ready = containers_ready && gates.is_empty();
     let (ready_reason, ready_message) = if containers_ready && !ready {
-        let missing = unmet_gates.iter().map(|g| format!("corresponding condition of pod readiness gate \"{g}\" does not exist or is not True."));
+        let missing = gates.iter().map(|g| format!("corresponding condition of pod readiness gate \"{g}\" does not exist or is not True."));
         (
             "ReadinessGatesNotReady",
             Some(missing.collect::<Vec<_>>().join(", ")),

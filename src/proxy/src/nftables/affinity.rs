@@ -73,17 +73,17 @@ fn choose_endpoint(
     let protocol = frontend.protocol.name();
     let (ip, address) = (config.ip(), nft::address_type(config.family()));
     let mut rules = Vec::new();
-    let mut list = Vec::new();
-    for (i, e) in endpoints.iter().enumerate() {
-        let chain = identifier(&format!("ep-{frontend}/{}/{}", e.ip, e.port));
+    let mut verdicts = Vec::new();
+    for (i, endpoint) in endpoints.iter().enumerate() {
+        let chain = identifier(&format!("ep-{frontend}/{}/{}", endpoint.ip, endpoint.port));
         // The name includes the timeout, because the timeout of an existing set cannot be changed.
-        let set = identifier(&format!("aff-{seconds}-{frontend}/{}/{}", e.ip, e.port));
+        let set = identifier(&format!("aff-{seconds}-{frontend}/{}/{}", endpoint.ip, endpoint.port));
         let dnat = format!(
             "meta l4proto {protocol} dnat to {}",
-            SocketAddr::new(e.ip, e.port)
+            SocketAddr::new(endpoint.ip, endpoint.port)
         );
         rules.push(format!("{ip} saddr @{set} goto {chain}"));
-        list.push(format!("{i} : goto {chain}"));
+        verdicts.push(format!("{i} : goto {chain}"));
         let update = format!("update @{set} {{ {ip} saddr }}");
         out.chains.insert(chain, vec![update, dnat]);
         out.sets.insert(
@@ -93,8 +93,8 @@ fn choose_endpoint(
     }
     rules.push(format!(
         "numgen random mod {} vmap {{ {} }}",
-        list.len(),
-        list.join(", ")
+        verdicts.len(),
+        verdicts.join(", ")
     ));
     rules
 }

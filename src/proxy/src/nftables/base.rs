@@ -103,7 +103,7 @@ pub(super) fn element_sets(config: &NftablesConfig) -> Vec<ElementSet> {
         set(HAIRPIN, &format!("{address} . {address}")),
         set(ASSIGNED_LB_IPS, address),
     ];
-    let mut all: Vec<ElementSet> = fixed
+    let mut sets: Vec<ElementSet> = fixed
         .into_iter()
         .map(|(kind, name, declaration)| ElementSet {
             kind,
@@ -119,10 +119,10 @@ pub(super) fn element_sets(config: &NftablesConfig) -> Vec<ElementSet> {
             name,
             declaration: format!("typeof {key} . {number} : {ip} daddr . {port};"),
         };
-        all.push(map(endpoints(protocol), format!("{ip} daddr . {port}")));
-        all.push(map(node_port_endpoints(protocol), port.clone()));
+        sets.push(map(endpoints(protocol), format!("{ip} daddr . {port}")));
+        sets.push(map(node_port_endpoints(protocol), port.clone()));
     }
-    all
+    sets
 }
 
 /// The empty chain that identifies the layout of the table. Increment the number when hooks or declarations change.
@@ -189,7 +189,7 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
     let original_destination =
         format!("ct original {ip} daddr . ct protocol . ct original proto-dst");
     let jump_services = "jump services".to_owned();
-    let mut all = vec![
+    let mut static_chains = vec![
         chain(layout_chain(config), "", &[]),
         chain(
             MARK_CHAIN,
@@ -270,7 +270,7 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
     ];
     if config.with_ipvs {
         let mark = ClientScope::Cluster.mark(config).into_iter();
-        all.push(Chain {
+        static_chains.push(Chain {
             name: IPVS_CHAIN,
             hook: "",
             rules: mark.collect(),
@@ -279,13 +279,13 @@ fn chains(config: &NftablesConfig) -> Vec<Chain> {
         let unknown = format!(
             "ct direction original {ip} daddr {cidr} {by_address} != @{LOCAL_VIPS} goto refuse"
         );
-        all.push(chain(
+        static_chains.push(chain(
             "left-by-ipvs",
             "filter hook input priority 101",
             &[&unknown],
         ));
     }
-    all
+    static_chains
 }
 
 /// The rules that reject packets without a Service. At this point, all other packets have been translated, or are handled by IPVS.

@@ -133,8 +133,8 @@ impl ProxyPlan {
             .claims
             .entry(frontend)
             .or_insert_with(|| Vec::with_capacity(1));
-        let at = claims.partition_point(|c| c.priority < priority);
-        claims.insert(at, Claim { priority, route });
+        let index = claims.partition_point(|c| c.priority < priority);
+        claims.insert(index, Claim { priority, route });
     }
 
     /// Records a change of a frontend, merged with an earlier one in `changes`.

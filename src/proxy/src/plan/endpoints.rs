@@ -87,18 +87,18 @@ fn ready_or_terminating(candidates: &[Candidate]) -> Vec<Endpoint> {
 
 /// Selects the endpoints with a hint for this node, else the endpoints with a hint for its zone. Hints are ignored unless all ready
 /// endpoints have them, and one matches. (<https://kubernetes.io/docs/reference/networking/virtual-ips/#traffic-distribution>)
-fn apply_hints(all: &[Candidate]) -> Vec<Candidate> {
-    let ready = || all.iter().filter(|c| c.ready);
+fn apply_hints(endpoints: &[Candidate]) -> Vec<Candidate> {
+    let ready = || endpoints.iter().filter(|c| c.ready);
     let select = |has_hint: fn(&TopologyHints) -> bool, matches: fn(&TopologyHints) -> bool| {
         let is_usable = ready().all(|c| has_hint(&c.hints)) && ready().any(|c| matches(&c.hints));
         is_usable.then(|| {
-            let selected = all.iter().filter(|c| !c.ready || matches(&c.hints));
+            let selected = endpoints.iter().filter(|c| !c.ready || matches(&c.hints));
             selected.copied().collect::<Vec<_>>()
         })
     };
     select(|h| h.has_nodes, |h| h.this_node)
         .or_else(|| select(|h| h.has_zones, |h| h.this_zone))
-        .unwrap_or_else(|| all.to_vec())
+        .unwrap_or_else(|| endpoints.to_vec())
 }
 
 fn candidates(
@@ -134,23 +134,23 @@ fn candidates(
     found.into_values().take(ENDPOINTS_MAX).collect()
 }
 
-fn candidate(e: &EndpointView, port: u16, node: &NodeTopology) -> Option<Candidate> {
-    let ip: IpAddr = node.service_cidr.family().parse(e.addresses.first()?)?;
+fn candidate(view: &EndpointView, port: u16, node: &NodeTopology) -> Option<Candidate> {
+    let ip: IpAddr = node.service_cidr.family().parse(view.addresses.first()?)?;
     if !is_valid_endpoint(ip, node) {
         return None;
     }
-    let ready = e.conditions.ready.unwrap_or(true);
-    let serving = e.conditions.serving.unwrap_or(true);
-    let (nodes, zones) = (&e.hints.for_nodes, &e.hints.for_zones);
+    let ready = view.conditions.ready.unwrap_or(true);
+    let serving = view.conditions.serving.unwrap_or(true);
+    let (nodes, zones) = (&view.hints.for_nodes, &view.hints.for_zones);
     let zone = node.zone.as_deref();
     Some(Candidate {
         endpoint: Endpoint {
             ip,
             port,
-            local: e.node_name.as_deref() == Some(&*node.node_name),
+            local: view.node_name.as_deref() == Some(&*node.node_name),
         },
         ready,
-        serving_terminating: !ready && serving && e.conditions.terminating == Some(true),
+        serving_terminating: !ready && serving && view.conditions.terminating == Some(true),
         hints: TopologyHints {
             has_nodes: !nodes.is_empty(),
             this_node: nodes.iter().any(|n| n.name == node.node_name),

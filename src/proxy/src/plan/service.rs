@@ -102,6 +102,7 @@ pub fn service(
             .iter()
             .copied()
             .partition(|ip| node.service_cidr.contains(ip));
+        // The flag says whether the addresses are in the range.
         routes.internal(&in_range, true, &mut out.routes);
         routes.internal(&others, false, &mut out.routes);
         routes.external(&in_range, &mut out.routes);
@@ -201,6 +202,7 @@ impl PortRoutes<'_> {
         }
     }
 
+    /// A route to all endpoints, or with `is_local` only to those on this node.
     fn route(&self, is_local: bool, masquerade: Masquerade) -> ServiceRoute {
         let spec = &self.service.spec;
         let affinity = || {

@@ -163,7 +163,7 @@ fn add_fields(
         .filter(|(head, _)| !head.text.starts_with(RULE))
     {
         if let Some(group) = head.text.strip_prefix('@') {
-            // A group can only refer to earlier groups, so the recursion terminates.
+            // The recursion terminates unless groups refer to each other in a cycle. Descriptions are built into the program.
             let lines = groups.get(group);
             let lines = lines.unwrap_or_else(|| panic!("there is no group {group}"));
             add_fields(&sections(lines), groups, properties, required);

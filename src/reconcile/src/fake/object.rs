@@ -10,17 +10,17 @@ use crate::api::PatchKind;
 const GRACE_SECONDS_DEFAULT: i64 = 30;
 
 /// Compares the uid and resourceVersion in a body with those of the object.
-pub(super) fn check_preconditions(r: &Resource, old: &Value, body: &Value) -> Result<(), ApiError> {
-    for (field, what) in [("uid", "UID"), ("resourceVersion", "ResourceVersion")] {
-        let (want, have) = (
+pub(super) fn check_preconditions(resource: &Resource, old: &Value, body: &Value) -> Result<(), ApiError> {
+    for (field, label) in [("uid", "UID"), ("resourceVersion", "ResourceVersion")] {
+        let (expected, actual) = (
             read::text(body, &["metadata", field]),
             read::text(old, &["metadata", field]),
         );
-        if !want.is_empty() && want != have {
+        if !expected.is_empty() && expected != actual {
             let why = format!(
-                "Precondition failed: {what} in precondition: {want}, {what} in object meta: {have}"
+                "Precondition failed: {label} in precondition: {expected}, {label} in object meta: {actual}"
             );
-            return Err(ApiError::conflict(r, read::name(old), why));
+            return Err(ApiError::conflict(resource, read::name(old), why));
         }
     }
     Ok(())
@@ -55,14 +55,14 @@ pub(super) fn patch(kind: PatchKind, old: &Value, body: &[u8]) -> Result<Value, 
             }
             json_patch::merge(&mut new, &patch);
             if let Some(Value::Array(changed)) = changed {
-                let mut all = read::list(old, &["status", "conditions"]).to_vec();
+                let mut conditions = read::list(old, &["status", "conditions"]).to_vec();
                 for condition in changed {
-                    match all.iter_mut().find(|c| c["type"] == condition["type"]) {
+                    match conditions.iter_mut().find(|c| c["type"] == condition["type"]) {
                         Some(existing) => json_patch::merge(existing, &condition),
-                        None => all.push(condition),
+                        None => conditions.push(condition),
                     }
                 }
-                new["status"]["conditions"] = all.into();
+                new["status"]["conditions"] = conditions.into();
             }
         }
         PatchKind::Apply => return Err(unsupported()),
@@ -126,25 +126,25 @@ pub(super) fn keep_system_fields(old: &Value, mut new: Value) -> Value {
 
 /// Assigns a pod to the node that a Binding names.
 pub(super) fn bind(
-    r: &Resource,
+    resource: &Resource,
     subresource: &str,
     old: &Value,
     body: &Value,
 ) -> Result<Value, ApiError> {
-    if (r.plural, subresource) != ("pods", "binding") {
+    if (resource.plural, subresource) != ("pods", "binding") {
         return Err(ApiError::new(
             Reason::MethodNotAllowed,
-            format!("cannot create {}/{subresource}", r.plural),
+            format!("cannot create {}/{subresource}", resource.plural),
         ));
     }
-    check_preconditions(r, old, body)?;
+    check_preconditions(resource, old, body)?;
     let bound_to = read::text(old, &["spec", "nodeName"]);
     if !bound_to.is_empty() {
         let why = format!(
             "pod {} is already assigned to node {bound_to:?}",
             read::name(old)
         );
-        return Err(ApiError::conflict(r, read::name(old), why));
+        return Err(ApiError::conflict(resource, read::name(old), why));
     }
     let mut new = old.clone();
     new["spec"]["nodeName"] = body["target"]["name"].clone();
@@ -160,29 +160,29 @@ pub(super) fn bind(
 }
 
 /// Sets the deletion timestamp, with the finalizers and the grace period that the kind and the options require.
-pub(super) fn mark_deleted(r: &Resource, old: &Value, options: &Value, now: Timestamp) -> Value {
+pub(super) fn mark_deleted(resource: &Resource, old: &Value, options: &Value, now: Timestamp) -> Value {
     let mut new = old.clone();
     let policy = read::text(options, &["propagationPolicy"]);
     for (name, wanted) in [
         ("foregroundDeletion", policy == "Foreground"),
         ("orphan", policy == "Orphan"),
     ] {
-        let m = read::map_mut(&mut new, &["metadata"]);
-        let list = m.entry("finalizers").or_insert_with(|| json!([]));
+        let metadata = read::map_mut(&mut new, &["metadata"]);
+        let list = metadata.entry("finalizers").or_insert_with(|| json!([]));
         if let Some(list) = list.as_array_mut() {
             if wanted && !list.iter().any(|f| f == name) {
                 list.push(name.into());
             }
             if list.is_empty() {
-                m.remove("finalizers");
+                metadata.remove("finalizers");
             }
         }
     }
     let mut grace = 0;
-    if (r.group, r.plural) == ("", "pods") {
-        let own = read::int(old, &["spec", "terminationGracePeriodSeconds"])
+    if (resource.group, resource.plural) == ("", "pods") {
+        let pod_grace = read::int(old, &["spec", "terminationGracePeriodSeconds"])
             .unwrap_or(GRACE_SECONDS_DEFAULT);
-        grace = read::int(options, &["gracePeriodSeconds"]).unwrap_or(own);
+        grace = read::int(options, &["gracePeriodSeconds"]).unwrap_or(pod_grace);
         let phase = read::text(old, &["status", "phase"]);
         if read::text(old, &["spec", "nodeName"]).is_empty()
             || matches!(phase, "Succeeded" | "Failed")
@@ -197,18 +197,18 @@ pub(super) fn mark_deleted(r: &Resource, old: &Value, options: &Value, now: Time
         let generation = read::int(old, &["metadata", "generation"]).unwrap_or(1);
         new["metadata"]["generation"] = (generation + 1).into();
     }
-    if (r.group, r.plural) == ("", "namespaces") {
+    if (resource.group, resource.plural) == ("", "namespaces") {
         new["status"]["phase"] = "Terminating".into();
     }
     new
 }
 
 /// Whether an object is deleted and nothing delays its removal.
-pub(super) fn is_ready_for_removal(r: &Resource, v: &Value) -> bool {
-    let m = &v["metadata"];
-    let finalized = read::list(v, &["metadata", "finalizers"]).is_empty()
-        && ((r.group, r.plural) != ("", "namespaces")
-            || read::list(v, &["spec", "finalizers"]).is_empty());
-    let grace_over = read::int(m, &["deletionGracePeriodSeconds"]).unwrap_or(0) == 0;
-    !m["deletionTimestamp"].is_null() && finalized && grace_over
+pub(super) fn is_ready_for_removal(resource: &Resource, object: &Value) -> bool {
+    let metadata = &object["metadata"];
+    let finalized = read::list(object, &["metadata", "finalizers"]).is_empty()
+        && ((resource.group, resource.plural) != ("", "namespaces")
+            || read::list(object, &["spec", "finalizers"]).is_empty());
+    let grace_over = read::int(metadata, &["deletionGracePeriodSeconds"]).unwrap_or(0) == 0;
+    !metadata["deletionTimestamp"].is_null() && finalized && grace_over
 }

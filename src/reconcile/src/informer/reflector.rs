@@ -123,8 +123,8 @@ impl<V: View> Informer<V> {
                     }
                     // The last decodable state is kept if it belongs to the same object (by uid).
                     Err(identity) => {
-                        let held = self.get(&identity.namespace, &identity.name);
-                        if held.is_some_and(|v| v.metadata().uid == identity.uid) {
+                        let cached = self.get(&identity.namespace, &identity.name);
+                        if cached.is_some_and(|v| v.metadata().uid == identity.uid) {
                             existing.insert((identity.namespace, identity.name));
                         }
                     }
@@ -143,7 +143,7 @@ impl<V: View> Informer<V> {
             .filter(|k| !existing.contains(*k))
             .cloned()
             .collect();
-        let at = revision.parse().unwrap_or(0);
+        let list_revision = revision.parse().unwrap_or(0);
         // While the resource was not served, every revision counted as delivered.
         self.0.delivered.send_if_modified(|delivered| {
             let was_absent = *delivered == u64::MAX;
@@ -153,12 +153,12 @@ impl<V: View> Informer<V> {
             was_absent
         });
         for key in removed {
-            self.apply_watched_deletion(&key, at);
+            self.apply_watched_deletion(&key, list_revision);
         }
         for v in observed {
             self.apply_watched(v);
         }
-        self.advance_to(at);
+        self.advance_to(list_revision);
         self.0.synced.send_replace(true);
         Ok(revision)
     }
@@ -189,8 +189,8 @@ impl<V: View> Informer<V> {
                 },
                 WatchEvent::Deleted(b) => {
                     let identity = ObjectIdentity::from_json(&b);
-                    let at = identity.resource_version.parse().unwrap_or(0);
-                    self.apply_watched_deletion(&(identity.namespace, identity.name), at);
+                    let deleted_revision = identity.resource_version.parse().unwrap_or(0);
+                    self.apply_watched_deletion(&(identity.namespace, identity.name), deleted_revision);
                     *revision = identity.resource_version;
                 }
                 WatchEvent::Bookmark(r) => {
