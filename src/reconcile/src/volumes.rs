@@ -258,12 +258,12 @@ impl PersistentVolume {
     /// Whether the volume's size, VolumeAttributesClass, volume mode and access modes satisfy a claim.
     pub fn satisfies_claim(&self, claim: &PersistentVolumeClaim) -> bool {
         const FILESYSTEM: &str = "Filesystem";
-        let mode = |mode: &Option<String>| mode.as_deref().unwrap_or(FILESYSTEM) == FILESYSTEM;
+        let is_filesystem = |is_filesystem: &Option<String>| is_filesystem.as_deref().unwrap_or(FILESYSTEM) == FILESYSTEM;
         let (have, want) = (&self.spec, &claim.spec);
         let mut access_modes = want.access_modes.iter();
         self.capacity() >= claim.request()
             && have.volume_attributes_class_name == want.volume_attributes_class_name
-            && mode(&have.volume_mode) == mode(&want.volume_mode)
+            && is_filesystem(&have.volume_mode) == is_filesystem(&want.volume_mode)
             && access_modes.all(|m| have.access_modes.contains(m))
     }
 }
@@ -288,10 +288,10 @@ pub fn volumes_for<'a>(
             && is_selected(v)
     };
     // Most volumes are bound to other claims. They are skipped before any size is parsed.
-    let unbound = volumes
+    let candidates = volumes
         .into_iter()
         .filter(|v| v.is_reserved_for(claim) || is_free(v));
-    let fulfilling = unbound.filter(|v| v.satisfies_claim(claim) && !v.metadata.is_deleting());
+    let fulfilling = candidates.filter(|v| v.satisfies_claim(claim) && !v.metadata.is_deleting());
     let (reserved, free): (Vec<_>, Vec<_>) = fulfilling.partition(|v| v.is_reserved_for(claim));
     let mut found = if reserved.is_empty() { free } else { reserved };
     found.sort_by_cached_key(|v| (v.capacity(), v.metadata.name.clone()));

@@ -47,9 +47,12 @@ struct QueueState<K> {
     dirty: HashSet<K>,
     /// The keys that workers are processing, with their start times.
     processing: HashMap<K, Instant>,
+    /// The delayed keys, by due time and serial number.
     delayed: BTreeMap<(Instant, u64), K>,
+    /// The position of each key in `delayed`.
     delayed_until: HashMap<K, (Instant, u64)>,
     failures: HashMap<K, Backoff>,
+    /// The last serial number, which keeps keys with the same due time apart.
     serial: u64,
 }
 
@@ -93,10 +96,10 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
 
     /// Adds a key. A key that waits already keeps its place.
     pub fn add(&self, key: K) {
-        let mut s = self.0.state.lock();
-        if s.dirty.insert(key.clone()) && !s.processing.contains_key(&key) {
-            self.push(&mut s, key);
-            drop(s);
+        let mut state = self.0.state.lock();
+        if state.dirty.insert(key.clone()) && !state.processing.contains_key(&key) {
+            self.push(&mut state, key);
+            drop(state);
             self.0.changed.notify_one();
         }
     }
@@ -106,19 +109,19 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         if delay.is_zero() {
             return self.add(key);
         }
-        let mut s = self.0.state.lock();
+        let mut state = self.0.state.lock();
         let due = Instant::now() + delay.min(DELAY_MAX);
-        if let Some(&at) = s.delayed_until.get(&key) {
-            if at.0 <= due {
+        if let Some(&slot) = state.delayed_until.get(&key) {
+            if slot.0 <= due {
                 return;
             }
-            s.delayed.remove(&at);
+            state.delayed.remove(&slot);
         }
-        s.serial += 1;
-        let at = (due, s.serial);
-        s.delayed.insert(at, key.clone());
-        s.delayed_until.insert(key, at);
-        drop(s);
+        state.serial += 1;
+        let slot = (due, state.serial);
+        state.delayed.insert(slot, key.clone());
+        state.delayed_until.insert(key, slot);
+        drop(state);
         self.0.changed.notify_one();
     }
 
@@ -148,32 +151,32 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
         loop {
             let changed = self.0.changed.notified();
             let wake_at = {
-                let mut s = self.0.state.lock();
+                let mut state = self.0.state.lock();
                 let now = Instant::now();
-                while let Some(entry) = s.delayed.first_entry() {
+                while let Some(entry) = state.delayed.first_entry() {
                     if entry.key().0 > now {
                         break;
                     }
                     let key = entry.remove();
-                    s.delayed_until.remove(&key);
-                    if s.dirty.insert(key.clone()) && !s.processing.contains_key(&key) {
-                        self.push(&mut s, key);
+                    state.delayed_until.remove(&key);
+                    if state.dirty.insert(key.clone()) && !state.processing.contains_key(&key) {
+                        self.push(&mut state, key);
                     }
                 }
-                if let Some((key, added)) = s.queue.pop_front() {
-                    s.dirty.remove(&key);
-                    s.processing.insert(key.clone(), now);
+                if let Some((key, added)) = state.queue.pop_front() {
+                    state.dirty.remove(&key);
+                    state.processing.insert(key.clone(), now);
                     if let Some(metrics) = self.0.metrics.get() {
                         let waited = now.saturating_duration_since(added);
                         metrics.queue_duration.observe(waited.as_secs_f64());
-                        self.set_depth(&s, metrics);
+                        self.set_depth(&state, metrics);
                     }
-                    if !s.queue.is_empty() {
+                    if !state.queue.is_empty() {
                         self.0.changed.notify_one();
                     }
                     return key;
                 }
-                s.delayed.first_key_value().map(|((at, _), _)| *at)
+                state.delayed.first_key_value().map(|((at, _), _)| *at)
             };
             match wake_at {
                 Some(at) => tokio::select! {
@@ -187,15 +190,15 @@ impl<K: Clone + Eq + Hash> WorkQueue<K> {
 
     /// Marks a key as processed. If it was added in the meantime, it is queued again.
     pub fn done(&self, key: &K) {
-        let mut s = self.0.state.lock();
-        let begun = s.processing.remove(key);
-        if let (Some(begun), Some(metrics)) = (begun, self.0.metrics.get()) {
-            let worked = begun.elapsed().as_secs_f64();
+        let mut state = self.0.state.lock();
+        let started_at = state.processing.remove(key);
+        if let (Some(started_at), Some(metrics)) = (started_at, self.0.metrics.get()) {
+            let worked = started_at.elapsed().as_secs_f64();
             metrics.work_duration.observe(worked);
         }
-        if s.dirty.contains(key) {
-            self.push(&mut s, key.clone());
-            drop(s);
+        if state.dirty.contains(key) {
+            self.push(&mut state, key.clone());
+            drop(state);
             self.0.changed.notify_one();
         }
     }

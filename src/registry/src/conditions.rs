@@ -16,18 +16,18 @@ const MESSAGE_BYTES_MAX: usize = 32 * 1024;
 /// Validates the conditions of a status.
 pub(crate) fn validate_conditions(errors: &mut Errors, at: &Path, conditions: &[Value]) {
     let mut seen = HashSet::new();
-    for (i, c) in conditions.iter().enumerate() {
+    for (i, condition) in conditions.iter().enumerate() {
         let at = at.index(i);
-        let (kind_at, kind) = (at.child("type"), text(c, &["type"]));
+        let (kind_at, kind) = (at.child("type"), text(condition, &["type"]));
         if !seen.insert(kind) {
             errors.push(Error::duplicate(&kind_at, kind));
         }
         add_invalid(errors, &kind_at, kind, names::qualified_name(kind));
-        let status = text(c, &["status"]);
+        let status = text(condition, &["status"]);
         if !STATUSES.contains(&status) {
             errors.push(not_supported(&at.child("status"), status, &STATUSES));
         }
-        if let Some(generation) = int(c, &["observedGeneration"]).filter(|g| *g < 0) {
+        if let Some(generation) = int(condition, &["observedGeneration"]).filter(|g| *g < 0) {
             let at = at.child("observedGeneration");
             errors.push(Error::invalid(
                 &at,
@@ -35,13 +35,13 @@ pub(crate) fn validate_conditions(errors: &mut Errors, at: &Path, conditions: &[
                 "must be greater than or equal to zero",
             ));
         }
-        if text(c, &["lastTransitionTime"]).is_empty() {
+        if text(condition, &["lastTransitionTime"]).is_empty() {
             errors.push(Error::required(
                 &at.child("lastTransitionTime"),
                 "must be set",
             ));
         }
-        let (reason_at, reason) = (at.child("reason"), text(c, &["reason"]));
+        let (reason_at, reason) = (at.child("reason"), text(condition, &["reason"]));
         if reason.is_empty() {
             errors.push(Error::required(&reason_at, "must be set"));
         } else {
@@ -50,7 +50,7 @@ pub(crate) fn validate_conditions(errors: &mut Errors, at: &Path, conditions: &[
                 errors.push(Error::too_long(&reason_at, REASON_BYTES_MAX));
             }
         }
-        if text(c, &["message"]).len() > MESSAGE_BYTES_MAX {
+        if text(condition, &["message"]).len() > MESSAGE_BYTES_MAX {
             errors.push(Error::too_long(&at.child("message"), MESSAGE_BYTES_MAX));
         }
     }
@@ -59,10 +59,10 @@ pub(crate) fn validate_conditions(errors: &mut Errors, at: &Path, conditions: &[
 fn reason_errors(reason: &str) -> Vec<String> {
     const PATTERN: &str = "[A-Za-z]([A-Za-z0-9_,:]*[A-Za-z0-9_])?";
     const MESSAGE: &str = "a condition reason must start with alphabetic character, optionally followed by a string of alphanumeric characters or '_,:', and must end with an alphanumeric character or '_'";
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || c == '_';
+    let is_word_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let is_valid = reason.starts_with(|c: char| c.is_ascii_alphabetic())
-        && reason.ends_with(is_plain)
-        && reason.chars().all(|c| is_plain(c) || c == ',' || c == ':');
+        && reason.ends_with(is_word_char)
+        && reason.chars().all(|c| is_word_char(c) || c == ',' || c == ':');
     if is_valid {
         return Vec::new();
     }

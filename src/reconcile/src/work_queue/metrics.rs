@@ -38,32 +38,32 @@ static FAMILIES: LazyLock<Families> = LazyLock::new(|| Families {
 });
 
 /// Registers the metrics `workqueue_*`.
-pub(crate) fn register(m: &Metrics) {
-    let all = &FAMILIES;
-    m.register(
+pub(crate) fn register(metrics: &Metrics) {
+    let families = &FAMILIES;
+    metrics.register(
         "workqueue_depth",
         "Keys that wait in a work queue",
-        all.depth.clone(),
+        families.depth.clone(),
     );
-    m.register(
+    metrics.register(
         "workqueue_adds",
         "Keys that were added to a work queue",
-        all.adds.clone(),
+        families.adds.clone(),
     );
-    m.register(
+    metrics.register(
         "workqueue_retries",
         "Keys that were added to a work queue again after an error",
-        all.retries.clone(),
+        families.retries.clone(),
     );
-    m.register(
+    metrics.register(
         "workqueue_queue_duration_seconds",
         "Time that keys wait in a work queue",
-        all.queue_duration.clone(),
+        families.queue_duration.clone(),
     );
-    m.register(
+    metrics.register(
         "workqueue_work_duration_seconds",
         "Time that the reconciliation of a key takes",
-        all.work_duration.clone(),
+        families.work_duration.clone(),
     );
 }
 
@@ -79,13 +79,13 @@ pub(super) struct QueueMetrics {
 impl QueueMetrics {
     /// The metrics of the queue with this name. A later queue of the same name continues them.
     pub(super) fn for_queue(name: &'static str) -> QueueMetrics {
-        let (all, labels) = (&FAMILIES, [("name", name)]);
+        let (families, labels) = (&FAMILIES, [("name", name)]);
         QueueMetrics {
-            depth: all.depth.get_or_create(&labels).clone(),
-            adds: all.adds.get_or_create(&labels).clone(),
-            retries: all.retries.get_or_create(&labels).clone(),
-            queue_duration: all.queue_duration.get_or_create(&labels).clone(),
-            work_duration: all.work_duration.get_or_create(&labels).clone(),
+            depth: families.depth.get_or_create(&labels).clone(),
+            adds: families.adds.get_or_create(&labels).clone(),
+            retries: families.retries.get_or_create(&labels).clone(),
+            queue_duration: families.queue_duration.get_or_create(&labels).clone(),
+            work_duration: families.work_duration.get_or_create(&labels).clone(),
         }
     }
 }

@@ -51,6 +51,7 @@ const REINVOCATIONS: [&str; 2] = ["IfNeeded", "Never"];
 pub(super) const UNSET: &str = "<unset>";
 
 impl AdmissionPolicy {
+    /// The field of the spec that lists what the policy does with a request.
     fn steps(&self) -> &'static str {
         if self.mutating {
             "mutations"
@@ -90,8 +91,8 @@ impl Strategy for AdmissionPolicy {
     }
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
-        let (_, mut wrong) = PolicyExpressions::check(object);
-        let wrong = &mut wrong;
+        let (_, mut compile_errors) = PolicyExpressions::check(object);
+        let compile_errors = &mut compile_errors;
         let errors = &mut Errors::new();
         let at = Path::new("spec");
         let spec = object.get("spec").unwrap_or(&Value::Null);
@@ -112,13 +113,13 @@ impl Strategy for AdmissionPolicy {
                 }
             }
         }
-        validate_match_conditions(errors, &at, spec, |at, _| wrong.take(at));
+        validate_match_conditions(errors, &at, spec, |at, _| compile_errors.take(at));
         let variables = list(spec, &["variables"]);
-        validate_variables(errors, &at.child("variables"), variables, wrong);
+        validate_variables(errors, &at.child("variables"), variables, compile_errors);
         let steps = list(spec, &[self.steps()]);
         let steps_at = at.child(self.steps());
         if self.mutating {
-            validate_mutations(errors, &steps_at, steps, wrong);
+            validate_mutations(errors, &steps_at, steps, compile_errors);
             let policies_at = at.child("reinvocationPolicy");
             if text(spec, &["reinvocationPolicy"]).is_empty() {
                 errors.push(Error::required(&policies_at, ""));
@@ -129,8 +130,8 @@ impl Strategy for AdmissionPolicy {
             errors.push(Error::required(&steps_at, why));
             errors.push(Error::required(&at.child("auditAnnotations"), why));
         } else {
-            validate_validations(errors, &steps_at, steps, wrong);
-            validate_annotations(errors, object, wrong);
+            validate_validations(errors, &steps_at, steps, compile_errors);
+            validate_annotations(errors, object, compile_errors);
         }
         std::mem::take(errors)
     }
@@ -167,11 +168,11 @@ impl Strategy for AdmissionPolicy {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let param = get(object, &["spec", "paramKind"]).filter(|p| !p.is_null());
-        let shown = param.map_or(UNSET.to_owned(), |p| {
+        let param_kind = param.map_or(UNSET.to_owned(), |p| {
             format!("{}/{}", text(p, &["apiVersion"]), text(p, &["kind"]))
         });
         let steps = list(object, &["spec", self.steps()]).len();
-        row_with_name_and_age(object, now, [steps.into(), shown.into()])
+        row_with_name_and_age(object, now, [steps.into(), param_kind.into()])
     }
 }
 

@@ -91,28 +91,28 @@ impl Strategy for AdmissionPolicyBinding {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let param = get(object, &["spec", "paramRef"]).filter(|p| !p.is_null());
-        let shown = param.map_or(UNSET.to_owned(), |p| match text(p, &["namespace"]) {
+        let param_ref = param.map_or(UNSET.to_owned(), |p| match text(p, &["namespace"]) {
             "" => text(p, &["name"]).to_owned(),
             ns => format!("{ns}/{}", text(p, &["name"])),
         });
         row_with_name_and_age(
             object,
             now,
-            [text(object, &["spec", "policyName"]).into(), shown.into()],
+            [text(object, &["spec", "policyName"]).into(), param_ref.into()],
         )
     }
 }
 
-fn validate_actions(errors: &mut Errors, at: &Path, all: &[Value]) {
+fn validate_actions(errors: &mut Errors, at: &Path, actions: &[Value]) {
     const KNOWN: [&str; 3] = ["Audit", "Deny", "Warn"];
-    if all.is_empty() {
+    if actions.is_empty() {
         errors.push(Error::required(
             at,
             "at least one validation action is required",
         ));
     }
     let mut seen = HashSet::new();
-    for (i, a) in all.iter().enumerate() {
+    for (i, a) in actions.iter().enumerate() {
         let action = a.as_str().unwrap_or_default();
         if !KNOWN.contains(&action) {
             errors.push(not_supported(&at.index(i), action, &KNOWN));
@@ -121,9 +121,9 @@ fn validate_actions(errors: &mut Errors, at: &Path, all: &[Value]) {
             errors.push(Error::duplicate(&at.index(i), action));
         }
     }
-    if all.iter().any(|a| a == "Deny") && all.iter().any(|a| a == "Warn") {
+    if actions.iter().any(|a| a == "Deny") && actions.iter().any(|a| a == "Warn") {
         let why = "must not contain both Deny and Warn (repeating the same validation failure information in the API response and headers serves no purpose)";
-        errors.push(Error::invalid(at, all.to_vec(), why));
+        errors.push(Error::invalid(at, actions.to_vec(), why));
     }
 }
 

@@ -18,83 +18,83 @@ const MATCH_CONDITIONS_MAX: usize = 64;
 const MATCH_POLICIES: [&str; 2] = ["Equivalent", "Exact"];
 
 /// Sets the defaults of match criteria; `rules` are the fields with rules.
-pub(crate) fn default_match_criteria(v: &mut Value, rules: &[&str]) {
-    default_text(v, "matchPolicy", "Equivalent");
-    default_value(v, "namespaceSelector", json!({}));
-    default_value(v, "objectSelector", json!({}));
+pub(crate) fn default_match_criteria(criteria: &mut Value, rules: &[&str]) {
+    default_text(criteria, "matchPolicy", "Equivalent");
+    default_value(criteria, "namespaceSelector", json!({}));
+    default_value(criteria, "objectSelector", json!({}));
     for key in rules {
-        for rule in items_mut(v, key) {
+        for rule in items_mut(criteria, key) {
             default_text(rule, "scope", "*");
         }
     }
 }
 
 /// Validates the match policy and the selectors.
-pub(crate) fn validate_match_criteria(errors: &mut Errors, at: &Path, v: &Value) {
-    validate_enum(errors, at, v, "matchPolicy", &MATCH_POLICIES);
+pub(crate) fn validate_match_criteria(errors: &mut Errors, at: &Path, criteria: &Value) {
+    validate_enum(errors, at, criteria, "matchPolicy", &MATCH_POLICIES);
     for key in ["namespaceSelector", "objectSelector"] {
-        if let Some(s) = get_field(v, key) {
+        if let Some(s) = get_field(criteria, key) {
             validate_label_selector(errors, &at.child(key), s);
         }
     }
 }
 
 /// Validates that the field, if set, has one of the known values.
-pub(crate) fn validate_enum(errors: &mut Errors, at: &Path, v: &Value, key: &str, known: &[&str]) {
-    let value = text(v, &[key]);
+pub(crate) fn validate_enum(errors: &mut Errors, at: &Path, parent: &Value, key: &str, known: &[&str]) {
+    let value = text(parent, &[key]);
     if !value.is_empty() && !known.contains(&value) {
         errors.push(not_supported(&at.child(key), value, known));
     }
 }
 
-pub(crate) fn validate_rule(errors: &mut Errors, at: &Path, r: &Value) {
-    let operations = validate_choices(errors, at, r, "operations", "operations");
-    for (i, o) in operations.iter().enumerate() {
-        let o = o.as_str().unwrap_or_default();
-        if !OPERATIONS.contains(&o) {
+pub(crate) fn validate_rule(errors: &mut Errors, at: &Path, rule: &Value) {
+    let operations = validate_choices(errors, at, rule, "operations", "operations");
+    for (i, operation) in operations.iter().enumerate() {
+        let operation = operation.as_str().unwrap_or_default();
+        if !OPERATIONS.contains(&operation) {
             errors.push(not_supported(
                 &at.child("operations").index(i),
-                o,
+                operation,
                 &OPERATIONS,
             ));
         }
     }
-    validate_choices(errors, at, r, "apiGroups", "API groups");
-    let versions = validate_choices(errors, at, r, "apiVersions", "API versions");
+    validate_choices(errors, at, rule, "apiGroups", "API groups");
+    let versions = validate_choices(errors, at, rule, "apiVersions", "API versions");
     let versions = versions.iter().enumerate();
     let empty = versions.filter(|(_, v)| *v == "");
     errors.extend(empty.map(|(i, _)| Error::required(&at.child("apiVersions").index(i), "")));
-    validate_resources(errors, &at.child("resources"), list(r, &["resources"]));
-    validate_enum(errors, at, r, "scope", &SCOPES);
+    validate_resources(errors, &at.child("resources"), list(rule, &["resources"]));
+    validate_enum(errors, at, rule, "scope", &SCOPES);
 }
 
 /// Validates that a list is not empty, and has no other items if it has `*`. Returns the items.
 fn validate_choices<'a>(
     errors: &mut Errors,
     at: &Path,
-    r: &'a Value,
+    rule: &'a Value,
     key: &str,
-    what: &str,
+    plural_noun: &str,
 ) -> &'a [Value] {
-    let (all, at) = (list(r, &[key]), at.child(key));
-    if all.is_empty() {
+    let (choices, at) = (list(rule, &[key]), at.child(key));
+    if choices.is_empty() {
         errors.push(Error::required(&at, ""));
     }
-    if all.len() > 1 && all.iter().any(|v| v == "*") {
-        let why = format!("if '*' is present, must not specify other {what}");
-        errors.push(Error::invalid(&at, all.to_vec(), why));
+    if choices.len() > 1 && choices.iter().any(|v| v == "*") {
+        let why = format!("if '*' is present, must not specify other {plural_noun}");
+        errors.push(Error::invalid(&at, choices.to_vec(), why));
     }
-    all
+    choices
 }
 
 /// Validates resources with their subresources: `x`, `x/y`, `x/*`, `*/y`, `*` and `*/*`. No entry may be covered by an earlier entry.
-fn validate_resources(errors: &mut Errors, at: &Path, all: &[Value]) {
-    if all.is_empty() {
+fn validate_resources(errors: &mut Errors, at: &Path, resources: &[Value]) {
+    if resources.is_empty() {
         errors.push(Error::required(at, ""));
     }
     let (mut with_all_subresources, mut wildcard_subresources) = (HashSet::new(), HashSet::new());
-    let mut last_is_plain = false;
-    for (i, resource) in all.iter().enumerate() {
+    let mut last_is_named_resource = false;
+    for (i, resource) in resources.iter().enumerate() {
         let (at, resource) = (at.index(i), resource.as_str().unwrap_or_default());
         if resource.is_empty() {
             errors.push(Error::required(&at, ""));
@@ -102,7 +102,7 @@ fn validate_resources(errors: &mut Errors, at: &Path, all: &[Value]) {
         }
         let Some((name, subresource)) = resource.split_once('/') else {
             // As upstream, only the last entry without a subresource counts.
-            last_is_plain = resource != "*";
+            last_is_named_resource = resource != "*";
             continue;
         };
         let mut covered = |by: String| {
@@ -122,13 +122,13 @@ fn validate_resources(errors: &mut Errors, at: &Path, all: &[Value]) {
             wildcard_subresources.insert(subresource);
         }
     }
-    if all.len() > 1 && all.iter().any(|r| r == "*/*") {
+    if resources.len() > 1 && resources.iter().any(|r| r == "*/*") {
         let why = "if '*/*' is present, must not specify other resources";
-        errors.push(Error::invalid(at, all.to_vec(), why));
+        errors.push(Error::invalid(at, resources.to_vec(), why));
     }
-    if last_is_plain && all.iter().any(|r| r == "*") {
+    if last_is_named_resource && resources.iter().any(|r| r == "*") {
         let why = "if '*' is present, must not specify other resources without subresources";
-        errors.push(Error::invalid(at, all.to_vec(), why));
+        errors.push(Error::invalid(at, resources.to_vec(), why));
     }
 }
 
@@ -136,25 +136,25 @@ fn validate_resources(errors: &mut Errors, at: &Path, all: &[Value]) {
 pub(crate) fn validate_match_conditions(
     errors: &mut Errors,
     at: &Path,
-    v: &Value,
+    parent: &Value,
     mut check: impl FnMut(&Path, &str) -> Option<Error>,
 ) {
     let mut seen = HashSet::new();
-    let (conditions, at) = (list(v, &["matchConditions"]), at.child("matchConditions"));
+    let (conditions, at) = (list(parent, &["matchConditions"]), at.child("matchConditions"));
     if conditions.len() > MATCH_CONDITIONS_MAX {
         let (count, max) = (conditions.len(), MATCH_CONDITIONS_MAX);
         errors.push(Error::too_many(&at, count, max));
     }
-    for (i, c) in conditions.iter().enumerate() {
+    for (i, condition) in conditions.iter().enumerate() {
         let at = at.index(i);
-        let (expression, path) = (text(c, &["expression"]).trim(), at.child("expression"));
+        let (expression, path) = (text(condition, &["expression"]).trim(), at.child("expression"));
         if expression.is_empty() {
             errors.push(Error::required(&path, ""));
         } else if i < MATCH_CONDITIONS_MAX {
             // Conditions beyond the limit are not compiled, because such a list is refused as a whole.
             errors.extend(check(&path, expression));
         }
-        let name = text(c, &["name"]);
+        let name = text(condition, &["name"]);
         if name.is_empty() {
             errors.push(Error::required(&at.child("name"), ""));
             continue;

@@ -124,11 +124,11 @@ impl MatchConditions {
                 }
             };
             let outcome = program.evaluate(&resolve, remaining.min(CONDITION_COST_MAX));
-            let Some(left) = remaining.checked_sub(outcome.cost) else {
+            let Some(budget_left) = remaining.checked_sub(outcome.cost) else {
                 let why = "validation failed due to running out of cost budget, no further validation rules will be run";
                 return Err(why.into());
             };
-            remaining = left;
+            remaining = budget_left;
             match outcome.value {
                 Ok(value) if value.as_bool() == Some(false) => return Ok(false),
                 Ok(_) => {}

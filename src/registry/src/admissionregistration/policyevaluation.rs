@@ -209,17 +209,17 @@ impl<'a> Evaluation<'a> {
                 next.extend(&self.policy.variables[variable].needs);
             }
         }
-        for place in needed {
-            let variable = &self.policy.variables[place];
+        for index in needed {
+            let variable = &self.policy.variables[index];
             let value = match &variable.program {
                 Ok(_) => self
                     .run(variable)?
                     .map_err(|why| ("evaluate", why.to_string())),
                 Err(why) => Err(("compile", why.clone())),
             };
-            self.values[place] = Some(value.map_err(|(step, why)| {
+            self.values[index] = Some(value.map_err(|(step, why)| {
                 let mut names = self.policy.names.iter();
-                let name = names.find(|(_, p)| **p == place);
+                let name = names.find(|(_, p)| **p == index);
                 let name = name.map_or("", |(name, _)| name.trim_start_matches("variables."));
                 let why = format!("composited variable {name:?} fails to {step}: {why}");
                 EvaluationError::Failed(why)
@@ -244,8 +244,8 @@ impl<'a> Evaluation<'a> {
             return Ok(Err(EvaluationError::Failed(String::new())));
         };
         let outcome = program.evaluate(&|name| self.resolve(name), EVALUATION_COST_MAX);
-        let left = self.budget.checked_sub(outcome.cost);
-        self.budget = left.ok_or(Failure::OutOfBudget)?;
+        let budget_left = self.budget.checked_sub(outcome.cost);
+        self.budget = budget_left.ok_or(Failure::OutOfBudget)?;
         Ok(outcome.value)
     }
 

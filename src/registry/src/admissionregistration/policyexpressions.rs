@@ -75,11 +75,11 @@ impl Compiler {
         &mut self,
         environment: &Environment,
         (source, at): (&str, Path),
-        kinds: &[Type],
+        result_types: &[Type],
     ) -> Expression {
         let program = match Program::compile(environment, source) {
-            Ok(program) if kinds.is_empty() || kinds.contains(program.result_type()) => Ok(program),
-            Ok(program) => Err(wrong_type(kinds, program.result_type())),
+            Ok(program) if result_types.is_empty() || result_types.contains(program.result_type()) => Ok(program),
+            Ok(program) => Err(wrong_type(result_types, program.result_type())),
             Err(errors) => Err(format!("compilation failed: {errors}")),
         };
         if let Err(why) = &program {
@@ -96,13 +96,13 @@ impl Compiler {
     }
 }
 
-fn wrong_type(kinds: &[Type], found: &Type) -> String {
-    match kinds {
+fn wrong_type(expected: &[Type], found: &Type) -> String {
+    match expected {
         [kind] => format!("must evaluate to {kind} but got {found}"),
         _ => {
-            let kinds: Vec<String> = kinds.iter().map(ToString::to_string).collect();
-            let kinds = kinds.join(" ");
-            format!("must evaluate to one of [{kinds}] but got {found}")
+            let expected: Vec<String> = expected.iter().map(ToString::to_string).collect();
+            let expected = expected.join(" ");
+            format!("must evaluate to one of [{expected}] but got {found}")
         }
     }
 }
@@ -123,7 +123,7 @@ impl PolicyExpressions {
     pub(super) fn check(policy: &Value) -> (PolicyExpressions, ExpressionErrors) {
         let spec = policy.get("spec").unwrap_or(&Value::Null);
         // Upstream trims some expressions in its errors.
-        let place = |item, key: &str, at: &Path| (text(item, &[key]), at.child(key));
+        let source_at = |item, key: &str, at: &Path| (text(item, &[key]), at.child(key));
         let trimmed = |item, key: &str, at: &Path| (text(item, &[key]).trim(), at.child(key));
         let items = |key: &'static str| {
             let at = Path::new("spec").child(key);
@@ -138,15 +138,16 @@ impl PolicyExpressions {
         let for_messages = environment(ObjectTypes::dynamic(spec));
         let for_conditions = with_authorizer(for_messages.clone());
         let mut for_messages = with_variables(for_messages, spec);
+        // The steps are the variables, validations, audit annotations and mutations.
         let mut for_steps = with_variables(for_conditions.clone(), spec);
         let conditions = items("matchConditions").map(|(condition, at)| {
-            let place = trimmed(condition, "expression", &at);
-            compiler.compile(&for_conditions, place, &[Type::Bool])
+            let source_at = trimmed(condition, "expression", &at);
+            compiler.compile(&for_conditions, source_at, &[Type::Bool])
         });
         let conditions = conditions.collect();
         let mut variables = Vec::new();
         for (variable, at) in items("variables") {
-            let expression = compiler.compile(&for_steps, place(variable, "expression", &at), &[]);
+            let expression = compiler.compile(&for_steps, source_at(variable, "expression", &at), &[]);
             let name = format!("variables.{}", text(variable, &["name"]));
             for environment in [&mut for_steps, &mut for_messages] {
                 declare(environment, &name, expression.program.as_ref().ok());
@@ -156,13 +157,13 @@ impl PolicyExpressions {
         }
         let mut validations = Vec::new();
         for (validation, at) in items("validations") {
-            let place = |key| place(validation, key, &at);
+            let source_at = |key| source_at(validation, key, &at);
             let has_message = !text(validation, &["messageExpression"]).trim().is_empty();
             validations.push(Validation {
-                expression: compiler.compile(&for_steps, place("expression"), &[Type::Bool]),
+                expression: compiler.compile(&for_steps, source_at("expression"), &[Type::Bool]),
                 message: text(validation, &["message"]).trim().to_owned(),
                 message_expression: has_message.then(|| {
-                    compiler.compile(&for_messages, place("messageExpression"), &[Type::String])
+                    compiler.compile(&for_messages, source_at("messageExpression"), &[Type::String])
                 }),
                 reason: text(validation, &["reason"]).to_owned(),
             });
@@ -185,10 +186,10 @@ impl PolicyExpressions {
                 ("applyConfiguration", Type::configuration())
             };
             let patch = mutation.get(key).unwrap_or(&Value::Null);
-            let place = trimmed(patch, "expression", &at.child(key));
+            let source_at = trimmed(patch, "expression", &at.child(key));
             Mutation {
                 is_json_patch,
-                expression: compiler.compile(&for_mutations, place, &[kind]),
+                expression: compiler.compile(&for_mutations, source_at, &[kind]),
             }
         });
         let mutations = mutations.collect();

@@ -62,17 +62,17 @@ pub fn check_policy_types(policy: &Value, definitions: &[Value]) -> Vec<Expressi
     for (i, validation) in list(spec, &["validations"]).iter().enumerate() {
         for key in ["expression", "messageExpression"] {
             let source = text(validation, &[key]);
-            let wrong = kinds
+            let type_errors = kinds
                 .iter()
                 .filter_map(|((group, version, kind), environment)| {
                     let why = Program::compile(environment, source).err()?;
                     Some(format!("{group}/{version}, Kind={kind}: {why}\n"))
                 });
-            let wrong: Vec<String> = wrong.filter(|_| !source.is_empty()).collect();
-            if !wrong.is_empty() {
+            let type_errors: Vec<String> = type_errors.filter(|_| !source.is_empty()).collect();
+            if !type_errors.is_empty() {
                 warnings.push(ExpressionWarning {
                     field: at.index(i).child(key).to_string(),
-                    warning: wrong.join("\n"),
+                    warning: type_errors.join("\n"),
                 });
             }
         }
@@ -146,6 +146,7 @@ fn declaration(
             structural(version.schema.as_builtin_schema(), &mut Vec::new())
         }
     };
+    // `true`: the schema is that of a whole resource, with `apiVersion`, `kind` and `metadata`.
     Declaration::from_schema(&schema, true)
 }
 

@@ -117,19 +117,19 @@ fn validate_expression(
     errors: &mut Errors,
     (at, item, key): (&Path, &Value, &str),
     missing: &str,
-    wrong: &mut ExpressionErrors,
+    compile_errors: &mut ExpressionErrors,
 ) {
     let at = at.child(key);
     let is_missing = text(item, &[key]).trim().is_empty();
     let missing = is_missing.then(|| Error::required(&at, missing));
-    errors.extend(missing.or_else(|| wrong.take(&at)));
+    errors.extend(missing.or_else(|| compile_errors.take(&at)));
 }
 
 pub(super) fn validate_variables(
     errors: &mut Errors,
     at: &Path,
     variables: &[Value],
-    wrong: &mut ExpressionErrors,
+    compile_errors: &mut ExpressionErrors,
 ) {
     const MISSING: &str = "expression is not specified";
     for (i, variable) in variables.iter().enumerate() {
@@ -145,7 +145,7 @@ pub(super) fn validate_variables(
             let why = "must be a valid CEL identifier";
             errors.push(Error::invalid(&name_at, name, why));
         }
-        validate_expression(errors, (&at, variable, "expression"), MISSING, wrong);
+        validate_expression(errors, (&at, variable, "expression"), MISSING, compile_errors);
     }
 }
 
@@ -153,35 +153,35 @@ pub(super) fn validate_validations(
     errors: &mut Errors,
     at: &Path,
     validations: &[Value],
-    wrong: &mut ExpressionErrors,
+    compile_errors: &mut ExpressionErrors,
 ) {
     const MISSING: &str = "expression is not specified";
-    for (i, v) in validations.iter().enumerate() {
+    for (i, validation) in validations.iter().enumerate() {
         let at = at.index(i);
-        validate_expression(errors, (&at, v, "expression"), MISSING, wrong);
+        validate_expression(errors, (&at, validation, "expression"), MISSING, compile_errors);
         let blank = |key: &str| {
-            let value = text(v, &[key]);
+            let value = text(validation, &[key]);
             let is_blank = !value.is_empty() && value.trim().is_empty();
             let why = "must be non-empty if specified";
             is_blank.then(|| Error::invalid(&at.child(key), value, why))
         };
         errors.extend(blank("messageExpression"));
-        errors.extend(wrong.take(&at.child("messageExpression")));
-        let message = text(v, &["message"]);
+        errors.extend(compile_errors.take(&at.child("messageExpression")));
+        let message = text(validation, &["message"]);
         if let Some(blank) = blank("message") {
             errors.push(blank);
         } else if message.trim().contains(['\n', '\r']) {
             let why = "must not contain line breaks";
             errors.push(Error::invalid(&at.child("message"), message, why));
         }
-        validate_enum(errors, &at, v, "reason", &REASONS);
+        validate_enum(errors, &at, validation, "reason", &REASONS);
     }
 }
 
 pub(super) fn validate_annotations(
     errors: &mut Errors,
     policy: &Value,
-    wrong: &mut ExpressionErrors,
+    compile_errors: &mut ExpressionErrors,
 ) {
     const MISSING: &str = "valueExpression is not specified";
     let annotations = list(policy, &["spec", "auditAnnotations"]);
@@ -206,7 +206,7 @@ pub(super) fn validate_annotations(
             let why = format!("must not exceed {ANNOTATION_EXPRESSION_BYTES_MAX} bytes in length");
             errors.push(Error::required(&at.child("valueExpression"), why));
         } else {
-            validate_expression(errors, (&at, annotation, "valueExpression"), MISSING, wrong);
+            validate_expression(errors, (&at, annotation, "valueExpression"), MISSING, compile_errors);
         }
         if !seen.insert(key) {
             errors.push(Error::duplicate(&key_at, key));
@@ -218,7 +218,7 @@ pub(super) fn validate_mutations(
     errors: &mut Errors,
     at: &Path,
     mutations: &[Value],
-    wrong: &mut ExpressionErrors,
+    compile_errors: &mut ExpressionErrors,
 ) {
     if mutations.is_empty() {
         let why = "mutations must contain at least one item";
@@ -242,7 +242,7 @@ pub(super) fn validate_mutations(
         match get_field(mutation, wanted) {
             Some(patch) => {
                 let at = at.child(wanted);
-                validate_expression(errors, (&at, patch, "expression"), "", wrong);
+                validate_expression(errors, (&at, patch, "expression"), "", compile_errors);
             }
             None => {
                 let why = format!("must be specified when patchType is {kind}");

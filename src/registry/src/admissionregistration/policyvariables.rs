@@ -53,6 +53,7 @@ fn object(properties: &Value) -> Value {
 }
 
 fn declare(schema: &Value) -> Declaration {
+    // `false`: the schema is not that of a whole resource, so no `apiVersion`, `kind` or `metadata` is added.
     Declaration::from_schema(schema, false).expect("an object is declared")
 }
 

@@ -65,9 +65,9 @@ impl Strategy for WebhookConfiguration {
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
         let mut names = HashSet::new();
-        for (i, h) in list(object, &["webhooks"]).iter().enumerate() {
+        for (i, webhook) in list(object, &["webhooks"]).iter().enumerate() {
             let at = Path::new("webhooks").index(i);
-            let name = text(h, &["name"]);
+            let name = text(webhook, &["name"]);
             if name.split('.').count() < 3 && !name.is_empty() {
                 let why = "should be a domain with at least three segments separated by dots";
                 errors.push(Error::invalid(&at.child("name"), name, why));
@@ -84,12 +84,12 @@ impl Strategy for WebhookConfiguration {
             if !names.insert(name) {
                 errors.push(Error::duplicate(&at.child("name"), name));
             }
-            validate_webhook(&mut errors, &at, h);
+            validate_webhook(&mut errors, &at, webhook);
             if self.mutating {
                 validate_enum(
                     &mut errors,
                     &at,
-                    h,
+                    webhook,
                     "reinvocationPolicy",
                     &["IfNeeded", "Never"],
                 );
@@ -107,22 +107,22 @@ impl Strategy for WebhookConfiguration {
     }
 }
 
-fn validate_webhook(errors: &mut Errors, at: &Path, h: &Value) {
-    for (i, r) in list(h, &["rules"]).iter().enumerate() {
+fn validate_webhook(errors: &mut Errors, at: &Path, webhook: &Value) {
+    for (i, r) in list(webhook, &["rules"]).iter().enumerate() {
         validate_rule(errors, &at.child("rules").index(i), r);
     }
-    validate_enum(errors, at, h, "failurePolicy", &FAILURE_POLICIES);
-    validate_match_criteria(errors, at, h);
-    if !matches!(text(h, &["sideEffects"]), "None" | "NoneOnDryRun") {
+    validate_enum(errors, at, webhook, "failurePolicy", &FAILURE_POLICIES);
+    validate_match_criteria(errors, at, webhook);
+    if !matches!(text(webhook, &["sideEffects"]), "None" | "NoneOnDryRun") {
         let why = "must specify one of None, NoneOnDryRun";
         errors.push(Error::required(&at.child("sideEffects"), why));
     }
-    if let Some(t) = int(h, &["timeoutSeconds"]).filter(|t| !(1..=TIMEOUT_MAX_SECONDS).contains(t))
+    if let Some(t) = int(webhook, &["timeoutSeconds"]).filter(|t| !(1..=TIMEOUT_MAX_SECONDS).contains(t))
     {
         let why = format!("the timeout value must be between 1 and {TIMEOUT_MAX_SECONDS} seconds");
         errors.push(Error::invalid(&at.child("timeoutSeconds"), t, why));
     }
-    let versions = list(h, &["admissionReviewVersions"]);
+    let versions = list(webhook, &["admissionReviewVersions"]);
     let path = at.child("admissionReviewVersions");
     if versions.is_empty() {
         let why = "must specify one of v1, v1beta1";
@@ -134,11 +134,11 @@ fn validate_webhook(errors: &mut Errors, at: &Path, h: &Value) {
         let why = "must include at least one of v1, v1beta1";
         errors.push(Error::invalid(&path, versions.to_vec(), why));
     }
-    validate_match_conditions(errors, at, h, matchconditions::check);
+    validate_match_conditions(errors, at, webhook, matchconditions::check);
     validate_client_config(
         errors,
         &at.child("clientConfig"),
-        h.get("clientConfig").unwrap_or(&Value::Null),
+        webhook.get("clientConfig").unwrap_or(&Value::Null),
     );
 }
 

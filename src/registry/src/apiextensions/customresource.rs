@@ -91,16 +91,16 @@ impl CustomResource {
             .split_once('/')
             .unwrap_or_default();
         let mut versions = self.definition.versions.iter();
-        let own = versions.find(|v| v.name == name);
-        own.map_or(0, |version| version.schema.default(object))
+        let object_version = versions.find(|v| v.name == name);
+        object_version.map_or(0, |version| version.schema.default(object))
     }
 
     /// Like [`CustomResource::default_for_object_version`], for an object that is only pruned and encoded afterwards. Large defaults are
     /// returned as encoded JSON instead of being inserted, if nothing else depends on them.
     pub fn default_for_encoding(&self, object: &mut Value) -> (usize, Vec<EncodedDefault<'_>>) {
         let definition = &self.definition;
-        let own = format!("{}/{}", definition.group, self.version().name);
-        if self.selectable_fields.is_empty() && text(object, &["apiVersion"]) == own {
+        let api_version = format!("{}/{}", definition.group, self.version().name);
+        if self.selectable_fields.is_empty() && text(object, &["apiVersion"]) == api_version {
             return self.version().schema.default_for_encoding(object);
         }
         (self.default_for_object_version(object), Vec::new())
@@ -181,14 +181,14 @@ fn cell(kind: &str, value: Option<&Value>, now: Timestamp) -> Value {
 /// The warnings for a finalizer name that is not qualified enough to be unique.
 fn finalizer_warnings(finalizer: &str) -> Vec<String> {
     let warn = |why: String| format!("metadata.finalizers: {finalizer:?}: {why}");
-    let mut all: Vec<String> = names::qualified_name(finalizer)
+    let mut warnings: Vec<String> = names::qualified_name(finalizer)
         .into_iter()
         .map(warn)
         .collect();
     if !finalizer.contains('/') && !STANDARD_FINALIZERS.contains(&finalizer) {
-        all.push(warn("prefer a domain-qualified finalizer name including a path (/) to avoid accidental conflicts with other finalizer writers".to_owned()));
+        warnings.push(warn("prefer a domain-qualified finalizer name including a path (/) to avoid accidental conflicts with other finalizer writers".to_owned()));
     }
-    all
+    warnings
 }
 
 impl Strategy for CustomResource {
@@ -253,17 +253,17 @@ impl Strategy for CustomResource {
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        let before = old.map_or(&[][..], |o| list(o, &["metadata", "finalizers"]));
-        let all = list(new, &["metadata", "finalizers"]).iter();
-        let added = all
-            .filter(|f| !before.contains(f))
+        let old_finalizers = old.map_or(&[][..], |o| list(o, &["metadata", "finalizers"]));
+        let finalizers = list(new, &["metadata", "finalizers"]).iter();
+        let added = finalizers
+            .filter(|f| !old_finalizers.contains(f))
             .filter_map(Value::as_str);
         added.flat_map(finalizer_warnings).collect()
     }
 
     fn field<'a>(&self, object: &'a Value, field: &str) -> Option<Cow<'a, str>> {
-        let at = self.selectable_fields.iter().position(|f| *f == field)?;
-        Some(match self.selectable_paths[at].first(object) {
+        let index = self.selectable_fields.iter().position(|f| *f == field)?;
+        Some(match self.selectable_paths[index].first(object) {
             Some(Value::String(text)) => Cow::Borrowed(text),
             None | Some(Value::Null) => Cow::Borrowed(""),
             Some(other) => Cow::Owned(other.to_string()),

@@ -102,10 +102,10 @@ impl Strategy for ApiService {
             }
         }
         let insecure = is_true(object, &["spec", "insecureSkipTLSVerify"]);
-        let bundle = !spec_text("caBundle").is_empty();
+        let has_ca_bundle = !spec_text("caBundle").is_empty();
         match object.get("spec").and_then(|s| get_field(s, "service")) {
             None => {
-                if bundle {
+                if has_ca_bundle {
                     let why = "local APIServices may not have a caBundle";
                     errors.push(Error::invalid(
                         &at.child("caBundle"),
@@ -132,7 +132,7 @@ impl Strategy for ApiService {
                 if let Some(p) = int(s, &["port"]).filter(|p| !is_port(*p)) {
                     errors.push(Error::invalid(&at.child("port"), p, PORT_RANGE));
                 }
-                if insecure && bundle {
+                if insecure && has_ca_bundle {
                     let why = "may not be true if caBundle is present";
                     errors.push(Error::invalid(
                         &Path::new("spec").child("insecureSkipTLSVerify"),
@@ -168,7 +168,7 @@ impl Strategy for ApiService {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let service = object.get("spec").and_then(|s| get_field(s, "service"));
-        let shown = service.map_or("Local".into(), |s| {
+        let service_cell = service.map_or("Local".into(), |s| {
             format!("{}/{}", text(s, &["namespace"]), text(s, &["name"]))
         });
         let condition = list(object, &["status", "conditions"])
@@ -178,7 +178,7 @@ impl Strategy for ApiService {
             "True" => "True".to_owned(),
             other => format!("{other} ({})", text(c, &["reason"])),
         });
-        row_with_name_and_age(object, now, [shown.into(), available.into()])
+        row_with_name_and_age(object, now, [service_cell.into(), available.into()])
     }
 }
 

@@ -58,7 +58,7 @@ impl Strategy for ControllerRevision {
         let owner = list(object, &["metadata", "ownerReferences"])
             .iter()
             .find(|o| is_true(o, &["controller"]));
-        let shown = owner.map_or(String::new(), |o| {
+        let controller = owner.map_or(String::new(), |o| {
             let kind = text(o, &["kind"]).to_lowercase();
             match text(o, &["apiVersion"]).split_once('/') {
                 Some((group, _)) => format!("{kind}.{group}/{}", text(o, &["name"])),
@@ -68,7 +68,7 @@ impl Strategy for ControllerRevision {
         row_with_name_and_age(
             object,
             now,
-            [or_none(&shown), number(object, &["revision"])],
+            [or_none(&controller), number(object, &["revision"])],
         )
     }
 }

@@ -229,8 +229,8 @@ fn validate_update_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
     }
 }
 
-fn validate_rolling_update(errors: &mut Errors, at: &Path, r: &Value) {
-    let (unavailable, surge) = (r.get("maxUnavailable"), r.get("maxSurge"));
+fn validate_rolling_update(errors: &mut Errors, at: &Path, rolling: &Value) {
+    let (unavailable, surge) = (rolling.get("maxUnavailable"), rolling.get("maxSurge"));
     for (key, v) in [("maxUnavailable", unavailable), ("maxSurge", surge)] {
         validate_int_or_percent(errors, &at.child(key), v);
         validate_at_most_100_percent(errors, &at.child(key), v);

@@ -114,9 +114,9 @@ impl Strategy for Deployment {
         ] {
             validate_non_negative(&mut errors, &at, spec, key);
         }
-        let ready = int(spec, &["minReadySeconds"]).unwrap_or_default();
+        let min_ready_seconds = int(spec, &["minReadySeconds"]).unwrap_or_default();
         if let Some(n) = int(spec, &["progressDeadlineSeconds"])
-            && n <= ready
+            && n <= min_ready_seconds
         {
             let why = "must be greater than minReadySeconds";
             errors.push(Error::invalid(&at.child("progressDeadlineSeconds"), n, why));
@@ -220,8 +220,8 @@ fn validate_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
     }
 }
 
-fn validate_rolling_update(errors: &mut Errors, at: &Path, r: &Value) {
-    let (unavailable, surge) = (r.get("maxUnavailable"), r.get("maxSurge"));
+fn validate_rolling_update(errors: &mut Errors, at: &Path, rolling: &Value) {
+    let (unavailable, surge) = (rolling.get("maxUnavailable"), rolling.get("maxSurge"));
     validate_int_or_percent(errors, &at.child("maxUnavailable"), unavailable);
     validate_int_or_percent(errors, &at.child("maxSurge"), surge);
     if int_or_percent_value(unavailable) == 0 && int_or_percent_value(surge) == 0 {

@@ -127,12 +127,12 @@ impl Strategy for StatefulSet {
 
     fn validate_update(&self, _cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = validate_spec(new);
-        let fixed = |v: &Value| {
+        let immutable_part = |v: &Value| {
             let mut spec = v.get("spec").cloned().unwrap_or_default();
             MUTABLE.iter().for_each(|key| remove(&mut spec, key));
             spec
         };
-        if !semantically_equal(Some(&fixed(new)), Some(&fixed(old))) {
+        if !semantically_equal(Some(&immutable_part(new)), Some(&immutable_part(old))) {
             let why = "updates to statefulset spec for fields other than 'replicas', 'ordinals', 'template', 'updateStrategy', 'revisionHistoryLimit', 'persistentVolumeClaimRetentionPolicy' and 'minReadySeconds' are forbidden";
             errors.push(Error::forbidden(&Path::new("spec"), why));
         }
@@ -241,8 +241,8 @@ fn validate_spec(object: &Value) -> Errors {
     errors
 }
 
-/// The spec with the pod template as the controller uses it: volumes for the claims replace volumes of the same name, and
-/// hostname and subdomain are set.
+/// The spec with the pod template as it is validated: volumes for the claims replace volumes of the same name, and `hostname` and
+/// `subdomain` are removed, because the controller sets them.
 fn with_claim_volumes(spec: &Value) -> Value {
     let mut spec = spec.clone();
     let volume = |claim: &Value| json!({"name": name(claim), "persistentVolumeClaim": {"claimName": name(claim)}});
@@ -282,10 +282,10 @@ fn validate_update_strategy(errors: &mut Errors, at: &Path, strategy: &Value) {
             }
         }
         other => {
-            let shown = format!("{{\"Type\":{},\"RollingUpdate\":null}}", Value::from(other));
+            let go_json = format!("{{\"Type\":{},\"RollingUpdate\":null}}", Value::from(other));
             errors.push(invalid_formatted(
                 at,
-                shown,
+                go_json,
                 "must be 'RollingUpdate' or 'OnDelete'",
             ));
         }

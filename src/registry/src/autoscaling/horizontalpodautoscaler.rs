@@ -73,12 +73,12 @@ impl Strategy for HorizontalPodAutoscaler {
     }
 
     fn convert(&self, object: &mut Map<String, Value>, _from: GroupVersion, to: GroupVersion) {
-        let mut whole = Value::Object(std::mem::take(object));
+        let mut autoscaler = Value::Object(std::mem::take(object));
         match to.version {
-            "v2" => conversion::to_v2(&mut whole),
-            _ => conversion::to_v1(&mut whole),
+            "v2" => conversion::to_v2(&mut autoscaler),
+            _ => conversion::to_v1(&mut autoscaler),
         }
-        *object = std::mem::take(map_mut(&mut whole, &[]));
+        *object = std::mem::take(map_mut(&mut autoscaler, &[]));
     }
 
     fn encoded_annotations(&self) -> &'static [&'static str] {
@@ -96,12 +96,12 @@ impl Strategy for HorizontalPodAutoscaler {
             spec["metrics"] =
                 json!([{"type": "Resource", "resource": {"name": "cpu", "target": target}}]);
         }
-        if let Some(b) = object_mut(spec, "behavior") {
+        if let Some(behavior) = object_mut(spec, "behavior") {
             let percent = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
             let pods = json!({"type": "Pods", "value": 4, "periodSeconds": 15});
-            default_rules(b, "scaleUp", json!([pods, percent]));
-            default_rules(b, "scaleDown", json!([percent]));
-            if let Some(up) = object_mut(b, "scaleUp") {
+            default_rules(behavior, "scaleUp", json!([pods, percent]));
+            default_rules(behavior, "scaleDown", json!([percent]));
+            if let Some(up) = object_mut(behavior, "scaleUp") {
                 default_int(up, "stabilizationWindowSeconds", 0);
             }
         }
@@ -136,10 +136,10 @@ impl Strategy for HorizontalPodAutoscaler {
         for (i, m) in metrics.iter().enumerate() {
             validate_metric(&mut errors, &at.child("metrics").index(i), m);
         }
-        let scales_from_nothing = metrics
+        let can_scale_from_zero = metrics
             .iter()
             .any(|m| matches!(text(m, &["type"]), "Object" | "External"));
-        if min == 0 && !scales_from_nothing {
+        if min == 0 && !can_scale_from_zero {
             let why = "must specify at least one Object or External metric to support scaling to zero replicas";
             errors.push(Error::forbidden(&at.child("metrics"), why));
         }
@@ -240,7 +240,7 @@ fn validate_metric_names(errors: &mut Errors, at: &Path, key: &str, source: &Val
     }
 }
 
-/// The controller divides by the values of a target.
+/// Validates that the values of a target are positive, because the controller divides by them.
 fn validate_target_values(errors: &mut Errors, at: &Path, target: &Value) {
     for key in ["value", "averageValue"] {
         let value = text(target, &[key]);
@@ -271,8 +271,8 @@ fn source_field(kind: &str) -> &'static str {
     }
 }
 
-fn validate_metric(errors: &mut Errors, at: &Path, m: &Value) {
-    let kind = text(m, &["type"]);
+fn validate_metric(errors: &mut Errors, at: &Path, metric: &Value) {
+    let kind = text(metric, &["type"]);
     if kind.is_empty() {
         let why = "must specify a metric source type";
         errors.push(Error::required(&at.child("type"), why));
@@ -283,14 +283,14 @@ fn validate_metric(errors: &mut Errors, at: &Path, m: &Value) {
         return;
     }
     let key = source_field(kind);
-    let Some(s) = get_field(m, key) else {
+    let Some(source) = get_field(metric, key) else {
         let why = "must populate information for the given metric source";
         errors.push(Error::required(&at.child(key), why));
         return;
     };
-    validate_metric_names(errors, &at.child(key), key, s);
+    validate_metric_names(errors, &at.child(key), key, source);
     let at = at.child(key).child("target");
-    let target = s.get("target").unwrap_or(&Value::Null);
+    let target = source.get("target").unwrap_or(&Value::Null);
     let target_type = text(target, &["type"]);
     if target_type.is_empty() {
         let why = "must specify a metric target type";

@@ -120,12 +120,12 @@ impl Strategy for CronJob {
                 &["nil", "false"],
             ));
         }
-        let own = name(object);
-        if own.len() > NAME_BYTES_MAX {
+        let cronjob_name = name(object);
+        if cronjob_name.len() > NAME_BYTES_MAX {
             let why = format!("must be no more than {NAME_BYTES_MAX} characters");
             errors.push(Error::invalid(
                 &Path::new("metadata").child("name"),
-                own,
+                cronjob_name,
                 why,
             ));
         }

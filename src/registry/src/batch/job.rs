@@ -179,18 +179,18 @@ pub(crate) fn default_spec(spec: &mut Value) {
 
 /// Generates the selector, which matches the uid of the Job.
 fn generate_selector(object: &mut Value) {
-    let (own, id) = (name(object).to_owned(), uid(object).to_owned());
+    let (job_name, job_uid) = (name(object).to_owned(), uid(object).to_owned());
     let labels = map_mut(object, &["spec", "template", "metadata", "labels"]);
     for (key, value) in [
-        ("controller-uid", &id),
-        (CONTROLLER_UID, &id),
-        ("job-name", &own),
-        (JOB_NAME, &own),
+        ("controller-uid", &job_uid),
+        (CONTROLLER_UID, &job_uid),
+        ("job-name", &job_name),
+        (JOB_NAME, &job_name),
     ] {
         labels.insert(key.into(), value.as_str().into());
     }
     let selected = map_mut(object, &["spec", "selector", "matchLabels"]);
-    selected.entry(CONTROLLER_UID).or_insert_with(|| id.into());
+    selected.entry(CONTROLLER_UID).or_insert_with(|| job_uid.into());
 }
 
 fn condition<'a>(object: &'a Value, kind: &str) -> Option<&'a Value> {

@@ -94,11 +94,11 @@ impl Strategy for CertificateSigningRequest {
 
     fn prepare_for_status_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {
         let none = json!({});
-        let before = old.get("status").unwrap_or(&none);
+        let old_status = old.get("status").unwrap_or(&none);
         if cx.subresource != APPROVAL {
-            status::restore_approval_conditions(new, before);
+            status::restore_approval_conditions(new, old_status);
         }
-        status::default_condition_times(new, before, cx.now);
+        status::default_condition_times(new, old_status, cx.now);
     }
 
     fn validate_status_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
@@ -118,13 +118,13 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let life = int(object, &["spec", "expirationSeconds"]);
+        let lifetime_seconds = int(object, &["spec", "expirationSeconds"]);
         vec![
             name(object).into(),
             age(object, now),
             text(object, &["spec", "signerName"]).into(),
             text(object, &["spec", "username"]).into(),
-            life.map_or("<none>".into(), human_duration).into(),
+            lifetime_seconds.map_or("<none>".into(), human_duration).into(),
             condition_summary(object).into(),
         ]
     }
@@ -132,16 +132,16 @@ impl Strategy for CertificateSigningRequest {
 
 /// The conditions of a request, as in `Approved,Issued`.
 fn condition_summary(object: &Value) -> String {
-    let all = list(object, &["status", "conditions"]);
-    let has = |kind| all.iter().any(|c| text(c, &["type"]) == kind);
-    let decision = if has("Denied") {
+    let conditions = list(object, &["status", "conditions"]);
+    let has_condition = |kind| conditions.iter().any(|c| text(c, &["type"]) == kind);
+    let decision = if has_condition("Denied") {
         "Denied"
-    } else if has("Approved") {
+    } else if has_condition("Approved") {
         "Approved"
     } else {
         "Pending"
     };
-    let failed = if has("Failed") { ",Failed" } else { "" };
+    let failed = if has_condition("Failed") { ",Failed" } else { "" };
     let issued = match text(object, &["status", "certificate"]) {
         "" => "",
         _ => ",Issued",

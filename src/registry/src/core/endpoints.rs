@@ -53,18 +53,18 @@ impl Strategy for Endpoints {
         let mut errors = Errors::new();
         for (i, subset) in list(object, &["subsets"]).iter().enumerate() {
             let at = Path::new("subsets").index(i);
-            let (ready, waiting) = (
+            let (ready, not_ready) = (
                 list(subset, &["addresses"]),
                 list(subset, &["notReadyAddresses"]),
             );
-            if ready.is_empty() && waiting.is_empty() {
+            if ready.is_empty() && not_ready.is_empty() {
                 errors.push(Error::required(
                     &at,
                     "must specify `addresses` or `notReadyAddresses`",
                 ));
             }
-            for (key, all) in [("addresses", ready), ("notReadyAddresses", waiting)] {
-                for (j, a) in all.iter().enumerate() {
+            for (key, addresses) in [("addresses", ready), ("notReadyAddresses", not_ready)] {
+                for (j, a) in addresses.iter().enumerate() {
                     validate_address(&mut errors, &at.child(key).index(j), a);
                 }
             }
@@ -85,15 +85,15 @@ impl Strategy for Endpoints {
     }
 }
 
-fn validate_address(errors: &mut Errors, at: &Path, a: &Value) {
+fn validate_address(errors: &mut Errors, at: &Path, address: &Value) {
     let path = at.child("ip");
-    let value = text(a, &["ip"]);
+    let value = text(address, &["ip"]);
     match validate_ip(errors, &path, value) {
         Some(ip) => validate_endpoint_ip(errors, &path, ip),
         // Upstream validates the field twice, with two messages.
         None => errors.push(Error::invalid(&path, value, "must be a valid IP address")),
     }
-    let hostname = text(a, &["hostname"]);
+    let hostname = text(address, &["hostname"]);
     if !hostname.is_empty() {
         add_invalid(
             errors,
@@ -102,7 +102,7 @@ fn validate_address(errors: &mut Errors, at: &Path, a: &Value) {
             names::dns1123_label(hostname),
         );
     }
-    let node = text(a, &["nodeName"]);
+    let node = text(address, &["nodeName"]);
     if !node.is_empty() {
         add_invalid(
             errors,

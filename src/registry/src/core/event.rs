@@ -127,30 +127,30 @@ impl Strategy for Event {
 
     fn validate(&self, cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let own = match kontiki_api::object::namespace(object) {
+        let event_namespace = match kontiki_api::object::namespace(object) {
             "" => cx.namespace,
             ns => ns,
         };
-        let other = text(involved_object(object), &["namespace"]);
-        let matches = if other.is_empty() {
-            CLUSTER_NAMESPACES.contains(&own)
+        let involved_namespace = text(involved_object(object), &["namespace"]);
+        let matches = if involved_namespace.is_empty() {
+            CLUSTER_NAMESPACES.contains(&event_namespace)
         } else {
-            other == own
+            involved_namespace == event_namespace
         };
-        let timed = !text(object, &["eventTime"]).is_empty();
+        let has_event_time = !text(object, &["eventTime"]).is_empty();
         if !matches {
             let path = Path::new("involvedObject").child("namespace");
             errors.push(Error::invalid(
                 &path,
-                other,
+                involved_namespace,
                 "does not match event.namespace",
             ));
         }
-        if self.strict || timed {
+        if self.strict || has_event_time {
             validate_reporter(&mut errors, object, self.strict);
         }
         if self.strict {
-            validate_newer_group(&mut errors, object, timed);
+            validate_newer_group(&mut errors, object, has_event_time);
         }
         errors
     }
@@ -178,14 +178,14 @@ impl Strategy for Event {
             ("reportingInstance", "reportingInstance"),
         ];
         for (stored, served) in fields {
-            let shown = if stored == "reportingComponent" {
+            let reported_name = if stored == "reportingComponent" {
                 served
             } else {
                 stored
             };
             validate_immutable(
                 &mut errors,
-                &Path::new(shown),
+                &Path::new(reported_name),
                 versioned_field(new, stored, served),
                 versioned_field(old, stored, served),
             );
@@ -269,18 +269,18 @@ impl Strategy for Event {
                 .and_then(Value::as_i64)
                 .filter(|n| *n != 0)
         });
-        let about = involved_object(object);
+        let involved = involved_object(object);
         vec![
             since(last, now).into(),
             text(object, &["type"]).into(),
             text(object, &["reason"]).into(),
             format!(
                 "{}/{}",
-                text(about, &["kind"]).to_lowercase(),
-                text(about, &["name"])
+                text(involved, &["kind"]).to_lowercase(),
+                text(involved, &["name"])
             )
             .into(),
-            text(about, &["fieldPath"]).into(),
+            text(involved, &["fieldPath"]).into(),
             source(object).into(),
             versioned_text(object, "message", "note").trim().into(),
             since(first, now).into(),
@@ -335,8 +335,8 @@ fn validate_reporter(errors: &mut Errors, object: &Value, strict: bool) {
 }
 
 /// The additional rules of `events.k8s.io`.
-fn validate_newer_group(errors: &mut Errors, object: &Value, timed: bool) {
-    if !timed {
+fn validate_newer_group(errors: &mut Errors, object: &Value, has_event_time: bool) {
+    if !has_event_time {
         errors.push(Error::required(&Path::new("eventTime"), ""));
     }
     if versioned_text(object, "message", "note").len() > NOTE_BYTES_MAX {
@@ -353,7 +353,7 @@ fn validate_newer_group(errors: &mut Errors, object: &Value, timed: bool) {
     }
     // Fields of `v1` that `events.k8s.io` does not accept.
     let source = versioned_field(object, "source", "deprecatedSource").unwrap_or(&Value::Null);
-    let set = [
+    let deprecated_fields = [
         (
             "firstTimestamp",
             versioned_field(object, "firstTimestamp", "deprecatedFirstTimestamp").is_some(),
@@ -374,7 +374,7 @@ fn validate_newer_group(errors: &mut Errors, object: &Value, timed: bool) {
             get(source, &["component"]).is_some() || get(source, &["host"]).is_some(),
         ),
     ];
-    for (key, _) in set.iter().filter(|(_, is_set)| *is_set) {
+    for (key, _) in deprecated_fields.iter().filter(|(_, is_set)| *is_set) {
         errors.push(Error::invalid(&Path::new(key), "", "needs to be unset"));
     }
 }

@@ -37,8 +37,8 @@ impl Strategy for LimitRange {
 
     fn prepare_for_create(&self, _cx: &Context<'_>, object: &mut Value) {
         if name(object).is_empty() {
-            let made = kontiki_api::object::uid(object).to_owned();
-            map_mut(object, &["metadata"]).insert("name".into(), made.into());
+            let generated_name = kontiki_api::object::uid(object).to_owned();
+            map_mut(object, &["metadata"]).insert("name".into(), generated_name.into());
         }
     }
 
@@ -98,7 +98,7 @@ fn validate_limit(errors: &mut Errors, at: &Path, limit: &Value, kind: &str) {
         "defaultRequest",
         "maxLimitRequestRatio",
     ];
-    let mut all: Vec<&String> = Vec::new();
+    let mut resources: Vec<&String> = Vec::new();
     for key in keys {
         for (resource, value) in get_field(limit, key)
             .and_then(Value::as_object)
@@ -115,8 +115,8 @@ fn validate_limit(errors: &mut Errors, at: &Path, limit: &Value, kind: &str) {
                 ));
             }
             validate_quantity(errors, &path, resource, value);
-            if !all.contains(&resource) {
-                all.push(resource);
+            if !resources.contains(&resource) {
+                resources.push(resource);
             }
         }
     }
@@ -133,7 +133,7 @@ fn validate_limit(errors: &mut Errors, at: &Path, limit: &Value, kind: &str) {
             }
         }
     }
-    for resource in all {
+    for resource in resources {
         validate_order(errors, at, limit, resource);
     }
 }
@@ -141,8 +141,8 @@ fn validate_limit(errors: &mut Errors, at: &Path, limit: &Value, kind: &str) {
 /// Each of `min`, `defaultRequest`, `default` and `max` may not exceed the next.
 fn validate_order(errors: &mut Errors, at: &Path, limit: &Value, resource: &str) {
     let quantity_of = |key: &str| {
-        let shown = get(limit, &[key, resource]).and_then(Value::as_str)?;
-        Some((shown.parse::<Quantity>().ok()?, shown.to_owned()))
+        let reported = get(limit, &[key, resource]).and_then(Value::as_str)?;
+        Some((reported.parse::<Quantity>().ok()?, reported.to_owned()))
     };
     let (max, min, default, request) = (
         quantity_of("max"),
@@ -186,19 +186,19 @@ fn validate_order(errors: &mut Errors, at: &Path, limit: &Value, resource: &str)
         ("default", &min, "min", &min, "default", &default),
         ("default", &max, "default", &default, "max", &max),
     ];
-    for (field, shown, low_name, low, high_name, high) in pairs {
-        let (Some((l, ls)), Some((h, hs)), Some((_, s))) = (low, high, shown) else {
+    for (field, reported, low_name, low, high_name, high) in pairs {
+        let (Some((l, low_text)), Some((h, high_text)), Some((_, reported_text))) = (low, high, reported) else {
             continue;
         };
         if l > h {
             let why = format!(
-                "{} {ls} is greater than {} {hs}",
+                "{} {low_text} is greater than {} {high_text}",
                 names(low_name),
                 names(high_name)
             );
             errors.push(Error::invalid(
                 &at.child(field).key(resource),
-                s.as_str(),
+                reported_text.as_str(),
                 why,
             ));
         }

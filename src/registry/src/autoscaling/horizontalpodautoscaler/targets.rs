@@ -14,12 +14,12 @@ pub(super) fn targets(object: &Value) -> String {
     if text(&object, &["apiVersion"]) == "autoscaling/v1" {
         conversion::to_v2(object.to_mut());
     }
-    let all = list(&object, &["spec", "metrics"]);
-    if all.is_empty() {
+    let metrics = list(&object, &["spec", "metrics"]);
+    if metrics.is_empty() {
         return "<none>".into();
     }
     let current = list(&object, &["status", "currentMetrics"]);
-    let shown = all
+    let cells = metrics
         .iter()
         .enumerate()
         .take(METRICS_SHOWN)
@@ -28,11 +28,11 @@ pub(super) fn targets(object: &Value) -> String {
             let mut candidates = current.get(i).into_iter().chain(current);
             target(metric, candidates.find(|c| identity(c) == identity(metric)))
         });
-    let more = match all.len().saturating_sub(METRICS_SHOWN) {
+    let more = match metrics.len().saturating_sub(METRICS_SHOWN) {
         0 => String::new(),
         n => format!(" + {n} more..."),
     };
-    shown.collect::<Vec<_>>().join(", ") + &more
+    cells.collect::<Vec<_>>().join(", ") + &more
 }
 
 /// The type of a metric, and the name of its resource or custom metric.
@@ -46,10 +46,10 @@ fn identity(metric: &Value) -> [&str; 3] {
     ]
 }
 
-fn target(metric: &Value, now: Option<&Value>) -> String {
+fn target(metric: &Value, metric_status: Option<&Value>) -> String {
     let key = source_field(text(metric, &["type"]));
     let target = get(metric, &[key, "target"]).unwrap_or(&Value::Null);
-    let current = now
+    let current = metric_status
         .and_then(|n| get(n, &[key, "current"]))
         .unwrap_or(&Value::Null);
     let name = if key.to_lowercase().ends_with("resource") {

@@ -49,15 +49,15 @@ pub(super) fn validate_index_limits(errors: &mut Errors, at: &Path, spec: &Value
         }
         return;
     }
-    let above = |key, max: i64, shown: String| {
-        let why = format!("must be less than or equal to {shown}");
+    let error_if_above = |key, max: i64, max_text: String| {
+        let why = format!("must be less than or equal to {max_text}");
         number(key)
             .filter(|n| *n > max)
             .map(|n| Error::invalid(&at.child(key), n, why))
     };
     let completions = number("completions");
-    errors.extend(completions.and_then(|max| above(failed, max, "completions".into())));
-    errors.extend(above(
+    errors.extend(completions.and_then(|max| error_if_above(failed, max, "completions".into())));
+    errors.extend(error_if_above(
         failed,
         FAILED_INDEXES_MAX,
         FAILED_INDEXES_MAX.to_string(),
@@ -68,10 +68,10 @@ pub(super) fn validate_index_limits(errors: &mut Errors, at: &Path, spec: &Value
             errors.push(Error::required(&at.child(failed), why));
         }
         for key in ["parallelism", failed] {
-            let shown = format!(
+            let max_text = format!(
                 "{LARGE_JOB_INDEXES_MAX} when completions are above {FAILED_INDEXES_MAX} and used with backoff limit per index"
             );
-            errors.extend(above(key, LARGE_JOB_INDEXES_MAX, shown));
+            errors.extend(error_if_above(key, LARGE_JOB_INDEXES_MAX, max_text));
         }
     }
 }

@@ -30,17 +30,17 @@ pub(super) fn validate(object: &Value) -> Errors {
     validate_selector(&mut errors, &at, object, spec);
     validate_spec(&mut errors, &at, spec);
     // Host names of the pods are derived from the name of an indexed Job.
-    let (own, last) = (
+    let (job_name, last_index) = (
         kontiki_api::object::name(object),
         int(spec, &["completions"]).unwrap_or_default() - 1,
     );
-    if text(spec, &["completionMode"]) == "Indexed" && last >= 0 && !own.is_empty() {
-        let pod = format!("{own}-{last}");
+    if text(spec, &["completionMode"]) == "Indexed" && last_index >= 0 && !job_name.is_empty() {
+        let pod = format!("{job_name}-{last_index}");
         if !kontiki_api::names::dns1123_label(&pod).is_empty() {
             let why = format!("will not able to create pod with invalid DNS label: {pod}");
             errors.push(Error::invalid(
                 &Path::new("metadata").child("name"),
-                own,
+                job_name,
                 why,
             ));
         }
@@ -51,13 +51,13 @@ pub(super) fn validate(object: &Value) -> Errors {
 /// Validates the selector, which is generated unless `manualSelector` is set.
 fn validate_selector(errors: &mut Errors, at: &Path, object: &Value, spec: &Value) {
     let path = at.child("selector");
-    let Some(s) = get_field(spec, "selector") else {
+    let Some(selector) = get_field(spec, "selector") else {
         return errors.push(Error::required(&path, ""));
     };
-    validate_label_selector(errors, &path, s);
+    validate_label_selector(errors, &path, selector);
     if !is_true(spec, &["manualSelector"]) {
         let id = kontiki_api::object::uid(object);
-        let labels = s.get("matchLabels").and_then(Value::as_object);
+        let labels = selector.get("matchLabels").and_then(Value::as_object);
         let generated =
             labels.is_some_and(|m| m.len() == 1 && m.get(CONTROLLER_UID).is_some_and(|v| v == id));
         let name = text(spec, &["template", "metadata", "labels", JOB_NAME]);
@@ -72,15 +72,15 @@ fn validate_selector(errors: &mut Errors, at: &Path, object: &Value, spec: &Valu
                 format!("must be '{}'", kontiki_api::object::name(object)),
             ));
         }
-        if !generated || !list(s, &["matchExpressions"]).is_empty() {
+        if !generated || !list(selector, &["matchExpressions"]).is_empty() {
             errors.push(Error::invalid(
                 &path,
-                s.clone(),
+                selector.clone(),
                 "`selector` not auto-generated",
             ));
         }
     }
-    if let Some(Ok(parsed)) = LabelSelector::deserialize(s).ok().map(|s| s.to_selector()) {
+    if let Some(Ok(parsed)) = LabelSelector::deserialize(selector).ok().map(|selector| selector.to_selector()) {
         validate_template_labels(
             errors,
             &at.child("template"),
@@ -291,7 +291,7 @@ fn validate_template_update(errors: &mut Errors, at: &Path, new: &Value, old: &V
         let template_of = |job| get(job, &["spec", "template"]);
         return validate_immutable(errors, at, template_of(new), template_of(old));
     }
-    let fixed = |job: &Value| {
+    let immutable_part = |job: &Value| {
         let mut pod = job["spec"]["template"]["spec"].clone();
         for key in ["nodeSelector", "affinity", "tolerations", "schedulingGates"] {
             remove(&mut pod, key);
@@ -306,8 +306,8 @@ fn validate_template_update(errors: &mut Errors, at: &Path, new: &Value, old: &V
     validate_immutable(
         errors,
         &at.child("spec"),
-        Some(&fixed(new)),
-        Some(&fixed(old)),
+        Some(&immutable_part(new)),
+        Some(&immutable_part(old)),
     );
 }
 
@@ -317,13 +317,13 @@ fn validate_completions(errors: &mut Errors, at: &Path, spec: &Value, old_spec: 
     if semantically_equal(spec.get("completions"), old_spec.get("completions")) {
         return;
     }
-    let shown = spec.get("completions").cloned().unwrap_or_default();
+    let completions = spec.get("completions").cloned().unwrap_or_default();
     if text(old_spec, &["completionMode"]) != "Indexed" {
-        errors.push(Error::invalid(&path, shown, "field is immutable"));
+        errors.push(Error::invalid(&path, completions, "field is immutable"));
     } else if !semantically_equal(spec.get("completions"), spec.get("parallelism")) {
         errors.push(Error::invalid(
             &path,
-            shown,
+            completions,
             "can only be modified in tandem with spec.parallelism",
         ));
     }

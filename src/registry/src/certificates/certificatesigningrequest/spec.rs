@@ -65,8 +65,8 @@ pub(super) fn validate(object: &Value) -> Errors {
         let request = text(object, &["spec", "request"]);
         errors.push(Error::invalid(&at.child("request"), request, why));
     }
-    let all = list(object, &["spec", "usages"]);
-    validate_usages(&mut errors, &at.child("usages"), all);
+    let usages = list(object, &["spec", "usages"]);
+    validate_usages(&mut errors, &at.child("usages"), usages);
     let (path, signer) = (
         at.child("signerName"),
         text(object, &["spec", "signerName"]),
@@ -86,18 +86,18 @@ pub(super) fn validate(object: &Value) -> Errors {
     errors
 }
 
-fn validate_usages(errors: &mut Errors, at: &Path, all: &[Value]) {
-    if all.is_empty() {
+fn validate_usages(errors: &mut Errors, at: &Path, usages: &[Value]) {
+    if usages.is_empty() {
         errors.push(Error::required(at, ""));
     }
-    for (i, usage) in all.iter().enumerate() {
+    for (i, usage) in usages.iter().enumerate() {
         let usage = usage.as_str().unwrap_or_default();
         if !USAGES.contains(&usage) {
             errors.push(not_supported(&at.index(i), usage, &USAGES));
         }
     }
     let mut seen = HashSet::new();
-    for (i, usage) in all.iter().enumerate() {
+    for (i, usage) in usages.iter().enumerate() {
         if !seen.insert(usage) {
             errors.push(Error::duplicate(&at.index(i), usage.clone()));
         }

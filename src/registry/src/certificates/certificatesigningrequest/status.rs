@@ -22,12 +22,12 @@ fn conditions_of_type<'a>(conditions: &'a [Value], kind: &str) -> Vec<&'a Value>
 }
 
 /// Restores the `Approved` and `Denied` conditions from the old object. Validation refuses adding or removing them.
-pub(super) fn restore_approval_conditions(new: &mut Value, before: &Value) {
+pub(super) fn restore_approval_conditions(new: &mut Value, old_status: &Value) {
     let Some(status) = object_mut(new, "status") else {
         return;
     };
     for kind in DECISIONS {
-        let old = conditions_of_type(list(before, &["conditions"]), kind);
+        let old = conditions_of_type(list(old_status, &["conditions"]), kind);
         if conditions_of_type(list(status, &["conditions"]), kind).len() == old.len() {
             let new = items_mut(status, "conditions")
                 .iter_mut()
@@ -38,13 +38,13 @@ pub(super) fn restore_approval_conditions(new: &mut Value, before: &Value) {
 }
 
 /// Sets the missing times of conditions.
-pub(super) fn default_condition_times(new: &mut Value, before: &Value, now: &str) {
+pub(super) fn default_condition_times(new: &mut Value, old_status: &Value, now: &str) {
     let Some(status) = object_mut(new, "status") else {
         return;
     };
     for c in items_mut(status, "conditions") {
         let same = |o: &&Value| ["type", "status"].iter().all(|k| o.get(k) == c.get(k));
-        let since = list(before, &["conditions"])
+        let since = list(old_status, &["conditions"])
             .iter()
             .filter(same)
             .map(|o| text(o, &["lastTransitionTime"]))
@@ -54,13 +54,13 @@ pub(super) fn default_condition_times(new: &mut Value, before: &Value, now: &str
     }
 }
 
-/// The errors of a status. `decides` is true for the subresource `approval`.
-pub(super) fn validate(new: &Value, old: &Value, decides: bool) -> Errors {
+/// The errors of a status. `is_approval` is true for the subresource `approval`.
+pub(super) fn validate(new: &Value, old: &Value, is_approval: bool) -> Errors {
     let mut errors = Errors::new();
     let at = Path::new("status");
-    let all = list(new, &["status", "conditions"]);
-    let before = list(old, &["status", "conditions"]);
-    validate_conditions(&mut errors, &at.child("conditions"), all);
+    let conditions = list(new, &["status", "conditions"]);
+    let old_conditions = list(old, &["status", "conditions"]);
+    validate_conditions(&mut errors, &at.child("conditions"), conditions);
     let certificate = text(new, &["status", "certificate"]);
     let old_certificate = text(old, &["status", "certificate"]);
     let path = at.child("certificate");
@@ -70,13 +70,13 @@ pub(super) fn validate(new: &Value, old: &Value, decides: bool) -> Errors {
         errors.push(Error::invalid(&path, "<certificate data>", why));
     }
     for kind in FINAL {
-        let (now, then) = (
-            conditions_of_type(all, kind).len(),
-            conditions_of_type(before, kind).len(),
+        let (new_count, old_count) = (
+            conditions_of_type(conditions, kind).len(),
+            conditions_of_type(old_conditions, kind).len(),
         );
-        let verb = if now < then {
+        let verb = if new_count < old_count {
             "remove"
-        } else if now > then && !decides && DECISIONS.contains(&kind) {
+        } else if new_count > old_count && !is_approval && DECISIONS.contains(&kind) {
             "add"
         } else {
             continue;
@@ -91,23 +91,23 @@ pub(super) fn validate(new: &Value, old: &Value, decides: bool) -> Errors {
     errors
 }
 
-fn validate_conditions(errors: &mut Errors, at: &Path, all: &[Value]) {
-    for (i, c) in all.iter().enumerate() {
+fn validate_conditions(errors: &mut Errors, at: &Path, conditions: &[Value]) {
+    for (i, c) in conditions.iter().enumerate() {
         let (at, kind, status) = (at.index(i), text(c, &["type"]), text(c, &["status"]));
         if kind.is_empty() {
             errors.push(Error::required(&at.child("type"), ""));
         }
-        let fit: &[&str] = if FINAL.contains(&kind) {
+        let allowed: &[&str] = if FINAL.contains(&kind) {
             &["True"]
         } else {
             &["False", "True", "Unknown"]
         };
         if status.is_empty() {
             errors.push(Error::required(&at.child("status"), ""));
-        } else if !fit.contains(&status) {
-            errors.push(not_supported(&at.child("status"), status, fit));
+        } else if !allowed.contains(&status) {
+            errors.push(not_supported(&at.child("status"), status, allowed));
         }
-        let earlier = |kind| !conditions_of_type(&all[..i], kind).is_empty();
+        let earlier = |kind| !conditions_of_type(&conditions[..i], kind).is_empty();
         if (kind == "Approved" && earlier("Denied")) || (kind == "Denied" && earlier("Approved")) {
             let why = "Approved and Denied conditions are mutually exclusive";
             errors.push(Error::invalid(&at.child("type"), kind, why));
