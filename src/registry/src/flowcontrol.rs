@@ -13,23 +13,23 @@ use crate::validation::Errors;
 
 /// Validates that a mandatory FlowSchema or priority level has its predefined spec.
 pub(crate) fn validate_mandatory(errors: &mut Errors, plural: &str, object: &Value) {
-    let Some(fixed) = defaults::mandatory(plural, name(object)) else {
+    let Some(predefined) = defaults::mandatory(plural, name(object)) else {
         return;
     };
-    let (mut fixed, mut spec) = (fixed["spec"].clone(), object["spec"].clone());
-    let mut what = "";
+    let (mut predefined, mut spec) = (predefined["spec"].clone(), object["spec"].clone());
+    let mut exception = "";
     if plural == defaults::PRIORITY_LEVELS && name(object) == defaults::EXEMPT {
-        // Operators may change how many seats the exempt level lends.
-        what = " except the 'spec.exempt' field";
-        for spec in [&mut fixed, &mut spec] {
+        // Operators may change how many seats (concurrent requests) the exempt level lends to other levels.
+        exception = " except the 'spec.exempt' field";
+        for spec in [&mut predefined, &mut spec] {
             if let Some(fields) = spec.as_object_mut() {
                 fields.remove("exempt");
             }
         }
     }
-    if spec != fixed {
+    if spec != predefined {
         let why = format!(
-            "spec of '{}'{what} must equal the fixed value",
+            "spec of '{}'{exception} must equal the fixed value",
             name(object)
         );
         let spec = get(object, &["spec"]).cloned().unwrap_or_default();

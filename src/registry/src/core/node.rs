@@ -47,7 +47,7 @@ const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 /// The label whose value is the name of a role.
 const ROLE_LABEL: &str = "kubernetes.io/role";
 
-/// Kubelets no longer read their configuration from the API.
+/// Removes `spec.configSource`, because kubelets no longer read their configuration from the API.
 fn remove_config_source(node: &mut Value) {
     if let Some(spec) = object_mut(node, "spec") {
         remove(spec, "configSource");
@@ -139,9 +139,9 @@ impl Strategy for Node {
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
         let mut errors = Errors::new();
         validate_resource_lists(&mut errors, new);
-        let all = list(new, &["status", "addresses"]);
+        let addresses = list(new, &["status", "addresses"]);
         let mut seen = HashSet::new();
-        for (i, a) in all.iter().enumerate() {
+        for (i, a) in addresses.iter().enumerate() {
             if !seen.insert(a) {
                 errors.push(Error::duplicate(
                     &Path::new("status").child("addresses").index(i),
@@ -201,29 +201,29 @@ impl Strategy for Node {
 
 /// Makes `podCIDR` and the first of `podCIDRs` equal; `podCIDR` wins.
 fn sync_pod_cidrs(spec: &mut Value) {
-    let one = text(spec, &["podCIDR"]);
+    let pod_cidr = text(spec, &["podCIDR"]);
     let first = list(spec, &["podCIDRs"])
         .first()
         .and_then(Value::as_str)
         .unwrap_or_default();
-    if one == first {
+    if pod_cidr == first {
         return;
     }
-    let (key, value) = if one.is_empty() {
+    let (key, value) = if pod_cidr.is_empty() {
         ("podCIDR", first.into())
     } else {
-        ("podCIDRs", json!([one]))
+        ("podCIDRs", json!([pod_cidr]))
     };
     map_mut(spec, &[]).insert(key.into(), value);
 }
 
-fn validate_taints(errors: &mut Errors, all: &[Value]) {
+fn validate_taints(errors: &mut Errors, taints: &[Value]) {
     // Upstream reports the errors of taints under `metadata`.
     let at = Path::new("metadata").child("taints");
     let mut seen = HashSet::new();
-    for (i, t) in all.iter().enumerate() {
+    for (i, taint) in taints.iter().enumerate() {
         let at = at.index(i);
-        let (key, value, effect) = (text(t, &["key"]), text(t, &["value"]), text(t, &["effect"]));
+        let (key, value, effect) = (text(taint, &["key"]), text(taint, &["value"]), text(taint, &["effect"]));
         add_invalid(errors, &at.child("key"), key, names::qualified_name(key));
         add_invalid(errors, &at.child("value"), value, names::label_value(value));
         if effect.is_empty() {
@@ -234,7 +234,7 @@ fn validate_taints(errors: &mut Errors, all: &[Value]) {
         if !seen.insert((key, effect)) {
             let mut e = Error::duplicate(&at, "");
             let part = |s: &str| Value::from(s).to_string();
-            let added = t.get("timeAdded").unwrap_or(&Value::Null);
+            let added = taint.get("timeAdded").unwrap_or(&Value::Null);
             e.value = Some(format!(
                 "{{\"Key\":{},\"Value\":{},\"Effect\":{},\"TimeAdded\":{added}}}",
                 part(key),
@@ -250,11 +250,11 @@ fn validate_taints(errors: &mut Errors, all: &[Value]) {
 fn validate_resource_lists(errors: &mut Errors, object: &Value) {
     for part in ["capacity", "allocatable"] {
         let at = Path::new("status").child(part);
-        let all = object
+        let amounts = object
             .pointer("/status")
             .and_then(|s| s.get(part))
             .and_then(Value::as_object);
-        for (key, value) in all.into_iter().flatten() {
+        for (key, value) in amounts.into_iter().flatten() {
             resources::validate_quantity(errors, &at.key(key), key, value);
         }
     }
@@ -288,8 +288,8 @@ fn roles(object: &Value) -> Value {
         };
         (!role.is_empty()).then_some(role)
     };
-    let all: BTreeSet<String> = labels.into_iter().flatten().filter_map(role).collect();
-    or_none(&all.into_iter().collect::<Vec<_>>().join(","))
+    let role_names: BTreeSet<String> = labels.into_iter().flatten().filter_map(role).collect();
+    or_none(&role_names.into_iter().collect::<Vec<_>>().join(","))
 }
 
 fn address(object: &Value, kind: &str) -> Value {

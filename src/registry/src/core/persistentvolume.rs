@@ -267,17 +267,17 @@ impl Strategy for PersistentVolume {
 }
 
 fn validate_capacity(errors: &mut Errors, at: &Path, spec: &Value) {
-    let all = get(spec, &["capacity"])
+    let capacity = get(spec, &["capacity"])
         .and_then(Value::as_object)
         .filter(|m| !m.is_empty());
-    if all.is_none() {
+    if capacity.is_none() {
         errors.push(Error::required(at, ""));
     }
-    if all.is_none_or(|m| !m.contains_key("storage") || m.len() > 1) {
-        let shown = all.map_or_else(|| json!({}), |m| Value::Object(m.clone()));
-        errors.push(Error::not_supported(at, shown, &["storage"]));
+    if capacity.is_none_or(|m| !m.contains_key("storage") || m.len() > 1) {
+        let reported = capacity.map_or_else(|| json!({}), |m| Value::Object(m.clone()));
+        errors.push(Error::not_supported(at, reported, &["storage"]));
     }
-    for (key, value) in all.into_iter().flatten() {
+    for (key, value) in capacity.into_iter().flatten() {
         let q = value.as_str().and_then(|s| s.parse::<Quantity>().ok());
         if q.is_some_and(|q| q.is_zero() || q.is_negative()) {
             errors.push(Error::invalid(
@@ -292,7 +292,7 @@ fn validate_capacity(errors: &mut Errors, at: &Path, spec: &Value) {
 fn validate_volume_source(errors: &mut Errors, at: &Path, spec: &Value) {
     let mut found = 0;
     for key in SOURCES {
-        let Some(s) = get_field(spec, key) else {
+        let Some(source) = get_field(spec, key) else {
             continue;
         };
         found += 1;
@@ -305,25 +305,25 @@ fn validate_volume_source(errors: &mut Errors, at: &Path, spec: &Value) {
             continue;
         }
         match key {
-            "hostPath" => validate_host_path(errors, &path, s),
+            "hostPath" => validate_host_path(errors, &path, source),
             "csi" => {
                 for key in ["driver", "volumeHandle"] {
-                    if text(s, &[key]).is_empty() {
+                    if text(source, &[key]).is_empty() {
                         errors.push(Error::required(&path.child(key), ""));
                     }
                 }
             }
             "nfs" => {
                 for key in ["server", "path"] {
-                    if text(s, &[key]).is_empty() {
+                    if text(source, &[key]).is_empty() {
                         errors.push(Error::required(&path.child(key), ""));
                     }
                 }
             }
-            "local" if text(s, &["path"]).is_empty() => {
+            "local" if text(source, &["path"]).is_empty() => {
                 errors.push(Error::required(&path.child("path"), ""));
             }
-            "local" => validate_path_no_backsteps(errors, &path.child("path"), text(s, &["path"])),
+            "local" => validate_path_no_backsteps(errors, &path.child("path"), text(source, &["path"])),
             _ => {}
         }
     }

@@ -206,12 +206,12 @@ pub(crate) fn short_access_modes(modes: &[Value]) -> String {
         ("ReadWriteMany", "RWX"),
         ("ReadWriteOncePod", "RWOP"),
     ];
-    let shown: Vec<&str> = known
+    let short_names: Vec<&str> = known
         .iter()
         .filter(|(mode, _)| modes.iter().any(|m| m == mode))
         .map(|(_, s)| *s)
         .collect();
-    shown.join(",")
+    short_names.join(",")
 }
 
 #[cfg(test)]

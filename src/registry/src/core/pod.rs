@@ -134,8 +134,8 @@ impl Strategy for Pod {
             .or_else(|| int(object, &["spec", "terminationGracePeriodSeconds"]))
             .unwrap_or(GRACE_SECONDS);
         // No kubelet has to stop an unscheduled or finished pod.
-        let unplaced = text(object, &["spec", "nodeName"]).is_empty();
-        if unplaced || matches!(text(object, &["status", "phase"]), "Succeeded" | "Failed") {
+        let is_unscheduled = text(object, &["spec", "nodeName"]).is_empty();
+        if is_unscheduled || matches!(text(object, &["status", "phase"]), "Succeeded" | "Failed") {
             return Some(0);
         }
         Some(if seconds < 0 { 1 } else { seconds })
@@ -230,7 +230,7 @@ fn clamp_grace_period(object: &mut Value) {
 
 /// The QoS class, which follows from requests and limits.
 fn qos_class(pod: &Value) -> &'static str {
-    let (mut any, mut all_limited) = (false, true);
+    let (mut has_resources, mut all_limited) = (false, true);
     let mut count = |resources: &Value| {
         let quantity_of = |part: &str, name: &str| {
             let q = get(resources, &[part, name])
@@ -240,7 +240,7 @@ fn qos_class(pod: &Value) -> &'static str {
         };
         for name in ["cpu", "memory"] {
             let (request, limit) = (quantity_of("requests", name), quantity_of("limits", name));
-            any |= request.is_some() || limit.is_some();
+            has_resources |= request.is_some() || limit.is_some();
             all_limited &= limit.is_some() && request == limit;
         }
     };
@@ -248,13 +248,14 @@ fn qos_class(pod: &Value) -> &'static str {
         // Pod-level resources take precedence over container resources.
         count(pod_resources);
     } else {
+        // Containers and init containers; ephemeral containers have no resources.
         for key in &defaults::CONTAINER_LISTS[..2] {
             for c in list(pod, &["spec", key]) {
                 count(c.get("resources").unwrap_or(&Value::Null));
             }
         }
     }
-    match (any, all_limited) {
+    match (has_resources, all_limited) {
         (false, _) => "BestEffort",
         (true, true) => "Guaranteed",
         (true, false) => "Burstable",

@@ -110,11 +110,11 @@ impl Strategy for ResourceQuota {
             let used = get(object, &["status", "used", key])
                 .and_then(Value::as_str)
                 .unwrap_or("0");
-            let shown = format!("{key}: {used}/{}", value.as_str().unwrap_or_default());
+            let usage = format!("{key}: {used}/{}", value.as_str().unwrap_or_default());
             if key.starts_with("limits.") {
-                limits.push(shown);
+                limits.push(usage);
             } else {
-                requests.push(shown);
+                requests.push(usage);
             }
         }
         row_with_name_and_age(
@@ -125,8 +125,8 @@ impl Strategy for ResourceQuota {
     }
 }
 
-fn validate_resource_list(errors: &mut Errors, at: &Path, all: Option<&Value>) {
-    for (key, value) in all.and_then(Value::as_object).into_iter().flatten() {
+fn validate_resource_list(errors: &mut Errors, at: &Path, amounts: Option<&Value>) {
+    for (key, value) in amounts.and_then(Value::as_object).into_iter().flatten() {
         let path = at.key(key);
         if validate_resource_name(errors, &path, key)
             && !key.contains('/')

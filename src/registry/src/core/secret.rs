@@ -117,19 +117,19 @@ impl Strategy for Secret {
 /// Validates the keys that the type of the secret requires.
 fn validate_type(errors: &mut Errors, object: &Value, data: Option<&Map<String, Value>>) {
     let at = Path::new("data");
-    let has = |key: &str| data.is_some_and(|d| d.contains_key(key));
-    let mut need = |keys: &[&str]| {
+    let has_key = |key: &str| data.is_some_and(|d| d.contains_key(key));
+    let mut require = |keys: &[&str]| {
         errors.extend(
             keys.iter()
-                .filter(|k| !has(k))
+                .filter(|k| !has_key(k))
                 .map(|k| Error::required(&at.key(k), "")),
         );
     };
     match text(object, &["type"]) {
-        "kubernetes.io/tls" => need(&["tls.crt", "tls.key"]),
-        "kubernetes.io/ssh-auth" => need(&["ssh-privatekey"]),
-        "kubernetes.io/basic-auth" if !has("username") && !has("password") => {
-            need(&["username", "password"]);
+        "kubernetes.io/tls" => require(&["tls.crt", "tls.key"]),
+        "kubernetes.io/ssh-auth" => require(&["ssh-privatekey"]),
+        "kubernetes.io/basic-auth" if !has_key("username") && !has_key("password") => {
+            require(&["username", "password"]);
         }
         "kubernetes.io/dockercfg" => validate_docker_config(
             errors,

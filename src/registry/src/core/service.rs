@@ -180,20 +180,20 @@ impl Strategy for Service {
     fn validate_status_update(&self, _cx: &Context<'_>, new: &Value, _old: &Value) -> Errors {
         let mut errors = Errors::new();
         let at = Path::new("status").child("loadBalancer").child("ingress");
-        let all = list(new, &["status", "loadBalancer", "ingress"]);
-        if !all.is_empty() && text(new, &["spec", "type"]) != "LoadBalancer" {
+        let ingresses = list(new, &["status", "loadBalancer", "ingress"]);
+        if !ingresses.is_empty() && text(new, &["spec", "type"]) != "LoadBalancer" {
             let why = "may only be used when `spec.type` is 'LoadBalancer'";
             return vec![Error::forbidden(&at, why)];
         }
-        for (i, ingress) in all.iter().enumerate() {
+        for (i, ingress) in ingresses.iter().enumerate() {
             validate_load_balancer_ingress(&mut errors, &at.index(i), ingress);
         }
         errors
     }
 
     fn warnings(&self, new: &Value, old: Option<&Value>) -> Vec<String> {
-        let used = |v: &Value| !list(v, &["spec", "externalIPs"]).is_empty();
-        if used(new) && !old.is_some_and(used) {
+        let has_external_ips = |v: &Value| !list(v, &["spec", "externalIPs"]).is_empty();
+        if has_external_ips(new) && !old.is_some_and(has_external_ips) {
             return vec![
                 "spec.externalIPs is deprecated and may no longer be implemented in some clusters"
                     .into(),
@@ -245,7 +245,7 @@ fn is_externally_accessible(spec: &Value) -> bool {
     }
 }
 
-/// Whether the type has a cluster IP, which may be `None`.
+/// Whether the Service's type has a `clusterIP`, which is the text `None` if the Service is headless.
 fn needs_cluster_ip(spec: &Value) -> bool {
     matches!(
         text(spec, &["type"]),
@@ -267,9 +267,9 @@ fn external_ips(object: &Value, kind: &str) -> Value {
     if kind == "ExternalName" {
         return text(object, &["spec", "externalName"]).into();
     }
-    let mut all: Vec<&str> = Vec::new();
+    let mut addresses: Vec<&str> = Vec::new();
     if kind == "LoadBalancer" {
-        all.extend(
+        addresses.extend(
             list(object, &["status", "loadBalancer", "ingress"])
                 .iter()
                 .map(|i| match text(i, &["ip"]) {
@@ -278,20 +278,20 @@ fn external_ips(object: &Value, kind: &str) -> Value {
                 }),
         );
     }
-    all.extend(
+    addresses.extend(
         list(object, &["spec", "externalIPs"])
             .iter()
             .filter_map(Value::as_str),
     );
-    match (all.is_empty(), kind) {
+    match (addresses.is_empty(), kind) {
         (true, "LoadBalancer") => "<pending>".into(),
         (true, _) => "<none>".into(),
-        _ => all.join(",").into(),
+        _ => addresses.join(",").into(),
     }
 }
 
 fn port_list(object: &Value) -> Value {
-    let one = |p: &Value| {
+    let format_port = |p: &Value| {
         let (port, protocol) = (
             int(p, &["port"]).unwrap_or_default(),
             text(p, &["protocol"]),
@@ -304,7 +304,7 @@ fn port_list(object: &Value) -> Value {
     or_none(
         &list(object, &["spec", "ports"])
             .iter()
-            .map(one)
+            .map(format_port)
             .collect::<Vec<_>>()
             .join(","),
     )

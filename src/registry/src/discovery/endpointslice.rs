@@ -130,9 +130,9 @@ impl Strategy for EndpointSlice {
 }
 
 /// The first items and the number of the others; `<unset>` for none.
-fn first_items(mut all: impl Iterator<Item = String>) -> Value {
-    let first: Vec<String> = all.by_ref().take(SHOWN_MAX).collect();
-    let more = all.count();
+fn first_items(mut items: impl Iterator<Item = String>) -> Value {
+    let first: Vec<String> = items.by_ref().take(SHOWN_MAX).collect();
+    let more = items.count();
     match (first.is_empty(), more) {
         (true, _) => "<unset>".into(),
         (false, 0) => first.join(",").into(),
@@ -140,8 +140,8 @@ fn first_items(mut all: impl Iterator<Item = String>) -> Value {
     }
 }
 
-fn validate_endpoint(errors: &mut Errors, at: &Path, e: &Value, kind: &str) {
-    let addresses = list(e, &["addresses"]);
+fn validate_endpoint(errors: &mut Errors, at: &Path, endpoint: &Value, kind: &str) {
+    let addresses = list(endpoint, &["addresses"]);
     let path = at.child("addresses");
     if addresses.is_empty() {
         errors.push(Error::required(&path, "must contain at least 1 address"));
@@ -149,20 +149,20 @@ fn validate_endpoint(errors: &mut Errors, at: &Path, e: &Value, kind: &str) {
         errors.push(Error::too_many(&path, addresses.len(), ADDRESSES_MAX));
         return;
     }
-    for (i, a) in addresses.iter().filter_map(Value::as_str).enumerate() {
-        let ip: Option<IpAddr> = a.parse().ok();
+    for (i, address) in addresses.iter().filter_map(Value::as_str).enumerate() {
+        let ip: Option<IpAddr> = address.parse().ok();
         match (kind, ip) {
             ("IPv4", Some(IpAddr::V6(_)) | None) => {
-                errors.push(Error::invalid(&path, a, "must be an IPv4 address"));
+                errors.push(Error::invalid(&path, address, "must be an IPv4 address"));
             }
             ("IPv6", Some(IpAddr::V4(_)) | None) => {
-                errors.push(Error::invalid(&path, a, "must be an IPv6 address"));
+                errors.push(Error::invalid(&path, address, "must be an IPv6 address"));
             }
             ("FQDN", _) => add_invalid(
                 errors,
                 &path.index(i),
-                a,
-                names::dns1123_subdomain(a.trim_end_matches('.')),
+                address,
+                names::dns1123_subdomain(address.trim_end_matches('.')),
             ),
             _ => {}
         }
@@ -170,18 +170,18 @@ fn validate_endpoint(errors: &mut Errors, at: &Path, e: &Value, kind: &str) {
             validate_endpoint_ip(errors, &path.index(i), ip);
         }
     }
-    for (key, dotted) in [("nodeName", true), ("hostname", false), ("zone", true)] {
-        let Some(value) = get_field(e, key).and_then(Value::as_str) else {
+    for (key, is_subdomain) in [("nodeName", true), ("hostname", false), ("zone", true)] {
+        let Some(value) = get_field(endpoint, key).and_then(Value::as_str) else {
             continue;
         };
-        let bad = match key {
+        let messages = match key {
             "zone" => names::label_value(value),
-            _ if dotted => names::dns1123_subdomain(value),
+            _ if is_subdomain => names::dns1123_subdomain(value),
             _ => names::dns1123_label(value),
         };
-        add_invalid(errors, &at.child(key), value, bad);
+        add_invalid(errors, &at.child(key), value, messages);
     }
-    for (i, zone) in list(e, &["hints", "forZones"]).iter().enumerate() {
+    for (i, zone) in list(endpoint, &["hints", "forZones"]).iter().enumerate() {
         let name = text(zone, &["name"]);
         add_invalid(
             errors,
@@ -192,14 +192,14 @@ fn validate_endpoint(errors: &mut Errors, at: &Path, e: &Value, kind: &str) {
     }
 }
 
-fn validate_ports(errors: &mut Errors, all: &[Value]) {
-    if all.len() > PORTS_MAX {
-        return errors.push(Error::too_many(&Path::new("ports"), all.len(), PORTS_MAX));
+fn validate_ports(errors: &mut Errors, ports: &[Value]) {
+    if ports.len() > PORTS_MAX {
+        return errors.push(Error::too_many(&Path::new("ports"), ports.len(), PORTS_MAX));
     }
     let mut names = HashSet::new();
-    for (i, p) in all.iter().enumerate() {
+    for (i, port) in ports.iter().enumerate() {
         let at = Path::new("ports").index(i);
-        let name = text(p, &["name"]);
+        let name = text(port, &["name"]);
         add_invalid(
             errors,
             &at.child("name"),
@@ -209,7 +209,7 @@ fn validate_ports(errors: &mut Errors, all: &[Value]) {
         if !names.insert(name) {
             errors.push(Error::duplicate(&at.child("name"), name));
         }
-        let protocol = text(p, &["protocol"]);
+        let protocol = text(port, &["protocol"]);
         if protocol.is_empty() {
             errors.push(Error::required(&at.child("protocol"), ""));
         } else if !PROTOCOLS.contains(&protocol) {
@@ -219,12 +219,12 @@ fn validate_ports(errors: &mut Errors, all: &[Value]) {
                 &PROTOCOLS,
             ));
         }
-        if let Some(n) = int(p, &["port"])
+        if let Some(n) = int(port, &["port"])
             && !is_port(n)
         {
             errors.push(Error::invalid(&at.child("port"), n, PORT_RANGE));
         }
-        if let Some(app) = get_field(p, "appProtocol").and_then(Value::as_str) {
+        if let Some(app) = get_field(port, "appProtocol").and_then(Value::as_str) {
             add_invalid(
                 errors,
                 &at.child("appProtocol"),

@@ -99,12 +99,12 @@ impl Strategy for FlowSchema {
             _ => {}
         }
         if let Some(m) = get(object, &["spec"]).and_then(|s| get_field(s, "distinguisherMethod")) {
-            let by = text(m, &["type"]);
-            if !matches!(by, "ByNamespace" | "ByUser") {
+            let method = text(m, &["type"]);
+            if !matches!(method, "ByNamespace" | "ByUser") {
                 let path = at.child("distinguisherMethod").child("type");
                 // Upstream prints the value as its Go struct.
-                let shown = json!({"Type": by});
-                errors.push(not_supported(&path, shown, &["ByNamespace", "ByUser"]));
+                let go_json = json!({"Type": method});
+                errors.push(not_supported(&path, go_json, &["ByNamespace", "ByUser"]));
             }
         }
         let level = text(object, &["spec", "priorityLevelConfiguration", "name"]);
@@ -148,8 +148,8 @@ impl Strategy for FlowSchema {
     }
 }
 
-fn validate_rule(errors: &mut Errors, at: &Path, r: &Value) {
-    let subjects = list(r, &["subjects"]);
+fn validate_rule(errors: &mut Errors, at: &Path, rule: &Value) {
+    let subjects = list(rule, &["subjects"]);
     if subjects.is_empty() {
         let why = "subjects must contain at least one value";
         errors.push(Error::required(&at.child("subjects"), why));
@@ -157,23 +157,23 @@ fn validate_rule(errors: &mut Errors, at: &Path, r: &Value) {
     for (i, s) in subjects.iter().enumerate() {
         validate_subject(errors, &at.child("subjects").index(i), s);
     }
-    let (resources, paths) = (list(r, &["resourceRules"]), list(r, &["nonResourceRules"]));
+    let (resources, paths) = (list(rule, &["resourceRules"]), list(rule, &["nonResourceRules"]));
     if resources.is_empty() && paths.is_empty() {
         let why = "at least one of resourceRules and nonResourceRules has to be non-empty";
         errors.push(Error::required(at, why));
     }
-    for (i, r) in resources.iter().enumerate() {
+    for (i, rule) in resources.iter().enumerate() {
         let at = at.child("resourceRules").index(i);
-        validate_verbs(errors, &at, r);
+        validate_verbs(errors, &at, rule);
         let groups = ("apiGroups", "api group", "api groups");
-        validate_names(errors, &at, r, groups);
-        validate_names(errors, &at, r, ("resources", "resource", "resources"));
-        validate_namespaces(errors, &at, r);
+        validate_names(errors, &at, rule, groups);
+        validate_names(errors, &at, rule, ("resources", "resource", "resources"));
+        validate_namespaces(errors, &at, rule);
     }
-    for (i, r) in paths.iter().enumerate() {
+    for (i, rule) in paths.iter().enumerate() {
         let at = at.child("nonResourceRules").index(i);
-        validate_verbs(errors, &at, r);
-        validate_paths(errors, &at.child("nonResourceURLs"), r);
+        validate_verbs(errors, &at, rule);
+        validate_paths(errors, &at.child("nonResourceURLs"), rule);
     }
 }
 
@@ -187,8 +187,8 @@ fn has_wildcard(errors: &mut Errors, at: &Path, items: &[Value], others: &str) -
     has_wildcard
 }
 
-fn validate_verbs(errors: &mut Errors, at: &Path, r: &Value) {
-    let (at, verbs) = (at.child("verbs"), list(r, &["verbs"]));
+fn validate_verbs(errors: &mut Errors, at: &Path, rule: &Value) {
+    let (at, verbs) = (at.child("verbs"), list(rule, &["verbs"]));
     if verbs.is_empty() {
         let why = "verbs must contain at least one value";
         errors.push(Error::required(&at, why));
@@ -199,18 +199,18 @@ fn validate_verbs(errors: &mut Errors, at: &Path, r: &Value) {
     }
 }
 
-fn validate_names(errors: &mut Errors, at: &Path, r: &Value, (key, one, many): (&str, &str, &str)) {
-    let (at, names) = (at.child(key), list(r, &[key]));
+fn validate_names(errors: &mut Errors, at: &Path, rule: &Value, (key, singular, plural): (&str, &str, &str)) {
+    let (at, names) = (at.child(key), list(rule, &[key]));
     if names.is_empty() {
-        let why = format!("resource rules must supply at least one {one}");
+        let why = format!("resource rules must supply at least one {singular}");
         errors.push(Error::required(&at, why));
     }
-    has_wildcard(errors, &at, names, many);
+    has_wildcard(errors, &at, names, plural);
 }
 
-fn validate_namespaces(errors: &mut Errors, at: &Path, r: &Value) {
-    let (at, namespaces) = (at.child("namespaces"), list(r, &["namespaces"]));
-    if namespaces.is_empty() && !is_true(r, &["clusterScope"]) {
+fn validate_namespaces(errors: &mut Errors, at: &Path, rule: &Value) {
+    let (at, namespaces) = (at.child("namespaces"), list(rule, &["namespaces"]));
+    if namespaces.is_empty() && !is_true(rule, &["clusterScope"]) {
         let why = "resource rules that are not cluster scoped must supply at least one namespace";
         errors.push(Error::required(&at, why));
     }
@@ -225,8 +225,8 @@ fn validate_namespaces(errors: &mut Errors, at: &Path, r: &Value) {
     }
 }
 
-fn validate_paths(errors: &mut Errors, at: &Path, r: &Value) {
-    let paths = list(r, &["nonResourceURLs"]);
+fn validate_paths(errors: &mut Errors, at: &Path, rule: &Value) {
+    let paths = list(rule, &["nonResourceURLs"]);
     if paths.is_empty() {
         let why = "nonResourceURLs must contain at least one value";
         errors.push(Error::required(at, why));
@@ -258,15 +258,15 @@ const SUBJECTS: [(&str, &str); 3] = [
     ("Group", "group"),
 ];
 
-fn validate_subject(errors: &mut Errors, at: &Path, s: &Value) {
-    let kind = text(s, &["kind"]);
+fn validate_subject(errors: &mut Errors, at: &Path, entry: &Value) {
+    let kind = text(entry, &["kind"]);
     let Some((_, key)) = SUBJECTS.iter().find(|(k, _)| *k == kind) else {
         let known = ["Group", "ServiceAccount", "User"];
         errors.push(not_supported(&at.child("kind"), kind, &known));
         return;
     };
     let path = at.child(key);
-    match get_field(s, key) {
+    match get_field(entry, key) {
         None => {
             let why = format!("{key} is required when subject kind is '{kind}'");
             errors.push(Error::required(&path, why));
@@ -282,7 +282,7 @@ fn validate_subject(errors: &mut Errors, at: &Path, s: &Value) {
         }
     }
     for (other, key) in SUBJECTS.iter().filter(|(k, _)| *k != kind) {
-        if get_field(s, key).is_some() {
+        if get_field(entry, key).is_some() {
             let why = format!("{key} is forbidden when subject kind is not '{other}'");
             errors.push(Error::forbidden(&at.child(key), why));
         }

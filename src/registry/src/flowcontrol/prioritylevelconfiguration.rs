@@ -78,20 +78,20 @@ impl Strategy for PriorityLevelConfiguration {
             default_int(e, "nominalConcurrencyShares", 0);
             default_int(e, "lendablePercent", 0);
         }
-        let Some(l) = object_mut(spec, "limited") else {
+        let Some(limited) = object_mut(spec, "limited") else {
             return;
         };
         // 0 is valid, too: the level then has no seats of its own.
-        default_value(l, "nominalConcurrencyShares", SHARES_DEFAULT);
-        default_int(l, "lendablePercent", 0);
-        if let Some(q) = object_mut(l, "limitResponse").and_then(|r| object_mut(r, "queuing")) {
+        default_value(limited, "nominalConcurrencyShares", SHARES_DEFAULT);
+        default_int(limited, "lendablePercent", 0);
+        if let Some(queuing) = object_mut(limited, "limitResponse").and_then(|r| object_mut(r, "queuing")) {
             for (key, n) in [
                 ("queues", QUEUES_DEFAULT),
                 ("handSize", HAND_DEFAULT),
                 ("queueLengthLimit", QUEUE_LENGTH_DEFAULT),
             ] {
-                if int(q, &[key]).unwrap_or(0) == 0 {
-                    q[key] = n.into();
+                if int(queuing, &[key]).unwrap_or(0) == 0 {
+                    queuing[key] = n.into();
                 }
             }
         }
@@ -191,16 +191,16 @@ fn validate_lendable(errors: &mut Errors, at: &Path, v: &Value) {
     }
 }
 
-fn validate_limited(errors: &mut Errors, at: &Path, l: &Value) {
-    super::validate_minimum(errors, at, l, SHARES, 0, NOT_NEGATIVE);
-    validate_response(errors, &at.child("limitResponse"), l);
-    validate_lendable(errors, at, l);
+fn validate_limited(errors: &mut Errors, at: &Path, limited: &Value) {
+    super::validate_minimum(errors, at, limited, SHARES, 0, NOT_NEGATIVE);
+    validate_response(errors, &at.child("limitResponse"), limited);
+    validate_lendable(errors, at, limited);
     let why = "if specified, must be a non-negative integer";
-    super::validate_minimum(errors, at, l, "borrowingLimitPercent", 0, why);
+    super::validate_minimum(errors, at, limited, "borrowingLimitPercent", 0, why);
 }
 
-fn validate_response(errors: &mut Errors, at: &Path, l: &Value) {
-    let response = l.get("limitResponse").unwrap_or(&Value::Null);
+fn validate_response(errors: &mut Errors, at: &Path, limited: &Value) {
+    let response = limited.get("limitResponse").unwrap_or(&Value::Null);
     let queuing = get_field(response, "queuing");
     match text(response, &["type"]) {
         "Reject" if queuing.is_some() => {
@@ -223,13 +223,13 @@ fn validate_response(errors: &mut Errors, at: &Path, l: &Value) {
     }
 }
 
-fn validate_queuing(errors: &mut Errors, at: &Path, q: &Value) {
+fn validate_queuing(errors: &mut Errors, at: &Path, queuing: &Value) {
     for key in ["queueLengthLimit", "queues", "handSize"] {
-        super::validate_minimum(errors, at, q, key, 1, POSITIVE);
+        super::validate_minimum(errors, at, queuing, key, 1, POSITIVE);
     }
     let (queues, hand) = (
-        int(q, &["queues"]).unwrap_or(0),
-        int(q, &["handSize"]).unwrap_or(0),
+        int(queuing, &["queues"]).unwrap_or(0),
+        int(queuing, &["handSize"]).unwrap_or(0),
     );
     if queues > QUEUES_MAX {
         let why = format!("must not be greater than {QUEUES_MAX}");

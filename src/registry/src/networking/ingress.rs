@@ -131,21 +131,21 @@ impl Strategy for Ingress {
 }
 
 fn hosts(object: &Value) -> String {
-    let all: Vec<&str> = list(object, &["spec", "rules"])
+    let host_names: Vec<&str> = list(object, &["spec", "rules"])
         .iter()
         .map(|r| text(r, &["host"]))
         .filter(|h| !h.is_empty())
         .collect();
-    match all.len() {
+    match host_names.len() {
         0 => "*".into(),
         n if n > HOSTS_SHOWN_MAX => {
             format!(
                 "{} + {} more...",
-                all[..HOSTS_SHOWN_MAX].join(","),
+                host_names[..HOSTS_SHOWN_MAX].join(","),
                 n - HOSTS_SHOWN_MAX
             )
         }
-        _ => all.join(","),
+        _ => host_names.join(","),
     }
 }
 
@@ -193,28 +193,29 @@ fn validate_spec(object: &Value) -> Errors {
     errors
 }
 
-fn validate_host(errors: &mut Errors, at: &Path, h: &str, wildcard: bool) {
-    if h.parse::<std::net::IpAddr>().is_ok() {
+/// Validates a DNS name. With `allows_wildcard`, it may start with `*.`.
+fn validate_host(errors: &mut Errors, at: &Path, host: &str, allows_wildcard: bool) {
+    if host.parse::<std::net::IpAddr>().is_ok() {
         return errors.push(Error::invalid(
             at,
-            h,
+            host,
             "must be a DNS name, not an IP address",
         ));
     }
-    let plain = if wildcard {
-        h.strip_prefix("*.").unwrap_or(h)
+    let domain = if allows_wildcard {
+        host.strip_prefix("*.").unwrap_or(host)
     } else {
-        h
+        host
     };
-    add_invalid(errors, at, h, names::dns1123_subdomain(plain));
+    add_invalid(errors, at, host, names::dns1123_subdomain(domain));
 }
 
-fn validate_rule(errors: &mut Errors, at: &Path, r: &Value) {
-    let h = text(r, &["host"]);
-    if !h.is_empty() {
-        validate_host(errors, &at.child("host"), h, true);
+fn validate_rule(errors: &mut Errors, at: &Path, rule: &Value) {
+    let host = text(rule, &["host"]);
+    if !host.is_empty() {
+        validate_host(errors, &at.child("host"), host, true);
     }
-    let Some(http) = get_field(r, "http") else {
+    let Some(http) = get_field(rule, "http") else {
         return;
     };
     let paths = list(http, &["paths"]);
@@ -227,10 +228,10 @@ fn validate_rule(errors: &mut Errors, at: &Path, r: &Value) {
     }
 }
 
-fn validate_path(errors: &mut Errors, at: &Path, p: &Value) {
+fn validate_path(errors: &mut Errors, at: &Path, http_path: &Value) {
     let (kind, value) = (
-        get_field(p, "pathType").and_then(Value::as_str),
-        text(p, &["path"]),
+        get_field(http_path, "pathType").and_then(Value::as_str),
+        text(http_path, &["path"]),
     );
     match kind {
         None => errors.push(Error::required(
@@ -274,12 +275,12 @@ fn validate_path(errors: &mut Errors, at: &Path, p: &Value) {
     validate_backend(
         errors,
         &at.child("backend"),
-        p.get("backend").unwrap_or(&Value::Null),
+        http_path.get("backend").unwrap_or(&Value::Null),
     );
 }
 
-fn validate_backend(errors: &mut Errors, at: &Path, b: &Value) {
-    let (service, resource) = (get_field(b, "service"), get_field(b, "resource"));
+fn validate_backend(errors: &mut Errors, at: &Path, backend: &Value) {
+    let (service, resource) = (get_field(backend, "service"), get_field(backend, "resource"));
     match (service, resource) {
         (Some(_), Some(_)) => {
             errors.push(Error::invalid(

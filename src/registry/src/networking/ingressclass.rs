@@ -63,16 +63,16 @@ impl Strategy for IngressClass {
                 );
             }
         }
-        let Some(p) = object.get("spec").and_then(|s| get_field(s, "parameters")) else {
+        let Some(parameters) = object.get("spec").and_then(|s| get_field(s, "parameters")) else {
             return errors;
         };
         let at = at.child("parameters");
         for key in ["kind", "name"] {
-            if text(p, &[key]).is_empty() {
+            if text(parameters, &[key]).is_empty() {
                 errors.push(Error::required(&at.child(key), ""));
             }
         }
-        let (scope, namespace) = (text(p, &["scope"]), text(p, &["namespace"]));
+        let (scope, namespace) = (text(parameters, &["scope"]), text(parameters, &["namespace"]));
         if !SCOPES.contains(&scope) {
             errors.push(Error::not_supported(&at.child("scope"), scope, &SCOPES));
         } else if scope == "Namespace" && namespace.is_empty() {
@@ -104,7 +104,7 @@ impl Strategy for IngressClass {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let shown = get(object, &["spec", "parameters"]).map_or(String::new(), |p| {
+        let parameters = get(object, &["spec", "parameters"]).map_or(String::new(), |p| {
             let (kind, name) = (text(p, &["kind"]), text(p, &["name"]));
             match text(p, &["apiGroup"]) {
                 "" => format!("{kind}/{name}"),
@@ -116,7 +116,7 @@ impl Strategy for IngressClass {
             now,
             [
                 text(object, &["spec", "controller"]).into(),
-                or_none(&shown),
+                or_none(&parameters),
             ],
         )
     }

@@ -73,7 +73,7 @@ impl Strategy for IpAddress {
         let parent_of = |v| get(v, &["spec", "parentRef"]);
         if !semantically_equal(parent_of(new), parent_of(old)) {
             let part = |key: &str| Value::from(text(new, &["spec", "parentRef", key]));
-            let shown = format!(
+            let go_json = format!(
                 "{{\"Group\":{},\"Resource\":{},\"Namespace\":{},\"Name\":{}}}",
                 part("group"),
                 part("resource"),
@@ -82,7 +82,7 @@ impl Strategy for IpAddress {
             );
             errors.push(invalid_formatted(
                 &Path::new("spec").child("parentRef"),
-                shown,
+                go_json,
                 "field is immutable",
             ));
         }

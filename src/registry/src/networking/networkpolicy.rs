@@ -116,8 +116,8 @@ impl Strategy for NetworkPolicy {
     }
 }
 
-fn validate_port(errors: &mut Errors, at: &Path, p: &Value) {
-    let protocol = text(p, &["protocol"]);
+fn validate_port(errors: &mut Errors, at: &Path, port: &Value) {
+    let protocol = text(port, &["protocol"]);
     if !protocol.is_empty() && !PROTOCOLS.contains(&protocol) {
         errors.push(Error::not_supported(
             &at.child("protocol"),
@@ -125,8 +125,8 @@ fn validate_port(errors: &mut Errors, at: &Path, p: &Value) {
             &PROTOCOLS,
         ));
     }
-    let end = int(p, &["endPort"]);
-    match (get_field(p, "port"), end) {
+    let end = int(port, &["endPort"]);
+    match (get_field(port, "port"), end) {
         (Some(Value::String(s)), _) => {
             if end.is_some() {
                 let why = "may not be specified when `port` is non-numeric";
@@ -160,15 +160,15 @@ fn validate_port(errors: &mut Errors, at: &Path, p: &Value) {
     }
 }
 
-fn validate_peer(errors: &mut Errors, at: &Path, p: &Value) {
+fn validate_peer(errors: &mut Errors, at: &Path, peer: &Value) {
     let mut peers = 0;
     for key in ["podSelector", "namespaceSelector"] {
-        if let Some(s) = get_field(p, key) {
+        if let Some(s) = get_field(peer, key) {
             peers += 1;
             validate_label_selector(errors, &at.child(key), s);
         }
     }
-    if let Some(b) = get_field(p, "ipBlock") {
+    if let Some(b) = get_field(peer, "ipBlock") {
         peers += 1;
         validate_ip_block(errors, &at.child("ipBlock"), b);
         if peers > 1 {
@@ -183,22 +183,22 @@ fn validate_peer(errors: &mut Errors, at: &Path, p: &Value) {
     }
 }
 
-fn validate_ip_block(errors: &mut Errors, at: &Path, b: &Value) {
-    let whole = text(b, &["cidr"]);
-    if whole.is_empty() {
+fn validate_ip_block(errors: &mut Errors, at: &Path, block: &Value) {
+    let cidr = text(block, &["cidr"]);
+    if cidr.is_empty() {
         return errors.push(Error::required(&at.child("cidr"), ""));
     }
-    let Some(whole) = validate_cidr(errors, &at.child("cidr"), whole) else {
+    let Some(cidr) = validate_cidr(errors, &at.child("cidr"), cidr) else {
         return;
     };
-    for (i, e) in list(b, &["except"])
+    for (i, e) in list(block, &["except"])
         .iter()
         .filter_map(Value::as_str)
         .enumerate()
     {
         let path = at.child("except").index(i);
-        if let Some(part) = validate_cidr(errors, &path, e)
-            && (!whole.contains(&part) || whole.prefix_len() >= part.prefix_len())
+        if let Some(excepted) = validate_cidr(errors, &path, e)
+            && (!cidr.contains(&excepted) || cidr.prefix_len() >= excepted.prefix_len())
         {
             errors.push(Error::invalid(
                 &path,

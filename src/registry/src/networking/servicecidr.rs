@@ -37,12 +37,12 @@ impl Strategy for ServiceCidr {
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
         let at = Path::new("spec").child("cidrs");
-        let all = list(object, &["spec", "cidrs"]);
-        if all.is_empty() {
+        let cidrs = list(object, &["spec", "cidrs"]);
+        if cidrs.is_empty() {
             errors.push(Error::required(&at, "at least one CIDR required"));
         }
         let mut families = Vec::new();
-        for (i, text) in all.iter().filter_map(Value::as_str).enumerate() {
+        for (i, text) in cidrs.iter().filter_map(Value::as_str).enumerate() {
             let Some(net) = validate_cidr(&mut errors, &at.index(i), text) else {
                 continue;
             };
@@ -52,9 +52,9 @@ impl Strategy for ServiceCidr {
             }
             families.push(net.addr().is_ipv4());
         }
-        if all.len() > 2 || (families.len() == 2 && families[0] == families[1]) {
+        if cidrs.len() > 2 || (families.len() == 2 && families[0] == families[1]) {
             let why = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
-            errors.push(Error::invalid(&at, all.to_vec(), why));
+            errors.push(Error::invalid(&at, cidrs.to_vec(), why));
         }
         errors
     }
@@ -69,8 +69,8 @@ impl Strategy for ServiceCidr {
         let (new_cidrs, old_cidrs) = (list(new, &["spec", "cidrs"]), list(old, &["spec", "cidrs"]));
         for (i, c) in old_cidrs.iter().enumerate() {
             if new_cidrs.get(i) != Some(c) {
-                let shown = new_cidrs.get(i).cloned().unwrap_or_default();
-                errors.push(Error::invalid(&at.index(i), shown, "field is immutable"));
+                let new_cidr = new_cidrs.get(i).cloned().unwrap_or_default();
+                errors.push(Error::invalid(&at.index(i), new_cidr, "field is immutable"));
             }
         }
         if errors.is_empty() && new_cidrs.len() != old_cidrs.len() {
@@ -84,11 +84,11 @@ impl Strategy for ServiceCidr {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let all: Vec<&str> = list(object, &["spec", "cidrs"])
+        let cidrs: Vec<&str> = list(object, &["spec", "cidrs"])
             .iter()
             .filter_map(Value::as_str)
             .collect();
-        row_with_name_and_age(object, now, [all.join(",").into()])
+        row_with_name_and_age(object, now, [cidrs.join(",").into()])
     }
 }
 

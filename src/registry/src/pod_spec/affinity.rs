@@ -11,8 +11,8 @@ use crate::validation::{Errors, add_invalid, validate_label_selector};
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
-pub(super) fn validate_affinity(errors: &mut Errors, at: &Path, a: &Value) {
-    if let Some(node) = get_field(a, "nodeAffinity") {
+pub(super) fn validate_affinity(errors: &mut Errors, at: &Path, affinity: &Value) {
+    if let Some(node) = get_field(affinity, "nodeAffinity") {
         let at = at.child("nodeAffinity");
         if let Some(selector) = get_field(node, REQUIRED) {
             validate_node_selector(errors, &at.child(REQUIRED), selector);
@@ -26,7 +26,7 @@ pub(super) fn validate_affinity(errors: &mut Errors, at: &Path, a: &Value) {
         }
     }
     for key in ["podAffinity", "podAntiAffinity"] {
-        let Some(pod) = get_field(a, key) else {
+        let Some(pod) = get_field(affinity, key) else {
             continue;
         };
         let at = at.child(key);
@@ -59,10 +59,10 @@ fn validate_node_selector_term(errors: &mut Errors, at: &Path, term: &Value) {
     for (i, e) in list(term, &["matchExpressions"]).iter().enumerate() {
         validate_node_selector_requirement(errors, &at.child("matchExpressions").index(i), e);
     }
-    for (i, f) in list(term, &["matchFields"]).iter().enumerate() {
+    for (i, field) in list(term, &["matchFields"]).iter().enumerate() {
         let at = at.child("matchFields").index(i);
-        let values = list(f, &["values"]);
-        match text(f, &["operator"]) {
+        let values = list(field, &["values"]);
+        match text(field, &["operator"]) {
             "In" | "NotIn" if values.len() != 1 => {
                 errors.push(Error::required(&at.child("values"), "must be only one value when `operator` is 'In' or 'NotIn' for node field selector"));
             }
@@ -73,7 +73,7 @@ fn validate_node_selector_term(errors: &mut Errors, at: &Path, term: &Value) {
                 "not a valid selector operator",
             )),
         }
-        let key = text(f, &["key"]);
+        let key = text(field, &["key"]);
         if key != "metadata.name" {
             errors.push(Error::invalid(
                 &at.child("key"),
@@ -84,10 +84,10 @@ fn validate_node_selector_term(errors: &mut Errors, at: &Path, term: &Value) {
     }
 }
 
-fn validate_node_selector_requirement(errors: &mut Errors, at: &Path, e: &Value) {
-    let values = list(e, &["values"]);
+fn validate_node_selector_requirement(errors: &mut Errors, at: &Path, requirement: &Value) {
+    let values = list(requirement, &["values"]);
     let path = at.child("values");
-    match text(e, &["operator"]) {
+    match text(requirement, &["operator"]) {
         "In" | "NotIn" if values.is_empty() => {
             errors.push(Error::required(
                 &path,
@@ -113,12 +113,12 @@ fn validate_node_selector_requirement(errors: &mut Errors, at: &Path, e: &Value)
             "not a valid selector operator",
         )),
     }
-    let key = text(e, &["key"]);
+    let key = text(requirement, &["key"]);
     add_invalid(errors, &at.child("key"), key, names::qualified_name(key));
 }
 
-fn validate_weight(errors: &mut Errors, at: &Path, p: &Value) {
-    let n = int(p, &["weight"]).unwrap_or_default();
+fn validate_weight(errors: &mut Errors, at: &Path, preference: &Value) {
+    let n = int(preference, &["weight"]).unwrap_or_default();
     if !(1..=100).contains(&n) {
         errors.push(Error::invalid(
             &at.child("weight"),

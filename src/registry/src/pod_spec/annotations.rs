@@ -31,8 +31,8 @@ pub(crate) fn validate_annotations(errors: &mut Errors, at: &Path, pod: &Value) 
             validate_seccomp(errors, &at.child(key), value);
         } else if let Some(container) = key.strip_prefix(APP_ARMOR) {
             let kinds = ["containers", "initContainers", "ephemeralContainers"].iter();
-            let mut all = kinds.flat_map(|kind| list(pod, &["spec", kind]));
-            if !all.any(|c| text(c, &["name"]) == container) {
+            let mut containers = kinds.flat_map(|kind| list(pod, &["spec", kind]));
+            if !containers.any(|c| text(c, &["name"]) == container) {
                 errors.push(Error::invalid(&path, container, "container not found"));
             }
             let is_known = matches!(value, "" | "runtime/default" | "unconfined");
@@ -60,7 +60,7 @@ fn validate_seccomp(errors: &mut Errors, at: &Path, value: &str) {
 /// An update of a pod may not turn it into a mirror pod or back, nor change its AppArmor profiles.
 pub(crate) fn validate_annotation_changes(errors: &mut Errors, new: &Value, old: &Value) {
     let at = Path::new("metadata").child("annotations");
-    let what = |key: &str| match key {
+    let protected_kind = |key: &str| match key {
         MIRROR => Some("mirror pod annotation"),
         key if key.starts_with(APP_ARMOR) => Some("AppArmor annotations"),
         _ => None,
@@ -70,11 +70,11 @@ pub(crate) fn validate_annotation_changes(errors: &mut Errors, new: &Value, old:
     for (key, _) in
         annotations(old).filter(|(key, _)| annotation_of(old, key) != annotation_of(new, key))
     {
-        let forbidden = what(key).map(|what| format!("may not remove or update {what}"));
+        let forbidden = protected_kind(key).map(|protected_kind| format!("may not remove or update {protected_kind}"));
         errors.extend(forbidden.map(|why| Error::forbidden(&at.key(key), why)));
     }
     for (key, _) in annotations(new).filter(|(key, _)| annotation_of(old, key).is_none()) {
-        let forbidden = what(key).map(|what| format!("may not add {what}"));
+        let forbidden = protected_kind(key).map(|protected_kind| format!("may not add {protected_kind}"));
         errors.extend(forbidden.map(|why| Error::forbidden(&at.key(key), why)));
     }
 }

@@ -90,13 +90,13 @@ fn validate_handlers(errors: &mut Errors, at: &Path, container: &Value) {
     if let Some(l) = get_field(container, "lifecycle") {
         validate_lifecycle(errors, &at.child("lifecycle"), l);
     }
-    for (key, single, grace) in [
+    for (key, needs_one_success, grace_allowed) in [
         ("livenessProbe", true, true),
         ("readinessProbe", false, false),
         ("startupProbe", true, true),
     ] {
         if let Some(p) = get_field(container, key) {
-            validate_probe(errors, &at.child(key), p, single, grace);
+            validate_probe(errors, &at.child(key), p, needs_one_success, grace_allowed);
         }
     }
 }
@@ -168,43 +168,43 @@ pub(super) fn validate_container(
     if let Some(r) = get_field(container, "resources") {
         resources::validate_resource_requirements(errors, &at.child("resources"), r);
     }
-    let never = text(pod.spec, &["restartPolicy"]) == "Never";
+    let never_restarts = text(pod.spec, &["restartPolicy"]) == "Never";
     resources::validate_resize_policy(
         errors,
         &at.child("resizePolicy"),
         list(container, &["resizePolicy"]),
-        never,
+        never_restarts,
     );
     if let Some(sc) = get_field(container, "securityContext") {
         security::validate_security_context(errors, &at.child("securityContext"), sc, host_users);
     }
 }
 
-fn validate_ports(errors: &mut Errors, at: &Path, all: &[Value], host_network: bool) {
+fn validate_ports(errors: &mut Errors, at: &Path, ports: &[Value], host_network: bool) {
     let mut names = HashSet::new();
-    for (i, p) in all.iter().enumerate() {
+    for (i, entry) in ports.iter().enumerate() {
         let at = at.index(i);
-        let name = text(p, &["name"]);
+        let name = text(entry, &["name"]);
         if !name.is_empty() {
-            let bad = port_name_errors(name);
-            if bad.is_empty() && !names.insert(name) {
+            let messages = port_name_errors(name);
+            if messages.is_empty() && !names.insert(name) {
                 errors.push(Error::duplicate(&at.child("name"), name));
             }
-            add_invalid(errors, &at.child("name"), name, bad);
+            add_invalid(errors, &at.child("name"), name, messages);
         }
-        let (port, host) = (
-            int(p, &["containerPort"]).unwrap_or(0),
-            int(p, &["hostPort"]).unwrap_or(0),
+        let (port, host_port) = (
+            int(entry, &["containerPort"]).unwrap_or(0),
+            int(entry, &["hostPort"]).unwrap_or(0),
         );
         if port == 0 {
             errors.push(Error::required(&at.child("containerPort"), ""));
         } else if !is_port(port) {
             errors.push(Error::invalid(&at.child("containerPort"), port, PORT_RANGE));
         }
-        if host != 0 && !is_port(host) {
-            errors.push(Error::invalid(&at.child("hostPort"), host, PORT_RANGE));
+        if host_port != 0 && !is_port(host_port) {
+            errors.push(Error::invalid(&at.child("hostPort"), host_port, PORT_RANGE));
         }
-        let protocol = text(p, &["protocol"]);
+        let protocol = text(entry, &["protocol"]);
         if protocol.is_empty() {
             errors.push(Error::required(&at.child("protocol"), ""));
         } else if !PROTOCOLS.contains(&protocol) {
@@ -214,7 +214,7 @@ fn validate_ports(errors: &mut Errors, at: &Path, all: &[Value], host_network: b
                 &PROTOCOLS,
             ));
         }
-        if host_network && host != 0 && host != port {
+        if host_network && host_port != 0 && host_port != port {
             let why = "must match `hostPort` when `hostNetwork` is true";
             errors.push(Error::invalid(&at.child("containerPort"), port, why));
         }
@@ -226,15 +226,15 @@ fn validate_host_ports(errors: &mut Errors, at: &Path, containers: &[Value]) {
     let mut seen = HashSet::new();
     for (i, c) in containers.iter().enumerate() {
         for (j, p) in list(c, &["ports"]).iter().enumerate() {
-            let Some(host) = int(p, &["hostPort"]).filter(|n| *n != 0) else {
+            let Some(host_port) = int(p, &["hostPort"]).filter(|n| *n != 0) else {
                 continue;
             };
-            let key = (text(p, &["protocol"]), text(p, &["hostIP"]), host);
+            let key = (text(p, &["protocol"]), text(p, &["hostIP"]), host_port);
             if !seen.insert(key) {
-                let shown = format!("{}/{}/{host}", key.0, key.1);
+                let reported = format!("{}/{}/{host_port}", key.0, key.1);
                 errors.push(Error::duplicate(
                     &at.index(i).child("ports").index(j).child("hostPort"),
-                    shown,
+                    reported,
                 ));
             }
         }
@@ -248,15 +248,15 @@ fn validate_volume_mounts(
     volumes: &HashSet<&str>,
 ) {
     let mut paths = HashMap::new();
-    for (i, m) in list(container, &["volumeMounts"]).iter().enumerate() {
+    for (i, mount) in list(container, &["volumeMounts"]).iter().enumerate() {
         let at = at.index(i);
-        let name = text(m, &["name"]);
+        let name = text(mount, &["name"]);
         if name.is_empty() {
             errors.push(Error::required(&at.child("name"), ""));
         } else if !volumes.contains(name) {
             errors.push(Error::not_found(&at.child("name"), name));
         }
-        let path = text(m, &["mountPath"]);
+        let path = text(mount, &["mountPath"]);
         if path.is_empty() {
             errors.push(Error::required(&at.child("mountPath"), ""));
         } else if *paths.entry(path).or_insert(i) != i {
@@ -266,7 +266,7 @@ fn validate_volume_mounts(
                 "must be unique",
             ));
         }
-        let (sub, expr) = (text(m, &["subPath"]), text(m, &["subPathExpr"]));
+        let (sub, expr) = (text(mount, &["subPath"]), text(mount, &["subPathExpr"]));
         if !sub.is_empty() {
             validate_local_descending_path(errors, &at.child("subPath"), sub);
         }
@@ -277,14 +277,14 @@ fn validate_volume_mounts(
             }
             validate_local_descending_path(errors, &at.child("subPathExpr"), expr);
         }
-        validate_mount_propagation(errors, &at, m, container);
-        validate_recursive_read_only(errors, &at.child("recursiveReadOnly"), m);
+        validate_mount_propagation(errors, &at, mount, container);
+        validate_recursive_read_only(errors, &at.child("recursiveReadOnly"), mount);
     }
     validate_volume_devices(errors, at, container, &paths);
 }
 
-fn validate_mount_propagation(errors: &mut Errors, at: &Path, m: &Value, container: &Value) {
-    let Some(mode) = get_field(m, "mountPropagation").and_then(Value::as_str) else {
+fn validate_mount_propagation(errors: &mut Errors, at: &Path, mount: &Value, container: &Value) {
+    let Some(mode) = get_field(mount, "mountPropagation").and_then(Value::as_str) else {
         return;
     };
     if !PROPAGATIONS.contains(&mode) {
@@ -299,15 +299,15 @@ fn validate_mount_propagation(errors: &mut Errors, at: &Path, m: &Value, contain
     }
 }
 
-fn validate_recursive_read_only(errors: &mut Errors, at: &Path, m: &Value) {
-    match get_field(m, "recursiveReadOnly").and_then(Value::as_str) {
+fn validate_recursive_read_only(errors: &mut Errors, at: &Path, mount: &Value) {
+    match get_field(mount, "recursiveReadOnly").and_then(Value::as_str) {
         None | Some("Disabled") => {}
         Some("Enabled" | "IfPossible") => {
-            if !is_true(m, &["readOnly"]) {
+            if !is_true(mount, &["readOnly"]) {
                 let why = "may only be specified when readOnly is true";
                 errors.push(Error::forbidden(at, why));
             }
-            if !matches!(text(m, &["mountPropagation"]), "" | "None") {
+            if !matches!(text(mount, &["mountPropagation"]), "" | "None") {
                 let why = "may only be specified when mountPropagation is None or not specified";
                 errors.push(Error::forbidden(at, why));
             }

@@ -13,10 +13,11 @@ const FILE_MODE: i64 = 0o644;
 /// The default lifetime of projected service account tokens.
 const TOKEN_SECONDS: i64 = 3600;
 /// The fields of a pod spec with containers.
+/// The first two are those whose containers can have resources and ports.
 pub(crate) const CONTAINER_LISTS: [&str; 3] =
     ["containers", "initContainers", "ephemeralContainers"];
 
-/// Sets the defaults of `template`.
+/// Sets the defaults of the pod template in the field `template` of a workload's spec.
 pub(crate) fn default_template(spec: &mut Value) {
     default_value(spec, "template", json!({}));
     let Some(template) = object_mut(spec, "template") else {
@@ -160,13 +161,13 @@ fn default_container(container: &mut Value) {
 
 /// `Always` for images without a tag or with `latest`, `IfNotPresent` for all others.
 fn pull_policy(image: &str) -> &'static str {
-    let (name, digest) = image
+    let (name, has_digest) = image
         .split_once('@')
         .map_or((image, false), |(n, _)| (n, true));
     let last = name.rsplit('/').next().unwrap_or_default();
     match last.split_once(':') {
         Some((_, "latest")) => "Always",
-        None if !digest => "Always",
+        None if !has_digest => "Always",
         _ => "IfNotPresent",
     }
 }
@@ -181,15 +182,15 @@ fn default_references(from: &mut Value) {
     }
 }
 
-fn default_probe(p: &mut Value) {
-    default_int(p, "timeoutSeconds", 1);
-    default_int(p, "periodSeconds", 10);
-    default_int(p, "successThreshold", 1);
-    default_int(p, "failureThreshold", 3);
-    if let Some(h) = object_mut(p, "httpGet") {
+fn default_probe(probe: &mut Value) {
+    default_int(probe, "timeoutSeconds", 1);
+    default_int(probe, "periodSeconds", 10);
+    default_int(probe, "successThreshold", 1);
+    default_int(probe, "failureThreshold", 3);
+    if let Some(h) = object_mut(probe, "httpGet") {
         default_http_get(h);
     }
-    if let Some(g) = object_mut(p, "grpc") {
+    if let Some(g) = object_mut(probe, "grpc") {
         default_value(g, "service", "");
     }
 }
@@ -199,8 +200,8 @@ fn default_http_get(h: &mut Value) {
     default_text(h, "scheme", "HTTP");
 }
 
-fn default_volume(v: &mut Value) {
-    let Some(m) = v.as_object_mut() else { return };
+fn default_volume(volume: &mut Value) {
+    let Some(m) = volume.as_object_mut() else { return };
     if !m
         .iter()
         .any(|(key, value)| key != "name" && !value.is_null())
@@ -208,16 +209,16 @@ fn default_volume(v: &mut Value) {
         m.insert("emptyDir".into(), json!({}));
     }
     for key in ["secret", "configMap", "downwardAPI", "projected"] {
-        if let Some(s) = object_mut(v, key) {
+        if let Some(s) = object_mut(volume, key) {
             default_value(s, "defaultMode", FILE_MODE);
         }
     }
-    if let Some(d) = object_mut(v, "downwardAPI") {
+    if let Some(d) = object_mut(volume, "downwardAPI") {
         items_mut(d, "items")
             .iter_mut()
             .for_each(default_references);
     }
-    if let Some(p) = object_mut(v, "projected") {
+    if let Some(p) = object_mut(volume, "projected") {
         for source in items_mut(p, "sources") {
             if let Some(t) = object_mut(source, "serviceAccountToken") {
                 default_value(t, "expirationSeconds", TOKEN_SECONDS);
@@ -229,13 +230,13 @@ fn default_volume(v: &mut Value) {
             }
         }
     }
-    default_volume_source(v);
-    if let Some(image) = object_mut(v, "image") {
+    default_volume_source(volume);
+    if let Some(image) = object_mut(volume, "image") {
         let policy = pull_policy(text(image, &["reference"]));
         default_text(image, "pullPolicy", policy);
     }
     if let Some(claim) =
-        object_mut(v, "ephemeral").and_then(|e| object_mut(e, "volumeClaimTemplate"))
+        object_mut(volume, "ephemeral").and_then(|e| object_mut(e, "volumeClaimTemplate"))
     {
         default_value(claim, "metadata", json!({}));
         if let Some(spec) = object_mut(claim, "spec") {
@@ -246,31 +247,31 @@ fn default_volume(v: &mut Value) {
 }
 
 /// Sets the defaults of the sources that pods and PersistentVolumes have in common.
-pub(crate) fn default_volume_source(v: &mut Value) {
-    if let Some(h) = object_mut(v, "hostPath") {
+pub(crate) fn default_volume_source(volume: &mut Value) {
+    if let Some(h) = object_mut(volume, "hostPath") {
         default_value(h, "type", "");
     }
-    if let Some(i) = object_mut(v, "iscsi") {
+    if let Some(i) = object_mut(volume, "iscsi") {
         default_text(i, "iscsiInterface", "default");
     }
-    if let Some(r) = object_mut(v, "rbd") {
+    if let Some(r) = object_mut(volume, "rbd") {
         default_text(r, "pool", "rbd");
         default_text(r, "user", "admin");
         default_text(r, "keyring", "/etc/ceph/keyring");
     }
-    if let Some(a) = object_mut(v, "azureDisk") {
+    if let Some(a) = object_mut(volume, "azureDisk") {
         default_value(a, "cachingMode", "ReadWrite");
         default_value(a, "kind", "Shared");
         default_value(a, "fsType", "ext4");
         default_value(a, "readOnly", false);
     }
-    if let Some(s) = object_mut(v, "scaleIO") {
+    if let Some(s) = object_mut(volume, "scaleIO") {
         default_text(s, "storageMode", "ThinProvisioned");
         default_text(s, "fsType", "xfs");
     }
-    if v.get("emptyDir")
+    if volume.get("emptyDir")
         .is_some_and(|e| text(e, &["medium"]).is_empty())
-        && let Some(e) = object_mut(v, "emptyDir")
+        && let Some(e) = object_mut(volume, "emptyDir")
     {
         remove(e, "medium");
     }

@@ -40,9 +40,9 @@ const RESOURCES: [&str; 6] = [
     "requests.memory",
 ];
 
-pub(super) fn validate_env(errors: &mut Errors, at: &Path, all: &[Value]) {
-    for (i, e) in all.iter().enumerate() {
-        let name = text(e, &["name"]);
+pub(super) fn validate_env(errors: &mut Errors, at: &Path, variables: &[Value]) {
+    for (i, variable) in variables.iter().enumerate() {
+        let name = text(variable, &["name"]);
         if name.is_empty() {
             errors.push(Error::required(&at.index(i).child("name"), ""));
         } else {
@@ -53,27 +53,27 @@ pub(super) fn validate_env(errors: &mut Errors, at: &Path, all: &[Value]) {
                 variable_name(name),
             );
         }
-        if let Some(from) = get_field(e, "valueFrom") {
+        if let Some(from) = get_field(variable, "valueFrom") {
             validate_value_from(
                 errors,
                 &at.index(i).child("valueFrom"),
                 from,
-                text(e, &["value"]),
+                text(variable, &["value"]),
             );
         }
     }
 }
 
-pub(super) fn validate_env_from(errors: &mut Errors, at: &Path, all: &[Value]) {
-    for (i, e) in all.iter().enumerate() {
+pub(super) fn validate_env_from(errors: &mut Errors, at: &Path, sources: &[Value]) {
+    for (i, source) in sources.iter().enumerate() {
         let at = at.index(i);
-        let prefix = text(e, &["prefix"]);
+        let prefix = text(source, &["prefix"]);
         if !prefix.is_empty() {
             add_invalid(errors, &at.child("prefix"), prefix, variable_name(prefix));
         }
         let mut found = 0;
         for key in ["configMapRef", "secretRef"] {
-            let Some(v) = get_field(e, key) else { continue };
+            let Some(v) = get_field(source, key) else { continue };
             found += 1;
             if text(v, &["name"]).is_empty() {
                 errors.push(Error::required(&at.child(key).child("name"), ""));
@@ -110,20 +110,21 @@ fn validate_value_from(errors: &mut Errors, at: &Path, from: &Value, value: &str
         "secretKeyRef",
         "fileKeyRef",
     ] {
-        let Some(v) = get_field(from, key) else {
+        let Some(reference) = get_field(from, key) else {
             continue;
         };
         found += 1;
         let at = at.child(key);
         match key {
-            "fieldRef" => validate_field_ref(errors, &at, v, &FIELDS),
-            "resourceFieldRef" => validate_resource_field_ref(errors, &at, v, false),
-            "fileKeyRef" => validate_file_key_ref(errors, &at, v),
+            "fieldRef" => validate_field_ref(errors, &at, reference, &FIELDS),
+            // `false`: the reference is not in a volume.
+            "resourceFieldRef" => validate_resource_field_ref(errors, &at, reference, false),
+            "fileKeyRef" => validate_file_key_ref(errors, &at, reference),
             _ => {
-                if text(v, &["name"]).is_empty() {
+                if text(reference, &["name"]).is_empty() {
                     errors.push(Error::required(&at.child("name"), ""));
                 }
-                match text(v, &["key"]) {
+                match text(reference, &["key"]) {
                     "" => errors.push(Error::required(&at.child("key"), "")),
                     k => add_invalid(errors, &at.child("key"), k, config_key_errors(k)),
                 }
@@ -144,9 +145,9 @@ fn validate_value_from(errors: &mut Errors, at: &Path, from: &Value, value: &str
     }
 }
 
-fn validate_file_key_ref(errors: &mut Errors, at: &Path, v: &Value) {
+fn validate_file_key_ref(errors: &mut Errors, at: &Path, reference: &Value) {
     for field in ["key", "volumeName", "path"] {
-        match (field, text(v, &[field]), &at.child(field)) {
+        match (field, text(reference, &[field]), &at.child(field)) {
             (_, "", at) => errors.push(Error::required(at, "")),
             ("key", key, at) => add_invalid(errors, at, key, variable_name(key)),
             ("path", path, at) => validate_path_no_backsteps(errors, at, path),
@@ -177,11 +178,11 @@ pub(super) fn validate_file_volumes(errors: &mut Errors, at: &Path, env: &[Value
 }
 
 /// Validates a `fieldRef`. `allowed` are the field paths that can be used in this place.
-pub(super) fn validate_field_ref(errors: &mut Errors, at: &Path, v: &Value, allowed: &[&str]) {
-    if text(v, &["apiVersion"]).is_empty() {
+pub(super) fn validate_field_ref(errors: &mut Errors, at: &Path, reference: &Value, allowed: &[&str]) {
+    if text(reference, &["apiVersion"]).is_empty() {
         return errors.push(Error::required(&at.child("apiVersion"), ""));
     }
-    let path = text(v, &["fieldPath"]);
+    let path = text(reference, &["fieldPath"]);
     let at = at.child("fieldPath");
     if path.is_empty() {
         return errors.push(Error::required(&at, ""));
@@ -215,23 +216,23 @@ pub(super) fn validate_field_ref(errors: &mut Errors, at: &Path, v: &Value, allo
     }
 }
 
-/// Validates a `resourceFieldRef`. `volume` is true in a volume, where the reference has to name the container.
-pub(super) fn validate_resource_field_ref(errors: &mut Errors, at: &Path, v: &Value, volume: bool) {
-    if volume && text(v, &["containerName"]).is_empty() {
+/// Validates a `resourceFieldRef`. In a volume, the reference has to name the container.
+pub(super) fn validate_resource_field_ref(errors: &mut Errors, at: &Path, reference: &Value, is_in_volume: bool) {
+    if is_in_volume && text(reference, &["containerName"]).is_empty() {
         return errors.push(Error::required(&at.child("containerName"), ""));
     }
-    let resource = text(v, &["resource"]);
+    let resource = text(reference, &["resource"]);
     if resource.is_empty() {
         return errors.push(Error::required(&at.child("resource"), ""));
     }
-    let huge = ["limits.hugepages-", "requests.hugepages-"]
+    let is_huge_pages = ["limits.hugepages-", "requests.hugepages-"]
         .iter()
         .any(|p| resource.starts_with(p));
-    if !RESOURCES.contains(&resource) && !huge {
+    if !RESOURCES.contains(&resource) && !is_huge_pages {
         return errors.push(not_supported(&at.child("resource"), resource, &RESOURCES));
     }
-    let divisor = text(v, &["divisor"]);
-    let Ok(d) = divisor.parse::<Quantity>() else {
+    let divisor = text(reference, &["divisor"]);
+    let Ok(quantity) = divisor.parse::<Quantity>() else {
         return;
     };
     let name = resource.split_once('.').map_or("", |(_, n)| n);
@@ -251,10 +252,10 @@ pub(super) fn validate_resource_field_ref(errors: &mut Errors, at: &Path, v: &Va
         ),
         _ => return,
     };
-    if !d.is_zero()
+    if !quantity.is_zero()
         && !units
             .iter()
-            .any(|u| u.parse::<Quantity>().is_ok_and(|u| u == d))
+            .any(|u| u.parse::<Quantity>().is_ok_and(|u| u == quantity))
     {
         let why = format!(
             "only divisor's values {} are supported with the {resource_kind} resource",

@@ -31,21 +31,21 @@ pub(super) fn validate(
 ) {
     let mut names = HashSet::new();
     let path = at.child("ephemeralContainers");
-    for (i, c) in list(pod.spec, &["ephemeralContainers"]).iter().enumerate() {
+    for (i, container) in list(pod.spec, &["ephemeralContainers"]).iter().enumerate() {
         let at = path.index(i);
-        validate_container(errors, &at, c, pod);
-        let name = text(c, &["name"]);
+        validate_container(errors, &at, container, pod);
+        let name = text(container, &["name"]);
         if others.contains(name) || !names.insert(name) {
             errors.push(Error::duplicate(&at.child("name"), name));
         }
-        let target = text(c, &["targetContainerName"]);
+        let target = text(container, &["targetContainerName"]);
         if !target.is_empty() && !others.contains(target) {
             errors.push(Error::not_found(&at.child("targetContainerName"), target));
         }
-        let is_set = |key: &&&str| c.get(**key).is_some_and(|v| !is_empty(v));
+        let is_set = |key: &&&str| container.get(**key).is_some_and(|v| !is_empty(v));
         let set = FORBIDDEN.iter().filter(is_set);
         errors.extend(set.map(|key| Error::forbidden(&at.child(key), WHY)));
-        for (j, mount) in list(c, &["volumeMounts"]).iter().enumerate() {
+        for (j, mount) in list(container, &["volumeMounts"]).iter().enumerate() {
             let at = at.child("volumeMounts").index(j);
             for key in ["subPath", "subPathExpr"] {
                 if !text(mount, &[key]).is_empty() {

@@ -13,15 +13,16 @@ use crate::validation::{
 /// The types of handlers.
 const HANDLERS: [&str; 4] = ["exec", "httpGet", "tcpSocket", "sleep"];
 
-/// Validates a probe. `single` is true for probes whose `successThreshold` has to be 1.
+/// Validates a probe. `needs_one_success` is true for probes whose `successThreshold` has to be 1, and `grace_allowed` for probes that may
+/// set `terminationGracePeriodSeconds`.
 pub(super) fn validate_probe(
     errors: &mut Errors,
     at: &Path,
-    p: &Value,
-    single: bool,
+    probe: &Value,
+    needs_one_success: bool,
     grace_allowed: bool,
 ) {
-    validate_handler(errors, at, p, &["exec", "httpGet", "tcpSocket", "grpc"]);
+    validate_handler(errors, at, probe, &["exec", "httpGet", "tcpSocket", "grpc"]);
     for key in [
         "initialDelaySeconds",
         "timeoutSeconds",
@@ -29,9 +30,9 @@ pub(super) fn validate_probe(
         "successThreshold",
         "failureThreshold",
     ] {
-        validate_non_negative(errors, at, p, key);
+        validate_non_negative(errors, at, probe, key);
     }
-    if let Some(n) = int(p, &["terminationGracePeriodSeconds"]) {
+    if let Some(n) = int(probe, &["terminationGracePeriodSeconds"]) {
         let path = at.child("terminationGracePeriodSeconds");
         if !grace_allowed {
             errors.push(Error::invalid(
@@ -43,8 +44,8 @@ pub(super) fn validate_probe(
             errors.push(Error::invalid(&path, n, "must be greater than 0"));
         }
     }
-    let successes = int(p, &["successThreshold"]).unwrap_or(1);
-    if single && successes != 1 {
+    let successes = int(probe, &["successThreshold"]).unwrap_or(1);
+    if needs_one_success && successes != 1 {
         errors.push(Error::invalid(
             &at.child("successThreshold"),
             successes,
@@ -65,7 +66,7 @@ pub(super) fn validate_lifecycle(errors: &mut Errors, at: &Path, lifecycle: &Val
 fn validate_handler(errors: &mut Errors, at: &Path, handler: &Value, allowed: &[&str]) {
     let mut found = 0;
     for key in allowed {
-        let Some(v) = get_field(handler, key) else {
+        let Some(action) = get_field(handler, key) else {
             continue;
         };
         found += 1;
@@ -78,18 +79,18 @@ fn validate_handler(errors: &mut Errors, at: &Path, handler: &Value, allowed: &[
         }
         let at = at.child(key);
         match *key {
-            "exec" if list(v, &["command"]).is_empty() => {
+            "exec" if list(action, &["command"]).is_empty() => {
                 errors.push(Error::required(&at.child("command"), ""));
             }
-            "httpGet" => validate_http_get(errors, &at, v),
-            "tcpSocket" => validate_port(errors, &at.child("port"), v.get("port")),
+            "httpGet" => validate_http_get(errors, &at, action),
+            "tcpSocket" => validate_port(errors, &at.child("port"), action.get("port")),
             "grpc" => validate_port_number(
                 errors,
                 &at.child("port"),
-                int(v, &["port"]).unwrap_or_default(),
+                int(action, &["port"]).unwrap_or_default(),
             ),
-            "sleep" if int(v, &["seconds"]).unwrap_or_default() < 0 => {
-                let n = int(v, &["seconds"]).unwrap_or_default();
+            "sleep" if int(action, &["seconds"]).unwrap_or_default() < 0 => {
+                let n = int(action, &["seconds"]).unwrap_or_default();
                 errors.push(Error::invalid(&at, n, NOT_NEGATIVE));
             }
             _ => {}
@@ -100,12 +101,12 @@ fn validate_handler(errors: &mut Errors, at: &Path, handler: &Value, allowed: &[
     }
 }
 
-fn validate_http_get(errors: &mut Errors, at: &Path, h: &Value) {
-    if text(h, &["path"]).is_empty() {
+fn validate_http_get(errors: &mut Errors, at: &Path, http_get: &Value) {
+    if text(http_get, &["path"]).is_empty() {
         errors.push(Error::required(&at.child("path"), ""));
     }
-    validate_port(errors, &at.child("port"), h.get("port"));
-    let scheme = text(h, &["scheme"]);
+    validate_port(errors, &at.child("port"), http_get.get("port"));
+    let scheme = text(http_get, &["scheme"]);
     if !["HTTP", "HTTPS"].contains(&scheme) {
         errors.push(not_supported(
             &at.child("scheme"),
@@ -113,7 +114,7 @@ fn validate_http_get(errors: &mut Errors, at: &Path, h: &Value) {
             &["HTTP", "HTTPS"],
         ));
     }
-    for (i, header) in list(h, &["httpHeaders"]).iter().enumerate() {
+    for (i, header) in list(http_get, &["httpHeaders"]).iter().enumerate() {
         let name = text(header, &["name"]);
         if name.is_empty() || !name.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'-') {
             let why = kontiki_api::names::regex_error(

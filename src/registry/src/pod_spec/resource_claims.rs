@@ -84,13 +84,13 @@ fn validate_references(errors: &mut Errors, at: &Path, claims: &[Value], known: 
             errors.push(Error::duplicate(&at, name));
         }
         if !known.contains(name) {
-            let shown: Vec<&str> = known.iter().copied().take(NAMES_SHOWN_MAX).collect();
-            let which = match shown[..] {
+            let listed: Vec<&str> = known.iter().copied().take(NAMES_SHOWN_MAX).collect();
+            let suffix = match listed[..] {
                 [] => " which is empty".to_owned(),
-                _ => format!(": {}", shown.join(", ")),
+                _ => format!(": {}", listed.join(", ")),
             };
             errors.push(Error {
-                detail: format!("must be one of the names in pod.spec.resourceClaims{which}"),
+                detail: format!("must be one of the names in pod.spec.resourceClaims{suffix}"),
                 ..Error::not_found(&at, name)
             });
         }

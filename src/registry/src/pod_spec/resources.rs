@@ -46,10 +46,11 @@ pub(crate) fn is_standard_resource(name: &str) -> bool {
         || name.starts_with("requests.hugepages-")
 }
 
+/// Validates the name of a resource. Returns whether it is a qualified name, even if no such resource is known.
 pub(crate) fn validate_resource_name(errors: &mut Errors, at: &Path, name: &str) -> bool {
-    let bad = names::qualified_name(name);
-    let ok = bad.is_empty();
-    add_invalid(errors, at, name, bad);
+    let messages = names::qualified_name(name);
+    let ok = messages.is_empty();
+    add_invalid(errors, at, name, messages);
     if ok && !name.contains('/') && !is_standard_resource(name) {
         errors.push(Error::invalid(
             at,
@@ -181,13 +182,13 @@ pub(super) fn container_requests(spec: &Value) -> ResourceList {
 pub(super) fn validate_resize_policy(
     errors: &mut Errors,
     at: &Path,
-    all: &[Value],
+    policies: &[Value],
     never_restarts: bool,
 ) {
     const RESOURCES: [&str; 2] = ["cpu", "memory"];
     const POLICIES: [&str; 2] = ["NotRequired", "RestartContainer"];
     let mut seen = HashSet::new();
-    for (i, p) in all.iter().enumerate() {
+    for (i, p) in policies.iter().enumerate() {
         let (resource, policy) = (text(p, &["resourceName"]), text(p, &["restartPolicy"]));
         if !seen.insert(resource) {
             errors.push(Error::duplicate(&at.index(i), resource));
@@ -230,9 +231,9 @@ fn validate_request_within_limit(
     request: &Value,
     limits: Option<&Map<String, Value>>,
 ) {
-    let exact = is_integer(name);
-    let Some(limit) = limits.and_then(|l| l.get(name)) else {
-        if exact {
+    let must_equal_limit = is_integer(name);
+    let Some(limit) = limits.and_then(|limit_text| limit_text.get(name)) else {
+        if must_equal_limit {
             errors.push(Error::required(
                 &at.child("limits"),
                 "Limit must be set for non overcommitable resources",
@@ -240,21 +241,21 @@ fn validate_request_within_limit(
         }
         return;
     };
-    let (r, l) = (quantity_text(request), quantity_text(limit));
-    let (Ok(request), Ok(limit)) = (r.parse::<Quantity>(), l.parse::<Quantity>()) else {
+    let (request_text, limit_text) = (quantity_text(request), quantity_text(limit));
+    let (Ok(request), Ok(limit)) = (request_text.parse::<Quantity>(), limit_text.parse::<Quantity>()) else {
         return;
     };
-    if exact && request != limit {
+    if must_equal_limit && request != limit {
         errors.push(Error::invalid(
             &at.child("requests"),
-            r,
-            format!("must be equal to {name} limit of {l}"),
+            request_text,
+            format!("must be equal to {name} limit of {limit_text}"),
         ));
     } else if request > limit {
         errors.push(Error::invalid(
             &at.child("requests"),
-            r,
-            format!("must be less than or equal to {name} limit of {l}"),
+            request_text,
+            format!("must be less than or equal to {name} limit of {limit_text}"),
         ));
     }
 }

@@ -12,11 +12,11 @@ use crate::validation::{Errors, add_invalid, not_supported, validate_label_selec
 
 pub(crate) const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
-pub(crate) fn validate_tolerations(errors: &mut Errors, at: &Path, all: &[Value]) {
-    for (i, t) in all.iter().enumerate() {
+pub(crate) fn validate_tolerations(errors: &mut Errors, at: &Path, tolerations: &[Value]) {
+    for (i, toleration) in tolerations.iter().enumerate() {
         let at = at.index(i);
-        let (key, operator) = (text(t, &["key"]), text(t, &["operator"]));
-        let (value, effect) = (text(t, &["value"]), text(t, &["effect"]));
+        let (key, operator) = (text(toleration, &["key"]), text(toleration, &["operator"]));
+        let (value, effect) = (text(toleration, &["value"]), text(toleration, &["effect"]));
         if !key.is_empty() {
             add_invalid(errors, &at.child("key"), key, names::qualified_name(key));
         }
@@ -24,7 +24,7 @@ pub(crate) fn validate_tolerations(errors: &mut Errors, at: &Path, all: &[Value]
             let why = "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
             errors.push(Error::invalid(&at.child("operator"), operator, why));
         }
-        if get_field(t, "tolerationSeconds").is_some() && effect != "NoExecute" {
+        if get_field(toleration, "tolerationSeconds").is_some() && effect != "NoExecute" {
             let why = "effect must be 'NoExecute' when `tolerationSeconds` is set";
             errors.push(Error::invalid(&at.child("effect"), effect, why));
         }
@@ -52,12 +52,12 @@ pub(crate) fn validate_tolerations(errors: &mut Errors, at: &Path, all: &[Value]
     }
 }
 
-pub(super) fn validate_topology_spread_constraints(errors: &mut Errors, at: &Path, all: &[Value]) {
+pub(super) fn validate_topology_spread_constraints(errors: &mut Errors, at: &Path, constraints: &[Value]) {
     const ACTIONS: [&str; 2] = ["DoNotSchedule", "ScheduleAnyway"];
     let mut seen = HashSet::new();
-    for (i, c) in all.iter().enumerate() {
+    for (i, constraint) in constraints.iter().enumerate() {
         let at = at.index(i);
-        let skew = int(c, &["maxSkew"]).unwrap_or_default();
+        let skew = int(constraint, &["maxSkew"]).unwrap_or_default();
         if skew <= 0 {
             errors.push(Error::invalid(
                 &at.child("maxSkew"),
@@ -65,7 +65,7 @@ pub(super) fn validate_topology_spread_constraints(errors: &mut Errors, at: &Pat
                 "must be greater than zero",
             ));
         }
-        let key = text(c, &["topologyKey"]);
+        let key = text(constraint, &["topologyKey"]);
         if key.is_empty() {
             errors.push(Error::required(
                 &at.child("topologyKey"),
@@ -79,7 +79,7 @@ pub(super) fn validate_topology_spread_constraints(errors: &mut Errors, at: &Pat
                 names::qualified_name(key),
             );
         }
-        let action = text(c, &["whenUnsatisfiable"]);
+        let action = text(constraint, &["whenUnsatisfiable"]);
         if !ACTIONS.contains(&action) {
             errors.push(Error::not_supported(
                 &at.child("whenUnsatisfiable"),
@@ -94,7 +94,7 @@ pub(super) fn validate_topology_spread_constraints(errors: &mut Errors, at: &Pat
                 why,
             ));
         }
-        if let Some(n) = int(c, &["minDomains"]) {
+        if let Some(n) = int(constraint, &["minDomains"]) {
             if n <= 0 {
                 errors.push(Error::invalid(
                     &at.child("minDomains"),
@@ -110,7 +110,7 @@ pub(super) fn validate_topology_spread_constraints(errors: &mut Errors, at: &Pat
             }
         }
         for key in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
-            if let Some(p) = get_field(c, key).and_then(Value::as_str)
+            if let Some(p) = get_field(constraint, key).and_then(Value::as_str)
                 && !["Honor", "Ignore"].contains(&p)
             {
                 errors.push(Error::not_supported(
@@ -120,15 +120,15 @@ pub(super) fn validate_topology_spread_constraints(errors: &mut Errors, at: &Pat
                 ));
             }
         }
-        if let Some(s) = get_field(c, "labelSelector") {
+        if let Some(s) = get_field(constraint, "labelSelector") {
             validate_label_selector(errors, &at.child("labelSelector"), s);
         }
     }
 }
 
-pub(super) fn validate_scheduling_gates(errors: &mut Errors, at: &Path, all: &[Value]) {
+pub(super) fn validate_scheduling_gates(errors: &mut Errors, at: &Path, gates: &[Value]) {
     let mut names = HashSet::new();
-    for (i, g) in all.iter().enumerate() {
+    for (i, g) in gates.iter().enumerate() {
         let name = text(g, &["name"]);
         // Upstream reports the item, not its field.
         add_invalid(errors, &at.index(i), name, names::qualified_name(name));

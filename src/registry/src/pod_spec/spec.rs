@@ -215,10 +215,10 @@ fn validate_preemption_policy(errors: &mut Errors, at: &Path, spec: &Value) {
 }
 
 fn validate_dns(errors: &mut Errors, at: &Path, spec: &Value) {
-    let none = text(spec, &["dnsPolicy"]) == "None";
+    let is_policy_none = text(spec, &["dnsPolicy"]) == "None";
     let at = at.child("dnsConfig");
     let Some(config) = get_field(spec, "dnsConfig") else {
-        if none {
+        if is_policy_none {
             errors.push(Error::required(
                 &at,
                 "must provide `dnsConfig` when `dnsPolicy` is None",
@@ -227,7 +227,7 @@ fn validate_dns(errors: &mut Errors, at: &Path, spec: &Value) {
         return;
     };
     let servers = list(config, &["nameservers"]);
-    if none && servers.is_empty() {
+    if is_policy_none && servers.is_empty() {
         let why = "must provide at least one DNS nameserver when `dnsPolicy` is None";
         errors.push(Error::required(&at.child("nameservers"), why));
     }
@@ -268,12 +268,12 @@ fn validate_dns(errors: &mut Errors, at: &Path, spec: &Value) {
     }
     for (i, s) in searches.iter().filter_map(Value::as_str).enumerate() {
         if s != "." {
-            let plain: String = s.trim_end_matches('.').replace('_', "-");
+            let normalized: String = s.trim_end_matches('.').replace('_', "-");
             add_invalid(
                 errors,
                 &at.child("searches").index(i),
                 s,
-                names::dns1123_subdomain(&plain),
+                names::dns1123_subdomain(&normalized),
             );
         }
     }

@@ -76,11 +76,11 @@ pub(super) fn validate_volumes<'a>(
     volumes: &'a [Value],
 ) -> HashSet<&'a str> {
     let mut seen = HashSet::with_capacity(volumes.len());
-    for (i, v) in volumes.iter().enumerate() {
+    for (i, volume) in volumes.iter().enumerate() {
         let at = at.index(i);
-        let before = errors.len();
-        validate_volume(errors, &at, v);
-        let name = text(v, &["name"]);
+        let earlier_errors = errors.len();
+        validate_volume(errors, &at, volume);
+        let name = text(volume, &["name"]);
         if name.is_empty() {
             errors.push(Error::required(&at.child("name"), ""));
         } else {
@@ -89,17 +89,17 @@ pub(super) fn validate_volumes<'a>(
         if seen.contains(name) {
             errors.push(Error::duplicate(&at.child("name"), name));
         }
-        if errors.len() == before {
+        if errors.len() == earlier_errors {
             seen.insert(name);
         }
     }
     seen
 }
 
-fn validate_volume(errors: &mut Errors, at: &Path, v: &Value) {
+fn validate_volume(errors: &mut Errors, at: &Path, volume: &Value) {
     let mut found = 0;
     for key in SOURCES {
-        let Some(s) = get_field(v, key) else { continue };
+        let Some(s) = get_field(volume, key) else { continue };
         found += 1;
         let at = at.child(key);
         if found > 1 {
@@ -117,7 +117,7 @@ fn validate_volume(errors: &mut Errors, at: &Path, v: &Value) {
 }
 
 fn validate_volume_source(errors: &mut Errors, at: &Path, key: &str, source: &Value) {
-    let mut need = |keys: &[&str]| {
+    let mut require = |keys: &[&str]| {
         errors.extend(
             keys.iter()
                 .filter(|k| text(source, &[k]).is_empty())
@@ -127,16 +127,16 @@ fn validate_volume_source(errors: &mut Errors, at: &Path, key: &str, source: &Va
     match key {
         "hostPath" => validate_host_path(errors, at, source),
         "secret" => {
-            need(&["secretName"]);
+            require(&["secretName"]);
             validate_key_to_path(errors, at, source);
         }
         "configMap" => {
-            need(&["name"]);
+            require(&["name"]);
             validate_key_to_path(errors, at, source);
         }
-        "persistentVolumeClaim" => need(&["claimName"]),
+        "persistentVolumeClaim" => require(&["claimName"]),
         "nfs" => {
-            need(&["server", "path"]);
+            require(&["server", "path"]);
             let path = text(source, &["path"]);
             if !path.is_empty() && !path.starts_with('/') {
                 errors.push(Error::invalid(
@@ -152,7 +152,7 @@ fn validate_volume_source(errors: &mut Errors, at: &Path, key: &str, source: &Va
             validate_downward_api(errors, &at.child("items"), list(source, &["items"]));
         }
         "projected" => projected::validate(errors, at, source),
-        "csi" => need(&["driver"]),
+        "csi" => require(&["driver"]),
         "ephemeral" => ephemeral::validate(errors, at, source),
         _ => {}
     }
@@ -250,6 +250,7 @@ fn validate_downward_api(errors: &mut Errors, at: &Path, items: &[Value]) {
                 }
             }
             (None, Some(r)) => {
+                // `true`: the reference is in a volume.
                 validate_resource_field_ref(errors, &at.child("resourceFieldRef"), r, true);
             }
             (None, None) => errors.push(Error::required(

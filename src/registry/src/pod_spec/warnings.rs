@@ -211,15 +211,15 @@ fn affinity(out: &mut Vec<String>, at: &Path, spec: &Value) {
 
 fn annotations(out: &mut Vec<String>, at: &Path, pod: &Value) {
     const SECCOMP: &str = "non-functional in v1.27+; use the \"seccompProfile\" field instead";
-    let has = |key: &str| get(pod, &["metadata", "annotations", key]).is_some();
+    let has_annotation = |key: &str| get(pod, &["metadata", "annotations", key]).is_some();
     let mut add = |key: &str, why: &str| out.push(format!("{}: {why}", at.key(key).as_str()));
-    for (key, why) in ANNOTATIONS.iter().filter(|(key, _)| has(key)) {
+    for (key, why) in ANNOTATIONS.iter().filter(|(key, _)| has_annotation(key)) {
         add(key, why);
     }
     let has_profile =
         |v: &Value| get(v, &["securityContext", "seccompProfile"]).is_some_and(Value::is_object);
     let pod_annotation = "seccomp.security.alpha.kubernetes.io/pod";
-    if has(pod_annotation) && !pod.get("spec").is_some_and(has_profile) {
+    if has_annotation(pod_annotation) && !pod.get("spec").is_some_and(has_profile) {
         add(pod_annotation, SECCOMP);
     }
     let containers = CONTAINERS.iter().flat_map(|key| list(pod, &["spec", key]));
@@ -228,7 +228,7 @@ fn annotations(out: &mut Vec<String>, at: &Path, pod: &Value) {
             "container.seccomp.security.alpha.kubernetes.io/{}",
             text(c, &["name"])
         );
-        if has(&key) {
+        if has_annotation(&key) {
             add(&key, SECCOMP);
         }
     }
@@ -268,9 +268,9 @@ pub(crate) fn warn_of_fractional_bytes(
 }
 
 /// Adds a warning for each environment variable that overrides an earlier definition without referring to it.
-fn variables(out: &mut Vec<String>, at: &Path, all: &[Value]) {
+fn variables(out: &mut Vec<String>, at: &Path, env: &[Value]) {
     let mut seen = HashSet::new();
-    for (i, variable) in all.iter().enumerate() {
+    for (i, variable) in env.iter().enumerate() {
         let name = text(variable, &["name"]);
         if seen.insert(name) {
             continue;

@@ -71,21 +71,21 @@ impl Strategy for PodDisruptionBudget {
         let Some(spec) = object.get("spec") else {
             return errors;
         };
-        let (least, most) = (
+        let (min_available, max_unavailable) = (
             get_field(spec, "minAvailable"),
             get_field(spec, "maxUnavailable"),
         );
-        if let (Some(least), Some(most)) = (least, most) {
+        if let (Some(min_available), Some(max_unavailable)) = (min_available, max_unavailable) {
             let selector = spec.get("selector").unwrap_or(&Value::Null);
             let policy = spec
                 .get("unhealthyPodEvictionPolicy")
                 .unwrap_or(&Value::Null);
-            let shown = format!(
-                "{{\"MinAvailable\":{least},\"Selector\":{selector},\"MaxUnavailable\":{most},\"UnhealthyPodEvictionPolicy\":{policy}}}"
+            let go_json = format!(
+                "{{\"MinAvailable\":{min_available},\"Selector\":{selector},\"MaxUnavailable\":{max_unavailable},\"UnhealthyPodEvictionPolicy\":{policy}}}"
             );
             errors.push(invalid_formatted(
                 &at,
-                shown,
+                go_json,
                 "minAvailable and maxUnavailable cannot be both set",
             ));
         }
@@ -131,7 +131,7 @@ impl Strategy for PodDisruptionBudget {
     }
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
-        let shown = |key: &str| match get(object, &["spec", key]) {
+        let cell = |key: &str| match get(object, &["spec", key]) {
             Some(Value::String(s)) => Value::from(s.as_str()),
             Some(Value::Number(n)) => n.to_string().into(),
             _ => "N/A".into(),
@@ -140,7 +140,7 @@ impl Strategy for PodDisruptionBudget {
         row_with_name_and_age(
             object,
             now,
-            [shown("minAvailable"), shown("maxUnavailable"), allowed],
+            [cell("minAvailable"), cell("maxUnavailable"), allowed],
         )
     }
 }

@@ -52,22 +52,22 @@ impl Strategy for Role {
     }
 }
 
-fn validate_rule(errors: &mut Errors, at: &Path, r: &Value, namespaced: bool) {
-    if list(r, &["verbs"]).is_empty() {
+fn validate_rule(errors: &mut Errors, at: &Path, rule: &Value, namespaced: bool) {
+    if list(rule, &["verbs"]).is_empty() {
         errors.push(Error::required(
             &at.child("verbs"),
             "verbs must contain at least one value",
         ));
     }
-    let urls = list(r, &["nonResourceURLs"]);
-    let (groups, resources) = (list(r, &["apiGroups"]), list(r, &["resources"]));
+    let urls = list(rule, &["nonResourceURLs"]);
+    let (groups, resources) = (list(rule, &["apiGroups"]), list(rule, &["resources"]));
     if !urls.is_empty() {
         let path = at.child("nonResourceURLs");
         if namespaced {
             let why = "namespaced rules cannot apply to non-resource URLs";
             errors.push(Error::invalid(&path, urls.to_vec(), why));
         }
-        if !groups.is_empty() || !resources.is_empty() || !list(r, &["resourceNames"]).is_empty() {
+        if !groups.is_empty() || !resources.is_empty() || !list(rule, &["resourceNames"]).is_empty() {
             let why = "rules cannot apply to both regular resources and non-resource URLs";
             errors.push(Error::invalid(&path, urls.to_vec(), why));
         }

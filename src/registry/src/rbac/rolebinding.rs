@@ -110,7 +110,7 @@ impl Strategy for RoleBinding {
         let mut errors = self.validate(cx, new);
         if !semantically_equal(new.get("roleRef"), old.get("roleRef")) {
             let part = |key: &str| Value::from(text(new, &["roleRef", key])).to_string();
-            let shown = format!(
+            let go_json = format!(
                 "{{\"APIGroup\":{},\"Kind\":{},\"Name\":{}}}",
                 part("apiGroup"),
                 part("kind"),
@@ -118,7 +118,7 @@ impl Strategy for RoleBinding {
             );
             errors.push(invalid_formatted(
                 &Path::new("roleRef"),
-                shown,
+                go_json,
                 "cannot change roleRef",
             ));
         }
@@ -135,14 +135,14 @@ impl Strategy for RoleBinding {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let subjects_cell = |kind: &str| -> Value {
-            let all = list(object, &["subjects"])
+            let subjects = list(object, &["subjects"])
                 .iter()
                 .filter(|s| text(s, &["kind"]) == kind);
-            let shown = all.map(|s| match kind {
+            let subject_names = subjects.map(|s| match kind {
                 "ServiceAccount" => format!("{}/{}", text(s, &["namespace"]), text(s, &["name"])),
                 _ => text(s, &["name"]).to_owned(),
             });
-            shown.collect::<Vec<_>>().join(", ").into()
+            subject_names.collect::<Vec<_>>().join(", ").into()
         };
         let role = format!(
             "{}/{}",
@@ -168,9 +168,9 @@ fn validate_subject(errors: &mut Errors, at: &Path, subject: &Value, namespaced:
     match text(subject, &["kind"]) {
         "ServiceAccount" => {
             if !subject_name.is_empty() {
-                let bad = names::dns1123_subdomain(subject_name);
+                let messages = names::dns1123_subdomain(subject_name);
                 errors.extend(
-                    bad.into_iter()
+                    messages.into_iter()
                         .map(|m| Error::invalid(&at.child("name"), subject_name, m)),
                 );
             }

@@ -17,12 +17,12 @@ const ONLY: &str = "only cpu and memory resources are mutable";
 /// The errors of a resize.
 pub(super) fn validate(new: &Value, old: &Value) -> Errors {
     let at = Path::new("spec");
-    let whole = Path::new("");
+    let root = Path::new("");
     if !text(old, &["metadata", "annotations", MIRROR]).is_empty() {
-        return vec![Error::forbidden(&whole, "static pods cannot be resized")];
+        return vec![Error::forbidden(&root, "static pods cannot be resized")];
     }
     if text(old, &["spec", "os", "name"]) == "windows" {
-        return vec![Error::forbidden(&whole, "windows pods cannot be resized")];
+        return vec![Error::forbidden(&root, "windows pods cannot be resized")];
     }
     let mut errors = Errors::new();
     validate_pod_spec(&mut errors, &at, new.get("spec").unwrap_or(&Value::Null));
@@ -43,8 +43,8 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
     }
     validate_pod_resources(&mut errors, &at, new, old);
     for key in ["initContainers", "containers"] {
-        let (now, before) = (list(new, &["spec", key]), list(old, &["spec", key]));
-        for (i, (c, previous)) in now.iter().zip(before).enumerate() {
+        let (containers, old_containers) = (list(new, &["spec", key]), list(old, &["spec", key]));
+        for (i, (c, previous)) in containers.iter().zip(old_containers).enumerate() {
             let at = at.child(key).index(i);
             validate_container_resources(&mut errors, &at, c, previous, key == "initContainers");
         }
@@ -61,10 +61,10 @@ fn validate_pod_resources(errors: &mut Errors, at: &Path, new: &Value, old: &Val
             let why = "pod-level resources cannot be removed";
             errors.push(Error::forbidden(&at, why));
         }
-        (Some(now), previous) => {
+        (Some(resources), previous) => {
             let previous = previous.unwrap_or(&none);
-            validate_not_removed(errors, &at, now, previous, "pod-level resource");
-            if fixed_resources(now) != fixed_resources(previous) {
+            validate_not_removed(errors, &at, resources, previous, "pod-level resource");
+            if fixed_resources(resources) != fixed_resources(previous) {
                 errors.push(Error::forbidden(&at, format!("{ONLY} at pod-level")));
             }
         }
@@ -77,21 +77,21 @@ fn validate_container_resources(
     at: &Path,
     new: &Value,
     old: &Value,
-    init: bool,
+    is_init: bool,
 ) {
     let none = Value::Null;
     let resources_of = |v| get(v, &["resources"]).unwrap_or(&none);
-    let (now, previous) = (resources_of(new), resources_of(old));
-    validate_not_removed(errors, &at.child("resources"), now, previous, "resource");
-    if fixed_resources(now) != fixed_resources(previous)
+    let (resources, previous) = (resources_of(new), resources_of(old));
+    validate_not_removed(errors, &at.child("resources"), resources, previous, "resource");
+    if fixed_resources(resources) != fixed_resources(previous)
         || list(new, &["resizePolicy"]) != list(old, &["resizePolicy"])
     {
         errors.push(Error::forbidden(at, ONLY));
     }
     let restarts = |p: &Value| text(p, &["restartPolicy"]) == "RestartContainer";
-    if init
+    if is_init
         && text(new, &["restartPolicy"]) != "Always"
-        && now != previous
+        && resources != previous
         && list(new, &["resizePolicy"]).iter().any(restarts)
     {
         let why = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
@@ -104,16 +104,16 @@ fn resource_map<'a>(resources: &'a Value, part: &str) -> Option<&'a Map<String, 
 }
 
 /// Requests and limits can change, but not be removed.
-fn validate_not_removed(errors: &mut Errors, at: &Path, new: &Value, old: &Value, what: &str) {
+fn validate_not_removed(errors: &mut Errors, at: &Path, new: &Value, old: &Value, noun: &str) {
     for part in PARTS {
-        let now = resource_map(new, part);
-        let kept = |name: &String| now.is_some_and(|m| m.contains_key(name));
+        let amounts = resource_map(new, part);
+        let kept = |name: &String| amounts.is_some_and(|m| m.contains_key(name));
         if !resource_map(old, part)
             .into_iter()
             .flatten()
             .all(|(n, _)| kept(n))
         {
-            let why = format!("{what} {part} cannot be removed");
+            let why = format!("{noun} {part} cannot be removed");
             errors.push(Error::forbidden(&at.child(part), why));
         }
     }

@@ -67,19 +67,19 @@ pub(super) fn row(pod: &Value, now: Timestamp) -> Vec<Value> {
     let init = list(pod, &["spec", "initContainers"]);
     let total =
         list(pod, &["spec", "containers"]).len() + init.iter().filter(|c| is_sidecar(c)).count();
-    let s = summary(pod, init);
-    let restarts = match s.restarts.last {
+    let pod_summary = summary(pod, init);
+    let restarts = match pod_summary.restarts.last {
         Some(t) => format!(
             "{} ({} ago)",
-            s.restarts.count,
+            pod_summary.restarts.count,
             human_duration(now.as_second() - t.as_second())
         ),
-        None => s.restarts.count.to_string(),
+        None => pod_summary.restarts.count.to_string(),
     };
     vec![
         name(pod).into(),
-        format!("{}/{total}", s.ready).into(),
-        s.reason.into(),
+        format!("{}/{total}", pod_summary.ready).into(),
+        pod_summary.reason.into(),
         restarts.into(),
         age(pod, now),
         or_none(text(pod, &["status", "podIP"])),
@@ -99,20 +99,21 @@ fn condition<'a>(pod: &'a Value, kind: &str) -> Option<&'a Value> {
         .find(|c| text(c, &["type"]) == kind)
 }
 
+/// Whether the pod's condition of this type has the status `True`.
 fn is_true(pod: &Value, kind: &str) -> bool {
     condition(pod, kind).is_some_and(|c| text(c, &["status"]) == "True")
 }
 
 fn gates(pod: &Value) -> Value {
-    let all = list(pod, &["spec", "readinessGates"]);
-    if all.is_empty() {
+    let readiness_gates = list(pod, &["spec", "readinessGates"]);
+    if readiness_gates.is_empty() {
         return "<none>".into();
     }
-    let met = all
+    let met = readiness_gates
         .iter()
         .filter(|g| is_true(pod, text(g, &["conditionType"])))
         .count();
-    format!("{met}/{}", all.len()).into()
+    format!("{met}/{}", readiness_gates.len()).into()
 }
 
 fn summary(pod: &Value, init: &[Value]) -> Summary {
@@ -127,20 +128,20 @@ fn summary(pod: &Value, init: &[Value]) -> Summary {
     if condition(pod, "PodScheduled").is_some_and(|c| text(c, &["reason"]) == "SchedulingGated") {
         reason = "SchedulingGated".into();
     }
-    let (mut all, mut sidecars, mut ready) = (Restarts::default(), Restarts::default(), 0);
+    let (mut total_restarts, mut sidecar_restarts, mut ready) = (Restarts::default(), Restarts::default(), 0);
     let mut initializing = None;
-    for (i, s) in list(pod, &["status", "initContainerStatuses"])
+    for (i, status) in list(pod, &["status", "initContainerStatuses"])
         .iter()
         .enumerate()
     {
-        all.add(s);
+        total_restarts.add(status);
         let sidecar = init
             .iter()
-            .any(|c| text(c, &["name"]) == text(s, &["name"]) && is_sidecar(c));
+            .any(|c| text(c, &["name"]) == text(status, &["name"]) && is_sidecar(c));
         if sidecar {
-            sidecars.add(s);
+            sidecar_restarts.add(status);
         }
-        match init_state(s, i, init.len(), sidecar) {
+        match init_state(status, i, init.len(), sidecar) {
             Init::Done => {}
             Init::Running { is_ready } => ready += usize::from(is_ready),
             Init::Waiting(r) => {
@@ -154,14 +155,14 @@ fn summary(pod: &Value, init: &[Value]) -> Summary {
         reason = r;
     }
     if !is_initializing || is_true(pod, "Initialized") {
-        all = sidecars;
+        total_restarts = sidecar_restarts;
         let mut running = false;
-        for s in list(pod, &["status", "containerStatuses"]).iter().rev() {
-            all.add(s);
-            match container_reason(s) {
+        for status in list(pod, &["status", "containerStatuses"]).iter().rev() {
+            total_restarts.add(status);
+            match container_reason(status) {
                 Some(r) => reason = r,
-                None if s.get("ready") == Some(&Value::Bool(true))
-                    && get(s, &["state", "running"]).is_some() =>
+                None if status.get("ready") == Some(&Value::Bool(true))
+                    && get(status, &["state", "running"]).is_some() =>
                 {
                     running = true;
                     ready += 1;
@@ -189,7 +190,7 @@ fn summary(pod: &Value, init: &[Value]) -> Summary {
     Summary {
         reason,
         ready,
-        restarts: all,
+        restarts: total_restarts,
     }
 }
 

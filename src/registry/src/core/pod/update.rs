@@ -55,14 +55,14 @@ pub(super) fn validate(new: &Value, old: &Value) -> Errors {
     if !gates.is_empty() {
         validate_narrowing(&mut errors, &at, spec, old_spec);
     }
-    let (a, b) = (
+    let (old_immutable, new_immutable) = (
         without_mutable_fields(old_spec, old_spec),
         without_mutable_fields(spec, old_spec),
     );
-    if a != b {
+    if old_immutable != new_immutable {
         errors.push(Error::forbidden(
             &at,
-            format!("{MAY_CHANGE}\n{}", diff(&a, &b)),
+            format!("{MAY_CHANGE}\n{}", diff(&old_immutable, &new_immutable)),
         ));
     }
     errors
@@ -73,16 +73,16 @@ pub(super) fn validate_ephemeral_containers(new: &Value, old: &Value) -> Errors 
     let mut errors = Errors::new();
     let at = Path::new("spec");
     validate_pod_spec(&mut errors, &at, new.get("spec").unwrap_or(&Value::Null));
-    let all = list(new, &["spec", "ephemeralContainers"]).iter();
-    let all: HashMap<&str, &Value> = all.map(|c| (text(c, &["name"]), c)).collect();
+    let containers = list(new, &["spec", "ephemeralContainers"]).iter();
+    let containers: HashMap<&str, &Value> = containers.map(|c| (text(c, &["name"]), c)).collect();
     for old_container in list(old, &["spec", "ephemeralContainers"]) {
         let name = text(old_container, &["name"]);
-        let what = match all.get(name) {
-            Some(now) if *now == old_container => continue,
+        let change = match containers.get(name) {
+            Some(container) if *container == old_container => continue,
             Some(_) => "changed",
             None => "removed",
         };
-        let why = format!("existing ephemeral containers {name:?} may not be {what}\n");
+        let why = format!("existing ephemeral containers {name:?} may not be {change}\n");
         errors.push(Error::forbidden(&at.child("ephemeralContainers"), why));
     }
     errors
@@ -90,31 +90,31 @@ pub(super) fn validate_ephemeral_containers(new: &Value, old: &Value) -> Errors 
 
 /// The spec without the fields that may change.
 fn without_mutable_fields(spec: &Value, old_spec: &Value) -> Value {
-    let mut v = spec.clone();
+    let mut immutable = spec.clone();
     remove_fields(
-        &mut v,
+        &mut immutable,
         &["activeDeadlineSeconds", "tolerations", "schedulingGates"],
     );
     for key in ["containers", "initContainers"] {
-        for c in items_mut(&mut v, key) {
+        for c in items_mut(&mut immutable, key) {
             remove_fields(c, &["image"]);
         }
     }
-    let grace = |v: &Value| int(v, &["terminationGracePeriodSeconds"]);
+    let grace = |immutable: &Value| int(immutable, &["terminationGracePeriodSeconds"]);
     if grace(old_spec).is_some_and(|n| n < 0) && grace(spec) == Some(1) {
-        remove_fields(&mut v, &["terminationGracePeriodSeconds"]);
+        remove_fields(&mut immutable, &["terminationGracePeriodSeconds"]);
     }
     if !list(old_spec, &["schedulingGates"]).is_empty() {
         // `validate_narrowing` checks these.
-        remove_fields(&mut v, &["nodeSelector"]);
-        if let Some(affinity) = v.get_mut("affinity") {
+        remove_fields(&mut immutable, &["nodeSelector"]);
+        if let Some(affinity) = immutable.get_mut("affinity") {
             remove_fields(affinity, &["nodeAffinity"]);
             if affinity.as_object().is_none_or(serde_json::Map::is_empty) {
-                remove_fields(&mut v, &["affinity"]);
+                remove_fields(&mut immutable, &["affinity"]);
             }
         }
     }
-    v
+    immutable
 }
 
 /// While a pod has scheduling gates, its node selector and required node affinity can change, but only so that fewer nodes match.
@@ -195,27 +195,27 @@ fn diff(old: &Value, new: &Value) -> String {
             .map(str::to_owned)
             .collect()
     };
-    let (a, b) = (lines(old), lines(new));
-    let head = a.iter().zip(&b).take_while(|(x, y)| x == y).count();
-    let rest = a.len().min(b.len()) - head;
-    let tail = a
+    let (old_lines, new_lines) = (lines(old), lines(new));
+    let head = old_lines.iter().zip(&new_lines).take_while(|(x, y)| x == y).count();
+    let rest = old_lines.len().min(new_lines.len()) - head;
+    let tail = old_lines
         .iter()
         .rev()
-        .zip(b.iter().rev())
+        .zip(new_lines.iter().rev())
         .take(rest)
         .take_while(|(x, y)| x == y)
         .count();
     let from = head.saturating_sub(CONTEXT_LINES);
-    let (a_to, b_to) = (
-        (a.len() - tail + CONTEXT_LINES).min(a.len()),
-        (b.len() - tail + CONTEXT_LINES).min(b.len()),
+    let (old_end, new_end) = (
+        (old_lines.len() - tail + CONTEXT_LINES).min(old_lines.len()),
+        (new_lines.len() - tail + CONTEXT_LINES).min(new_lines.len()),
     );
     let mut out = format!(
         "@@ -{},{} +{},{} @@\n",
         from + 1,
-        a_to - from,
+        old_end - from,
         from + 1,
-        b_to - from
+        new_end - from
     );
     let mut add = |sign: char, lines: &[String]| {
         for line in lines {
@@ -224,10 +224,10 @@ fn diff(old: &Value, new: &Value) -> String {
             out.push('\n');
         }
     };
-    add(' ', &a[from..head]);
-    add('-', &a[head..a.len() - tail]);
-    add('+', &b[head..b.len() - tail]);
-    add(' ', &a[a.len() - tail..a_to]);
+    add(' ', &old_lines[from..head]);
+    add('-', &old_lines[head..old_lines.len() - tail]);
+    add('+', &new_lines[head..new_lines.len() - tail]);
+    add(' ', &old_lines[old_lines.len() - tail..old_end]);
     out
 }
 
@@ -244,8 +244,8 @@ pub(super) fn validate_status(new: &Value, old: &Value) -> Errors {
             kontiki_api::names::dns1123_subdomain(nominated),
         );
     }
-    let placed = !text(new, &["spec", "nodeName"]).is_empty();
-    if placed && !nominated.is_empty() && nominated != text(old, &["status", "nominatedNodeName"]) {
+    let is_bound = !text(new, &["spec", "nodeName"]).is_empty();
+    if is_bound && !nominated.is_empty() && nominated != text(old, &["status", "nominatedNodeName"]) {
         let why = "may not be set on pods that are already bound to a node";
         errors.push(Error::forbidden(&at.child("nominatedNodeName"), why));
     }
@@ -262,8 +262,8 @@ pub(super) fn validate_status(new: &Value, old: &Value) -> Errors {
     }
     validate_container_transitions(&mut errors, &at, new, old);
     for key in ["podIPs", "hostIPs"] {
-        let (ips, known) = (list(new, &["status", key]), list(old, &["status", key]));
-        validate_ips(&mut errors, &at.child(key), ips, known);
+        let (ips, old_ips) = (list(new, &["status", key]), list(old, &["status", key]));
+        validate_ips(&mut errors, &at.child(key), ips, old_ips);
     }
     for (i, c) in list(new, &["status", "conditions"]).iter().enumerate() {
         let kind = text(c, &["type"]);
@@ -278,11 +278,11 @@ pub(super) fn validate_status(new: &Value, old: &Value) -> Errors {
 }
 
 /// A pod has at most one address of each family.
-fn validate_ips(errors: &mut Errors, at: &Path, ips: &[Value], known: &[Value]) {
+fn validate_ips(errors: &mut Errors, at: &Path, ips: &[Value], old_ips: &[Value]) {
     let mut families = HashSet::new();
     for (i, ip) in ips.iter().enumerate() {
         let address = text(ip, &["ip"]);
-        let is_ipv4 = if known.contains(ip) {
+        let is_ipv4 = if old_ips.contains(ip) {
             address.parse().ok().map(|ip: IpAddr| ip.is_ipv4())
         } else {
             validate_ip(errors, &at.index(i), address).map(|ip| ip.is_ipv4())
@@ -313,20 +313,20 @@ fn validate_container_transitions(errors: &mut Errors, at: &Path, new: &Value, o
                 continue;
             };
             let container = text(old_status, &["name"]);
-            let own = list(old, &["spec", specs])
+            let container_spec = list(old, &["spec", specs])
                 .iter()
                 .find(|c| text(c, &["name"]) == container);
-            let sidecar = own.is_some_and(|c| !text(c, &["restartPolicy"]).is_empty());
-            if sidecar
+            let has_own_policy = container_spec.is_some_and(|c| !text(c, &["restartPolicy"]).is_empty());
+            if has_own_policy
                 || (policy == "OnFailure" && int(ended, &["exitCode"]).unwrap_or_default() != 0)
             {
                 continue;
             }
-            let now = list(new, &["status", list_name])
+            let new_status = list(new, &["status", list_name])
                 .iter()
                 .enumerate()
                 .find(|(_, s)| text(s, &["name"]) == container);
-            if let Some((i, s)) = now
+            if let Some((i, s)) = new_status
                 && get(s, &["state", "terminated"]).is_none()
             {
                 let why = "may not be transitioned to non-terminated state";

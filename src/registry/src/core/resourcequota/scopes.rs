@@ -19,6 +19,7 @@ const OPPOSITES: [(&str, &str); 2] = [
     ("BestEffort", "NotBestEffort"),
     ("Terminating", "NotTerminating"),
 ];
+/// The resources that the scopes for pods can limit.
 const PODS: [&str; 7] = [
     "pods",
     "cpu",
@@ -28,6 +29,7 @@ const PODS: [&str; 7] = [
     "requests.cpu",
     "requests.memory",
 ];
+/// The resources that the scope `VolumeAttributesClass` can limit.
 const CLAIMS: [&str; 2] = ["persistentvolumeclaims", "requests.storage"];
 
 fn is_known(scope: &str) -> bool {
@@ -56,8 +58,8 @@ pub(super) fn validate(errors: &mut Errors, at: &Path, spec: &Value) {
         if !is_known(scope) {
             errors.push(invalid("unsupported scope"));
         }
-        let others = limited.iter().filter(|name| !has(scope, name));
-        errors.extend(others.map(|_| invalid("unsupported scope applied to resource")));
+        let unsupported = limited.iter().filter(|name| !has(scope, name));
+        errors.extend(unsupported.map(|_| invalid("unsupported scope applied to resource")));
     }
     errors.extend(conflicts(scopes.iter().filter_map(Value::as_str)).map(&invalid));
     let Some(selector) = spec.get("scopeSelector").filter(|s| !s.is_null()) else {
@@ -74,9 +76,9 @@ pub(super) fn validate(errors: &mut Errors, at: &Path, spec: &Value) {
                 "unsupported scope",
             ));
         }
-        let others = limited.iter().filter(|name| !has(scope, name));
+        let unsupported = limited.iter().filter(|name| !has(scope, name));
         let why = "unsupported scope applied to resource";
-        errors.extend(others.map(|_| Error::invalid(&at, selector.clone(), why)));
+        errors.extend(unsupported.map(|_| Error::invalid(&at, selector.clone(), why)));
         validate_operator(errors, &at, expression);
     }
     let selected = expressions.iter().map(|e| text(e, &["scopeName"]));

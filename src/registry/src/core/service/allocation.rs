@@ -30,7 +30,7 @@ struct Allocated {
 /// Allocates missing addresses and ports. Returns errors for requested values that are not available.
 pub(super) fn allocate(cx: &Context<'_>, object: &mut Value, old: Option<&Value>) -> Errors {
     let mut errors = Errors::new();
-    let own = (name(object).to_owned(), namespace_of(cx, object).to_owned());
+    let name_and_namespace = (name(object).to_owned(), namespace_of(cx, object).to_owned());
     let Some(spec) = object_mut(object, "spec") else {
         return errors;
     };
@@ -42,9 +42,9 @@ pub(super) fn allocate(cx: &Context<'_>, object: &mut Value, old: Option<&Value>
     if !errors.is_empty() {
         return errors;
     }
-    let settled =
+    let is_allocated =
         old.is_some_and(|o| needs_no_allocation(spec, o.get("spec").unwrap_or(&Value::Null)));
-    if settled {
+    if is_allocated {
         return errors;
     }
     let mut taken = Allocated {
@@ -52,7 +52,7 @@ pub(super) fn allocate(cx: &Context<'_>, object: &mut Value, old: Option<&Value>
         ports: HashSet::new(),
     };
     cx.objects.each("", "services", &mut |s| {
-        if name(s) != own.0 || namespace(s) != own.1 {
+        if name(s) != name_and_namespace.0 || namespace(s) != name_and_namespace.1 {
             taken.add(s);
         }
     });
@@ -208,8 +208,8 @@ pub(super) fn restore_allocations(new: &mut Value, old: &Value) {
         return;
     };
     // Clients may change the type alone: fields that the new type does not have are removed, unless they were changed as well.
-    for (key, has) in TYPE_SPECIFIC_FIELDS {
-        if has(old_spec) && !has(spec) && semantically_equal(spec.get(key), old_spec.get(key)) {
+    for (key, has_field) in TYPE_SPECIFIC_FIELDS {
+        if has_field(old_spec) && !has_field(spec) && semantically_equal(spec.get(key), old_spec.get(key)) {
             remove(spec, key);
         }
     }

@@ -32,16 +32,16 @@ pub(super) struct ServiceRanges {
 
 impl ServiceRanges {
     pub(super) fn read(cx: &Context<'_>) -> ServiceRanges {
-        let mut all: Vec<(String, bool, IpNet)> = Vec::new();
+        let mut cidrs: Vec<(String, bool, IpNet)> = Vec::new();
         cx.objects
             .each("networking.k8s.io", "servicecidrs", &mut |c| {
                 let is_deleting = !text(c, &["metadata", "deletionTimestamp"]).is_empty();
                 let nets = list(c, &["spec", "cidrs"]).iter();
                 let nets = nets.filter_map(|s| s.as_str()?.parse().ok());
-                all.extend(nets.map(|n| (name(c).to_owned(), is_deleting, n)));
+                cidrs.extend(nets.map(|n| (name(c).to_owned(), is_deleting, n)));
             });
-        all.sort_by_key(|(name, ..)| (name != "kubernetes", name.clone()));
-        let default_ranges = all.iter().take_while(|(name, ..)| *name == all[0].0);
+        cidrs.sort_by_key(|(name, ..)| (name != "kubernetes", name.clone()));
+        let default_ranges = cidrs.iter().take_while(|(name, ..)| *name == cidrs[0].0);
         let Some(families) = DualStack::first_of_each(default_ranges.map(|(.., n)| n.family()))
         else {
             return ServiceRanges {
@@ -49,7 +49,7 @@ impl ServiceRanges {
                 ranges: vec![DEFAULT_RANGE],
             };
         };
-        let ranges = all.iter().filter(|(_, is_deleting, _)| !is_deleting);
+        let ranges = cidrs.iter().filter(|(_, is_deleting, _)| !is_deleting);
         ServiceRanges {
             families,
             ranges: ranges.map(|(.., n)| *n).collect(),

@@ -77,7 +77,7 @@ pub(super) fn allocate(
     allocator.taken.extend(held(old));
 
     // Requested ports come first, so that no random port takes their place.
-    let mut own: HashSet<i64> = traffic_ports(old).collect();
+    let mut own_ports: HashSet<i64> = traffic_ports(old).collect();
     let mut by_service_port = HashMap::new();
     for (i, port) in list(spec, &["ports"]).iter().enumerate() {
         let Some(requested) = node_port(port) else {
@@ -86,7 +86,7 @@ pub(super) fn allocate(
         by_service_port
             .entry(int(port, &["port"]))
             .or_insert(requested);
-        if own.insert(requested) {
+        if own_ports.insert(requested) {
             allocator.claim(&port_path(i), requested);
         }
     }
@@ -153,8 +153,8 @@ impl Allocator<'_> {
         // The lowest ports of the range are allocated last, so that they stay free for clients that request a specific port.
         let dynamic = (low + ((high - low + 1) / 32).clamp(16, 128)).min(high);
         let from = rand::rng().random_range(dynamic..=high);
-        let mut all = (from..=high).chain(dynamic..from).chain(low..dynamic);
-        let port = all.find(|n| self.taken.insert(*n));
+        let mut candidates = (from..=high).chain(dynamic..from).chain(low..dynamic);
+        let port = candidates.find(|n| self.taken.insert(*n));
         if port.is_none() {
             let why = "failed to allocate a nodePort: range is full";
             self.errors.push(Error::invalid(path, 0, why));

@@ -28,19 +28,19 @@ pub(super) fn validate(object: &Value) -> Errors {
     };
     let kind = text(spec, &["type"]);
     let headless = is_headless(spec);
-    let all = list(spec, &["ports"]);
-    if all.is_empty() && !headless && kind != "ExternalName" {
+    let ports = list(spec, &["ports"]);
+    if ports.is_empty() && !headless && kind != "ExternalName" {
         errors.push(Error::required(&at.child("ports"), ""));
     }
     validate_type_fields(&mut errors, &at, spec, kind, headless);
     let mut names = HashSet::new();
-    for (i, p) in all.iter().enumerate() {
+    for (i, p) in ports.iter().enumerate() {
         let is_taken = !names.insert(text(p, &["name"]));
         validate_port(
             &mut errors,
             &at.child("ports").index(i),
             p,
-            all.len() > 1,
+            ports.len() > 1,
             is_taken,
         );
     }
@@ -63,7 +63,7 @@ pub(super) fn validate(object: &Value) -> Errors {
         errors.push(Error::not_supported(&at.child("type"), kind, &TYPES));
     }
     validate_load_balancer(&mut errors, &at, spec, kind);
-    validate_unique_ports(&mut errors, &at.child("ports"), all);
+    validate_unique_ports(&mut errors, &at.child("ports"), ports);
     validate_traffic_policies(&mut errors, &at, spec);
     errors
 }
@@ -102,12 +102,12 @@ fn validate_type_fields(errors: &mut Errors, at: &Path, spec: &Value, kind: &str
             if target.is_empty() {
                 errors.push(Error::required(&at.child("externalName"), ""));
             } else {
-                let plain = target.strip_suffix('.').unwrap_or(target);
+                let without_dot = target.strip_suffix('.').unwrap_or(target);
                 add_invalid(
                     errors,
                     &at.child("externalName"),
                     target,
-                    names::dns1123_subdomain(plain),
+                    names::dns1123_subdomain(without_dot),
                 );
             }
         }
@@ -115,8 +115,9 @@ fn validate_type_fields(errors: &mut Errors, at: &Path, spec: &Value, kind: &str
     }
 }
 
-fn validate_port(errors: &mut Errors, at: &Path, p: &Value, has_others: bool, is_taken: bool) {
-    let name = text(p, &["name"]);
+/// Validates a port. `has_others`: the Service has more ports. `is_taken`: an earlier port has the same name.
+fn validate_port(errors: &mut Errors, at: &Path, port: &Value, has_others: bool, is_taken: bool) {
+    let name = text(port, &["name"]);
     if name.is_empty() {
         if has_others {
             errors.push(Error::required(&at.child("name"), ""));
@@ -127,11 +128,11 @@ fn validate_port(errors: &mut Errors, at: &Path, p: &Value, has_others: bool, is
             errors.push(Error::duplicate(&at.child("name"), name));
         }
     }
-    let number = int(p, &["port"]).unwrap_or_default();
+    let number = int(port, &["port"]).unwrap_or_default();
     if !is_port(number) {
         errors.push(Error::invalid(&at.child("port"), number, PORT_RANGE));
     }
-    let protocol = text(p, &["protocol"]);
+    let protocol = text(port, &["protocol"]);
     if protocol.is_empty() {
         errors.push(Error::required(&at.child("protocol"), ""));
     } else if !PROTOCOLS.contains(&protocol) {
@@ -141,7 +142,7 @@ fn validate_port(errors: &mut Errors, at: &Path, p: &Value, has_others: bool, is
             &PROTOCOLS,
         ));
     }
-    match p.get("targetPort") {
+    match port.get("targetPort") {
         Some(Value::String(s)) => {
             add_invalid(errors, &at.child("targetPort"), s, port_name_errors(s));
         }
@@ -154,7 +155,7 @@ fn validate_port(errors: &mut Errors, at: &Path, p: &Value, has_others: bool, is
         }
         _ => {}
     }
-    let app = text(p, &["appProtocol"]);
+    let app = text(port, &["appProtocol"]);
     if !app.is_empty() {
         add_invalid(
             errors,
@@ -198,13 +199,13 @@ fn validate_cluster_ips(errors: &mut Errors, at: &Path, spec: &Value, kind: &str
     if kind == "ExternalName" {
         return;
     }
-    let (first, ips) = (text(spec, &["clusterIP"]), list(spec, &["clusterIPs"]));
+    let (cluster_ip, ips) = (text(spec, &["clusterIP"]), list(spec, &["clusterIPs"]));
     let path = at.child("clusterIPs");
     if let Some(primary) = ips.first().and_then(Value::as_str) {
-        if first.is_empty() {
+        if cluster_ip.is_empty() {
             let why = "must be empty when `clusterIP` is not specified";
             errors.push(Error::forbidden(&path, why));
-        } else if primary != first {
+        } else if primary != cluster_ip {
             errors.push(Error::invalid(
                 &path,
                 ips.to_vec(),
@@ -243,15 +244,15 @@ fn validate_cluster_ips(errors: &mut Errors, at: &Path, spec: &Value, kind: &str
     let families = list(spec, &["ipFamilies"]);
     let mut seen = HashSet::new();
     for (i, f) in families.iter().enumerate() {
-        let shown = f.as_str().unwrap_or_default();
-        if !["IPv4", "IPv6"].contains(&shown) {
+        let family = f.as_str().unwrap_or_default();
+        if !["IPv4", "IPv6"].contains(&family) {
             errors.push(Error::not_supported(
                 &at.child("ipFamilies").index(i),
-                shown,
+                family,
                 &["IPv4", "IPv6"],
             ));
         } else if !seen.insert(f) {
-            errors.push(Error::duplicate(&at.child("ipFamilies").index(i), shown));
+            errors.push(Error::duplicate(&at.child("ipFamilies").index(i), family));
         }
     }
 }
@@ -289,23 +290,23 @@ fn validate_load_balancer(errors: &mut Errors, at: &Path, spec: &Value, kind: &s
     }
 }
 
-fn validate_unique_ports(errors: &mut Errors, at: &Path, all: &[Value]) {
+fn validate_unique_ports(errors: &mut Errors, at: &Path, ports: &[Value]) {
     let mut seen = HashSet::new();
-    for (i, p) in all.iter().enumerate() {
-        let mut alike = |key: &'static str| {
+    for (i, p) in ports.iter().enumerate() {
+        let mut is_duplicate = |key: &'static str| {
             let number = int(p, &[key]).unwrap_or_default();
             number != 0 && !seen.insert((key, number, text(p, &["protocol"])))
         };
-        if alike("port") {
-            let shown = format!(
+        if is_duplicate("port") {
+            let go_json = format!(
                 "{{\"Name\":\"\",\"Protocol\":{},\"AppProtocol\":null,\"Port\":{},\"TargetPort\":0,\"NodePort\":0}}",
                 p["protocol"], p["port"]
             );
             let mut e = Error::duplicate(&at.index(i), "");
-            e.value = Some(shown);
+            e.value = Some(go_json);
             errors.push(e);
         }
-        if alike("nodePort") {
+        if is_duplicate("nodePort") {
             errors.push(Error::duplicate(
                 &at.index(i).child("nodePort"),
                 p["nodePort"].clone(),

@@ -16,9 +16,9 @@ const TOKEN_SECONDS_MIN: i64 = 600;
 const TOKEN_SECONDS_MAX: i64 = 1 << 32;
 
 /// Validates a projected volume. A source without a type is valid, and projects nothing.
-pub(super) fn validate(errors: &mut Errors, at: &Path, s: &Value) {
-    validate_mode(errors, at, s, "defaultMode");
-    for (i, source) in list(s, &["sources"]).iter().enumerate() {
+pub(super) fn validate(errors: &mut Errors, at: &Path, volume: &Value) {
+    validate_mode(errors, at, volume, "defaultMode");
+    for (i, source) in list(volume, &["sources"]).iter().enumerate() {
         let at = at.child("sources").index(i);
         let mut found = 0;
         for key in [
@@ -29,7 +29,7 @@ pub(super) fn validate(errors: &mut Errors, at: &Path, s: &Value) {
             "clusterTrustBundle",
             "podCertificate",
         ] {
-            let Some(v) = get_field(source, key) else {
+            let Some(projection) = get_field(source, key) else {
                 continue;
             };
             found += 1;
@@ -43,23 +43,23 @@ pub(super) fn validate(errors: &mut Errors, at: &Path, s: &Value) {
             }
             match key {
                 "secret" | "configMap" => {
-                    if text(v, &["name"]).is_empty() {
+                    if text(projection, &["name"]).is_empty() {
                         errors.push(Error::required(&at.child("name"), ""));
                     }
-                    validate_key_to_path(errors, &at, v);
+                    validate_key_to_path(errors, &at, projection);
                 }
                 "downwardAPI" => {
-                    validate_downward_api(errors, &at.child("items"), list(v, &["items"]));
+                    validate_downward_api(errors, &at.child("items"), list(projection, &["items"]));
                 }
                 "serviceAccountToken" => {
-                    validate_token_lifetime(errors, &at, v);
-                    validate_file_path(errors, &at, v);
+                    validate_token_lifetime(errors, &at, projection);
+                    validate_file_path(errors, &at, projection);
                 }
                 _ => {}
             }
         }
     }
-    validate_unique_paths(errors, at, list(s, &["sources"]));
+    validate_unique_paths(errors, at, list(volume, &["sources"]));
 }
 
 /// Validates the `expirationSeconds` of a projected token, or of a CSI driver's token request.
@@ -89,11 +89,11 @@ fn validate_unique_paths(errors: &mut Errors, at: &Path, sources: &[Value]) {
             for item in list(source, &[key, "items"]) {
                 let path = text(item, &["path"]);
                 if !path.is_empty() && !seen.insert(path) {
-                    let shown = match key {
+                    let reported = match key {
                         "downwardAPI" => path,
                         _ => text(source, &[key, "name"]),
                     };
-                    errors.push(Error::invalid(at, shown, "conflicting duplicate paths"));
+                    errors.push(Error::invalid(at, reported, "conflicting duplicate paths"));
                 }
             }
         }

@@ -67,9 +67,9 @@ pub(super) fn add_warnings(out: &mut Vec<String>, at: &Path, spec: &Value) {
             .entry((number("containerPort"), protocol))
             .or_default();
         for other in others.iter() {
-            if let Some(how) = this.collision(other) {
+            if let Some(collision) = this.collision(other) {
                 let (at, other) = (at.as_str(), other.at.as_str());
-                out.push(format!("{at}: {how} port definition with {other}"));
+                out.push(format!("{at}: {collision} port definition with {other}"));
             }
         }
         if others.len() < COMPARED_MAX {

@@ -35,10 +35,10 @@ fn allocated(claim: &Value) -> HashSet<[&str; 4]> {
 
 /// Removes the status of devices that an update deallocates.
 pub(super) fn drop_deallocated(new: &mut Value, old: &Value) {
-    let (before, now) = (allocated(old), allocated(new));
+    let (old_ids, new_ids) = (allocated(old), allocated(new));
     let mut devices = list(new, &["status", "devices"]).to_vec();
     let count = devices.len();
-    devices.retain(|d| now.contains(&device_id(d)) || !before.contains(&device_id(d)));
+    devices.retain(|d| new_ids.contains(&device_id(d)) || !old_ids.contains(&device_id(d)));
     if let Some(status) = new.get_mut("status").and_then(Value::as_object_mut) {
         if devices.is_empty() {
             status.remove("devices");
@@ -49,8 +49,8 @@ pub(super) fn drop_deallocated(new: &mut Value, old: &Value) {
 }
 
 pub(super) fn validate_status(cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
-    let (mut all, at, status) = (Errors::new(), Path::new("status"), &new["status"]);
-    let errors = &mut all;
+    let (mut all_errors, at, status) = (Errors::new(), Path::new("status"), &new["status"]);
+    let errors = &mut all_errors;
     let consumers = unique_items(
         errors,
         &at,
@@ -65,14 +65,14 @@ pub(super) fn validate_status(cx: &Context<'_>, new: &Value, old: &Value) -> Err
     }
     let allocation = get_field(status, "allocation");
     let is_deleted = get(new, &["metadata", "deletionTimestamp"]).is_some_and(|t| !t.is_null());
-    let before = list(old, &["status", "reservedFor"]);
+    let old_consumers = list(old, &["status", "reservedFor"]);
     if !consumers.is_empty() && allocation.is_none() {
         let why = "may not be specified when `allocated` is not set";
         errors.push(Error::forbidden(&at.child("reservedFor"), why));
     } else if is_deleted
         && consumers
             .iter()
-            .any(|(_, c)| !before.iter().any(|b| b["uid"] == c["uid"]))
+            .any(|(_, c)| !old_consumers.iter().any(|b| b["uid"] == c["uid"]))
     {
         let why = "new entries may not be added while `deallocationRequested` or `deletionTimestamp` are set";
         errors.push(Error::forbidden(&at.child("reservedFor"), why));
@@ -89,19 +89,19 @@ pub(super) fn validate_status(cx: &Context<'_>, new: &Value, old: &Value) -> Err
     let (allocated, mut seen) = (allocated(new), HashSet::new());
     for (at, device) in items(errors, &at, (status, "devices"), ITEMS_MAX) {
         let id = device_id(device);
-        let shown = id.join("/").trim_end_matches('/').to_owned();
+        let id_text = id.join("/").trim_end_matches('/').to_owned();
         if !allocated.contains(&id) {
             errors.push(Error::invalid(
                 &at,
-                shown,
+                id_text,
                 "must be an allocated device in the claim",
             ));
         } else if !seen.insert(id) {
-            errors.push(Error::duplicate(&at, shown));
+            errors.push(Error::duplicate(&at, id_text));
         }
         validate_device_status(errors, &at, device);
     }
-    all
+    all_errors
 }
 
 fn validate_allocation(
