@@ -24,11 +24,11 @@ pub(crate) fn not_supported(path: &Path, value: impl Into<Value>, supported: &[&
 }
 
 /// An `Invalid` error with the value as upstream prints its Go type.
-pub(crate) fn invalid_formatted(path: &Path, shown: String, detail: impl Into<String>) -> Error {
+pub(crate) fn invalid_formatted(path: &Path, value_text: String, detail: impl Into<String>) -> Error {
     Error {
         kind: ErrorKind::Invalid,
         field: path.as_str().to_owned(),
-        value: Some(shown),
+        value: Some(value_text),
         detail: detail.into(),
     }
 }
@@ -71,18 +71,18 @@ pub(crate) fn is_port(n: i64) -> bool {
 /// The errors of a port name, which has to be an IANA service name.
 pub(crate) fn port_name_errors(name: &str) -> Vec<String> {
     let mut errors = Vec::new();
-    let b = name.as_bytes();
-    if b.len() > 15 {
+    let bytes = name.as_bytes();
+    if bytes.len() > 15 {
         errors.push("must be no more than 15 characters".into());
     }
-    if b.is_empty()
-        || !b
+    if bytes.is_empty()
+        || !bytes
             .iter()
-            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || *c == b'-')
+            .all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || *c == bytes'-')
     {
         errors.push("must contain only alphanumeric characters (a-z, 0-9), and hyphens (-)".into());
     }
-    if !b.iter().any(u8::is_ascii_lowercase) {
+    if !bytes.iter().any(u8::is_ascii_lowercase) {
         errors.push("must contain at least one letter (a-z)".into());
     }
     if name.contains("--") {
@@ -120,10 +120,10 @@ pub(crate) fn validate_cidr(errors: &mut Errors, path: &Path, value: &str) -> Op
 
 /// Endpoints may not have loopback, link-local and unspecified addresses.
 pub(crate) fn validate_endpoint_ip(errors: &mut Errors, path: &Path, ip: IpAddr) {
-    let shown = ip.to_string();
+    let ip_text = ip.to_string();
     // A connection to an IPv4-mapped address reaches the IPv4 address.
     let ip = ip.to_canonical();
-    let mut bad = |why: &str| errors.push(Error::invalid(path, shown.as_str(), why));
+    let mut refuse = |why: &str| errors.push(Error::invalid(path, ip_text.as_str(), why));
     let link_local_multicast = match ip {
         IpAddr::V4(v4) => v4.octets()[..3] == [224, 0, 0],
         IpAddr::V6(v6) => v6.segments()[0] & 0xff0f == 0xff02,
@@ -133,13 +133,13 @@ pub(crate) fn validate_endpoint_ip(errors: &mut Errors, path: &Path, ip: IpAddr)
         IpAddr::V6(v6) => v6.is_unicast_link_local(),
     };
     if ip.is_unspecified() {
-        bad("may not be unspecified (0.0.0.0 or ::)");
+        refuse("may not be unspecified (0.0.0.0 or ::)");
     } else if ip.is_loopback() {
-        bad("may not be in the loopback range (127.0.0.0/8, ::1/128)");
+        refuse("may not be in the loopback range (127.0.0.0/8, ::1/128)");
     } else if link_local {
-        bad("may not be in the link-local range (169.254.0.0/16, fe80::/10)");
+        refuse("may not be in the link-local range (169.254.0.0/16, fe80::/10)");
     } else if link_local_multicast {
-        bad("may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)");
+        refuse("may not be in the link-local multicast range (224.0.0.0/24, ff02::/10)");
     }
 }
 
@@ -220,15 +220,15 @@ pub(crate) fn validate_label_selector(errors: &mut Errors, path: &Path, selector
         selector.get("matchLabels"),
     );
     let expressions = list(selector, &["matchExpressions"]);
-    let equal = selector.get("matchLabels").and_then(Value::as_object);
-    let requirements = expressions.len() + equal.map_or(0, Map::len);
+    let match_labels = selector.get("matchLabels").and_then(Value::as_object);
+    let requirements = expressions.len() + match_labels.map_or(0, Map::len);
     if requirements > REQUIREMENTS_MAX {
         errors.push(Error::too_many(path, requirements, REQUIREMENTS_MAX));
     }
-    for (i, e) in expressions.iter().enumerate() {
+    for (i, expression) in expressions.iter().enumerate() {
         let at = path.child("matchExpressions").index(i);
-        let values = list(e, &["values"]);
-        match text(e, &["operator"]) {
+        let values = list(expression, &["values"]);
+        match text(expression, &["operator"]) {
             "In" | "NotIn" if values.is_empty() => errors.push(Error::required(
                 &at.child("values"),
                 "must be specified when `operator` is 'In' or 'NotIn'",
@@ -244,7 +244,7 @@ pub(crate) fn validate_label_selector(errors: &mut Errors, path: &Path, selector
                 "not a valid selector operator",
             )),
         }
-        let key = text(e, &["key"]);
+        let key = text(expression, &["key"]);
         add_invalid(errors, &at.child("key"), key, names::qualified_name(key));
         for (j, v) in values.iter().filter_map(Value::as_str).enumerate() {
             add_invalid(

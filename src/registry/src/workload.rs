@@ -48,23 +48,23 @@ pub(crate) fn validate_selector(
     names: WorkloadNames,
 ) -> Option<kontiki_api::labels::Selector> {
     let path = at.child("selector");
-    let Some(s) = get_field(spec, "selector") else {
+    let Some(selector) = get_field(spec, "selector") else {
         errors.push(Error::required(&path, ""));
         return Some(kontiki_api::labels::Selector::nothing());
     };
-    validate_label_selector(errors, &path, s);
-    if selector_is_empty(s) {
+    validate_label_selector(errors, &path, selector);
+    if selector_is_empty(selector) {
         errors.push(Error::invalid(
             &path,
-            s.clone(),
+            selector.clone(),
             format!("empty selector is invalid for {}", names.selector),
         ));
     }
-    let parsed = LabelSelector::deserialize(s)
+    let parsed = LabelSelector::deserialize(selector)
         .map_err(|e| e.to_string())
-        .and_then(|s| s.to_selector());
+        .and_then(|selector| selector.to_selector());
     if parsed.is_err() {
-        errors.push(Error::invalid(&path, s.clone(), "invalid label selector"));
+        errors.push(Error::invalid(&path, selector.clone(), "invalid label selector"));
     }
     parsed.ok()
 }
@@ -78,19 +78,19 @@ pub(crate) fn validate_workload_template(
     names: WorkloadNames,
 ) {
     let at = at.child("template");
-    let Some(t) = get_field(spec, "template") else {
+    let Some(template) = get_field(spec, "template") else {
         return errors.push(Error::required(&at, ""));
     };
-    validate_template_labels(errors, &at, t, selector);
+    validate_template_labels(errors, &at, template, selector);
     validate_pod_template(
         errors,
         &at,
-        t,
+        template,
         PodTemplateRules {
             restart_policies: &["Always"],
         },
     );
-    if int(t, &["spec", "activeDeadlineSeconds"]).is_some() {
+    if int(template, &["spec", "activeDeadlineSeconds"]).is_some() {
         let why = format!(
             "activeDeadlineSeconds in {} is not Supported",
             names.template
@@ -133,7 +133,7 @@ pub(crate) fn validate_status_counts(
     for (key, bound) in bounds {
         let status_count = |k: &str| int(status, &[k]).unwrap_or_default();
         if status_count(key) > status_count(bound) {
-            let shown = if *bound == "replicas" {
+            let bound_name = if *bound == "replicas" {
                 "status.replicas"
             } else {
                 bound
@@ -141,7 +141,7 @@ pub(crate) fn validate_status_counts(
             errors.push(Error::invalid(
                 &at.child(key),
                 status_count(key),
-                format!("cannot be greater than {shown}"),
+                format!("cannot be greater than {bound_name}"),
             ));
         }
     }
@@ -180,8 +180,8 @@ pub(crate) fn validate_selector_unchanged(errors: &mut Errors, new: &Value, old:
 
 /// The error for an unknown type of an update strategy; upstream shows the whole strategy as the value.
 pub(crate) fn unsupported_strategy(at: &Path, kind: &str, supported: &str) -> Error {
-    let shown = format!("{{\"Type\":{},\"RollingUpdate\":null}}", Value::from(kind));
-    let mut e = invalid_formatted(at, shown, supported);
+    let go_json = format!("{{\"Type\":{},\"RollingUpdate\":null}}", Value::from(kind));
+    let mut e = invalid_formatted(at, go_json, supported);
     e.kind = ErrorKind::NotSupported;
     e
 }

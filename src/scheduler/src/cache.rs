@@ -113,7 +113,7 @@ pub struct SchedulerCache {
     nominations: HashMap<String, String>,
     /// The number of nodes that have an image, by the image's hash.
     images: HashMap<u64, i64>,
-    /// How many assigned pods use a claim, by the claim's namespace and name.
+    /// How many assigned pods use a PersistentVolumeClaim, by the claim's `namespace/name`.
     used_claims: HashMap<String, usize>,
     terms: affinity_terms::AffinityTerms,
     pod_counts: RefCell<pod_counts::PodCounts>,
@@ -121,6 +121,7 @@ pub struct SchedulerCache {
     order: RefCell<Option<Arc<[usize]>>>,
     /// Domains by topology key. Computed on demand, and dropped when nodes change.
     domains: RefCell<HashMap<String, Arc<TopologyDomains>>>,
+    /// The nodes that fulfil the node selector, node affinity and tolerations of recent pods.
     fulfilling: RefCell<node_criteria::MatchingNodesCache>,
 }
 
@@ -240,19 +241,19 @@ impl SchedulerCache {
 
     /// The domains of a topology key.
     pub fn domains(&self, key: &str) -> Arc<TopologyDomains> {
-        let mut all = self.domains.borrow_mut();
-        if let Some(domains) = all.get(key) {
+        let mut by_key = self.domains.borrow_mut();
+        if let Some(domains) = by_key.get(key) {
             return domains.clone();
         }
-        if all.len() >= TOPOLOGY_KEYS_MAX {
-            all.clear();
+        if by_key.len() >= TOPOLOGY_KEYS_MAX {
+            by_key.clear();
         }
         let nodes = self.nodes.iter().filter_map(|info| {
             let node = info.node.as_ref()?;
             Some((info.index, node.metadata.labels.get(key)))
         });
         let domains = Arc::new(TopologyDomains::new(key, nodes));
-        all.insert(key.to_owned(), domains.clone());
+        by_key.insert(key.to_owned(), domains.clone());
         domains
     }
 
@@ -280,7 +281,7 @@ impl SchedulerCache {
         self.terms.matching(pod, namespace)
     }
 
-    /// Whether an assigned pod uses the claim with this namespace and name.
+    /// Whether an assigned pod uses the PersistentVolumeClaim with this `namespace/name`.
     pub fn is_pvc_used(&self, key: &str) -> bool {
         self.used_claims.contains_key(key)
     }
@@ -311,12 +312,12 @@ impl SchedulerCache {
     /// Removes and returns the pods of a lower priority that are nominated for a node. They may no longer fit there.
     pub fn displace_nominated(&mut self, node: &str, priority: i32) -> Vec<Arc<Pod>> {
         let pods = self.nominated.get(node).cloned().unwrap_or_default();
-        let weaker = pods.into_iter().filter(|p| p.spec.priority < priority);
-        let weaker: Vec<Arc<Pod>> = weaker.collect();
-        for pod in &weaker {
+        let displaced = pods.into_iter().filter(|p| p.spec.priority < priority);
+        let displaced: Vec<Arc<Pod>> = displaced.collect();
+        for pod in &displaced {
             self.remove_nomination(&pod.metadata.uid);
         }
-        weaker
+        displaced
     }
 
     /// The pods that are nominated for a node.

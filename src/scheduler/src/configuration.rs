@@ -271,17 +271,17 @@ fn change_plugins(
     (is_filter, is_score, changes_preemption): (bool, bool, bool),
 ) -> Result<(), ConfigurationError> {
     for plugin in &set.disabled {
-        let (all, name) = (plugin.name == "*", plugin.name.as_str());
-        if !all && name != DEFAULT_PREEMPTION && find(name).is_none() {
+        let (is_wildcard, name) = (plugin.name == "*", plugin.name.as_str());
+        if !is_wildcard && name != DEFAULT_PREEMPTION && find(name).is_none() {
             return Err(invalid(format!("{path}.disabled"), not_supported(name)));
         }
         if is_filter {
-            profile.filters.retain(|p| !all && p.name() != name);
+            profile.filters.retain(|p| !is_wildcard && p.name() != name);
         }
         if is_score {
-            profile.scores.retain(|(p, _)| !all && p.name() != name);
+            profile.scores.retain(|(p, _)| !is_wildcard && p.name() != name);
         }
-        if changes_preemption && (all || name == DEFAULT_PREEMPTION) {
+        if changes_preemption && (is_wildcard || name == DEFAULT_PREEMPTION) {
             profile.has_preemption = false;
         }
     }

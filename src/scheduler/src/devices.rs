@@ -64,19 +64,19 @@ impl DeviceObjects {
 
     /// Stores or removes a claim. Returns whether devices have become free.
     pub fn set_claim(&mut self, claim: &Arc<ResourceClaim>, is_deleted: bool) -> bool {
-        let m = &claim.metadata;
+        let metadata = &claim.metadata;
         let old = if is_deleted {
-            self.claims.remove(&m.key())
+            self.claims.remove(&metadata.key())
         } else {
             self.usage.add(claim.devices());
-            self.claims.insert(m.key(), claim.clone())
+            self.claims.insert(metadata.key(), claim.clone())
         };
         let Some(old) = old else { return false };
         self.usage.remove(old.devices());
-        let is_gone = is_deleted || old.metadata.uid != m.uid;
+        let is_gone = is_deleted || old.metadata.uid != metadata.uid;
         let mut is_freed =
             !old.devices().is_empty() && (is_gone || old.devices() != claim.devices());
-        let is_changed = old.metadata.resource_version != m.resource_version;
+        let is_changed = old.metadata.resource_version != metadata.resource_version;
         let is_decided = |a: &AssumedAllocation| {
             is_gone || claim.status.allocation.is_some() || a.writer.is_none() && is_changed
         };
@@ -100,13 +100,13 @@ impl DeviceObjects {
 
     /// Stores or removes a slice.
     pub fn set_slice(&mut self, slice: &Arc<ResourceSlice>, is_deleted: bool) {
-        let place = |s: &ResourceSlice| {
+        let node_and_pool = |s: &ResourceSlice| {
             let node = s.spec.nodes.node_name.clone().unwrap_or_default();
             (node, PoolId::new(&s.spec.driver, &s.spec.pool.name))
         };
         let name = &slice.metadata.name;
         if let Some(old) = self.slices.remove(name) {
-            let (node, id) = place(&old);
+            let (node, id) = node_and_pool(&old);
             if self.pools.get_mut(&id).is_some_and(|p| p.remove(name) == 0) {
                 self.pools.remove(&id);
             }
@@ -119,7 +119,7 @@ impl DeviceObjects {
             }
         }
         if !is_deleted {
-            let (node, id) = place(slice);
+            let (node, id) = node_and_pool(slice);
             self.slices.insert(name.clone(), slice.clone());
             self.pools.entry(id.clone()).or_default().insert(slice);
             let node_pools = self.pools_by_node.entry(node).or_default();
@@ -164,24 +164,24 @@ impl DeviceObjects {
     /// Frees the devices of the assumed allocations that this pod's binding has not written.
     pub fn release(&mut self, pod_uid: &str) {
         self.planned.remove(pod_uid);
-        let own = self
+        let released = self
             .assumed
             .extract_if(|_, a| a.writer.as_deref() == Some(pod_uid));
-        for (_, assumed) in own {
+        for (_, assumed) in released {
             self.usage.remove(&assumed.result.devices.results);
         }
     }
 
     fn selector(&self, expression: &str) -> Result<Arc<DeviceSelector>, String> {
-        let mut all = self.selectors.lock();
-        if let Some(known) = all.get(expression) {
+        let mut cached = self.selectors.lock();
+        if let Some(known) = cached.get(expression) {
             return known.clone();
         }
-        if all.len() >= SELECTORS_MAX {
-            all.clear();
+        if cached.len() >= SELECTORS_MAX {
+            cached.clear();
         }
         let compiled = DeviceSelector::compile(expression).map(Arc::new);
-        all.insert(expression.to_owned(), compiled.clone());
+        cached.insert(expression.to_owned(), compiled.clone());
         compiled
     }
 }

@@ -24,13 +24,13 @@ impl ExtendedRequest {
     pub fn from_containers<'a>(
         containers: impl Iterator<Item = (&'a str, &'a ResourceList, bool)>,
     ) -> Vec<ExtendedRequest> {
-        let mut all = Vec::new();
+        let mut extended = Vec::new();
         for (container_index, (name, requests, is_short_lived)) in containers.enumerate() {
             let amounts = Resources::read(requests).extended;
             for (resource_index, resource) in requests.keys().enumerate() {
                 let count = amounts.get(resource).copied().unwrap_or(0);
                 if count > 0 && resource.contains('/') {
-                    all.push(ExtendedRequest {
+                    extended.push(ExtendedRequest {
                         container: name.to_owned(),
                         container_index,
                         is_short_lived,
@@ -41,7 +41,7 @@ impl ExtendedRequest {
                 }
             }
         }
-        all
+        extended
     }
 
     pub(crate) fn name(&self) -> String {

@@ -100,24 +100,24 @@ impl SchedulerInformers {
             let resource = by_name(group, "v1", plural).expect("the resource is in the catalogue");
             informers.get(resource, Selection::default(), until)
         }
-        let from = (informers, until);
+        let source = (informers, until);
         SchedulerInformers {
-            pods: get(from, ("", "pods")),
-            nodes: get(from, ("", "nodes")),
-            namespaces: get(from, ("", "namespaces")),
-            services: get(from, ("", "services")),
-            budgets: get(from, ("policy", "poddisruptionbudgets")),
-            resource_claims: get(from, ("resource.k8s.io", "resourceclaims")),
-            device_classes: get(from, ("resource.k8s.io", "deviceclasses")),
-            resource_slices: get(from, ("resource.k8s.io", "resourceslices")),
+            pods: get(source, ("", "pods")),
+            nodes: get(source, ("", "nodes")),
+            namespaces: get(source, ("", "namespaces")),
+            services: get(source, ("", "services")),
+            budgets: get(source, ("policy", "poddisruptionbudgets")),
+            resource_claims: get(source, ("resource.k8s.io", "resourceclaims")),
+            device_classes: get(source, ("resource.k8s.io", "deviceclasses")),
+            resource_slices: get(source, ("resource.k8s.io", "resourceslices")),
             storage: StorageInformers {
-                claims: get(from, ("", "persistentvolumeclaims")),
-                volumes: get(from, ("", "persistentvolumes")),
-                classes: get(from, ("storage.k8s.io", "storageclasses")),
-                csi_nodes: get(from, ("storage.k8s.io", "csinodes")),
-                csi_drivers: get(from, ("storage.k8s.io", "csidrivers")),
-                csi_capacities: get(from, ("storage.k8s.io", "csistoragecapacities")),
-                attachments: get(from, ("storage.k8s.io", "volumeattachments")),
+                claims: get(source, ("", "persistentvolumeclaims")),
+                volumes: get(source, ("", "persistentvolumes")),
+                classes: get(source, ("storage.k8s.io", "storageclasses")),
+                csi_nodes: get(source, ("storage.k8s.io", "csinodes")),
+                csi_drivers: get(source, ("storage.k8s.io", "csidrivers")),
+                csi_capacities: get(source, ("storage.k8s.io", "csistoragecapacities")),
+                attachments: get(source, ("storage.k8s.io", "volumeattachments")),
             },
         }
     }
@@ -165,6 +165,7 @@ impl Scheduler {
     ) -> Scheduler {
         let client = Client::new(api.clone(), "kube-scheduler");
         let clock = config.clock.clone();
+        // The empty text is the host of the events' source: the scheduler names none.
         let recorder = EventRecorder::start(
             tasks,
             client.clone(),

@@ -90,15 +90,15 @@ struct RawImage {
 }
 
 impl From<RawNode> for SchedulerNode {
-    fn from(t: RawNode) -> SchedulerNode {
-        let mut metadata = t.metadata;
+    fn from(raw: RawNode) -> SchedulerNode {
+        let mut metadata = raw.metadata;
         metadata.annotations.clear();
-        let pods = t
+        let pods = raw
             .status
             .allocatable
             .get("pods")
             .and_then(|p| p.parse::<kontiki_api::Quantity>().ok());
-        let images = t.status.images.iter().flat_map(|i| {
+        let images = raw.status.images.iter().flat_map(|i| {
             let names = i.names.iter();
             names.map(|n| NodeImage {
                 name_hash: image_hash(n),
@@ -111,9 +111,9 @@ impl From<RawNode> for SchedulerNode {
         SchedulerNode {
             images,
             metadata,
-            unschedulable: t.spec.unschedulable,
-            taints: t.spec.taints,
-            allocatable: Resources::read(&t.status.allocatable),
+            unschedulable: raw.spec.unschedulable,
+            taints: raw.spec.taints,
+            allocatable: Resources::read(&raw.status.allocatable),
             pods_max: pods.map_or(0, kontiki_api::Quantity::units),
         }
     }

@@ -310,12 +310,12 @@ impl<'a> CycleState<'a> {
             .node
             .as_deref()
             .map_or(&[][..], |n| self.cache.nominated(n));
-        let mut stronger = nominated.iter().filter(|p| {
+        let mut competing = nominated.iter().filter(|p| {
             p.metadata.uid != self.pod.metadata.uid && p.spec.priority >= self.pod.spec.priority
         });
-        if let Some(first) = stronger.next() {
+        if let Some(first) = competing.next() {
             let (mut state, mut info) = (self.clone(), info.clone());
-            for p in std::iter::once(first).chain(stronger) {
+            for p in std::iter::once(first).chain(competing) {
                 info.add(p.clone());
                 state.count_pod(p, info.index, 1);
             }

@@ -55,9 +55,9 @@ impl Strategy for ResourceSlice {
     fn prepare_for_update(&self, cx: &Context<'_>, new: &mut Value, old: &Value) {
         let spec = new.get_mut("spec");
         for device in spec.into_iter().flat_map(|s| items_mut(s, "devices")) {
-            let mut before = list(old, &["spec", "devices"]).iter();
-            let before = before.find(|d| d["name"] == device["name"]);
-            prepare_device(device, before.unwrap_or(&Value::Null), cx.now);
+            let mut old_device = list(old, &["spec", "devices"]).iter();
+            let old_device = old_device.find(|d| d["name"] == device["name"]);
+            prepare_device(device, old_device.unwrap_or(&Value::Null), cx.now);
         }
     }
 
@@ -117,8 +117,8 @@ impl Strategy for ResourceSlice {
 fn prepare_device(device: &mut Value, old: &Value, now: &str) {
     for taint in items_mut(device, "taints") {
         let is_same = |t: &&Value| ["key", "value", "effect"].iter().all(|k| t[k] == taint[k]);
-        let before = list(old, &["taints"]).iter().find(is_same);
-        let added = before.and_then(|t| t["timeAdded"].as_str());
+        let old_taint = list(old, &["taints"]).iter().find(is_same);
+        let added = old_taint.and_then(|t| t["timeAdded"].as_str());
         default_value(taint, "timeAdded", added.unwrap_or(now));
     }
     let Some(device) = device.as_object_mut() else {

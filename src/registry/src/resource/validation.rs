@@ -27,12 +27,12 @@ pub(super) fn items<'a>(
     (parent, key): (&'a Value, &str),
     max: usize,
 ) -> Vec<(Path, &'a Value)> {
-    let (at, all) = (at.child(key), list(parent, &[key]));
-    if all.len() > max {
-        errors.push(Error::too_many(&at, all.len(), max));
+    let (at, values) = (at.child(key), list(parent, &[key]));
+    if values.len() > max {
+        errors.push(Error::too_many(&at, values.len(), max));
         return Vec::new();
     }
-    all.iter()
+    values.iter()
         .enumerate()
         .map(|(i, item)| (at.index(i), item))
         .collect()
@@ -46,14 +46,14 @@ pub(super) fn unique_items<'a>(
     max: usize,
     id: &[&str],
 ) -> Vec<(Path, &'a Value)> {
-    let (all, mut seen) = (items(errors, at, (parent, key), max), HashSet::new());
-    for (at, item) in &all {
+    let (listed, mut seen) = (items(errors, at, (parent, key), max), HashSet::new());
+    for (at, item) in &listed {
         let id = text(item, id);
         if !seen.insert(id) {
             errors.push(Error::duplicate(at, id));
         }
     }
-    all
+    listed
 }
 
 /// Validates a field that has to be a name of a given format.
@@ -95,8 +95,8 @@ pub(super) fn attribute_name_errors(name: &str) -> Vec<String> {
     if id.len() > IDENTIFIER_BYTES_MAX {
         messages.push(format!("may not be more than {IDENTIFIER_BYTES_MAX} bytes"));
     }
-    let begins_well = id.starts_with(|c: char| !c.is_ascii_digit());
-    if !begins_well || !id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') {
+    let has_valid_start = id.starts_with(|c: char| !c.is_ascii_digit());
+    if !has_valid_start || !id.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'_') {
         messages.push(names::regex_error(
             "a valid C identifier must start with alphabetic character or '_', followed by a string of alphanumeric characters or '_'",
             "[A-Za-z_][A-Za-z0-9_]*",

@@ -59,15 +59,15 @@ impl Strategy for PriorityClass {
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let (own, value) = (name(object), int(object, &["value"]).unwrap_or_default());
-        if own.starts_with(SYSTEM_PREFIX) {
-            let why = match SYSTEM.iter().find(|(n, _)| *n == own) {
-                None => Some(format!("{own} is not a known system priority class")),
+        let (class_name, value) = (name(object), int(object, &["value"]).unwrap_or_default());
+        if class_name.starts_with(SYSTEM_PREFIX) {
+            let why = match SYSTEM.iter().find(|(n, _)| *n == class_name) {
+                None => Some(format!("{class_name} is not a known system priority class")),
                 Some((_, v)) if *v != value => {
-                    Some(format!("value of {own} PriorityClass must be {v}"))
+                    Some(format!("value of {class_name} PriorityClass must be {v}"))
                 }
                 Some(_) if is_true(object, &["globalDefault"]) => Some(format!(
-                    "globalDefault of {own} PriorityClass must be false"
+                    "globalDefault of {class_name} PriorityClass must be false"
                 )),
                 Some(_) => None,
             };

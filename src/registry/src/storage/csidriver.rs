@@ -141,9 +141,9 @@ impl Strategy for CsiDriver {
 
     fn row(&self, object: &Value, now: Timestamp) -> Vec<Value> {
         let flag = |key: &str| Value::from(is_true(object, &["spec", key]));
-        let joined = |all: Vec<&str>, none: &str| {
+        let joined = |all: Vec<&str>, placeholder: &str| {
             if all.is_empty() {
-                none.into()
+                placeholder.into()
             } else {
                 all.join(",").into()
             }

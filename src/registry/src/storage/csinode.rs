@@ -37,11 +37,11 @@ impl Strategy for CsiNode {
 
     fn validate(&self, _cx: &Context<'_>, object: &Value) -> Errors {
         let mut errors = Errors::new();
-        let all = list(object, &["spec", "drivers"]);
+        let drivers = list(object, &["spec", "drivers"]);
         let mut names = HashSet::new();
-        for (i, d) in all.iter().enumerate() {
+        for (i, driver) in drivers.iter().enumerate() {
             let at = Path::new("spec").child("drivers").index(i);
-            let (name, id) = (text(d, &["name"]), text(d, &["nodeID"]));
+            let (name, id) = (text(driver, &["name"]), text(driver, &["nodeID"]));
             if name.is_empty() {
                 errors.push(Error::required(&at.child("name"), ""));
             } else if !names.insert(name) {
@@ -53,7 +53,7 @@ impl Strategy for CsiNode {
                 let why = format!("must be {NODE_ID_BYTES_MAX} characters or less");
                 errors.push(Error::invalid(&at.child("nodeID"), id, why));
             }
-            if let Some(n) = int(d, &["allocatable", "count"]).filter(|n| *n < 0) {
+            if let Some(n) = int(driver, &["allocatable", "count"]).filter(|n| *n < 0) {
                 errors.push(Error::invalid(
                     &at.child("allocatable").child("count"),
                     n,
@@ -66,22 +66,22 @@ impl Strategy for CsiNode {
 
     fn validate_update(&self, cx: &Context<'_>, new: &Value, old: &Value) -> Errors {
         let mut errors = self.validate(cx, new);
-        let all = list(new, &["spec", "drivers"]);
-        for d in list(old, &["spec", "drivers"]) {
-            let found = all
+        let drivers = list(new, &["spec", "drivers"]);
+        for old_driver in list(old, &["spec", "drivers"]) {
+            let found = drivers
                 .iter()
                 .enumerate()
-                .find(|(_, n)| text(n, &["name"]) == text(d, &["name"]));
-            let changed = |n: &Value| {
+                .find(|(_, driver)| text(driver, &["name"]) == text(old_driver, &["name"]));
+            let changed = |driver: &Value| {
                 ["nodeID", "topologyKeys"]
                     .iter()
-                    .any(|k| !semantically_equal(n.get(k), d.get(k)))
+                    .any(|k| !semantically_equal(driver.get(k), old_driver.get(k)))
             };
-            if let Some((i, n)) = found
-                && changed(n)
+            if let Some((i, driver)) = found
+                && changed(driver)
             {
                 let at = Path::new("spec").child("drivers").index(i);
-                errors.push(Error::invalid(&at, n.clone(), "field is immutable"));
+                errors.push(Error::invalid(&at, driver.clone(), "field is immutable"));
             }
         }
         errors

@@ -100,6 +100,7 @@ impl ExistingTerm {
 #[derive(Debug, Default)]
 pub(super) struct AffinityTerms {
     ids: HashMap<Arc<ExistingTerm>, usize>,
+    /// By id: a term, and the number of pods on each node that have it. `None` for the ids in `free`.
     terms: Vec<Option<(Arc<ExistingTerm>, NodeCounts)>>,
     free: Vec<usize>,
     index: SelectorIndex,

@@ -51,11 +51,11 @@ impl NodeCounts {
 
     /// The counts as a dense vector by node index, up to the last node with pods.
     pub fn by_index(&self) -> Vec<i64> {
-        let mut all = vec![0; self.0.last().map_or(0, |(last, _)| *last as usize + 1)];
+        let mut counts = vec![0; self.0.last().map_or(0, |(last, _)| *last as usize + 1)];
         for (node, n) in self.iter() {
-            all[node] = n;
+            counts[node] = n;
         }
-        all
+        counts
     }
 
     /// Whether no node has a pod.
@@ -110,6 +110,7 @@ pub(super) struct PodCounts {
     groups: HashMap<String, HashMap<GroupKey, PodGroup>>,
     /// The index of each filter in `counted`.
     filters: HashMap<Arc<PodFilter>, usize>,
+    /// Each tracked filter with its counts.
     counted: Vec<(Arc<PodFilter>, Arc<NodeCounts>)>,
     index: SelectorIndex,
 }

@@ -71,16 +71,16 @@ pub struct Services(HashMap<String, ServicesOfNamespace>);
 impl Services {
     /// Stores a Service, or removes a deleted one.
     pub fn set(&mut self, service: &Service, is_deleted: bool) {
-        let (m, selector) = (&service.metadata, &service.spec.selector);
-        if let Some(services) = self.0.get_mut(&m.namespace) {
-            services.remove(&m.name);
+        let (metadata, selector) = (&service.metadata, &service.spec.selector);
+        if let Some(services) = self.0.get_mut(&metadata.namespace) {
+            services.remove(&metadata.name);
             if services.ids.is_empty() {
-                self.0.remove(&m.namespace);
+                self.0.remove(&metadata.namespace);
             }
         }
         if !is_deleted && !selector.is_empty() {
-            let services = self.0.entry(m.namespace.clone()).or_default();
-            services.insert(&m.name, selector);
+            let services = self.0.entry(metadata.namespace.clone()).or_default();
+            services.insert(&metadata.name, selector);
         }
     }
 

@@ -49,6 +49,7 @@ pub enum AllocationError {
     Undecidable(String),
 }
 
+/// The result of a step of the search; by default, whether the step has succeeded.
 type Searched<T = bool> = Result<T, AllocationError>;
 
 /// A device that the node can access.
@@ -280,7 +281,7 @@ impl<'a> Search<'a> {
     /// Picks all selected devices. There has to be at least one, and none may be in use.
     fn pick_all(&mut self, alternative: usize) -> Searched {
         let a = &self.alternatives[alternative];
-        let (spec, next) = (a.spec, a.request + 1);
+        let (spec, next_request) = (a.spec, a.request + 1);
         if let Some((PoolId { driver, name }, state)) = self.unusable_pool {
             let state = match state {
                 PoolState::Invalid => "invalid",
@@ -291,7 +292,7 @@ impl<'a> Search<'a> {
                 "claim {claim}, request {request}: asks for all devices, but resource pool {driver}/{name} is currently {state}"
             )));
         }
-        let before = self.picks.len();
+        let earlier_picks = self.picks.len();
         for candidate in 0..self.candidates.len() {
             self.charge(1)?;
             if !self.is_selected(alternative, candidate)? || self.share(spec, candidate).is_none() {
@@ -299,14 +300,14 @@ impl<'a> Search<'a> {
             }
             let pick = self.try_pick(alternative, candidate)?;
             let Some(pick) = pick.filter(|_| self.has_room(alternative, 1)) else {
-                self.picks.truncate(before);
+                self.picks.truncate(earlier_picks);
                 return Ok(false);
             };
             self.picks.push(pick);
         }
-        let is_satisfied = self.picks.len() > before && self.satisfy(next)?;
+        let is_satisfied = self.picks.len() > earlier_picks && self.satisfy(next_request)?;
         if !is_satisfied {
-            self.picks.truncate(before);
+            self.picks.truncate(earlier_picks);
         }
         Ok(is_satisfied)
     }
@@ -328,7 +329,7 @@ impl<'a> Search<'a> {
                 }
                 let why = |i| format!(": selector #{i}: CEL runtime error: {e}");
                 match i.checked_sub(a.class.spec.selectors.len()) {
-                    Some(own) => undecidable(self.claims[a.claim], &why(own)),
+                    Some(request_index) => undecidable(self.claims[a.claim], &why(request_index)),
                     None => {
                         let class = &a.class.metadata.name;
                         AllocationError::Undecidable(format!("class {class}{}", why(i)))

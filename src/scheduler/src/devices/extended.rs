@@ -53,17 +53,17 @@ impl ExtendedClaim {
 
     /// Adds the requests for one resource. An init container reuses the devices of containers that start after it. Any further devices come
     /// from one request that all init containers share.
-    fn add_resource(&mut self, all: &[&ExtendedRequest], class: &str) {
-        let (short, long): (Vec<&ExtendedRequest>, Vec<_>) =
-            all.iter().partition(|r| r.is_short_lived);
-        for r in &long {
+    fn add_resource(&mut self, requests: &[&ExtendedRequest], class: &str) {
+        let (short_lived, long_lived): (Vec<&ExtendedRequest>, Vec<_>) =
+            requests.iter().partition(|r| r.is_short_lived);
+        for r in &long_lived {
             self.request(r, class, r.count);
             self.mappings.push(r.mapped_to(r));
         }
         let mut lacking = Vec::new();
-        for r in short {
+        for r in short_lived {
             let mut missing = r.count;
-            for later in long
+            for later in long_lived
                 .iter()
                 .filter(|l| l.container_index > r.container_index)
             {
@@ -74,10 +74,10 @@ impl ExtendedClaim {
             }
             lacking.extend((missing > 0).then_some((r, missing)));
         }
-        if let Some((most, count)) = lacking.iter().rev().max_by_key(|(_, missing)| *missing) {
-            self.request(most, class, *count);
+        if let Some((largest, count)) = lacking.iter().rev().max_by_key(|(_, missing)| *missing) {
+            self.request(largest, class, *count);
             self.mappings
-                .extend(lacking.iter().map(|(r, _)| r.mapped_to(most)));
+                .extend(lacking.iter().map(|(r, _)| r.mapped_to(largest)));
         }
     }
 
@@ -134,12 +134,12 @@ impl DeviceObjects {
 
     /// The claim that an earlier attempt has created for a pod without binding it.
     pub fn leftover_claim(&self, pod: &Pod) -> Option<&std::sync::Arc<ResourceClaim>> {
-        let m = &pod.metadata;
+        let metadata = &pod.metadata;
         if pod.extended_requests.is_empty() || self.claims.is_empty() {
             return None;
         }
-        let claim = self.claim(&m.namespace, &claim_name(m));
-        claim.filter(|c| c.metadata.controller().is_some_and(|o| o.uid == m.uid))
+        let claim = self.claim(&metadata.namespace, &claim_name(metadata));
+        claim.filter(|c| c.metadata.controller().is_some_and(|o| o.uid == metadata.uid))
     }
 }
 
@@ -157,30 +157,30 @@ pub fn extended_claim_for_node(
     node: &SchedulerNode,
     resources: &[(String, String)],
 ) -> Option<ExtendedClaim> {
-    let mut new = ExtendedClaim::default();
+    let mut planned = ExtendedClaim::default();
     for (resource, class) in resources
         .iter()
         .filter(|(r, _)| !has_device_plugin_for(node, r))
     {
         let requests = pod.extended_requests.iter();
         let requests: Vec<_> = requests.filter(|r| r.resource == *resource).collect();
-        new.add_resource(&requests, class);
+        planned.add_resource(&requests, class);
     }
-    if new.mappings.is_empty() {
+    if planned.mappings.is_empty() {
         return None;
     }
-    let (m, pod_meta) = (&mut new.claim.metadata, &pod.metadata);
-    (m.namespace, m.name, m.uid) = (
+    let (claim_meta, pod_meta) = (&mut planned.claim.metadata, &pod.metadata);
+    (claim_meta.namespace, claim_meta.name, claim_meta.uid) = (
         pod_meta.namespace.clone(),
         claim_name(pod_meta),
         pod_meta.uid.clone(),
     );
-    new.claim
+    planned.claim
         .spec
         .devices
         .requests
         .sort_by(|a, b| a.name.cmp(&b.name));
-    Some(new)
+    Some(planned)
 }
 
 #[cfg(test)]

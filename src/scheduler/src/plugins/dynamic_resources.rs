@@ -29,21 +29,21 @@ const SUBREQUESTS_MAX: i64 = 8;
 /// # Errors
 /// Upstream's message for a claim that the pod cannot use.
 pub fn claims_of(pod: &Pod, objects: &DeviceObjects) -> Result<Vec<Arc<ResourceClaim>>, String> {
-    let (m, mut claims) = (&pod.metadata, Vec::<Arc<ResourceClaim>>::new());
+    let (metadata, mut claims) = (&pod.metadata, Vec::<Arc<ResourceClaim>>::new());
     for entry in &pod.spec.resource_claims {
         if entry.is_pending() {
-            return Err(format!("pod {:?}: ResourceClaim not created yet", m.key()));
+            return Err(format!("pod {:?}: ResourceClaim not created yet", metadata.key()));
         }
         let Some(name) = &entry.resource_claim_name else {
             continue;
         };
-        let claim = objects.claim(&m.namespace, name);
+        let claim = objects.claim(&metadata.namespace, name);
         let claim = claim
-            .ok_or_else(|| format!("could not find ResourceClaim \"{}/{name}\"", m.namespace))?;
+            .ok_or_else(|| format!("could not find ResourceClaim \"{}/{name}\"", metadata.namespace))?;
         if claim.metadata.is_deleting() {
             return Err(format!("resourceclaim {name:?} is being deleted"));
         }
-        entry.check_owner(m, &claim.metadata)?;
+        entry.check_owner(metadata, &claim.metadata)?;
         if !claims.iter().any(|c| Arc::ptr_eq(c, claim)) {
             claims.push(claim.clone());
         }
@@ -150,14 +150,14 @@ impl PreFilterState {
         } = &mut *self.progress.lock();
         let result = nodes.entry(index).or_insert_with(|| {
             let granted = (*work_left).clamp(NODE_WORK_MIN, NODE_WORK_MAX);
-            let mut left = granted;
+            let mut node_work_left = granted;
             let mut claims = self.claims.clone();
             claims.extend(
                 extended::extended_claim_for_node(pod, node, &self.extended)
                     .map(|e| Arc::new(e.claim)),
             );
-            let allocations = allocations(&claims, node, objects, &mut left);
-            *work_left = work_left.saturating_sub(granted - left);
+            let allocations = allocations(&claims, node, objects, &mut node_work_left);
+            *work_left = work_left.saturating_sub(granted - node_work_left);
             let allocations = allocations.map_err(|e| {
                 if let AllocationError::Undecidable(why) = &e {
                     failure.get_or_insert_with(|| why.clone());
@@ -217,12 +217,12 @@ fn allocations(
     {
         return Err(AllocationError::NotAvailable);
     }
-    let open = claims.iter().zip(existing()).filter(|(_, a)| a.is_none());
-    let open: Vec<&ResourceClaim> = open.map(|(c, _)| &**c).collect();
-    let new = if open.is_empty() {
+    let unallocated = claims.iter().zip(existing()).filter(|(_, a)| a.is_none());
+    let unallocated: Vec<&ResourceClaim> = unallocated.map(|(c, _)| &**c).collect();
+    let new = if unallocated.is_empty() {
         Ok(Vec::new())
     } else {
-        allocate(objects, &node.metadata, &open, work_left)
+        allocate(objects, &node.metadata, &unallocated, work_left)
     };
     let mut new = new?.into_iter();
     Ok(existing()
@@ -246,8 +246,8 @@ pub fn new_allocations(pod: &Pod, node: &SchedulerNode, objects: &DeviceObjects)
     claims.extend(extended.as_ref().map(|e| Arc::new(e.claim.clone())));
     let mut work_left = NODE_WORK_MAX;
     let found = allocations(&claims, node, objects, &mut work_left).unwrap_or_default();
-    let all = claims.into_iter().zip(found);
-    let claims = all.filter(|(c, _)| c.status.allocation.is_none()).collect();
+    let allocated = claims.into_iter().zip(found);
+    let claims = allocated.filter(|(c, _)| c.status.allocation.is_none()).collect();
     NewAllocations { claims, extended }
 }
 

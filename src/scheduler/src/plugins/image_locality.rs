@@ -48,11 +48,11 @@ fn weighted_bytes(bytes: i64, nodes_with_image: i64, all_nodes: usize) -> i64 {
 
 fn scaled(bytes: i64, containers: usize) -> i64 {
     let containers = i64::try_from(containers).unwrap_or(i64::MAX);
-    let most = BYTES_MAX_PER_CONTAINER.saturating_mul(containers);
-    if most <= BYTES_MIN {
+    let bytes_max = BYTES_MAX_PER_CONTAINER.saturating_mul(containers);
+    if bytes_max <= BYTES_MIN {
         return 0;
     }
-    SCORE_MAX * (bytes.clamp(BYTES_MIN, most) - BYTES_MIN) / (most - BYTES_MIN)
+    SCORE_MAX * (bytes.clamp(BYTES_MIN, bytes_max) - BYTES_MIN) / (bytes_max - BYTES_MIN)
 }
 
 #[cfg(test)]

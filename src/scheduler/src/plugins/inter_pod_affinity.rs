@@ -153,15 +153,15 @@ impl PreFilterState {
 
 /// Returns the counters for a topology key, and creates them if they are missing.
 fn domains_of<'a>(
-    all: &'a mut Vec<DomainCounts>,
+    counters: &'a mut Vec<DomainCounts>,
     key: &str,
     cache: &SchedulerCache,
 ) -> &'a mut DomainCounts {
-    let at = all.iter().position(|d| d.key() == key).unwrap_or_else(|| {
-        all.push(DomainCounts::new(cache.domains(key)));
-        all.len() - 1
+    let index = counters.iter().position(|d| d.key() == key).unwrap_or_else(|| {
+        counters.push(DomainCounts::new(cache.domains(key)));
+        counters.len() - 1
     });
-    &mut all[at]
+    &mut counters[index]
 }
 
 /// The pods that a term of `owner` selects.
@@ -197,12 +197,12 @@ pub fn score(
 ) -> Vec<i64> {
     let mut weights: Vec<DomainCounts> = Vec::new();
     let affinity = &pod.spec.affinity;
-    let own = [
+    let preferred = [
         (1, &affinity.pod_affinity.preferred),
         (-1, &affinity.pod_anti_affinity.preferred),
     ];
-    let has_own = own.iter().any(|(_, terms)| !terms.is_empty());
-    for (sign, term) in own
+    let has_preferred = preferred.iter().any(|(_, terms)| !terms.is_empty());
+    for (sign, term) in preferred
         .iter()
         .flat_map(|(sign, all)| all.iter().map(move |t| (sign, t)))
     {
@@ -211,12 +211,12 @@ pub fn score(
             controller: None,
             includes_terminating: true,
         };
-        let to = domains_of(&mut weights, &term.pod_affinity_term.topology_key, cache);
+        let counts = domains_of(&mut weights, &term.pod_affinity_term.topology_key, cache);
         for (node, n) in cache.count_pods(&filter).iter() {
-            to.add(node, sign * term.weight * n);
+            counts.add(node, sign * term.weight * n);
         }
     }
-    if has_own || !profile.ignores_preferred_terms_of_existing_pods {
+    if has_preferred || !profile.ignores_preferred_terms_of_existing_pods {
         for (term, owners) in cache.terms_matching(pod) {
             let weight = match term.kind {
                 TermKind::RequiredAntiAffinity => 0,
@@ -224,8 +224,8 @@ pub fn score(
                 TermKind::Preferred(weight) => weight,
             };
             if weight != 0 {
-                let to = domains_of(&mut weights, &term.topology_key, cache);
-                owners.iter().for_each(|(node, n)| to.add(node, weight * n));
+                let counts = domains_of(&mut weights, &term.topology_key, cache);
+                owners.iter().for_each(|(node, n)| counts.add(node, weight * n));
             }
         }
     }
@@ -283,13 +283,13 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
             gained || (selects(anti_terms, pod, old) && !selects(anti_terms, pod, new))
         }
         ClusterEvent::PodRemoved(other) => {
-            let their_terms = &other.spec.affinity.pod_anti_affinity.required;
-            let mut ours = anti_terms.iter().map(std::slice::from_ref);
-            let mut theirs = their_terms.iter().map(std::slice::from_ref);
+            let other_terms = &other.spec.affinity.pod_anti_affinity.required;
+            let mut pod_terms = anti_terms.iter().map(std::slice::from_ref);
+            let mut removed_terms = other_terms.iter().map(std::slice::from_ref);
             // Once the last pod that its terms select is gone, the pod can be the first of its group.
             selects(terms, pod, other)
-                || ours.any(|t| selects(t, pod, other))
-                || theirs.any(|t| selects(t, other, pod))
+                || pod_terms.any(|t| selects(t, pod, other))
+                || removed_terms.any(|t| selects(t, other, pod))
         }
         ClusterEvent::NodeChanged { .. } => event.changes_node_labels(),
         // The pods on the node no longer count.

@@ -23,13 +23,13 @@ pub fn node_names(pod: &Pod) -> Option<Vec<&str>> {
     if required.node_selector_terms.is_empty() {
         return None;
     }
-    let mut all = Vec::new();
+    let mut names = Vec::new();
     for term in &required.node_selector_terms {
-        all.extend(names_of_term(term)?);
+        names.extend(names_of_term(term)?);
     }
-    all.sort_unstable();
-    all.dedup();
-    Some(all)
+    names.sort_unstable();
+    names.dedup();
+    Some(names)
 }
 
 fn names_of_term(term: &NodeSelectorTerm) -> Option<Vec<&str>> {
@@ -74,9 +74,9 @@ pub fn matches(pod: &Pod, node: &SchedulerNode) -> bool {
 
 /// The sum of the weights of the preferred terms that match the node.
 pub fn score(pod: &Pod, node: &SchedulerNode, profile: &Profile) -> i64 {
-    let own = &pod.spec.affinity.node_affinity.preferred;
-    let all = own.iter().chain(&profile.added_affinity.preferred);
-    all.filter(|p| p.preference.matches(&node.metadata))
+    let preferred = &pod.spec.affinity.node_affinity.preferred;
+    let terms = preferred.iter().chain(&profile.added_affinity.preferred);
+    terms.filter(|p| p.preference.matches(&node.metadata))
         .map(|p| p.weight)
         .sum()
 }

@@ -28,13 +28,13 @@ pub fn score(pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> i64 {
     clippy::cast_precision_loss,
     reason = "utilization fractions do not need full precision"
 )]
-fn balance(milli_cpu: i64, memory_bytes: i64, all: &Resources) -> i64 {
-    if all.milli_cpu == 0 || all.memory_bytes == 0 {
+fn balance(milli_cpu: i64, memory_bytes: i64, allocatable: &Resources) -> i64 {
+    if allocatable.milli_cpu == 0 || allocatable.memory_bytes == 0 {
         return SCORE_MAX;
     }
-    let share = |used: i64, all: i64| (used as f64 / all as f64).min(1.0);
-    let cpu = share(milli_cpu, all.milli_cpu);
-    let memory = share(memory_bytes, all.memory_bytes);
+    let share = |used: i64, allocatable: i64| (used as f64 / allocatable as f64).min(1.0);
+    let cpu = share(milli_cpu, allocatable.milli_cpu);
+    let memory = share(memory_bytes, allocatable.memory_bytes);
     // The standard deviation of two values is half of their difference.
     let deviation = (cpu - memory).abs() / 2.0;
     ((1.0 - deviation) * SCORE_MAX as f64) as i64

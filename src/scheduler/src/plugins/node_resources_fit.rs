@@ -14,21 +14,21 @@ use crate::resources::Resources;
 /// Rejects nodes without enough free resources. The rejection names all insufficient resources.
 #[inline]
 pub fn filter(pod: &Pod, node: &SchedulerNode, info: &NodeInfo) -> Result<(), Rejection> {
-    let (want, used, all) = (&pod.spec.request, &info.requested, &node.allocatable);
+    let (want, used, allocatable) = (&pod.spec.request, &info.requested, &node.allocatable);
     let has_room = i64::try_from(info.pods.len()).unwrap_or(i64::MAX) < node.pods_max;
     if has_room
-        && fits(want.milli_cpu, used.milli_cpu, all.milli_cpu)
-        && fits(want.memory_bytes, used.memory_bytes, all.memory_bytes)
+        && fits(want.milli_cpu, used.milli_cpu, allocatable.milli_cpu)
+        && fits(want.memory_bytes, used.memory_bytes, allocatable.memory_bytes)
         && fits(
             want.ephemeral_storage_bytes,
             used.ephemeral_storage_bytes,
-            all.ephemeral_storage_bytes,
+            allocatable.ephemeral_storage_bytes,
         )
         && want.extended.is_empty()
     {
         return Ok(());
     }
-    filter_with_reasons((want, used, all), has_room)
+    filter_with_reasons((want, used, allocatable), has_room)
 }
 
 /// Like [`filter`], but ignores the extended resources for which the pod gets a ResourceClaim on this node.
@@ -46,13 +46,13 @@ pub fn filter_ignoring_claimed<'a>(
     filter_with_reasons((&want, &info.requested, &node.allocatable), has_room)
 }
 
-fn fits(want: i64, used: i64, all: i64) -> bool {
-    want <= 0 || want <= all - used
+fn fits(want: i64, used: i64, allocatable: i64) -> bool {
+    want <= 0 || want <= allocatable - used
 }
 
 /// Compares all resources, including extended resources.
 fn filter_with_reasons(
-    (want, used, all): (&Resources, &Resources, &Resources),
+    (want, used, allocatable): (&Resources, &Resources, &Resources),
     has_room: bool,
 ) -> Result<(), Rejection> {
     let mut reasons: Vec<Cow<'static, str>> = Vec::new();
@@ -60,36 +60,36 @@ fn filter_with_reasons(
     if !has_room {
         reasons.push("Too many pods".into());
     }
-    for (reason, want, used, all) in [
+    for (reason, want, used, allocatable) in [
         (
             "Insufficient cpu",
             want.milli_cpu,
             used.milli_cpu,
-            all.milli_cpu,
+            allocatable.milli_cpu,
         ),
         (
             "Insufficient memory",
             want.memory_bytes,
             used.memory_bytes,
-            all.memory_bytes,
+            allocatable.memory_bytes,
         ),
         (
             "Insufficient ephemeral-storage",
             want.ephemeral_storage_bytes,
             used.ephemeral_storage_bytes,
-            all.ephemeral_storage_bytes,
+            allocatable.ephemeral_storage_bytes,
         ),
     ] {
-        if !fits(want, used, all) {
+        if !fits(want, used, allocatable) {
             reasons.push(reason.into());
-            is_resolvable &= want <= all;
+            is_resolvable &= want <= allocatable;
         }
     }
     for (name, want) in &want.extended {
         let amount_in = |r: &BTreeMap<String, i64>| r.get(name).copied().unwrap_or(0);
-        if !fits(*want, amount_in(&used.extended), amount_in(&all.extended)) {
+        if !fits(*want, amount_in(&used.extended), amount_in(&allocatable.extended)) {
             reasons.push(format!("Insufficient {name}").into());
-            is_resolvable &= *want <= amount_in(&all.extended);
+            is_resolvable &= *want <= amount_in(&allocatable.extended);
         }
     }
     if reasons.is_empty() {

@@ -47,8 +47,8 @@ impl PreFilterState {
         attached.extend(attachment_volumes);
         for (driver, limit) in limits {
             let has_driver = |v: &&VolumeId| v.0 == driver;
-            let more = new.iter().filter(|v| has_driver(v)).count();
-            if more > 0 && attached.iter().filter(has_driver).count() + more > limit {
+            let added = new.iter().filter(|v| has_driver(v)).count();
+            if added > 0 && attached.iter().filter(has_driver).count() + added > limit {
                 let text = "node(s) exceed max volume count";
                 return Err(Rejection::unschedulable(Plugin::NodeVolumeLimits, text));
             }

@@ -67,10 +67,10 @@ pub(super) fn validate_spec(errors: &mut Errors, at: &Path, spec: &Value) {
     };
     for (at, device) in unique_items(errors, at, (spec, "devices"), max, &["name"]) {
         validate_device(errors, &at, device);
-        let own = &NODE_SELECTIONS[..3];
+        let device_keys = &NODE_SELECTIONS[..3];
         if is_true(spec, &["perDeviceNodeSelection"]) {
-            validate_node_selection(errors, &at, device, own);
-        } else if own.iter().any(|key| get_field(device, key).is_some()) {
+            validate_node_selection(errors, &at, device, device_keys);
+        } else if device_keys.iter().any(|key| get_field(device, key).is_some()) {
             let why = "`nodeName`, `nodeSelector` and `allNodes` can only be set if `perDeviceNodeSelection` is set to true in the \
                        ResourceSlice spec";
             errors.push(Error::invalid(&at, Value::Null, why));
@@ -116,8 +116,8 @@ fn validate_node_selection(errors: &mut Errors, at: &Path, parent: &Value, keys:
             _ => {}
         }
     }
-    let which: Vec<String> = keys.iter().map(|k| format!("`{k}`")).collect();
-    let why = format!("exactly one of {} is required", which.join(", "));
+    let quoted_keys: Vec<String> = keys.iter().map(|k| format!("`{k}`")).collect();
+    let why = format!("exactly one of {} is required", quoted_keys.join(", "));
     match set.len() {
         0 => errors.push(Error::required(at, why)),
         1 => {}

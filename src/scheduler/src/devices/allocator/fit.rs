@@ -95,6 +95,7 @@ impl Search<'_> {
         self.picks.iter().filter(move |p| p.candidate == candidate)
     }
 
+    /// Whether the other uses of a device allow this pick. Admin access ignores the uses by other claims.
     fn is_free(&self, alternative: usize, candidate: usize) -> bool {
         let (a, c) = (&self.alternatives[alternative], &self.candidates[candidate]);
         let mut picks = self.picks_of(candidate);
@@ -118,11 +119,11 @@ impl Search<'_> {
     ) -> Option<BTreeMap<String, Amount>> {
         let (c, requested) = (&self.candidates[candidate], &spec.capacity.requests);
         let device = c.device.spec();
-        let is_there = |(name, amount): (&String, &Amount)| {
+        let has_capacity = |(name, amount): (&String, &Amount)| {
             let capacity = device.capacity.get(name);
             !amount.0.is_negative() && capacity.is_some_and(|c| amount.0 <= c.value.0)
         };
-        if !requested.iter().all(is_there) {
+        if !requested.iter().all(has_capacity) {
             return None;
         }
         let mut share = BTreeMap::new();
@@ -172,16 +173,16 @@ impl Search<'_> {
                             content.devices.len() / 8
                         },
                 )?;
-                let left = *self.counters_left.entry(key).or_insert_with(|| {
+                let remaining = *self.counters_left.entry(key).or_insert_with(|| {
                     let devices = content.devices.iter().map(PoolDevice::spec);
                     let used = devices.filter(|d| usage.is_some_and(|u| u.contains_key(&d.name)));
                     // The counter exists, because a pool whose devices refer to unknown counters is invalid.
-                    used.fold(content.counters[set][name], |left, d| {
-                        left - counted(d, set, name)
+                    used.fold(content.counters[set][name], |remaining, d| {
+                        remaining - counted(d, set, name)
                     })
                 });
                 let picked = picked.iter().map(|p| self.candidates[*p].device.spec());
-                if picked.fold(counter.value.0, |sum, d| sum + counted(d, set, name)) > left {
+                if picked.fold(counter.value.0, |sum, d| sum + counted(d, set, name)) > remaining {
                     return Ok(false);
                 }
             }
@@ -209,11 +210,11 @@ impl Search<'_> {
                     let other = &self.alternatives[p.alternative];
                     other.claim == a.claim && applies(&constraint.requests, &other.name)
                 };
-                let (own, mut others) = (
+                let (value, mut others) = (
                     attribute(candidate),
                     self.picks.iter().filter(is_constrained),
                 );
-                own.is_some() && others.all(|p| (attribute(p.candidate) == own) == is_equal)
+                value.is_some() && others.all(|p| (attribute(p.candidate) == value) == is_equal)
             })
     }
 }

@@ -50,13 +50,13 @@ impl Search<'_> {
             .map(|p| &self.alternatives[p.alternative])
             .collect();
         used.dedup_by_key(|a| a.request);
-        let mut all = Vec::new();
+        let mut configs = Vec::new();
         for (i, a) in used.iter().enumerate() {
             let has_class = |b: &&&Alternative<'_>| b.class.metadata.name == a.class.metadata.name;
             if used[..i].iter().any(|b| has_class(&b)) {
                 continue;
             }
-            all.extend(a.class.spec.config.iter().map(|c| {
+            configs.extend(a.class.spec.config.iter().map(|c| {
                 AllocationConfiguration {
                     source: "FromClass".into(),
                     requests: used
@@ -68,16 +68,16 @@ impl Search<'_> {
                 }
             }));
         }
-        let own = self.claims[claim].spec.devices.config.iter();
-        let own = own.filter(|c| {
+        let claim_configs = self.claims[claim].spec.devices.config.iter();
+        let claim_configs = claim_configs.filter(|c| {
             c.requests.is_empty() || used.iter().any(|a| applies(&c.requests, &a.name))
         });
-        all.extend(own.map(|c| AllocationConfiguration {
+        configs.extend(claim_configs.map(|c| AllocationConfiguration {
             source: "FromClaim".into(),
             requests: c.requests.clone(),
             opaque: c.opaque.clone(),
         }));
-        all
+        configs
     }
 
     /// Selects the nodes that have all of the devices; `None` for all nodes.
@@ -105,9 +105,9 @@ impl Search<'_> {
                 .node_selector
                 .iter()
                 .flat_map(|s| &s.node_selector_terms);
-            if let Some(own) = terms.find(|t| t.matches(node)) {
-                add(&mut term.match_expressions, &own.match_expressions);
-                add(&mut term.match_fields, &own.match_fields);
+            if let Some(matching) = terms.find(|t| t.matches(node)) {
+                add(&mut term.match_expressions, &matching.match_expressions);
+                add(&mut term.match_fields, &matching.match_fields);
             }
         }
         (term != NodeSelectorTerm::default()).then(|| NodeSelector {
