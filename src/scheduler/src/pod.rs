@@ -257,8 +257,8 @@ impl RawStatus {
         let amount = |text: &str| text.parse::<Quantity>().unwrap_or(Quantity::ZERO);
         let mut out = ResourceList::new();
         let requested_list = Some(requested_list).filter(|_| !self.is_infeasible());
-        let all = [Some(&actual.requests), Some(allocated), requested_list];
-        for (name, text) in all.into_iter().flatten().flatten() {
+        let lists = [Some(&actual.requests), Some(allocated), requested_list];
+        for (name, text) in lists.into_iter().flatten().flatten() {
             if out.get(name).is_none_or(|have| amount(text) > amount(have)) {
                 out.insert(name.clone(), text.clone());
             }
@@ -269,15 +269,15 @@ impl RawStatus {
 
 fn requests(
     containers: &[RawContainer],
-    (status, held): (&RawStatus, &[RawContainerStatus]),
+    (status, statuses): (&RawStatus, &[RawContainerStatus]),
     read: impl Fn(&ResourceList) -> Resources,
 ) -> Vec<ContainerRequest> {
     containers
         .iter()
         .map(|c| {
             let requested_list = &c.resources.requests;
-            let held = held.iter().find(|h| h.name == c.name);
-            let requests = held.map_or_else(
+            let statuses = statuses.iter().find(|h| h.name == c.name);
+            let requests = statuses.map_or_else(
                 || read(requested_list),
                 |h| {
                     read(&status.effective(
@@ -315,7 +315,7 @@ fn request(
     let overhead = Resources::read(&spec.overhead);
     let mut total = pod_request(&containers, &init, &overhead);
     // Pod-level requests replace the sum of the containers' requests for the resources that they name.
-    let whole = if spec.resources.requests.is_empty() {
+    let pod_level = if spec.resources.requests.is_empty() {
         ResourceList::new()
     } else {
         status.effective(
@@ -324,14 +324,14 @@ fn request(
             status.resources.as_ref(),
         )
     };
-    let amount = |name: &str| whole.get(name).and_then(|q| q.parse::<Quantity>().ok());
+    let amount = |name: &str| pod_level.get(name).and_then(|q| q.parse::<Quantity>().ok());
     if let Some(q) = amount("cpu") {
         total.milli_cpu = q.millis().saturating_add(overhead.milli_cpu);
     }
     if let Some(q) = amount("memory") {
         total.memory_bytes = q.units().saturating_add(overhead.memory_bytes);
     }
-    for name in whole.keys().filter(|name| name.starts_with("hugepages-")) {
+    for name in pod_level.keys().filter(|name| name.starts_with("hugepages-")) {
         let bytes = amount(name).map_or(0, Quantity::units);
         let overhead_bytes = overhead.extended.get(name).copied().unwrap_or(0);
         total
@@ -342,12 +342,12 @@ fn request(
 }
 
 impl From<RawPod> for Pod {
-    fn from(t: RawPod) -> Pod {
-        let (mut metadata, s) = (t.metadata, t.spec);
+    fn from(raw: RawPod) -> Pod {
+        let (mut metadata, raw_spec) = (raw.metadata, raw.spec);
         // Annotations and finalizers are not needed, and annotations can be large.
         metadata.annotations.clear();
         metadata.finalizers.clear();
-        let scored = request(&s, &t.status, |list| {
+        let scored = request(&raw_spec, &raw.status, |list| {
             let mut r = Resources::read(list);
             r.milli_cpu = if list.contains_key("cpu") {
                 r.milli_cpu
@@ -362,15 +362,15 @@ impl From<RawPod> for Pod {
             r
         })
         .capped();
-        let all = |t: &str, fallback: &str| {
-            if t.is_empty() {
+        let or_default = |raw: &str, fallback: &str| {
+            if raw.is_empty() {
                 fallback.to_owned()
             } else {
-                t.to_owned()
+                raw.to_owned()
             }
         };
-        let ports = s.containers.iter().chain(
-            s.init_containers
+        let ports = raw_spec.containers.iter().chain(
+            raw_spec.init_containers
                 .iter()
                 .filter(|c| c.restart_policy.as_deref() == Some("Always")),
         );
@@ -378,64 +378,64 @@ impl From<RawPod> for Pod {
             .flat_map(|c| &c.ports)
             .filter(|p| p.host_port != 0)
             .map(|p| HostPort {
-                ip: all(&p.host_ip, "0.0.0.0"),
-                protocol: all(&p.protocol, "TCP"),
+                ip: or_default(&p.host_ip, "0.0.0.0"),
+                protocol: or_default(&p.protocol, "TCP"),
                 port: p.host_port,
             })
             .collect();
-        let volumes = s.volumes.iter();
-        let containers = s.init_containers.iter().chain(&s.containers);
+        let volumes = raw_spec.volumes.iter();
+        let containers = raw_spec.init_containers.iter().chain(&raw_spec.containers);
         let images = containers.map(|c| c.image.as_str());
         let spec = PodSpec {
-            priority: s.priority.unwrap_or(0),
-            can_preempt: s.preemption_policy.as_deref() != Some("Never"),
-            scheduling_gates: s.scheduling_gates.iter().map(|g| g.name.clone()).collect(),
-            request: request(&s, &t.status, Resources::read).capped(),
+            priority: raw_spec.priority.unwrap_or(0),
+            can_preempt: raw_spec.preemption_policy.as_deref() != Some("Never"),
+            scheduling_gates: raw_spec.scheduling_gates.iter().map(|g| g.name.clone()).collect(),
+            request: request(&raw_spec, &raw.status, Resources::read).capped(),
             non_zero_milli_cpu: scored.milli_cpu,
             non_zero_memory_bytes: scored.memory_bytes,
             host_ports,
-            scheduler_name: s.scheduler_name,
-            node_selector: s.node_selector,
-            affinity: s.affinity,
-            tolerations: s.tolerations,
-            topology_spread_constraints: s.topology_spread_constraints,
+            scheduler_name: raw_spec.scheduler_name,
+            node_selector: raw_spec.node_selector,
+            affinity: raw_spec.affinity,
+            tolerations: raw_spec.tolerations,
+            topology_spread_constraints: raw_spec.topology_spread_constraints,
             pvcs: volumes
                 .clone()
                 .filter_map(|v| v.claim(&metadata.name))
                 .collect(),
             disks: volumes.clone().filter_map(RawVolume::disk).collect(),
             resource_claims: PodResourceClaim::with_statuses(
-                &s.resource_claims,
-                &t.status.resource_claim_statuses,
+                &raw_spec.resource_claims,
+                &raw.status.resource_claim_statuses,
             ),
         };
-        let bound = !s.node_name.is_empty();
+        let bound = !raw_spec.node_name.is_empty();
         let images = images.chain(volumes.filter_map(RawVolume::image));
         let images = images.filter(|_| !bound).map(image_hash).collect();
-        let containers = s.containers.len() + s.init_containers.len();
+        let containers = raw_spec.containers.len() + raw_spec.init_containers.len();
         let extended_requests = if bound || spec.request.extended.is_empty() {
             Vec::new()
         } else {
-            extended_requests(&s.init_containers, &s.containers)
+            extended_requests(&raw_spec.init_containers, &raw_spec.containers)
         };
         let is_preemption = |c: &Value| {
             c["type"] == "DisruptionTarget"
                 && c["status"] == "True"
                 && c["reason"] == PREEMPTION_REASON
         };
-        let is_preempted = metadata.is_deleting() && t.status.conditions.iter().any(is_preemption);
+        let is_preempted = metadata.is_deleting() && raw.status.conditions.iter().any(is_preemption);
         Pod {
             metadata,
             spec,
-            node_name: s.node_name,
-            is_terminated: matches!(t.status.phase.as_str(), "Succeeded" | "Failed"),
+            node_name: raw_spec.node_name,
+            is_terminated: matches!(raw.status.phase.as_str(), "Succeeded" | "Failed"),
             conditions: if bound {
                 Vec::new()
             } else {
-                t.status.conditions
+                raw.status.conditions
             },
-            nominated_node_name: t.status.nominated_node_name,
-            start_time: t.status.start_time,
+            nominated_node_name: raw.status.nominated_node_name,
+            start_time: raw.status.start_time,
             is_preempted,
             images,
             containers,
@@ -448,9 +448,9 @@ fn extended_requests(init: &[RawContainer], main: &[RawContainer]) -> Vec<Extend
     let init = init
         .iter()
         .map(|c| (c, c.restart_policy.as_deref() != Some("Always")));
-    let all = init.chain(main.iter().map(|c| (c, false)));
+    let containers = init.chain(main.iter().map(|c| (c, false)));
     ExtendedRequest::from_containers(
-        all.map(|(c, is_short_lived)| (&*c.name, &c.resources.requests, is_short_lived)),
+        containers.map(|(c, is_short_lived)| (&*c.name, &c.resources.requests, is_short_lived)),
     )
 }
 

@@ -58,14 +58,14 @@ struct RawBudgetStatus {
 }
 
 impl From<RawBudget> for PodDisruptionBudget {
-    fn from(t: RawBudget) -> PodDisruptionBudget {
-        let selector = t.spec.selector.and_then(|s| s.to_selector().ok());
-        let disrupted = t.status.disrupted_pods.unwrap_or_default();
+    fn from(raw: RawBudget) -> PodDisruptionBudget {
+        let selector = raw.spec.selector.and_then(|s| s.to_selector().ok());
+        let disrupted = raw.status.disrupted_pods.unwrap_or_default();
         PodDisruptionBudget {
-            metadata: t.metadata,
+            metadata: raw.metadata,
             // As in upstream, an empty selector protects no pods here.
             selector: selector.filter(|s| !s.is_everything()),
-            allowed: t.status.disruptions_allowed,
+            allowed: raw.status.disruptions_allowed,
             disrupted: disrupted.into_keys().collect(),
         }
     }
@@ -266,10 +266,10 @@ fn violating(pods: &[Arc<Pod>], budgets: &[Arc<PodDisruptionBudget>]) -> Vec<boo
     let mut allowed: Vec<i64> = budgets.iter().map(|b| b.allowed).collect();
     let mut is_violating = |p: &Arc<Pod>| {
         let mut violated = false;
-        for (b, left) in budgets.iter().zip(&mut allowed) {
+        for (b, remaining) in budgets.iter().zip(&mut allowed) {
             if b.protects(p) {
-                *left -= 1;
-                violated |= *left < 0;
+                *remaining -= 1;
+                violated |= *remaining < 0;
             }
         }
         violated

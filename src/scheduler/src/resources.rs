@@ -147,12 +147,12 @@ pub fn pod_request(
     }
     let (mut sidecars, mut starting) = (Resources::default(), Resources::default());
     for c in init {
-        let mut now = sidecars.clone();
-        now.add(&c.requests);
+        let mut with_sidecars = sidecars.clone();
+        with_sidecars.add(&c.requests);
         if c.restartable {
-            sidecars = now.clone();
+            sidecars = with_sidecars.clone();
         }
-        starting.raise_to(&now);
+        starting.raise_to(&with_sidecars);
     }
     running.add(&sidecars);
     running.raise_to(&starting);

@@ -78,6 +78,7 @@ struct SchedulerState {
     cache: SchedulerCache,
     queue: SchedulingQueue,
     search: NodeSearch,
+    /// Counts the scheduling attempts, so that each preemption starts its search at another node.
     cycle: usize,
 }
 
@@ -88,6 +89,7 @@ pub(crate) struct SchedulingLoop {
     resource_claims: Informer<ResourceClaim>,
     /// Locks for writes of ResourceClaims, by a hash of their names.
     claim_writes: [tokio::sync::Mutex<()>; CLAIM_WRITES_MAX],
+    /// Wakes the loop after the queue has changed.
     changed: Notify,
     client: Client,
     recorder: EventRecorder,
@@ -155,19 +157,19 @@ impl SchedulingLoop {
                     continue;
                 }
             };
-            let (me, ended) = (self.clone(), token.clone());
+            let (this, task_token) = (self.clone(), token.clone());
             tasks.spawn_transient("bind-pod", async move {
                 // Pods that wait for their volumes or devices must not block the binding of other pods.
                 let may_wait = !pod.spec.pvcs.is_empty() || pod.may_have_devices();
                 let _permit = Some(permit).filter(|_| !may_wait);
                 let complete = async {
                     match scheduled {
-                        Ok(node) => me.bind(&pod, &node, started).await,
-                        Err(failure) => me.handle_scheduling_failure(&pod, &failure, started).await,
+                        Ok(node) => this.bind(&pod, &node, started).await,
+                        Err(failure) => this.handle_scheduling_failure(&pod, &failure, started).await,
                     }
                 };
                 tokio::select! {
-                    () = ended.cancelled() => {}
+                    () = task_token.cancelled() => {}
                     () = complete => {}
                 }
             });
@@ -177,11 +179,11 @@ impl SchedulingLoop {
     /// Schedules the next pod. If no pod is active, the error is the time at which a pod next becomes active without an event.
     fn schedule_next(&self) -> Result<(Arc<Pod>, SchedulingResult), Option<Instant>> {
         // The pod is taken and assumed under one lock: its deletion comes either before or after both.
-        let mut s = self.state.lock();
-        let pod = s.queue.pop(Instant::now());
-        self.metrics.pending(s.queue.pending_pods());
-        let pod = pod.ok_or_else(|| s.queue.next_due())?;
-        let scheduled = self.schedule_and_assume(&mut s, &pod);
+        let mut state = self.state.lock();
+        let pod = state.queue.pop(Instant::now());
+        self.metrics.pending(state.queue.pending_pods());
+        let pod = pod.ok_or_else(|| state.queue.next_due())?;
+        let scheduled = self.schedule_and_assume(&mut state, &pod);
         Ok((pod, scheduled))
     }
 
@@ -234,11 +236,11 @@ impl SchedulingLoop {
     }
 
     async fn bind(&self, pod: &Pod, node: &str, started: Stopwatch) {
-        let m = &pod.metadata;
+        let meta = &pod.metadata;
         if let Err(e) = self.bind_volumes(pod, node).await {
             let error = chain(&e);
             tracing::info!(
-                pod = m.key(),
+                pod = meta.key(),
                 node,
                 error,
                 "failed to bind the pod's volumes"
@@ -248,7 +250,7 @@ impl SchedulingLoop {
         if let Err(e) = self.bind_devices(pod, node).await {
             let error = chain(&e);
             tracing::info!(
-                pod = m.key(),
+                pod = meta.key(),
                 node,
                 error,
                 "failed to allocate the pod's devices"
@@ -257,10 +259,10 @@ impl SchedulingLoop {
         }
         let binding = json!({
             "apiVersion": "v1", "kind": "Binding",
-            "metadata": {"name": m.name, "namespace": m.namespace, "uid": m.uid},
+            "metadata": {"name": meta.name, "namespace": meta.namespace, "uid": meta.uid},
             "target": {"apiVersion": "v1", "kind": "Node", "name": node},
         });
-        let at = (m.namespace.as_str(), m.name.as_str());
+        let at = (meta.namespace.as_str(), meta.name.as_str());
         match self
             .client
             .create_subresource(known::pods(), at, "binding", &binding)
@@ -268,16 +270,16 @@ impl SchedulingLoop {
         {
             Ok(_) => {
                 self.metrics.attempt("scheduled", started.elapsed());
-                let text = format!("Successfully assigned {} to {node}", m.key());
-                let about = ObjectRef::new(known::pods(), m);
+                let text = format!("Successfully assigned {} to {node}", meta.key());
+                let regarding = ObjectRef::new(known::pods(), meta);
                 self.recorder
-                    .action(about, true, "Scheduled", "Binding", text);
-                tracing::debug!(pod = m.key(), node, "bound");
+                    .action(regarding, true, "Scheduled", "Binding", text);
+                tracing::debug!(pod = meta.key(), node, "bound");
             }
             Err(e) => {
                 if !e.is_not_found() {
                     // If the pod was bound nevertheless, the informer shows it and the pod leaves the queue.
-                    tracing::warn!(pod = m.key(), node, error = chain(&e), "binding failed");
+                    tracing::warn!(pod = meta.key(), node, error = chain(&e), "binding failed");
                 }
                 self.release(pod, started);
             }
@@ -289,20 +291,20 @@ impl SchedulingLoop {
         self.metrics.attempt("error", started.elapsed());
         self.release_devices(pod);
         let (uid, now) = (&pod.metadata.uid, Instant::now());
-        let mut s = self.state.lock();
+        let mut state = self.state.lock();
         // The informer may have shown in the meantime that the pod is deleted, or bound although the response was lost.
-        if s.queue.contains(uid)
-            && let Some(released) = s.cache.unassign(uid)
+        if state.queue.contains(uid)
+            && let Some(released) = state.cache.unassign(uid)
         {
-            s.queue
+            state.queue
                 .retry_on_event(ClusterEvent::PodRemoved(released), now);
         }
         for claim in &pod.spec.pvcs {
             let namespace = &pod.metadata.namespace;
-            s.cache.storage.release(namespace, &claim.name);
+            state.cache.storage.release(namespace, &claim.name);
         }
-        s.queue.requeue(uid, BTreeSet::new(), now);
-        drop(s);
+        state.queue.requeue(uid, BTreeSet::new(), now);
+        drop(state);
         self.changed.notify_one();
     }
 

@@ -52,7 +52,7 @@ struct QueuedPod {
 /// The pods without a node. The current time is passed in by the caller.
 #[derive(Debug, Default)]
 pub struct SchedulingQueue {
-    /// The pods by serial number. Each uid has one serial number.
+    /// The pods by serial number. Each uid has one serial number, which `serials` records and the sets below hold.
     pods: HashMap<u64, QueuedPod>,
     serials: HashMap<String, u64>,
     serial: u64,
@@ -62,6 +62,7 @@ pub struct SchedulingQueue {
     unschedulable: BTreeSet<(Instant, u64)>,
     /// Unschedulable pods by the plugins that have rejected them.
     rejected: BTreeMap<Plugin, BTreeSet<u64>>,
+    /// The pods that are being scheduled or bound: the event number of `InFlight`, and the serial number.
     in_flight: BTreeSet<(u64, u64)>,
     /// The latest events, as far as a pod in flight may need them.
     events: VecDeque<ClusterEvent>,
@@ -140,10 +141,10 @@ impl SchedulingQueue {
             let ended = set.iter().take_while(|(since, _)| *since + delay <= now);
             ended.map(|(_, serial)| *serial).collect()
         };
-        let mut all = ended(&self.backoff, Duration::ZERO);
-        all.extend(ended(&self.error_backoff, Duration::ZERO));
-        all.extend(ended(&self.unschedulable, UNSCHEDULABLE_TIMEOUT));
-        all
+        let mut serials = ended(&self.backoff, Duration::ZERO);
+        serials.extend(ended(&self.error_backoff, Duration::ZERO));
+        serials.extend(ended(&self.unschedulable, UNSCHEDULABLE_TIMEOUT));
+        serials
     }
 
     /// Requeues a pod that was not bound. `plugins` are the plugins that rejected it; empty if it failed because of an error.

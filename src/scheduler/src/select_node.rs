@@ -143,10 +143,10 @@ pub fn schedule_pod(
     let nodes = named.as_deref().unwrap_or(&order);
     let limit = feasible_nodes_to_find(nodes.len(), profile.percentage_of_nodes_to_score);
     let mut feasible: Vec<&NodeInfo> = Vec::with_capacity(limit);
-    let (later, sooner) = nodes.split_at(search.next % nodes.len().max(1));
+    let (before_start, from_start) = nodes.split_at(search.next % nodes.len().max(1));
     // The reasons for rejecting these nodes are only computed if no node fits.
     let mut skipped = Vec::new();
-    for index in sooner.iter().chain(later) {
+    for index in from_start.iter().chain(before_start) {
         if !state.fits_topology(*index) {
             skipped.push(*index);
             continue;

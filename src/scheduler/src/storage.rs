@@ -126,14 +126,14 @@ impl StorageObjects {
 }
 
 fn set<K: std::hash::Hash + Eq, V>(
-    all: &mut HashMap<K, Arc<V>>,
+    objects: &mut HashMap<K, Arc<V>>,
     key: K,
     value: &Arc<V>,
     is_deleted: bool,
 ) {
     if is_deleted {
-        all.remove(&key);
+        objects.remove(&key);
     } else {
-        all.insert(key, value.clone());
+        objects.insert(key, value.clone());
     }
 }

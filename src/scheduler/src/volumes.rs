@@ -110,6 +110,7 @@ impl RawVolume {
         self.image.as_ref().map(|i| i.reference.as_str())
     }
 
+    /// The network disk of the volume. Pods can share all types but EBS if they only read.
     pub(crate) fn disk(&self) -> Option<Disk> {
         let disk = |id, monitors, can_share, is_read_only| Disk {
             id,

@@ -12,8 +12,8 @@ const META: &str = "io.k8s.apimachinery.pkg.apis.meta.v1";
 pub(crate) fn collect(facts: &Facts) -> BTreeMap<String, Value> {
     let mut generator = schemars::SchemaGenerator::default();
     crate::roots::register(&mut generator);
-    let mut all: BTreeMap<String, Value> = generator.take_definitions(false).into_iter().collect();
-    all.insert(
+    let mut definitions: BTreeMap<String, Value> = generator.take_definitions(false).into_iter().collect();
+    definitions.insert(
         format!("{META}.WatchEvent"),
         json!({
             "description": "Event represents a single event to a watched resource.",
@@ -29,21 +29,21 @@ pub(crate) fn collect(facts: &Facts) -> BTreeMap<String, Value> {
         }),
     );
     for kind in facts.kinds.iter().filter(|k| k.listed) {
-        let item = name_of(&all, &kind.group, &kind.version, &kind.kind);
-        all.insert(
+        let item = name_of(&definitions, &kind.group, &kind.version, &kind.kind);
+        definitions.insert(
             format!("{item}List"),
-            list_of(&all[&item], &item, &kind.kind),
+            list_of(&definitions[&item], &item, &kind.kind),
         );
     }
-    for (name, definition) in &mut all {
+    for (name, definition) in &mut definitions {
         correct(name, definition, facts);
     }
-    all
+    definitions
 }
 
 /// The name of the definition of a kind.
 pub(crate) fn name_of(
-    all: &BTreeMap<String, Value>,
+    definitions: &BTreeMap<String, Value>,
     group: &str,
     version: &str,
     kind: &str,
@@ -60,21 +60,21 @@ pub(crate) fn name_of(
     };
     let name = format!("{prefix}.{short}.{version}.{kind}");
     assert!(
-        all.contains_key(&name),
+        definitions.contains_key(&name),
         "the catalogue has {group}/{version} {kind}, but there is no definition {name}"
     );
     name
 }
 
 fn list_of(item: &Value, name: &str, kind: &str) -> Value {
-    let of = |p: &str| item["properties"][p]["description"].clone();
+    let description_of = |p: &str| item["properties"][p]["description"].clone();
     json!({
         "description": format!("{kind}List is a list of {kind} objects."),
         "type": "object",
         "required": ["items"],
         "properties": {
-            "apiVersion": {"type": "string", "description": of("apiVersion")},
-            "kind": {"type": "string", "description": of("kind")},
+            "apiVersion": {"type": "string", "description": description_of("apiVersion")},
+            "kind": {"type": "string", "description": description_of("kind")},
             "items": {"type": "array", "items": {"$ref": name}, "description": format!("The {kind} objects.")},
             "metadata": {"$ref": format!("{META}.ListMeta"), "description": "Standard list metadata."},
         },
@@ -86,7 +86,7 @@ fn correct(name: &str, definition: &mut Value, facts: &Facts) {
     let Some(properties) = definition.get("properties").and_then(Value::as_object) else {
         return;
     };
-    let before: Vec<String> = definition
+    let generated: Vec<String> = definition
         .get("required")
         .and_then(Value::as_array)
         .map(|a| {
@@ -100,7 +100,7 @@ fn correct(name: &str, definition: &mut Value, facts: &Facts) {
         .filter(|p| match facts.go(name, p).required.as_str() {
             "yes" => true,
             "no" => false,
-            _ => before.contains(p) && *p != "metadata",
+            _ => generated.contains(p) && *p != "metadata",
         })
         .cloned()
         .collect();

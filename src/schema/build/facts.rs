@@ -16,6 +16,7 @@ pub(crate) struct ListFact {
 /// A row of `go-fields.tsv`: a property whose Go encoding differs from the one that `table.rs` predicts from its schema.
 #[derive(Clone, Default)]
 pub(crate) struct GoFact {
+    /// How Go encodes the field: `pointer`, `value`, `always`, or empty for the predicted way.
     pub(crate) go: String,
     pub(crate) required: String,
     pub(crate) default: String,
@@ -27,6 +28,7 @@ pub(crate) struct BuiltinKind {
     pub(crate) group: String,
     pub(crate) version: String,
     pub(crate) kind: String,
+    /// Whether the resource has the verb `list`.
     pub(crate) listed: bool,
 }
 
@@ -120,6 +122,7 @@ impl Facts {
     }
 }
 
+/// The name of the `v1` definition for an alpha or beta definition.
 fn stable(definition: &str) -> Option<String> {
     let mut parts: Vec<&str> = definition.split('.').collect();
     let at = parts.len().checked_sub(2)?;

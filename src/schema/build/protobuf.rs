@@ -59,7 +59,7 @@ pub(crate) fn table(definitions: &BTreeMap<String, Value>) -> String {
                 .filter_map(|r| resolve_message(&message, &r.ty, &messages)),
         );
     }
-    let places: HashMap<String, usize> = lines
+    let line_numbers: HashMap<String, usize> = lines
         .keys()
         .enumerate()
         .map(|(i, m)| (m.clone(), i))
@@ -83,7 +83,7 @@ pub(crate) fn table(definitions: &BTreeMap<String, Value>) -> String {
                 _ => "",
             };
             let ty = match &reference {
-                Some(m) => special(m).map_or_else(|| format!("M{}", places[m]), String::from),
+                Some(m) => special(m).map_or_else(|| format!("M{}", line_numbers[m]), String::from),
                 None => scalar(&row.ty).to_string(),
             };
             let name = property.unwrap_or(&row.field);

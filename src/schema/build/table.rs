@@ -80,29 +80,29 @@ impl Writer<'_> {
         let mut sorted: Vec<(&String, &Value)> = properties.iter().collect();
         sorted.sort_by_key(|(p, _)| p.as_str());
         for (p, schema) in sorted {
-            let place = required.iter().position(|r| r == p);
-            self.property(name, p, schema, place, out);
+            let required_index = required.iter().position(|r| r == p);
+            self.property(name, p, schema, required_index, out);
         }
     }
 
     fn property(
         &mut self,
         name: &str,
-        p: &str,
+        property_name: &str,
         schema: &Value,
-        place: Option<usize>,
+        required_index: Option<usize>,
         out: &mut String,
     ) {
-        let (go, list) = (self.facts.go(name, p), self.facts.list(name, p));
+        let (go, list) = (self.facts.go(name, property_name), self.facts.list(name, property_name));
         let shape = self.shape(schema);
         let default = match go.default.as_str() {
-            "" => predicted_default(shape, p, place.is_some()).to_owned(),
+            "" => predicted_default(shape, property_name, required_index.is_some()).to_owned(),
             "none" => String::new(),
             given => given.to_owned(),
         };
-        let (omit, empty) = omission(shape, place.is_some(), &default, &go, name, p);
+        let (omit, empty) = omission(shape, required_index.is_some(), &default, &go, name, property_name);
         let mut flags = String::from(omit);
-        if let Some(n) = place {
+        if let Some(n) = required_index {
             write!(flags, "r{n}").expect("writing to a string succeeds");
         }
         let ty = self.ty(schema, &list);
@@ -115,7 +115,7 @@ impl Writer<'_> {
         );
         writeln!(
             out,
-            "{p}\t{ty}\t{flags}\t{default}\t{empty}\t{values}\t{map}\t{patch}\t{key}\t{description}"
+            "{property_name}\t{ty}\t{flags}\t{default}\t{empty}\t{values}\t{map}\t{patch}\t{key}\t{description}"
         )
         .expect("writing to a string succeeds");
     }

@@ -96,8 +96,8 @@ fn number(text: &str) -> usize {
         .expect("the table is made by the build script, with numbers where they belong")
 }
 
-fn description(place: &'static str) -> Text {
-    match place.split_once(':') {
+fn description(range: &'static str) -> Text {
+    match range.split_once(':') {
         Some((at, len)) => Cow::Borrowed(&DESCRIPTIONS[number(at)..number(at) + number(len)]),
         None => Cow::Borrowed(""),
     }
@@ -114,14 +114,14 @@ fn json(text: &str) -> Option<Value> {
 
 fn parse(name: &'static str, text: &'static str) -> Schema {
     let mut lines = text.lines();
-    let mut f = lines
+    let mut columns = lines
         .next()
         .expect("a definition has a first line")
         .split('\t');
-    let mut schema = ty(next(&mut f));
-    schema.map_type = map_type(next(&mut f));
-    schema.union = Cow::Borrowed(next(&mut f));
-    schema.description = description(next(&mut f));
+    let mut schema = ty(next(&mut columns));
+    schema.map_type = map_type(next(&mut columns));
+    schema.union = Cow::Borrowed(next(&mut columns));
+    schema.description = description(next(&mut columns));
     schema.name = Cow::Borrowed(name);
     if schema.ty == Type::PropsOr {
         let props = name.split("JSONSchemaPropsOr").next().unwrap_or(name);
@@ -133,34 +133,34 @@ fn parse(name: &'static str, text: &'static str) -> Schema {
 }
 
 fn property(line: &'static str) -> Property {
-    let mut f = line.split('\t');
-    let name = Cow::Borrowed(next(&mut f));
-    let schema = schema_ref(next(&mut f));
-    let flags = next(&mut f);
+    let mut columns = line.split('\t');
+    let name = Cow::Borrowed(next(&mut columns));
+    let schema = schema_ref(next(&mut columns));
+    let flags = next(&mut columns);
     let omit = match flags.as_bytes().first() {
         Some(b'a') => Omit::Never,
         Some(b'v') => Omit::Zero,
         _ => Omit::Null,
     };
     let required = flags.split_once('r').and_then(|(_, n)| n.parse().ok());
-    let (default, empty) = (json(next(&mut f)), json(next(&mut f)));
-    let values = next(&mut f);
+    let (default, empty) = (json(next(&mut columns)), json(next(&mut columns)));
+    let values = next(&mut columns);
     // The empty string can be one of several enum values, as in `HostPathType`.
     let values = if values.is_empty() {
         Vec::new()
     } else {
         values.split('|').map(Cow::Borrowed).collect()
     };
-    let map_type = map_type(next(&mut f));
-    let strategy = next(&mut f);
-    let has = |s: &str| strategy.split(',').any(|x| x == s);
+    let map_type = map_type(next(&mut columns));
+    let strategy = next(&mut columns);
+    let has_strategy = |s: &str| strategy.split(',').any(|x| x == s);
     let patch_strategy = PatchStrategy {
-        merge: has("merge"),
-        retain_keys: has("retainKeys"),
-        replace: has("replace"),
+        merge: has_strategy("merge"),
+        retain_keys: has_strategy("retainKeys"),
+        replace: has_strategy("replace"),
     };
-    let patch_merge_key = Cow::Borrowed(next(&mut f));
-    let description = description(next(&mut f));
+    let patch_merge_key = Cow::Borrowed(next(&mut columns));
+    let description = description(next(&mut columns));
     Property {
         name,
         schema,

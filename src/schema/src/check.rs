@@ -114,7 +114,7 @@ pub(crate) fn check_request_body(
     value: &mut Value,
     strictness: Strictness,
 ) -> Result<Checked, DecodeError> {
-    let mut walk = Checker {
+    let mut checker = Checker {
         report: strictness != Strictness::Ignore,
         unknown: Vec::new(),
         budget: Budget::default(),
@@ -122,9 +122,9 @@ pub(crate) fn check_request_body(
     if value.is_null() {
         *value = zero(schema);
     }
-    walk.value(schema, value, None)?;
+    checker.value(schema, value, None)?;
     Ok(Checked {
-        unknown: walk.unknown,
+        unknown: checker.unknown,
     })
 }
 
@@ -214,15 +214,15 @@ fn path(frame: Option<&PathFrame<'_>>) -> String {
 fn go_field(frame: Option<&PathFrame<'_>>) -> String {
     let mut fields = Vec::new();
     let mut owner = "";
-    let mut at = frame;
-    while let Some(f) = at {
-        if let Step::Field(name, of) = f.step {
+    let mut next = frame;
+    while let Some(f) = next {
+        if let Step::Field(name, struct_name) = f.step {
             if fields.is_empty() {
-                owner = of;
+                owner = struct_name;
             }
             fields.push(name);
         }
-        at = f.parent;
+        next = f.parent;
     }
     if fields.is_empty() {
         return String::new();

@@ -73,6 +73,7 @@ pub(crate) fn parse_with_budget(body: &[u8], budget: &mut Budget) -> Result<Pars
 /// The path to a value as a linked list on the stack, which is only formatted for duplicate fields.
 struct PathFrame<'a> {
     parent: Option<&'a PathFrame<'a>>,
+    /// The name of a field or, as `Err`, the index of a list item.
     name: Result<&'a str, usize>,
 }
 
@@ -201,14 +202,14 @@ impl Parser<'_> {
 
     fn duplicate(&mut self, path: Option<&PathFrame<'_>>, key: &str) {
         if self.duplicates.len() < DUPLICATES_MAX {
-            let mut spelled = String::new();
+            let mut path_text = String::new();
             let step = PathFrame {
                 parent: path,
                 name: Ok(key),
             };
-            step.format_path(&mut spelled);
-            if !self.duplicates.contains(&spelled) {
-                self.duplicates.push(spelled);
+            step.format_path(&mut path_text);
+            if !self.duplicates.contains(&path_text) {
+                self.duplicates.push(path_text);
             }
         }
     }
@@ -289,14 +290,14 @@ impl Parser<'_> {
         } else {
             self.required_digits("in numeric literal")?;
         }
-        let mut whole = true;
+        let mut is_integer = true;
         if self.peek() == Some(b'.') {
-            whole = false;
+            is_integer = false;
             self.at += 1;
             self.required_digits("after decimal point in numeric literal")?;
         }
         if let Some(b'e' | b'E') = self.peek() {
-            whole = false;
+            is_integer = false;
             self.at += 1;
             if let Some(b'+' | b'-') = self.peek() {
                 self.at += 1;
@@ -305,7 +306,7 @@ impl Parser<'_> {
         }
         let text = std::str::from_utf8(&self.body[from..self.at])
             .expect("digits, signs and dots are ASCII");
-        if whole {
+        if is_integer {
             if let Ok(n) = text.parse::<i64>() {
                 return Ok(Value::Number(n.into()));
             }
@@ -407,14 +408,14 @@ impl Parser<'_> {
     fn unicode(&mut self) -> Result<char, SyntaxError> {
         let first = self.hex()?;
         if (0xD800..0xDC00).contains(&first) && self.body[self.at..].starts_with(b"\\u") {
-            let back = self.at;
+            let after_first = self.at;
             self.at += 2;
             let second = self.hex()?;
             if (0xDC00..0xE000).contains(&second) {
                 let code = 0x10000 + ((first - 0xD800) << 10) + (second - 0xDC00);
                 return Ok(char::from_u32(code).unwrap_or(char::REPLACEMENT_CHARACTER));
             }
-            self.at = back;
+            self.at = after_first;
         }
         Ok(char::from_u32(first).unwrap_or(char::REPLACEMENT_CHARACTER))
     }
@@ -459,6 +460,7 @@ fn text(raw: &[u8]) -> String {
     }
 }
 
+/// The context of Go's error for a wrong byte at each position of `true`; likewise `FALSE` and `NULL`.
 const TRUE: &[&str] = &[
     "looking for beginning of value",
     "in literal true (expecting 'r')",

@@ -149,11 +149,11 @@ fn default_constraints(
         when_unsatisfiable: SCHEDULE_ANYWAY.to_owned(),
         ..TopologySpreadConstraint::default()
     };
-    let all = match &profile.default_constraints {
+    let defaults = match &profile.default_constraints {
         Some(given) => given.clone(),
         None => DEFAULT_CONSTRAINTS.map(system_default).into(),
     };
-    let wanted = all.iter().filter(|c| c.when_unsatisfiable == when);
+    let wanted = defaults.iter().filter(|c| c.when_unsatisfiable == when);
     wanted
         .map(|c| Constraint::new(c, filter.clone(), cache))
         .collect()
@@ -221,13 +221,13 @@ pub struct PreFilterState(Vec<CountedConstraint>);
 impl PreFilterState {
     /// Counts the existing pods for the constraints of a pod.
     pub fn new(pod: &Pod, cache: &SchedulerCache, profile: &Profile) -> PreFilterState {
-        let all = constraints(pod, DO_NOT_SCHEDULE, cache, profile);
-        if all.is_empty() {
+        let required = constraints(pod, DO_NOT_SCHEDULE, cache, profile);
+        if required.is_empty() {
             return PreFilterState::default();
         }
         // A node counts only if it has all topology keys.
         let nodes = cache.order();
-        let keys: Vec<Arc<TopologyDomains>> = all.iter().map(|c| c.domains.clone()).collect();
+        let keys: Vec<Arc<TopologyDomains>> = required.iter().map(|c| c.domains.clone()).collect();
         let are_on_same_nodes = are_on_same_nodes(&keys, nodes.len());
         let count = |constraint: Constraint| {
             let includes_all = constraint.includes_all(pod) && are_on_same_nodes;
@@ -259,7 +259,7 @@ impl PreFilterState {
             counted.update_lowest();
             counted
         };
-        PreFilterState(all.into_iter().map(count).collect())
+        PreFilterState(required.into_iter().map(count).collect())
     }
 
     /// Whether the pod has no such constraints.
@@ -286,8 +286,8 @@ impl PreFilterState {
                     "node(s) didn't match pod topology spread constraints (missing required label)";
                 return Err(Rejection::unresolvable(Plugin::PodTopologySpread, text));
             };
-            let here = c.pods[domain].unwrap_or(0);
-            if here + i64::from(c.counts_itself) - c.lowest > c.constraint.max_skew {
+            let pods_in_domain = c.pods[domain].unwrap_or(0);
+            if pods_in_domain + i64::from(c.counts_itself) - c.lowest > c.constraint.max_skew {
                 let text = "node(s) didn't match pod topology spread constraints";
                 return Err(Rejection::unschedulable(Plugin::PodTopologySpread, text));
             }
@@ -313,14 +313,14 @@ pub fn score(
     cache: &SchedulerCache,
     profile: &Profile,
 ) -> Vec<i64> {
-    let all = constraints(pod, SCHEDULE_ANYWAY, cache, profile);
-    if all.is_empty() {
+    let preferred = constraints(pod, SCHEDULE_ANYWAY, cache, profile);
+    if preferred.is_empty() {
         return vec![0; nodes.len()];
     }
     // With upstream's default constraints, nodes without a zone are still spread by host.
     let needs_all_keys =
         !pod.spec.topology_spread_constraints.is_empty() || profile.default_constraints.is_some();
-    let keys: Vec<Arc<TopologyDomains>> = all.iter().map(|c| c.domains.clone()).collect();
+    let keys: Vec<Arc<TopologyDomains>> = preferred.iter().map(|c| c.domains.clone()).collect();
     let is_scored =
         |node: usize| !needs_all_keys || keys.iter().all(|d| d.domain_of(node).is_some());
     let are_on_same_nodes = !needs_all_keys || are_on_same_nodes(&keys, cache.order().len());
@@ -329,15 +329,15 @@ pub fn score(
         .map(|i| i.index)
         .filter(|n| is_scored(*n))
         .collect();
-    let all: Vec<ScoredConstraint> = all
+    let preferred: Vec<ScoredConstraint> = preferred
         .into_iter()
         .map(|c| count_for_scores(pod, c, (&scored, &is_scored), are_on_same_nodes, cache))
         .collect();
     let raw = |info: &&NodeInfo| {
-        let sum = all.iter().filter_map(|c| {
+        let sum = preferred.iter().filter_map(|c| {
             let domain = c.constraint.domains.domain_of(info.index)?;
-            let at = if c.is_by_node { info.index } else { domain };
-            let pods = c.pods.get(at).copied().unwrap_or(0);
+            let index = if c.is_by_node { info.index } else { domain };
+            let pods = c.pods.get(index).copied().unwrap_or(0);
             #[allow(
                 clippy::cast_precision_loss,
                 reason = "counts of pods and nodes are small"
@@ -419,11 +419,11 @@ pub fn may_become_schedulable(pod: &Pod, event: &ClusterEvent) -> bool {
         // The constraints of the profile count pods that are not known here.
         return true;
     }
-    let own = &pod.metadata;
+    let metadata = &pod.metadata;
     let counts = |p: &Pod| {
         let mut constraints = constraints.iter();
-        p.metadata.namespace == own.namespace
-            && constraints.any(|c| c.merged_selector(&own.labels).matches(&p.metadata.labels))
+        p.metadata.namespace == metadata.namespace
+            && constraints.any(|c| c.merged_selector(&metadata.labels).matches(&p.metadata.labels))
     };
     // The values of the topology keys; `None` if the node lacks one.
     let domains = |n: &SchedulerNode| -> Option<Vec<String>> {

@@ -25,11 +25,11 @@ pub fn filter(pod: &Pod, node: &SchedulerNode) -> Result<(), Rejection> {
 
 /// The number of `PreferNoSchedule` taints that the pod does not tolerate. Fewer are better.
 pub fn score(pod: &Pod, node: &SchedulerNode) -> i64 {
-    let disliked = node
+    let untolerated = node
         .taints
         .iter()
         .filter(|t| t.effect == PREFER_NO_SCHEDULE && !tolerated(&pod.spec.tolerations, t));
-    i64::try_from(disliked.count()).unwrap_or(i64::MAX)
+    i64::try_from(untolerated.count()).unwrap_or(i64::MAX)
 }
 
 /// Whether an event may make a pod schedulable that this plugin has rejected.

@@ -129,24 +129,24 @@ impl PreFilterState {
     ) -> Result<Vec<VolumeForClaim>, &'static str> {
         let mut chosen: Vec<VolumeForClaim> = Vec::new();
         let mut to_provision = Vec::new();
-        for d in &self.delayed {
-            match d.claim.selected_node() {
+        for delayed in &self.delayed {
+            match delayed.claim.selected_node() {
                 Some(selected) if selected != node.metadata.name => return Err(BIND_CONFLICT),
-                Some(_) => to_provision.push(d),
+                Some(_) => to_provision.push(delayed),
                 None => {
-                    let mut free = d.candidates.iter().filter(|v| {
+                    let mut free = delayed.candidates.iter().filter(|v| {
                         let is_chosen = chosen.iter().any(|(c, _)| Arc::ptr_eq(c, v));
                         !is_chosen && v.is_usable_on(&node.metadata)
                     });
                     match free.next() {
-                        Some(volume) => chosen.push((volume.clone(), d.claim.clone())),
-                        None => to_provision.push(d),
+                        Some(volume) => chosen.push((volume.clone(), delayed.claim.clone())),
+                        None => to_provision.push(delayed),
                     }
                 }
             }
         }
         let mut conflicts = to_provision.iter();
-        match conflicts.find_map(|d| d.provision_conflict(node, storage)) {
+        match conflicts.find_map(|delayed| delayed.provision_conflict(node, storage)) {
             Some(conflict) => Err(conflict),
             None => Ok(chosen),
         }
@@ -169,8 +169,8 @@ fn find_claim(
     claim: &PodPvc,
     storage: &StorageObjects,
 ) -> Result<Arc<PersistentVolumeClaim>, String> {
-    let (m, name) = (&pod.metadata, &claim.name);
-    let Some(found) = storage.claim(&m.namespace, name) else {
+    let (metadata, name) = (&pod.metadata, &claim.name);
+    let Some(found) = storage.claim(&metadata.namespace, name) else {
         return Err(if claim.is_ephemeral {
             format!(
                 "waiting for ephemeral volume controller to create the persistentvolumeclaim {name:?}"
@@ -188,12 +188,12 @@ fn find_claim(
     if found.metadata.is_deleting() {
         return Err(format!("persistentvolumeclaim {name:?} is being deleted"));
     }
-    let is_owner = || found.metadata.controller().is_some_and(|o| o.uid == m.uid);
+    let is_owner = || found.metadata.controller().is_some_and(|o| o.uid == metadata.uid);
     if claim.is_ephemeral && !is_owner() {
         return Err(format!(
             "PVC {} was not created for pod {} (pod is not owner)",
             found.metadata.key(),
-            m.key()
+            metadata.key()
         ));
     }
     Ok(found.clone())

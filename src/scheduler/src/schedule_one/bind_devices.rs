@@ -67,11 +67,11 @@ fn is_ready(claim: &ResourceClaim) -> Result<bool, String> {
     for device in claim.devices() {
         let statuses = claim.status.devices.iter();
         let statuses = statuses.filter(|s| (&*s.driver, &*s.pool, &*s.device) == device.id());
-        let holding = |kind: &String| {
+        let true_condition = |kind: &String| {
             let mut conditions = statuses.clone().flat_map(|s| &s.conditions);
             conditions.find(|c| c.kind == *kind && c.status == "True")
         };
-        if let Some(c) = device.binding_failure_conditions.iter().find_map(holding) {
+        if let Some(c) = device.binding_failure_conditions.iter().find_map(true_condition) {
             return Err(format!(
                 "device binding failed: claim={}, reason={}, message={:?}",
                 claim.metadata.name, c.reason, c.message
@@ -80,7 +80,7 @@ fn is_ready(claim: &ResourceClaim) -> Result<bool, String> {
         is_ready &= device
             .binding_conditions
             .iter()
-            .all(|c| holding(c).is_some());
+            .all(|c| true_condition(c).is_some());
     }
     Ok(is_ready)
 }
@@ -101,11 +101,11 @@ impl SchedulingLoop {
             self.wait_for_devices(&pod, node).await
         });
         bound.await.inspect_err(|e| {
-            let about = ObjectRef::new(known::pods(), &pod.metadata);
+            let regarding = ObjectRef::new(known::pods(), &pod.metadata);
             let text = format!("running PreBind plugin \"DynamicResources\": {}", chain(e));
             let text = super::truncated(&text);
             self.recorder
-                .action(about, false, "FailedScheduling", "Scheduling", text);
+                .action(regarding, false, "FailedScheduling", "Scheduling", text);
         })
     }
 
@@ -124,19 +124,19 @@ impl SchedulingLoop {
         node: &str,
         name: &str,
     ) -> Result<(Arc<ResourceClaim>, Option<AllocationResult>), BindDevicesError> {
-        let changed = |how: &str| {
+        let changed = |change: &str| {
             let namespace = &pod.metadata.namespace;
             BindDevicesError::Unusable(format!(
-                "claim {namespace}/{name} got {how} in the meantime"
+                "claim {namespace}/{name} got {change} in the meantime"
             ))
         };
-        let s = self.state.lock();
-        let claim = s.cache.devices.claim(&pod.metadata.namespace, name);
+        let state = self.state.lock();
+        let claim = state.cache.devices.claim(&pod.metadata.namespace, name);
         let claim = claim.filter(|c| !c.metadata.is_deleting());
         let claim = claim.ok_or_else(|| changed("deleted"))?;
         let is_own =
             |a: &&AssumedAllocation| a.writer.as_ref().is_none_or(|w| *w == pod.metadata.uid);
-        let assumed = s
+        let assumed = state
             .cache
             .devices
             .assumed(claim)
@@ -144,7 +144,7 @@ impl SchedulingLoop {
             .map(|a| &a.result);
         let allocation = claim.status.allocation.as_ref().or(assumed);
         let allocation = allocation.ok_or_else(|| changed("deallocated elsewhere"))?;
-        let node = s.cache.node(node).and_then(|i| i.node.as_ref());
+        let node = state.cache.node(node).and_then(|i| i.node.as_ref());
         if !node.is_some_and(|n| allocation.is_available_on(&n.metadata)) {
             return Err(changed("allocated elsewhere"));
         }
@@ -213,16 +213,16 @@ impl SchedulingLoop {
 
     /// Keeps the devices in use after a write got no response. That write takes effect as the next change of the claim, or never.
     fn keep_unanswered(&self, written: &ResourceClaim) {
-        let m = &written.metadata;
+        let metadata = &written.metadata;
         let devices = &mut self.state.lock().cache.devices;
-        let current = devices.claim(&m.namespace, &m.name);
+        let current = devices.claim(&metadata.namespace, &metadata.name);
         let has_changed =
-            |c: &Arc<ResourceClaim>| c.metadata.resource_version != m.resource_version;
+            |c: &Arc<ResourceClaim>| c.metadata.resource_version != metadata.resource_version;
         if !current.is_none_or(has_changed)
-            && let Some(AssumedAllocation { result, .. }) = devices.forget_assumed(&m.uid)
+            && let Some(AssumedAllocation { result, .. }) = devices.forget_assumed(&metadata.uid)
         {
             devices.assume(
-                &m.uid,
+                &metadata.uid,
                 AssumedAllocation {
                     result,
                     writer: None,
@@ -265,12 +265,12 @@ impl SchedulingLoop {
                     .and_then(|a| a.allocation_timestamp);
                 let age =
                     self.clock.now().as_second() - allocated_at.unwrap_or(started).as_second();
-                let left = BINDING_TIMEOUT_SECONDS - age;
+                let seconds_left = BINDING_TIMEOUT_SECONDS - age;
                 let failure = match is_ready(&claim) {
                     Ok(true) if claim.is_reserved_for(&pod.metadata.uid) => continue,
                     Ok(true) => format!("claim {} is no longer reserved", claim.metadata.key()),
-                    Ok(false) if left > 0 => {
-                        wait_seconds = Some(left.min(wait_seconds.unwrap_or(left)));
+                    Ok(false) if seconds_left > 0 => {
+                        wait_seconds = Some(seconds_left.min(wait_seconds.unwrap_or(seconds_left)));
                         continue;
                     }
                     Ok(false) => format!("device binding timeout: claim={}", claim.metadata.name),
@@ -283,10 +283,10 @@ impl SchedulingLoop {
                 return Ok(());
             };
             if !std::mem::replace(&mut is_recorded, true) {
-                let about = ObjectRef::new(known::pods(), &pod.metadata);
+                let regarding = ObjectRef::new(known::pods(), &pod.metadata);
                 let text = format!("waiting for binding conditions for device on node {node}");
                 self.recorder
-                    .action(about, true, "BindingConditionsPending", "Scheduling", text);
+                    .action(regarding, true, "BindingConditionsPending", "Scheduling", text);
             }
             // The next iteration checks the deadline.
             timeout(
@@ -304,17 +304,17 @@ impl SchedulingLoop {
         pod: &Pod,
         claim: &ResourceClaim,
     ) -> Result<bool, CallError> {
-        let m = &pod.metadata;
+        let metadata = &pod.metadata;
         // A binding without a response may have taken effect.
         let current: Pod = self
             .client
-            .get(known::pods(), &m.namespace, &m.name)
+            .get(known::pods(), &metadata.namespace, &metadata.name)
             .await?;
         if !current.node_name.is_empty() {
             return Ok(false);
         }
         let mut others = claim.status.reserved_for.clone();
-        others.retain(|c| c.uid != m.uid);
+        others.retain(|c| c.uid != metadata.uid);
         let status = if others.is_empty() {
             json!({"allocation": null, "reservedFor": null, "devices": null})
         } else {

@@ -50,7 +50,7 @@ pub(super) fn reserve_volumes(pod: &Pod, node: &str, cache: &mut SchedulerCache)
 }
 
 impl SchedulingLoop {
-    /// Selects the node for claims that wait for it, and waits until all claims of the pod are bound.
+    /// Writes the reserved volume or else the selected node for each unbound claim of the pod, and waits until all of them are bound.
     pub(super) async fn bind_volumes(&self, pod: &Pod, node: &str) -> Result<(), BindVolumesError> {
         if pod.spec.pvcs.is_empty() {
             return Ok(());
@@ -119,24 +119,25 @@ impl SchedulingLoop {
         volume: &PersistentVolume,
         claim: &PersistentVolumeClaim,
     ) -> Result<(), CallError> {
-        let (v, c) = (&volume.metadata, &claim.metadata);
+        let (volume_meta, claim_meta) = (&volume.metadata, &claim.metadata);
         let reference = json!({
-            "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": c.namespace, "name": c.name, "uid": c.uid,
-            "resourceVersion": c.resource_version,
+            "apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": claim_meta.namespace, "name": claim_meta.name, "uid": claim_meta.uid,
+            "resourceVersion": claim_meta.resource_version,
         });
         let mut patch = json!({
-            "metadata": {"uid": v.uid, "resourceVersion": v.resource_version}, "spec": {"claimRef": reference},
+            "metadata": {"uid": volume_meta.uid, "resourceVersion": volume_meta.resource_version}, "spec": {"claimRef": reference},
         });
         if volume.spec.claim_ref.is_none() {
             patch["metadata"]["annotations"] = json!({BOUND_BY_CONTROLLER: "yes"});
         }
-        let (r, at) = (known::persistentvolumes(), ("", &*v.name));
+        let (r, at) = (known::persistentvolumes(), ("", &*volume_meta.name));
         let written = self.client.patch(r, at, "", PatchKind::Merge, &patch);
         if let Ok(written) = serde_json::from_value::<PersistentVolume>(written.await?) {
             let mut s = self.state.lock();
             let storage = &mut s.cache.storage;
             // The informer may have shown the volume already.
             if storage.reserved_for(claim).is_some() {
+                // `false`: not deleted.
                 storage.set_volume(&Arc::new(written), false);
             }
         }
@@ -149,18 +150,19 @@ impl SchedulingLoop {
         claim: &PersistentVolumeClaim,
         node: &str,
     ) -> Result<(), CallError> {
-        let m = &claim.metadata;
+        let metadata = &claim.metadata;
         let patch = json!({"metadata": {
-            "uid": m.uid, "resourceVersion": m.resource_version, "annotations": {SELECTED_NODE: node},
+            "uid": metadata.uid, "resourceVersion": metadata.resource_version, "annotations": {SELECTED_NODE: node},
         }});
-        let (r, at) = (known::persistentvolumeclaims(), (&*m.namespace, &*m.name));
+        let (r, at) = (known::persistentvolumeclaims(), (&*metadata.namespace, &*metadata.name));
         let written = self.client.patch(r, at, "", PatchKind::Merge, &patch);
         if let Ok(claim) = serde_json::from_value::<PersistentVolumeClaim>(written.await?) {
             // The informer may show the claim without the annotation for a moment.
             let mut s = self.state.lock();
             let storage = &mut s.cache.storage;
-            let current = storage.claim(&m.namespace, &m.name);
-            if current.is_some_and(|c| c.metadata.resource_version == m.resource_version) {
+            let current = storage.claim(&metadata.namespace, &metadata.name);
+            if current.is_some_and(|c| c.metadata.resource_version == metadata.resource_version) {
+                // `false`: not deleted.
                 storage.set_claim(&Arc::new(claim), false);
             }
         }
@@ -173,17 +175,17 @@ impl SchedulingLoop {
         &self,
         pod: &Pod,
     ) -> Result<Vec<Arc<PersistentVolumeClaim>>, BindVolumesError> {
-        let s = self.state.lock();
-        let info = s.cache.node_of(&pod.metadata.uid);
+        let state = self.state.lock();
+        let info = state.cache.node_of(&pod.metadata.uid);
         let node = info.ok_or(BindVolumesError::Gone)?.node.as_ref();
         let claim = |c: &PodPvc| {
-            let found = s.cache.storage.claim(&pod.metadata.namespace, &c.name);
+            let found = state.cache.storage.claim(&pod.metadata.namespace, &c.name);
             found.cloned()
         };
         let claims: Option<Vec<Arc<PersistentVolumeClaim>>> =
             pod.spec.pvcs.iter().map(claim).collect();
         let mut claims = claims.ok_or(BindVolumesError::Gone)?;
-        let volume_of = |c: &PersistentVolumeClaim| s.cache.storage.volume(c.bound_volume()?);
+        let volume_of = |c: &PersistentVolumeClaim| state.cache.storage.volume(c.bound_volume()?);
         let is_checked = self
             .profile(pod)
             .is_some_and(|p| p.filters.contains(&Plugin::VolumeBinding));

@@ -84,6 +84,7 @@ impl SchedulingLoop {
         });
     }
 
+    /// Applies an informer's events to the cache with `set` (its flag: deleted), and retries the pods that the change may help.
     fn follow<V: View>(
         self: &Arc<Self>,
         informer: &Informer<V>,
@@ -112,61 +113,61 @@ impl SchedulingLoop {
         let (pod, now) = (event.object(), Instant::now());
         let uid = &pod.metadata.uid;
         let mut guard = self.state.lock();
-        let s = &mut *guard;
+        let state = &mut *guard;
         let old = match event {
             Event::Updated { old, .. } => Some(old),
             _ => None,
         };
         if let Some(old) = old.filter(|o| o.metadata.uid != *uid) {
             // The watch has skipped a deletion: this is another pod with the same name.
-            s.queue.remove(&old.metadata.uid);
-            s.cache.remove_pod(&old.metadata.uid);
+            state.queue.remove(&old.metadata.uid);
+            state.cache.remove_pod(&old.metadata.uid);
         }
         if matches!(event, Event::Deleted(_)) || pod.is_terminated {
             self.storage_changed.send_replace(());
-            s.queue.remove(uid);
-            if s.cache.remove_pod(uid).is_some() {
-                s.queue
+            state.queue.remove(uid);
+            if state.cache.remove_pod(uid).is_some() {
+                state.queue
                     .retry_on_event(ClusterEvent::PodRemoved(pod.clone()), now);
             }
         } else if !pod.node_name.is_empty() {
-            s.queue.remove(uid);
-            s.cache.assign(pod.clone(), &pod.node_name);
+            state.queue.remove(uid);
+            state.cache.assign(pod.clone(), &pod.node_name);
             match old.filter(|o| !o.node_name.is_empty()) {
-                None => s
+                None => state
                     .queue
                     .retry_on_event(ClusterEvent::PodAssigned(pod.clone()), now),
                 Some(old) if !old.has_same_scheduling_effect(pod) => {
                     let (old, new) = (old.clone(), pod.clone());
-                    s.queue
+                    state.queue
                         .retry_on_event(ClusterEvent::PodUpdated { old, new }, now);
                 }
                 Some(_) => {}
             }
         } else if self.profile(pod).is_some() && !pod.metadata.is_deleting() {
-            if s.cache.node_of(uid).is_some() {
+            if state.cache.node_of(uid).is_some() {
                 // The pod is being bound, and the informer shows its previous state.
                 return;
             }
             // The nomination may not have been written yet.
             let had_nomination = old.is_some_and(|o| !o.nominated_node_name.is_empty());
             if had_nomination || !pod.nominated_node_name.is_empty() {
-                s.cache.nominate(pod);
+                state.cache.nominate(pod);
             }
             if pod.is_gated() {
-                s.queue.remove(uid);
+                state.queue.remove(uid);
             } else {
-                s.queue.update(pod.clone(), now);
+                state.queue.update(pod.clone(), now);
             }
         } else {
-            s.queue.remove(uid);
-            if s.cache.remove_pod(uid).is_some() {
-                s.queue
+            state.queue.remove(uid);
+            if state.cache.remove_pod(uid).is_some() {
+                state.queue
                     .retry_on_event(ClusterEvent::PodRemoved(pod.clone()), now);
             }
         }
         if let Some(nominated) = ended_nomination(event) {
-            s.queue
+            state.queue
                 .retry_on_event(ClusterEvent::PodRemoved(nominated.clone()), now);
         }
         drop(guard);
@@ -175,24 +176,24 @@ impl SchedulingLoop {
 
     fn node_changed(&self, event: &Event<SchedulerNode>) {
         let (node, now) = (event.object(), Instant::now());
-        let mut s = self.state.lock();
+        let mut state = self.state.lock();
         let old = match event {
             Event::Added(_) => None,
             Event::Updated { old, .. } => Some(old.clone()),
             Event::Deleted(_) => {
-                s.cache.remove_node(&node.metadata.name);
-                s.queue
+                state.cache.remove_node(&node.metadata.name);
+                state.queue
                     .retry_on_event(ClusterEvent::NodeRemoved(node.clone()), now);
-                drop(s);
+                drop(state);
                 return self.changed.notify_one();
             }
         };
-        s.cache.update_node(node.clone());
+        state.cache.update_node(node.clone());
         if old.as_ref().is_none_or(|old| node.differs(old)) {
             let new = node.clone();
-            s.queue
+            state.queue
                 .retry_on_event(ClusterEvent::NodeChanged { old, new }, now);
-            drop(s);
+            drop(state);
             self.changed.notify_one();
         }
     }

@@ -19,23 +19,23 @@ impl SchedulingLoop {
         &self,
         pod: &Pod,
     ) -> Result<Option<PodResourceClaim>, BindDevicesError> {
-        let m = &pod.metadata;
-        let Some(planned) = self.state.lock().cache.devices.planned.remove(&m.uid) else {
+        let metadata = &pod.metadata;
+        let Some(planned) = self.state.lock().cache.devices.planned.remove(&metadata.uid) else {
             return Ok(None);
         };
-        let new = planned.object(m);
+        let new = planned.object(metadata);
         let created = self
             .client
-            .create(known::resourceclaims(), &m.namespace, &new)
+            .create(known::resourceclaims(), &metadata.namespace, &new)
             .await?;
         self.resource_claims.observe_write(&created);
         let (name, uid) = (object::name(&created), object::uid(&created));
         {
             let devices = &mut self.state.lock().cache.devices;
             let exists = devices
-                .claim(&m.namespace, name)
+                .claim(&metadata.namespace, name)
                 .is_some_and(|c| c.metadata.uid == uid);
-            let Some(assumed) = devices.forget_assumed(&m.uid).filter(|_| exists) else {
+            let Some(assumed) = devices.forget_assumed(&metadata.uid).filter(|_| exists) else {
                 return Err(BindDevicesError::Unusable(format!(
                     "claim {name} got deleted in the meantime"
                 )));

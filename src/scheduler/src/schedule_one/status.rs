@@ -85,10 +85,10 @@ impl SchedulingLoop {
 fn with_pod_scheduled(pod: &Pod, message: &str, now: &str) -> Option<Vec<Value>> {
     let conditions = &pod.conditions;
     let old = conditions.iter().find(|c| c["type"] == "PodScheduled");
-    let says = |c: &Value| {
+    let is_up_to_date = |c: &Value| {
         c["status"] == "False" && c["reason"] == "Unschedulable" && c["message"] == message
     };
-    if old.is_some_and(says) {
+    if old.is_some_and(is_up_to_date) {
         return None;
     }
     let since = old

@@ -34,7 +34,7 @@ impl SchedulingLoop {
 
     /// Deletes the victims of a pod. Returns whether all of them were deleted.
     pub(super) async fn delete_victims(&self, pod: &Pod, candidate: &Candidate) -> bool {
-        let mut all = true;
+        let mut are_all_deleted = true;
         let victims = candidate.victims.iter();
         for victim in victims.filter(|v| !v.metadata.is_deleting()) {
             match self.delete_victim(victim, &pod.spec.scheduler_name).await {
@@ -43,13 +43,13 @@ impl SchedulingLoop {
                         "Preempted by pod {} on node {}",
                         pod.metadata.uid, candidate.node
                     );
-                    let about = ObjectRef::new(known::pods(), &victim.metadata);
+                    let regarding = ObjectRef::new(known::pods(), &victim.metadata);
                     self.recorder
-                        .action(about, true, "Preempted", "Preempting", why);
+                        .action(regarding, true, "Preempted", "Preempting", why);
                 }
                 Err(e) if e.is_not_found() => {}
                 Err(e) => {
-                    all = false;
+                    are_all_deleted = false;
                     let pod = victim.metadata.key();
                     tracing::warn!(
                         pod,
@@ -59,7 +59,7 @@ impl SchedulingLoop {
                 }
             }
         }
-        all
+        are_all_deleted
     }
 
     /// Sets the condition `DisruptionTarget` of a victim, and deletes it.
@@ -67,12 +67,12 @@ impl SchedulingLoop {
         let (r, m) = (known::pods(), &victim.metadata);
         let at = (m.namespace.as_str(), m.name.as_str());
         for attempt in 1..=WRITE_TRIES_MAX {
-            let now: Value = self.client.get(r, at.0, at.1).await?;
-            let since = object::time_text(self.clock.now());
-            let Some(conditions) = with_disruption_target(&now, scheduler, &since) else {
+            let current: Value = self.client.get(r, at.0, at.1).await?;
+            let now = object::time_text(self.clock.now());
+            let Some(conditions) = with_disruption_target(&current, scheduler, &now) else {
                 break;
             };
-            let revision = get(&now, &["metadata", "resourceVersion"]);
+            let revision = get(&current, &["metadata", "resourceVersion"]);
             let patch = json!({
                 "metadata": {"uid": m.uid, "resourceVersion": revision},
                 "status": {"conditions": conditions},
@@ -95,14 +95,14 @@ impl SchedulingLoop {
 /// The conditions with `DisruptionTarget` for a preemption. `None` if they have it already.
 fn with_disruption_target(pod: &Value, scheduler: &str, now: &str) -> Option<Vec<Value>> {
     let mut conditions = list(pod, &["status", "conditions"]).to_vec();
-    let is_it = |c: &Value| text(c, &["type"]) == CONDITION;
+    let is_disruption_target = |c: &Value| text(c, &["type"]) == CONDITION;
     if conditions
         .iter()
-        .any(|c| is_it(c) && text(c, &["reason"]) == PREEMPTION_REASON)
+        .any(|c| is_disruption_target(c) && text(c, &["reason"]) == PREEMPTION_REASON)
     {
         return None;
     }
-    conditions.retain(|c| !is_it(c));
+    conditions.retain(|c| !is_disruption_target(c));
     let mut condition = json!({
         "type": CONDITION, "status": "True", "reason": PREEMPTION_REASON,
         "message": format!("{scheduler}: preempting to accommodate a higher priority pod"),

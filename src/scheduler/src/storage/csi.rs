@@ -196,7 +196,7 @@ impl CsiObjects {
         node_attachments.flat_map(HashMap::values).map(|a| &**a)
     }
 
-    /// Whether a driver that reports its free storage has enough for a new volume of a class on a node.
+    /// Whether a driver has enough free storage for a new volume of a class on a node. True if the driver does not report its storage.
     pub fn has_capacity(
         &self,
         driver: &str,
